@@ -1,5 +1,5 @@
-//! Work behind the scenes, on one thread per shard: checkpoints, and deleting the keys of dropped storages
-//! and of ranges that have moved away (`moves::clean`).
+//! Work behind the scenes, on one thread per shard: checkpoints, deleting the keys of dropped
+//! storages and of ranges that have moved away (`moves::clean`), and the upkeep of columns.
 //!
 //! Lives here: when these happen and their steps. Every change of state still goes through the sequencer.
 
@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     apply::{next_deletes, storage_range},
+    columns::Upkeep,
     core::Core,
     log::LogFiles,
     space::Need,
@@ -70,6 +71,7 @@ impl Maintenance {
     /// Serves until `Stop`, or until nobody can ask any more.
     pub(crate) fn run(self) {
         let (mut tried, mut warned) = (Tried::default(), None);
+        let mut columns = Upkeep::default();
         loop {
             match self.tasks.recv_timeout(TICK) {
                 Ok(Task::Clean(storage)) => {
@@ -91,6 +93,10 @@ impl Maintenance {
             self.checkpoint_if_due();
             self.make_room(&mut tried);
             self.warn_of_snapshots(&mut warned);
+            columns.round(&self.core, || {
+                self.checkpoint_if_due();
+                !self.core.is_stopping.load(Ordering::Acquire)
+            });
         }
     }
 

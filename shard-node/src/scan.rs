@@ -31,6 +31,10 @@ use crate::{
 /// Rows per batch when the plan does not say.
 const BATCH_ROWS_DEFAULT: usize = 8192;
 
+/// Ranges of keys with fewer rows than this on average are read as rows: from columns each would be
+/// a batch of its own.
+const RANGE_ROWS_MIN: u64 = 32;
+
 /// Rows of a scan in the order it promises.
 pub(crate) type Rows = Box<dyn Iterator<Item = Result<StoredRow, ShardError>> + Send>;
 
@@ -288,6 +292,7 @@ pub(crate) fn row_of_entry(
 }
 
 /// The rows of one snapshot, for fragments.
+#[derive(Clone)]
 pub(crate) struct ShardScan {
     pub view: ReadView,
     pub shard: ShardId,
@@ -305,9 +310,30 @@ impl ShardScan {
         check(&self.view, spec, self.shard, &self.fences, &self.dropped)
     }
 
-    fn columns(&self, spec: &ScanSpec, copied: &Arc<AtomicU64>) -> Option<CopyScan> {
+    /// The rest of a scan by way of columns, if that pays. It has given `n_rows`, all below `from`.
+    /// Nobody knows how long ranges of keys are before their first rows are read.
+    fn columns(
+        &self,
+        spec: &ScanSpec,
+        (n_rows, from): (u64, &Bytes),
+        copied: &Arc<AtomicU64>,
+    ) -> Option<CopyScan> {
         let core = self.core.upgrade()?;
-        ColumnCopies::scan(&core, &self.view, spec, self.column_memory, copied)
+        let scan = |spec: &ScanSpec| {
+            ColumnCopies::scan(&core, &self.view, spec, self.column_memory, copied)
+        };
+        match &spec.access {
+            Access::Full if n_rows == 0 => scan(spec),
+            Access::KeyRanges(ranges) if n_rows >= core.columns.rows_min() => {
+                let (read, left) = ranges.split_at(ranges.partition_point(|(_, end)| end <= from));
+                if n_rows < read.len() as u64 * RANGE_ROWS_MIN {
+                    return None;
+                }
+                let left = left.iter().map(|(start, end)| (start.max(from).clone(), end.clone()));
+                scan(&ScanSpec { access: Access::KeyRanges(left.collect()), ..spec.clone() })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -322,7 +348,7 @@ impl ScanSource for ShardScan {
         copied: &Arc<AtomicU64>,
     ) -> Result<BatchStream, ShardError> {
         self.check(spec)?;
-        if let Some(batches) = self.columns(spec, copied) {
+        if let Some(batches) = self.columns(spec, (0, &Bytes::new()), copied) {
             return Ok(Box::pin(futures::stream::iter(batches)));
         }
         let batch_rows = if spec.batch_rows == 0 { BATCH_ROWS_DEFAULT } else { spec.batch_rows };
@@ -330,7 +356,15 @@ impl ScanSource for ShardScan {
         let builder =
             RowBatchBuilder::new(&spec.table, &spec.columns, spec.with_identity, batch_rows);
         let rows = rows(&self.view, spec, false, self.shard, &self.fences, &self.dropped)?;
-        let batches = Batches { rows, builder, batch_rows, is_done: false };
+        let mut rows = Batches { rows, builder, batch_rows, n_rows: 0, next: Some(Bytes::new()) };
+        let (source, spec, copied) = (self.clone(), spec.clone(), copied.clone());
+        let mut columns = None;
+        let batches = std::iter::from_fn(move || {
+            if columns.is_none() && rows.n_rows > 0 {
+                columns = source.columns(&spec, (rows.n_rows, rows.next.as_ref()?), &copied);
+            }
+            columns.as_mut().map_or_else(|| rows.read_next().transpose(), CopyScan::next)
+        });
         Ok(Box::pin(futures::stream::iter(batches)))
     }
 }
@@ -339,35 +373,32 @@ struct Batches {
     rows: Rows,
     builder: RowBatchBuilder,
     batch_rows: usize,
-    is_done: bool,
+    /// Rows given so far.
+    n_rows: u64,
+    /// The least key above the last of them; `None` at the end, and behind an error.
+    next: Option<Bytes>,
 }
 
 impl Batches {
     fn read_next(&mut self) -> Result<Option<RecordBatch>, ShardError> {
-        while self.builder.len() < self.batch_rows {
-            let Some(row) = self.rows.next() else {
-                self.is_done = true;
-                break;
-            };
+        if self.next.take().is_none() {
+            return Ok(None);
+        }
+        let mut next = None;
+        for row in &mut self.rows {
             let row = row?;
             self.builder.push(&row.key, row.version, &row.value)?;
+            if self.builder.len() >= self.batch_rows || self.builder.is_full() {
+                next = Some(after(&row.key));
+                break;
+            }
         }
         if self.builder.is_empty() {
             return Ok(None);
         }
-        Ok(Some(self.builder.finish()?))
-    }
-}
-
-impl Iterator for Batches {
-    type Item = Result<RecordBatch, ShardError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.is_done {
-            return None;
-        }
-        let next = self.read_next();
-        self.is_done |= next.is_err();
-        next.transpose()
+        let batch = self.builder.finish()?;
+        self.n_rows += batch.num_rows() as u64;
+        self.next = next;
+        Ok(Some(batch))
     }
 }

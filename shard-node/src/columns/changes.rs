@@ -3,7 +3,7 @@
 //! A copy that nobody reads must not cost its writers more and more. Behind its end it needs to know only what has changed lately,
 //! and once too much has changed before, it is given up.
 
-use std::{mem, sync::Arc};
+use std::{mem, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use cortex_shard_api::{LogIndex, StorageId};
@@ -32,7 +32,9 @@ pub(super) struct Changes {
     /// All later changes behind the end are known.
     pub known_since: LogIndex,
     /// Nothing is known of later changes yet.
-    newest: LogIndex,
+    pub newest: LogIndex,
+    /// When that one came.
+    pub told: Instant,
     /// Changes below the end were forgotten: the copy is worth nothing.
     pub is_lost: bool,
 }
@@ -40,12 +42,19 @@ pub(super) struct Changes {
 impl Changes {
     /// `applied`: it will be told of all later changes.
     pub(super) fn new(end: Bytes, applied: LogIndex) -> Changes {
-        Changes { keys: Vec::new(), end, known_since: applied, newest: applied, is_lost: false }
+        Changes {
+            keys: Vec::new(),
+            end,
+            known_since: applied,
+            newest: applied,
+            told: Instant::now(),
+            is_lost: false,
+        }
     }
 
     /// In the order of the log.
     fn append(&mut self, keys: impl Iterator<Item = Change>, newest: LogIndex) {
-        self.newest = newest;
+        (self.newest, self.told) = (newest, Instant::now());
         if self.is_lost {
             return;
         }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    mem,
+    mem, slice,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -15,16 +15,14 @@ use serde::{Deserialize, Serialize};
 use super::{
     Budget, IDLE_MIN, Reserved,
     changes::{Change, Changes},
+    delta::{Delta, Span},
     saved::Saved,
-    segment::{SEGMENT_ROWS, Segment},
+    segment::Segment,
 };
 use crate::{now_micros, storage::after};
 
 /// Changes behind the end that are remembered for scans which move it.
 const BEHIND_MAX: usize = 1 << 16;
-
-/// Keys of a segment that are noted when they change. When there are more, all of its rows are read again.
-const NOTED_MAX: usize = SEGMENT_ROWS / 8;
 
 /// What a table's columns and its share of the keys depend on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,58 +49,24 @@ struct Held {
     segment: Arc<Segment>,
     /// The range's end, exclusive.
     end: Bytes,
-    /// Keys in it that have changed since.
-    changed: Vec<Change>,
-    /// Others have changed, too, the first of them with this entry and the last with that one.
-    unnoted: Option<(LogIndex, LogIndex)>,
+    delta: Delta,
     memory: Reserved,
 }
 
 impl Held {
     fn new(segment: Arc<Segment>, end: Bytes, memory: Reserved) -> Held {
-        Held { segment, end, changed: Vec::new(), unnoted: None, memory }
+        Held { segment, end, delta: Delta::default(), memory }
     }
 
-    fn note(&mut self, change: Change) {
-        let at = change.1;
-        if at <= self.segment.as_of {
-            return;
-        }
-        if let Some((first, last)) = &mut self.unnoted {
-            (*first, *last) = (at.min(*first), at.max(*last));
-            return;
-        }
-        if self.changed.len() >= 2 * NOTED_MAX {
-            // A key is behind from its first change on.
-            self.changed.sort_unstable();
-            self.changed.dedup_by(|later, first| later.0 == first.0);
-            if self.changed.len() >= NOTED_MAX {
-                self.unnoted = Some((at, at));
-                return;
-            }
-        }
-        self.changed.push(change);
-    }
-
-    /// Any of its keys may have changed with the entries from `first` to `last`.
-    fn note_any(&mut self, first: LogIndex, last: LogIndex) {
-        let first = first.max(LogIndex(self.segment.as_of.0 + 1));
-        if last >= first {
-            let (known_first, known_last) = self.unnoted.unwrap_or((first, last));
-            self.unnoted = Some((first.min(known_first), last.max(known_last)));
+    fn note(&mut self, key: Bytes, span: Span) {
+        if let Some(span) = span.behind(self.segment.as_of) {
+            self.delta.note(key, span);
         }
     }
 
-    /// The keys that a reader of the state `as_of` sees otherwise; `None`: any of them.
-    fn changed(&self, as_of: LogIndex) -> Option<Vec<Bytes>> {
-        if self.unnoted.is_some_and(|(first, _)| first <= as_of) {
-            return None;
-        }
-        let seen = self.changed.iter().filter(|(_, at)| *at <= as_of);
-        let mut keys: Vec<Bytes> = seen.map(|(key, _)| key.clone()).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        Some(keys)
+    /// Whether it has the rows of this state.
+    fn is_of(&self, as_of: LogIndex) -> bool {
+        self.segment.as_of <= as_of && self.delta.is_later_than(as_of)
     }
 }
 
@@ -118,6 +82,23 @@ struct State {
     /// Changes behind the end.
     behind: BTreeSet<Change>,
     scanned: Option<Instant>,
+    /// `Wanted::memory_bytes`
+    memory_bytes: usize,
+    /// `Wanted::rest_since`
+    rest_since: Option<Instant>,
+}
+
+/// What scans have wanted of a copy.
+pub(super) struct Wanted {
+    pub table: Arc<TableDescriptor>,
+    pub shape: Shape,
+    pub columns: Arc<[usize]>,
+    /// When the last one began.
+    pub scanned: Instant,
+    /// What it let all copies take.
+    pub memory_bytes: usize,
+    /// When one has last asked for the rows behind the copy's end.
+    pub rest_since: Option<Instant>,
 }
 
 /// What a copy has for a scan that has come to a key.
@@ -178,6 +159,7 @@ impl ColumnCopy {
         }
         state.table = Some(table.clone());
         state.scanned = Some(Instant::now());
+        state.memory_bytes = budget.memory_bytes;
         if let Some(saved) = state.saved.take() {
             self.load(&mut state, saved, budget);
         }
@@ -208,7 +190,7 @@ impl ColumnCopy {
         if segment.as_of > as_of {
             return Found::TooNew { end };
         }
-        let changed = held.changed(as_of);
+        let changed = held.delta.keys(as_of);
         if changed.as_ref().is_some_and(Vec::is_empty) && segment.has_columns(columns) {
             return Found::UpToDate { segment, end };
         }
@@ -238,13 +220,8 @@ impl ColumnCopy {
         };
         let n_new = held.len();
         let old: Vec<Held> = state.held.splice(place..=place, held).collect();
-        for Held { changed, unnoted, .. } in old {
-            let new = &mut state.held[place..place + n_new];
-            changed.into_iter().for_each(|change| note(new, change));
-            // Which of them the others were in nobody knows.
-            if let Some((first, last)) = unnoted {
-                new.iter_mut().for_each(|held| held.note_any(first, last));
-            }
+        for old in old {
+            inherit(&mut state.held[place..place + n_new], old.delta);
         }
     }
 
@@ -295,27 +272,38 @@ impl ColumnCopy {
         let later = state.behind.split_off(&(end.clone(), LogIndex(0)));
         let changed = mem::replace(&mut state.behind, later);
         let mut held = Held::new(segment, end, memory);
-        changed.into_iter().for_each(|change| held.note(change));
+        changed.into_iter().for_each(|(key, at)| held.note(key, Span::at(at)));
         state.held.push(held);
         state.join_last();
         true
     }
 
-    /// Its table, if it has rows of it, and the columns that it keeps.
-    pub(super) fn kept(&self) -> Option<(Arc<TableDescriptor>, Vec<usize>)> {
+    /// The rows behind its end are worth having, those that come later too.
+    pub(super) fn want_rest(&self) {
+        self.state.lock().rest_since = Some(Instant::now());
+    }
+
+    /// `None` if it has nothing and is to get nothing.
+    pub(super) fn wanted(&self) -> Option<Wanted> {
         let state = self.state.lock();
-        let table = state.table.clone().filter(|_| !state.held.is_empty())?;
-        Some((table, state.columns.to_vec()))
+        if state.held.is_empty() && state.rest_since.is_none() {
+            return None;
+        }
+        Some(Wanted {
+            table: state.table.clone()?,
+            shape: state.shape.clone()?,
+            columns: state.columns.clone(),
+            scanned: state.scanned?,
+            memory_bytes: state.memory_bytes,
+            rest_since: state.rest_since,
+        })
     }
 
     /// The first segments, as far as they are of this state.
     pub(super) fn up_to_date(&self, as_of: LogIndex) -> Option<(Shape, Vec<Arc<Segment>>)> {
         let mut state = self.state.lock();
         self.hear(&mut state);
-        let is_right = |held: &&Held| {
-            held.segment.as_of <= as_of && held.changed(as_of).is_some_and(|keys| keys.is_empty())
-        };
-        let right = state.held.iter().take_while(is_right);
+        let right = state.held.iter().take_while(|held| held.is_of(as_of));
         Some((state.shape.clone()?, right.map(|held| held.segment.clone()).collect()))
     }
 
@@ -325,10 +313,8 @@ impl ColumnCopy {
         if state.shape.is_some() {
             self.hear(&mut state);
         }
-        let changed = |held: &Held| match held.unnoted {
-            Some(_) => held.segment.len(),
-            None => held.changed.len().min(held.segment.len()),
-        };
+        let changed =
+            |held: &Held| held.delta.n_keys().unwrap_or(usize::MAX).min(held.segment.len());
         let micros = |since: Duration| i64::try_from(since.as_micros()).unwrap_or(i64::MAX);
         ColumnCopyStatus {
             storage: self.storage,
@@ -354,6 +340,7 @@ impl ColumnCopy {
             // Nothing is noted for it until the next scan.
             self.changes.lock().lose();
             state.clear();
+            state.rest_since = None;
             true
         })
     }
@@ -407,7 +394,7 @@ impl State {
     fn sort_in(&mut self, changes: Vec<Change>, end: &Bytes) {
         for change in changes {
             if change.0 < *end {
-                note(&mut self.held, change);
+                note(&mut self.held, change.0, Span::at(change.1));
             } else {
                 self.behind.insert(change);
             }
@@ -423,12 +410,7 @@ impl State {
     /// Rows that come one after the other do not stay in as many segments.
     fn join_last(&mut self) {
         let [.., before, last] = &self.held[..] else { return };
-        let is_small = before.segment.len() + last.segment.len() <= SEGMENT_ROWS;
-        let as_of = last.segment.as_of;
-        let is_clean = before.segment.as_of <= as_of
-            && before.unnoted.is_none()
-            && before.changed.iter().all(|(_, at)| *at > as_of);
-        if !is_small || !is_clean || !before.segment.is_like(&last.segment) {
+        if !before.is_of(last.segment.as_of) || !before.segment.can_join(&last.segment) {
             return;
         }
         let Ok(joined) = before.segment.joined(&last.segment) else { return };
@@ -437,16 +419,26 @@ impl State {
             before.memory.resize(joined.bytes());
             before.segment = Arc::new(joined);
             before.end = last.end;
-            before.changed.extend(last.changed);
-            before.unnoted = last.unnoted;
+            inherit(slice::from_mut(before), last.delta);
         }
     }
 }
 
 /// Notes a change in its segment.
-fn note(held: &mut [Held], change: Change) {
-    let place = held.partition_point(|held| held.end <= change.0);
+fn note(held: &mut [Held], key: Bytes, span: Span) {
+    let place = held.partition_point(|held| held.end <= key);
     if let Some(held) = held.get_mut(place) {
-        held.note(change);
+        held.note(key, span);
+    }
+}
+
+/// Segments that take the place of another one take over what they lack of its changes.
+fn inherit(heirs: &mut [Held], delta: Delta) {
+    let (noted, unnoted) = delta.into_parts();
+    noted.into_iter().for_each(|(key, span)| note(heirs, key, span));
+    for heir in heirs {
+        if let Some(span) = unnoted.and_then(|span| span.behind(heir.segment.as_of)) {
+            heir.delta.note_any(span);
+        }
     }
 }

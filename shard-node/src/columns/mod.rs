@@ -20,6 +20,9 @@ mod changes;
 /// The copy of one table.
 mod copy;
 
+/// What a segment lacks.
+mod delta;
+
 /// Reading a table by way of its copy.
 mod scan;
 
@@ -28,6 +31,9 @@ mod saved;
 
 /// Rows as arrays.
 mod segment;
+
+/// Bringing copies up to date between scans.
+mod upkeep;
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +50,7 @@ use std::{
 };
 
 use cortex_shard_api::{
-    LogIndex, ShardId, SqlType, StorageId,
+    LogIndex, ShardError, ShardId, SqlType, StorageId,
     client::{Access, ScanSpec},
     columns::ColumnCopyStatus,
     key,
@@ -52,7 +58,7 @@ use cortex_shard_api::{
 use parking_lot::RwLock;
 
 use self::copy::{ColumnCopy, Shape};
-pub(crate) use self::{changes::Feed, scan::CopyScan};
+pub(crate) use self::{changes::Feed, scan::CopyScan, upkeep::Upkeep};
 use crate::{core::Core, storage::KeyRange, txn::snapshot::ReadView};
 
 /// Of a table with fewer rows a copy saves less than it costs to keep.
@@ -66,13 +72,15 @@ const IDLE_MIN: Duration = if cfg!(test) { Duration::ZERO } else { Duration::fro
 pub struct ColumnConfig {
     /// Memory of all copies together; 0: there are none.
     pub memory_bytes: usize,
-    /// Tables with fewer rows have no copy.
+    /// Tables with fewer rows have no copy, and ranges of keys with fewer are read as rows.
     pub rows_min: u64,
+    /// Copies follow their tables between scans, too.
+    pub has_upkeep: bool,
 }
 
 impl Default for ColumnConfig {
     fn default() -> ColumnConfig {
-        ColumnConfig { memory_bytes: 256 << 20, rows_min: ROWS_MIN }
+        ColumnConfig { memory_bytes: 256 << 20, rows_min: ROWS_MIN, has_upkeep: true }
     }
 }
 
@@ -111,28 +119,12 @@ impl ColumnCopies {
         let view = ReadView::of_state(core.published.load_full());
         let applied = view.applied();
         for copy in copies.copies.read().values() {
-            let Some((table, columns)) = copy.kept() else { continue };
-            let Some(shape) = Shape::of(&table) else { continue };
-            let budget =
-                Budget { copies: copies.clone(), memory_bytes: copies.config.memory_bytes };
-            let spec = ScanSpec {
-                table,
-                columns: columns.clone(),
-                with_identity: false,
-                access: Access::Full,
-                limit: None,
-                batch_rows: 0,
+            let Some(wanted) = copy.wanted() else { continue };
+            let refreshed = match upkeep::refresh(core, copy, wanted, view.clone(), || true) {
+                // Nobody will ask for these columns again.
+                Err(ShardError::StaleEpoch { .. }) => continue,
+                refreshed => refreshed.map_err(|error| io::Error::other(error.to_string())),
             };
-            let scan = CopyScan::new(
-                copy.clone(),
-                shape,
-                columns.into(),
-                budget,
-                view.clone(),
-                &spec,
-                core.id,
-            );
-            let refreshed = scan.refresh().map_err(|error| io::Error::other(error.to_string()));
             let saved =
                 refreshed.and_then(|()| saved::save(&copies.directory, core.id, copy, applied));
             if let Err(error) = saved {
@@ -157,8 +149,9 @@ impl ColumnCopies {
     ) -> Option<CopyScan> {
         let copies = &core.columns;
         let memory_bytes = memory_bytes.unwrap_or(copies.config.memory_bytes);
-        let is_whole = matches!(spec.access, Access::Full) && spec.limit.is_none();
-        if !is_whole || memory_bytes == 0 || spec.columns.iter().any(|at| may_fail(spec, *at)) {
+        let is_long =
+            matches!(spec.access, Access::Full | Access::KeyRanges(_)) && spec.limit.is_none();
+        if !is_long || memory_bytes == 0 || spec.columns.iter().any(|at| may_fail(spec, *at)) {
             return None;
         }
         let storage = spec.table.storage;
@@ -175,6 +168,11 @@ impl ColumnCopies {
         let mut scan = CopyScan::new(copy, shape, columns, budget, view.clone(), spec, core.id);
         scan.copied = copied.clone();
         Some(scan)
+    }
+
+    /// `ColumnConfig::rows_min`
+    pub(crate) fn rows_min(&self) -> u64 {
+        self.config.rows_min
     }
 
     fn get(&self, core: &Core, storage: StorageId) -> Option<Arc<ColumnCopy>> {

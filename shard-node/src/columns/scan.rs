@@ -2,6 +2,7 @@
 
 use std::{
     collections::VecDeque,
+    ops::ControlFlow,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -17,8 +18,8 @@ use arrow::{
 use bytes::Bytes;
 use cortex_shard_api::{
     ShardError, ShardId, TableDescriptor,
-    client::{ScanSpec, StoredRow},
-    key::is_owned,
+    client::{Access, ScanSpec},
+    key::{is_owned, prefix_end},
     value::arrow::RowBatchBuilder,
 };
 
@@ -29,11 +30,11 @@ use super::{
     segment::{SEGMENT_ROWS, Segment},
 };
 use crate::{
-    storage::{KeyRange, StorageError, after, storage_error},
-    txn::snapshot::ReadView,
+    storage::{KeyRange, Keyspace, after, storage_error},
+    txn::snapshot::{ReadView, version_and_row},
 };
 
-/// Batches of all rows of a table, in key order.
+/// Batches of the rows of a table, all or those of some ranges of keys, in key order.
 pub(crate) struct CopyScan {
     copy: Arc<ColumnCopy>,
     shape: Shape,
@@ -42,7 +43,7 @@ pub(crate) struct CopyScan {
     columns: Arc<[usize]>,
     /// What this scan needs of them.
     needed: Arc<[usize]>,
-    /// The copy takes what it lacks.
+    /// The copy takes what it lacks. Never from a scan of ranges: it has no gaps.
     is_taken: bool,
     view: ReadView,
     shard: ShardId,
@@ -51,8 +52,12 @@ pub(crate) struct CopyScan {
     wanted: Vec<usize>,
     with_identity: bool,
     batch_rows: usize,
-    /// Where it goes on; `None` at the end.
+    /// Where it goes on in its range; `None` at the end of that.
     at: Option<Bytes>,
+    /// The end of the range, exclusive.
+    until: Bytes,
+    /// Those that follow.
+    ranges: std::vec::IntoIter<(Bytes, Bytes)>,
     ready: VecDeque<RecordBatch>,
     /// Counts rows that were there and not read.
     pub(super) copied: Arc<AtomicU64>,
@@ -68,14 +73,20 @@ impl CopyScan {
         spec: &ScanSpec,
         shard: ShardId,
     ) -> CopyScan {
+        let ranges = match &spec.access {
+            Access::KeyRanges(ranges) => ranges.clone(),
+            _ => Vec::from_iter(prefix_end(&copy.start).map(|end| (copy.start.clone(), end))),
+        };
         CopyScan {
-            at: Some(copy.start.clone()),
+            at: None,
+            until: Bytes::new(),
+            ranges: ranges.into_iter(),
             copy,
             shape,
             budget,
             columns,
             needed: needed(spec).into(),
-            is_taken: true,
+            is_taken: matches!(spec.access, Access::Full),
             view,
             shard,
             table: spec.table.clone(),
@@ -87,23 +98,30 @@ impl CopyScan {
         }
     }
 
-    /// Goes on by a segment.
-    fn step(&mut self, at: Bytes) -> Result<(), ShardError> {
-        let found = self.copy.find(&self.shape, &at, self.view.applied(), &self.needed);
-        self.take_found(found, at)
+    /// The key that it has come to, and what the copy has there; `None` at the end.
+    fn look(&mut self) -> Option<(Found, Bytes)> {
+        loop {
+            if let Some(at) = self.at.take().filter(|at| *at < self.until) {
+                let found = self.copy.find(&self.shape, &at, self.view.applied(), &self.needed);
+                return Some((found, at));
+            }
+            let (start, end) = self.ranges.next()?;
+            (self.at, self.until) = (Some(start), end);
+        }
     }
 
-    /// Brings what the copy has up to this scan's state.
-    pub(super) fn refresh(mut self) -> Result<(), ShardError> {
-        while let Some(at) = self.at.take() {
-            let found = self.copy.find(&self.shape, &at, self.view.applied(), &self.needed);
-            if matches!(found, Found::Nothing) {
-                break;
-            }
-            self.take_found(found, at)?;
-            self.ready.clear();
+    /// Brings the copy's next segment up to this scan's state; false when there is none.
+    /// `with_rest`: rows behind the copy's end become segments, too.
+    pub(super) fn refresh_next(&mut self, with_rest: bool) -> Result<bool, ShardError> {
+        match self.look() {
+            None => return Ok(false),
+            Some((Found::UpToDate { end, .. } | Found::TooNew { end }, _)) => self.at = Some(end),
+            Some((Found::Nothing, at)) if with_rest && self.is_taken => self.read_on(at)?,
+            Some((Found::Nothing, _)) => return Ok(false),
+            Some((found @ Found::Behind { .. }, at)) => self.take_found(found, at)?,
         }
-        Ok(())
+        self.ready.clear();
+        Ok(true)
     }
 
     fn take_found(&mut self, found: Found, at: Bytes) -> Result<(), ShardError> {
@@ -116,8 +134,11 @@ impl CopyScan {
             }
             Found::Behind { segment, start, end, changed } => {
                 let changed = changed.filter(|_| segment.has_columns(&self.needed));
-                let new = match &changed {
-                    Some(changed) => self.patch(&segment, &end, changed)?,
+                let patched = changed.as_ref().map(|changed| self.patch(&segment, changed));
+                let patched = patched.transpose()?.flatten();
+                let changed = changed.filter(|_| patched.is_some());
+                let new = match patched {
+                    Some(patched) => vec![(patched, end.clone())],
                     None => self.read_range(&columns, start, &end)?,
                 };
                 // They stay.
@@ -139,61 +160,60 @@ impl CopyScan {
                 self.at = Some(end);
             }
             Found::TooNew { end } => {
-                let needed = self.needed.clone();
+                let (needed, end) = (self.needed.clone(), end.min(self.until.clone()));
                 for (segment, _) in self.read_range(&needed, at.clone(), &end)? {
                     self.give(&segment, &at)?;
                 }
                 self.at = Some(end);
             }
-            Found::Nothing => self.read_on(at)?,
+            Found::Nothing => {
+                self.read_on(at)?;
+                // Who stops early has no use for the rest.
+                if self.at.is_none() {
+                    self.copy.want_rest();
+                }
+            }
         }
         Ok(())
     }
 
-    /// The segment as of this scan's state.
-    fn patch(
-        &self,
-        segment: &Segment,
-        end: &Bytes,
-        changed: &[Bytes],
-    ) -> Result<Vec<(Segment, Bytes)>, ShardError> {
-        let rows = changed.iter().filter_map(|key| self.view.committed_row(key).transpose());
-        let newer = self.read(segment.columns(), rows, changed.len())?.segment;
-        let pieces = segment.patched(changed, &newer).map_err(|it| self.engine_error(&it))?;
-        let in_place =
-            |(piece, next): (Segment, Option<Bytes>)| (piece, next.unwrap_or_else(|| end.clone()));
-        Ok(pieces.into_iter().map(in_place).collect())
+    /// The segment as of this scan's state; `None` if its rows are more than one can have.
+    fn patch(&self, segment: &Segment, changed: &[Bytes]) -> Result<Option<Segment>, ShardError> {
+        let mut builder = RowBatchBuilder::new(&self.table, segment.columns(), true, changed.len());
+        for key in changed {
+            let stored = self.view.committed().get(Keyspace::Rows, key);
+            if let Some(stored) = stored.map_err(|error| storage_error(self.shard, error))?
+                && !self.add(&mut builder, key, &stored)?
+            {
+                return Ok(None);
+            }
+        }
+        let newer = Segment::new(segment.columns().clone(), builder.finish()?, self.view.applied());
+        let patched = segment.patched(changed, &newer).map_err(|it| self.engine_error(&it))?;
+        Ok(Some(patched).filter(|patched| !patched.is_overgrown()))
     }
 
     /// All rows of a range of keys, at least one segment.
     fn read_range(
         &self,
         columns: &Arc<[usize]>,
-        start: Bytes,
+        mut start: Bytes,
         end: &Bytes,
     ) -> Result<Vec<(Segment, Bytes)>, ShardError> {
-        let range = KeyRange { start, end: Some(end.clone()) };
-        let mut rows = self.view.stored_rows(range, false);
         let mut segments = Vec::new();
-        loop {
-            let Read { segment, next } = self.read(columns, &mut rows, SEGMENT_ROWS)?;
-            // A full segment may have the last of them.
-            let next = next.filter(|next| next < end);
-            let is_last = next.is_none();
-            segments.push((segment, next.unwrap_or_else(|| end.clone())));
-            if is_last {
-                return Ok(segments);
-            }
+        while start < *end {
+            let Read { segment, next } = self.read(columns, start, end)?;
+            start = next.unwrap_or_else(|| end.clone());
+            segments.push((segment, start.clone()));
         }
+        Ok(segments)
     }
 
     /// The next rows behind the copy's end, which moves on with them.
     fn read_on(&mut self, at: Bytes) -> Result<(), ShardError> {
-        let end = KeyRange::prefix(&self.copy.start).end;
-        let mut rows = self.view.stored_rows(KeyRange { start: at.clone(), end }, false);
         // What nobody keeps has no more than is needed.
         let columns = if self.is_taken { &self.columns } else { &self.needed };
-        let Read { segment, next } = self.read(columns, &mut rows, SEGMENT_ROWS)?;
+        let Read { segment, next } = self.read(columns, at.clone(), &self.until)?;
         let segment = match self.is_taken {
             true => segment.compact().map_err(|error| self.engine_error(&error))?,
             false => segment,
@@ -211,36 +231,49 @@ impl CopyScan {
     }
 
     /// Takes rows until they are enough for a segment.
-    fn read(
-        &self,
-        columns: &Arc<[usize]>,
-        rows: impl IntoIterator<Item = Result<StoredRow, StorageError>>,
-        capacity: usize,
-    ) -> Result<Read, ShardError> {
-        let mut builder = RowBatchBuilder::new(&self.table, columns, true, capacity);
-        let mut next = None;
-        for (n_read, row) in rows.into_iter().enumerate() {
-            let row = row.map_err(|error| storage_error(self.shard, error))?;
-            if is_owned(&self.table, &row.key, self.shard) {
-                builder.push(&row.key, row.version, &row.value)?;
+    fn read(&self, columns: &Arc<[usize]>, start: Bytes, end: &Bytes) -> Result<Read, ShardError> {
+        let mut builder = RowBatchBuilder::new(&self.table, columns, true, SEGMENT_ROWS);
+        let mut next = Ok(None);
+        let mut take = |key: &[u8], stored: &[u8]| match self.add(&mut builder, key, stored) {
+            Ok(true) => ControlFlow::Continue(()),
+            added => {
+                next = added.map(|_| Some(after(key)));
+                ControlFlow::Break(())
             }
-            // Wide rows make short segments.
-            let is_wide = n_read.is_multiple_of(64) && builder.is_full();
-            if builder.len() >= SEGMENT_ROWS || is_wide {
-                next = Some(after(&row.key));
-                break;
-            }
-        }
+        };
+        // A transaction that has written to the table does not come here.
+        let range = KeyRange { start, end: Some(end.clone()) };
+        let visited = self.view.committed().visit(Keyspace::Rows, range, &mut take);
+        visited.map_err(|error| storage_error(self.shard, error))?;
+        let next = next?;
         let segment = Segment::new(columns.clone(), builder.finish()?, self.view.applied());
         Ok(Read { segment, next })
     }
 
-    /// Hands out a segment's rows from a key on; how many.
+    /// Adds a row, if it is this shard's; whether a segment has room for another one.
+    #[inline]
+    fn add(
+        &self,
+        builder: &mut RowBatchBuilder,
+        key: &[u8],
+        stored: &[u8],
+    ) -> Result<bool, ShardError> {
+        if is_owned(&self.table, key, self.shard) {
+            let (version, row) =
+                version_and_row(stored).map_err(|it| storage_error(self.shard, it))?;
+            builder.push(key, version, row)?;
+        }
+        // Wide rows make short segments.
+        Ok(builder.len() < SEGMENT_ROWS && !builder.is_full())
+    }
+
+    /// Hands out a segment's rows from a key to the end of the range; how many.
     fn give(&mut self, segment: &Segment, from: &Bytes) -> Result<u64, ShardError> {
-        let batch = segment.select(&self.wanted, self.with_identity, from);
+        let rows = segment.rows(from, &self.until);
+        let batch = segment.select(&self.wanted, self.with_identity, &rows);
         let mut batch = batch.map_err(|error| self.engine_error(&error))?;
         if let Some(expires) = self.table.ttl {
-            let ends = segment.select(&[expires], false, from);
+            let ends = segment.select(&[expires], false, &rows);
             let ends = ends.map_err(|error| self.engine_error(&error))?;
             if let Some(lives) = lives(&ends, self.view.at_micros()) {
                 batch = filter_record_batch(&batch, &lives).map_err(|it| self.engine_error(&it))?;
@@ -266,9 +299,9 @@ impl Iterator for CopyScan {
             if let Some(batch) = self.ready.pop_front() {
                 return Some(Ok(batch));
             }
-            let at = self.at.take()?;
-            if let Err(error) = self.step(at) {
-                self.at = None;
+            let (found, at) = self.look()?;
+            if let Err(error) = self.take_found(found, at) {
+                (self.at, self.ranges) = Default::default();
                 return Some(Err(error));
             }
         }

@@ -1,15 +1,15 @@
 //! A piece of a table as arrays.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use arrow::{
-    array::{Array, BinaryArray},
-    compute::{concat_batches, interleave_record_batch},
+    array::{Array, ArrayRef, BinaryArray, UInt64Array},
+    compute::{concat, concat_batches, take},
     error::ArrowError,
     record_batch::{RecordBatch, RecordBatchOptions},
 };
 use bytes::Bytes;
-use cortex_shard_api::LogIndex;
+use cortex_shard_api::{LogIndex, value::arrow::BATCH_BYTES_MAX};
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 
 /// Rows of a segment when it is made. It grows to twice as many before it is divided.
@@ -25,6 +25,9 @@ pub(super) struct Segment {
     /// Memory that the arrays take. Those of a file share one allocation.
     bytes: usize,
 }
+
+/// Rows of a segment that stay, and the one of its newer rows that follows them.
+type Run = (Range<usize>, Option<usize>);
 
 impl Segment {
     pub(super) fn new(columns: Arc<[usize]>, batch: RecordBatch, as_of: LogIndex) -> Segment {
@@ -59,7 +62,7 @@ impl Segment {
 
     /// Empty if there are no rows.
     pub(super) fn last_key(&self) -> &[u8] {
-        self.len().checked_sub(1).map_or(&[], |last| self.key(last))
+        self.len().checked_sub(1).map_or(&[], self.keys())
     }
 
     pub(super) fn has_columns(&self, wanted: &[usize]) -> bool {
@@ -67,39 +70,54 @@ impl Segment {
     }
 
     /// Whether both can become one.
-    pub(super) fn is_like(&self, other: &Segment) -> bool {
+    pub(super) fn can_join(&self, other: &Segment) -> bool {
         self.columns == other.columns
+            && self.len() + other.len() <= SEGMENT_ROWS
+            && self.bytes + other.bytes <= BATCH_BYTES_MAX
     }
 
-    fn key(&self, row: usize) -> &[u8] {
+    /// Whether it has grown so much that it is to be divided.
+    pub(super) fn is_overgrown(&self) -> bool {
+        self.len() > 2 * SEGMENT_ROWS || self.bytes > 2 * BATCH_BYTES_MAX
+    }
+
+    /// The key of a row; empty behind the last one.
+    fn keys<'a>(&'a self) -> impl Fn(usize) -> &'a [u8] {
         let keys = self.batch.columns().get(self.columns.len());
         let keys = keys.and_then(|keys| keys.as_any().downcast_ref::<BinaryArray>());
-        keys.filter(|keys| row < keys.len()).map_or(&[], |keys| keys.value(row))
+        move |row| keys.filter(|keys| row < keys.len()).map_or(&[], |keys| keys.value(row))
     }
 
     /// The first row from `from` on whose key is not below this one.
     fn position(&self, from: usize, key: &[u8]) -> usize {
+        let key_of = self.keys();
         let (mut low, mut high) = (from, self.len());
         // Keys are asked for in their order: the next one is often near.
         let mut step = 1;
-        while low + step < high && self.key(low + step) < key {
+        while low + step < high && key_of(low + step) < key {
             low += step;
             step *= 2;
         }
         high = high.min(low + step + 1);
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.key(middle) < key { low = middle + 1 } else { high = middle }
+            if key_of(middle) < key { low = middle + 1 } else { high = middle }
         }
         low
     }
 
-    /// Columns of the rows from a key on, then keys and versions if they are wanted.
+    /// The rows with keys from `from` to before `until`.
+    pub(super) fn rows(&self, from: &[u8], until: &[u8]) -> Range<usize> {
+        let start = self.position(0, from);
+        start..if self.last_key() < until { self.len() } else { self.position(start, until) }
+    }
+
+    /// Columns of some rows, then keys and versions if they are wanted.
     pub(super) fn select(
         &self,
         columns: &[usize],
         with_identity: bool,
-        from: &[u8],
+        rows: &Range<usize>,
     ) -> Result<RecordBatch, ArrowError> {
         let position = |column: &usize| {
             self.columns.binary_search(column).map_err(|_| {
@@ -111,48 +129,54 @@ impl Segment {
             positions.extend([self.columns.len(), self.columns.len() + 1]);
         }
         let batch = self.batch.project(&positions)?;
-        let start = self.position(0, from);
-        Ok(if start == 0 { batch } else { batch.slice(start, batch.num_rows() - start) })
+        Ok(if rows.len() == self.len() { batch } else { batch.slice(rows.start, rows.len()) })
     }
 
-    /// The rows with those of other keys, as of a later state: `changed` are the keys that have changed since, ascending, and
-    /// `newer` has their rows. Each piece comes with the first key of the next.
+    /// The same range as of a later state: `changed` are the keys that have changed since,
+    /// ascending, and `newer` has their rows. Columns that are as they were are not copied.
     pub(super) fn patched(
         &self,
         changed: &[Bytes],
         newer: &Segment,
-    ) -> Result<Vec<(Segment, Option<Bytes>)>, ArrowError> {
-        let mut rows: Vec<(usize, usize)> = Vec::with_capacity(self.len() + newer.len());
-        let (mut at, mut at_newer) = (0, 0);
+    ) -> Result<Segment, ArrowError> {
+        let (runs, updated) = self.runs(changed, newer);
+        let patch = |(old, new): (&ArrayRef, &ArrayRef)| {
+            // Arrow compares the bytes of values, so -0 is not taken for 0.
+            if let Some(updated) = &updated
+                && take(old, updated, None)?.to_data() == new.to_data()
+            {
+                return Ok(old.clone());
+            }
+            let mut pieces = Vec::with_capacity(2 * runs.len());
+            for (kept, next) in &runs {
+                pieces.push(old.slice(kept.start, kept.len()));
+                pieces.extend(next.map(|row| new.slice(row, 1)));
+            }
+            concat(&pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>())
+        };
+        let columns = self.batch.columns().iter().zip(newer.batch.columns()).map(patch);
+        let batch = RecordBatch::try_new(self.batch.schema(), columns.collect::<Result<_, _>>()?)?;
+        Ok(Segment::new(self.columns.clone(), batch, newer.as_of))
+    }
+
+    /// How its rows and the newer ones follow each other. If no row has come or gone: also the
+    /// places that the newer ones take.
+    fn runs(&self, changed: &[Bytes], newer: &Segment) -> (Vec<Run>, Option<UInt64Array>) {
+        let (old_key, new_key) = (self.keys(), newer.keys());
+        let mut runs = Vec::with_capacity(changed.len() + 1);
+        let mut updated = Vec::with_capacity(newer.len());
+        let (mut at, mut at_newer, mut has_same_keys) = (0, 0, true);
         for key in changed {
             let place = self.position(at, key);
-            rows.extend((at..place).map(|row| (0, row)));
-            at = if place < self.len() && self.key(place) == key { place + 1 } else { place };
-            if at_newer < newer.len() && newer.key(at_newer) == key {
-                rows.push((1, at_newer));
-                at_newer += 1;
-            }
+            let (was_there, is_there) = (old_key(place) == key, new_key(at_newer) == key);
+            runs.push((at..place, is_there.then_some(at_newer)));
+            updated.extend(is_there.then_some(place as u64));
+            has_same_keys &= was_there == is_there;
+            at = place + usize::from(was_there);
+            at_newer += usize::from(is_there);
         }
-        rows.extend((at..self.len()).map(|row| (0, row)));
-        let n_pieces =
-            if rows.len() > 2 * SEGMENT_ROWS { rows.len().div_ceil(SEGMENT_ROWS) } else { 1 };
-        let n_rows = rows.len().div_ceil(n_pieces).max(1);
-        let mut pieces = Vec::with_capacity(n_pieces);
-        let mut start = 0;
-        loop {
-            let end = (start + n_rows).min(rows.len());
-            let sources = [&self.batch, &newer.batch];
-            let batch = interleave_record_batch(&sources, &rows[start..end])?;
-            let next = rows.get(end).map(|(source, row)| {
-                Bytes::copy_from_slice(if *source == 0 { self.key(*row) } else { newer.key(*row) })
-            });
-            let is_last = next.is_none();
-            pieces.push((Segment::new(self.columns.clone(), batch, newer.as_of), next));
-            if is_last {
-                return Ok(pieces);
-            }
-            start = end;
-        }
+        runs.push((at..self.len(), None));
+        (runs, has_same_keys.then(|| updated.into()))
     }
 
     /// This one and that behind it.

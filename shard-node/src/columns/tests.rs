@@ -1,31 +1,40 @@
 //! Scans by way of copies against scans of rows: the same rows in the same order, whatever was written meanwhile.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
 };
 
 use arrow::{compute::concat_batches, record_batch::RecordBatch};
 use cortex_shard_api::{
-    Datum, ShardId, SnapshotId, SqlType, TableDescriptor,
+    Datum, Oid, ShardId, SnapshotId, SqlType, TableDescriptor,
     client::{Access, RequestContext, ScanSource, ScanSpec, ShardClient, WriteOp},
+    descriptor::{Placement, SLOTS, SlotMap},
     expr::ScalarExpr,
-    value::arrow::RowBatchBuilder,
+    key::is_owned,
+    value::arrow::{BATCH_BYTES_MAX, RowBatchBuilder},
 };
+use futures::TryStreamExt;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::{ColumnConfig, ColumnCopies, CopyScan};
+use super::{ColumnConfig, ColumnCopies, CopyScan, upkeep};
 use crate::{
     Shard, ShardConfig, StorageKind, scan,
     scan::ShardScan,
-    tests::{column, insert, key_of, scan_spec, table, write},
+    tests::{column, insert, key_of, scan_spec, seeds_of, table, write},
     txn::snapshot::ReadView,
 };
 
 const IDS: i32 = 1500;
 
 fn open(directory: &std::path::Path, memory_bytes: usize) -> Arc<Shard> {
-    let columns = ColumnConfig { memory_bytes, rows_min: 0 };
+    open_with(directory, ColumnConfig { memory_bytes, rows_min: 0, has_upkeep: false })
+}
+
+fn open_with(directory: &std::path::Path, columns: ColumnConfig) -> Arc<Shard> {
     let config = ShardConfig {
         columns,
         storage: StorageKind::Memory,
@@ -105,24 +114,73 @@ fn random_spec(t: &Arc<TableDescriptor>, rng: &mut StdRng) -> ScanSpec {
     let columns = (0..t.columns.len()).filter(|_| rng.random_bool(0.5)).collect();
     let batch_rows = rng.random_range(1..100);
     let with_identity = rng.random_bool(0.3);
-    ScanSpec { columns, with_identity, batch_rows, ..scan_spec(t, Access::Full) }
+    let access = if rng.random_bool(0.7) { Access::Full } else { random_ranges(t, rng) };
+    ScanSpec { columns, with_identity, batch_rows, ..scan_spec(t, access) }
+}
+
+fn random_ranges(t: &TableDescriptor, rng: &mut StdRng) -> Access {
+    let n_keys = 2 * rng.random_range(1..5);
+    let mut keys: Vec<_> = (0..n_keys).map(|_| key_of(t, rng.random_range(0..IDS))).collect();
+    keys.sort();
+    Access::KeyRanges(keys.chunks(2).map(|ends| (ends[0].clone(), ends[1].clone())).collect())
+}
+
+/// The table after a move: other slots than before are another shard's, and their rows still here.
+fn moved(t: &TableDescriptor, rng: &mut StdRng) -> TableDescriptor {
+    let owner = (0..SLOTS).map(|_| ShardId(if rng.random_bool(0.9) { 1 } else { 2 })).collect();
+    let map = Arc::new(SlotMap { group: Oid(7), epoch: t.epoch() + 1, owner });
+    TableDescriptor { placement: Placement::Hash { key: vec![0], map }, ..t.clone() }
+}
+
+fn update(t: &TableDescriptor, id: i32, column: usize, value: Datum) -> WriteOp {
+    WriteOp::UpdateByKey {
+        key: key_of(t, id),
+        predicate: None,
+        assignments: vec![(column, ScalarExpr::literal(value, t.columns[column].ty.ty))],
+        parameters: Arc::from([]),
+    }
+}
+
+/// Rows without a text that never expire.
+async fn fill(shard: &Shard, t: &Arc<TableDescriptor>, ids: std::ops::Range<i32>) {
+    let rows = ids.map(|id| vec![Datum::Int4(id), Datum::Int4(id), Datum::Null, Datum::Null]);
+    write(shard, RequestContext::default(), t, insert(rows.collect())).await.expect("rows");
+}
+
+fn newest(shard: &Shard) -> ReadView {
+    shard.view(&context(0, None)).expect("a view")
+}
+
+/// Compares a whole scan with the rows; how many of them it did not read.
+fn scan_all(shard: &Shard, view: &ReadView, t: &Arc<TableDescriptor>) -> u64 {
+    Running::begin(shard, view, &scan_spec(t, Access::Full)).expect("a copy").finish()
+}
+
+fn source(shard: &Shard) -> ShardScan {
+    ShardScan {
+        view: newest(shard),
+        shard: shard.core.id,
+        fences: shard.core.fences.clone(),
+        dropped: shard.core.dropped.clone(),
+        core: Arc::downgrade(&shard.core),
+        column_memory: None,
+    }
 }
 
 async fn random_write(shard: &Shard, t: &Arc<TableDescriptor>, rng: &mut StdRng) {
     let auto = RequestContext::default();
-    let id = rng.random_range(0..IDS);
+    // A few rows change again and again.
+    let id = if rng.random_bool(0.3) { rng.random_range(0..2) } else { rng.random_range(0..IDS) };
     let op = match rng.random_range(0..10) {
         0..4 => {
             let n = *[1, 1, 10, 200].choose(rng).expect("there are some");
-            let ids = id..id + n;
+            let ids = (id..id + n).filter(|id| is_owned(t, &key_of(t, *id), ShardId(1)));
             insert(ids.map(|id| row(id, rng)).collect())
         }
-        4..8 => WriteOp::UpdateByKey {
-            key: key_of(t, id),
-            predicate: None,
-            assignments: vec![(1, ScalarExpr::literal(Datum::Int4(77), SqlType::Int4))],
-            parameters: Arc::from([]),
-        },
+        4..8 => {
+            let column = rng.random_range(1..4);
+            update(t, id, column, row(id, rng).swap_remove(column))
+        }
         _ => {
             WriteOp::DeleteByKey { key: key_of(t, id), predicate: None, parameters: Arc::from([]) }
         }
@@ -135,7 +193,8 @@ async fn run(seed: u64, memory_bytes: usize, steps: usize) {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), memory_bytes);
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut t = Arc::new(t());
+    let is_sharded = seed % 2 == 1;
+    let mut t = Arc::new(if is_sharded { moved(&t(), &mut rng) } else { t() });
     let mut running: Vec<Running> = Vec::new();
     let mut snapshots: Vec<SnapshotId> = Vec::new();
     let mut by_columns = 0;
@@ -162,6 +221,18 @@ async fn run(seed: u64, memory_bytes: usize, steps: usize) {
                 let view = shard.view(&context(0, None)).expect("a view");
                 let spec = scan_spec(&next, Access::Full);
                 Running::begin(&shard, &view, &spec).map(Running::finish);
+            }
+            14 if is_sharded && rng.random_bool(0.2) => t = Arc::new(moved(&t, &mut rng)),
+            14 => {
+                let copy = shard.core.columns.copies.read().get(&t.storage).cloned();
+                let Some((wanted, copy)) = copy.and_then(|it| Some((it.wanted()?, it))) else {
+                    continue;
+                };
+                // No fence tells this shard that the table was altered.
+                if Arc::ptr_eq(&wanted.table, &t) {
+                    upkeep::refresh(&shard.core, &copy, wanted, newest(&shard), || true)
+                        .expect("rows");
+                }
             }
             15..17 if !running.is_empty() => {
                 let at = rng.random_range(0..running.len());
@@ -206,12 +277,111 @@ async fn copies_that_lack_memory_show_the_same() {
 }
 
 #[tokio::test]
+#[ignore = "the nightly length of the same: CORTEX_COLUMN_SEEDS=from..to"]
+async fn copies_show_what_the_rows_say_over_many_seeds() {
+    for seed in seeds_of("CORTEX_COLUMN_SEEDS", 100..5100) {
+        println!("seed {seed}");
+        run(seed, if seed % 5 == 0 { 40_000 } else { 1 << 30 }, 400).await;
+    }
+}
+
+/// A scan of a state between two changes of a key must not make the copy forget the second one.
+#[tokio::test]
+async fn a_late_scan_leaves_the_later_changes_of_a_key() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open(directory.path(), 1 << 30);
+    let t = Arc::new(t());
+    fill(&shard, &t, 0..10).await;
+    scan_all(&shard, &newest(&shard), &t);
+    let set =
+        |id, v| write(&shard, RequestContext::default(), &t, update(&t, id, 1, Datum::Int4(v)));
+    set(1, 100).await.expect("a change");
+    let between = newest(&shard);
+    set(1, 200).await.expect("a change");
+    for v in 0..20 {
+        set(2, v).await.expect("a change");
+    }
+    scan_all(&shard, &between, &t);
+    scan_all(&shard, &newest(&shard), &t);
+}
+
+#[tokio::test]
+async fn changed_rows_that_fill_more_than_a_batch_all_stay() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open(directory.path(), 1 << 30);
+    let t = Arc::new(t());
+    fill(&shard, &t, 0..10).await;
+    scan_all(&shard, &newest(&shard), &t);
+    for id in 0..7 {
+        let long = Datum::Text("x".repeat(BATCH_BYTES_MAX / 5).into());
+        write(&shard, RequestContext::default(), &t, update(&t, id, 2, long))
+            .await
+            .expect("a text");
+    }
+    let spec = scan_spec(&t, Access::Full);
+    for column_memory in [None, Some(0)] {
+        let batches = ShardScan { column_memory, ..source(&shard) }.scan(&spec).expect("a scan");
+        let lengths: Vec<_> = batches.map_ok(|it| it.num_rows()).try_collect().await.expect("rows");
+        assert_eq!(lengths, [6, 4]);
+    }
+}
+
+#[tokio::test]
+async fn copies_follow_their_tables_between_scans() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open_with(directory.path(), ColumnConfig { rows_min: 0, ..Default::default() });
+    let t = Arc::new(t());
+    fill(&shard, &t, 0..1000).await;
+    scan_all(&shard, &newest(&shard), &t);
+    let change = update(&t, 5, 1, Datum::Null);
+    write(&shard, RequestContext::default(), &t, change).await.expect("a change");
+    fill(&shard, &t, 1000..1100).await;
+    await_copy(&shard, 1100).await;
+    assert_eq!(scan_all(&shard, &newest(&shard), &t), 1100);
+}
+
+/// Until the copy has so many rows and lacks no change.
+async fn await_copy(shard: &Shard, n_rows: u64) {
+    let status = || shard.core.columns.status(&shard.core);
+    let since = Instant::now();
+    while status().first().is_none_or(|copy| (copy.rows, copy.rows_changed) != (n_rows, 0)) {
+        assert!(since.elapsed() < Duration::from_secs(60), "{:?}", status());
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn long_ranges_of_keys_go_on_in_columns() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open_with(directory.path(), ColumnConfig { rows_min: 100, ..Default::default() });
+    let t = Arc::new(t());
+    fill(&shard, &t, 0..1000).await;
+    let scan = async |ids: &[(i32, i32)]| {
+        let ranges = ids.iter().map(|(from, to)| (key_of(&t, *from), key_of(&t, *to)));
+        let spec =
+            ScanSpec { batch_rows: 50, ..scan_spec(&t, Access::KeyRanges(ranges.collect())) };
+        let copied = Arc::default();
+        let batches = source(&shard).scan_counted(&spec, &copied).expect("a scan");
+        let batches: Vec<_> = batches.try_collect().await.expect("rows");
+        let expected = by_rows(&shard, &newest(&shard), &spec);
+        assert_eq!(concat_batches(expected.schema_ref(), &batches).expect("one schema"), expected);
+        copied.load(Ordering::Relaxed)
+    };
+    let points: Vec<_> = (0..400).map(|id| (2 * id, 2 * id + 1)).collect();
+    assert_eq!((scan(&[(0, 99)]).await, scan(&points).await), (0, 0));
+    assert!(!shard.core.columns.feed().has_followers());
+    let long = [(10, 80), (300, 700), (900, 2000)];
+    scan(&long).await;
+    await_copy(&shard, 1000).await;
+    assert_eq!(scan(&long).await, 570 - 100);
+}
+
+#[tokio::test]
 async fn second_scans_read_no_rows() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), 1 << 30);
     let t = Arc::new(t());
-    let rows = (0..1000).map(|id| vec![Datum::Int4(id), Datum::Int4(id), Datum::Null, Datum::Null]);
-    write(&shard, RequestContext::default(), &t, insert(rows.collect())).await.expect("rows");
+    fill(&shard, &t, 0..1000).await;
     let spec = scan_spec(&t, Access::Full);
     let view = || shard.view(&context(0, None)).expect("a view");
     let scan = || Running::begin(&shard, &view(), &spec).expect("a copy").finish();
@@ -229,7 +399,6 @@ async fn second_scans_read_no_rows() {
     assert_eq!(shard.core.columns.bytes.load(Ordering::Relaxed), 0);
 }
 
-/// The sequencer tells of changes while scans are anywhere in the copy.
 #[tokio::test]
 async fn columns_that_come_later_take_no_more_memory() {
     let mut bytes = Vec::new();
@@ -250,6 +419,7 @@ async fn columns_that_come_later_take_no_more_memory() {
     assert_eq!(bytes[0], bytes[1]);
 }
 
+/// The sequencer tells of changes while scans are anywhere in the copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn scans_beside_a_writer_show_what_the_rows_say() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -288,15 +458,7 @@ async fn whole_scans_alone_make_copies() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), 1 << 30);
     let t = Arc::new(t());
-    let view = shard.view(&context(0, None)).expect("a view");
-    let source = ShardScan {
-        view,
-        shard: shard.core.id,
-        fences: shard.core.fences.clone(),
-        dropped: shard.core.dropped.clone(),
-        core: Arc::downgrade(&shard.core),
-        column_memory: None,
-    };
+    let source = source(&shard);
     let first = ScanSpec { limit: Some(1), ..scan_spec(&t, Access::Full) };
     drop(source.scan(&first).expect("a scan"));
     assert!(!shard.core.columns.feed().has_followers());
@@ -306,7 +468,7 @@ async fn whole_scans_alone_make_copies() {
 
 /// Opens a shard that keeps its state.
 fn reopen(directory: &std::path::Path) -> Arc<Shard> {
-    let columns = ColumnConfig { memory_bytes: 1 << 30, rows_min: 0 };
+    let columns = ColumnConfig { memory_bytes: 1 << 30, rows_min: 0, has_upkeep: false };
     let config = ShardConfig { columns, ..ShardConfig::new(ShardId(1), directory) };
     Shard::open(config).expect("the shard opens").0
 }
@@ -321,8 +483,7 @@ async fn a_start_goes_on_with_the_columns_of_the_last_stop() {
         Running::begin(shard, &view, &spec).expect("a copy").finish()
     };
     let shard = reopen(directory.path());
-    let rows = (0..1000).map(|id| vec![Datum::Int4(id), Datum::Int4(id), Datum::Null, Datum::Null]);
-    write(&shard, RequestContext::default(), &t, insert(rows.collect())).await.expect("rows");
+    fill(&shard, &t, 0..1000).await;
     assert_eq!(scan(&shard), 0);
     // What changes before the stop is in the file, and what changes behind the start is not.
     let delete = |id| {

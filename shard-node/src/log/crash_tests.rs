@@ -323,10 +323,7 @@ fn segments_outlive_the_metadata_that_does_without_them() {
 
 /// The seeds of a night.
 pub(super) fn many_seeds() -> std::ops::Range<u64> {
-    let seeds = std::env::var("CORTEX_LOG_SEEDS").unwrap_or_default();
-    let (from, to) = seeds.split_once("..").unwrap_or(("1000", "11000"));
-    let parse = |text: &str| text.parse().expect("CORTEX_LOG_SEEDS is from..to");
-    parse(from)..parse(to)
+    crate::tests::seeds_of("CORTEX_LOG_SEEDS", 1000..11_000)
 }
 
 #[test]

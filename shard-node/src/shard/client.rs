@@ -373,6 +373,18 @@ impl ShardClient for Shard {
         }
         let mut locked = Vec::with_capacity(request.rows.len());
         for (key, seen) in &request.rows {
+            let unchanged = || {
+                let row = self.live_view(&txn, context).row(&request.table, key);
+                let row = row.map_err(|error| self.core.storage_error(error))?;
+                Ok::<_, ShardError>(row.filter(|row| row.version == *seen))
+            };
+            // Somebody has had it since the statement began. A lock would only be in the way of
+            // the worker that has taken this job.
+            if matches!(request.wait, WaitPolicy::SkipLocked) && unchanged()?.is_none() {
+                self.core.fences.check_now(self.core.id, &request.table)?;
+                locked.push(LockedRow::Skipped);
+                continue;
+            }
             let lock = LockRequest {
                 txn: txn.id,
                 mode: request.lock.into(),
@@ -388,11 +400,7 @@ impl ShardClient for Shard {
             }
             self.core.locks.check_doomed(id)?;
             self.core.fences.check_now(self.core.id, &request.table)?;
-            let row = self.live_view(&txn, context).row(&request.table, key);
-            locked.push(match row.map_err(|error| self.core.storage_error(error))? {
-                Some(row) if row.version == *seen => LockedRow::Same(row),
-                Some(_) | None => LockedRow::Changed,
-            });
+            locked.push(unchanged()?.map_or(LockedRow::Changed, LockedRow::Same));
         }
         self.core.check_readable()?;
         Ok(locked)

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 
 use super::{
     Ahead, Entries, FlushToken, KEY_BYTES_MAX, KeyRange, Keyspace, Op, Storage, StorageError,
-    StorageSnapshot, Versions, hot_keys::HotKeys,
+    StorageSnapshot, Versions, Visitor, hot_keys::HotKeys,
 };
 
 /// Background threads for flushes and compactions of one shard. The first only flushes, and puts
@@ -356,6 +356,21 @@ struct DiskSnapshot {
 }
 
 impl DiskSnapshot {
+    fn iterator(&self, keyspace: Keyspace, range: KeyRange) -> fjall::Iter {
+        let keyspace = self.keyspace(keyspace);
+        // No stored key is between a bound that is too long and its beginning.
+        let start = match range.start {
+            start if start.len() > KEY_BYTES_MAX => Bound::Excluded(start.slice(..KEY_BYTES_MAX)),
+            start => Bound::Included(start),
+        };
+        let end = match range.end {
+            Some(end) if end.len() > KEY_BYTES_MAX => Bound::Included(end.slice(..KEY_BYTES_MAX)),
+            Some(end) => Bound::Excluded(end),
+            None => Bound::Unbounded,
+        };
+        self.snapshot.range(keyspace, (start, end))
+    }
+
     fn keyspace(&self, keyspace: Keyspace) -> &fjall::Keyspace {
         match keyspace {
             Keyspace::Rows => &self.keyspaces[0],
@@ -378,23 +393,30 @@ impl StorageSnapshot for DiskSnapshot {
         if range.is_empty() {
             return Box::new(std::iter::empty());
         }
-        let keyspace = self.keyspace(keyspace);
-        // No stored key is between a bound that is too long and its beginning.
-        let start = match range.start {
-            start if start.len() > KEY_BYTES_MAX => Bound::Excluded(start.slice(..KEY_BYTES_MAX)),
-            start => Bound::Included(start),
-        };
-        let end = match range.end {
-            Some(end) if end.len() > KEY_BYTES_MAX => Bound::Included(end.slice(..KEY_BYTES_MAX)),
-            Some(end) => Bound::Excluded(end),
-            None => Bound::Unbounded,
-        };
-        let iterator = self.snapshot.range(keyspace, (start, end));
+        let iterator = self.iterator(keyspace, range);
         let read = |guard: fjall::Guard| {
             let (key, value) = guard.into_inner()?;
             Ok((Bytes::from(key), Bytes::from(value)))
         };
         if reverse { Box::new(iterator.rev().map(read)) } else { Box::new(iterator.map(read)) }
+    }
+
+    fn visit(
+        &self,
+        keyspace: Keyspace,
+        range: KeyRange,
+        visitor: Visitor<'_>,
+    ) -> Result<(), StorageError> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        for guard in self.iterator(keyspace, range) {
+            let (key, value) = &guard.into_inner()?;
+            if visitor(key, value).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -18,6 +18,7 @@ pub(crate) mod mirror;
 
 use std::{
     io::{self, ErrorKind},
+    ops::ControlFlow,
     sync::Arc,
 };
 
@@ -96,6 +97,9 @@ impl StorageError {
 
 /// Keys with values, in key order (or reverse).
 pub(crate) type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StorageError>> + Send>;
+
+/// Is shown keys with their values.
+pub(crate) type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// Bytes of a key. Longer ones may be asked for, and are not there.
 pub(crate) const KEY_BYTES_MAX: usize = 65_535;
@@ -195,6 +199,23 @@ pub(crate) trait StorageSnapshot: Send + Sync {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
     fn range(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Entries;
+
+    /// Shows the entries of a range in their order, until the visitor has enough. For long scans:
+    /// handing each entry up through iterators takes a quarter of their time.
+    fn visit(
+        &self,
+        keyspace: Keyspace,
+        range: KeyRange,
+        visitor: Visitor<'_>,
+    ) -> Result<(), StorageError> {
+        for entry in self.range(keyspace, range, false) {
+            let (key, value) = entry?;
+            if visitor(&key, &value).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A storage's error as a shard tells it.

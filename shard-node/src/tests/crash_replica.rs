@@ -128,7 +128,5 @@ pub(super) fn dump(shard: &Shard) -> (BTreeMap<(u8, Bytes), Bytes>, Counters) {
 
 /// The seeds of a night: `CORTEX_REPLICA_SEEDS=from..to`, or these.
 pub(super) fn nightly_seeds(otherwise: Range<u64>) -> Range<u64> {
-    let Ok(seeds) = std::env::var("CORTEX_REPLICA_SEEDS") else { return otherwise };
-    let (from, to) = seeds.split_once("..").expect("from..to");
-    from.parse().expect("a number")..to.parse().expect("a number")
+    super::seeds_of("CORTEX_REPLICA_SEEDS", otherwise)
 }

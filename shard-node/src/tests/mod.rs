@@ -115,6 +115,13 @@ pub(crate) fn index(storage: u32, column: usize, unique: bool) -> IndexDescripto
     }
 }
 
+/// The seeds that a variable names as `from..to`.
+pub(crate) fn seeds_of(variable: &str, otherwise: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    let Ok(seeds) = std::env::var(variable) else { return otherwise };
+    let (from, to) = seeds.split_once("..").expect("from..to");
+    from.parse().expect("a number")..to.parse().expect("a number")
+}
+
 pub(crate) fn int_row(id: i32, v: i32) -> Row {
     vec![Datum::Int4(id), Datum::Int4(v)]
 }

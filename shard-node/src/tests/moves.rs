@@ -35,7 +35,7 @@ use crate::{
 const SEEDS: std::ops::Range<u64> = 0..150;
 
 /// Runs of the long one.
-const NIGHTLY_SEEDS: &str = "1000..4000";
+const NIGHTLY_SEEDS: std::ops::Range<u64> = 1000..4000;
 
 /// What clients and the coordinator do in a run before everything is brought to its end.
 const ROUNDS: usize = 160;
@@ -846,7 +846,5 @@ async fn rows_move_once_whatever_happens() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "the nightly length of the same: CORTEX_MOVE_SEEDS=from..to"]
 async fn rows_move_once_whatever_happens_over_many_seeds() {
-    let seeds = std::env::var("CORTEX_MOVE_SEEDS").unwrap_or_else(|_| NIGHTLY_SEEDS.to_owned());
-    let (from, to) = seeds.split_once("..").expect("from..to");
-    run(from.parse().expect("a number")..to.parse().expect("a number")).await;
+    run(super::seeds_of("CORTEX_MOVE_SEEDS", NIGHTLY_SEEDS)).await;
 }

@@ -291,11 +291,17 @@ impl ReadView {
 }
 
 /// Takes `[commit index][row]` apart.
+pub(crate) fn version_and_row(stored: &[u8]) -> Result<(LogIndex, &[u8]), StorageError> {
+    let (version, row) = stored.split_first_chunk().ok_or_else(|| {
+        StorageError::Corrupt("a stored row is shorter than its index".to_owned())
+    })?;
+    Ok((LogIndex(u64::from_be_bytes(*version)), row))
+}
+
 fn split(key: Bytes, mut stored: Bytes) -> Result<StoredRow, StorageError> {
-    let version = stored
-        .try_get_u64()
-        .map_err(|_| StorageError::Corrupt("a stored row is shorter than its index".to_owned()))?;
-    Ok(StoredRow { key, value: stored, version: LogIndex(version) })
+    let (version, row) = version_and_row(&stored)?;
+    stored.advance(stored.len() - row.len());
+    Ok(StoredRow { key, value: stored, version })
 }
 
 /// Rows of a transaction alone, by key.

@@ -1,6 +1,9 @@
 //! One large table: scans, groups and a join of it, right after a start, warm, and after updates.
 
-use std::time::Instant;
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::Result;
 
@@ -31,16 +34,22 @@ const CATEGORIES: u64 = 1_000;
 const UPDATED: u64 = 100;
 /// Rows of one UPDATE.
 const UPDATE_ROWS: usize = 1_000;
+const PAUSE: Duration = Duration::from_secs(1);
 
 pub fn run(sides: &mut [Side; 2], place: &str, plan: &Plan) -> Result<()> {
     for side in sides.iter() {
         load(side, plan.rows)?;
     }
     let update = |side: &mut Side| update(side, plan.rows);
-    let states: [(&str, Option<Before<'_>>); 3] = [
+    let update_and_pause = |side: &mut Side| update(side).map(|()| thread::sleep(PAUSE));
+    // A start that nobody scans in saves no columns.
+    let forget = |side: &mut Side| side.restart().and_then(|()| side.restart());
+    let states: [(&str, Option<Before<'_>>); 5] = [
+        ("first scan", Some(&forget)),
         ("after a start", Some(&Side::restart)),
         ("warm", None),
-        ("after updates of 1 %", Some(&update)),
+        ("right after updates of 1 %", Some(&update)),
+        ("a second after them", Some(&update_and_pause)),
     ];
     for (state, before) in states {
         let what = format!("{} rows on {place}, {state}", plan.rows);

@@ -18,7 +18,6 @@ use arrow::{
     },
     record_batch::{RecordBatch, RecordBatchOptions},
 };
-use bytes::Bytes;
 
 use super::{UTC, arrow_type, dimensions, element_field, field, interval_to_arrow};
 use crate::{
@@ -382,7 +381,7 @@ impl RowBatchBuilder {
     }
 
     /// Appends a stored row. After an error the builder must be dropped.
-    pub fn push(&mut self, key: &Bytes, version: LogIndex, value: &[u8]) -> Result<(), ValueError> {
+    pub fn push(&mut self, key: &[u8], version: LogIndex, value: &[u8]) -> Result<(), ValueError> {
         let row_version = row::version_of(value)?;
         if row_version != self.layout.version {
             self.layout = RowLayout::new(&self.table, row_version);

@@ -1,0 +1,99 @@
+//! Copies follow their tables behind the scenes, so that the next report finds little to do.
+//!
+//! No answer depends on it: a scan brings up to date whatever it meets. So it gives way to writers,
+//! and to readers of earlier states, to whom a newer segment is of no use.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use cortex_shard_api::{
+    LogIndex, ShardError, StorageId,
+    client::{Access, ScanSpec},
+};
+
+use super::{
+    Budget, CopyScan,
+    copy::{ColumnCopy, Wanted},
+};
+use crate::{core::Core, txn::snapshot::ReadView};
+
+/// A copy follows its table for so long after a scan: dashboards come more often.
+const FOLLOWED_FOR: Duration = Duration::from_secs(15 * 60);
+
+/// A table that nobody has written for so long is at rest.
+const QUIET: Duration = Duration::from_millis(100);
+
+/// For tables that are being written a shard works one part in so many of the time.
+const BUSY_SHARE: u32 = 100;
+
+/// What a shard's maintenance knows of its last rounds.
+#[derive(Default)]
+pub(crate) struct Upkeep {
+    /// When each copy was brought up to which state.
+    done: HashMap<StorageId, (Instant, LogIndex)>,
+    /// Tables that are being written wait until then.
+    pause_end: Option<Instant>,
+}
+
+impl Upkeep {
+    /// Looks after the copies that are due. `goes_on` is asked between segments.
+    pub(crate) fn round(&mut self, core: &Core, goes_on: impl Fn() -> bool) {
+        if !core.columns.config.has_upkeep || core.published.read_since().is_some() {
+            return;
+        }
+        let copies = core.columns.copies.read().clone();
+        self.done.retain(|storage, _| copies.contains_key(storage));
+        let begun = Instant::now();
+        let is_pausing = self.pause_end.is_some_and(|end| begun < end);
+        for (storage, copy) in copies {
+            let wanted = copy.wanted().filter(|wanted| self.is_due(&copy, wanted, is_pausing));
+            let Some(wanted) = wanted else { continue };
+            let view = ReadView::of_state(core.published.load_full());
+            self.done.insert(storage, (Instant::now(), view.applied()));
+            if let Err(error) = refresh(core, &copy, wanted, view, &goes_on) {
+                // The table was altered, or the next scan meets the same and tells its client.
+                tracing::debug!(shard = %core.id, %storage, %error, "columns wait for the next scan");
+            }
+        }
+        if !is_pausing {
+            self.pause_end = Some(begun + begun.elapsed() * BUSY_SHARE);
+        }
+    }
+
+    fn is_due(&self, copy: &ColumnCopy, wanted: &Wanted, is_pausing: bool) -> bool {
+        let changes = copy.changes.lock();
+        let has_news = |(when, as_of): &(Instant, LogIndex)| {
+            changes.newest > *as_of || wanted.rest_since > Some(*when)
+        };
+        wanted.scanned.elapsed() < FOLLOWED_FOR
+            && self.done.get(&copy.storage).is_none_or(has_news)
+            && (!is_pausing || changes.told.elapsed() >= QUIET)
+    }
+}
+
+/// Brings a copy up to a state, as a scan would whose rows nobody takes.
+pub(super) fn refresh(
+    core: &Core,
+    copy: &Arc<ColumnCopy>,
+    wanted: Wanted,
+    view: ReadView,
+    goes_on: impl Fn() -> bool,
+) -> Result<(), ShardError> {
+    let Wanted { table, shape, columns, memory_bytes, rest_since, .. } = wanted;
+    core.fences.check_view(core.id, view.applied(), &table)?;
+    let budget = Budget { copies: core.columns.clone(), memory_bytes };
+    let spec = ScanSpec {
+        table,
+        columns: columns.to_vec(),
+        with_identity: false,
+        access: Access::Full,
+        limit: None,
+        batch_rows: 0,
+    };
+    let mut scan = CopyScan::new(copy.clone(), shape, columns, budget, view, &spec, core.id);
+    while goes_on() && scan.refresh_next(rest_since.is_some())? {}
+    Ok(())
+}
