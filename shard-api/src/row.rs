@@ -437,7 +437,7 @@ pub fn read_value(bytes: &[u8], ty: SqlType) -> Result<Datum, ValueError> {
 /// Elements of a dense vector, which stand one behind the other.
 fn stored_elements<const N: usize, T>(
     bytes: &[u8],
-    element: fn([u8; N]) -> T,
+    element: impl Fn([u8; N]) -> T,
 ) -> Result<Box<[T]>, ValueError> {
     match bytes.as_chunks::<N>() {
         (elements, []) if !elements.is_empty() => {

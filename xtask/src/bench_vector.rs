@@ -6,23 +6,26 @@
 
 use std::{fs, path::Path, time::Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cortex_sql_tests::{
     Client, CortexServer,
     client::{Parameter, Target},
     embeddings::{self, DIM, Data},
 };
 
-use crate::measure::Times;
+use crate::{bench::ratio, measure::Times};
 
 const K: usize = 10;
 /// Queries whose exact answers are computed: each of them reads the whole table.
-const QUERIES: usize = 100;
+const QUERIES: usize = 300;
 const EF: [usize; 7] = [10, 20, 40, 64, 100, 200, 400];
 /// Of a thousand values of `bucket`: half, a tenth, a hundredth, a thousandth of the rows.
 const BUCKETS: [usize; 4] = [500, 100, 10, 1];
 /// What an answer is worth comparing at.
 const RECALL: f64 = 0.95;
+/// The recall at which searches without a filter are compared by the wire, in so many turns.
+const HIGH_RECALL: f64 = 0.99;
+const TURNS: usize = 5;
 /// Rows of one message of COPY.
 const COPY_ROWS: usize = 1_000;
 
@@ -109,6 +112,26 @@ pub fn run(binary: &Path, plan: &Plan) -> Result<()> {
             }
         }
     }
+    match &pgvector {
+        Some(pgvector) => in_turns([pgvector, &cortex], &data, &truth[0], plan.seconds),
+        None => Ok(()),
+    }
+}
+
+/// Searches in a second, each side with the least effort that reaches `HIGH_RECALL`.
+fn in_turns(sides: [&Side; 2], data: &Data, truth: &[Vec<u64>], seconds: f64) -> Result<()> {
+    let mut clients = [sides[0].tuned(data, truth)?, sides[1].tuned(data, truth)?];
+    let mut rates = [Vec::new(), Vec::new()];
+    for _ in 0..TURNS {
+        for ((side, client), rates) in sides.iter().zip(&mut clients).zip(&mut rates) {
+            rates.push(side.measure(client, data, truth, seconds)?.rate);
+        }
+    }
+    ratio(
+        &format!("all rows, recall {HIGH_RECALL} (1/s)"),
+        sides.map(|side| side.name),
+        &mut rates,
+    );
     Ok(())
 }
 
@@ -162,6 +185,22 @@ impl Side {
         Ok(client)
     }
 
+    /// A session whose searches without a filter just reach `HIGH_RECALL`.
+    fn tuned(&self, data: &Data, truth: &[Vec<u64>]) -> Result<Client> {
+        let mut client = Client::connect(&self.target)?;
+        client.simple(&self.setup.join(";"))?;
+        prepare(&mut client, None)?;
+        for ef in (K..=EF[EF.len() - 1]).step_by(5) {
+            client.simple(&format!("SET hnsw.ef_search = {ef}"))?;
+            let recall = recall(&answers(&mut client, data)?, truth);
+            if recall >= HIGH_RECALL {
+                println!("{}: recall {recall:.3} from ef {ef} on", self.name);
+                return Ok(client);
+            }
+        }
+        bail!("{} does not reach recall {HIGH_RECALL}", self.name)
+    }
+
     fn build(&self, client: &mut Client) -> Result<()> {
         let (since, before) = (Instant::now(), self.cpu_seconds(client)?);
         // What a build of this size wants; CortexDB has no such setting and needs none.
@@ -195,9 +234,7 @@ impl Side {
         seconds: f64,
     ) -> Result<Point> {
         let found = answers(client, data)?;
-        let recall =
-            found.iter().zip(truth).map(|(found, truth)| embeddings::recall(found, truth, K));
-        let recall = recall.sum::<f64>() / found.len() as f64;
+        let recall = recall(&found, truth);
         let short =
             found.iter().zip(truth).filter(|(found, truth)| found.len() < truth.len()).count();
         let (since, before, mut n) = (Instant::now(), self.cpu_seconds(client)?, 0_u32);
@@ -230,6 +267,11 @@ impl Side {
         }
         Ok(sum)
     }
+}
+
+fn recall(found: &[Vec<u64>], truth: &[Vec<u64>]) -> f64 {
+    let each = found.iter().zip(truth).map(|(found, truth)| embeddings::recall(found, truth, K));
+    each.sum::<f64>() / found.len() as f64
 }
 
 fn text(vector: &[f32]) -> String {

@@ -132,6 +132,7 @@ impl Graph {
                 let node = packed(slots.rank(probe, id), id);
                 met.push(node);
                 if found.len() < ef || found.peek().is_some_and(|&worst| node < worst) {
+                    slots.prefetch_links(id, layer);
                     nearest.push(Reverse(node));
                     found.push(node);
                     if found.len() > ef {
@@ -187,6 +188,7 @@ impl Walk<'_> {
         let rank = (node >> 32) as u32;
         self.spent.n_distances += 1;
         if rank <= results.limit() {
+            self.slots.prefetch_links(id, 0);
             nearest.push(Reverse(node));
             self.admit(id, rank, results);
         }

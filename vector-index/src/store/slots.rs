@@ -291,6 +291,13 @@ impl Slots {
         kernels::prefetch(self.header(id, HEADER_WORDS - 1));
     }
 
+    /// The same for its links in a layer.
+    #[inline]
+    pub(crate) fn prefetch_links(&self, id: u32, layer: usize) {
+        let in_line = size_of::<Line>() / size_of::<AtomicU32>();
+        self.links(id, layer).iter().step_by(in_line).for_each(kernels::prefetch);
+    }
+
     /// The same for what codes leave out.
     #[inline]
     pub(crate) fn prefetch_exact(&self, id: u32) {
