@@ -460,8 +460,13 @@ impl Client {
             self.received.resize(held + CHUNK_BYTES, 0);
             let read = self.stream.read(&mut self.received[held..]);
             self.received.truncate(held + read.as_ref().unwrap_or(&0));
-            if read? == 0 {
-                return Err(ClientError::Io(io::ErrorKind::UnexpectedEof.into()));
+            match read {
+                Ok(0) => return Err(ClientError::Io(io::ErrorKind::UnexpectedEof.into())),
+                // After a signal the kernel does not take up a read that has a timeout.
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => {
+                    return Err(error.into());
+                }
+                Ok(_) | Err(_) => {}
             }
         }
     }
