@@ -53,11 +53,11 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
     })
 }
 
-fn made(array: ArrayValue) -> Datum {
+pub(super) fn made(array: ArrayValue) -> Datum {
     Datum::Array(Box::new(array))
 }
 
-fn element_type(call: &Call<'_>) -> SqlType {
+pub(super) fn element_type(call: &Call<'_>) -> SqlType {
     call.returns.element().unwrap_or(call.returns)
 }
 

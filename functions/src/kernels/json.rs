@@ -107,11 +107,11 @@ pub(crate) fn compare(left: &str, right: &str) -> Ordering {
     key(left).cmp(&key(right))
 }
 
-fn tree(value: &Datum) -> Result<Json> {
+pub(super) fn tree(value: &Datum) -> Result<Json> {
     parse(text(value)?)
 }
 
-fn make(value: Json) -> Result<Datum> {
+pub(super) fn make(value: Json) -> Result<Datum> {
     Ok(Datum::Jsonb(value.to_string().into()))
 }
 
@@ -272,7 +272,7 @@ pub(super) fn elements(document: &str) -> Option<Vec<&str>> {
 }
 
 /// A member by key; of several the last counts.
-fn member<'a>(document: &'a str, key: &str) -> Option<&'a str> {
+pub(super) fn member<'a>(document: &'a str, key: &str) -> Option<&'a str> {
     members(document)?.into_iter().rev().find(|(name, _)| name == key).map(|(_, value)| value)
 }
 
@@ -579,7 +579,7 @@ fn flat_keys(value: &Datum) -> Result<Vec<&str>> {
     if array(value)?.n_dimensions() > 1 { wrong_subscripts() } else { keys(value) }
 }
 
-fn wrong_subscripts<T>() -> Result<T> {
+pub(super) fn wrong_subscripts<T>() -> Result<T> {
     error(ValueErrorKind::ArraySubscript, "wrong number of array subscripts")
 }
 
@@ -637,12 +637,12 @@ fn delete(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// A position from 0, or from the end if negative, where there is one.
-fn position_in(position: i32, length: usize) -> Option<usize> {
+pub(super) fn position_in(position: i32, length: usize) -> Option<usize> {
     let at = if position < 0 { length as i64 + i64::from(position) } else { position.into() };
     usize::try_from(at).ok().filter(|at| *at < length)
 }
 
-fn path_position(step: &str, level: usize) -> Result<i32> {
+pub(super) fn path_position(step: &str, level: usize) -> Result<i32> {
     step.trim().parse().map_err(|_| {
         ValueError::new(
             ValueErrorKind::InvalidText,

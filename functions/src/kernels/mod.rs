@@ -14,6 +14,7 @@ use crate::{registry::ArgType, session::EvalContext};
 
 pub(crate) mod arithmetic;
 pub(crate) mod array;
+mod assign;
 pub(crate) mod bits;
 pub(crate) mod calendar;
 mod catalogs;
@@ -26,9 +27,11 @@ pub(crate) mod datetime;
 mod degrees;
 mod domain;
 pub(crate) mod formatting;
+mod hashes;
 pub(crate) mod hstore;
 pub(crate) mod inet;
 pub(crate) mod json;
+mod json_fields;
 pub(crate) mod macaddr;
 pub(crate) mod math;
 pub(crate) mod regex;
@@ -139,7 +142,10 @@ pub(crate) fn find(
         .or_else(|| datetime::find(name, &types))
         .or_else(|| formatting::find(name, &types))
         .or_else(|| json::find(name))
+        .or_else(|| json_fields::find(name))
         .or_else(|| array::find(name))
+        .or_else(|| assign::find(name))
+        .or_else(|| hashes::find(name))
         .or_else(|| compare::find(name))
         .or_else(|| cortexql::find(name))
         .or_else(|| cursor::find(name))

@@ -228,13 +228,18 @@ pub fn resolve_array_operator(
             inner.arg_types[1].sql_name()
         ))
     })?;
-    Ok(ResolvedCall {
+    Ok(over_elements(&inner, array, all))
+}
+
+/// A comparison as that of a value with any or all elements of an array.
+pub fn over_elements(inner: &ResolvedCall, array: SqlType, all: bool) -> ResolvedCall {
+    ResolvedCall {
         signature: format!("{}{}", if all { ALL_PREFIX } else { ANY_PREFIX }, inner.signature),
         arg_types: vec![inner.arg_types[0], array],
         returns: SqlType::Bool,
         volatility: inner.volatility,
         returns_set: false,
-    })
+    }
 }
 
 /// Begin the signatures of comparisons with every element of an array.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use cortex_shard_api::{Datum, ScalarExpr};
+use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 
 use super::evaluate;
 use crate::{
@@ -17,12 +17,21 @@ use crate::{
 
 /// Whether a shard gives the expression the meaning that it has in the gateway, once `settle` has run over it.
 pub fn runs_in_shard(expr: &ScalarExpr) -> bool {
-    !has_column(expr) || (is_known(expr) && children(expr).into_iter().all(runs_in_shard))
+    !has_column(expr)
+        || ((is_known(expr) || prints_alike(expr)) && children(expr).into_iter().all(runs_in_shard))
 }
 
 /// Whether the expression has one value always and everywhere: nothing of the session, the clock or chance is in it.
 pub fn is_immutable(expr: &ScalarExpr) -> bool {
     is_known(expr) && children(expr).into_iter().all(is_immutable)
+}
+
+/// Whether it may have another value each time: what `settle` makes of it serves one row alone.
+pub fn is_volatile(expr: &ScalarExpr) -> bool {
+    let changes =
+        |function| bound_call(function).is_some_and(|call| call.volatility == Volatility::Volatile);
+    matches!(expr, ScalarExpr::Call { function, .. } if changes(function))
+        || children(expr).into_iter().any(is_volatile)
 }
 
 /// Whether the expression's own operation means the same everywhere.
@@ -35,6 +44,32 @@ fn is_known(expr: &ScalarExpr) -> bool {
         }
         _ => true,
     }
+}
+
+/// Functions that are stable only because some types print by the session's settings, over others.
+fn prints_alike(expr: &ScalarExpr) -> bool {
+    const PRINTING: [&str; 10] = [
+        "array_to_string",
+        "concat",
+        "concat_ws",
+        "format",
+        "json_build_array",
+        "json_build_object",
+        "jsonb_build_array",
+        "jsonb_build_object",
+        "to_json",
+        "to_jsonb",
+    ];
+    let ScalarExpr::Call { function, args, .. } = expr else { return false };
+    let has_one_text = |ty: SqlType| {
+        !cast_depends_on_session(ty)
+            && !matches!(
+                ty.element().unwrap_or(ty),
+                SqlType::Float4 | SqlType::Float8 | SqlType::Bytea
+            )
+    };
+    function.split_once('(').is_some_and(|(name, _)| PRINTING.contains(&name))
+        && args.iter().all(|arg| has_one_text(arg.ty().ty))
 }
 
 fn runs(signature: &str) -> bool {

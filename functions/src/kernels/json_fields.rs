@@ -1,0 +1,51 @@
+//! Members of JSON objects as the texts that columns of `json_to_record` are read from.
+
+use cortex_shard_api::{
+    Datum, ValueErrorKind,
+    value::array::{DIMENSIONS_MAX, too_many_dimensions},
+};
+
+use super::{Call, Kernel, Result, boolean, error, invalid_parameter, json, make_text, text};
+
+pub(super) fn find(name: &str) -> Option<Kernel> {
+    (name == "cortex_json_field").then_some(field)
+}
+
+/// The object, a key, whether the column holds JSON, and whether it is an array.
+fn field(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let (object, is_json) = (text(&args[0])?, boolean(&args[2])?);
+    if json::kind(object) != "object" {
+        return invalid_parameter(format!("cannot make a record of a JSON {}", json::kind(object)));
+    }
+    let Some(value) = json::member(object, text(&args[1])?) else { return Ok(Datum::Null) };
+    match (boolean(&args[3])?, json::kind(value)) {
+        (false, _) => Ok(scalar(value, is_json)),
+        // A string may have an array as SQL writes it.
+        (true, "null" | "string") => Ok(scalar(value, false)),
+        (true, "array") => array_text(value, is_json, 0).map(make_text),
+        (true, _) => error(ValueErrorKind::InvalidText, "expected JSON array"),
+    }
+}
+
+fn scalar(value: &str, is_json: bool) -> Datum {
+    if is_json && json::kind(value) != "null" {
+        make_text(value)
+    } else {
+        json::slice_text(Some(value))
+    }
+}
+
+/// `[[1, null]]` as `{{"1",NULL}}`.
+fn array_text(value: &str, is_json: bool, depth: usize) -> Result<String> {
+    let Some(elements) = json::elements(value) else {
+        return Ok(match scalar(value, is_json) {
+            Datum::Text(text) => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
+            _ => "NULL".to_owned(),
+        });
+    };
+    if depth == DIMENSIONS_MAX {
+        return error(ValueErrorKind::LimitExceeded, too_many_dimensions(depth + 1));
+    }
+    let elements = elements.into_iter().map(|element| array_text(element, is_json, depth + 1));
+    Ok(format!("{{{}}}", elements.collect::<Result<Vec<_>>>()?.join(",")))
+}
