@@ -26,6 +26,8 @@ use sqlparser::{
     tokenizer::{Token, TokenWithSpan},
 };
 
+use crate::bind::write::parts::PART_MARK;
+
 /// Below every operator.
 const NONE: u8 = 0;
 
@@ -231,6 +233,9 @@ impl Dialect for CortexDialect {
                 if word.quote_style.is_none() && word.keyword == Keyword::INTERVAL {
                     return interval_literal(parser);
                 }
+                if word.quote_style.is_none() && word.keyword == Keyword::TRIM {
+                    return trim_of_blanks(parser);
+                }
                 let is_collation = word.quote_style.is_none() && name == "collation";
                 if is_collation && is_keyword(parser.peek_nth_token_ref(1), Keyword::FOR) {
                     return Some(parse_collation_for(parser));
@@ -246,10 +251,12 @@ impl Dialect for CortexDialect {
                 let operand = parser.parse_subexpr(OPERATOR);
                 return Some(operand.map(|expr| call(function, [expr])));
             }
+            Token::Placeholder(mark) if mark == PART_MARK => return Some(parse_part(parser)),
             // sqlparser takes VALUES for a function's name.
             Token::LParen if is_keyword(parser.peek_nth_token_ref(1), Keyword::VALUES) => {
-                return Some(parse_values(parser));
+                return Some(parse_subquery(parser));
             }
+            Token::LParen if begins_set_operation(parser) => return Some(parse_subquery(parser)),
             _ => return None,
         };
         parser.advance_token();
@@ -343,8 +350,59 @@ fn unexpected(token: &TokenWithSpan) -> ParserError {
     ParserError::ParserError(format!("Unexpected: {token}{}", token.span.start))
 }
 
-/// `(VALUES (1))` as a value.
-fn parse_values(parser: &mut Parser) -> Result<Expr, ParserError> {
+/// `MARK a[2] = 5`
+fn parse_part(parser: &mut Parser) -> Result<Expr, ParserError> {
+    parser.advance_token();
+    // Also a name that would begin another kind of expression.
+    let root = Box::new(Expr::Identifier(parser.parse_identifier()?));
+    let mut access_chain = Vec::new();
+    parser.parse_multi_dim_subscript(&mut access_chain)?;
+    parser.expect_token(&Token::Eq)?;
+    Ok(call(PART_MARK, [Expr::CompoundFieldAccess { root, access_chain }, parser.parse_expr()?]))
+}
+
+/// `TRIM([BOTH | LEADING | TRAILING] FROM x)`; with the characters in front it is sqlparser's.
+fn trim_of_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    let sides =
+        [(Keyword::BOTH, "btrim"), (Keyword::LEADING, "ltrim"), (Keyword::TRAILING, "rtrim")];
+    let side = sides.into_iter().find(|(side, _)| is_keyword(parser.peek_nth_token_ref(2), *side));
+    let (from, function) = side.map_or((2, "btrim"), |(_, function)| (3, function));
+    if parser.peek_nth_token_ref(1).token != Token::LParen
+        || !is_keyword(parser.peek_nth_token_ref(from), Keyword::FROM)
+    {
+        return None;
+    }
+    (0..=from).for_each(|_| parser.advance_token());
+    Some(parser.parse_expr().and_then(|text| {
+        parser.expect_token(&Token::RParen)?;
+        Ok(call(function, [text]))
+    }))
+}
+
+/// `((SELECT ...) UNION`, which sqlparser takes for a value in parentheses.
+fn begins_set_operation(parser: &Parser) -> bool {
+    if parser.peek_nth_token_ref(1).token != Token::LParen
+        || !is_keyword(parser.peek_nth_token_ref(2), Keyword::SELECT)
+    {
+        return false;
+    }
+    let tokens = (parser.index()..).map(|at| parser.token_at(at));
+    let mut tokens = tokens.filter(|it| !matches!(it.token, Token::Whitespace(_))).skip(2);
+    let mut depth = 1;
+    while depth > 0 {
+        match tokens.next().map(|it| &it.token) {
+            Some(Token::LParen) => depth += 1,
+            Some(Token::RParen) => depth -= 1,
+            Some(Token::EOF) | None => return false,
+            Some(_) => {}
+        }
+    }
+    let operators = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT];
+    tokens.next().is_some_and(|next| operators.iter().any(|it| is_keyword(next, *it)))
+}
+
+/// A query in parentheses as a value.
+fn parse_subquery(parser: &mut Parser) -> Result<Expr, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let query = parser.parse_query()?;
     parser.expect_token(&Token::RParen)?;

@@ -71,7 +71,7 @@ impl CatalogStore {
                 let database = Database { oid, name: name.clone(), owner };
                 next.create_database(database, base.ids.oid()?, home);
             }
-            DatabaseCommand::Drop { name, if_exists: true } if find(&base, name).is_err() => {
+            DatabaseCommand::Drop { name, if_exists: true, .. } if find(&base, name).is_err() => {
                 return Ok(());
             }
             DatabaseCommand::Drop { name, .. } => {

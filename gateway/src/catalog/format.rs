@@ -396,6 +396,7 @@ mod tests {
             deferrable: BTreeMap::from([(Oid(20_004), Deferral::InitiallyDeferred)]),
             included: BTreeMap::from([(Oid(20_001), vec![4])]),
             triggers_disabled: true,
+            not_valid: [Oid(20_004)].into(),
             index_collations: BTreeMap::new(),
         }
     }
@@ -426,6 +427,7 @@ mod tests {
             "deferrable",
             "included",
             "triggers_disabled",
+            "not_valid",
             "index_collations",
         ];
         for field in later {
@@ -437,6 +439,6 @@ mod tests {
         // Then every place was a column.
         assert_eq!(index.plain_columns(), Some(vec![3]));
         assert!(read.deferrable.is_empty() && read.included.is_empty());
-        assert!(!read.triggers_disabled);
+        assert!(!read.triggers_disabled && read.not_valid.is_empty());
     }
 }

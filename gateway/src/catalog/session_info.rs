@@ -92,6 +92,10 @@ pub struct ActivityRow {
     pub application_name: String,
     pub started_micros: i64,
     pub query_started_micros: i64,
+    pub database: Oid,
+    /// `None` between transactions.
+    pub txn_started_micros: Option<i64>,
+    pub state_changed_micros: i64,
     pub state: String,
     pub query: String,
     /// The vector index that it waits for.

@@ -36,6 +36,15 @@ const FIRST_READ_ROWS: usize = 64;
 /// Bytes of rows in one read: what the gateway holds of a table on its way, a few times over.
 const READ_BYTES: usize = 4 << 20;
 
+/// For rows that are written anew: they may be older than a check that is NOT VALID.
+fn with_valid_checks(table: &TableDescriptor, catalog: &Catalog) -> TableDescriptor {
+    let mut table = table.clone();
+    if let Some(known) = catalog.tables.get(&table.oid) {
+        table.checks.retain(|check| !known.not_valid.contains(&check.oid));
+    }
+    table
+}
+
 /// Does one item; `catalog` is the version that the command makes. `shards` collects the shards that the transaction reached, `fresh` storage that it may have filled.
 pub async fn run(
     work: &Work,
@@ -60,6 +69,7 @@ pub async fn run(
         }
         Work::Rewrite { from, to } => {
             note_storages(to, fresh);
+            let to = Arc::new(with_valid_checks(to, catalog));
             for id in from.written_shards() {
                 shards.insert(id);
                 store.shard(id)?.rewrite_table(&context.request, from.clone(), to.clone()).await?;
@@ -69,7 +79,7 @@ pub async fn run(
         Work::Convert { from, to, columns } => {
             note_storages(to, fresh);
             // Foreign keys hold as they did, and their other tables need not be asked.
-            let mut target = TableDescriptor::clone(to);
+            let mut target = with_valid_checks(to, catalog);
             target.foreign_keys.clear();
             target.referenced_by.clear();
             let to = Arc::new(target);

@@ -17,6 +17,9 @@ pub struct Activity {
     /// Microseconds since 1970-01-01 UTC.
     pub started_micros: i64,
     pub query_started_micros: i64,
+    /// Of its transaction, or the last one.
+    pub txn_started_micros: i64,
+    pub state_changed_micros: i64,
     /// `active`, `idle`, `idle in transaction`, `idle in transaction (aborted)`
     pub state: &'static str,
     /// The statement that runs, or the last one; shortened to `QUERY_BYTES_MAX`.
@@ -71,7 +74,10 @@ impl ActivityHandle {
         let end = (0..=QUERY_BYTES_MAX.min(sql.len())).rev().find(|it| sql.is_char_boundary(*it));
         let text = sql.get(..end.unwrap_or(0)).unwrap_or_default();
         self.update(|activity| {
-            activity.state = "active";
+            if activity.state == "idle" {
+                activity.txn_started_micros = now_micros;
+            }
+            (activity.state, activity.state_changed_micros) = ("active", now_micros);
             activity.query_started_micros = now_micros;
             activity.query.clear();
             activity.query.push_str(text);

@@ -8,8 +8,8 @@ use cortex_planner::{
     bind::{
         Binder,
         ddl::{
-            AlterAction, ColumnDefinition, ConstraintDefinition, ConstraintKind, DatabaseCommand,
-            DdlCommand, IndexDefinition, Triggers,
+            AlterAction, ColumnDefinition, ConstraintDefinition, ConstraintKind, DdlCommand,
+            IndexDefinition, Triggers,
             plan::{
                 DdlEnvironment, DefaultShardBy, SchemaPlacement, derived_collations,
                 table_for_query,
@@ -18,7 +18,7 @@ use cortex_planner::{
         ddl_binder::StatementBinder,
         write::{BoundConflict, BoundInsert, BoundWrite, InsertSource},
     },
-    catalog::{Catalog, Namespace, edit::SUPERUSER},
+    catalog::{Catalog, Namespace},
     cortexql::verb,
     operators::CopyUse,
 };
@@ -120,23 +120,6 @@ impl Session {
             format!("{} has to wait until the whole cluster is upgraded", command.tag()),
         )
         .with_hint("SELECT * FROM cortex.nodes shows which processes have the earlier release."))
-    }
-
-    /// CREATE DATABASE and its like, which no transaction can take back.
-    async fn change_databases(
-        &mut self,
-        command: &DatabaseCommand,
-        tag: &str,
-    ) -> Result<(), PgError> {
-        if self.in_block() {
-            let message = format!("{tag} cannot run inside a transaction block");
-            return Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message));
-        }
-        let catalog = self.shared_catalog();
-        let role = catalog.role_by_name(self.functions.user()).map_or(SUPERUSER, |role| role.oid);
-        let sessions = self.gateway.activities.list();
-        let in_use = |database| sessions.iter().filter(|it| it.database == database).count();
-        self.gateway.store.change_databases(command, self.database, role, in_use).await
     }
 
     /// CREATE TABLE AS with the columns of its query; `None` for other commands.
@@ -316,6 +299,7 @@ fn needs_new_records(command: &DdlCommand) -> bool {
                 named_type.is_some() || is_new_type(ty.ty)
             }
             AlterAction::AddConstraint { constraint } => includes(constraint),
+            AlterAction::AddNotValid { .. } => true,
             AlterAction::SetTriggers { which, enabled } => {
                 matches!(which, Triggers::All) && !enabled
             }

@@ -12,6 +12,7 @@ use cortex_planner::{
         write::{BoundWrite, InsertSource},
     },
     explain::{self, Detail, Explain},
+    lower::locked::without_locks,
     route::for_scalar,
 };
 use cortex_shard_api::{
@@ -23,7 +24,7 @@ use futures::StreamExt;
 use super::{
     fast_scan, fast_search,
     plan::{Plan, PreparedPlan, QueryPlan, ScanPlan, SearchPlan, WritePlan},
-    query::physical_plan,
+    query::{physical_plan, query_error},
     session::Session,
 };
 use crate::{
@@ -207,7 +208,8 @@ impl Session {
         run: bool,
     ) -> Result<(Arc<dyn ExecutionPlan>, Option<Duration>), PgError> {
         let query_run = self.query_run(self.read_base())?;
-        let plan = physical_plan(&query_run, query, types, parameters).await?;
+        let query = query.with_plan(without_locks(query.bound.plan.clone()).map_err(query_error)?);
+        let plan = physical_plan(&query_run, &query, types, parameters).await?;
         if !run {
             return Ok((plan, None));
         }

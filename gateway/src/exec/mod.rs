@@ -109,6 +109,9 @@ mod copy;
 /// CREATE, ALTER, DROP.
 mod ddl;
 
+/// CREATE DATABASE and its like.
+mod databases;
+
 /// CREATE INDEX waits for the shards that build.
 mod index_build;
 

@@ -15,7 +15,7 @@ use cortex_planner::{
         write::BoundWrite,
     },
     catalog::{Catalog, Namespace},
-    lower::BoundQuery,
+    lower::{BoundQuery, locked::LockedSubquery},
     operators::tables_read,
 };
 use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
@@ -32,7 +32,7 @@ pub(crate) enum Plan {
     FastSelect(FastSelect),
     FastSearch(Box<SearchPlan>),
     FastScan(Box<ScanPlan>),
-    Query(QueryPlan),
+    Query(Box<QueryPlan>),
     Write(WritePlan),
     /// One, or what belongs together.
     Ddl(Vec<DdlCommand>),
@@ -53,11 +53,29 @@ pub(crate) enum Plan {
 pub(crate) struct QueryPlan {
     pub bound: BoundQuery,
     pub optimized: OnceLock<LogicalPlan>,
+    /// Subqueries with FOR UPDATE or FOR SHARE, which run before it.
+    pub locked: Box<[LockedSubquery]>,
 }
 
 impl QueryPlan {
     pub fn new(bound: BoundQuery) -> QueryPlan {
-        QueryPlan { bound, optimized: OnceLock::new() }
+        let locked = LockedSubquery::all_in(&bound.plan).into();
+        QueryPlan { bound, optimized: OnceLock::new(), locked }
+    }
+
+    /// The same query by another plan.
+    pub fn with_plan(&self, plan: LogicalPlan) -> QueryPlan {
+        QueryPlan::new(BoundQuery { plan, ..self.bound.clone() })
+    }
+
+    pub fn locks_rows(&self) -> bool {
+        !self.bound.locking.is_empty() || !self.locked.is_empty()
+    }
+
+    /// Those of which it locks rows, or its subqueries.
+    pub fn tables_locked(&self) -> impl Iterator<Item = Oid> {
+        let inside = self.locked.iter().flat_map(|subquery| &subquery.query.locking);
+        self.bound.locking.iter().chain(inside).map(|locking| locking.table.descriptor.oid)
     }
 }
 
@@ -131,6 +149,11 @@ impl WritePlan {
             BoundWrite::Delete(_) | BoundWrite::DeleteByKey(_) => "DELETE",
         };
         WritePlan { bound, read, verb }
+    }
+
+    /// Whether its query has FOR UPDATE or FOR SHARE.
+    pub fn locks_rows(&self) -> bool {
+        self.read.as_ref().is_some_and(|read| read.locks_rows())
     }
 
     /// The query of a write that has one.

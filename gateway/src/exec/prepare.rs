@@ -149,7 +149,7 @@ impl Session {
                 };
                 match fast {
                     Some(fast) => fast,
-                    None => Plan::Query(QueryPlan::new(binder.bind_query(query)?)),
+                    None => Plan::Query(Box::new(QueryPlan::new(binder.bind_query(query)?))),
                 }
             }
             Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) => {
@@ -160,7 +160,7 @@ impl Session {
                     other.to_string().split_whitespace().take(2).map(str::to_uppercase).collect();
                 return Err(PlanError::unsupported(
                     format!("{} is not supported", words.join(" ")),
-                    "COMPAT.md lists the statements that are.",
+                    "Rows are read and written by SELECT, INSERT, UPDATE, DELETE and COPY.",
                 )
                 .into());
             }

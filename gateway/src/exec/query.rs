@@ -348,7 +348,7 @@ pub(crate) fn query_error(error: DataFusionError) -> PgError {
             )
         }
         Failure::Unsupported(what) => {
-            PgError::unsupported(what, "Rewrite the query, or see COMPAT.md.")
+            PgError::unsupported(what, "Write it with joins, or in steps with a temporary table.")
         }
         // Arrow makes a regular expression of a LIKE pattern, and bounds what it compiles to.
         Failure::Other(what) if what.contains("Compiled regex exceeds size limit") => {

@@ -126,7 +126,7 @@ fn only_reads(plan: &Plan, ast: &Ast) -> bool {
         | Plan::FastSearch(_)
         | Plan::FastScan(_)
         | Plan::Declare(_) => true,
-        Plan::Query(query) => query.bound.locking.is_empty(),
+        Plan::Query(query) => !query.locks_rows(),
         Plan::Explain(inner) => only_reads(&inner.plan, ast),
         Plan::Utility => {
             matches!(ast, Ast::Copy(copy) if copy.direction == CopyDirection::ToStdout)

@@ -143,9 +143,7 @@ impl Session {
                 let related = related.iter().map(|table| table.oid);
                 std::iter::once(table.descriptor.oid).chain(related).collect()
             }
-            Plan::Query(query) => {
-                query.bound.locking.iter().map(|it| it.table.descriptor.oid).collect()
-            }
+            Plan::Query(query) => query.tables_locked().collect(),
             Plan::FastSelect(fast) => vec![fast.table.descriptor.oid],
             Plan::FastSearch(search) => vec![search.fast.table.descriptor.oid],
             Plan::FastScan(scan) => vec![scan.fast.table.descriptor.oid],

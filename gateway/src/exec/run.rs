@@ -37,6 +37,7 @@ use super::{
 };
 use crate::{
     catalog::{CatalogTransaction, hold::run_holding},
+    clock::now_micros,
     error::{PgError, SqlState},
     names::{Names, PortalState},
     parse::{self, Ast, FetchDirection, Parsed, TransactionStatement},
@@ -134,7 +135,8 @@ impl SqlSession for Session {
             TransactionStatus::InTransaction => "idle in transaction",
             TransactionStatus::Failed => "idle in transaction (aborted)",
         };
-        self.show(|activity| activity.state = state);
+        let now = now_micros();
+        self.show(|activity| (activity.state, activity.state_changed_micros) = (state, now));
         result
     }
 
@@ -363,7 +365,7 @@ impl Session {
             Plan::FastSelect(fast) => self.run_fast_select(fast, &parameters).await,
             Plan::FastSearch(search) => self.run_fast_search(search, types, &parameters).await,
             Plan::FastScan(scan) => self.run_fast_scan(scan, types, &parameters).await,
-            Plan::Query(query) if !query.bound.locking.is_empty() => {
+            Plan::Query(query) if query.locks_rows() => {
                 self.run_locking_query(query, types, &parameters).await
             }
             Plan::Query(query) => self.run_query(query, types, &parameters).await,

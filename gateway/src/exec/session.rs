@@ -79,6 +79,8 @@ impl Session {
             application_name: settings.get("application_name").unwrap_or_default(),
             started_micros: now,
             query_started_micros: now,
+            txn_started_micros: now,
+            state_changed_micros: now,
             state: "idle",
             query: String::new(),
             index: None,
@@ -256,6 +258,16 @@ impl Session {
         self.settings.set(name, value, local)?;
         if let (Some(_), Some(why)) = (value, without_effect(name)) {
             self.notice(format!("parameter \"{name}\" changes nothing here"), why, None);
+        }
+        if name.eq_ignore_ascii_case("synchronous_commit")
+            && self.settings.get(name).as_deref() == Some("off")
+        {
+            let message = "synchronous_commit = off is the same as local here".to_owned();
+            self.notice(
+                message,
+                "No commit is acknowledged before its shard has it on disk.",
+                None,
+            );
         }
         Ok(())
     }

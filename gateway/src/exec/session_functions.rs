@@ -257,6 +257,10 @@ impl SessionInfo for SessionHandle {
             application_name: activity.application_name,
             started_micros: activity.started_micros,
             query_started_micros: activity.query_started_micros,
+            database: activity.database,
+            txn_started_micros: Some(activity.txn_started_micros)
+                .filter(|_| activity.state != "idle"),
+            state_changed_micros: activity.state_changed_micros,
             state: activity.state.to_owned(),
             query: activity.query,
             index: activity.index,

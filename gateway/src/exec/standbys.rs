@@ -98,7 +98,8 @@ impl Standbys {
     /// What the two settings come to.
     pub fn of(names: &str, level: &str) -> Option<Arc<Standbys>> {
         // What was set was accepted.
-        let standbys = Standbys::parse(names).ok().flatten().filter(|_| level != "local")?;
+        let standbys =
+            Standbys::parse(names).ok().flatten().filter(|_| !matches!(level, "local" | "off"))?;
         Some(Arc::new(Standbys { is_applied: level == "remote_apply", ..standbys }))
     }
 

@@ -6,7 +6,10 @@
 //! than columns (`conflict_target`), and what window frames leave out.
 
 use cortex_planner::{
-    bind::{typed::Exclusion, write::overriding::Overriding},
+    bind::{
+        typed::Exclusion,
+        write::{overriding::Overriding, parts::PART_MARK},
+    },
     dialect::is_word,
     lower::frame_exclusion::exclusion_mark,
 };
@@ -234,6 +237,31 @@ pub(super) fn lock_clauses(tokens: &mut Vec<TokenWithSpan>) {
     }
 }
 
+/// `FOR UPDATE SKIP LOCKED LIMIT 1`: sqlparser wants the counts in front of the locks.
+pub(super) fn locks_last(tokens: &mut [TokenWithSpan]) {
+    let mut at = 0;
+    let begins = |two: &[TokenWithSpan]| {
+        is_for(&two[0]) && (is_word(&two[1], "update") || is_word(&two[1], "share"))
+    };
+    while let Some(found) = tokens[at..].windows(2).position(begins) {
+        let rest = &mut tokens[at + found..];
+        let mut depth = 0;
+        let ends = |token: &TokenWithSpan| {
+            depth +=
+                i32::from(token.token == Token::LParen) - i32::from(token.token == Token::RParen);
+            depth < 0 || depth == 0 && (is_word(token, "on") || is_word(token, "returning"))
+        };
+        let end = rest.iter().position(ends).unwrap_or(rest.len());
+        let counts = |token: &TokenWithSpan| {
+            ["limit", "offset", "fetch"].iter().any(|it| is_word(token, it))
+        };
+        if let Some(n_locks) = rest[..end].iter().position(counts) {
+            rest[..end].rotate_left(n_locks);
+        }
+        at += found + end;
+    }
+}
+
 fn is_for(token: &TokenWithSpan) -> bool {
     is_word(token, "for")
 }
@@ -264,6 +292,72 @@ fn clause_for_each(tokens: &mut Vec<TokenWithSpan>, strength: usize) -> usize {
     let n_tokens = clauses.len();
     tokens.splice(strength - 1..end, clauses);
     strength - 1 + n_tokens
+}
+
+/// Places of the tokens that stand in no parentheses or brackets.
+fn outermost(tokens: &[TokenWithSpan]) -> impl Iterator<Item = usize> {
+    let mut depth = 0_usize;
+    (0..tokens.len()).filter(move |at| {
+        match tokens[*at].token {
+            Token::LParen | Token::LBracket => depth += 1,
+            Token::RParen | Token::RBracket => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        depth == 0
+    })
+}
+
+/// Whether a word stands at a place, and not as the name of a column.
+fn is_keyword(tokens: &[TokenWithSpan], at: usize, word: &str) -> bool {
+    let names = |before: &TokenWithSpan| before.token == Token::Period || is_word(before, "as");
+    is_word(&tokens[at], word) && !tokens[..at].last().is_some_and(names)
+}
+
+/// `SET a[2] = 5` becomes `SET a = MARK a[2] = 5` (`planner::bind::write::parts`).
+pub(super) fn mark_parts(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    if !tokens.iter().any(|token| token.token == Token::LBracket) {
+        return tokens;
+    }
+    let is = |at: usize, word| is_keyword(&tokens, at, word);
+    let list =
+        outermost(&tokens).skip_while(|at| !is(*at, "update")).skip_while(|at| !is(*at, "set"));
+    // Nothing in FROM and WHERE looks like a target behind a comma.
+    let list = list.take_while(|at| !is(*at, "returning")).enumerate();
+    let targets =
+        list.filter(|(n, at)| *n == 0 || tokens[*at].token == Token::Comma).map(|(_, at)| at + 1);
+    let has_subscript =
+        |at: &usize| tokens.get(at + 1).is_some_and(|it| it.token == Token::LBracket);
+    let mut parts = targets.filter(has_subscript).collect::<Vec<_>>().into_iter().peekable();
+    let mut marked = Vec::with_capacity(tokens.len());
+    for (at, token) in tokens.into_iter().enumerate() {
+        if parts.next_if_eq(&at).is_some() {
+            let front = [token.token.clone(), Token::Eq, Token::Placeholder(PART_MARK.to_owned())];
+            marked.extend(front.map(|it| TokenWithSpan::new(it, token.span)));
+        }
+        marked.push(token);
+    }
+    marked
+}
+
+/// `SELECT ... INTO [TEMPORARY] [TABLE] t ...` as the CREATE TABLE AS that says the same.
+pub(super) fn select_into(tokens: &[TokenWithSpan]) -> Option<Vec<TokenWithSpan>> {
+    let is = |at: usize, word| at < tokens.len() && is_keyword(tokens, at, word);
+    if !is(0, "select") && !is(0, "with") {
+        return None;
+    }
+    let into = outermost(tokens).skip_while(|at| !is(*at, "select")).find(|at| is(*at, "into"))?;
+    let is_kind = |at: &usize| {
+        ["local", "global", "temp", "temporary", "unlogged"].iter().any(|it| is(*at, it))
+    };
+    let kinds = into + 1..(into + 1..).find(|at| !is_kind(at) || is(at + 1, "from"))?;
+    let name = kinds.end + usize::from(is(kinds.end, "table"));
+    let has_schema = tokens.get(name + 1).is_some_and(|it| it.token == Token::Period);
+    let end = name + if has_schema { 3 } else { 1 };
+    let word = |word| [TokenWithSpan::new(Token::make_keyword(word), tokens[into].span)];
+    let head =
+        [&word("CREATE"), &tokens[kinds], &word("TABLE"), tokens.get(name..end)?, &word("AS")]
+            .concat();
+    Some([&head, &tokens[..into], &tokens[end..]].concat())
 }
 
 pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {

@@ -124,10 +124,14 @@ pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast,
     if first.is_some_and(is_ddl) {
         return parse_schema_change(sql, tokens);
     }
-    let mut tokens = shim::rewrite(tokens);
+    let mut tokens = shim::mark_parts(shim::rewrite(tokens));
     shim::move_exclusions(&mut tokens);
     shim::fetch_as_limit(&mut tokens);
     shim::lock_clauses(&mut tokens);
+    shim::locks_last(&mut tokens);
+    if let Some(tokens) = shim::select_into(&tokens) {
+        return parse_schema_change(sql, tokens);
+    }
     let overriding = shim::take_overriding(&mut tokens);
     let target = shim::take_conflict_target(&mut tokens);
     if let Some(token) = lexing::quoted_alias(&tokens) {

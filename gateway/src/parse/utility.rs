@@ -167,7 +167,9 @@ fn refused(word: &str) -> Option<PgError> {
         "merge" => "Use INSERT ... ON CONFLICT DO UPDATE.",
         "cluster" => "Rows are always stored in primary key order.",
         "load" => "Extensions in shared libraries cannot be loaded.",
-        "security" | "import" | "reassign" => "See COMPAT.md for what is supported.",
+        "security" => "COMMENT ON keeps a text with an object.",
+        "import" => "Create the tables, and COPY their rows.",
+        "reassign" => "Use ALTER ... OWNER TO for each object.",
         _ => return None,
     };
     Some(

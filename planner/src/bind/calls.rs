@@ -99,6 +99,16 @@ impl Binder<'_> {
             })
             .collect::<Result<Vec<_>, _>>()?;
         match self.special_form(&name, args, position)? {
+            // By this cast a definition tells it from `now()`.
+            Ok(now @ TypedExpr { kind: Kind::Call { .. }, .. })
+                if name == "current_timestamp" && clause == Clause::Default =>
+            {
+                Ok(TypedExpr::new(
+                    Kind::Cast { arg: Box::new(now), explicit: true },
+                    SqlType::Timestamptz,
+                )
+                .at(position))
+            }
             Ok(form) => Ok(form),
             Err(args) => self.call(&name, args, position, clause),
         }
@@ -493,6 +503,13 @@ impl Binder<'_> {
             }
         };
         let value = TypedExpr::new(kind, ty).at(position);
+        if !windowed && is_of_outer_query(&value) {
+            return Err(PlanError::unsupported(
+                "an aggregate over columns of an outer query alone is not supported",
+                "Compute it in a subquery in FROM of that query, and name its column.",
+            )
+            .at(position));
+        }
         match key_of {
             Some(ty) => Ok(of_key(value, ty)?.with_collation(collated)),
             None => Ok(value),
@@ -576,6 +593,13 @@ impl Binder<'_> {
         check_orderable(&expr)?;
         Ok(SortKey { expr, ascending, nulls_first })
     }
+}
+
+/// An aggregate belongs to the innermost query whose columns it names, wherever it stands.
+fn is_of_outer_query(aggregate: &TypedExpr) -> bool {
+    aggregate.any(&mut |it| matches!(it.kind, Kind::Column { level: 1.., .. }))
+        && !aggregate
+            .any(&mut |it| matches!(it.kind, Kind::Column { level: 0, .. } | Kind::Subquery(_)))
 }
 
 /// A function that changes the cluster, called inside another statement.

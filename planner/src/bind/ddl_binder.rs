@@ -1,23 +1,23 @@
 //! Expressions and queries inside schema changes: DEFAULT, CHECK, the query of a view.
 
-use std::{collections::HashSet, ops::ControlFlow, sync::Arc};
+use std::{ops::ControlFlow, sync::Arc};
 
 use cortex_functions::scalar::DEPTH_MAX;
 use cortex_shard_api::{Oid, ScalarExpr, TypeMod, value::ValueSettings};
-use sqlparser::ast::{
-    Expr, Ident, ObjectName, ObjectNamePart, Query, Visit, Visitor, visit_relations_mut,
-};
+use sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart, Query, VisitMut, VisitorMut, With};
 
 use super::{
     Binder, Clause, Scope, TypedExpr,
     collation::Collated,
     ddl::plan::{BoundQuery, DdlBinder},
+    names::fold_ident,
+    spelled_out::{Meanings, spell_out},
     types::Target,
     write::split_name,
 };
 use crate::{
     PlanError,
-    catalog::{Namespace, Relation, Table},
+    catalog::{Namespace, Relation, Table, deparse::parse_view},
     cortexql::{Context, in_from::expand},
 };
 
@@ -122,12 +122,32 @@ impl DdlBinder for StatementBinder<'_> {
             ));
         }
         let columns = bound.columns.into_iter().map(|column| (column.name, column.ty)).collect();
-        let (sql, relations) = qualified(namespace, query)?;
+        let (sql, relations) = self.stored(namespace, query)?;
         Ok(BoundQuery { columns, collated: bound.collated, relations, sql })
     }
 }
 
 impl StatementBinder<'_> {
+    /// The query as a text that keeps its meaning, and what it reads.
+    fn stored(
+        &self,
+        namespace: &Namespace,
+        query: &Query,
+    ) -> Result<(String, Vec<Oid>), PlanError> {
+        let mut query = query.clone();
+        let keyspace = &namespace.keyspace;
+        expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
+        let relations = qualify(namespace, &mut query);
+        // Read again, each name has a place of its own.
+        let sql = query.to_string();
+        let mut query = parse_view(&sql)?;
+        let mut binder = Binder::new(namespace, self.settings, sql.into(), Vec::new());
+        binder.meanings = Some(Meanings::default());
+        binder.bind_query(&query)?;
+        spell_out(&mut query, binder.meanings.unwrap_or_default(), namespace);
+        Ok((query.to_string(), relations))
+    }
+
     /// Binds with the table's columns in sight.
     fn over_row(
         &self,
@@ -151,7 +171,7 @@ fn scalar(binder: &Binder<'_>, expr: TypedExpr, clause: &str) -> Result<ScalarEx
             format!("{clause}s cannot have parameters"),
         ));
     }
-    expr.to_scalar().ok_or_else(|| {
+    expr.to_row_scalar().ok_or_else(|| {
         PlanError::new(
             crate::PlanErrorKind::Unsupported,
             format!("cannot use subquery in {clause}"),
@@ -162,34 +182,12 @@ fn scalar(binder: &Binder<'_>, expr: TypedExpr, clause: &str) -> Result<ScalarEx
     })
 }
 
-/// The query's text with every relation qualified, so that a later search path means the same, and what it reads.
-fn qualified(namespace: &Namespace, query: &Query) -> Result<(String, Vec<Oid>), PlanError> {
-    let mut query = query.clone();
-    let keyspace = &namespace.keyspace;
-    expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
-    let relations = qualify(namespace, &mut query);
-    Ok((query.to_string(), relations))
-}
-
 /// Gives every relation its schema; the OIDs of what the query reads, ascending.
 pub(crate) fn qualify(namespace: &Namespace, query: &mut Query) -> Vec<Oid> {
-    let mut names = WithNames::default();
-    let _ = query.visit(&mut names);
-    let mut relations = Vec::new();
-    let _ = visit_relations_mut(query, |name: &mut ObjectName| {
-        if let Ok((schema, relation)) = split_name(name)
-            && !(schema.is_none() && names.0.contains(&relation))
-            && let Some(found) = namespace.relation(schema.as_deref(), &relation)
-        {
-            let (oid, schema) = place(namespace, &found);
-            relations.extend(oid);
-            if let Some(schema) = schema {
-                let part = |text: &str| ObjectNamePart::Identifier(Ident::with_quote('"', text));
-                *name = ObjectName(vec![part(&schema), part(&relation)]);
-            }
-        }
-        ControlFlow::<()>::Continue(())
-    });
+    let mut qualifier =
+        Qualifier { namespace, in_sight: Vec::new(), around: Vec::new(), relations: Vec::new() };
+    let _ = VisitMut::visit(query, &mut qualifier);
+    let mut relations = qualifier.relations;
     relations.sort_unstable();
     relations.dedup();
     relations
@@ -206,16 +204,52 @@ fn place(namespace: &Namespace, relation: &Relation) -> (Option<Oid>, Option<Str
     }
 }
 
-/// Names of WITH queries anywhere in a query: they hide relations of the same name.
-#[derive(Default)]
-struct WithNames(HashSet<String>);
+struct Qualifier<'a> {
+    namespace: &'a Namespace,
+    /// Names of WITH queries, which hide relations.
+    in_sight: Vec<String>,
+    /// For each query around: its WITH, which is done, and how many names were in sight before it.
+    around: Vec<(Option<With>, usize)>,
+    relations: Vec<Oid>,
+}
 
-impl Visitor for WithNames {
+impl VisitorMut for Qualifier<'_> {
     type Break = ();
 
-    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
-        for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
-            self.0.insert(super::names::fold_ident(&cte.alias.name));
+    /// In `WITH orders AS (SELECT * FROM orders)` the inner one is the table.
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        let (mut with, n_before) = (query.with.take(), self.in_sight.len());
+        if let Some(with) = &mut with {
+            for cte in &mut with.cte_tables {
+                let name = fold_ident(&cte.alias.name);
+                self.in_sight.extend(with.recursive.then(|| name.clone()));
+                VisitMut::visit(&mut cte.query, self)?;
+                self.in_sight.push(name);
+            }
+        }
+        self.around.push((with, n_before));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
+        if let Some((with, n_before)) = self.around.pop() {
+            query.with = with;
+            self.in_sight.truncate(n_before);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
+        if let Ok((schema, relation)) = split_name(name)
+            && !(schema.is_none() && self.in_sight.contains(&relation))
+            && let Some(found) = self.namespace.relation(schema.as_deref(), &relation)
+        {
+            let (oid, schema) = place(self.namespace, &found);
+            self.relations.extend(oid);
+            if let Some(schema) = schema {
+                let part = |text: &str| ObjectNamePart::Identifier(Ident::with_quote('"', text));
+                *name = ObjectName(vec![part(&schema), part(&relation)]);
+            }
         }
         ControlFlow::Continue(())
     }

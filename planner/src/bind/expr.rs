@@ -294,7 +294,7 @@ impl Binder<'_> {
             }
             other => Err(PlanError::unsupported(
                 format!("expression {other} is not supported"),
-                "COMPAT.md lists the expressions that are.",
+                "Write it with functions and operators, or compute it in the application.",
             )
             .at(self.start(other))),
         }
@@ -626,33 +626,14 @@ impl Binder<'_> {
                 }
                 (SqlType::Jsonb, Subscript::Index { index }) => {
                     let index = self.bind_expr(index, scope, clause)?;
-                    value = self.bind_json_subscript(value, index, position)?;
+                    let path = self.json_path(vec![index])?;
+                    value = self.binary("#>", value, path, position)?;
                 }
                 (SqlType::Hstore, Subscript::Index { index }) => {
                     let key = self.bind_expr(index, scope, clause)?;
                     value = self.bind_hstore_subscript(value, key, position)?;
                 }
-                (SqlType::Hstore, Subscript::Slice { .. }) => {
-                    let message = "hstore allows only one subscript";
-                    return Err(PlanError::new(PlanErrorKind::Unsupported, message).at(position));
-                }
-                (SqlType::Jsonb, Subscript::Slice { .. }) => {
-                    return Err(PlanError::new(
-                        PlanErrorKind::DatatypeMismatch,
-                        "jsonb subscript does not support slices",
-                    )
-                    .at(position));
-                }
-                (ty, _) => {
-                    return Err(PlanError::new(
-                        PlanErrorKind::DatatypeMismatch,
-                        format!(
-                            "cannot subscript type {} because it does not support subscripting",
-                            ty.sql_name()
-                        ),
-                    )
-                    .at(position));
-                }
+                (ty, _) => return Err(not_subscripted(ty).at(position)),
             }
         }
         Ok(value)
@@ -670,7 +651,7 @@ impl Binder<'_> {
     }
 
     /// `[1]` and `[1:2]` behind an array.
-    fn bind_subscript(
+    pub(super) fn bind_subscript(
         &mut self,
         subscript: &Subscript,
         scope: &Scope,
@@ -757,13 +738,13 @@ impl Binder<'_> {
         Ok(repeated.around(TypedExpr::new(kind, ty).at(position)))
     }
 
-    /// `j['key']` and `j[1]`: one step of a path.
-    fn bind_json_subscript(
-        &mut self,
-        value: TypedExpr,
-        step: TypedExpr,
-        position: Option<usize>,
-    ) -> Result<TypedExpr, PlanError> {
+    /// What stands in the brackets of `j['key'][1]`, as an array of texts.
+    pub(super) fn json_path(&mut self, steps: Vec<TypedExpr>) -> Result<TypedExpr, PlanError> {
+        let steps = steps.into_iter().map(|step| self.json_step(step)).collect::<Result<_, _>>()?;
+        Ok(TypedExpr::new(Kind::Array(steps), SqlType::Array(&SqlType::Text)))
+    }
+
+    fn json_step(&mut self, step: TypedExpr) -> Result<TypedExpr, PlanError> {
         let at = step.position;
         let ty = step.ty.ty;
         let whole = matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
@@ -775,9 +756,7 @@ impl Binder<'_> {
             .with_hint("jsonb subscript must be coercible to either integer or text.")
             .at(at));
         }
-        let step = self.cast(step, TypeMod::plain(SqlType::Text))?;
-        let path = TypedExpr::new(Kind::Array(vec![step]), SqlType::Array(&SqlType::Text));
-        self.binary("#>", value, path, position)
+        self.cast(step, TypeMod::plain(SqlType::Text))
     }
 
     /// A construct with a syntax of its own that is a call of a function.
@@ -797,8 +776,23 @@ impl Binder<'_> {
     }
 }
 
+/// For brackets that a type does not take.
+pub(super) fn not_subscripted(ty: SqlType) -> PlanError {
+    let message = match ty {
+        SqlType::Hstore => {
+            return PlanError::new(PlanErrorKind::Unsupported, "hstore allows only one subscript");
+        }
+        SqlType::Jsonb => "jsonb subscript does not support slices".to_owned(),
+        _ => format!(
+            "cannot subscript type {} because it does not support subscripting",
+            ty.sql_name()
+        ),
+    };
+    PlanError::new(PlanErrorKind::DatatypeMismatch, message)
+}
+
 /// One pair of brackets behind an array; a bound that is left out is `None`.
-enum ArraySubscript {
+pub(super) enum ArraySubscript {
     Index(TypedExpr),
     Slice(Option<TypedExpr>, Option<TypedExpr>),
 }

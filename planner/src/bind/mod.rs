@@ -96,6 +96,9 @@ pub mod ddl;
 /// Expressions and queries inside schema changes.
 pub mod ddl_binder;
 
+/// Queries of views that keep their meaning.
+mod spelled_out;
+
 /// One column of a statement's answer.
 #[derive(Clone, Debug)]
 pub struct OutputColumn {
@@ -130,6 +133,8 @@ pub struct Binder<'a> {
     pub(crate) view_depth: usize,
     /// The names in the query that is bound, unless it may mean columns without naming them.
     pub(crate) mentioned: Option<Names>,
+    /// Collected for the query of a new view.
+    meanings: Option<spelled_out::Meanings>,
     /// Whether rows are searched by vector indexes. Without, ORDER BY distance LIMIT k sorts all that match.
     pub uses_vector_indexes: bool,
     /// Whether views may be read, but for those of the system.
@@ -159,6 +164,7 @@ impl<'a> Binder<'a> {
             depth: 0,
             view_depth: 0,
             mentioned: None,
+            meanings: None,
             uses_vector_indexes: true,
             allows_views: true,
         }

@@ -108,8 +108,8 @@ impl Binder<'_> {
                 format!("operator {op} resolved to {}", call.signature),
             ));
         };
-        let left = self.coerce(left, TypeMod::plain(*to_left), CastContext::Implicit)?;
-        let right = self.coerce(right, TypeMod::plain(*to_right), CastContext::Implicit)?;
+        let left = self.coerce_arg(left, *to_left)?;
+        let right = self.coerce_arg(right, *to_right)?;
         Ok((call, left, right))
     }
 

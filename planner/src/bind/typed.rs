@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cortex_functions::{
-    registry::{ResolvedAggregate, ResolvedCall},
+    registry::{ResolvedAggregate, ResolvedCall, over_elements},
     scalar::repeated::{again, once},
 };
 use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
@@ -408,6 +408,21 @@ impl TypedExpr {
     /// of one are the same.
     pub fn same(&self, other: &TypedExpr) -> bool {
         self.ty == other.ty && same_kind(&self.kind, &other.kind)
+    }
+
+    /// `to_scalar` where there is no other way, as in CHECK and RETURNING: with `= ANY` too.
+    /// A WHERE that has it is better off as a query, which finds rows by the elements.
+    pub(crate) fn to_row_scalar(&self) -> Option<ScalarExpr> {
+        fn as_calls(expr: &mut TypedExpr) {
+            expr.children_mut().into_iter().for_each(as_calls);
+            if let Kind::Quantified { left, array, call, all } = &expr.kind {
+                let call = Arc::new(over_elements(call, array.ty.ty, *all));
+                expr.kind = Kind::Call { call, args: vec![(**left).clone(), (**array).clone()] };
+            }
+        }
+        let mut expr = self.clone();
+        as_calls(&mut expr);
+        expr.to_scalar()
     }
 
     /// The expression for evaluation over one row, if it is one: without subqueries, aggregates, windows and rows.

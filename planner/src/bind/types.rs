@@ -119,7 +119,7 @@ fn unsupported_type(ty: &DataType) -> PlanError {
         | DataType::TsVector
         | DataType::TsQuery => PlanError::unsupported(
             format!("type {name} is not supported"),
-            "COMPAT.md lists the types that are.",
+            "Use text, numbers or jsonb in its place; for a time with its zone, timestamptz.",
         ),
         _ => undefined_type(&name),
     }
@@ -482,17 +482,19 @@ impl Binder<'_> {
         args: Vec<TypedExpr>,
         types: &[SqlType],
     ) -> Result<Vec<TypedExpr>, PlanError> {
-        args.into_iter()
-            .zip(types)
-            .map(|(arg, ty)| {
-                let plain = TypeMod::plain(*ty);
-                // Only calls that take any type want the labels of enum types.
-                let is_enum =
-                    matches!(arg.ty.ty, SqlType::Enum(_) | SqlType::Array(SqlType::Enum(_)));
-                let context = if is_enum { CastContext::Assignment } else { CastContext::Implicit };
-                self.coerce(arg, plain, context)
-            })
-            .collect()
+        args.into_iter().zip(types).map(|(arg, ty)| self.coerce_arg(arg, *ty)).collect()
+    }
+
+    /// An argument of a function or an operator, in the type that the call takes.
+    pub(crate) fn coerce_arg(
+        &mut self,
+        arg: TypedExpr,
+        ty: SqlType,
+    ) -> Result<TypedExpr, PlanError> {
+        // Only calls that take any type want the labels of enum types.
+        let is_enum = matches!(arg.ty.ty, SqlType::Enum(_) | SqlType::Array(SqlType::Enum(_)));
+        let context = if is_enum { CastContext::Assignment } else { CastContext::Implicit };
+        self.coerce(arg, TypeMod::plain(ty), context)
     }
 
     /// A condition: `clause` is what the error calls it, "WHERE".

@@ -151,11 +151,11 @@ fn range(ty: SqlType, values: &EnumValues, first: Option<&str>, last: Option<&st
     TypedExpr::literal(Datum::Array(Box::new(array)), ty.array().unwrap_or(ty))
 }
 
-fn parsed(sql: &str) -> Result<Expr, PlanError> {
+pub(super) fn parsed(sql: &str) -> Result<Expr, PlanError> {
     let dialect = CortexDialect;
     let parsed = Parser::new(&dialect).try_with_sql(sql).and_then(|mut it| it.parse_expr());
     parsed.map_err(|error| {
-        PlanError::new(PlanErrorKind::Internal, format!("the condition {sql} of a domain: {error}"))
+        PlanError::new(PlanErrorKind::Internal, format!("the stored expression {sql}: {error}"))
     })
 }
 

@@ -16,10 +16,14 @@ pub use self::index::{
     IndexPart, include_clause, index_column_name, index_columns, index_definition, index_key,
     index_key_list,
 };
+pub use self::view::{identifier, parse_view, view_definition};
 use super::{Catalog, Deferral, Table, UserType};
 
 /// Indexes.
 mod index;
+
+/// Views.
+mod view;
 
 thread_local! {
     /// Whether operators of extensions are named with their schema.
@@ -101,6 +105,11 @@ impl Deparser<'_> {
                 }
                 None => self.call(function, args),
             },
+            ScalarExpr::Cast { arg, to, explicit: true }
+                if let Some(word) = clock_word(arg, *to) =>
+            {
+                word
+            }
             ScalarExpr::Cast { arg, to, .. } => self.cast(arg, *to),
             ScalarExpr::And(args) => self.junction(args, " AND "),
             ScalarExpr::Or(args) => self.junction(args, " OR "),
@@ -125,6 +134,9 @@ impl Deparser<'_> {
                     self.operand(left),
                     self.operand(right)
                 ))
+            }
+            ScalarExpr::Array { elements, .. } if elements.is_empty() => {
+                format!("ARRAY[]::{}", self.type_name(expr.ty()))
             }
             ScalarExpr::Array { elements, .. } => format!("ARRAY[{}]", self.list(elements)),
         }
@@ -194,10 +206,7 @@ impl Deparser<'_> {
             _ => {
                 let name = function.split_once('(').map_or(function, |(name, _)| name);
                 match (name, args.is_empty()) {
-                    ("current_timestamp", true) => "CURRENT_TIMESTAMP".to_owned(),
-                    ("current_date", true) => "CURRENT_DATE".to_owned(),
                     ("current_user", true) => "CURRENT_USER".to_owned(),
-                    ("localtimestamp", true) => "LOCALTIMESTAMP".to_owned(),
                     _ => format!("{}({})", quote_function(name), self.list(args)),
                 }
             }
@@ -283,6 +292,21 @@ impl Deparser<'_> {
             _ => format!("{}::{name}", quote_literal(&printed)),
         }
     }
+}
+
+/// CURRENT_DATE and its like are bound as casts of `now()`.
+fn clock_word(arg: &ScalarExpr, to: TypeMod) -> Option<String> {
+    let word = match to.ty {
+        _ if !matches!(arg, ScalarExpr::Call { function, .. } if &**function == "now()") => {
+            return None;
+        }
+        SqlType::Timestamptz => "CURRENT_TIMESTAMP",
+        SqlType::Timestamp => "LOCALTIMESTAMP",
+        SqlType::Date => "CURRENT_DATE",
+        SqlType::Time => "LOCALTIME",
+        _ => return None,
+    };
+    Some(if to.typmod < 0 { word.to_owned() } else { format!("{word}({})", to.typmod) })
 }
 
 /// The string whose place in a language's order is compared, and the collation in quotes if the statement names it there.
@@ -435,15 +459,16 @@ pub fn constraint_definition(
         let deferral = deferral_words(table, index.oid);
         return Some(format!("UNIQUE ({columns}){}{deferral}", included(index.oid)));
     }
+    let validity = if table.not_valid.contains(&oid) { " NOT VALID" } else { "" };
     if let Some(check) = descriptor.checks.iter().find(|check| check.oid == oid) {
         let expr = Deparser { catalog, columns: &names, pretty }.top(&check.expr);
-        return Some(format!("CHECK ({expr})"));
+        return Some(format!("CHECK ({expr}){validity}"));
     }
     let key = descriptor.foreign_keys.iter().find(|key| key.oid == oid)?;
     let columns = list(&mut key.columns.iter().copied());
     let mut out = foreign_key_definition(catalog, key, columns, name_of);
     out += deferral_words(table, oid);
-    Some(out)
+    Some(out + validity)
 }
 
 /// When a constraint is checked (`Table::deferrable`), as its definition says it.

@@ -3,7 +3,10 @@
 //! Lives here: the objects and lookups by name and OID. Not here: how it is stored and changed
 //! (`gateway::catalog`), what pg_catalog shows of it (`gateway::catalog`).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cortex_functions::collation::Collation;
 use cortex_shard_api::{
@@ -135,6 +138,9 @@ pub struct Table {
     /// DISABLE TRIGGER ALL: what is written need not fulfil the table's foreign keys.
     #[serde(default)]
     pub triggers_disabled: bool,
+    /// Checks and foreign keys that were added NOT VALID: rows from before may violate them.
+    #[serde(default)]
+    pub not_valid: BTreeSet<Oid>,
     /// By the index, of an ordered one: the collations of its keys, by place. Its entries are ordered by code point whatever
     /// they are, and serve equality in every collation.
     #[serde(default)]
@@ -167,6 +173,16 @@ impl Table {
         }
         let foreign_keys = Vec::new();
         Arc::new(TableDescriptor { foreign_keys, ..TableDescriptor::clone(&self.descriptor) })
+    }
+
+    /// The same where no foreign key is checked or acts, those of other tables neither.
+    pub fn without_foreign_keys(&self) -> Arc<TableDescriptor> {
+        let (foreign_keys, referenced_by) = Default::default();
+        Arc::new(TableDescriptor {
+            foreign_keys,
+            referenced_by,
+            ..TableDescriptor::clone(&self.descriptor)
+        })
     }
 
     /// A column's default, or NULL.

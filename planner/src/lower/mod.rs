@@ -43,6 +43,9 @@ mod values;
 /// Queries: ORDER BY, LIMIT, locking around a body.
 mod query;
 
+/// Subqueries that lock rows.
+pub mod locked;
+
 /// FETCH FIRST ... WITH TIES.
 mod with_ties;
 
@@ -120,6 +123,7 @@ use datafusion::{
 };
 
 pub use target::TargetQuery;
+pub use volatile::is_volatile_plan;
 
 use crate::{
     PlanError, PlanErrorKind,
@@ -137,6 +141,18 @@ pub struct BoundQuery {
     pub collated: Vec<Collated>,
     /// FOR UPDATE and FOR SHARE: rows to lock, before LIMIT is to be trusted.
     pub locking: Vec<Locking>,
+}
+
+impl BoundQuery {
+    fn new(relational: Relational, locking: Vec<Locking>) -> BoundQuery {
+        let collated = relational.columns.iter().map(|column| column.collated).collect();
+        let columns = relational
+            .columns
+            .into_iter()
+            .map(|column| OutputColumn { name: column.name, ty: column.ty, source: column.source })
+            .collect();
+        BoundQuery { plan: relational.plan, columns, collated, locking }
+    }
 }
 
 /// Rows of one table that the query locks.

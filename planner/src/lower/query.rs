@@ -17,7 +17,7 @@ use super::{
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
-        Binder, Clause, OutputColumn, Scope,
+        Binder, Clause, Scope,
         names::fold_ident,
         typed::{Kind, TypedExpr},
         types::Target,
@@ -78,24 +78,13 @@ impl Binder<'_> {
         let bound = self.bind_query_form(query, targets);
         self.mentioned = None;
         let (relational, locking) = bound?;
-        let collated = relational.columns.iter().map(|column| column.collated).collect();
-        let columns = relational
-            .columns
-            .into_iter()
-            .map(|column| OutputColumn { name: column.name, ty: column.ty, source: column.source })
-            .collect();
-        Ok(BoundQuery { plan: relational.plan, columns, collated, locking })
+        Ok(BoundQuery::new(relational, locking))
     }
 
-    /// A query inside another one. Its locking clause is refused: rows are locked by the outermost query only.
+    /// A query inside another one.
     pub(crate) fn bind_subselect(&mut self, query: &Query) -> Result<Relational, PlanError> {
-        if !query.locks.is_empty() {
-            return Err(PlanError::unsupported(
-                "FOR UPDATE and FOR SHARE in a subquery are not supported",
-                "Lock the rows in the outermost query.",
-            ));
-        }
-        self.deeper(|binder| binder.bind_query_form(query, None)).map(|(relational, _)| relational)
+        let (relational, locking) = self.deeper(|binder| binder.bind_query_form(query, None))?;
+        if locking.is_empty() { Ok(relational) } else { self.locked_subquery(relational, locking) }
     }
 
     fn bind_query_form(

@@ -160,6 +160,7 @@ fn has_parent(child: &ScopeRelation, parent: &ScopeRelation, joined: &Joined) ->
         key.parent == parent_table.descriptor.oid
             // Inside of a transaction such a one need not hold.
             && !child_table.deferrable.contains_key(&key.oid)
+            && !child_table.not_valid.contains(&key.oid)
             && key.columns.iter().all(|at| columns.get(*at).is_some_and(|column| column.not_null))
             && own.zip(key.parent_columns.iter().copied()).collect::<BTreeSet<_>>() == pairs
     })

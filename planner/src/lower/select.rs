@@ -262,6 +262,7 @@ impl Binder<'_> {
                         )
                         .at(self.position(options.wildcard_token.0.span)));
                     }
+                    self.note_star(options, &scope.visible, scope);
                     items.extend(star_items(scope.visible.clone()));
                 }
                 SelectItem::QualifiedWildcard(
@@ -271,7 +272,9 @@ impl Binder<'_> {
                     check_wildcard(options)?;
                     let parts: Vec<_> =
                         name.0.iter().filter_map(|part| part.as_ident()).cloned().collect();
-                    items.extend(star_items(self.star_columns(&parts, scope)?));
+                    let columns = self.star_columns(&parts, scope)?;
+                    self.note_star(options, &columns, scope);
+                    items.extend(star_items(columns));
                 }
                 other => {
                     return Err(PlanError::unsupported(

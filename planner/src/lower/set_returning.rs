@@ -122,7 +122,7 @@ pub(super) fn expand(
     Ok((builder.build().map_err(engine_error)?, columns))
 }
 
-fn plan_column(name: &str, ty: TypeMod, column: Column) -> PlanColumn {
+pub(super) fn plan_column(name: &str, ty: TypeMod, column: Column) -> PlanColumn {
     let collated = Collated::of_type(ty.ty);
     PlanColumn { name: name.to_owned(), ty, column, source: (0, 0), collated }
 }

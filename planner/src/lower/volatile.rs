@@ -72,7 +72,7 @@ fn volatile_columns(plan: &LogicalPlan) -> Vec<bool> {
 }
 
 /// Whether it calls volatile functions each time that it runs.
-pub(super) fn is_volatile_plan(plan: &LogicalPlan) -> Result<bool, PlanError> {
+pub fn is_volatile_plan(plan: &LogicalPlan) -> Result<bool, PlanError> {
     any_node(plan, &mut |plan| {
         let mut volatile = false;
         plan.apply_expressions(|expr| {
@@ -102,7 +102,7 @@ pub(super) fn any_node(
 
 /// Whether it means something else in another place: it names the row around it, or a step of a
 /// recursive query around it.
-fn is_open(plan: &LogicalPlan) -> bool {
+pub(super) fn is_open(plan: &LogicalPlan) -> bool {
     fn reads_step(plan: &LogicalPlan, inside: &mut Vec<String>) -> bool {
         match plan {
             LogicalPlan::TableScan(scan) => {

@@ -32,6 +32,7 @@ use futures::future::try_join_all;
 use super::{ShardFragmentExec, StatementContext};
 use crate::{
     catalog,
+    lower::locked::LockedSubquery,
     route::{self, Path, Route},
 };
 
@@ -56,6 +57,8 @@ pub fn tables_read(plan: &LogicalPlan) -> BTreeSet<Oid> {
             && let Some(table) = provider.downcast_ref::<ShardedTable>()
         {
             tables.insert(table.table.descriptor.oid);
+        } else if let Some(locked) = LockedSubquery::of(node) {
+            tables.extend(tables_read(&locked.query.plan));
         }
         Ok(TreeNodeRecursion::Continue)
     });

@@ -54,6 +54,13 @@ pub fn owners(table: &TableDescriptor, constraint: &Constraint) -> Vec<ShardId> 
     if constraint.is_nothing() {
         return vec![];
     }
+    // Searches ask this each time, and have no use for a thousand slots.
+    if let Placement::Hash { key, map } = &table.placement
+        && hash::slots(table, key, &constraint).is_none()
+    {
+        let runs = map.owner.chunk_by(|one, next| one == next).map(|run| run[0]);
+        return runs.collect::<BTreeSet<_>>().into_iter().collect();
+    }
     shards(table, &constraint).into_keys().collect()
 }
 

@@ -438,6 +438,7 @@ impl TableBuilder {
             deferrable: Default::default(),
             included: Default::default(),
             triggers_disabled: false,
+            not_valid: Default::default(),
             index_collations: Default::default(),
         })
     }

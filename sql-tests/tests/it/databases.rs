@@ -1,14 +1,7 @@
 //! Databases beside each other, and what a gateway that was killed leaves of temporary tables.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
-
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, CortexServer, client::Target};
-
-const GONE_WITHIN: Duration = Duration::from_secs(30);
 
 fn in_database(server: &CortexServer, name: &str) -> Result<Client> {
     let target = Target { database: name.to_owned(), ..server.target.clone() };
@@ -36,14 +29,18 @@ fn databases_see_nothing_of_each_other() -> Result<()> {
     ensure!(value(&mut other, "SELECT current_database()")? == "other");
     let refused = first.simple("DROP DATABASE other").err().context("it is in use")?;
     ensure!(refused.code() == Some("55006"), "{refused}");
-    drop(other);
+    let sessions = "SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_stat_activity";
+    assert_eq!(value(&mut first, sessions)?, "other postgres");
+    let sessions = "SELECT numbackends FROM pg_stat_database WHERE datname = 'other'";
+    assert_eq!(value(&mut first, sessions)?, "1");
     // The gateway hears a moment later that the client is gone.
-    let until = Instant::now() + GONE_WITHIN;
-    while let Err(error) = first.simple("DROP DATABASE other") {
-        ensure!(error.code() == Some("55006") && Instant::now() < until, "{error}");
-        thread::sleep(Duration::from_millis(50));
-    }
-    let missing = in_database(&server, "other").err().context("it is gone")?;
+    drop(other);
+    first.simple("ALTER DATABASE other RENAME TO last")?;
+    let mut last = in_database(&server, "last")?;
+    last.simple("BEGIN; DELETE FROM t")?;
+    first.simple("DROP DATABASE last WITH (FORCE)")?;
+    ensure!(last.simple("COMMIT").is_err(), "its session goes on");
+    let missing = in_database(&server, "last").err().context("it is gone")?;
     ensure!(format!("{missing:#}").contains("3D000"), "{missing:#}");
     ensure!(value(&mut first, "SELECT count(*) FROM t")? == "10");
     Ok(())

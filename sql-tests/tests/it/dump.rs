@@ -29,6 +29,13 @@ const SCHEMA: &str = "
     CREATE VIEW dear AS SELECT p.name, k.price FROM parents p JOIN \"Kid s\" k ON k.parent = p.id
         WHERE k.price > 5;
     CREATE VIEW other.dearest AS SELECT max(price) AS price FROM dear;
+    CREATE TYPE mood AS ENUM ('sad', 'ok');
+    CREATE DOMAIN price AS numeric(10,2);
+    CREATE TABLE days (mood mood, paid price, day date DEFAULT CURRENT_DATE,
+        tags text[] DEFAULT ARRAY[]::text[] CHECK ('' <> ALL (tags)));
+    CREATE VIEW moods (feeling, spent) AS SELECT * FROM days WHERE mood > CAST('sad' AS mood);
+    INSERT INTO days VALUES ('ok', -1, '2020-01-01');
+    ALTER TABLE days ADD later int, ADD CHECK (paid > 0) NOT VALID;
     COMMENT ON TABLE parents IS 'who has kids';
     COMMENT ON COLUMN parents.name IS 'as called';
     COMMENT ON VIEW dear IS 'not cheap';
@@ -37,7 +44,8 @@ const SCHEMA: &str = "
     INSERT INTO other.notes (note) VALUES ('tab\there'), ('');";
 
 /// What is asked of the original and of what was restored.
-const QUESTIONS: [&str; 8] = [
+const QUESTIONS: [&str; 9] = [
+    "SELECT feeling, * FROM moods",
     "SELECT * FROM parents ORDER BY id",
     "SELECT * FROM \"Kid s\" ORDER BY id",
     "SELECT * FROM other.notes ORDER BY n",

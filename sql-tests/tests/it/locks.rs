@@ -1,5 +1,5 @@
-//! Advisory locks and LOCK TABLE between two sessions: who waits, for how long, and what ends a
-//! wait.
+//! Locks of rows, advisory locks and LOCK TABLE between sessions: who waits, for how long, and what
+//! ends a wait.
 
 use std::{
     thread,
@@ -191,4 +191,60 @@ fn two_sessions_that_share_a_table_do_not_both_write_it() -> Result<()> {
         ensure!(both.contains(&None) && both.contains(&Some("40P01")), "{both:?}");
         Ok(())
     })
+}
+
+const JOBS: &str = "CREATE TABLE jobs (id int PRIMARY KEY, taken int) WITH (shard_by = 'hash(id)');
+    INSERT INTO jobs SELECT g, 0 FROM generate_series(1, 100) g";
+
+#[test]
+fn rows_that_are_skipped_do_not_count_for_a_limit() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut a, mut b, mut c) = (server.connect()?, server.connect()?, server.connect()?);
+    a.simple(JOBS)?;
+    let next =
+        |counts: &str| format!("SELECT id FROM jobs ORDER BY id {counts} FOR UPDATE SKIP LOCKED");
+    a.simple("BEGIN")?;
+    b.simple("BEGIN")?;
+    assert_eq!(value(&mut a, &next("LIMIT 1"))?, "1");
+    assert_eq!(value(&mut b, &next("LIMIT 2"))?, "2 3");
+    assert_eq!(value(&mut c, &next("LIMIT 2 OFFSET 1"))?, "5 6");
+    // More of them than are read ahead.
+    assert_eq!(value(&mut a, &format!("SELECT max(id) FROM ({}) s", next("LIMIT 95")))?, "97");
+    c.simple(&format!("PREPARE next AS {}", next("LIMIT $1")))?;
+    assert_eq!(value(&mut c, "EXECUTE next(1)")?, "98");
+    assert_eq!(value(&mut c, "EXECUTE next(5)")?, "98 99 100");
+    let copy = "INSERT INTO jobs SELECT -id, 0 FROM jobs FOR SHARE NOWAIT";
+    assert_eq!(refused(&mut c, copy)?, "55P03");
+    Ok(())
+}
+
+#[test]
+fn workers_of_a_queue_take_each_job_once() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut owner = server.connect()?;
+    owner.simple(JOBS)?;
+    let next = "SELECT id FROM jobs WHERE taken = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED";
+    let take = "UPDATE jobs SET taken = taken + 1";
+    let forms = [
+        format!("{take} WHERE id = ({next})"),
+        format!("{take} WHERE id IN ({next})"),
+        format!("WITH next AS ({next}) {take} FROM next WHERE jobs.id = next.id"),
+    ];
+    thread::scope(|scope| {
+        let workers = forms.map(|sql| {
+            let client = server.connect();
+            scope.spawn(move || -> Result<()> {
+                let mut client = client?;
+                for _ in 0..30 {
+                    ensure!(client.simple(&sql)?.n_rows() == 1, "no job for {sql}");
+                }
+                Ok(())
+            })
+        });
+        workers
+            .into_iter()
+            .try_for_each(|it| it.join().map_err(|_| anyhow!("a worker panicked"))?)
+    })?;
+    assert_eq!(value(&mut owner, "SELECT sum(taken), max(taken) FROM jobs")?, "90 1");
+    Ok(())
 }

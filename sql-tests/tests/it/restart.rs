@@ -63,6 +63,8 @@ const OBJECTS: &[&str] = &[
 /// Relations whose rows are of the moment, not of the catalog; a crash leaves numbers of sequences out, as in PostgreSQL.
 const OF_THE_MOMENT: &[&str] = &[
     "pg_stat_activity",
+    "pg_stat_bgwriter",
+    "pg_timezone_names",
     "pg_locks",
     "pg_cursors",
     "pg_prepared_statements",

@@ -37,7 +37,7 @@ impl Call<'_> {
                     None => Some(oid),
                 };
                 let view = oid.and_then(|oid| catalog.views.get(&oid));
-                view.map(|view| format!(" {};", view.sql))
+                view.map(|view| deparse::view_definition(view))
             }
             _ => None,
         };

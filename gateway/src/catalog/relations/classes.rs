@@ -28,16 +28,29 @@ const HEAP: Oid = Oid(2);
 
 /// What pg_attribute repeats of pg_type.
 #[derive(Clone, Copy)]
-struct TypeFacts {
-    len: i16,
-    by_value: bool,
-    align: char,
-    storage: char,
+pub struct TypeFacts {
+    pub len: i16,
+    pub by_value: bool,
+    pub align: char,
+    pub storage: char,
     collation: u32,
 }
 
 static TYPES: LazyLock<HashMap<u32, TypeFacts>> =
     LazyLock::new(|| include_str!("facts/pg_type.tsv").lines().filter_map(type_facts).collect());
+
+impl TypeFacts {
+    /// pg_dump writes SET STORAGE for a column whose facts are not those of its type.
+    pub fn of(ty: TypeMod) -> TypeFacts {
+        let known = TYPES.get(&ty.vector_oid().unwrap_or_else(|| ty.ty.oid())).copied();
+        known.unwrap_or(match ty.ty {
+            SqlType::Enum(_) => {
+                TypeFacts { len: 4, by_value: true, align: 'i', storage: 'p', collation: 0 }
+            }
+            _ => TypeFacts { len: -1, by_value: false, align: 'i', storage: 'x', collation: 0 },
+        })
+    }
+}
 
 fn type_facts(line: &str) -> Option<(u32, TypeFacts)> {
     let facts = super::facts::relation("pg_catalog", "pg_type")?;
@@ -217,13 +230,7 @@ impl<'a> Attribute<'a> {
     fn push(&self, rows: &mut Rows) {
         let type_oid = self.ty.vector_oid().unwrap_or_else(|| self.ty.ty.oid());
         let typmod = if self.ty.counts_from_zero() { -1 } else { self.ty.typmod };
-        let facts = TYPES.get(&type_oid).copied().unwrap_or(TypeFacts {
-            len: -1,
-            by_value: false,
-            align: 'i',
-            storage: 'x',
-            collation: 0,
-        });
+        let facts = TypeFacts::of(self.ty);
         let type_oid = self.domain.map_or(type_oid, |domain| domain.0);
         let type_oid = if self.dropped { 0 } else { type_oid };
         let array = matches!(self.ty.ty, SqlType::Array(_));

@@ -162,7 +162,7 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
         ("contype", letter(constraint.kind)),
         ("condeferrable", Datum::Bool(constraint.deferral.is_some())),
         ("condeferred", Datum::Bool(constraint.deferral == Some(Deferral::InitiallyDeferred))),
-        ("convalidated", Datum::Bool(true)),
+        ("convalidated", Datum::Bool(!table.not_valid.contains(&constraint.oid))),
         ("conrelid", oid(table.descriptor.oid)),
         ("conindid", oid(constraint.index)),
         ("confrelid", oid(key.map_or(Oid::INVALID, |key| key.parent))),

@@ -5,9 +5,7 @@ use cortex_planner::{
     bind::collation::Collated,
     catalog::{Catalog, Deferral, Identity, Table},
 };
-use cortex_shard_api::{
-    Datum, Oid, ShardId, SqlType, TypeMod, ValueError, descriptor::ReferentialAction,
-};
+use cortex_shard_api::{Datum, Oid, ShardId, TypeMod, ValueError, descriptor::ReferentialAction};
 
 use super::{
     Fill, Source,
@@ -15,6 +13,7 @@ use super::{
     constraints::{Constraint, constraints, parent_index},
     facts::RELATIONS as FACTS,
     rows::{Rows, maybe_text, text, yes_no},
+    standard_types::{column_name, described, domain_name, domain_of},
     views::schema_name,
 };
 use cortex_planner::catalog::deparse;
@@ -39,8 +38,10 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("collations", collations),
     ("collation_character_set_applicability", collation_character_sets),
     ("enabled_roles", enabled_roles),
-    ("table_privileges", |source, rows| privileges(source, rows, false)),
-    ("role_table_grants", |source, rows| privileges(source, rows, true)),
+    ("table_privileges", privileges),
+    ("role_table_grants", privileges),
+    ("column_privileges", column_privileges),
+    ("role_column_grants", column_privileges),
     ("view_table_usage", view_table_usage),
 ];
 
@@ -86,77 +87,6 @@ fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// What information_schema.columns derives from a type.
-struct TypeColumns {
-    data_type: String,
-    udt_schema: &'static str,
-    udt_name: &'static str,
-    length: Datum,
-    octets: Datum,
-    precision: Datum,
-    radix: Datum,
-    scale: Datum,
-    datetime: Datum,
-}
-
-const OCTETS_MAX: i32 = 1_073_741_824;
-
-impl TypeColumns {
-    fn of(ty: TypeMod) -> TypeColumns {
-        let scalar = ty.ty.element().unwrap_or(ty.ty);
-        let of_extension = scalar.is_of_extension() || matches!(scalar, SqlType::Enum(_));
-        let mut columns = TypeColumns {
-            data_type: match ty.ty {
-                SqlType::Array(_) => "ARRAY".to_owned(),
-                _ if of_extension => "USER-DEFINED".to_owned(),
-                ty => ty.sql_name().to_owned(),
-            },
-            udt_schema: if of_extension { "public" } else { "pg_catalog" },
-            udt_name: ty.ty.catalog_name(),
-            length: Datum::Null,
-            octets: Datum::Null,
-            precision: Datum::Null,
-            radix: Datum::Null,
-            scale: Datum::Null,
-            datetime: Datum::Null,
-        };
-        let number = |precision: i32, radix: i32| (Datum::Int4(precision), Datum::Int4(radix));
-        match ty.ty {
-            SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => {
-                let bits = i32::from(ty.ty.wire_len()) * 8;
-                (columns.precision, columns.radix) = number(bits, 2);
-                columns.scale = Datum::Int4(0);
-            }
-            SqlType::Float4 => (columns.precision, columns.radix) = number(24, 2),
-            SqlType::Float8 => (columns.precision, columns.radix) = number(53, 2),
-            SqlType::Numeric => {
-                columns.radix = Datum::Int4(10);
-                if let Some((precision, scale)) = ty.numeric_limits() {
-                    columns.precision = Datum::Int4(precision.into());
-                    columns.scale = Datum::Int4(scale.into());
-                }
-            }
-            SqlType::Text => columns.octets = Datum::Int4(OCTETS_MAX),
-            SqlType::Varchar | SqlType::Bpchar => {
-                columns.octets = Datum::Int4(OCTETS_MAX);
-                if let Some(limit) = ty.char_limit() {
-                    columns.length = Datum::Int4(limit as i32);
-                    columns.octets = Datum::Int4((limit as i32).saturating_mul(4));
-                }
-            }
-            SqlType::Bit | SqlType::Varbit if ty.typmod >= 0 => {
-                columns.length = Datum::Int4(ty.typmod);
-            }
-            SqlType::Date => columns.datetime = Datum::Int4(0),
-            SqlType::Time | SqlType::Timestamp | SqlType::Timestamptz | SqlType::Interval => {
-                columns.datetime = Datum::Int4(if ty.typmod >= 0 { ty.typmod } else { 6 });
-            }
-            _ => {}
-        }
-        columns
-    }
-}
-
 fn columns(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for (table, position) in live_columns(source.catalog) {
         table_column(source.catalog, table, position, rows);
@@ -166,14 +96,14 @@ fn columns(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         for (position, (name, ty)) in view.columns.iter().enumerate() {
             let collation = view.collations.get(position).copied().flatten();
             let column = ShownColumn { position, name, ty: *ty, not_null: false, collation };
-            plain_column(rows, schema.clone(), &view.name, column);
+            plain_column(source.catalog, rows, schema.clone(), &view.name, column);
         }
     }
     for facts in FACTS.iter() {
         for (position, column) in facts.columns.iter().enumerate() {
             let (name, ty, not_null) = (column.name, column.ty, column.not_null);
             let column = ShownColumn { position, name, ty, not_null, collation: None };
-            plain_column(rows, text(facts.schema), facts.name, column);
+            plain_column(source.catalog, rows, text(facts.schema), facts.name, column);
         }
     }
     Ok(())
@@ -204,38 +134,34 @@ fn collation_columns(rows: &Rows, collation: Option<Collation>) -> [(&'static st
     ]
 }
 
-fn plain_column(rows: &mut Rows, schema: Datum, table: &str, column: ShownColumn<'_>) {
+fn plain_column(
+    catalog: &Catalog,
+    rows: &mut Rows,
+    schema: Datum,
+    table: &str,
+    column: ShownColumn<'_>,
+) {
     let ShownColumn { position, name, ty, not_null, collation } = column;
-    let types = TypeColumns::of(ty);
-    let [catalog, collation_schema, collation] =
+    let types = described(catalog, rows, ty);
+    let [collation_catalog, collation_schema, collation] =
         collation_columns(rows, shown_collation(ty, collation));
-    rows.push([
+    rows.push(types.into_iter().chain([
         ("table_catalog", rows.database()),
         ("table_schema", schema),
         ("table_name", text(table)),
         ("column_name", text(name)),
         ("ordinal_position", Datum::Int4(position as i32 + 1)),
         ("is_nullable", yes_no(!not_null)),
-        ("data_type", text(types.data_type)),
-        ("character_maximum_length", types.length),
-        ("character_octet_length", types.octets),
-        ("numeric_precision", types.precision),
-        ("numeric_precision_radix", types.radix),
-        ("numeric_scale", types.scale),
-        ("datetime_precision", types.datetime),
-        catalog,
+        collation_catalog,
         collation_schema,
         collation,
-        ("udt_catalog", rows.database()),
-        ("udt_schema", text(types.udt_schema)),
-        ("udt_name", text(types.udt_name)),
         ("dtd_identifier", text((position + 1).to_string())),
         ("is_self_referencing", yes_no(false)),
         ("is_identity", yes_no(false)),
         ("identity_cycle", yes_no(false)),
         ("is_generated", text("NEVER")),
         ("is_updatable", yes_no(false)),
-    ]);
+    ]));
 }
 
 fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Rows) {
@@ -253,11 +179,16 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
         Some(_) => None,
         None => deparse::column_default(catalog, table, position),
     };
-    let types = TypeColumns::of(column.ty);
+    let mut types = described(catalog, rows, column.ty);
+    types.extend(
+        domain_of(catalog, table, position)
+            .into_iter()
+            .flat_map(|it| domain_name(catalog, rows, it)),
+    );
     let declared = table.columns.get(position).and_then(|extra| extra.collation);
     let [collation_catalog, collation_schema, collation] =
         collation_columns(rows, shown_collation(column.ty, declared));
-    rows.push([
+    rows.push(types.into_iter().chain([
         ("table_catalog", rows.database()),
         ("table_schema", schema_name(catalog, table.schema)),
         ("table_name", text(&descriptor.name)),
@@ -266,19 +197,9 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
         ("column_default", maybe_text(default.clone().filter(|_| generation.is_none()))),
         ("generation_expression", maybe_text(default.filter(|_| generation.is_some()))),
         ("is_nullable", yes_no(!column.not_null)),
-        ("data_type", text(types.data_type)),
-        ("character_maximum_length", types.length),
-        ("character_octet_length", types.octets),
-        ("numeric_precision", types.precision),
-        ("numeric_precision_radix", types.radix),
-        ("numeric_scale", types.scale),
-        ("datetime_precision", types.datetime),
         collation_catalog,
         collation_schema,
         collation,
-        ("udt_catalog", rows.database()),
-        ("udt_schema", text(types.udt_schema)),
-        ("udt_name", text(types.udt_name)),
         ("dtd_identifier", text((position + 1).to_string())),
         ("is_self_referencing", yes_no(false)),
         ("is_identity", yes_no(identity.is_some())),
@@ -296,7 +217,7 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
         ("identity_cycle", yes_no(spec.is_some_and(|spec| spec.cycle))),
         ("is_generated", text(if generation.is_some() { "ALWAYS" } else { "NEVER" })),
         ("is_updatable", yes_no(true)),
-    ]);
+    ]));
 }
 
 fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
@@ -305,7 +226,7 @@ fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("table_catalog", rows.database()),
             ("table_schema", schema_name(source.catalog, view.schema)),
             ("table_name", text(&view.name)),
-            ("view_definition", text(format!("{};", view.sql))),
+            ("view_definition", text(deparse::view_definition(view))),
             ("check_option", text("NONE")),
             ("is_updatable", yes_no(false)),
             ("is_insertable_into", yes_no(false)),
@@ -563,7 +484,7 @@ fn enabled_roles(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError>
 }
 
 /// What the owner may do with each table. `role_table_grants` has the same columns.
-fn privileges(source: &Source<'_>, rows: &mut Rows, _grants: bool) -> Result<(), ValueError> {
+fn privileges(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     const ALL: &[&str] =
         &["INSERT", "SELECT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
     for table in source.catalog.tables.values() {
@@ -579,6 +500,25 @@ fn privileges(source: &Source<'_>, rows: &mut Rows, _grants: bool) -> Result<(),
                 ("is_grantable", yes_no(true)),
                 ("with_hierarchy", yes_no(*privilege == "SELECT")),
             ]);
+        }
+    }
+    Ok(())
+}
+
+/// The same for each column.
+fn column_privileges(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    for (table, position) in live_columns(source.catalog) {
+        let owner = maybe_text(source.catalog.roles.get(&table.owner).map(|role| &role.name));
+        for privilege in ["INSERT", "SELECT", "UPDATE", "REFERENCES"] {
+            let granted = [
+                ("grantor", owner.clone()),
+                ("grantee", owner.clone()),
+                ("privilege_type", text(privilege)),
+                ("is_grantable", yes_no(true)),
+            ];
+            rows.push(
+                column_name(source.catalog, rows, table, position).into_iter().chain(granted),
+            );
         }
     }
     Ok(())

@@ -69,6 +69,9 @@ mod locks;
 /// information_schema.
 mod information_schema;
 
+/// What it says of types.
+mod standard_types;
+
 /// cortex: which shard holds what, as the catalog says.
 mod placement;
 
@@ -113,6 +116,7 @@ enum Content {
     Session(Fill),
     /// Counted on the shards.
     Shards,
+    TableStatistics,
     /// Of each table, or of the one that a query asks for, asked of its shards.
     Tables(TablesView),
     /// Asked of the meta process.
@@ -147,7 +151,7 @@ enum TablesView {
 
 static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = LazyLock::new(|| {
     let mut contents = HashMap::new();
-    let lists: [(&str, &[(&str, Fill)]); 12] = [
+    let lists: [(&str, &[(&str, Fill)]); 13] = [
         ("pg_catalog", classes::RELATIONS),
         ("pg_catalog", indexes::RELATIONS),
         ("pg_catalog", user_types::RELATIONS),
@@ -158,6 +162,7 @@ static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = Lazy
         ("pg_catalog", globals::RELATIONS),
         ("pg_catalog", views::RELATIONS),
         ("information_schema", information_schema::RELATIONS),
+        ("information_schema", standard_types::RELATIONS),
         ("cortex", placement::RELATIONS),
         ("cortex", descriptions::RELATIONS),
     ];
@@ -188,6 +193,8 @@ static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = Lazy
     contents.insert(("cortex", "snapshots"), Content::Snapshots);
     contents.insert(("cortex", "replicas"), Content::Replicas);
     contents.insert(("pg_catalog", "pg_stat_replication"), Content::Replication);
+    contents.insert(("pg_catalog", "pg_stat_user_tables"), Content::TableStatistics);
+    contents.insert(("pg_catalog", "pg_stat_all_tables"), Content::TableStatistics);
     contents.insert(("pg_catalog", "pg_locks"), Content::Locks);
     contents.insert(("pg_catalog", "pg_sequences"), Content::Sequences);
     contents.insert(("pg_catalog", "pg_stat_progress_create_index"), Content::IndexProgress);
@@ -300,6 +307,7 @@ impl SystemTable {
                     }
                 }
             }
+            Content::TableStatistics => views::pg_stat_user_tables(&source, &mut rows).await,
             Content::Locks => locks::pg_locks(&*self.session, &mut rows).await?,
             Content::Gateways => cluster::gateways(self.session.store(), &mut rows).await?,
             Content::Nodes => cluster::nodes(self.session.store(), &mut rows).await?,

@@ -40,7 +40,7 @@ impl Rows {
     }
 
     /// Adds a row; columns that are not named get their type's nothing, NULL where that is allowed.
-    pub fn push<const N: usize>(&mut self, values: [(&str, Datum); N]) {
+    pub fn push<'a>(&mut self, values: impl IntoIterator<Item = (&'a str, Datum)>) {
         for (name, value) in values {
             let position = self.facts.position(name);
             debug_assert!(position.is_some(), "{} has no column {name}", self.facts.name);

@@ -1,13 +1,15 @@
 //! pg_settings, pg_prepared_statements, pg_cursors, pg_stat_activity, pg_stat_database,
-//! pg_stat_bgwriter: what changes without a new version of the catalog.
+//! pg_stat_bgwriter, pg_timezone_names: what changes without a new version of the catalog.
 
-use cortex_shard_api::{Datum, SqlType, ValueError};
+use chrono::{DateTime, Offset};
+use chrono_tz::{OffsetComponents, TZ_VARIANTS};
+use cortex_shard_api::{Datum, SqlType, ValueError, value::Interval};
 
 use super::{
     Fill, Source,
     rows::{Rows, address, array, maybe_text, oid, text, text_array},
 };
-use crate::encode::visible_type;
+use crate::{clock::now_micros, encode::visible_type};
 
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_settings", pg_settings),
@@ -16,6 +18,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_stat_activity", pg_stat_activity),
     ("pg_stat_database", pg_stat_database),
     ("pg_stat_bgwriter", pg_stat_bgwriter),
+    ("pg_timezone_names", pg_timezone_names),
 ];
 
 fn pg_settings(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
@@ -75,8 +78,8 @@ fn pg_stat_activity(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueErr
     for activity in source.session.activities() {
         let role = source.catalog.role_by_name(&activity.user);
         rows.push([
-            ("datid", oid(source.catalog.current_database())),
-            ("datname", rows.database()),
+            ("datid", oid(activity.database)),
+            ("datname", maybe_text(source.catalog.database_name(activity.database))),
             ("pid", Datum::Int4(activity.process_id)),
             ("usesysid", role.map_or(Datum::Null, |role| oid(role.oid))),
             ("usename", text(activity.user)),
@@ -88,7 +91,8 @@ fn pg_stat_activity(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueErr
             ),
             ("backend_start", Datum::Timestamptz(activity.started_micros)),
             ("query_start", Datum::Timestamptz(activity.query_started_micros)),
-            ("state_change", Datum::Timestamptz(activity.query_started_micros)),
+            ("xact_start", activity.txn_started_micros.map_or(Datum::Null, Datum::Timestamptz)),
+            ("state_change", Datum::Timestamptz(activity.state_changed_micros)),
             ("wait_event_type", maybe_text(activity.awaits_followers.then_some("IPC"))),
             ("wait_event", maybe_text(activity.awaits_followers.then_some("SyncRep"))),
             ("state", text(activity.state)),
@@ -100,17 +104,22 @@ fn pg_stat_activity(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueErr
 }
 
 fn pg_stat_database(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    rows.push([
-        ("datid", oid(source.catalog.current_database())),
-        ("datname", rows.database()),
-        ("numbackends", Datum::Int4(source.session.activities().len() as i32)),
-    ]);
+    let activities = source.session.activities();
+    for (database, name) in source.catalog.all_databases() {
+        let n_sessions = activities.iter().filter(|it| it.database == database).count();
+        rows.push([
+            ("datid", oid(database)),
+            ("datname", text(name)),
+            ("numbackends", Datum::Int4(n_sessions as i32)),
+        ]);
+    }
     Ok(())
 }
 
 /// Nobody writes buffers behind the backs of others, as there are none. Shards make checkpoints and
 /// do not count them.
-fn pg_stat_bgwriter(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+fn pg_stat_bgwriter(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let started = source.session.call_other("pg_postmaster_start_time()", &[]).transpose()?;
     let none = || Datum::Int8(0);
     rows.push([
         ("checkpoints_timed", none()),
@@ -123,6 +132,22 @@ fn pg_stat_bgwriter(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         ("buffers_backend", none()),
         ("buffers_backend_fsync", none()),
         ("buffers_alloc", none()),
+        ("stats_reset", started.unwrap_or_default()),
     ]);
+    Ok(())
+}
+
+fn pg_timezone_names(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let now = DateTime::from_timestamp_micros(now_micros()).unwrap_or_default();
+    for zone in TZ_VARIANTS {
+        let offset = *now.with_timezone(&zone).offset();
+        let micros = i64::from(offset.fix().local_minus_utc()) * 1_000_000;
+        rows.push([
+            ("name", text(zone.name())),
+            ("abbrev", text(offset.to_string())),
+            ("utc_offset", Datum::Interval(Interval { micros, ..Interval::default() })),
+            ("is_dst", Datum::Bool(!offset.dst_offset().is_zero())),
+        ]);
+    }
     Ok(())
 }

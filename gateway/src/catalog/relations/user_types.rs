@@ -5,7 +5,7 @@ use cortex_shard_api::{Datum, Oid, ValueError, value::enumerated::label};
 
 use super::{
     Fill, Source,
-    classes::collation_of,
+    classes::{TypeFacts, collation_of},
     rows::{Rows, letter, oid, text},
 };
 
@@ -19,29 +19,21 @@ const ARRAY_IN: (&str, &str) = ("array_in", "array_out");
 fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     rows.push_text(include_str!("facts/pg_type.tsv"), |_| true)?;
     for ty in source.catalog.types.values() {
-        let (kind, category, length) = match ty.definition {
-            TypeDefinition::Enum(_) => ('e', 'E', 4),
+        let (kind, category) = match ty.definition {
+            TypeDefinition::Enum(_) => ('e', 'E'),
             TypeDefinition::Domain(_) => {
                 let base = ty.sql_type().ty;
-                ('d', cortex_functions::registry::category(base), base.wire_len())
+                ('d', cortex_functions::registry::category(base))
             }
         };
         let domain = ty.domain();
         let array = Oid(ty.oid.0 + 1);
         let functions = if domain.is_some() { DOMAIN_IN } else { ENUM_IN };
-        push(
-            ty,
-            rows,
-            Shape { oid: ty.oid, name: ty.name.clone(), kind, category, length, functions },
-        );
+        push(ty, rows, Shape { oid: ty.oid, name: ty.name.clone(), kind, category, functions });
         if domain.is_none() {
             let name = format!("_{}", ty.name);
             let functions = ARRAY_IN;
-            push(
-                ty,
-                rows,
-                Shape { oid: array, name, kind: 'b', category: 'A', length: -1, functions },
-            );
+            push(ty, rows, Shape { oid: array, name, kind: 'b', category: 'A', functions });
         }
     }
     Ok(())
@@ -53,13 +45,14 @@ struct Shape {
     name: String,
     kind: char,
     category: char,
-    length: i16,
     functions: (&'static str, &'static str),
 }
 
 fn push(ty: &UserType, rows: &mut Rows, shape: Shape) {
     let domain = ty.domain().filter(|_| shape.kind == 'd');
     let is_array = shape.category == 'A' && shape.kind == 'b';
+    let own = ty.sql_type();
+    let facts = TypeFacts::of(own.ty.array().filter(|_| is_array).map_or(own, Into::into));
     let has_array = !is_array && ty.domain().is_none();
     let base = domain.map_or(0, |domain| domain.base.ty.oid());
     let default = domain.and_then(|domain| domain.default.as_ref());
@@ -69,8 +62,8 @@ fn push(ty: &UserType, rows: &mut Rows, shape: Shape) {
         ("typname", text(shape.name)),
         ("typnamespace", oid(ty.schema)),
         ("typowner", oid(ty.owner)),
-        ("typlen", Datum::Int2(shape.length)),
-        ("typbyval", Datum::Bool(shape.length == 4)),
+        ("typlen", Datum::Int2(facts.len)),
+        ("typbyval", Datum::Bool(facts.by_value)),
         ("typtype", letter(shape.kind)),
         ("typcategory", letter(shape.category)),
         ("typisdefined", Datum::Bool(true)),
@@ -79,8 +72,8 @@ fn push(ty: &UserType, rows: &mut Rows, shape: Shape) {
         ("typarray", oid(if has_array { Oid(ty.oid.0 + 1) } else { Oid::INVALID })),
         ("typinput", procedure(shape.functions.0)),
         ("typoutput", procedure(shape.functions.1)),
-        ("typalign", letter('i')),
-        ("typstorage", letter(if shape.length < 0 { 'x' } else { 'p' })),
+        ("typalign", letter(facts.align)),
+        ("typstorage", letter(facts.storage)),
         ("typnotnull", Datum::Bool(domain.is_some_and(|domain| domain.not_null))),
         ("typbasetype", Datum::Oid(base)),
         ("typtypmod", Datum::Int4(domain.map_or(-1, |domain| domain.base.typmod))),

@@ -6,6 +6,7 @@ use cortex_shard_api::{Datum, Oid, ValueError};
 use super::{
     Fill, Source,
     facts::RELATIONS as FACTS,
+    held::{Held, rows_and_bytes},
     rows::{Rows, letter, text},
 };
 use cortex_planner::catalog::deparse::{self, IndexPart};
@@ -16,10 +17,8 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_matviews", pg_matviews),
     ("pg_indexes", pg_indexes),
     ("pg_rewrite", pg_rewrite),
-    ("pg_stat_user_tables", pg_stat_user_tables),
-    ("pg_stat_all_tables", pg_stat_user_tables),
-    ("pg_statio_user_tables", pg_stat_user_tables),
-    ("pg_statio_all_tables", pg_stat_user_tables),
+    ("pg_statio_user_tables", pg_statio_user_tables),
+    ("pg_statio_all_tables", pg_statio_user_tables),
     ("pg_stat_user_indexes", pg_stat_user_indexes),
     ("pg_stat_all_indexes", pg_stat_user_indexes),
     ("pg_statio_user_indexes", pg_stat_user_indexes),
@@ -74,7 +73,7 @@ fn pg_matviews(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("matviewowner", role_name(source.catalog, view.owner)),
             ("hasindexes", Datum::Bool(table.relation_names().len() > 1)),
             ("ispopulated", Datum::Bool(view.is_populated)),
-            ("definition", text(format!("{};", view.sql))),
+            ("definition", text(deparse::view_definition(view))),
         ]);
     }
     Ok(())
@@ -86,7 +85,7 @@ fn pg_views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("schemaname", schema_name(source.catalog, view.schema)),
             ("viewname", text(&view.name)),
             ("viewowner", role_name(source.catalog, view.owner)),
-            ("definition", text(format!("{};", view.sql))),
+            ("definition", text(deparse::view_definition(view))),
         ]);
     }
     Ok(())
@@ -109,8 +108,22 @@ fn pg_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
+/// With the rows that shards have now; scans and writes are not counted.
+pub async fn pg_stat_user_tables(source: &Source<'_>, rows: &mut Rows) {
+    let tables: Vec<_> = source.catalog.tables.values().collect();
+    let held = Held::by(&tables, source.session.store()).await;
+    for table in tables {
+        rows.push([
+            ("relid", Datum::Oid(table.descriptor.oid.0)),
+            ("schemaname", schema_name(source.catalog, table.schema)),
+            ("relname", text(&table.descriptor.name)),
+            ("n_live_tup", rows_and_bytes(held.in_all(table)).0),
+        ]);
+    }
+}
+
 /// Names only: nothing is counted.
-fn pg_stat_user_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+fn pg_statio_user_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for table in source.catalog.tables.values() {
         rows.push([
             ("relid", Datum::Oid(table.descriptor.oid.0)),

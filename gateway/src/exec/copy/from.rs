@@ -69,7 +69,7 @@ impl Session {
         let catalog = self.catalog();
         let related = related(&catalog, table);
         let run = WriteRun {
-            table: table.written_as(),
+            table: self.written_as(table),
             deferred: self.deferred(&catalog, table, &related),
             related,
             parameters: Arc::from(Vec::<Datum>::new()),

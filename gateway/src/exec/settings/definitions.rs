@@ -89,6 +89,12 @@ pub(super) const RESTRICTED_KINDS: &[&str] = &["view", "foreign-table"];
 
 const TIMEOUT: Kind = Kind::Milliseconds(0, i32::MAX as i64);
 
+const COST: Kind = Kind::Real(0.0, 1e10);
+
+/// Describes what applications set to steer PostgreSQL's plans. No answer depends on it.
+pub(super) const OF_ANOTHER_PLANNER: &str =
+    "It steers PostgreSQL's planner; plans here do not depend on it.";
+
 /// Every setting, by name.
 #[rustfmt::skip]
 pub const DEFINITIONS: &[Definition] = &[
@@ -120,11 +126,20 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("default_transaction_deferrable", "off", Kind::Bool, "Sets the default deferrable status of new transactions."),
     setting("default_transaction_isolation", "read committed", Kind::Isolation, "Sets the transaction isolation level of each new transaction."),
     reported("default_transaction_read_only", "off", Kind::Bool, "Sets the default read-only status of new transactions."),
+    setting("effective_cache_size", "4GB", Kind::Bytes("8kB", 1), OF_ANOTHER_PLANNER),
     setting("enable_bitmapscan", "on", Kind::Bool, "Enables the planner's use of bitmap-scan plans."),
+    setting("enable_hashagg", "on", Kind::Bool, OF_ANOTHER_PLANNER),
+    setting("enable_hashjoin", "on", Kind::Bool, OF_ANOTHER_PLANNER),
+    setting("enable_indexonlyscan", "on", Kind::Bool, OF_ANOTHER_PLANNER),
     setting("enable_indexscan", "on", Kind::Bool, "Enables the planner's use of index-scan plans."),
+    setting("enable_material", "on", Kind::Bool, OF_ANOTHER_PLANNER),
+    setting("enable_mergejoin", "on", Kind::Bool, OF_ANOTHER_PLANNER),
+    setting("enable_nestloop", "on", Kind::Bool, OF_ANOTHER_PLANNER),
     setting("enable_seqscan", "on", Kind::Bool, "Enables the planner's use of sequential-scan plans."),
+    setting("enable_sort", "on", Kind::Bool, OF_ANOTHER_PLANNER),
     setting("escape_string_warning", "on", Kind::Bool, "Warn about backslash escapes in ordinary string literals, where they are escapes."),
     setting("extra_float_digits", "1", Kind::Integer(-15, 3), "Sets the number of digits displayed for floating-point values."),
+    setting("from_collapse_limit", "8", Kind::Integer(1, i32::MAX as i64), OF_ANOTHER_PLANNER),
     setting("hnsw.ef_search", "40", Kind::Integer(1, 1_000), "Sets the size of the dynamic candidate list for search"),
     setting("hnsw.iterative_scan", "strict_order", Kind::Enum(&["off", "relaxed_order", "strict_order"]), "Answers are complete and in order, whichever mode is set."),
     setting("hnsw.max_scan_tuples", "20000", Kind::Integer(1, i32::MAX as i64), "Sets the max number of tuples to visit for a search; no bound unless it has been set."),
@@ -139,6 +154,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("ivfflat.max_probes", "32768", Kind::Integer(1, 32_768), "Searches go on until they have the rows that were asked for, whatever is set."),
     setting("ivfflat.probes", "1", Kind::Integer(1, 32_768), "Sets how hard ivfflat indexes are searched: 40 candidates for each probe, all rows from as many as lists."),
     setting("jit", "off", Kind::Bool, "Allow JIT compilation."),
+    setting("join_collapse_limit", "8", Kind::Integer(1, i32::MAX as i64), OF_ANOTHER_PLANNER),
     setting("lc_collate", "C", Kind::ReadOnly("string"), "Shows the collation order locale."),
     setting("lc_ctype", "C", Kind::ReadOnly("string"), "Shows the character classification and case conversion locale."),
     setting("lc_messages", "C", LOCALE, "Sets the language in which messages are displayed."),
@@ -160,19 +176,22 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("max_prepared_transactions", "0", Kind::ReadOnly("integer"), "Sets the maximum number of simultaneously prepared transactions."),
     setting("min_parallel_table_scan_size", "8MB", Kind::Bytes("8kB", 1), "Scans of all sizes are parallel over shards."),
     setting("password_encryption", "scram-sha-256", Kind::Only(&["scram-sha-256"], "Passwords are kept as SCRAM-SHA-256 verifiers."), "Chooses the algorithm for encrypting passwords."),
+    setting("plan_cache_mode", "auto", Kind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]), OF_ANOTHER_PLANNER),
     setting("quote_all_identifiers", "off", Kind::Only(&["off"], "Identifiers are quoted where they must be."), "When generating SQL fragments, quote all identifiers."),
+    setting("random_page_cost", "4", COST, OF_ANOTHER_PLANNER),
     setting("restrict_nonsystem_relation_kind", "", Kind::RelationKinds, "Prohibits access to non-system relations of specified kinds."),
     setting("role", "none", Kind::OwnRole(&["none"]), "Sets the current role."),
     setting("row_security", "on", Kind::Bool, "Enable row security; no policies can exist."),
     setting("search_path", "\"$user\", public", Kind::Text, "Sets the schema search order for names that are not schema-qualified."),
+    setting("seq_page_cost", "1", COST, OF_ANOTHER_PLANNER),
     reported("server_encoding", "UTF8", Kind::ReadOnly("string"), "Shows the server (database) character set encoding."),
     reported("server_version", SERVER_VERSION, Kind::ReadOnly("string"), "Shows the server version."),
     setting("server_version_num", SERVER_VERSION_NUM, Kind::ReadOnly("integer"), "Shows the server version as an integer."),
     reported("session_authorization", "postgres", Kind::OwnRole(&[]), "Sets the session user name."),
-    setting("session_replication_role", "origin", Kind::Only(&["origin"], "Triggers and rules do not exist."), "Sets the session's behavior for triggers and rewrite rules."),
+    setting("session_replication_role", "origin", Kind::Enum(&["origin", "replica", "local"]), "With replica, foreign keys are not checked and do not act."),
     reported("standard_conforming_strings", "on", Kind::Only(&["on", "true", "1"], "Backslashes in plain strings are plain characters."), "Causes '...' strings to treat backslashes literally."),
     setting("statement_timeout", "0", TIMEOUT, "Sets the maximum allowed duration of any statement."),
-    setting("synchronous_commit", "on", Kind::Enum(&["on", "local", "remote_write", "remote_apply"]), "Sets the current transaction's synchronization level."),
+    setting("synchronous_commit", "on", Kind::Enum(&["on", "off", "local", "remote_write", "remote_apply"]), "Sets the current transaction's synchronization level."),
     setting("synchronous_standby_names", "", Kind::Standbys, "Number of synchronous standbys and list of names of potential synchronous ones."),
     setting("synchronize_seqscans", "on", Kind::Bool, "Enable synchronized sequential scans; scans are in key order."),
     reported("TimeZone", "Etc/UTC", Kind::TimeZone, "Sets the time zone for displaying and interpreting time stamps."),

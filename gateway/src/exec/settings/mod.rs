@@ -80,6 +80,7 @@ struct Cached {
     search_path: Arc<[String]>,
     language: Preference,
     vector: VectorSettings,
+    is_replica_role: bool,
     /// Of the next transaction.
     modes: Modes,
     standbys: Option<Arc<Standbys>>,
@@ -467,6 +468,11 @@ impl Settings {
         self.get("cortex.query_memory").and_then(|text| parse_bytes(&text, "B")).unwrap_or(1 << 30)
     }
 
+    /// `session_replication_role = replica`
+    pub fn is_replica_role(&self) -> bool {
+        self.cached.is_replica_role
+    }
+
     /// `cortex.column_memory` in bytes.
     pub fn column_memory(&self) -> u64 {
         let bytes = self.get("cortex.column_memory").and_then(|text| parse_bytes(&text, "B"));
@@ -542,6 +548,7 @@ impl Settings {
                 _ => Preference::Auto,
             },
             vector: VectorSettings::of(self),
+            is_replica_role: self.get("session_replication_role").as_deref() == Some("replica"),
             modes: Modes::defaults(self),
             standbys: Standbys::of(
                 &self.get("synchronous_standby_names").unwrap_or_default(),

@@ -6,7 +6,10 @@
 use cortex_shard_api::vector::{SearchEffort, VectorEngine};
 use cortex_vector_index::ef_per_shard;
 
-use super::Settings;
+use super::{
+    Settings,
+    definitions::{DEFINITIONS, OF_ANOTHER_PLANNER},
+};
 
 /// Candidates that a search by an ivfflat index keeps for each of `ivfflat.probes`: with one as
 /// many as by an hnsw index.
@@ -92,7 +95,10 @@ pub(crate) fn without_effect(name: &str) -> Option<&'static str> {
         "ivfflat.max_probes" | "ivfflat.iterative_scan" => {
             Some("Searches go on until they have the rows that were asked for.")
         }
-        _ => None,
+        name => {
+            let definition = DEFINITIONS.iter().find(|definition| definition.name == name)?;
+            Some(definition.description).filter(|description| *description == OF_ANOTHER_PLANNER)
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::{
     task::Poll,
 };
 
+use cortex_functions::scalar;
 use cortex_planner::bind::write::{BoundConflict, BoundInsert, InsertSource};
 use cortex_shard_api::{
     ShardError, ShardId,
@@ -38,6 +39,9 @@ impl Session {
     ) -> Result<Attempt, PgError> {
         let on_conflict = conflict(&insert.on_conflict, run);
         let mut sender = InsertSender::new(on_conflict);
+        if is_volatile(&insert.on_conflict) && !super::is_fast(&plan.bound) {
+            sender.for_each_row = Some(insert.on_conflict.clone());
+        }
         match &insert.source {
             InsertSource::Values(exprs) => {
                 let mut maker =
@@ -74,6 +78,9 @@ impl Session {
         query: &QueryPlan,
         run: &WriteRun,
     ) -> Result<Batches, PgError> {
+        if query.locks_rows() {
+            return self.locked_rows(query, &run.types, &run.parameters).await;
+        }
         let query_run = self.query_run(self.read_base())?;
         let physical = physical_plan(&query_run, query, &run.types, &run.parameters).await?;
         Ok(query_run.stream(physical))
@@ -86,6 +93,8 @@ impl Session {
 /// have come out one after the other. RETURNING's rows are those of the statement, in its order.
 pub(in crate::exec) struct InsertSender {
     on_conflict: OnConflict,
+    /// `DO UPDATE SET token = gen_random_uuid()`: a request has one value of it, so it has one row.
+    for_each_row: Option<BoundConflict>,
     /// An entry stays when its rows are sent: a shard that got more than one request gets a last one.
     pending: BTreeMap<ShardId, Outgoing<Row>>,
     asked: BTreeSet<ShardId>,
@@ -111,6 +120,7 @@ impl InsertSender {
     pub fn new(on_conflict: OnConflict) -> InsertSender {
         InsertSender {
             on_conflict,
+            for_each_row: None,
             pending: BTreeMap::new(),
             asked: BTreeSet::new(),
             answers: FuturesOrdered::new(),
@@ -133,8 +143,13 @@ impl InsertSender {
         if run.returning {
             rows.places.push(self.pushed);
         }
+        if self.pushed > 0
+            && let Some(bound) = &self.for_each_row
+        {
+            self.on_conflict = conflict(bound, run);
+        }
         self.pushed += 1;
-        if rows.is_full() {
+        if rows.is_full() || self.for_each_row.is_some() {
             let rows = std::mem::take(rows);
             self.send_rows(scope, run, shard, rows, Part::More).await?;
         }
@@ -229,6 +244,11 @@ impl InsertSender {
         let rows = self.returned.into_iter().map(|(_, row)| row).collect();
         Ok(Attempt::Done(Written { affected: self.affected, rows }))
     }
+}
+
+fn is_volatile(bound: &BoundConflict) -> bool {
+    let BoundConflict::DoUpdate { assignments, predicate, .. } = bound else { return false };
+    assignments.iter().map(|(_, value)| value).chain(predicate).any(scalar::is_volatile)
 }
 
 /// The bound conflict clause as the shard takes it.

@@ -35,8 +35,11 @@ mod update;
 
 use std::sync::Arc;
 
-use cortex_planner::bind::write::{BoundWrite, InsertSource};
-use cortex_shard_api::{Datum, ShardId, SqlType};
+use cortex_planner::{
+    bind::write::{BoundWrite, InsertSource},
+    catalog::Table,
+};
+use cortex_shard_api::{Datum, ShardId, SqlType, TableDescriptor};
 
 pub(super) use self::{
     insert::InsertSender,
@@ -69,13 +72,16 @@ impl Session {
         if is_fast(write) {
             self.gateway.counters.count_fast_statement();
         }
+        if plan.locks_rows() {
+            self.ensure_transaction();
+        }
         let table = write.table();
         let autocommit = autocommit && self.transaction.is_none();
         let guard = self.share_table(&table.descriptor, autocommit).await?;
         let catalog = self.catalog();
         let related = related(&catalog, table);
         let run = WriteRun {
-            table: table.written_as(),
+            table: self.written_as(table),
             deferred: self.deferred(&catalog, table, &related),
             related,
             parameters,
@@ -88,6 +94,16 @@ impl Session {
         let written = self.attempts(plan, &run).await?;
         drop(guard);
         answer(plan.verb, write.returning(), &run, written)
+    }
+
+    /// What shards are told of a table that this session writes. Who loads or empties tables in any
+    /// order turns PostgreSQL's triggers off, and foreign keys with them.
+    pub(super) fn written_as(&self, table: &Table) -> Arc<TableDescriptor> {
+        if self.settings.is_replica_role() {
+            table.without_foreign_keys()
+        } else {
+            table.written_as()
+        }
     }
 
     /// Runs the statement until no row changes under it.

@@ -118,6 +118,11 @@ pub enum DdlCommand {
         name: String,
     },
     Drop(Drop),
+    /// DROP ... IF EXISTS of a kind of object that nobody can make: a notice for each name.
+    DropAbsent {
+        tag: &'static str,
+        names: Vec<QualifiedName>,
+    },
     /// REFRESH MATERIALIZED VIEW
     Refresh {
         name: QualifiedName,
@@ -147,10 +152,24 @@ pub enum DdlCommand {
 
 #[derive(Clone, Debug)]
 pub enum DatabaseCommand {
-    Create { name: String, owner: Option<String> },
-    Drop { name: String, if_exists: bool },
-    Rename { name: String, to: String },
-    Owner { name: String, owner: String },
+    Create {
+        name: String,
+        owner: Option<String>,
+    },
+    /// `force`: its sessions are ended.
+    Drop {
+        name: String,
+        if_exists: bool,
+        force: bool,
+    },
+    Rename {
+        name: String,
+        to: String,
+    },
+    Owner {
+        name: String,
+        owner: String,
+    },
 }
 
 /// `ALTER ROLE ... SET`, `ALTER DATABASE ... SET`, `ALTER SYSTEM SET` and their RESET.
@@ -426,6 +445,8 @@ pub struct VectorIndexDefinition {
 
 #[derive(Clone, Debug)]
 pub struct OrderedIndexDefinition {
+    /// `hash` or `brin`, if that was asked for: a btree answers all that they do.
+    pub instead_of: Option<String>,
     pub columns: Vec<IndexColumnDefinition>,
     /// `INCLUDE (b, c)`
     pub included: Vec<String>,
@@ -604,6 +625,12 @@ pub enum AlterAction {
     AddConstraint {
         constraint: ConstraintDefinition,
     },
+    /// A check or a foreign key that is NOT VALID.
+    AddNotValid {
+        constraint: ConstraintDefinition,
+    },
+    /// What is true of every table: SET LOGGED, DISABLE ROW LEVEL SECURITY.
+    AlreadySo,
     DropConstraint {
         name: String,
         if_exists: bool,
@@ -699,6 +726,7 @@ impl DdlCommand {
             DdlCommand::Grant(Grant { roles, .. }) if !roles.is_empty() => "GRANT ROLE",
             DdlCommand::Grant(Grant { revoke: true, .. }) => "REVOKE",
             DdlCommand::Grant(_) => "GRANT",
+            DdlCommand::DropAbsent { tag, .. } => tag,
             DdlCommand::Drop(drop) => match drop.kind {
                 ObjectKind::Table => "DROP TABLE",
                 ObjectKind::Index => "DROP INDEX",

@@ -193,11 +193,8 @@ impl Cursor<'_, '_> {
         {
             what = format!("{what} {}", second.to_uppercase());
         }
-        PlanError::unsupported(
-            format!("{verb} {what} is not supported"),
-            "COMPAT.md lists what CortexDB has.",
-        )
-        .at(self.position())
+        PlanError::unsupported(format!("{verb} {what} is not supported"), instead_of(&word))
+            .at(self.position())
     }
 
     fn create_view(&mut self, or_replace: bool) -> Parsed<DdlCommand> {
@@ -290,7 +287,7 @@ impl Cursor<'_, '_> {
         }
         let kind = match self.object_kind() {
             Some(kind) => kind,
-            None => return Err(self.no_such_command("DROP")),
+            None => return self.drop_absent(),
         };
         if kind == ObjectKind::Index {
             // The catalog change is short either way.
@@ -307,6 +304,40 @@ impl Cursor<'_, '_> {
         })?;
         let cascade = self.cascade();
         Ok(DdlCommand::Drop(Drop { kind, called: kind.word(), names, if_exists, cascade }))
+    }
+
+    /// Scripts begin by dropping what an earlier run may have left.
+    fn drop_absent(&mut self) -> Parsed<DdlCommand> {
+        const TAGS: [&str; 12] = [
+            "DROP AGGREGATE",
+            "DROP EVENT TRIGGER",
+            "DROP FOREIGN TABLE",
+            "DROP FUNCTION",
+            "DROP POLICY",
+            "DROP PROCEDURE",
+            "DROP PUBLICATION",
+            "DROP ROUTINE",
+            "DROP RULE",
+            "DROP SERVER",
+            "DROP STATISTICS",
+            "DROP TRIGGER",
+        ];
+        let words =
+            |tag: &str| format!("{} if exists", tag.trim_start_matches("DROP ").to_lowercase());
+        let Some(tag) = TAGS.into_iter().find(|tag| self.eat(&words(tag))) else {
+            return Err(self.no_such_command("DROP"));
+        };
+        let names = self.list(|cursor| {
+            let name = cursor.qualified_name()?;
+            if cursor.eat_token(&Token::LParen) {
+                cursor.skip_parentheses()?;
+            } else if cursor.eat("on") {
+                cursor.qualified_name()?;
+            }
+            Ok(name)
+        })?;
+        self.cascade();
+        Ok(DdlCommand::DropAbsent { tag, names })
     }
 
     pub fn object_kind(&mut self) -> Option<ObjectKind> {
@@ -344,6 +375,26 @@ impl Cursor<'_, '_> {
         };
         let cascade = self.cascade();
         Ok(DdlCommand::Truncate { tables, restart_identity, cascade })
+    }
+}
+
+/// What to do without a kind of object, by its first word.
+fn instead_of(word: &str) -> &'static str {
+    match word {
+        "function" | "procedure" | "routine" | "aggregate" | "operator" | "cast" => {
+            "Write the expression in its place, or compute it in the application."
+        }
+        "trigger" | "constraint" | "rule" | "event" => {
+            "Use a default or a generated column, or send the statements from the application."
+        }
+        "policy" => "Put the condition into the statements, or into a view.",
+        "collation" => "SELECT collname FROM pg_collation lists those that there are.",
+        "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
+        "publication" | "subscription" => "cortex.add_replica() gives a shard a follower.",
+        "tablespace" => "Each process keeps its data in its --data-dir.",
+        "default" => "Leave it out: every role has all rights.",
+        "owned" => "Drop the objects by their names, or their schema with CASCADE.",
+        _ => "Leave it out: there are tables, indexes, views, sequences, enum types and domains.",
     }
 }
 

@@ -144,6 +144,18 @@ impl Cursor<'_, '_> {
                 return Ok(AlterAction::SetTriggers { which, enabled });
             }
         }
+        const ALREADY_SO: [&str; 7] = [
+            "set logged",
+            "set without cluster",
+            "set without oids",
+            "set tablespace pg_default",
+            "disable row level security",
+            "no force row level security",
+            "replica identity default",
+        ];
+        if ALREADY_SO.iter().any(|words| self.eat(words)) {
+            return Ok(AlterAction::AlreadySo);
+        }
         const KNOWN: &[&str] = &[
             "set", "reset", "enable", "disable", "cluster", "inherit", "no", "of", "not",
             "replica", "force", "attach", "detach",
@@ -151,7 +163,7 @@ impl Cursor<'_, '_> {
         match self.peek_word() {
             Some(word) if KNOWN.contains(&word.as_str()) => Err(PlanError::unsupported(
                 format!("ALTER ... {} is not supported", word.to_uppercase()),
-                "COMPAT.md lists what CortexDB has.",
+                "Columns, constraints, names, owner, schema and SET (shard_by = ...) can be changed.",
             )
             .at(position)),
             _ => Err(self.unexpected()),
@@ -169,7 +181,10 @@ impl Cursor<'_, '_> {
                 || (self.at("foreign") && self.at_nth(1, "key")))
         {
             let constraint = self.table_constraint()?;
-            return Ok(AlterAction::AddConstraint { constraint });
+            return Ok(match self.not_valid(&constraint)? {
+                true => AlterAction::AddNotValid { constraint },
+                false => AlterAction::AddConstraint { constraint },
+            });
         }
         let if_not_exists = self.if_not_exists();
         let column = Box::new(self.column_definition()?);

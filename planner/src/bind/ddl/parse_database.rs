@@ -1,5 +1,7 @@
 //! CREATE, DROP and ALTER DATABASE.
 
+use sqlparser::tokenizer::Token;
+
 use super::{
     DatabaseCommand, DdlCommand, DefaultsOf,
     cursor::{Cursor, Parsed},
@@ -18,10 +20,10 @@ impl Cursor<'_, '_> {
         while !self.at_end() {
             let position = self.position();
             let option = self.name_or_word()?;
-            self.eat_token(&sqlparser::tokenizer::Token::Eq);
+            self.eat_token(&Token::Eq);
             if option == "connection" {
                 self.expect("limit")?;
-                self.eat_token(&sqlparser::tokenizer::Token::Eq);
+                self.eat_token(&Token::Eq);
             }
             let value = self.option_value()?;
             let refused = match option.as_str() {
@@ -63,14 +65,13 @@ impl Cursor<'_, '_> {
     pub fn drop_database(&mut self) -> Parsed<DdlCommand> {
         let if_exists = self.if_exists();
         let name = self.name()?;
-        if self.eat("with") || self.at_token(&sqlparser::tokenizer::Token::LParen) {
-            return Err(PlanError::unsupported(
-                "DROP DATABASE ... WITH (FORCE) is not supported",
-                "End its sessions first: SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = ...",
-            )
-            .at(self.position()));
+        let force = self.eat("with") || self.at_token(&Token::LParen);
+        if force {
+            self.expect_token(&Token::LParen)?;
+            self.expect("force")?;
+            self.expect_token(&Token::RParen)?;
         }
-        Ok(DdlCommand::Database(DatabaseCommand::Drop { name, if_exists }))
+        Ok(DdlCommand::Database(DatabaseCommand::Drop { name, if_exists, force }))
     }
 
     /// Behind ALTER DATABASE.

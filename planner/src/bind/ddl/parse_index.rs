@@ -33,12 +33,13 @@ impl Cursor<'_, '_> {
         let method = if self.eat("using") { self.name()? } else { "btree".to_owned() };
         let vector_method = match method.as_str() {
             "btree" => None,
+            "hash" | "brin" if !unique => None,
             "hnsw" => Some(VectorMethod::Hnsw),
             "ivfflat" => Some(VectorMethod::Ivfflat),
             _ => return Err(index_method(&method).at(position)),
         };
         let definition = match vector_method {
-            None => IndexDefinition::Ordered(Box::new(self.ordered_index()?)),
+            None => IndexDefinition::Ordered(Box::new(self.ordered_index(method)?)),
             Some(method) if unique => return Err(lacks(method, "unique indexes").at(position)),
             Some(method) => IndexDefinition::Vector(Box::new(self.vector_index(method)?)),
         };
@@ -52,7 +53,7 @@ impl Cursor<'_, '_> {
         }))
     }
 
-    fn ordered_index(&mut self) -> Parsed<OrderedIndexDefinition> {
+    fn ordered_index(&mut self, method: String) -> Parsed<OrderedIndexDefinition> {
         self.expect_token(&Token::LParen)?;
         let columns = self.list(Self::index_column)?;
         self.expect_token(&Token::RParen)?;
@@ -64,7 +65,8 @@ impl Cursor<'_, '_> {
         }
         self.index_tail()?;
         let predicate = if self.eat("where") { Some(self.expr()?) } else { None };
-        Ok(OrderedIndexDefinition { columns, included, predicate })
+        let instead_of = Some(method).filter(|method| method != "btree");
+        Ok(OrderedIndexDefinition { instead_of, columns, included, predicate })
     }
 
     /// A column's name. What orders keys has no meaning here.
@@ -126,7 +128,7 @@ impl Cursor<'_, '_> {
         self.eat("nulls distinct");
         if self.eat("with") {
             // They tell how pages are filled; we have no pages.
-            let known = ["fillfactor", "deduplicate_items"];
+            let known = ["fillfactor", "deduplicate_items", "pages_per_range", "autosummarize"];
             if let Some((name, _)) =
                 self.options()?.iter().find(|(name, _)| !known.contains(&name.as_str()))
             {

@@ -111,6 +111,8 @@ impl Cursor<'_, '_> {
                 table.likes.push(like);
             } else if self.at_table_constraint() {
                 let constraint = self.table_constraint()?;
+                // A new table has no rows that could violate it.
+                self.not_valid(&constraint)?;
                 table.constraints.push(constraint);
             } else {
                 let column = self.column_definition()?;
@@ -423,6 +425,20 @@ impl Cursor<'_, '_> {
         Ok(ConstraintDefinition { name, kind, position })
     }
 
+    /// `[NOT VALID]` behind a constraint.
+    pub fn not_valid(&mut self, constraint: &ConstraintDefinition) -> Parsed<bool> {
+        let position = self.position();
+        match (self.eat("not valid"), &constraint.kind) {
+            (is_said, ConstraintKind::Check(_) | ConstraintKind::ForeignKey { .. })
+            | (is_said @ false, _) => Ok(is_said),
+            (true, _) => Err(PlanError::unsupported(
+                "only checks and foreign keys can be marked NOT VALID",
+                "Leave it out.",
+            )
+            .at(position)),
+        }
+    }
+
     /// `(a, b) INCLUDE (c)`
     fn key_columns(&mut self) -> Parsed<KeyColumns> {
         let columns = self.names_in_parentheses()?;
@@ -467,9 +483,10 @@ impl Cursor<'_, '_> {
         let parent_columns =
             if self.at_token(&Token::LParen) { self.names_in_parentheses()? } else { Vec::new() };
         let position = self.position();
-        if self.eat("match") && !self.eat("simple") {
+        // With one column both are the same.
+        if self.eat("match") && !(self.eat("simple") || columns.len() == 1 && self.eat("full")) {
             return Err(PlanError::unsupported(
-                "MATCH FULL and MATCH PARTIAL are not supported",
+                "MATCH FULL over several columns and MATCH PARTIAL are not supported",
                 "Use MATCH SIMPLE, the default, with NOT NULL columns.",
             )
             .at(position));
@@ -568,12 +585,6 @@ impl Cursor<'_, '_> {
                 if self.name()? != "pg_default" {
                     return Err(no_tablespaces().at(position));
                 }
-            } else if self.at("not") && self.at_nth(1, "valid") {
-                return Err(PlanError::unsupported(
-                    "NOT VALID is not supported",
-                    "Leave it out: existing rows are checked at once.",
-                )
-                .at(position));
             } else {
                 return Ok(match (deferrable, deferred) {
                     (None | Some(true), Some(true)) => Some(Deferral::InitiallyDeferred),

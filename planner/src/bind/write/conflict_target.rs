@@ -95,12 +95,12 @@ impl Binder<'_> {
             let mut keys = Vec::with_capacity(target.keys().len());
             for key in target.keys() {
                 let bound = self.bind_expr(key, &scope, Clause::IndexExpression)?;
-                keys.push(bound.to_scalar().ok_or_else(no_arbiter)?);
+                keys.push(bound.to_row_scalar().ok_or_else(no_arbiter)?);
             }
             let predicate = match &target.predicate {
                 Some(predicate) => {
                     let bound = self.bind_predicate(predicate, &scope, Clause::IndexPredicate)?;
-                    Some(bound.to_scalar().ok_or_else(no_arbiter)?)
+                    Some(bound.to_row_scalar().ok_or_else(no_arbiter)?)
                 }
                 None => None,
             };

@@ -339,7 +339,7 @@ fn check_width(targets: usize, values: usize, implicit: bool) -> Result<(), Plan
 
 /// An expression over the conflicting rows: the shard evaluates it under the row's lock.
 fn shard_scalar(expr: &TypedExpr) -> Result<ScalarExpr, PlanError> {
-    let scalar = expr.to_scalar().ok_or_else(no_subquery)?;
+    let scalar = expr.to_row_scalar().ok_or_else(no_subquery)?;
     if runs_in_shard(&scalar) {
         return Ok(scalar);
     }

@@ -7,6 +7,9 @@
 pub mod conflict_target;
 mod insert;
 pub mod overriding;
+
+/// Assignments to elements and members.
+pub mod parts;
 mod returning;
 mod target;
 mod update;

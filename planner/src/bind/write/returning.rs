@@ -51,7 +51,7 @@ impl Binder<'_> {
             };
             columns.push(OutputColumn { name, ty: expr.ty, source });
             joined.move_behind(&mut expr);
-            exprs.push(expr.to_scalar().ok_or_else(unsupported)?);
+            exprs.push(expr.to_row_scalar().ok_or_else(unsupported)?);
         }
         let returning = Returning { exprs, joined: joined.found.len(), columns: columns.into() };
         Ok(Some((returning, joined.found)))

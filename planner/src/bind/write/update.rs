@@ -13,12 +13,16 @@ use super::{
     BoundDelete, BoundDeleteByKey, BoundUpdate, BoundUpdateByKey, BoundWrite, Direct, Returning,
     insert::is_default,
     key_of,
+    parts::{Part, check_parts},
     target::{last_ident, refuse_shard_key},
 };
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, Scope, TypedExpr, names::fold_ident, typed::Kind, types::Target},
-    catalog::{Identity, Table},
+    bind::{
+        Binder, Clause, Scope, TypedExpr, names::fold_ident, typed::Kind, types::Target,
+        user_types::parsed,
+    },
+    catalog::{Identity, Namespace, Table, deparse::Deparser},
     lower::{TargetQuery, target::Outputs},
 };
 
@@ -226,9 +230,23 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<Vec<(usize, TypedExpr)>, PlanError> {
-        let mut bound = Vec::new();
+        let mut bound: Vec<(usize, TypedExpr)> = Vec::new();
         for assignment in assignments {
             match &assignment.target {
+                AssignmentTarget::ColumnName(name)
+                    if let Some(part) = Part::of(&assignment.value) =>
+                {
+                    let position = self.target_column(table, last_ident(name)?)?;
+                    refuse_generated(table, position)?;
+                    // Another part of it may have been assigned before.
+                    let whole = match bound.iter().position(|(other, _)| *other == position) {
+                        Some(before) => bound.remove(before).1,
+                        None => old_value(table, scope, position)?,
+                    };
+                    let column = &table.descriptor.columns[position];
+                    let target = Target { column: &column.name, ty: column.ty };
+                    bound.push((position, self.bind_part(whole, &part, target, scope, clause)?));
+                }
                 AssignmentTarget::ColumnName(name) => {
                     let position = self.target_column(table, last_ident(name)?)?;
                     bound.push((
@@ -275,7 +293,7 @@ impl Binder<'_> {
         }
         let values: Vec<&Expr> = match value {
             Expr::Tuple(values) => values.iter().collect(),
-            value => row_items(value).ok_or_else(|| {
+            value => arguments_of(value, "row").ok_or_else(|| {
                 PlanError::unsupported(
                     "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression",
                     "Write (a, b) = (SELECT ...) or (a, b) = ROW(...).",
@@ -300,23 +318,36 @@ impl Binder<'_> {
         if is_default(value) {
             return match table.default_of(position) {
                 ScalarExpr::Literal { value, ty } => Ok(TypedExpr::new(Kind::Literal(value), ty)),
-                _ => Err(PlanError::unsupported(
-                    "SET column = DEFAULT is supported for constant defaults only",
-                    "Write the default's expression itself.",
-                )),
+                computed => self.bind_default(table, position, &computed),
             };
         }
         refuse_generated(table, position)?;
         self.bind_value_for(table, position, value, scope, clause)
     }
 
-    /// Positions that SET names. 42601 when one is named twice.
+    /// A stored default as a part of this statement, by way of its text.
+    fn bind_default(
+        &mut self,
+        table: &Table,
+        position: usize,
+        default: &ScalarExpr,
+    ) -> Result<TypedExpr, PlanError> {
+        // The text names what is in `public` without its schema.
+        let namespace =
+            Namespace { search_path: vec!["public".to_owned()], ..self.namespace.clone() };
+        let sql =
+            Deparser { catalog: &namespace.catalog, columns: &[], pretty: false }.top(default);
+        let mut binder = Binder::new(&namespace, self.settings, "".into(), Vec::new());
+        binder.bind_value_for(table, position, &parsed(&sql)?, &Scope::empty(), Clause::Update)
+    }
+
+    /// Positions that SET names. 42601 when one is named twice, unless for parts of it.
     pub(super) fn assigned_positions(
         &self,
         table: &Table,
         assignments: &[Assignment],
     ) -> Result<Vec<usize>, PlanError> {
-        let mut positions = Vec::new();
+        let (mut positions, mut parts) = (Vec::new(), Vec::new());
         for assignment in assignments {
             let names = match &assignment.target {
                 AssignmentTarget::ColumnName(name) => std::slice::from_ref(name),
@@ -324,6 +355,14 @@ impl Binder<'_> {
             };
             for name in names {
                 let position = self.target_column(table, last_ident(name)?)?;
+                if Part::of(&assignment.value).is_some() {
+                    let is_known = parts.contains(&position);
+                    parts.push(position);
+                    check_parts(parts.len())?;
+                    if is_known {
+                        continue;
+                    }
+                }
                 if positions.contains(&position) {
                     return Err(PlanError::new(
                         PlanErrorKind::Syntax,
@@ -340,16 +379,24 @@ impl Binder<'_> {
     }
 }
 
-/// What stands in `ROW (...)`.
-fn row_items(value: &Expr) -> Option<Vec<&Expr>> {
+/// A column of the target as it is before the statement.
+fn old_value(table: &Table, scope: &Scope, position: usize) -> Result<TypedExpr, PlanError> {
+    let name = &table.descriptor.columns[position].name;
+    let mut columns = scope.relations.iter().take(1).flat_map(|target| &target.columns);
+    let found = columns.find(|column| column.name == *name).map(|column| column.expr.clone());
+    found.ok_or_else(|| PlanError::new(PlanErrorKind::Internal, "a target without its column"))
+}
+
+/// What stands in the parentheses, if it is a call of this function.
+pub(super) fn arguments_of<'a>(value: &'a Expr, function: &str) -> Option<Vec<&'a Expr>> {
     let Expr::Function(call) = value else { return None };
     let FunctionArguments::List(list) = &call.args else { return None };
-    let is_row = call.name.0.last()?.as_ident().is_some_and(|name| fold_ident(name) == "row");
+    let is_it = call.name.0.last()?.as_ident().is_some_and(|name| fold_ident(name) == function);
     let item = |arg| match arg {
         &FunctionArg::Unnamed(FunctionArgExpr::Expr(ref item)) => Some(item),
         _ => None,
     };
-    if is_row { list.args.iter().map(item).collect() } else { None }
+    if is_it { list.args.iter().map(item).collect() } else { None }
 }
 
 /// The new value of each live column in order: assigned, or as it is.

@@ -126,7 +126,7 @@ impl Binder<'_> {
             }),
             other => Err(PlanError::unsupported(
                 format!("{other} in FROM is not supported"),
-                "COMPAT.md lists what FROM can hold.",
+                "FROM takes tables, views, subqueries, joins and calls of functions.",
             )
             .at(position)),
         }
@@ -138,6 +138,9 @@ impl Binder<'_> {
         function: &TableFunction<'_>,
         scope: &Scope,
     ) -> Result<Vec<TypedExpr>, PlanError> {
+        if let Some(records) = self.json_records(&function.name, &function.args, function.alias)? {
+            return Ok(vec![self.bind_json_objects(&records, scope)?]);
+        }
         let args = function
             .args
             .iter()
@@ -181,11 +184,14 @@ impl Binder<'_> {
             Some(Kind::Call { call, .. }) => function_of(&call.signature).to_owned(),
             _ => function.name.clone(),
         };
-        let (plan, mut columns) =
+        let (mut plan, mut columns) =
             set_returning::expand(self, input, &calls, function.ordinality, outer, &shown)?;
         // A function that returns one column names it after the alias.
         let scalar_columns = columns.len() - usize::from(function.ordinality);
-        if single && scalar_columns == 1 && columns[0].name == called {
+        let records = self.json_records(&function.name, &function.args, function.alias)?;
+        if let Some(records) = &records {
+            plan = self.json_members(plan, &mut columns, records)?;
+        } else if single && scalar_columns == 1 && columns[0].name == called {
             columns[0].name = alias_name.unwrap_or_else(|| function.name.clone());
         }
         let mut right = self.derived_item(
@@ -195,7 +201,7 @@ impl Binder<'_> {
             None,
         )?;
         for relation in &mut right.scope.relations {
-            relation.scalar = relation.columns.len() == 1;
+            relation.scalar = relation.columns.len() == 1 && records.is_none();
         }
         if !scope.relations.is_empty() {
             self.check_aliases(&scope, &right.scope)?;

@@ -110,6 +110,9 @@ impl Binder<'_> {
         }
         if !is_lateral(factor) {
             let right = self.bind_factor(factor, identity)?;
+            if matches!(constraint, JoinConstraint::Natural) {
+                self.note_natural_join(factor, || common_columns(&left.scope, &right.scope));
+            }
             self.check_aliases(&left.scope, &right.scope)?;
             return self.join_items(left, right, join_type, constraint);
         }
@@ -284,13 +287,7 @@ impl Binder<'_> {
                 .filter_map(|name| name.0.last().and_then(|part| part.as_ident()))
                 .map(fold_ident)
                 .collect::<Vec<_>>(),
-            JoinConstraint::Natural => left
-                .scope
-                .visible
-                .iter()
-                .filter(|column| right.scope.visible.iter().any(|other| other.name == column.name))
-                .map(|column| column.name.clone())
-                .collect(),
+            JoinConstraint::Natural => common_columns(&left.scope, &right.scope),
         };
         self.join_using(left, right, join_type, &names)
     }
@@ -474,4 +471,10 @@ fn using_column<'s>(
 fn cross_join(left: FromItem, right: FromItem) -> Result<FromItem, PlanError> {
     let plan = crossed(left.plan, right.plan)?;
     Ok(FromItem { plan, scope: left.scope.joined(right.scope, JoinType::Inner, None) })
+}
+
+/// What NATURAL JOIN is by.
+fn common_columns(left: &Scope, right: &Scope) -> Vec<String> {
+    let names = left.visible.iter().map(|column| &column.name);
+    names.filter(|name| right.visible.iter().any(|other| other.name == **name)).cloned().collect()
 }

@@ -5,7 +5,10 @@
 
 mod before;
 mod functions;
+
 mod joins;
+/// JSON objects as rows.
+mod json_records;
 pub(crate) mod mentioned;
 mod sequences;
 
@@ -14,7 +17,7 @@ use std::sync::Arc;
 use cortex_shard_api::Oid;
 use datafusion::{
     arrow::datatypes::Schema,
-    common::{DFSchema, JoinType, TableReference},
+    common::{Column, DFSchema, JoinType, TableReference},
     datasource::provider_as_source,
     logical_expr::{EmptyRelation, Expr as PlanExpr, LogicalPlan, LogicalPlanBuilder},
 };
@@ -25,7 +28,8 @@ use sqlparser::{
 
 use self::{before::Before, functions::view_of_call};
 use super::{
-    PlanColumn, Relational, engine_error, ties::needs_key_of_ties, volatile::computed_once,
+    PlanColumn, Relational, engine_error, expr::lower, project, select::source_of,
+    ties::needs_key_of_ties, volatile::computed_once,
 };
 use crate::{
     CortexDialect, PlanError, PlanErrorKind,
@@ -185,8 +189,14 @@ impl Binder<'_> {
             TableFactor::NestedJoin { table_with_joins, alias: None } => {
                 self.bind_joins(None, table_with_joins, identity)
             }
-            TableFactor::NestedJoin { alias: Some(_), .. } => Err(PlanError::unsupported(
-                "an alias for a parenthesized join is not supported",
+            TableFactor::NestedJoin { table_with_joins, alias: Some(alias) }
+                if matches!(identity, Identity::Without) =>
+            {
+                let joined = self.bind_joins(None, table_with_joins, identity)?;
+                self.aliased_join(joined, alias)
+            }
+            TableFactor::NestedJoin { .. } => Err(PlanError::unsupported(
+                "FOR UPDATE and FOR SHARE of a join with an alias are not supported",
                 "Give the relations inside it their aliases.",
             )),
             TableFactor::Table { args: Some(_), .. }
@@ -198,10 +208,34 @@ impl Binder<'_> {
             }
             other => Err(PlanError::unsupported(
                 format!("{other} in FROM is not supported"),
-                "COMPAT.md lists what FROM can hold.",
+                "FROM takes tables, views, subqueries, joins and calls of functions.",
             )
             .at(self.position(other.span()))),
         }
+    }
+
+    /// `(a JOIN b ON ...) AS j`: one relation with the columns that `*` has.
+    fn aliased_join(
+        &mut self,
+        joined: FromItem,
+        alias: &TableAlias,
+    ) -> Result<FromItem, PlanError> {
+        let (mut exprs, mut columns) = (Vec::new(), Vec::new());
+        for ScopeColumn { name, expr } in joined.scope.visible {
+            let own = self.fresh(&name);
+            exprs.push(lower(&expr)?.alias(&own));
+            let (source, collated) = (source_of(&expr), expr.collation().as_column());
+            columns.push(PlanColumn {
+                name,
+                ty: expr.ty,
+                column: Column::from_name(own),
+                source,
+                collated,
+            });
+        }
+        let rows =
+            Relational { plan: project(joined.plan, exprs)?, columns, rows: None, constants: None };
+        self.derived_item(rows, &fold_ident(&alias.name), Some(alias), None)
     }
 
     /// `cortexql('...')`, as the subquery that it is.

@@ -121,6 +121,8 @@ impl Ddl<'_> {
             AlterAction::DropExpression { column, if_exists } => {
                 self.drop_expression(oid, column, *if_exists)
             }
+            AlterAction::AlreadySo => Ok(()),
+            AlterAction::AddNotValid { constraint } => self.add_not_valid(oid, constraint),
             AlterAction::AddConstraint { constraint } => self.add_constraint(oid, constraint),
             AlterAction::DropConstraint { name, if_exists, cascade } => {
                 self.drop_constraint(oid, name, *if_exists, *cascade)
@@ -152,6 +154,7 @@ impl Ddl<'_> {
         column: &ColumnDefinition,
         if_not_exists: bool,
     ) -> Result<(), PlanError> {
+        self.spell_out_views(oid);
         let mut table = self.next_version(oid)?;
         if if_not_exists && table.descriptor.column(&column.name).is_some() {
             self.notice(

@@ -28,11 +28,27 @@ impl Ddl<'_> {
                 self.add_unique_to(oid, name, key, *deferral)
             }
             ConstraintKind::Check(check) => self.add_check_to(oid, name, check, None),
-            ConstraintKind::ForeignKey { .. } => self.add_foreign_key_to(oid, definition),
+            ConstraintKind::ForeignKey { .. } => self.add_foreign_key_to(oid, definition, true),
             ConstraintKind::UsingIndex { index, primary, deferral } => {
                 self.add_using_index(oid, name, index, *primary, *deferral)
             }
         }
+    }
+
+    /// NOT VALID: it holds for what is written from now on.
+    pub(super) fn add_not_valid(
+        &mut self,
+        oid: Oid,
+        definition: &ConstraintDefinition,
+    ) -> Result<(), PlanError> {
+        let ConstraintKind::Check(check) = &definition.kind else {
+            return self.add_foreign_key_to(oid, definition, false);
+        };
+        let mut table = self.next_version(oid)?;
+        let position = self.add_check(&mut table, definition.name.as_deref(), check, None)?;
+        table.not_valid.insert(table.descriptor.checks[position].oid);
+        self.catalog.put_table(table);
+        Ok(())
     }
 
     fn add_unique_to(
@@ -105,10 +121,14 @@ impl Ddl<'_> {
         &mut self,
         oid: Oid,
         definition: &ConstraintDefinition,
+        is_valid: bool,
     ) -> Result<(), PlanError> {
         let mut table = self.next_version(oid)?;
         let position = self.add_foreign_key(&mut table, definition)?;
         let key = table.descriptor.foreign_keys[position].clone();
+        if !is_valid {
+            table.not_valid.insert(key.oid);
+        }
         if key.parent != oid {
             let parent = self.table_by_oid(key.parent)?;
             self.work.push(Work::Lock(parent.descriptor.clone()));
@@ -206,7 +226,8 @@ impl Ddl<'_> {
             descriptor.checks.iter().position(|check| check.name == name && !is_of_domain(check))
         {
             let mut table = self.next_version(oid)?;
-            Arc::make_mut(&mut table.descriptor).checks.remove(position);
+            let check = Arc::make_mut(&mut table.descriptor).checks.remove(position);
+            table.not_valid.remove(&check.oid);
             table.check_sql.remove(position);
             self.catalog.put_table(table);
             return Ok(());
@@ -308,7 +329,7 @@ impl Ddl<'_> {
         let mut table = Table::clone(&*self.table_by_oid(oid)?);
         let key = table.descriptor.foreign_keys.iter().find(|key| key.name == name);
         let Some(key) = key.map(|key| key.oid) else {
-            self.validate_constraint(oid, name)?;
+            self.check_has_constraint(oid, name)?;
             return Err(PlanError::new(
                 PlanErrorKind::WrongObjectType,
                 format!(
@@ -346,8 +367,24 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Every constraint is valid: rows are checked when it is added.
-    pub(super) fn validate_constraint(&self, oid: Oid, name: &str) -> Result<(), PlanError> {
+    /// Checks the rows from before a constraint that is NOT VALID.
+    pub(super) fn validate_constraint(&mut self, oid: Oid, name: &str) -> Result<(), PlanError> {
+        self.check_has_constraint(oid, name)?;
+        let mut table = Table::clone(&*self.table_by_oid(oid)?);
+        let descriptor = table.descriptor.clone();
+        let mut is_due = |other: &str, oid: Oid| other == name && table.not_valid.remove(&oid);
+        if let Some(position) = descriptor.checks.iter().position(|it| is_due(&it.name, it.oid)) {
+            self.verify_check(&table, position);
+        } else if let Some(position) =
+            descriptor.foreign_keys.iter().position(|it| is_due(&it.name, it.oid))
+        {
+            self.verify_foreign_key(&table, position)?;
+        }
+        self.catalog.put_table(table);
+        Ok(())
+    }
+
+    fn check_has_constraint(&self, oid: Oid, name: &str) -> Result<(), PlanError> {
         let table = self.table_by_oid(oid)?;
         if table.constraint_names().contains(&name) {
             return Ok(());

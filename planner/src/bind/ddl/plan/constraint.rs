@@ -274,6 +274,9 @@ impl Ddl<'_> {
     /// Existing rows must pass a check.
     pub(super) fn verify_check(&mut self, table: &Table, position: usize) {
         let check = &table.descriptor.checks[position];
+        if table.not_valid.contains(&check.oid) {
+            return;
+        }
         let sql = format!(
             "SELECT 1 FROM {} WHERE NOT ({}) LIMIT 1",
             qualified(&table.descriptor),
@@ -309,6 +312,9 @@ impl Ddl<'_> {
         position: usize,
     ) -> Result<(), PlanError> {
         let key = table.descriptor.foreign_keys[position].clone();
+        if table.not_valid.contains(&key.oid) {
+            return Ok(());
+        }
         let parent = if key.parent == table.descriptor.oid {
             table.descriptor.clone()
         } else {

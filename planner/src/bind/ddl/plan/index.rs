@@ -99,6 +99,12 @@ impl Ddl<'_> {
         }
         let joined = joined_names(names, &definition.included);
         let name = self.index_name(command, &table, &joined);
+        if let Some(method) = &definition.instead_of {
+            self.notice(
+                "00000",
+                format!("index \"{name}\" is a btree, which finds all that {method} does"),
+            );
+        }
         let mut index = self.new_index(name, command.unique, false, columns)?;
         (index.expressions, index.predicate) = (expressions, predicate);
         if !classes.is_empty() {

@@ -324,6 +324,13 @@ impl Ddl<'_> {
                 self.create_extension(name, *if_not_exists)
             }
             DdlCommand::UpdateExtension { name } => self.update_extension(name),
+            DdlCommand::DropAbsent { tag, names } => {
+                let kind = tag.trim_start_matches("DROP ").to_lowercase();
+                for name in names {
+                    self.notice("00000", format!("{kind} \"{name}\" does not exist, skipping"));
+                }
+                Ok(())
+            }
             DdlCommand::AlterTable(alter) => self.alter(alter),
             DdlCommand::RenameSchema { name, to } => self.rename_schema(name, to),
             DdlCommand::RenameRole { name, to } => self.rename_role(name, to),

@@ -285,6 +285,7 @@ impl Ddl<'_> {
         descriptor.foreign_keys.retain(|other| other.oid != key);
         descriptor.version += 1;
         table.deferrable.remove(&key);
+        table.not_valid.remove(&key);
         self.catalog.put_table(table);
         self.catalog.comments.retain(|comment, _| comment.object != key);
         if let Some(parent) = parent {

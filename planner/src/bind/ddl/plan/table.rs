@@ -127,7 +127,7 @@ impl Ddl<'_> {
     }
 
     /// The default of something else, for a column.
-    fn own_default(&self, default: ColumnDefault) -> Result<ColumnDefault, PlanError> {
+    pub(super) fn own_default(&self, default: ColumnDefault) -> Result<ColumnDefault, PlanError> {
         Ok(ColumnDefault { oid: self.catalog.ids.oid()?, ..default })
     }
 
@@ -421,6 +421,7 @@ pub(super) fn empty_table(
         deferrable: BTreeMap::new(),
         included: BTreeMap::new(),
         triggers_disabled: false,
+        not_valid: Default::default(),
         index_collations: BTreeMap::new(),
     }
 }

@@ -431,6 +431,7 @@ impl Ddl<'_> {
             let message = format!("\"{name}\" is not a domain");
             return Err(PlanError::new(PlanErrorKind::WrongObjectType, message));
         };
+        let default_before = domain.default.as_ref().map(|default| default.sql.clone());
         match &command.change {
             DomainChange::AddCheck(check) => self.add_domain_check(&name, domain, check)?,
             DomainChange::DropCheck { name: check, if_exists } => {
@@ -453,6 +454,7 @@ impl Ddl<'_> {
             }
             DomainChange::SetNotNull(not_null) => domain.not_null = *not_null,
         }
+        let default = domain.default.clone();
         let columns = self.columns_with(&ty);
         self.catalog.put_type(ty);
         let mut tables: Vec<Oid> = columns.into_iter().map(|(table, _)| table).collect();
@@ -460,6 +462,14 @@ impl Ddl<'_> {
         for table in tables {
             let mut table = self.next_version(table)?;
             self.work.push(Work::Lock(self.table_by_oid(table.descriptor.oid)?.descriptor.clone()));
+            // A column without a default of its own has a copy of the domain's.
+            for column in table.columns.iter_mut().filter(|column| column.domain == Some(oid)) {
+                if matches!(command.change, DomainChange::SetDefault(_))
+                    && column.default.as_ref().map(|it| &it.sql) == default_before.as_ref()
+                {
+                    column.default = default.clone().map(|it| self.own_default(it)).transpose()?;
+                }
+            }
             self.add_domain_checks(&mut table);
             self.verify_domain(&table, oid);
             self.catalog.put_table(table);

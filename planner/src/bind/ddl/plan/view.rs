@@ -7,20 +7,17 @@ use std::{ops::ControlFlow, sync::Arc};
 
 use cortex_functions::collation::Collation;
 use cortex_shard_api::{Oid, SqlType, TypeMod};
-use sqlparser::{
-    ast::{Ident, Query, TableAlias, TableFactor, VisitMut, VisitorMut},
-    parser::Parser,
-};
+use sqlparser::ast::{Expr, Ident, TableAlias, TableFactor, VisitMut, VisitorMut};
 
 use super::Ddl;
 use crate::{
-    CortexDialect, PlanError, PlanErrorKind,
+    PlanError, PlanErrorKind,
     bind::{
         collation::{Collated, not_derived},
         ddl::CreateView,
         names::fold_ident,
     },
-    catalog::{Table, View},
+    catalog::{Table, View, deparse::parse_view},
 };
 
 impl Ddl<'_> {
@@ -63,6 +60,7 @@ impl Ddl<'_> {
                         format!("infinite recursion detected in rules for relation \"{name}\""),
                     ));
                 }
+                self.spell_out_views(oid);
                 oid
             }
             Some(_) => {
@@ -107,7 +105,7 @@ impl Ddl<'_> {
             .into_iter()
             .filter(|view| {
                 let Some(view) = self.catalog.views.get(view) else { return false };
-                match parse(&view.sql) {
+                match parse_view(&view.sql) {
                     // `SELECT *` reads every column: it then has fewer.
                     Ok(query) => self
                         .env
@@ -120,6 +118,22 @@ impl Ddl<'_> {
             .collect()
     }
 
+    /// Before a relation gets more columns. Views of earlier releases may have `*`, and columns
+    /// without their relations.
+    pub(super) fn spell_out_views(&mut self, oid: Oid) {
+        for view in self.views_on(oid) {
+            let Some(view) = self.catalog.views.get(&view) else { continue };
+            let bound =
+                parse_view(&view.sql).and_then(|it| self.env.binder.query(&self.namespace(), &it));
+            // One that cannot be read now is no reason to refuse the change.
+            if let Ok(bound) = bound
+                && bound.sql != view.sql
+            {
+                self.catalog.put_view(View { sql: bound.sql, ..View::clone(view) });
+            }
+        }
+    }
+
     /// A relation has another name or schema: the views that read it keep reading it.
     pub(super) fn rename_in_views(
         &mut self,
@@ -129,7 +143,7 @@ impl Ddl<'_> {
     ) -> Result<(), PlanError> {
         for view in self.views_on(oid) {
             let Some(view) = self.catalog.views.get(&view) else { continue };
-            let mut query = parse(&view.sql)?;
+            let mut query = parse_view(&view.sql)?;
             let mut renamer = Renamer { from, to };
             let _ = query.visit(&mut renamer);
             let mut view = View::clone(view);
@@ -224,17 +238,6 @@ pub fn derived_collations(
     Ok(if declared.iter().any(Option::is_some) { declared } else { Vec::new() })
 }
 
-fn parse(sql: &str) -> Result<Box<Query>, PlanError> {
-    let dialect = CortexDialect;
-    let parsed = Parser::new(&dialect).try_with_sql(sql).and_then(|mut p| p.parse_query());
-    parsed.map_err(|error| {
-        PlanError::new(
-            PlanErrorKind::Internal,
-            format!("the text of a view cannot be read: {error}"),
-        )
-    })
-}
-
 struct Renamer<'a> {
     from: (&'a str, &'a str),
     to: (&'a str, &'a str),
@@ -242,6 +245,17 @@ struct Renamer<'a> {
 
 impl VisitorMut for Renamer<'_> {
     type Break = ();
+
+    /// `schema.table.column` is found by the table's name alone, which stays as an alias.
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        if let Expr::CompoundIdentifier(parts) = expr
+            && let [.., schema, table, _] = &parts[..]
+            && [fold_ident(schema), fold_ident(table)] == [self.from.0, self.from.1]
+        {
+            parts.drain(..parts.len() - 2);
+        }
+        ControlFlow::Continue(())
+    }
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
         let TableFactor::Table { name, alias, .. } = factor else {

@@ -1,0 +1,156 @@
+//! Assignments to parts of a column: `SET a[2] = 5`, `SET a[1:2] = '{3,4}'`, `SET j['k'] = '1'`.
+//!
+//! sqlparser takes names alone on the left. So it gets `a = MARK a[2] = 5`, and our dialect reads
+//! all behind the mark as one call. Bound, that is the column's whole new value.
+
+use cortex_shard_api::{Datum, SqlType, TypeMod};
+use sqlparser::ast::{AccessExpr, Expr, Subscript};
+
+use super::{insert::is_default, update::arguments_of};
+use crate::{
+    PlanError, PlanErrorKind,
+    bind::{
+        Binder, Clause, Scope, TypedExpr,
+        expr::{ArraySubscript, not_subscripted},
+        typed::Kind,
+        types::Target,
+    },
+};
+
+/// A placeholder that no text can have.
+pub const PART_MARK: &str = "$ part";
+
+/// Subscripts of one target. A document gets as deep.
+const SUBSCRIPTS_MAX: usize = 64;
+
+/// Parts that one statement assigns to. Each is a call around those before it.
+const PARTS_MAX: usize = 200;
+
+pub(super) fn check_parts(n_parts: usize) -> Result<(), PlanError> {
+    if n_parts <= PARTS_MAX {
+        return Ok(());
+    }
+    let message = format!("a statement may assign to at most {PARTS_MAX} parts of columns");
+    Err(PlanError::new(PlanErrorKind::TooComplex, message).with_hint("Assign the whole value."))
+}
+
+/// What stands behind the column's name.
+pub(super) struct Part<'a> {
+    subscripts: Vec<&'a Subscript>,
+    value: &'a Expr,
+}
+
+impl<'a> Part<'a> {
+    /// `None` for the value of a whole column.
+    pub(super) fn of(assigned: &'a Expr) -> Option<Part<'a>> {
+        let [Expr::CompoundFieldAccess { access_chain, .. }, value] =
+            arguments_of(assigned, PART_MARK)?[..]
+        else {
+            return None;
+        };
+        let subscripts = access_chain.iter().map(|access| match access {
+            AccessExpr::Subscript(subscript) => Some(subscript),
+            AccessExpr::Dot(_) => None,
+        });
+        Some(Part { subscripts: subscripts.collect::<Option<_>>()?, value })
+    }
+}
+
+impl Binder<'_> {
+    /// `whole` with the part assigned.
+    pub(super) fn bind_part(
+        &mut self,
+        whole: TypedExpr,
+        part: &Part<'_>,
+        target: Target<'_>,
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<TypedExpr, PlanError> {
+        if is_default(part.value) {
+            return Err(PlanError::unsupported(
+                "cannot set an array element to DEFAULT",
+                "Write the value.",
+            ));
+        }
+        if part.subscripts.len() > SUBSCRIPTS_MAX {
+            let message =
+                format!("a column may be assigned to with at most {SUBSCRIPTS_MAX} subscripts");
+            return Err(PlanError::new(PlanErrorKind::TooComplex, message));
+        }
+        let value = self.bind_expr(part.value, scope, clause)?;
+        let assigned = match (target.ty.ty, &part.subscripts[..]) {
+            (SqlType::Array(_), subscripts) => {
+                let subscripts = subscripts.iter().map(|it| self.bind_subscript(it, scope, clause));
+                let subscripts = subscripts.collect::<Result<_, _>>()?;
+                self.with_elements(whole, subscripts, value, target)?
+            }
+            (SqlType::Jsonb, subscripts) => {
+                let steps = subscripts.iter().map(|subscript| match subscript {
+                    Subscript::Index { index } => self.bind_expr(index, scope, clause),
+                    Subscript::Slice { .. } => Err(not_subscripted(SqlType::Jsonb)),
+                });
+                let steps = steps.collect::<Result<_, _>>()?;
+                self.with_member(whole, steps, value, target)?
+            }
+            (SqlType::Hstore, [Subscript::Index { index }]) => {
+                let text = Target { ty: SqlType::Text.into(), ..target };
+                let pair = vec![
+                    self.bind_assignment(index, scope, clause, text)?,
+                    self.assign(value, text)?,
+                ];
+                // As an array it refuses a key that is NULL.
+                let pair = TypedExpr::new(Kind::Array(pair), SqlType::Array(&SqlType::Text));
+                let pair = self.call("hstore", vec![pair], None, clause)?;
+                let whole = self.or_empty(whole, "")?;
+                self.binary("||", whole, pair, None)?
+            }
+            (ty, _) => return Err(not_subscripted(ty)),
+        };
+        self.assign(assigned, target)
+    }
+
+    fn with_elements(
+        &mut self,
+        array: TypedExpr,
+        subscripts: Vec<ArraySubscript>,
+        value: TypedExpr,
+        target: Target<'_>,
+    ) -> Result<TypedExpr, PlanError> {
+        if let [ArraySubscript::Slice(Some(first), Some(last))] = &subscripts[..] {
+            let args = vec![array, first.clone(), last.clone(), self.assign(value, target)?];
+            return self.call("cortex_assign_slice", args, None, Clause::Update);
+        }
+        let indexes = subscripts.into_iter().map(|subscript| match subscript {
+            ArraySubscript::Index(index) => Ok(index),
+            ArraySubscript::Slice(..) => Err(PlanError::unsupported(
+                "a slice that is assigned to must have one dimension and both bounds",
+                "Assign to its elements, or to the whole array.",
+            )),
+        });
+        let indexes = Kind::Array(indexes.collect::<Result<_, _>>()?);
+        let indexes = TypedExpr::new(indexes, SqlType::Array(&SqlType::Int4));
+        let ty = TypeMod { ty: target.ty.ty.element().unwrap_or(target.ty.ty), ..target.ty };
+        let args = vec![array, indexes, self.assign(value, Target { ty, ..target })?];
+        self.call("cortex_assign_element", args, None, Clause::Update)
+    }
+
+    fn with_member(
+        &mut self,
+        document: TypedExpr,
+        steps: Vec<TypedExpr>,
+        value: TypedExpr,
+        target: Target<'_>,
+    ) -> Result<TypedExpr, PlanError> {
+        let is_array = steps.first().is_some_and(|step| step.ty.ty.is_number());
+        let document = self.or_empty(document, if is_array { "[]" } else { "{}" })?;
+        let args = vec![document, self.json_path(steps)?, self.assign(value, target)?];
+        self.call("cortex_assign_member", args, None, Clause::Update)
+    }
+
+    fn or_empty(&mut self, value: TypedExpr, empty: &str) -> Result<TypedExpr, PlanError> {
+        let ty = value.ty;
+        let empty =
+            self.cast(TypedExpr::literal(Datum::Text(empty.into()), SqlType::Unknown), ty)?;
+        Ok(TypedExpr::new(Kind::Coalesce(vec![value, empty]), ty))
+    }
+}

@@ -1,0 +1,215 @@
+//! Queries whose answer depends on the locks that they get: how job queues take their work.
+//!
+//! ```sql
+//! UPDATE jobs SET taken = true
+//! WHERE id IN (SELECT id FROM jobs WHERE NOT taken ORDER BY id LIMIT 5 FOR UPDATE SKIP LOCKED)
+//! ```
+//!
+//! No operator locks rows: a session does, between plans. So a subquery that locks is a leaf of its
+//! statement's plan. It runs first, once, and its rows take its place. Not here: the locks
+//! (`gateway::exec::locking`).
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use cortex_functions::leaf;
+use datafusion::{
+    arrow::{
+        datatypes::{Schema, SchemaRef},
+        record_batch::RecordBatch,
+    },
+    catalog::{MemTable, Session, TableProvider},
+    common::{
+        ScalarValue, TableReference, not_impl_err,
+        tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
+    },
+    datasource::{provider_as_source, source_as_provider},
+    error::Result,
+    logical_expr::{
+        BinaryExpr, Expr, Filter, LogicalPlan, LogicalPlanBuilder, Operator, TableScan, TableType,
+        lit,
+        utils::{conjunction, split_conjunction},
+    },
+    physical_plan::ExecutionPlan,
+};
+
+use super::{BoundQuery, Locking, PlanColumn, Relational, engine_error, volatile::is_open};
+use crate::{PlanError, bind::Binder};
+
+/// Up to so many locked rows are looked up by their values in what they are compared with.
+const LISTED_MAX: usize = 1000;
+
+/// A subquery with FOR UPDATE or FOR SHARE.
+#[derive(Clone, Debug)]
+pub struct LockedSubquery {
+    pub query: Arc<BoundQuery>,
+    /// Its columns without the identities, under names that nothing else in the statement has.
+    schema: SchemaRef,
+}
+
+impl Binder<'_> {
+    /// What stands for a subquery until its rows are locked.
+    pub(super) fn locked_subquery(
+        &mut self,
+        rows: Relational,
+        locking: Vec<Locking>,
+    ) -> Result<Relational, PlanError> {
+        if is_open(&rows.plan) {
+            return Err(PlanError::unsupported(
+                "FOR UPDATE and FOR SHARE in a correlated subquery are not supported",
+                "Lock the rows by a join, or in a subquery that names no row around it.",
+            ));
+        }
+        let fields = rows.plan.schema().fields().iter().take(rows.columns.len());
+        let fields = fields.map(|field| field.as_ref().clone().with_name(self.fresh("locked")));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let columns = rows.columns.clone();
+        let query = Arc::new(BoundQuery::new(rows, locking));
+        let source = provider_as_source(Arc::new(LockedSubquery { query, schema }));
+        let plan =
+            LogicalPlanBuilder::scan(TableReference::bare(self.qualifier("locked")), source, None)
+                .and_then(|builder| builder.build())
+                .map_err(engine_error)?;
+        let columns = columns.into_iter().zip(plan.schema().columns());
+        let columns = columns.map(|(known, column)| PlanColumn { column, ..known }).collect();
+        Ok(Relational { plan, columns, rows: None, constants: None })
+    }
+}
+
+impl LockedSubquery {
+    /// The one that a node reads.
+    pub(crate) fn of(plan: &LogicalPlan) -> Option<LockedSubquery> {
+        let LogicalPlan::TableScan(scan) = plan else { return None };
+        source_as_provider(&scan.source).ok()?.downcast_ref().cloned()
+    }
+
+    /// Those of a plan, each once; not those inside of them.
+    pub fn all_in(plan: &LogicalPlan) -> Vec<LockedSubquery> {
+        let mut all: Vec<LockedSubquery> = Vec::new();
+        let walked = plan.apply_with_subqueries(|node| {
+            let new = LockedSubquery::of(node).filter(|new| !all.iter().any(|it| it.is_same(new)));
+            all.extend(new);
+            Ok(TreeNodeRecursion::Continue)
+        });
+        debug_assert!(walked.is_ok(), "looking at a plan cannot fail");
+        all
+    }
+
+    /// A WITH query stands wherever it is named.
+    pub fn is_same(&self, other: &LockedSubquery) -> bool {
+        Arc::ptr_eq(&self.query, &other.query)
+    }
+
+    fn is_read_by(&self, plan: &LogicalPlan) -> bool {
+        LockedSubquery::of(plan).is_some_and(|read| read.is_same(self))
+    }
+
+    /// The plan with these rows in its place.
+    pub fn answered(&self, plan: LogicalPlan, rows: &[RecordBatch]) -> Result<LogicalPlan> {
+        let rows = rows.iter().map(|batch| leaf::rename(batch, &self.schema));
+        let rows = rows.collect::<Result<Vec<_>>>()?;
+        let is_short = rows.iter().map(RecordBatch::num_rows).sum::<usize>() <= LISTED_MAX;
+        let table = MemTable::try_new(self.schema.clone(), vec![rows.clone()])?;
+        let source = provider_as_source(Arc::new(table));
+        plan.transform_down_with_subqueries(|node| {
+            let is_read = self.is_read_by(&node);
+            Ok(match node {
+                LogicalPlan::TableScan(scan) if is_read => {
+                    Transformed::yes(LogicalPlan::TableScan(TableScan {
+                        source: source.clone(),
+                        ..scan
+                    }))
+                }
+                LogicalPlan::Filter(filter) if is_short => {
+                    Transformed::yes(LogicalPlan::Filter(self.with_lists(filter, &rows)?))
+                }
+                other => Transformed::no(other),
+            })
+        })
+        .data()
+    }
+
+    /// `id IN (subquery)` gets `AND id IN (7, 8)`, by which rows are found without a scan.
+    fn with_lists(&self, mut filter: Filter, rows: &[RecordBatch]) -> Result<Filter> {
+        let mut lists = Vec::new();
+        for term in split_conjunction(&filter.predicate) {
+            let Some((compared @ Expr::Column(_), place)) = self.equality(term, rows) else {
+                continue;
+            };
+            let mut values = Vec::new();
+            for batch in rows {
+                for row in 0..batch.num_rows() {
+                    values.push(lit(ScalarValue::try_from_array(batch.column(place), row)?));
+                }
+            }
+            lists.push(if values.is_empty() {
+                lit(false)
+            } else {
+                compared.clone().in_list(values, false)
+            });
+        }
+        if let Some(lists) = conjunction(lists) {
+            filter.predicate = filter.predicate.and(lists);
+        }
+        Ok(filter)
+    }
+
+    /// What a term says is equal to a value in one of the columns, and the place of that one.
+    fn equality<'a>(&self, term: &'a Expr, rows: &[RecordBatch]) -> Option<(&'a Expr, usize)> {
+        let place = |expr: &Expr| match expr.clone().unalias() {
+            Expr::Column(column) => self.schema.index_of(&column.name).ok(),
+            // Of more rows than one it is an error, which must not be lost with the rows around.
+            Expr::ScalarSubquery(it)
+                if rows.iter().map(RecordBatch::num_rows).sum::<usize>() <= 1 =>
+            {
+                // `one_row` has kept the name.
+                self.schema.index_of(it.subquery.schema().fields().first()?.name()).ok()
+            }
+            _ => None,
+        };
+        match term {
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
+                Some(&**left).zip(place(right)).or_else(|| Some(&**right).zip(place(left)))
+            }
+            Expr::InSubquery(it) if !it.negated => match &*it.subquery.subquery {
+                LogicalPlan::Projection(keys) => Some(&*it.expr).zip(place(keys.expr.first()?)),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}
+
+/// For EXPLAIN: the plan with its subqueries as they would be if they locked nothing.
+pub fn without_locks(plan: LogicalPlan) -> Result<LogicalPlan> {
+    plan.transform_down_with_subqueries(|node| {
+        let Some(locked) = LockedSubquery::of(&node) else { return Ok(Transformed::no(node)) };
+        let rows = locked.query.plan.clone();
+        let columns = rows.schema().columns().into_iter().zip(node.schema().columns());
+        let columns =
+            columns.map(|(from, to)| Expr::Column(from).alias_qualified(to.relation, to.name));
+        LogicalPlanBuilder::from(rows).project(columns)?.build().map(Transformed::yes)
+    })
+    .data()
+}
+
+#[async_trait]
+impl TableProvider for LockedSubquery {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    async fn scan(
+        &self,
+        _state: &dyn Session,
+        _projection: Option<&Vec<usize>>,
+        _filters: &[Expr],
+        _limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        not_impl_err!("FOR UPDATE and FOR SHARE in a subquery of this statement")
+    }
+}
