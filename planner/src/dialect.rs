@@ -230,6 +230,9 @@ impl Dialect for CortexDialect {
                     Some(_) => word.value.clone(),
                 };
                 let next = &parser.peek_nth_token_ref(1).token;
+                if *next == Token::LParen && parser.get_current_token().token == Token::Period {
+                    return Some(parse_qualified_call(parser));
+                }
                 if word.quote_style.is_none() && word.keyword == Keyword::INTERVAL {
                     return interval_literal(parser);
                 }
@@ -348,6 +351,12 @@ pub fn is_word(token: &TokenWithSpan, word: &str) -> bool {
 /// In the words of sqlparser's own errors, so that positions are found the same way.
 fn unexpected(token: &TokenWithSpan) -> ParserError {
     ParserError::ParserError(format!("Unexpected: {token}{}", token.span.start))
+}
+
+/// `floor(x)` of `pg_catalog.floor(x)`: behind a schema no name has a syntax of its own.
+fn parse_qualified_call(parser: &mut Parser) -> Result<Expr, ParserError> {
+    let name = parser.parse_identifier()?;
+    parser.parse_function(vec![name].into())
 }
 
 /// `MARK a[2] = 5`
