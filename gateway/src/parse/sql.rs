@@ -228,7 +228,7 @@ fn check_bounds(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), PgError> {
                     *present = 0;
                 }
             }
-            Token::Word(word) if word.quote_style.is_none() && !is_operator_word(&word.value) => {}
+            Token::Word(word) if word.quote_style.is_some() || !is_operator_word(&word.value) => {}
             Token::Whitespace(_)
             | Token::Number(..)
             | Token::SingleQuotedString(_)
@@ -258,13 +258,18 @@ fn check_bounds(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), PgError> {
 }
 
 fn is_operator_word(word: &str) -> bool {
-    const WORDS: [&str; 13] = [
+    const WORDS: [&str; 18] = [
         "and",
         "or",
         "not",
         "is",
         "like",
         "ilike",
+        "similar",
+        "isnull",
+        "notnull",
+        "collate",
+        "zone",
         "between",
         "in",
         "when",
@@ -416,8 +421,19 @@ mod tests {
         assert_eq!(error(&nested).0, "statement is too complex");
         let chain = format!("select 1{}", " or 1".repeat(20_000));
         assert_eq!(error(&chain).0, "statement is too complex");
+        for link in [" collate \"C\"", " at time zone 'UTC'", " notnull"] {
+            let chain = format!("select a{}", link.repeat(20_000));
+            assert_eq!(error(&chain).0, "statement is too complex");
+        }
         let list = format!("select 1 in (1{})", ",1".repeat(50_000));
         assert!(parse(&list).is_ok());
+    }
+
+    /// Django's `bulk_update`.
+    #[test]
+    fn quoted_names_are_no_operators() {
+        let branches = r#" when ("t"."id" = 1) then 'a'"#.repeat(1_900);
+        assert!(parse(&format!("update t set v = case{branches} end")).is_ok());
     }
 
     #[test]
