@@ -16,9 +16,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The newest version that this release speaks. It counts up when a type of this crate or a message
 /// changes.
-pub const VERSION: u32 = 10;
+pub const VERSION: u32 = 11;
 
-/// The oldest one: that of the release before.
+/// The oldest version that this release speaks.
 pub const VERSION_MIN: u32 = 9;
 
 /// The last version whose processes do not say what they speak: it is that one alone.

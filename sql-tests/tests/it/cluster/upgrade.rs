@@ -54,7 +54,7 @@ fn a_cluster_is_upgraded_while_it_serves() -> Result<()> {
     // What only this release knows may be stored by now, so the one before is told to stay away.
     let refused = cluster.replace(Node::Shard(1), &before);
     let reason = format!("{:#}", refused.err().context("the release before has joined")?);
-    ensure!(reason.contains("the cluster is at version 10 of the shard protocol"), "{reason}");
+    ensure!(reason.contains("the cluster is at version 11 of the shard protocol"), "{reason}");
     cluster.replace(Node::Shard(1), &server::binary()?)?;
     await_value(&mut cluster.connect(1)?, LAGGING, "0").with_context(|| cluster.logs())
 }
@@ -101,8 +101,8 @@ fn upgrade(before: &Path, order: &[Node]) -> Result<ClusterServer> {
     })?;
     let mut client = cluster.connect(1)?;
     await_value(&mut client, "SELECT count(*) FROM t", &written.to_string())?;
-    let agreed = "SELECT count(*) FROM cortex.nodes WHERE newest_protocol = 10 AND \
-                  cluster_protocol = 10 AND state = 'up'";
+    let agreed = "SELECT count(*) FROM cortex.nodes WHERE newest_protocol = 11 AND \
+                  cluster_protocol = 11 AND state = 'up'";
     await_value(&mut client, agreed, &order.len().to_string()).with_context(|| cluster.logs())?;
     for shard in 1..=N_SHARDS {
         let equal = format!("SELECT count(*) FROM cortex.verify_replicas({shard}) WHERE is_equal");

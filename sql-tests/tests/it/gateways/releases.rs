@@ -19,7 +19,7 @@ use cortex_shard_node::{Shard, ShardConfig, StorageKind};
 
 const BEFORE: Versions = Versions { oldest: 9, newest: 9 };
 const NEXT: Versions = Versions { oldest: 9, newest: 10 };
-const LATER: Versions = Versions { oldest: 11, newest: 12 };
+const LATER: Versions = Versions { oldest: 12, newest: 13 };
 
 /// The head of the members' records.
 const HEAD: [u8; 2] = [2, 0];
