@@ -157,8 +157,21 @@ pub(crate) fn query_runtime() -> Result<Queries> {
     Ok(Queries { handle: runtime.handle().clone(), runtime: Some(runtime) })
 }
 
-/// `POSTGRES_PASSWORD` of a new data directory becomes role postgres's.
+/// Sets the password of role postgres from `POSTGRES_PASSWORD`, if the database is new.
+///
+/// Service managers pass the variable at every start. The catalog decides whether the database is
+/// new, not the directory, so a first start that is killed early still gets its password.
 pub(crate) async fn set_initial_password(service: &Service, password: &str) -> Result<()> {
+    let store = &service.0.store;
+    if store.version() > 1 {
+        if store.current().role_by_name("postgres").is_some_and(|role| role.password.is_none()) {
+            tracing::warn!(
+                "POSTGRES_PASSWORD is ignored because the database already exists, and role \
+                 postgres has no password; set one with ALTER ROLE postgres PASSWORD"
+            );
+        }
+        return Ok(());
+    }
     let mut session = service
         .open("postgres", DATABASE, 0, &[])
         .await

@@ -54,14 +54,13 @@ async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened> {
     cluster.follow(move |cluster, members| remote.follow_from(members, cluster.is_standby()));
     cluster.shards.set_temporary(temporary::below(std::env::temp_dir()));
     let store = CatalogStore::open(cluster.clone()).await.map_err(|error| anyhow!("{error}"))?;
-    let is_new = store.version() == 1 && has_no_password(&store);
     let health = match &config.health {
         Some(listen) => Some(health::serve(listen, store.clone()).await?),
         None => None,
     };
     let queries = query_runtime()?;
     let service = Service(Arc::new(Gateway::new(store, queries.handle.clone())));
-    if let Some(password) = config.initial_password.as_deref().filter(|_| is_new) {
+    if let Some(password) = config.initial_password.as_deref() {
         set_initial_password(&service, &crate::session::auth::scram_verifier(password)).await?;
     }
     cluster.report(Report::Up).await.map_err(|error| anyhow!("{error}"))?;
@@ -82,9 +81,4 @@ async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened> {
         .boxed()
     };
     Ok(Opened { service: Arc::new(service), stopping: Box::new(stopping), close: Box::new(close) })
-}
-
-/// Whether nobody has set role postgres's password yet.
-fn has_no_password(store: &CatalogStore) -> bool {
-    store.current().role_by_name("postgres").is_some_and(|role| role.password.is_none())
 }

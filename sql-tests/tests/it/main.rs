@@ -27,6 +27,7 @@ mod names;
 mod oracles;
 mod orphans;
 mod packages;
+mod passwords;
 mod portals;
 mod precedence;
 mod process;
