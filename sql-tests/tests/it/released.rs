@@ -4,6 +4,7 @@
 //! `fill.sql` says what went in; the processes were killed at the end. `answers.slt` holds what the release itself answered
 //! over the same files. `embedded.tar.gz` is the directory of `cortexdb start --shards 3`, `cluster.tar.gz` those of a meta
 //! process and three shards, which had been stopped and started once, so that they hold a checkpoint and a log behind it.
+//! `backup.tar.gz` is a `cortexdb backup` of the same data. A folder has at least one of the three.
 
 use std::{
     fs::File,
@@ -25,7 +26,14 @@ use cortex_sql_tests::{
 use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
+use crate::{
+    backup::{done, program},
+    passwords::ask_with_password,
+};
+
 const SHARDS: usize = 3;
+/// The folder whose data has a second database and a second role.
+const WITH_ROLES: &str = "format2-8fe4873";
 /// A debug build opens the directory in about a second.
 const KILLED_AFTER: [Duration; 5] = [
     Duration::from_millis(60),
@@ -38,14 +46,16 @@ const KILLED_AFTER: [Duration; 5] = [
 const COUNTS: &str = "SELECT (SELECT count(*) FROM home_t), (SELECT count(*) FROM hashed), (SELECT count(*) FROM ranged),
     (SELECT count(*) FROM refs), (SELECT count(*) FROM items), (SELECT count(*) FROM child), (SELECT count(*) FROM kv)";
 
-fn formats() -> Result<Vec<PathBuf>> {
+/// Returns the folders that contain the archive.
+fn formats(archive: &str) -> Result<Vec<PathBuf>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
     let mut formats = Vec::new();
     for entry in std::fs::read_dir(&root).with_context(|| root.display().to_string())? {
         formats.push(entry?.path());
     }
+    formats.retain(|format| format.join(archive).exists());
     formats.sort();
-    ensure!(!formats.is_empty(), "{} holds no released format", root.display());
+    ensure!(!formats.is_empty(), "no folder of {} has {archive}", root.display());
     Ok(formats)
 }
 
@@ -75,6 +85,28 @@ fn ask(format: &Path, target: &Target, label: &'static str) -> Result<()> {
     let failures: Vec<String> =
         outcome.failures.iter().map(|(line, error)| format!("line {line}: {error}")).collect();
     ensure!(failures.is_empty(), "{}\n{}", answers.display(), failures.join("\n"));
+    if format.ends_with(WITH_ROLES) {
+        ask_other_logins(target)?;
+    }
+    Ok(())
+}
+
+/// The second database keeps its rows, and a role keeps its password, settings and access.
+fn ask_other_logins(target: &Target) -> Result<()> {
+    let second = Target { database: "second".into(), ..target.clone() };
+    let people = Client::connect(&second)?.simple("select count(*), max(note) from people")?;
+    ensure!(people.text() == [[Some("300".to_owned()), Some("second 99".to_owned())]]);
+    let worker = Target { user: "worker".into(), ..target.clone() };
+    for (sql, expected) in [
+        ("show statement_timeout", "77s"),
+        ("select count(*) from kid", "101"),
+        ("update app.t set v = 'w' where id = 1 returning v", "w"),
+        ("select * from made_by_worker", "1"),
+    ] {
+        let found = ask_with_password(&worker, "w0rker", sql)?;
+        ensure!(found.as_deref() == Some(expected), "{sql}: {found:?}");
+    }
+    ensure!(ask_with_password(&worker, "other", "select 1")?.is_none());
     Ok(())
 }
 
@@ -96,7 +128,7 @@ fn open_and_kill(data: &Path, after: Duration) -> Result<()> {
 
 #[test]
 fn a_released_data_directory_opens_whole() -> Result<()> {
-    for format in formats()? {
+    for format in formats("embedded.tar.gz")? {
         let directory = TempDir::new()?;
         let data = directory.path().join("data");
         unpack(&format.join("embedded.tar.gz"), &data)?;
@@ -115,7 +147,7 @@ fn a_released_data_directory_opens_whole() -> Result<()> {
 
 #[test]
 fn a_released_cluster_opens_whole() -> Result<()> {
-    for format in formats()? {
+    for format in formats("cluster.tar.gz")? {
         let directory = TempDir::new()?;
         unpack(&format.join("cluster.tar.gz"), directory.path())?;
         let options = ClusterOptions {
@@ -128,6 +160,34 @@ fn a_released_cluster_opens_whole() -> Result<()> {
         cluster.kill(Node::Shard(2))?;
         cluster.restart(Node::Shard(2))?;
         ensure!(counts(&mut cluster.connect(1)?)? == before, "rows changed over a restart");
+        cluster.stop_all()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn released_backup_restores_whole() -> Result<()> {
+    for format in formats("backup.tar.gz")? {
+        let directory = TempDir::new()?;
+        unpack(&format.join("backup.tar.gz"), directory.path())?;
+        let (backup, data) = (directory.path().join("backup"), directory.path().join("data"));
+        done(program("restore")?.arg(backup).arg(data))?;
+        let server = CortexServer::open(directory, SHARDS)?;
+        ask(&format, &server.target, "embedded").with_context(|| server.log())?;
+    }
+    Ok(())
+}
+
+#[test]
+fn released_backup_restores_whole_as_a_cluster() -> Result<()> {
+    for format in formats("backup.tar.gz")? {
+        let directory = TempDir::new()?;
+        unpack(&format.join("backup.tar.gz"), directory.path())?;
+        let (backup, nodes) = (directory.path().join("backup"), directory.path().join("nodes"));
+        done(program("restore")?.arg(backup).arg(&nodes).arg("--cluster"))?;
+        let options = ClusterOptions { directory: Some(nodes), ..ClusterOptions::new(SHARDS, 1)? };
+        let mut cluster = ClusterServer::start_with(options)?;
+        ask(&format, &cluster.target(1)?, "cluster").with_context(|| cluster.logs())?;
         cluster.stop_all()?;
     }
     Ok(())
