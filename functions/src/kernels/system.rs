@@ -245,8 +245,10 @@ fn format_type(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         Datum::Null => None,
         value => Some(int(value)? as i32),
     };
-    // A type that users made.
-    if *oid >= Oid::FIRST_USER.0 && SqlType::from_oid(*oid).is_none() {
+    // A type that users made, or the row type of a relation.
+    let is_built_in = SqlType::from_oid(*oid).is_some()
+        || *oid < Oid::FIRST_USER.0 && registry::catalog_type_name(*oid).is_some();
+    if *oid != 0 && !is_built_in {
         let name = object_name(&args[0], SqlType::Regtype, call.context)?;
         return Ok(make_text(if name == oid.to_string() { "???".to_owned() } else { name }));
     }

@@ -52,6 +52,9 @@ pub mod session_info;
 /// System relations: pg_catalog, information_schema and cortex.
 pub mod relations;
 
+/// OIDs of the row types of tables and views.
+mod row_types;
+
 /// Which functions change the cluster.
 pub mod administration;
 

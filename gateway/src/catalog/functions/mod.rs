@@ -112,8 +112,8 @@ impl Call<'_> {
             | "pg_get_statisticsobjdef"
             | "pg_get_statisticsobjdef_columns" => Ok(Datum::Null),
             "pg_table_is_visible" => self.table_is_visible(),
-            "pg_type_is_visible"
-            | "pg_function_is_visible"
+            "pg_type_is_visible" => Ok(self.type_is_visible()),
+            "pg_function_is_visible"
             | "pg_operator_is_visible"
             | "pg_opclass_is_visible"
             | "pg_opfamily_is_visible"

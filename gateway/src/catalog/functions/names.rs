@@ -5,7 +5,7 @@ use cortex_planner::catalog::{Catalog, deparse, edit::class};
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind};
 
 use super::{Call, Result, maybe_text, procedures, text};
-use crate::catalog::{SessionInfo, administration, relations};
+use crate::catalog::{SessionInfo, administration, relations, row_types};
 
 /// Splits `"a".b` into its parts, folded. 42602 for what is no name.
 pub fn split_name(name: &str) -> Result<Vec<String>> {
@@ -111,6 +111,38 @@ pub fn user_type_name(session: &dyn SessionInfo, catalog: &Catalog, oid: Oid) ->
     Some(if oid == ty.oid { name } else { name + "[]" })
 }
 
+/// Returns the name of a row type or of its array type, as regtype prints it.
+fn row_type_name(session: &dyn SessionInfo, catalog: &Catalog, oid: Oid) -> Option<String> {
+    let relation = row_types::relation(catalog, oid)?;
+    let name = relation_name(session, catalog, relation)?;
+    Some(if oid == row_types::of(relation) { name } else { name + "[]" })
+}
+
+fn row_type_by_name(session: &dyn SessionInfo, name: &str) -> Result<Option<Oid>> {
+    let element = name.trim().strip_suffix("[]");
+    let relation = relation_by_name(session, &split_name(element.unwrap_or(name))?)?;
+    let relation = relation.filter(|oid| row_types::exists(&session.catalog(), *oid));
+    Ok(match element {
+        Some(_) => relation.and_then(row_types::array_of),
+        None => relation.map(row_types::of),
+    })
+}
+
+/// Returns the schema and name of a user's type or of a row type; for an array, of its element.
+fn type_parts(catalog: &Catalog, oid: Oid) -> Option<(String, String)> {
+    let (schema, name) = match catalog.type_by_oid(oid) {
+        Some(ty) => (ty.schema, ty.name.clone()),
+        None => {
+            let relation = row_types::relation(catalog, oid)?;
+            if let Some(facts) = relations::facts::relation_by_oid(relation) {
+                return Some((facts.schema.to_owned(), facts.name.to_owned()));
+            }
+            deparse::relation_parts(catalog, relation)?
+        }
+    };
+    Some((catalog.schemas.get(&schema)?.name.clone(), name))
+}
+
 fn user_type_by_name(session: &dyn SessionInfo, name: &str) -> Result<Option<Oid>> {
     let (name, is_array) = match name.trim().strip_suffix("[]") {
         Some(element) => (element, true),
@@ -158,7 +190,8 @@ impl Call<'_> {
                 Some(ty) => Some(format!("public.{}", ty.sql_name())),
                 None => registry::catalog_type_name(oid.0)
                     .map(str::to_owned)
-                    .or_else(|| user_type_name(self.session, &catalog, oid)),
+                    .or_else(|| user_type_name(self.session, &catalog, oid))
+                    .or_else(|| row_type_name(self.session, &catalog, oid)),
             },
         }))
     }
@@ -185,7 +218,10 @@ impl Call<'_> {
             let built_in = registry::type_oid_by_name(name).map(Oid);
             let found = match built_in {
                 Some(oid) => Some(oid),
-                None => user_type_by_name(self.session, name)?,
+                None => match user_type_by_name(self.session, name)? {
+                    Some(oid) => Some(oid),
+                    None => row_type_by_name(self.session, name)?,
+                },
             };
             return found.ok_or_else(|| {
                 ValueError::new(
@@ -241,6 +277,24 @@ impl Call<'_> {
             },
         };
         Ok(Datum::Bool(relation_by_name(self.session, &[name])? == Some(oid)))
+    }
+
+    /// `pg_type_is_visible`: true if the first type of that name on the search path is this one.
+    pub(super) fn type_is_visible(&self) -> Datum {
+        let catalog = self.session.catalog();
+        let Some((schema, name)) = type_parts(&catalog, self.oid(0).unwrap_or_default()) else {
+            return Datum::Bool(self.is_in_sight());
+        };
+        let has_name = |schema: &String| {
+            let has = |oid: Oid| {
+                let relation = catalog.names.get(&(oid, name.clone()));
+                catalog.type_by_name(oid, &name).is_some()
+                    || relation.is_some_and(|relation| row_types::exists(&catalog, *relation))
+            };
+            relations::facts::relation(schema, &name).is_some()
+                || catalog.schema_by_name(schema).is_some_and(|schema| has(schema.oid))
+        };
+        Datum::Bool(self.schemas(true).into_iter().find(has_name) == Some(schema))
     }
 
     /// `pg_describe_object(class, object, column)`

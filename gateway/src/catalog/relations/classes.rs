@@ -8,7 +8,7 @@ use cortex_planner::catalog::{
     edit::{PG_CATALOG, SUPERUSER, TEMPORARY_SCHEMA},
     vector_classes::VectorMethod,
 };
-use cortex_shard_api::{Datum, Oid, ShardId, SqlType, TypeMod, ValueError};
+use cortex_shard_api::{Datum, Oid, SqlType, TypeMod, ValueError};
 
 use super::{
     Fill, Source,
@@ -16,6 +16,7 @@ use super::{
     indexes::{BTREE, key_collations, method_oid},
     rows::{Rows, letter, oid, text, text_array},
 };
+use crate::catalog::row_types;
 
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_class", pg_class),
@@ -80,16 +81,15 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         table_classes(source.catalog, table, rows);
     }
     for view in source.catalog.plain_views() {
-        let schema = source.catalog.schemas.get(&view.schema);
-        let is_temporary = schema.is_some_and(|schema| schema.name == TEMPORARY_SCHEMA);
         rows.push([
             ("oid", oid(view.oid)),
             ("relname", text(&view.name)),
             ("relnamespace", oid(view.schema)),
+            ("reltype", oid(row_types::of(view.oid))),
             ("relowner", oid(view.owner)),
             ("reltuples", Datum::Float4(-1.0)),
             ("relkind", letter('v')),
-            ("relpersistence", letter(if is_temporary { 't' } else { 'p' })),
+            ("relpersistence", persistence(source.catalog, view.schema)),
             ("relnatts", Datum::Int2(view.columns.len() as i16)),
             ("relhasrules", Datum::Bool(true)),
             ("relispopulated", Datum::Bool(true)),
@@ -106,7 +106,7 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relpages", Datum::Int4(1)),
             ("reltuples", Datum::Float4(1.0)),
             ("relkind", letter('S')),
-            ("relpersistence", letter('p')),
+            ("relpersistence", persistence(source.catalog, sequence.schema)),
             ("relnatts", Datum::Int2(3)),
             ("relispopulated", Datum::Bool(true)),
             ("relreplident", letter('n')),
@@ -115,17 +115,24 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for facts in FACTS.iter() {
         let schema = source.catalog.schema_by_name(facts.schema).map_or(PG_CATALOG, |s| s.oid);
         let table = facts.kind == 'r';
+        // An unlisted view appears as a bare row structure: lists of tables and views skip that
+        // kind, and psql still describes its columns.
+        let (kind, row_type) = match facts.is_listed() {
+            true => (facts.kind, row_types::of(facts.oid)),
+            false => ('c', Oid::INVALID),
+        };
         rows.push([
             ("oid", oid(facts.oid)),
             ("relname", text(facts.name)),
             ("relnamespace", oid(schema)),
+            ("reltype", oid(row_type)),
             ("relowner", oid(SUPERUSER)),
             ("relam", oid(if table { HEAP } else { Oid::INVALID })),
             ("reltuples", Datum::Float4(-1.0)),
-            ("relkind", letter(facts.kind)),
+            ("relkind", letter(kind)),
             ("relpersistence", letter('p')),
             ("relnatts", Datum::Int2(facts.columns.len() as i16)),
-            ("relhasrules", Datum::Bool(!table)),
+            ("relhasrules", Datum::Bool(kind == 'v')),
             ("relispopulated", Datum::Bool(true)),
             ("relreplident", letter('n')),
         ]);
@@ -133,17 +140,23 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
+/// Returns `relpersistence` of the relations in a schema.
+fn persistence(catalog: &Catalog, schema: Oid) -> Datum {
+    let is_temporary = catalog.schemas.get(&schema).is_some_and(|it| it.name == TEMPORARY_SCHEMA);
+    letter(if is_temporary { 't' } else { 'p' })
+}
+
 fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
     let descriptor = &table.descriptor;
     let definition = catalog.materialized(descriptor.oid);
-    let is_temporary = descriptor.shards() == [ShardId::TEMPORARY];
-    let persistence = letter(if is_temporary { 't' } else { 'p' });
+    let persistence = persistence(catalog, table.schema);
     let names = table.relation_names();
     let refers = !descriptor.foreign_keys.is_empty() || !descriptor.referenced_by.is_empty();
     rows.push([
         ("oid", oid(descriptor.oid)),
         ("relname", text(&descriptor.name)),
         ("relnamespace", oid(table.schema)),
+        ("reltype", oid(row_types::of(descriptor.oid))),
         ("relowner", oid(table.owner)),
         ("relam", oid(HEAP)),
         ("relfilenode", Datum::Oid(descriptor.storage.0)),

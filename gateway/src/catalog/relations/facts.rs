@@ -40,6 +40,11 @@ pub fn relation(schema: &str, name: &str) -> Option<&'static RelationFacts> {
     BY_NAME.get(&(schema, name)).and_then(|n| RELATIONS.get(*n))
 }
 
+/// Returns the system relations that the catalogs list as tables and views.
+pub fn listed() -> impl Iterator<Item = &'static RelationFacts> {
+    RELATIONS.iter().filter(|facts| facts.is_listed())
+}
+
 /// A relation by its OID.
 pub fn relation_by_oid(oid: Oid) -> Option<&'static RelationFacts> {
     if oid >= Oid::FIRST_USER {
@@ -77,6 +82,12 @@ const KEYS: [(&str, &[&str]); 6] = [
 ];
 
 impl RelationFacts {
+    /// False for the views of schema `cortex`. Tools take every table and view outside of
+    /// `pg_catalog` and `information_schema` for the user's own.
+    pub fn is_listed(&self) -> bool {
+        self.schema != "cortex"
+    }
+
     /// Columns that no two rows have the same values in, for each of the relation's keys.
     pub fn keys(&self) -> Vec<Vec<&'static str>> {
         if self.schema != "pg_catalog" || self.kind != 'r' {

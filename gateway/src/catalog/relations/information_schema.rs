@@ -11,7 +11,7 @@ use super::{
     Fill, Source,
     classes::live_columns,
     constraints::{Constraint, constraints, parent_index},
-    facts::RELATIONS as FACTS,
+    facts,
     rows::{Rows, maybe_text, text, yes_no},
     standard_types::{column_name, described, domain_name, domain_of},
     views::schema_name,
@@ -80,7 +80,7 @@ fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for view in source.catalog.plain_views() {
         push(schema_name(source.catalog, view.schema), &view.name, "VIEW", false);
     }
-    for facts in FACTS.iter() {
+    for facts in facts::listed() {
         let kind = if facts.kind == 'r' { "BASE TABLE" } else { "VIEW" };
         push(text(facts.schema), facts.name, kind, false);
     }
@@ -99,7 +99,7 @@ fn columns(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             plain_column(source.catalog, rows, schema.clone(), &view.name, column);
         }
     }
-    for facts in FACTS.iter() {
+    for facts in facts::listed() {
         for (position, column) in facts.columns.iter().enumerate() {
             let (name, ty, not_null) = (column.name, column.ty, column.not_null);
             let column = ShownColumn { position, name, ty, not_null, collation: None };

@@ -42,6 +42,9 @@ mod indexes;
 /// pg_type, pg_enum.
 mod user_types;
 
+/// pg_type: row types of tables and views.
+mod row_types;
+
 /// pg_constraint.
 mod constraints;
 

@@ -4,8 +4,7 @@ use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{Datum, Oid, ValueError};
 
 use super::{
-    Fill, Source,
-    facts::RELATIONS as FACTS,
+    Fill, Source, facts,
     held::{Held, rows_and_bytes},
     rows::{Rows, letter, text},
 };
@@ -50,7 +49,7 @@ fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("rowsecurity", Datum::Bool(false)),
         ]);
     }
-    for facts in FACTS.iter().filter(|facts| facts.kind == 'r') {
+    for facts in facts::listed().filter(|facts| facts.kind == 'r') {
         rows.push([
             ("schemaname", text(facts.schema)),
             ("tablename", text(facts.name)),
@@ -154,7 +153,7 @@ fn pg_stat_user_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), Valu
 /// each other.
 fn pg_rewrite(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let views = source.catalog.views.keys().copied();
-    let system = FACTS.iter().filter(|facts| facts.kind == 'v').map(|facts| facts.oid);
+    let system = facts::listed().filter(|facts| facts.kind == 'v').map(|facts| facts.oid);
     for view in views.chain(system) {
         rows.push([
             ("oid", Datum::Oid(view.0)),
