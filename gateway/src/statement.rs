@@ -295,6 +295,10 @@ pub trait SqlSession: Send {
         autocommit: bool,
     ) -> Result<Execution, PgError>;
 
+    /// Marks the statements up to `sync` as one implicit transaction block: they came in one
+    /// simple query.
+    fn begin_implicit_block(&mut self) {}
+
     /// Ends the implicit transaction: Sync, or the end of a simple query. Commits it, or rolls it back after an error.
     async fn sync(&mut self) -> Result<(), PgError>;
 

@@ -300,6 +300,18 @@ impl Client {
         self.run("", parameters, binary)
     }
 
+    /// Parse, Bind and Execute for each statement, then one Sync.
+    pub fn pipeline(&mut self, statements: &[&str]) -> Result<Reply> {
+        for sql in statements {
+            self.parse("", sql, &[])?;
+            self.put(Bind::new(None, None, vec![], vec![], vec![]))?;
+            self.put(Execute::new(None, 0))?;
+        }
+        self.put(Sync::new())?;
+        self.flush()?;
+        self.until_ready()
+    }
+
     /// Makes a named statement; `oids` are the types of its first parameters.
     pub fn prepare(&mut self, name: &str, sql: &str, oids: &[u32]) -> Result<()> {
         self.parse(name, sql, oids)?;

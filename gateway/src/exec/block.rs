@@ -41,7 +41,7 @@ impl Session {
                 wanted.change(*modes);
                 self.check_modes(wanted)?;
                 self.change_modes(*modes);
-                if !self.in_block() {
+                if !self.in_any_block() {
                     self.warning("25P01", "SET TRANSACTION can only be used in transaction blocks");
                 }
                 Ok(Execution::command("SET"))
@@ -66,25 +66,36 @@ impl Session {
     }
 
     async fn run_commit(&mut self, chain: bool) -> Result<Execution, PgError> {
-        let (in_block, modes) = (self.in_block(), self.settings.modes());
+        self.check_end_of_block("COMMIT", chain)?;
+        let modes = self.settings.modes();
         let failed = self.transaction.as_ref().is_some_and(|it| it.failed);
-        if in_block {
-            self.commit().await?;
-        } else {
-            self.warning("25P01", "there is no transaction in progress");
+        // This also commits an implicit transaction: a later error must not undo its statements.
+        self.commit().await?;
+        if chain {
+            self.chain(modes);
         }
-        self.chain(chain, in_block, modes)?;
         Ok(Execution::command(if failed { "ROLLBACK" } else { "COMMIT" }))
     }
 
     async fn run_rollback(&mut self, chain: bool) -> Result<Execution, PgError> {
-        let (in_block, modes) = (self.in_block(), self.settings.modes());
-        if !in_block {
+        self.check_end_of_block("ROLLBACK", chain)?;
+        let modes = self.settings.modes();
+        self.rollback().await;
+        if chain {
+            self.chain(modes);
+        }
+        Ok(Execution::command("ROLLBACK"))
+    }
+
+    /// Without BEGIN, COMMIT and ROLLBACK raise a warning, or fail with 25P01 under AND CHAIN.
+    fn check_end_of_block(&mut self, statement: &str, chain: bool) -> Result<(), PgError> {
+        if chain {
+            return self.require_block(&format!("{statement} AND CHAIN"));
+        }
+        if !self.in_block() {
             self.warning("25P01", "there is no transaction in progress");
         }
-        self.rollback().await;
-        self.chain(chain, in_block, modes)?;
-        Ok(Execution::command("ROLLBACK"))
+        Ok(())
     }
 
     fn run_savepoint(&mut self, name: &str) -> Result<Execution, PgError> {
@@ -160,20 +171,16 @@ impl Session {
     }
 
     /// AND CHAIN: the next transaction has the modes of the last one.
-    fn chain(&mut self, chain: bool, in_block: bool, modes: Modes) -> Result<(), PgError> {
-        if !chain {
-            return Ok(());
-        }
-        if !in_block {
-            return Err(PgError::new(
-                SqlState::NO_ACTIVE_SQL_TRANSACTION,
-                "AND CHAIN can only be used in transaction blocks",
-            ));
-        }
+    fn chain(&mut self, modes: Modes) {
         self.begin(Block::Explicit);
         self.settings.continue_modes(modes);
         self.sync_settings();
-        Ok(())
+    }
+
+    /// Whether later statements share the transaction: after BEGIN, or in a simple query with
+    /// several statements.
+    pub(super) fn in_any_block(&self) -> bool {
+        self.is_implicit_block || self.in_block()
     }
 
     /// Whether BEGIN has begun the transaction.

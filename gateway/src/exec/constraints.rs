@@ -78,7 +78,7 @@ impl Session {
         names: Option<&[Vec<String>]>,
         deferred: bool,
     ) -> Result<Execution, PgError> {
-        if !self.in_block() {
+        if !self.in_any_block() {
             self.warning("25P01", "SET CONSTRAINTS can only be used in transaction blocks");
         }
         let named = names.map(|names| self.deferrable_constraints(names, deferred)).transpose()?;

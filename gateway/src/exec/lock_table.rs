@@ -22,7 +22,9 @@ const TABLES_MAX: usize = 10_000;
 
 impl Session {
     pub async fn run_lock_table(&mut self, lock: &LockTable) -> Result<Execution, PgError> {
-        self.require_block("LOCK TABLE")?;
+        if !self.in_any_block() {
+            self.require_block("LOCK TABLE")?;
+        }
         if lock.tables.len() > TABLES_MAX {
             return Err(PgError::new(
                 SqlState::PROGRAM_LIMIT_EXCEEDED,

@@ -23,7 +23,11 @@ use datafusion::logical_expr::LogicalPlan;
 use sqlparser::ast::Query;
 
 use super::administration::AdministrationPlan;
-use crate::{error::PgError, parse::Parsed, statement::Prepared};
+use crate::{
+    error::PgError,
+    parse::{Ast, DiscardTarget, Parsed, TransactionStatement},
+    statement::Prepared,
+};
 
 /// How a statement runs.
 #[derive(Debug)]
@@ -214,24 +218,35 @@ impl Plan {
             _ => false,
         }
     }
+}
 
-    /// Whether several statements up to Sync need a transaction around this one.
+impl PreparedPlan {
+    /// Whether the statement begins an implicit transaction if more statements follow before Sync.
     pub fn wants_transaction(&self) -> bool {
-        match self {
+        match &*self.plan {
             Plan::Administration(plan) => plan.function.in_block,
-            Plan::Utility | Plan::Use(_) | Plan::Declare(_) | Plan::Explain(_) => false,
+            Plan::Explain(_) => false,
+            // An error or ROLLBACK undoes these statements.
+            Plan::Utility => matches!(
+                *self.parsed.ast,
+                Ast::Set { .. }
+                    | Ast::Reset { .. }
+                    | Ast::SetConstraints { .. }
+                    | Ast::Discard(DiscardTarget::Temp)
+                    | Ast::Transaction(TransactionStatement::Set { .. })
+            ),
             Plan::FastRow(_)
             | Plan::FastSelect(_)
             | Plan::FastSearch(_)
             | Plan::FastScan(_)
             | Plan::Query(_)
             | Plan::Write(_)
-            | Plan::Ddl(_) => true,
+            | Plan::Ddl(_)
+            | Plan::Use(_)
+            | Plan::Declare(_) => true,
         }
     }
-}
 
-impl PreparedPlan {
     /// The plan behind a prepared statement.
     pub fn of(prepared: &Prepared) -> Result<&PreparedPlan, PgError> {
         prepared

@@ -118,8 +118,13 @@ impl SqlSession for Session {
         self.settings.log()
     }
 
+    fn begin_implicit_block(&mut self) {
+        self.is_implicit_block = true;
+    }
+
     async fn sync(&mut self) -> Result<(), PgError> {
         self.reclaim();
+        self.is_implicit_block = false;
         self.take_setting_changes()?;
         let implicit = self.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
         let mut result = if implicit { self.commit().await } else { Ok(()) };
@@ -143,6 +148,10 @@ impl SqlSession for Session {
     async fn failed(&mut self) {
         self.reclaim();
         self.note_changed_shards();
+        // The error also undoes the statement's calls of `set_config`.
+        if !self.functions.take_changes().is_empty() {
+            self.sync_settings();
+        }
         match &mut self.transaction {
             Some(transaction) if transaction.block == Block::Explicit => transaction.failed = true,
             Some(_) => self.rollback().await,
@@ -270,7 +279,9 @@ impl Session {
         self.take_setting_changes()?;
         self.see_promotion();
         self.see_published()?;
-        self.take_snapshots(&PreparedPlan::of(prepared)?.parsed.ast).await?;
+        let unrefreshed = PreparedPlan::of(prepared)?;
+        self.enter_implicit_transaction(unrefreshed, autocommit).await?;
+        self.take_snapshots(&unrefreshed.parsed.ast).await?;
         self.look_at_catalog();
         let prepared = self.refreshed(prepared)?;
         let plan = PreparedPlan::of(&prepared)?;
@@ -279,10 +290,6 @@ impl Session {
         let has_written = open.is_some_and(|transaction| !transaction.touched().is_empty());
         self.advisory().begin_statement(open.map_or(0, |it| it.mark), has_written)?;
         check_parameters(&prepared, &parameters)?;
-        // Outside of a block the statements up to Sync are one transaction.
-        if !autocommit && self.transaction.is_none() && plan.plan.wants_transaction() {
-            self.begin(Block::Implicit);
-        }
         self.begin_statement(&plan.parsed.sql);
         self.share_read_tables(&plan.plan);
         self.choose_readers(&plan.plan, &plan.parsed.ast).await;
@@ -299,6 +306,25 @@ impl Session {
             }
         }
         Ok(execution)
+    }
+
+    /// Outside of a block, the statements up to Sync are one transaction.
+    async fn enter_implicit_transaction(
+        &mut self,
+        plan: &PreparedPlan,
+        autocommit: bool,
+    ) -> Result<(), PgError> {
+        let changes_cluster = matches!(&*plan.plan, Plan::Administration(call)
+            if !call.function.in_block && !call.function.reads_only);
+        match &self.transaction {
+            None if !autocommit && plan.wants_transaction() => self.begin(Block::Implicit),
+            // These functions refuse to run in a transaction, but SET may precede them.
+            Some(open) if changes_cluster && open.block == Block::Implicit && !open.has_read => {
+                self.commit().await?;
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// A standby's sessions take writes once it has been promoted.

@@ -38,6 +38,8 @@ pub(crate) struct Session {
     pub(super) database: Oid,
     pub(super) settings: Settings,
     pub(super) transaction: Option<Transaction>,
+    /// True while a simple query with several statements runs.
+    pub(super) is_implicit_block: bool,
     /// The transaction's own version of the catalog, from its first schema change.
     pub(super) ddl: Option<CatalogTransaction>,
     /// Tables, views and sequences that nobody else sees.
@@ -98,6 +100,7 @@ impl Session {
             database,
             settings,
             transaction: None,
+            is_implicit_block: false,
             ddl: None,
             shield,
             recent: RecentStatements::default(),
@@ -286,7 +289,10 @@ impl Session {
             return Ok(());
         }
         for (name, value, local) in changes {
-            self.set(&name, Some(&value), local)?;
+            // A local value ends with its transaction, which was the statement itself.
+            if !local || self.transaction.is_some() {
+                self.set(&name, Some(&value), local)?;
+            }
         }
         self.sync_settings();
         Ok(())

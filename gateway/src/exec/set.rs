@@ -25,8 +25,10 @@ impl Session {
         scope: SetScope,
     ) -> Result<Execution, PgError> {
         let local = scope == SetScope::Local;
-        if local && !self.in_block() {
+        if local && !self.in_any_block() {
             self.warning("25P01", "SET LOCAL can only be used in transaction blocks");
+        }
+        if local && self.transaction.is_none() {
             return Ok(Execution::command("SET"));
         }
         let text = match value {

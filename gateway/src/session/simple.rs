@@ -79,6 +79,9 @@ impl Session {
             Completion::Empty.write(&mut self.wire.out);
             return Ok(());
         };
+        if !others.is_empty() {
+            self.sql.begin_implicit_block();
+        }
         for statement in others {
             let done = self.run_statement(statement, false).await?;
             self.tell();

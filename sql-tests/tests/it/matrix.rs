@@ -188,7 +188,7 @@ fn postgres_case(target: &Target) -> Case {
         target: target.clone(),
         protocol: Protocol::Simple,
         engine: "postgres",
-        labels: Vec::new(),
+        labels: vec!["simple"],
         setup: vec!["SET timezone = 'UTC'".into()],
         tables: Arc::default(),
     }

@@ -202,3 +202,21 @@ fn the_log_has_what_failed_and_what_took_long_and_no_password() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn commit_in_a_pipeline_survives_a_later_error() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple("CREATE TABLE t (id int PRIMARY KEY)")?;
+    let failed = client.pipeline(&[
+        "INSERT INTO t VALUES (1)",
+        "COMMIT",
+        "SET lock_timeout = '1s'",
+        "INSERT INTO t VALUES (2)",
+        "SELECT 1/0",
+    ]);
+    ensure!(failed.is_err_and(|error| error.code() == Some("22012")));
+    let found = client.simple("SELECT id || ' ' || current_setting('lock_timeout') FROM t")?.text();
+    ensure!(found == [[Some("1 0".to_owned())]], "{found:?}");
+    Ok(())
+}
