@@ -37,6 +37,9 @@ mod recent;
 /// Simple queries that come again with other constants.
 mod repeated;
 
+/// Proof that a cached plan means the same as a statement with literals.
+mod equivalence;
+
 /// A parsed statement becomes a plan.
 mod prepare;
 

@@ -8,6 +8,9 @@
 //! ORMs ask the catalogs for one table after the other, in long texts with many constants of which one
 //! or two change. Their plans come from the analytic planner and are kept, too, with parameters for
 //! those constants alone.
+//!
+//! A plan is cached only after `equivalence` has compared it with the plan of the statement as
+//! written.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -16,12 +19,14 @@ use std::{
 
 use cortex_functions::scalar::computes_of_parameters;
 use cortex_planner::{bind::write::BoundWrite, operators::tables_read};
-use cortex_shard_api::{Datum, ScalarExpr, SqlType, value};
+use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 
 use super::{
+    equivalence::Conversion,
     plan::{Plan, PreparedPlan},
     recent::Ground,
     session::Session,
+    settings::PlanCache,
 };
 use crate::{
     parse::{self, Ast, Constant, Parsed, Template},
@@ -40,19 +45,19 @@ const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 pub(crate) struct RepeatedQueries {
     ground: Ground,
     texts: HashMap<Box<str>, Vec<(Types, Known)>>,
+    n_entries: usize,
     n_catalog_plans: usize,
 }
 
-/// The types of a text's constants.
-type Types = Vec<Option<SqlType>>;
+/// The type of each constant, and whether it has a sign. The sign can change the tokens of the
+/// statement: `s||-1` contains the operator `||-`.
+type Types = Vec<(Option<SqlType>, bool)>;
 
 #[derive(Clone, Debug)]
 enum Known {
     /// It came once, with these constants, and may never come again.
     Once(Written),
-    /// For all constants.
-    Plan(Arc<Prepared>),
-    Catalogs(Arc<CatalogPlan>),
+    Plan(Arc<CachedPlan>),
     /// It has no plan that does for other constants.
     Unfit,
 }
@@ -60,10 +65,18 @@ enum Known {
 /// A text's constants as they were written.
 type Written = Arc<[Box<str>]>;
 
-/// The plan of a query that reads catalogs alone.
+/// A plan with parameters in place of constants.
 #[derive(Debug)]
-struct CatalogPlan {
-    prepared: Arc<Prepared>,
+struct CachedPlan {
+    prepared: Prepared,
+    conversion: Conversion,
+    /// `None` if all constants are parameters.
+    partial: Option<Partial>,
+}
+
+/// The constants of a query that reads only catalogs.
+#[derive(Debug)]
+struct Partial {
     written: Written,
     /// Positions of the constants that are parameters; the others have to be as written.
     open: BTreeSet<usize>,
@@ -85,15 +98,15 @@ fn changed<'t>(
 }
 
 impl RepeatedQueries {
-    /// What is known of a text that was said before; it is, from now on.
+    /// Returns the entry of a text, and whether the text came before.
     fn look_up(
         &mut self,
         template: &Template,
         types: &Types,
         text: &str,
         ground: Ground,
-    ) -> Option<&mut Known> {
-        let is_full = self.texts.len() > TEXTS_MAX || self.n_catalog_plans > CATALOG_PLANS_MAX;
+    ) -> Option<(&mut Known, bool)> {
+        let is_full = self.n_entries > TEXTS_MAX || self.n_catalog_plans > CATALOG_PLANS_MAX;
         if self.ground != ground || is_full {
             *self = RepeatedQueries { ground, ..RepeatedQueries::default() };
         }
@@ -101,103 +114,118 @@ impl RepeatedQueries {
             self.texts.insert(template.text.as_str().into(), Vec::new());
         }
         let known = self.texts.get_mut(&*template.text)?;
-        match known.iter().position(|(of, _)| of == types) {
-            Some(place) => known.get_mut(place).map(|(_, known)| known),
-            None => {
-                known.push((types.clone(), Known::Once(written(template, text))));
-                None
-            }
+        let position = known.iter().position(|(of, _)| of == types);
+        if position.is_none() {
+            known.push((types.clone(), Known::Once(written(template, text))));
+            self.n_entries += 1;
         }
+        let entry = position.unwrap_or(known.len() - 1);
+        Some((&mut known[entry].1, position.is_some()))
     }
 }
 
-impl CatalogPlan {
-    /// Whether it does for constants.
+impl CachedPlan {
+    /// Whether the constants that are not parameters have the values that the plan contains.
     fn is_for(&self, template: &Template, text: &str) -> bool {
-        changed(&self.written, template, text).all(|position| self.open.contains(&position))
+        self.partial.as_ref().is_none_or(|Partial { written, open }| {
+            changed(written, template, text).all(|position| open.contains(&position))
+        })
     }
+}
+
+/// Returns the constants that are parameters, in order.
+fn parameters<'t>(
+    template: &'t Template,
+    partial: Option<&'t Partial>,
+) -> impl Iterator<Item = &'t Constant> {
+    let constants = template.constants.iter().enumerate();
+    constants
+        .filter(move |(position, _)| partial.is_none_or(|it| it.open.contains(position)))
+        .map(|(_, constant)| constant)
 }
 
 impl Session {
     /// The plan of a simple query that came before with other constants, and the values of these.
     pub(super) fn repeated_query(&mut self, text: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
+        let mode = self.settings.plan_cache();
         // A transaction's own catalog changes without another version.
-        if self.ddl.is_some() || !self.settings.fast_path() {
+        if self.ddl.is_some() || !self.settings.fast_path() || mode == PlanCache::Off {
             return None;
         }
         let template = parse::template(text)?;
-        let types: Types = template.constants.iter().map(|constant| constant.ty).collect();
+        let kind = |constant: &Constant| (constant.ty, constant.written(text).starts_with('-'));
+        let types: Types = template.constants.iter().map(kind).collect();
         let ground = self.ground();
-        let known = self.repeated.look_up(&template, &types, text, ground)?.clone();
-        let (prepared, is_new) = match &known {
+        let (known, came_before) = self.repeated.look_up(&template, &types, text, ground)?;
+        let plan = match known.clone() {
             Known::Unfit => return None,
-            Known::Plan(prepared) if self.is_kept(prepared) => (known, false),
-            Known::Catalogs(plan)
-                if self.is_kept(&plan.prepared) && plan.is_for(&template, text) =>
-            {
-                (known, false)
+            Known::Once(_) if !came_before && mode == PlanCache::Auto => return None,
+            Known::Plan(plan) if self.is_kept(&plan.prepared) && plan.is_for(&template, text) => {
+                self.gateway.counters.count_reused_plan();
+                plan
             }
-            _ => (self.plan_again(text, &template, &types, &known), true),
-        };
-        if is_new {
-            self.repeated.n_catalog_plans += usize::from(matches!(prepared, Known::Catalogs(_)));
-            *self.repeated.look_up(&template, &types, text, ground)? = prepared.clone();
-        } else {
-            self.gateway.counters.count_reused_plan();
-        }
-        let (prepared, open) = match &prepared {
-            Known::Plan(prepared) => (prepared, None),
-            Known::Catalogs(plan) => (&plan.prepared, Some(&plan.open)),
-            Known::Once(_) | Known::Unfit => return None,
-        };
-        // What is no value of its type fails in the text as it came, with its place.
-        let settings = self.eval_context().settings;
-        let is_open = |position: &usize| open.is_none_or(|open| open.contains(position));
-        let constants = template.constants.iter().enumerate().filter(|(it, _)| is_open(it));
-        let values = constants.zip(&prepared.parameters).map(|((_, constant), ty)| {
-            let written = constant.value(text)?;
-            match ty {
-                SqlType::Text | SqlType::Varchar => Some(Datum::Text(written.into())),
-                ty if ty.names_object() => None,
-                ty => value::text::parse(*ty, &written, &settings).ok(),
+            known => {
+                let known = self.plan_again(text, &template, &known)?;
+                *self.repeated.look_up(&template, &types, text, ground)?.0 = known.clone();
+                let Known::Plan(plan) = known else { return None };
+                self.repeated.n_catalog_plans += usize::from(plan.partial.is_some());
+                plan
             }
-        });
-        let values = values.collect::<Option<Vec<Datum>>>()?;
-        Some((with_text(prepared, text)?, values))
+        };
+        let constants = parameters(&template, plan.partial.as_ref());
+        let values = plan.conversion.values(constants, text, &self.eval_context())?;
+        Some((with_text(&plan.prepared, text)?, values))
     }
 
     fn is_kept(&self, prepared: &Prepared) -> bool {
         PreparedPlan::of(prepared).is_ok_and(|plan| self.is_current(plan))
     }
 
-    /// A plan for a text that has come before.
-    fn plan_again(&self, text: &str, template: &Template, types: &Types, known: &Known) -> Known {
-        let open = match known {
-            Known::Once(before) => Some(changed(before, template, text).collect()),
-            Known::Catalogs(plan) => Some(
-                changed(&plan.written, template, text).chain(plan.open.iter().copied()).collect(),
-            ),
-            Known::Plan(_) | Known::Unfit => None,
-        };
+    /// Plans a text that came before. Returns `None` if the statement is invalid with these
+    /// constants: the next ones may be valid.
+    fn plan_again(&self, text: &str, template: &Template, known: &Known) -> Option<Known> {
         let names_catalogs = text.contains("pg_") || text.contains("information_schema");
-        if let Some(open) = open.filter(|_| names_catalogs)
-            && let Some(prepared) = self.plan_for_catalogs(text, template, types, &open)
-        {
-            let written = written(template, text);
-            return Known::Catalogs(Arc::new(CatalogPlan { prepared, written, open }));
-        }
-        self.plan_for_all(template, types).map_or(Known::Unfit, Known::Plan)
+        let open = self.open_constants(text, template, known).filter(|_| names_catalogs);
+        let partial = open.map(|open| Partial { written: written(template, text), open });
+        let generic = partial
+            .and_then(|it| Some((self.plan_for_catalogs(text, template, &it.open)?, Some(it))))
+            .or_else(|| Some((self.plan_for_all(template)?, None)));
+        let Some((prepared, partial)) = generic else { return Some(Known::Unfit) };
+        let exact = self.prepare_text(text, Vec::new())?;
+        let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
+        Some(match Conversion::prove(&prepared, &exact, &constants, text, &self.eval_context()) {
+            Some(conversion) => Known::Plan(Arc::new(CachedPlan { prepared, conversion, partial })),
+            None => Known::Unfit,
+        })
     }
 
-    /// The plan of a query over catalogs with parameters for some constants. The analytic planner made
-    /// the most of the others.
+    /// Returns the positions of the constants that become parameters in a query over catalogs.
+    fn open_constants(
+        &self,
+        text: &str,
+        template: &Template,
+        known: &Known,
+    ) -> Option<BTreeSet<usize>> {
+        match known {
+            Known::Once(_) if self.settings.plan_cache() == PlanCache::Always => {
+                Some((0..template.constants.len()).collect())
+            }
+            Known::Once(before) => Some(changed(before, template, text).collect()),
+            Known::Plan(plan) => plan.partial.as_ref().map(|Partial { written, open }| {
+                changed(written, template, text).chain(open.iter().copied()).collect()
+            }),
+            Known::Unfit => None,
+        }
+    }
+
+    /// The plan of a query over catalogs with parameters for some constants. The analytic planner
+    /// made the most of the others.
     fn plan_for_catalogs(
         &self,
         text: &str,
         template: &Template,
-        types: &Types,
         open: &BTreeSet<usize>,
-    ) -> Option<Arc<Prepared>> {
+    ) -> Option<Prepared> {
         let is_time = |constant: &Constant| {
             let value = constant.value(text).map(|value| value.to_ascii_lowercase());
             value.is_none_or(|value| TIMES.iter().any(|time| value.contains(time)))
@@ -206,31 +234,30 @@ impl Session {
             return None;
         }
         let open: Vec<usize> = open.iter().copied().collect();
-        let types = open.iter().map(|position| types.get(*position).copied().flatten()).collect();
+        let types = open.iter().map(|position| template.constants.get(*position)?.ty).collect();
         let prepared = self.prepare_text(&template.with_parameters(text, &open)?, types)?;
         let fits = match &*PreparedPlan::of(&prepared).ok()?.plan {
             Plan::Query(query) => tables_read(&query.bound.plan).is_empty(),
             _ => false,
         };
-        (fits && prepared.parameters.len() == open.len()).then_some(prepared)
+        fits.then_some(prepared)
     }
 
-    fn prepare_text(&self, text: &str, types: Types) -> Option<Arc<Prepared>> {
+    fn prepare_text(&self, text: &str, types: Vec<Option<SqlType>>) -> Option<Prepared> {
         let statements = parse::parse(text, self.settings.language()).ok()?;
         let [parsed] = &statements[..] else { return None };
         if !matches!(*parsed.ast, Ast::Sql(_)) {
             return None;
         }
-        self.prepare_now(parsed, types).ok().map(Arc::new)
+        self.prepare_now(parsed, types).ok()
     }
 
-    /// The plan of a text with parameters, if it does for every statement that differs in its
-    /// constants alone.
-    fn plan_for_all(&self, template: &Template, types: &Types) -> Option<Arc<Prepared>> {
-        let prepared = self.prepare_text(&template.text, types.clone())?;
+    /// The fast plan of a text with parameters for all its constants.
+    fn plan_for_all(&self, template: &Template) -> Option<Prepared> {
+        let types = template.constants.iter().map(|constant| constant.ty).collect();
+        let prepared = self.prepare_text(&template.text, types)?;
         let plan = PreparedPlan::of(&prepared).ok()?;
-        let is_fit = prepared.parameters.len() == template.constants.len()
-            && plan.plan.is_fast()
+        let is_fit = plan.plan.is_fast()
             && !computed_for_rows(&plan.plan).into_iter().any(computes_of_parameters);
         is_fit.then_some(prepared)
     }

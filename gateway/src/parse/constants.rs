@@ -134,7 +134,7 @@ impl Reader<'_> {
                     (at, behind_value) = (end, true);
                 }
                 b'-' if !behind_value && has_numbers && next.is_ascii_digit() => {
-                    let (end, ty) = number(bytes, at + 1)?;
+                    let (end, ty) = number(bytes, at)?;
                     // These bind closer than the sign.
                     if matches!(bytes.get(end), Some(b':' | b'^')) {
                         return None;
@@ -226,7 +226,8 @@ fn number(bytes: &[u8], start: usize) -> Option<(usize, SqlType)> {
     let digits = |from: usize| {
         bytes.get(from..).map_or(0, |rest| rest.iter().take_while(|it| it.is_ascii_digit()).count())
     };
-    let whole = start + digits(start);
+    let unsigned = start + usize::from(bytes.get(start) == Some(&b'-'));
+    let whole = unsigned + digits(unsigned);
     let (end, is_fraction) = match bytes.get(whole) {
         Some(b'.') => (whole + 1 + digits(whole + 1), true),
         _ => (whole, false),
@@ -323,7 +324,7 @@ mod tests {
             [
                 Some(SqlType::Int4),
                 Some(SqlType::Int8),
-                Some(SqlType::Int8),
+                Some(SqlType::Int4),
                 Some(SqlType::Numeric),
                 Some(SqlType::Numeric),
                 None

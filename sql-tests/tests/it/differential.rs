@@ -8,7 +8,7 @@ use cortex_sql_tests::{Client, ClientError, CortexServer, Reply, postgres::Postg
 
 use crate::{
     embedded::Database,
-    generator::{COLUMNS, Generator, SEQUENCE, Statement, TABLES, VIEWS},
+    generator::{COLUMNS, Generator, SEQUENCE, Statement, TABLES, VIEWS, literals},
 };
 
 const STATEMENTS: usize = 2_000;
@@ -36,6 +36,31 @@ fn generated_statements_answer_alike_as_bytes_too() -> Result<()> {
     println!("seed {seed}, {n_statements} statements");
     let database = Database::start(4)?;
     answer_alike(database.connect()?, &postgres, seed, n_statements)
+}
+
+#[test]
+fn plan_cache_does_not_change_the_results_of_generated_statements() -> Result<()> {
+    let seed = number("CORTEX_TEST_SEED").unwrap_or(20_261_122);
+    let n_statements = number("CORTEX_TEST_STATEMENTS").map_or(STATEMENTS, |n| n as usize);
+    let (cached, uncached) = (Database::start(2)?, Database::start(2)?);
+    // The database without the cache takes the place of PostgreSQL as the reference.
+    let mut pair = Pair { cortex: cached.connect()?, postgres: uncached.connect()? };
+    let mut generator = Generator::new(seed);
+    pair.prepare(&mut generator)?;
+    pair.both(&literals::table())?;
+    pair.cortex.simple("SET cortex.plan_cache = 'always'")?;
+    pair.postgres.simple("SET cortex.plan_cache = 'off'")?;
+    let before = uncached.counters.reused_plans();
+    for n in 0..n_statements {
+        let statement = if n % 8 == 0 { generator.statement() } else { generator.recurring() };
+        if let Some(difference) = pair.compare(&statement, How::Simple)?.difference {
+            anyhow::bail!("statement {n}, seed {seed}: {}\n{difference}", statement.sql());
+        }
+    }
+    let reused = cached.counters.reused_plans();
+    ensure!(reused as usize * 5 > n_statements, "only {reused} statements used a cached plan");
+    ensure!(uncached.counters.reused_plans() == before, "the reference used the cache");
+    Ok(())
 }
 
 fn answer_alike(cortex: Client, postgres: &Postgres, seed: u64, n_statements: usize) -> Result<()> {

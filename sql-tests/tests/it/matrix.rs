@@ -1,6 +1,7 @@
 //! Same text, every way: each slt file over {simple, extended protocol} × {1 home shard, 4 shards with every table sharded
 //! by its primary key}, twice more sharded in the extended protocol, with every fragment as bytes and every table that is read whole
 //! as columns, and over 3 shards that are processes, and the files of `slt/pg_compat/` over PostgreSQL too. Distribution and protocol are invisible.
+//! So is the plan cache: one more run sends every statement through it from its first execution.
 //!
 //! `CORTEX_SLT_FILE=part-of-a-path` narrows a run. `CORTEX_SLT=rewrite` writes the expectations of `pg_compat` as PostgreSQL
 //! answers, `=record` those of the other files as CortexDB answers (to be read before they land), `=mark` marks what CortexDB answers wrongly today, `=unmark` takes the marks off what is right now.
@@ -120,6 +121,9 @@ pub(crate) fn cortex_case(target: &Target, protocol: Protocol, labels: &[&'stati
     if labels.contains(&"sharded") {
         setup.push("SET cortex.default_shard_by = 'primary_key'".into());
     }
+    if labels.contains(&"cached") {
+        setup.push("SET cortex.plan_cache = 'always'".into());
+    }
     Case {
         target: target.clone(),
         protocol,
@@ -133,10 +137,16 @@ pub(crate) fn cortex_case(target: &Target, protocol: Protocol, labels: &[&'stati
 fn run_cortex(files: &[PathBuf], n_shards: usize, tables: &Arc<TableCount>) -> Result<Vec<Run>> {
     let server = CortexServer::start(n_shards)?;
     let placement = if n_shards == 1 { "home" } else { "sharded" };
+    let mut configurations = vec![
+        (Protocol::Simple, vec![placement, "simple"]),
+        (Protocol::Extended, vec![placement, "extended"]),
+    ];
+    if n_shards == 1 {
+        configurations.push((Protocol::Simple, vec![placement, "simple", "cached"]));
+    }
     let mut runs = Vec::new();
     for file in files {
-        for (protocol, name) in [(Protocol::Simple, "simple"), (Protocol::Extended, "extended")] {
-            let labels = vec![placement, name];
+        for (protocol, labels) in configurations.iter().cloned() {
             let mut case = cortex_case(&server.target, protocol, &labels);
             case.tables = Arc::clone(tables);
             let outcome = in_schema(&server.target, file, &case, |case| slt::run_file(file, case))

@@ -74,6 +74,7 @@ struct Cached {
     idle_timeout: Option<Duration>,
     idle_transaction_timeout: Option<Duration>,
     fast_path: bool,
+    plan_cache: PlanCache,
     allows_views: bool,
     /// `cortex.keyspace`, folded as a name is.
     keyspace: String,
@@ -87,6 +88,17 @@ struct Cached {
     reads_replicas: bool,
     reads_quorum: bool,
     log: LogSettings,
+}
+
+/// `cortex.plan_cache`: when a simple query uses a plan with parameters in place of its literals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum PlanCache {
+    /// From its second execution on.
+    #[default]
+    Auto,
+    /// From its first execution on.
+    Always,
+    Off,
 }
 
 /// Settings as they were, to return to.
@@ -443,6 +455,10 @@ impl Settings {
         self.cached.fast_path
     }
 
+    pub(crate) fn plan_cache(&self) -> PlanCache {
+        self.cached.plan_cache
+    }
+
     /// Whether queries may read views that users made: pg_dump reads what they show from tables of the system alone.
     pub fn allows_views(&self) -> bool {
         self.cached.allows_views
@@ -535,6 +551,11 @@ impl Settings {
                 self.milliseconds("idle_in_transaction_session_timeout"),
             ),
             fast_path: self.is_on("cortex.fast_path"),
+            plan_cache: match self.get("cortex.plan_cache").as_deref() {
+                Some("always") => PlanCache::Always,
+                Some("off") => PlanCache::Off,
+                _ => PlanCache::Auto,
+            },
             allows_views: !split_list(
                 &self.get("restrict_nonsystem_relation_kind").unwrap_or_default(),
             )

@@ -150,3 +150,29 @@ fn catalogs_are_read_with_the_constants_of_each_text() -> Result<()> {
     ensure!(client.simple(sql)?.text() == [[Some("0".to_owned())]]);
     Ok(())
 }
+
+#[test]
+fn simple_queries_by_key_share_a_plan() -> Result<()> {
+    let (database, mut client) = start()?;
+    client.simple(
+        "CREATE EXTENSION IF NOT EXISTS vector;
+         CREATE TABLE w (id int8 PRIMARY KEY, n numeric(8, 2), s varchar(9), e vector(2));
+         CREATE INDEX ON w USING hnsw (e vector_l2_ops)",
+    )?;
+    for form in [
+        "SELECT v FROM t WHERE id = #",
+        "INSERT INTO w VALUES (#, #.5, 's#', '[#,1]')",
+        "UPDATE w SET n = n + -#, s = '#' WHERE id = #",
+        "SELECT s FROM w WHERE id >= # ORDER BY id LIMIT 2",
+        "SELECT id FROM w WHERE id > # AND e <-> '[#,0]' < 9 ORDER BY e <-> '[#,0]' LIMIT 2",
+        "DELETE FROM w WHERE id = #",
+    ] {
+        let before = database.counters.reused_plans();
+        for n in 1..=5 {
+            client.simple(&form.replace('#', &n.to_string()))?;
+        }
+        let reused = database.counters.reused_plans() - before;
+        ensure!(reused == 3, "{form}: {reused} times");
+    }
+    Ok(())
+}

@@ -14,6 +14,9 @@ mod aggregates;
 /// What would fail on rows that its own condition excludes.
 mod guards;
 
+/// Statements by key that differ only in their literals.
+pub mod literals;
+
 /// Set operations over mixed types, several windows, volatile functions.
 mod mixtures;
 
