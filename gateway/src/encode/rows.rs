@@ -45,19 +45,19 @@ pub(crate) fn encode_row(
     if row.len() != columns.len() {
         return Err(width_mismatch(row.len(), columns.len()));
     }
-    let start = begin_row(out, columns.len());
+    let message = OpenRow::begin(out, columns.len());
     for (index, (datum, column)) in row.iter().zip(columns).enumerate() {
         let shifted = column.ty.counts_from_zero().then(|| from_zero(datum.clone()));
         let datum = shifted.as_ref().unwrap_or(datum);
         if formats.is_binary(index) {
-            binary::datum(out, column.ty.ty, datum);
+            binary::datum(message.out, column.ty.ty, datum);
         } else if column.ty.vector_oid().is_some() {
-            text::vector(out, column.ty.ty, datum, context);
+            text::vector(message.out, column.ty.ty, datum, context);
         } else {
-            text::datum(out, column.ty.ty, datum, context);
+            text::datum(message.out, column.ty.ty, datum, context);
         }
     }
-    end_row(out, start)
+    message.end()
 }
 
 /// DataRows from a batch, from row `from` on, at most `rows_max`, and no more than fill the output buffer. Returns how many.
@@ -88,11 +88,11 @@ pub(crate) fn encode_batch(
     let end = batch.num_rows().min(from.saturating_add(rows_max));
     let mut row = from;
     while row < end {
-        let start = begin_row(out, writers.len());
+        let message = OpenRow::begin(out, writers.len());
         for writer in &writers {
-            writer.write(out, row, context)?;
+            writer.write(message.out, row, context)?;
         }
-        end_row(out, start)?;
+        message.end()?;
         row += 1;
         if out.len() >= FLUSH_BYTES {
             break;
@@ -101,25 +101,61 @@ pub(crate) fn encode_batch(
     Ok(row - from)
 }
 
-#[inline]
-fn begin_row(out: &mut Vec<u8>, n_columns: usize) -> usize {
-    let count = (n_columns as u16).to_be_bytes();
-    out.extend_from_slice(&[b'D', 0, 0, 0, 0, count[0], count[1]]);
-    out.len() - 6
+/// A DataRow that is being written. Unless `end` completes it, it is removed from the buffer, also
+/// after a panic: a client would wait forever for the rest of a partial message.
+struct OpenRow<'o> {
+    out: &'o mut Vec<u8>,
+    /// Length of the complete messages in the buffer.
+    complete: usize,
 }
 
-#[inline]
-fn end_row(out: &mut Vec<u8>, start: usize) -> Result<(), PgError> {
-    let length = out.len() - start;
-    if length > ROW_BYTES_MAX {
-        out.truncate(start - 1);
-        return Err(PgError::new(
-            SqlState::PROGRAM_LIMIT_EXCEEDED,
-            format!("a row of {length} bytes is longer than the limit of {ROW_BYTES_MAX} bytes"),
-        ));
+impl<'o> OpenRow<'o> {
+    #[inline]
+    fn begin(out: &'o mut Vec<u8>, n_columns: usize) -> OpenRow<'o> {
+        let (complete, count) = (out.len(), (n_columns as u16).to_be_bytes());
+        out.extend_from_slice(&[b'D', 0, 0, 0, 0, count[0], count[1]]);
+        OpenRow { out, complete }
     }
-    out[start..start + 4].copy_from_slice(&(length as u32).to_be_bytes());
-    Ok(())
+
+    #[inline]
+    fn end(mut self) -> Result<(), PgError> {
+        let start = self.complete + 1;
+        let length = self.out.len() - start;
+        check_row_length(length)?;
+        self.out[start..start + 4].copy_from_slice(&(length as u32).to_be_bytes());
+        self.complete = self.out.len();
+        Ok(())
+    }
+}
+
+impl Drop for OpenRow<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.out.truncate(self.complete);
+    }
+}
+
+/// Fails with 54000 if a row does not fit into a message.
+#[inline]
+pub(crate) fn check_row_length(length: usize) -> Result<(), PgError> {
+    if length <= ROW_BYTES_MAX {
+        return Ok(());
+    }
+    Err(PgError::new(
+        SqlState::PROGRAM_LIMIT_EXCEEDED,
+        format!("a row of {length} bytes is longer than the limit of {ROW_BYTES_MAX} bytes"),
+    ))
+}
+
+/// Fails with 54000 if the 16-bit count of a message cannot hold the number of columns.
+pub(crate) fn check_row_width(n_columns: usize) -> Result<(), PgError> {
+    if i16::try_from(n_columns).is_ok() {
+        return Ok(());
+    }
+    Err(PgError::new(
+        SqlState::PROGRAM_LIMIT_EXCEEDED,
+        format!("target lists can have at most {} entries", i16::MAX),
+    ))
 }
 
 /// An array as clients get it whose first subscript is 0.
@@ -346,6 +382,24 @@ mod tests {
     /// The one object that has a name.
     fn object_name(_: SqlType, oid: u32) -> Option<String> {
         (oid == 1259).then(|| "pg_class".to_owned())
+    }
+
+    #[test]
+    fn encoding_error_leaves_only_complete_rows() {
+        let numbers: Vec<Datum> = vec![Datum::Numeric(Numeric::parse("1").expect("a number"))];
+        let valid = value::arrow::array_from_datums(SqlType::Numeric, &numbers).expect("an array");
+        let values = BinaryArray::from_iter_values([valid.as_binary::<i32>().value(0), b""]);
+        let values: Arc<dyn Array> = Arc::new(values);
+        let batch = RecordBatch::try_from_iter([("n", values)]).expect("a batch");
+        let ty = TypeMod::plain(SqlType::Numeric);
+        let columns = [OutputColumn { name: "n".to_owned(), ty, source: (0, 0) }];
+        let (settings, scratch) = (&ValueSettings::default(), &mut String::new());
+        let mut context = TextContext { settings, object_name: &object_name, scratch };
+        let mut out = Vec::new();
+        let done =
+            encode_batch(&mut out, &batch, 0, 2, &columns, &Formats::default(), &mut context);
+        assert!(done.is_err());
+        assert_eq!(out, b"D\0\0\0\x0b\0\x01\0\0\0\x011");
     }
 
     fn samples(ty: SqlType) -> Vec<Datum> {

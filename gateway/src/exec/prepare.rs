@@ -23,6 +23,7 @@ use super::{
     settings::Settings,
 };
 use crate::{
+    encode::rows::check_row_width,
     error::{PgError, SqlState},
     parse::{Ast, Parsed},
     statement::Prepared,
@@ -81,6 +82,7 @@ impl Session {
     fn bind(&self, parsed: &Parsed, parameters: Vec<Option<SqlType>>) -> Result<Prepared, PgError> {
         let bound = self.bind_plan(parsed, &parsed.ast, parameters)?;
         let columns = self.columns(&bound)?;
+        check_row_width(columns.as_ref().map_or(0, |columns| columns.len()))?;
         Ok(Prepared { parameters: bound.parameters.clone(), columns, plan: Arc::new(bound) })
     }
 

@@ -124,6 +124,7 @@ impl Session {
                 header = bytes;
                 continue;
             }
+            encode::rows::check_row_length(bytes.len())?;
             encode::copy_data(&mut self.wire.out, &[&std::mem::take(&mut header), &bytes]);
             n_rows += rows;
             if self.wire.should_flush() {

@@ -50,15 +50,12 @@ impl Cursor {
                 let object_name = |ty, oid| session.object_name(ty, oid);
                 let mut context =
                     TextContext { settings: &settings, object_name: &object_name, scratch };
-                self.encode_some(&mut wire.out, formats, left, &mut context)?
+                self.encode_some(&mut wire.out, formats, left, &mut context)
             };
-            match step {
-                Some(n) => {
-                    sent += n;
-                    if wire.encoding().is_foreign() {
-                        wire.translate(Some(Columns { columns: &self.columns, formats }))?;
-                    }
-                }
+            // Also after an error: the rows before it are sent, and must be in the client's encoding.
+            wire.translate(Some(Columns { columns: &self.columns, formats }))?;
+            match step? {
+                Some(n) => sent += n,
                 None => {
                     if !guard.run(wire, self.read_on()).await? {
                         return Ok(Progress::Finished(sent));

@@ -22,6 +22,7 @@ use crate::{
         CopyColumn, CopyFormat, CopyOptions, CopyTarget, Header, binary::BinaryWriter,
         csv::CsvWriter, text::TextWriter,
     },
+    encode::rows::check_row_width,
     error::{PgError, SqlState},
     exec::{
         plan::Plan,
@@ -80,6 +81,7 @@ impl Session {
         let Execution::Rows { columns, rows, .. } = execution else {
             return Err(PgError::internal("a query without rows"));
         };
+        check_row_width(columns.len())?;
         let target = CopyTarget {
             table: String::new(),
             columns: columns
