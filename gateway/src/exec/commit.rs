@@ -133,13 +133,30 @@ impl Session {
         // It takes a second at the most.
         let _shield = self.shield.raise();
         self.names().end_transaction(false);
+        self.release(&transaction).await;
+        self.settings.end_transaction(false);
+        self.sync_settings();
+    }
+
+    /// Undoes the transaction's writes and schema changes, and releases all its locks.
+    async fn release(&mut self, transaction: &Transaction) {
         self.ddl = None;
         self.temporary.rollback();
         transaction.rollback(&self.gateway.shards).await;
         self.gateway.store.locks().release(transaction.id);
         self.advisory().end_transaction().await;
-        self.settings.end_transaction(false);
-        self.sync_settings();
+    }
+
+    /// Marks a transaction block as failed. As in PostgreSQL, the locks that no savepoint can keep
+    /// are released now, and not only at ROLLBACK.
+    pub(super) async fn fail_block(&mut self) {
+        let Some(mut transaction) = self.transaction.take_if(|it| !it.failed) else { return };
+        transaction.failed = true;
+        match transaction.undo_last_savepoint(&self.gateway.shards).await {
+            Some(mark) => self.advisory().return_to(mark).await,
+            None => self.release(&transaction).await,
+        }
+        self.transaction = Some(transaction);
     }
 
     /// The transaction ends on every shard that its schema changes reached, also those of a command

@@ -72,6 +72,7 @@ impl SqlSession for Session {
         let Some(parsed) = statement.ast.downcast_ref::<Parsed>() else {
             return Err(PgError::internal("a statement of another parser"));
         };
+        self.check_not_failed(&parsed.ast)?;
         self.see_published()?;
         if let Some(prepared) = self.recent.bound(statement, parameter_oids)
             && self.is_current(PreparedPlan::of(prepared)?)
@@ -152,10 +153,10 @@ impl SqlSession for Session {
         if !self.functions.take_changes().is_empty() {
             self.sync_settings();
         }
-        match &mut self.transaction {
-            Some(transaction) if transaction.block == Block::Explicit => transaction.failed = true,
-            Some(_) => self.rollback().await,
-            None => {}
+        if self.in_block() {
+            self.fail_block().await;
+        } else {
+            self.rollback().await;
         }
     }
 
@@ -278,14 +279,14 @@ impl Session {
         // what the plan means. So they are seen before it is looked at.
         self.take_setting_changes()?;
         self.see_promotion();
-        self.see_published()?;
         let unrefreshed = PreparedPlan::of(prepared)?;
+        self.check_not_failed(&unrefreshed.parsed.ast)?;
+        self.see_published()?;
         self.enter_implicit_transaction(unrefreshed, autocommit).await?;
         self.take_snapshots(&unrefreshed.parsed.ast).await?;
         self.look_at_catalog();
         let prepared = self.refreshed(prepared)?;
         let plan = PreparedPlan::of(&prepared)?;
-        self.check_not_failed(&plan.parsed.ast)?;
         let open = self.transaction.as_ref();
         let has_written = open.is_some_and(|transaction| !transaction.touched().is_empty());
         self.advisory().begin_statement(open.map_or(0, |it| it.mark), has_written)?;

@@ -13,6 +13,7 @@ use std::{
 use cortex_planner::catalog::Deferral;
 use cortex_shard_api::{Oid, ShardError, ShardId, TxnId, client::ShardClient};
 use futures::future::join_all;
+use tokio::task::JoinHandle;
 
 use super::{settings::Mark, snapshots::Snapshot};
 use crate::{
@@ -54,6 +55,8 @@ pub(super) struct Transaction {
     /// Shards on which it wrote primary copies of reference tables.
     references: BTreeSet<ShardId>,
     savepoints: Vec<Savepoint>,
+    /// The rollback to the last savepoint that an error started.
+    undoing: Option<JoinHandle<()>>,
     /// What SET CONSTRAINTS has said.
     pub constraints: ConstraintModes,
     /// Tables of which foreign keys may wait to be checked, and the tables that these connect.
@@ -120,6 +123,7 @@ impl Transaction {
             touched: BTreeSet::new(),
             references: BTreeSet::new(),
             savepoints: Vec::new(),
+            undoing: None,
             constraints: ConstraintModes::default(),
             put_off: BTreeSet::new(),
             has_read: false,
@@ -184,6 +188,8 @@ impl Transaction {
         }
         let mark = self.next_mark();
         self.savepoints.push(Savepoint { name: name.to_owned(), mark, saved });
+        // Shards release only the locks that carry a later mark than the savepoint.
+        self.next_mark();
         Ok(())
     }
 
@@ -205,9 +211,29 @@ impl Transaction {
         let Savepoint { mark, saved, .. } = &self.savepoints[position];
         let (mark, saved) = (*mark, saved.clone());
         self.savepoints.truncate(position + 1);
+        // A late request would undo the statements that follow.
+        if let Some(undoing) = &mut self.undoing {
+            let _ = undoing.await;
+            self.undoing = None;
+        }
         self.undo(mark, shards).await?;
         self.failed = false;
         Ok((mark, saved))
+    }
+
+    /// After an error, undoes what followed the last savepoint, so that other sessions get its row
+    /// locks. Returns the mark of the savepoint, or `None` if there is no savepoint.
+    pub async fn undo_last_savepoint(&mut self, shards: &Shards) -> Option<u32> {
+        let (txn, mark) = (self.id, self.savepoints.last()?.mark);
+        let clients = self.clients(shards).unwrap_or_default();
+        let mut undoing = tokio::spawn(async move {
+            // ROLLBACK TO repeats the request and reports its errors.
+            join_all(clients.iter().map(|client| client.rollback_to(txn, mark))).await;
+        });
+        if tokio::time::timeout(ROLLBACK_WAIT_MAX, &mut undoing).await.is_err() {
+            self.undoing = Some(undoing);
+        }
+        Some(mark)
     }
 
     /// Undoes everything with this mark or a later one, on every shard.

@@ -387,6 +387,7 @@ impl ShardClient for Shard {
             }
             let lock = LockRequest {
                 txn: txn.id,
+                mark: context.mark,
                 mode: request.lock.into(),
                 wait: request.wait,
                 timeout: context.lock_timeout,
@@ -465,6 +466,10 @@ impl ShardClient for Shard {
             }
             state.put_off.rollback_to(mark);
             state.fences.retain(|(raised_by, _, _)| *raised_by < mark);
+            drop(state);
+            // A statement that is retried keeps its locks: they carry `mark` itself. A savepoint
+            // has a mark that no statement shares.
+            self.core.locks.release_rows_after(txn, mark);
         }
         Ok(())
     }

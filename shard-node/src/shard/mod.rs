@@ -453,7 +453,8 @@ impl Shard {
         if mode == LockMode::WRITER && txn.state.lock().tables.contains(&table) {
             return Ok(Some(Granted::default()));
         }
-        let request = LockRequest { txn: txn.id, mode, wait, timeout: context.lock_timeout };
+        let (mark, timeout) = (context.mark, context.lock_timeout);
+        let request = LockRequest { txn: txn.id, mark, mode, wait, timeout };
         let granted = self.core.locks.acquire(LockKey::Table(table), request).await?;
         // Behind LOCK TABLE a writer takes its own lock besides: not every mode of that covers it.
         if granted.is_some() && matches!(mode, LockMode::WRITER | LockMode::Schema) {

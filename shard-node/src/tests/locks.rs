@@ -18,7 +18,7 @@ fn key(name: &'static str) -> LockKey {
 }
 
 fn wait(txn: u64, mode: LockMode) -> LockRequest {
-    LockRequest { txn: TxnId(txn), mode, wait: WaitPolicy::Wait, timeout: None }
+    LockRequest { txn: TxnId(txn), mark: 0, mode, wait: WaitPolicy::Wait, timeout: None }
 }
 
 /// Starts a request and lets it come to rest.
@@ -64,12 +64,12 @@ fn a_transaction_keeps_keys_and_not_what_they_were_read_from() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut writes = WriteSet::new(directory.path().to_owned(), 1 << 20);
     let locks = LockManager::default();
-    let taken = locks.acquire_free(TxnId(1), LockMode::Update, &[block.slice(5..9)]);
+    let taken = locks.acquire_free(TxnId(1), 0, LockMode::Update, &[block.slice(5..9)]);
     assert!(taken.expect("locks").is_empty());
     writes.put(Keyspace::Rows, block.slice(5..9), None, 1, None).expect("a deletion");
     drop(block);
     assert_eq!(Arc::strong_count(&is_kept), 1);
-    let again = locks.acquire_free(TxnId(2), LockMode::Update, &[Bytes::from_static(b"rows")]);
+    let again = locks.acquire_free(TxnId(2), 0, LockMode::Update, &[Bytes::from_static(b"rows")]);
     assert_eq!(again.expect("an answer"), [0]);
 }
 

@@ -1,4 +1,5 @@
-//! Row and table locks, held to the end of the transaction.
+//! Row and table locks, held to the end of the transaction. ROLLBACK TO SAVEPOINT releases the row
+//! locks that were taken after the savepoint.
 //!
 //! Lives here: who holds what, who waits, fairness, timeouts and deadlock detection. Not here: which locks a statement
 //! needs (`write`, `foreign_keys`). A row lock is on a key's bytes: row keys and the keys of unique index entries have
@@ -110,6 +111,8 @@ pub(crate) struct Granted {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockRequest {
     pub txn: TxnId,
+    /// The mark of the statement that takes the lock.
+    pub mark: u32,
     pub mode: LockMode,
     pub wait: WaitPolicy,
     pub timeout: Option<Duration>,
@@ -118,9 +121,18 @@ pub(crate) struct LockRequest {
 struct Waiter {
     id: u64,
     txn: TxnId,
+    mark: u32,
     mode: LockMode,
     schema_changed: bool,
     grant: oneshot::Sender<Granted>,
+}
+
+/// One step by which a transaction took a lock or made it stronger.
+struct Grant {
+    key: LockKey,
+    mark: u32,
+    /// The mode that the transaction held before.
+    before: Option<LockMode>,
 }
 
 #[derive(Default)]
@@ -146,7 +158,7 @@ impl LockState {
     }
 
     /// Hands the lock to waiters that fit; returns who got it.
-    fn grant_waiters(&mut self) -> SmallVec<[TxnId; 2]> {
+    fn grant_waiters(&mut self, key: &LockKey) -> SmallVec<[(TxnId, Grant); 2]> {
         let mut granted = SmallVec::new();
         let mut blocked: SmallVec<[LockMode; 4]> = SmallVec::new();
         let mut position = 0;
@@ -161,8 +173,9 @@ impl LockState {
             let how = Granted { has_waited: true, schema_changed: waiter.schema_changed };
             // A receiver that is gone gave up between our removal and its own: it never held the lock.
             if waiter.grant.send(how).is_ok() {
+                let (mark, before) = (waiter.mark, self.held_by(waiter.txn));
                 self.hold(waiter.txn, waiter.mode);
-                granted.push(waiter.txn);
+                granted.push((waiter.txn, Grant { key: key.alone(), mark, before }));
             }
         }
         granted
@@ -172,7 +185,8 @@ impl LockState {
 #[derive(Default)]
 struct Inner {
     locks: HashMap<LockKey, LockState>,
-    held: HashMap<TxnId, Vec<LockKey>>,
+    /// The grants of each transaction, oldest first.
+    held: HashMap<TxnId, Vec<Grant>>,
     /// What each waiting transaction waits for.
     waiting: HashMap<TxnId, LockKey>,
     next_waiter: u64,
@@ -240,11 +254,12 @@ impl LockManager {
     pub(crate) fn acquire_free(
         &self,
         txn: TxnId,
+        mark: u32,
         mode: LockMode,
         keys: &[Bytes],
     ) -> Result<Vec<usize>, ShardError> {
         let mut inner = self.inner.lock();
-        let request = LockRequest { txn, mode, wait: WaitPolicy::NoWait, timeout: None };
+        let request = LockRequest { txn, mark, mode, wait: WaitPolicy::NoWait, timeout: None };
         let mut taken = Vec::new();
         for (position, key) in keys.iter().enumerate() {
             match inner.attempt(&LockKey::Row(key.clone()), request)? {
@@ -262,7 +277,8 @@ impl LockManager {
         table: Oid,
         mode: LockMode,
     ) -> Result<bool, ShardError> {
-        let request = LockRequest { txn, mode, wait: WaitPolicy::NoWait, timeout: None };
+        // Table locks outlive savepoints, so their mark does not matter.
+        let request = LockRequest { txn, mark: 0, mode, wait: WaitPolicy::NoWait, timeout: None };
         let attempt = self.inner.lock().attempt(&LockKey::Table(table), request)?;
         Ok(matches!(attempt, Attempt::Granted))
     }
@@ -287,7 +303,7 @@ impl LockManager {
             },
         };
         let held = inner.held.iter();
-        let inside = held.filter(|(txn, keys)| keys.iter().any(|key| counts(**txn, key)));
+        let inside = held.filter(|(txn, grants)| grants.iter().any(|it| counts(**txn, &it.key)));
         inside.map(|(txn, _)| *txn).collect()
     }
 
@@ -317,17 +333,33 @@ impl LockManager {
     /// Lets go of everything. `committed` tells those who wait for a table that its schema may have changed.
     pub(crate) fn release_all(&self, txn: TxnId, committed: bool) {
         let mut inner = self.inner.lock();
-        let Some(keys) = inner.held.remove(&txn) else { return };
+        let Some(grants) = inner.held.remove(&txn) else { return };
         if inner.doomed.remove(&txn) && inner.doomed.is_empty() {
             self.has_doomed.store(false, Ordering::SeqCst);
         }
-        for key in keys {
+        for Grant { key, .. } in grants.into_iter().filter(|grant| grant.before.is_none()) {
             let Some(state) = inner.locks.get_mut(&key) else { continue };
             let mode = state.held_by(txn);
             state.holders.retain(|(holder, _)| *holder != txn);
             if committed && mode == Some(LockMode::Schema) {
                 state.queue.iter_mut().for_each(|waiter| waiter.schema_changed = true);
             }
+            inner.serve(&key);
+        }
+    }
+
+    /// Returns row locks to the modes that the transaction held at `mark`.
+    pub(crate) fn release_rows_after(&self, txn: TxnId, mark: u32) {
+        let mut inner = self.inner.lock();
+        let Some(grants) = inner.held.get_mut(&txn) else { return };
+        let is_older = |grant: &Grant| matches!(grant.key, LockKey::Row(_)) && grant.mark <= mark;
+        let first = grants.iter().rposition(is_older).map_or(0, |last| last + 1);
+        let released: Vec<Grant> =
+            grants.extract_if(first.., |grant| matches!(grant.key, LockKey::Row(_))).collect();
+        for Grant { key, before, .. } in released.into_iter().rev() {
+            let Some(state) = inner.locks.get_mut(&key) else { continue };
+            state.holders.retain(|(holder, _)| *holder != txn);
+            state.holders.extend(before.map(|mode| (txn, mode)));
             inner.serve(&key);
         }
     }
@@ -351,10 +383,10 @@ impl LockManager {
 
 impl Inner {
     fn attempt(&mut self, key: &LockKey, request: LockRequest) -> Result<Attempt, ShardError> {
-        let LockRequest { txn, mut mode, wait, .. } = request;
+        let LockRequest { txn, mark, mut mode, wait, .. } = request;
         let Some(state) = self.locks.get_mut(key) else {
             let key = key.alone();
-            self.note_held(txn, &key)?;
+            self.note_held(txn, Grant { key: key.clone(), mark, before: None })?;
             let mut state = LockState::default();
             state.hold(txn, mode);
             self.locks.insert(key, state);
@@ -371,9 +403,7 @@ impl Inner {
         let passes =
             held.is_some() || !state.queue.iter().any(|waiter| mode.conflicts_with(waiter.mode));
         if passes && state.fits_holders(txn, mode) {
-            if held.is_none() {
-                self.note_held(txn, &key.alone())?;
-            }
+            self.note_held(txn, Grant { key: key.alone(), mark, before: held })?;
             if let Some(state) = self.locks.get_mut(key) {
                 state.hold(txn, mode);
             }
@@ -385,7 +415,7 @@ impl Inner {
         let id = self.next_waiter;
         self.next_waiter += 1;
         let (sender, grant) = oneshot::channel();
-        let waiter = Waiter { id, txn, mode, schema_changed: false, grant: sender };
+        let waiter = Waiter { id, txn, mark, mode, schema_changed: false, grant: sender };
         if held.is_some() {
             state.queue.push_front(waiter);
         } else {
@@ -399,7 +429,7 @@ impl Inner {
         Ok(Attempt::Queued { id, grant })
     }
 
-    fn note_held(&mut self, txn: TxnId, key: &LockKey) -> Result<(), ShardError> {
+    fn note_held(&mut self, txn: TxnId, grant: Grant) -> Result<(), ShardError> {
         let held = self.held.entry(txn).or_default();
         if held.len() >= LOCKS_PER_TRANSACTION_MAX {
             return Err(ShardError::LimitExceeded {
@@ -407,24 +437,20 @@ impl Inner {
                 limit: LOCKS_PER_TRANSACTION_MAX.to_string(),
             });
         }
-        held.push(key.clone());
+        held.push(grant);
         Ok(())
     }
 
     /// Serves the queue of a lock that became freer, and forgets the lock if nobody is left.
     fn serve(&mut self, key: &LockKey) {
         let Some(state) = self.locks.get_mut(key) else { return };
-        let upgrades: SmallVec<[TxnId; 2]> =
-            state.holders.iter().map(|(holder, _)| *holder).collect();
-        let granted = state.grant_waiters();
+        let granted = state.grant_waiters(key);
         if state.holders.is_empty() && state.queue.is_empty() {
             self.locks.remove(key);
         }
-        for txn in granted {
+        for (txn, grant) in granted {
             self.waiting.remove(&txn);
-            if !upgrades.contains(&txn) {
-                self.held.entry(txn).or_default().push(key.clone());
-            }
+            self.held.entry(txn).or_default().push(grant);
         }
     }
 

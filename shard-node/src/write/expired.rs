@@ -136,7 +136,8 @@ impl Statement<'_> {
     ) -> Result<Attempt, ShardError> {
         let core = &self.shard.core;
         let is_free = |keys: &[Bytes]| -> Result<bool, ShardError> {
-            Ok(core.locks.acquire_free(self.txn.id, LockMode::Update, keys)?.is_empty())
+            let (txn, mark) = (self.txn.id, self.context.mark);
+            Ok(core.locks.acquire_free(txn, mark, LockMode::Update, keys)?.is_empty())
         };
         let keys = std::slice::from_ref(key);
         if !is_free(keys)? || !core.moves.holds.enter(self.txn.id, table.oid, Wanted::Keys(keys)) {

@@ -254,10 +254,11 @@ impl<'a> Statement<'a> {
             keys.sort_unstable();
         }
         let locks = &self.shard.core.locks;
-        for position in locks.acquire_free(self.txn.id, mode, &keys)? {
+        for position in locks.acquire_free(self.txn.id, self.context.mark, mode, &keys)? {
             let Some(key) = keys.get(position) else { continue };
             let request = LockRequest {
                 txn: self.txn.id,
+                mark: self.context.mark,
                 mode,
                 wait: WaitPolicy::Wait,
                 timeout: self.context.lock_timeout,

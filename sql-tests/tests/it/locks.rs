@@ -248,3 +248,55 @@ fn workers_of_a_queue_take_each_job_once() -> Result<()> {
     assert_eq!(value(&mut owner, "SELECT sum(taken), max(taken) FROM jobs")?, "90 1");
     Ok(())
 }
+
+/// Returns the first five jobs that `client` can lock in this mode.
+fn free_jobs(client: &mut Client, mode: &str) -> Result<String> {
+    value(client, &format!("SELECT id FROM jobs WHERE id <= 5 ORDER BY id FOR {mode} SKIP LOCKED"))
+}
+
+#[test]
+fn rollback_to_savepoint_releases_later_row_locks() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut a, mut b) = (server.connect()?, server.connect()?);
+    a.simple(JOBS)?;
+    b.simple("SET lock_timeout = '10s'")?;
+    a.simple(
+        "BEGIN; UPDATE jobs SET taken = 1 WHERE id = 1; SELECT * FROM jobs WHERE id = 2 FOR SHARE;
+         SAVEPOINT s",
+    )?;
+    for _ in 0..2 {
+        a.simple(
+            "SELECT * FROM jobs WHERE id <= 3 FOR UPDATE; DELETE FROM jobs WHERE id = 4;
+             INSERT INTO jobs VALUES (200, 0)",
+        )?;
+        assert_eq!(free_jobs(&mut b, "SHARE")?, "5");
+        a.simple("ROLLBACK TO s")?;
+        assert_eq!(free_jobs(&mut b, "UPDATE")?, "3 4 5");
+        assert_eq!(free_jobs(&mut b, "SHARE")?, "2 3 4 5");
+    }
+    b.simple("INSERT INTO jobs VALUES (200, 0)")?;
+    a.simple("COMMIT")?;
+    assert_eq!(value(&mut b, "SELECT count(*), sum(taken) FROM jobs")?, "101 1");
+    Ok(())
+}
+
+#[test]
+fn error_releases_the_locks_since_the_last_savepoint() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let (mut a, mut b) = (server.connect()?, server.connect()?);
+    a.simple(JOBS)?;
+    b.simple("SET lock_timeout = '10s'")?;
+    a.simple("BEGIN; UPDATE jobs SET taken = 1 WHERE id = 1; SAVEPOINT s")?;
+    a.simple("UPDATE jobs SET taken = 1 WHERE id = 2; SELECT pg_advisory_xact_lock(1)")?;
+    refused(&mut a, "SELECT 1/0")?;
+    assert_eq!(free_jobs(&mut b, "UPDATE")?, "2 3 4 5");
+    assert_eq!(value(&mut b, "SELECT pg_try_advisory_xact_lock(1)")?, "t");
+    a.simple("ROLLBACK TO s; RELEASE s; LOCK TABLE jobs")?;
+    refused(&mut a, "SELECT 1/0")?;
+    assert_eq!(free_jobs(&mut b, "UPDATE")?, "1 2 3 4 5");
+    b.simple("ALTER TABLE jobs ADD COLUMN note text")?;
+    assert_eq!(refused(&mut a, "SELECT * FROM missing")?, "25P02");
+    assert_eq!(a.simple("COMMIT")?.tag, "ROLLBACK");
+    assert_eq!(value(&mut b, "SELECT sum(taken) FROM jobs")?, "0");
+    Ok(())
+}
