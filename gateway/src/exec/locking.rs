@@ -47,6 +47,10 @@ const LOCKED_ROWS_MAX: usize = 1_000_000;
 /// See `write::RETRIES_MAX`.
 const RETRIES_MAX: usize = 200;
 
+/// Retries after which SKIP LOCKED skips changed rows. In a busy queue every attempt meets a row
+/// that another worker held a moment ago, and the statement would never end.
+const RECHECKS_MAX: usize = 3;
+
 /// Rows that are read beyond a LIMIT, for those that other workers of a queue have locked.
 const ROWS_AHEAD: usize = 16;
 
@@ -154,12 +158,13 @@ impl Session {
         // `nextval` and its like are called for each row that is read.
         let ahead = if is_volatile_plan(&query.bound.plan)? { 0 } else { ROWS_AHEAD };
         let mut n_asked = n_wanted.saturating_add(ahead);
-        for _ in 0..RETRIES_MAX {
+        for attempt in 0..RETRIES_MAX {
             let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
             let first = first.map(|plan| query.with_plan(plan));
             let found = self.read_rows(first.as_ref().unwrap_or(query), statement).await?;
             let found = collect(found, LOCKED_ROWS_MAX).await?;
-            let Some(locked) = self.lock_first(query, &found, n_wanted).await? else { continue };
+            let locked = self.lock_first(query, &found, n_wanted, attempt < RECHECKS_MAX).await?;
+            let Some(locked) = locked else { continue };
             if n_rows(&locked) == n_wanted || n_rows(&found) < n_asked {
                 return shown(query, locked, offset);
             }
@@ -199,6 +204,7 @@ impl Session {
         query: &QueryPlan,
         found: &[RecordBatch],
         mut n_wanted: usize,
+        rechecks: bool,
     ) -> Result<Option<Vec<RecordBatch>>, PgError> {
         let mut locked = Vec::new();
         for batch in found {
@@ -207,7 +213,7 @@ impl Session {
                 let mut rows = batch.slice(start, n_wanted.min(batch.num_rows() - start));
                 start += rows.num_rows();
                 for locking in &query.bound.locking {
-                    let Some(mask) = self.lock_batch(locking, &rows).await? else {
+                    let Some(mask) = self.lock_batch(locking, &rows, rechecks).await? else {
                         return Ok(None);
                     };
                     rows = filter_record_batch(&rows, &mask)
@@ -225,6 +231,7 @@ impl Session {
         &mut self,
         locking: &Locking,
         batch: &RecordBatch,
+        rechecks: bool,
     ) -> Result<Option<BooleanArray>, PgError> {
         let table = &locking.table.descriptor;
         let mut by_shard: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
@@ -255,6 +262,9 @@ impl Session {
                 match outcome {
                     LockedRow::Same(_) => {}
                     LockedRow::Skipped => mask[*position] = false,
+                    LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
+                        mask[*position] = false;
+                    }
                     LockedRow::Changed => return Ok(None),
                 }
             }

@@ -373,16 +373,20 @@ impl ShardClient for Shard {
         }
         let mut locked = Vec::with_capacity(request.rows.len());
         for (key, seen) in &request.rows {
-            let unchanged = || {
+            let current = || {
                 let row = self.live_view(&txn, context).row(&request.table, key);
-                let row = row.map_err(|error| self.core.storage_error(error))?;
-                Ok::<_, ShardError>(row.filter(|row| row.version == *seen))
+                row.map_err(|error| self.core.storage_error(error))
             };
-            // Somebody has had it since the statement began. A lock would only be in the way of
-            // the worker that has taken this job.
-            if matches!(request.wait, WaitPolicy::SkipLocked) && unchanged()?.is_none() {
+            // A changed row is not locked: the lock would block the worker that has taken this job.
+            // If the row still exists and is free, the gateway checks its conditions again.
+            if matches!(request.wait, WaitPolicy::SkipLocked)
+                && let version = current()?.map(|row| row.version)
+                && version != Some(*seen)
+            {
                 self.core.fences.check_now(self.core.id, &request.table)?;
-                locked.push(LockedRow::Skipped);
+                let is_free = self.core.locks.is_row_free(id, key, request.lock.into());
+                let is_candidate = version.is_some() && is_free;
+                locked.push(if is_candidate { LockedRow::Changed } else { LockedRow::Skipped });
                 continue;
             }
             let lock = LockRequest {
@@ -401,7 +405,8 @@ impl ShardClient for Shard {
             }
             self.core.locks.check_doomed(id)?;
             self.core.fences.check_now(self.core.id, &request.table)?;
-            locked.push(unchanged()?.map_or(LockedRow::Changed, LockedRow::Same));
+            let unchanged = current()?.filter(|row| row.version == *seen);
+            locked.push(unchanged.map_or(LockedRow::Changed, LockedRow::Same));
         }
         self.core.check_readable()?;
         Ok(locked)

@@ -270,6 +270,12 @@ impl LockManager {
         Ok(taken)
     }
 
+    /// Whether no other transaction holds the row in a conflicting mode.
+    pub(crate) fn is_row_free(&self, txn: TxnId, key: &Bytes, mode: LockMode) -> bool {
+        let inner = self.inner.lock();
+        inner.locks.get(&LockKey::Row(key.clone())).is_none_or(|it| it.fits_holders(txn, mode))
+    }
+
     /// Takes a table lock if nobody has to be waited for.
     pub(crate) fn try_table(
         &self,

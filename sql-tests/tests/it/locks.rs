@@ -300,3 +300,24 @@ fn error_releases_the_locks_since_the_last_savepoint() -> Result<()> {
     assert_eq!(value(&mut b, "SELECT sum(taken) FROM jobs")?, "0");
     Ok(())
 }
+
+#[test]
+fn skip_locked_rechecks_a_changed_row_that_is_free() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let (mut a, mut b) = (server.connect()?, server.connect()?);
+    a.simple(JOBS)?;
+    a.set_read_timeout(WAIT)?;
+    // The advisory lock stops the query between its snapshot and its row locks.
+    b.simple("SELECT pg_advisory_lock(3)")?;
+    a.send_query(
+        "SELECT id, taken, pg_advisory_xact_lock_shared(id / id * 3) FROM jobs
+         WHERE id <= 4 AND taken < 2 ORDER BY id FOR UPDATE SKIP LOCKED",
+    )?;
+    await_waiters(&mut b, 3, 1)?;
+    b.simple("UPDATE jobs SET taken = id WHERE id <= 2; DELETE FROM jobs WHERE id = 3")?;
+    b.simple("SELECT pg_advisory_unlock(3)")?;
+    let rows = a.answer()?.text();
+    let found: Vec<_> = rows.iter().flat_map(|row| &row[..2]).flatten().collect();
+    assert_eq!(found, ["1", "1", "4", "0"]);
+    Ok(())
+}
