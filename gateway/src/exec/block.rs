@@ -26,7 +26,9 @@ impl Session {
             TransactionStatement::Release(name) => {
                 self.require_block("RELEASE SAVEPOINT")?;
                 if let Some(transaction) = &mut self.transaction {
-                    transaction.release(name)?;
+                    // READ ONLY ends with the savepoint in which it was set.
+                    self.settings.restore_modes(&transaction.release(name)?.settings);
+                    self.sync_settings();
                 }
                 Ok(Execution::command("RELEASE"))
             }
@@ -37,7 +39,7 @@ impl Session {
             }
             TransactionStatement::Set { modes, session: true } => self.set_default_modes(*modes),
             TransactionStatement::Set { modes, session: false } => {
-                let mut wanted = self.settings.modes();
+                let mut wanted = self.settings.chosen_modes();
                 wanted.change(*modes);
                 self.check_modes(wanted)?;
                 self.change_modes(*modes);
@@ -50,7 +52,7 @@ impl Session {
     }
 
     fn run_begin(&mut self, modes: TransactionModes) -> Result<Execution, PgError> {
-        let mut wanted = self.settings.modes();
+        let mut wanted = self.settings.chosen_modes();
         wanted.change(modes);
         self.check_modes(wanted)?;
         match &mut self.transaction {
@@ -67,7 +69,7 @@ impl Session {
 
     async fn run_commit(&mut self, chain: bool) -> Result<Execution, PgError> {
         self.check_end_of_block("COMMIT", chain)?;
-        let modes = self.settings.modes();
+        let modes = self.settings.chosen_modes();
         let failed = self.transaction.as_ref().is_some_and(|it| it.failed);
         // This also commits an implicit transaction: a later error must not undo its statements.
         self.commit().await?;
@@ -79,7 +81,7 @@ impl Session {
 
     async fn run_rollback(&mut self, chain: bool) -> Result<Execution, PgError> {
         self.check_end_of_block("ROLLBACK", chain)?;
-        let modes = self.settings.modes();
+        let modes = self.settings.chosen_modes();
         self.rollback().await;
         if chain {
             self.chain(modes);

@@ -15,7 +15,7 @@ use super::{
     repeated::RepeatedQueries,
     scope::{LentScope, Returned, Scope, request_base},
     session_functions::SessionHandle,
-    settings::{Settings, without_effect},
+    settings::{Definition, Kind, Settings, without_effect},
     shared::Gateway,
     standbys::Unconfirmed,
     transaction::Transaction,
@@ -248,15 +248,10 @@ impl Session {
 
     /// Changes a setting, and tells the user if that changes nothing else.
     pub fn set(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<(), PgError> {
-        let is_on = value.is_some_and(|value| matches!(value, "on" | "true" | "yes" | "1"));
-        if name.eq_ignore_ascii_case("transaction_read_only")
-            && self.settings.modes().keeps_snapshot()
-            && !is_on
-        {
-            return Err(PgError::new(
-                SqlState::ACTIVE_SQL_TRANSACTION,
-                "transaction read-write mode must be set before any query",
-            ));
+        if let Some(Definition { kind: Kind::Mode(_), .. }) = Settings::definition(name) {
+            let mut changed = self.settings.clone();
+            changed.set(name, value, local)?;
+            self.check_modes(changed.chosen_modes())?;
         }
         self.settings.set(name, value, local)?;
         if let (Some(_), Some(why)) = (value, without_effect(name)) {

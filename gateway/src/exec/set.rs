@@ -70,7 +70,7 @@ impl Session {
 
     pub(super) fn run_reset(&mut self, name: Option<&str>) -> Result<Execution, PgError> {
         match name {
-            Some(name) => self.settings.set(name, None, false)?,
+            Some(name) => self.set(name, None, false)?,
             None => self.settings.reset_all(),
         }
         self.sync_settings();

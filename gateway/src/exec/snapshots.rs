@@ -103,15 +103,22 @@ impl Session {
 
     /// Refuses modes that the open transaction, or the next one, cannot have.
     pub(super) fn check_modes(&self, wanted: Modes) -> Result<(), PgError> {
-        let (now, has_read) =
-            (self.settings.modes(), self.transaction.as_ref().is_some_and(|it| it.has_read));
-        if has_read && now.isolation != wanted.isolation {
-            return Err(PgError::new(
-                SqlState::ACTIVE_SQL_TRANSACTION,
-                "SET TRANSACTION ISOLATION LEVEL must be called before any query",
-            ));
-        }
-        Ok(())
+        let Some(transaction) = &self.transaction else { return Ok(()) };
+        let now = self.settings.chosen_modes();
+        let changes_isolation = now.isolation != wanted.isolation;
+        let ends_read_only = now.read_only && !wanted.read_only;
+        let message = if changes_isolation && transaction.has_read {
+            "SET TRANSACTION ISOLATION LEVEL must be called before any query"
+        } else if changes_isolation && transaction.has_savepoint() {
+            "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction"
+        } else if ends_read_only && transaction.has_savepoint() {
+            "cannot set transaction read-write mode inside a read-only transaction"
+        } else if ends_read_only && transaction.has_read {
+            "transaction read-write mode must be set before any query"
+        } else {
+            return Ok(());
+        };
+        Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message))
     }
 }
 

@@ -193,11 +193,15 @@ impl Transaction {
         Ok(())
     }
 
-    /// RELEASE name: forgets it and all savepoints after it.
-    pub fn release(&mut self, name: &str) -> Result<(), PgError> {
+    /// RELEASE name: forgets it and all savepoints after it. Returns the state that it saved.
+    pub fn release(&mut self, name: &str) -> Result<Saved, PgError> {
         let position = self.find(name)?;
-        self.savepoints.truncate(position);
-        Ok(())
+        self.savepoints.truncate(position + 1);
+        Ok(self.savepoints.remove(position).saved)
+    }
+
+    pub fn has_savepoint(&self) -> bool {
+        !self.savepoints.is_empty()
     }
 
     /// ROLLBACK TO name: undoes what came after it on every shard; the savepoint stays. Returns its

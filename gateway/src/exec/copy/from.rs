@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cortex_planner::catalog::Table;
 use cortex_shard_api::{
-    Datum, ScalarExpr,
+    Datum, ScalarExpr, ShardId,
     client::{OnConflict, Row},
 };
 
@@ -39,7 +39,9 @@ impl Session {
         positions: Vec<usize>,
         given: &parse::CopyOptions,
     ) -> Result<Execution, PgError> {
-        self.refuse_in_read_only("COPY FROM")?;
+        if table.descriptor.shards() != [ShardId::TEMPORARY] {
+            self.refuse_in_read_only("COPY FROM")?;
+        }
         let target = CopyTarget {
             table: table.descriptor.name.clone(),
             columns: positions

@@ -321,6 +321,11 @@ impl Settings {
         Mark { values: self.values.clone(), modes: self.running }
     }
 
+    /// Returns the transaction's modes, and no other setting, to those of a savepoint.
+    pub(crate) fn restore_modes(&mut self, mark: &Mark) {
+        self.running = mark.modes;
+    }
+
     /// Back to values remembered earlier.
     pub fn return_to(&mut self, mark: Mark) {
         self.running = mark.modes;

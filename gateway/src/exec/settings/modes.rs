@@ -65,14 +65,19 @@ impl Modes {
 impl Settings {
     /// The modes of the open transaction, or of the next one.
     pub fn modes(&self) -> Modes {
-        let modes = self.running.unwrap_or(self.cached.modes);
+        let modes = self.chosen_modes();
         let read_only = modes.read_only || self.is_standby || modes.keeps_snapshot();
         Modes { read_only, ..modes }
     }
 
+    /// The modes as the client chose them: `read_only` is not implied by the isolation level.
+    pub(crate) fn chosen_modes(&self) -> Modes {
+        self.running.unwrap_or(self.cached.modes)
+    }
+
     /// Refuses what the open transaction cannot do for its isolation level alone.
     pub fn check_writes(&self) -> Result<(), PgError> {
-        let modes = self.running.unwrap_or(self.cached.modes);
+        let modes = self.chosen_modes();
         match modes.read_only || self.is_standby {
             true => Ok(()),
             false => check_isolation(Some(modes.isolation)),
