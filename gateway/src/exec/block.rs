@@ -4,7 +4,7 @@
 
 use super::{
     session::Session,
-    settings::{Modes, check_isolation},
+    settings::Modes,
     transaction::{Block, Saved},
 };
 use crate::{
@@ -148,7 +148,6 @@ impl Session {
 
     /// SET SESSION CHARACTERISTICS AS TRANSACTION
     fn set_default_modes(&mut self, modes: TransactionModes) -> Result<Execution, PgError> {
-        check_isolation(modes.isolation)?;
         let on = |is_on| if is_on { "on" } else { "off" };
         let defaults = [
             ("default_transaction_isolation", modes.isolation.map(IsolationLevel::name)),

@@ -127,6 +127,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("default_transaction_deferrable", "off", Kind::Bool, "Sets the default deferrable status of new transactions."),
     setting("default_transaction_isolation", "read committed", Kind::Isolation, "Sets the transaction isolation level of each new transaction."),
     reported("default_transaction_read_only", "off", Kind::Bool, "Sets the default read-only status of new transactions."),
+    setting("default_with_oids", "off", Kind::Only(&["off", "false", "0"], "Tables cannot be declared WITH OIDS."), "WITH OIDS is no longer supported; this can only be false."),
     setting("effective_cache_size", "4GB", Kind::Bytes("8kB", 1), OF_ANOTHER_PLANNER),
     setting("enable_bitmapscan", "on", Kind::Bool, "Enables the planner's use of bitmap-scan plans."),
     setting("enable_hashagg", "on", Kind::Bool, OF_ANOTHER_PLANNER),

@@ -112,8 +112,8 @@ impl Settings {
     }
 }
 
-/// A level by its name, if it is one that we have; READ UNCOMMITTED is READ COMMITTED, as in
-/// Postgres, and keeps its name.
+/// Returns the name of a level. READ UNCOMMITTED is READ COMMITTED, as in Postgres, and keeps its
+/// name. Levels above READ COMMITTED are accepted here; `check_writes` rejects writes under them.
 pub(super) fn isolation(definition: &Definition, value: &str) -> Result<String, PgError> {
     let level = IsolationLevel::by_name(&value.to_ascii_lowercase()).ok_or_else(|| {
         PgError::new(
@@ -124,7 +124,6 @@ pub(super) fn isolation(definition: &Definition, value: &str) -> Result<String, 
             "Available values: serializable, repeatable read, read committed, read uncommitted.",
         )
     })?;
-    check_isolation(Some(level))?;
     Ok(level.name().to_owned())
 }
 
