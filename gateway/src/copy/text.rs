@@ -250,7 +250,6 @@ impl TextWriter {
             plain = at + 1;
             out.push(b'\\');
             out.push(match byte {
-                byte if *byte == self.delimiter => *byte,
                 0x08 => b'b',
                 0x0c => b'f',
                 b'\n' => b'n',

@@ -247,3 +247,16 @@ fn a_big_copy_needs_bounded_memory() -> Result<()> {
 
 const BIG_ROWS: usize = 100_000;
 const BIG_ROW_BYTES: usize = 4_000;
+
+#[test]
+fn copy_to_writes_what_postgresql_writes() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TABLE g (\"a\tb\" text, n int GENERATED ALWAYS AS (1) STORED, r regtype);
+         INSERT INTO g VALUES (E'x\\ty', DEFAULT, 'int4')",
+    )?;
+    let copied = client.simple("COPY g TO STDOUT (HEADER)")?.copied;
+    assert_eq!(String::from_utf8_lossy(&copied), "a\\tb\tr\nx\\ty\tinteger\n");
+    Ok(())
+}

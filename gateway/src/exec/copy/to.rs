@@ -7,28 +7,29 @@ use cortex_functions::{
     encoding::{Encoding, TextConversion, convert_value},
     quoting::in_quotes,
 };
-use cortex_planner::bind::OutputColumn;
+use cortex_planner::{bind::OutputColumn, catalog::Relation};
 use cortex_shard_api::{
-    Datum, SqlType,
+    Datum, SqlType, TypeMod,
     client::Row,
     value::{ValueSettings, binary, text},
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::{options, split};
+use super::{column_positions, options, split};
 use crate::{
     catalog::hold::run_holding,
     copy::{
         CopyColumn, CopyFormat, CopyOptions, CopyTarget, Header, binary::BinaryWriter,
         csv::CsvWriter, text::TextWriter,
     },
-    encode::rows::check_row_width,
+    encode::{self, rows::check_row_width, text::TextContext},
     error::{PgError, SqlState},
     exec::{
         plan::Plan,
         rerun::{Attempts, RERUNS_MAX},
         rows::BatchRows,
         session::Session,
+        session_functions::SessionHandle,
         snapshots::schema_changed,
     },
     parse,
@@ -48,12 +49,16 @@ impl Session {
             Some(schema) => format!("{}.{}", in_quotes(schema), in_quotes(relation)),
             None => in_quotes(relation),
         };
-        let list = match columns {
-            [] => "*".to_owned(),
-            columns => {
-                columns.iter().map(|column| in_quotes(column)).collect::<Vec<_>>().join(", ")
+        let list = match (columns, self.namespace().relation(schema, relation)) {
+            // The same columns as COPY FROM reads: generated ones are left out.
+            ([], Some(Relation::Table(table))) => {
+                let name = |position: usize| in_quotes(&table.descriptor.columns[position].name);
+                column_positions(&table, &[])?.into_iter().map(name).collect()
             }
+            ([], _) => vec!["*".to_owned()],
+            (columns, _) => columns.iter().map(|column| in_quotes(column)).collect(),
         };
+        let list = list.join(", ");
         let sql: Arc<str> = format!("SELECT {list} FROM {from}").into();
         let parsed = parse::parse_sql_text(&sql)?;
         match parsed.first().map(|parsed| &*parsed.ast) {
@@ -91,7 +96,8 @@ impl Session {
         };
         let (format, options) = options::resolve(given, &target)?;
         let shape = CopyShape { binary: format == CopyFormat::Binary, columns: columns.len() };
-        let mut writer = RowWriter::new(format, &options, columns, self.eval_context().settings);
+        let (settings, session) = (self.eval_context().settings, self.functions.clone());
+        let mut writer = RowWriter::new(format, &options, columns, settings, session);
         writer.encoding = match given.encoding {
             Some(encoding) if format != CopyFormat::Binary => encoding,
             _ => self.settings.client_encoding(),
@@ -179,8 +185,11 @@ fn written(writer: RowWriter, target: &CopyTarget, rows: RowSource) -> CopyStrea
 /// Writes rows of one COPY.
 struct RowWriter {
     format: Format,
+    columns: Arc<[OutputColumn]>,
     types: Vec<SqlType>,
     settings: ValueSettings,
+    /// Looks up the names that `regclass` and similar types print.
+    session: Arc<SessionHandle>,
     header: Header,
     encoding: Encoding,
 }
@@ -197,6 +206,7 @@ impl RowWriter {
         options: &CopyOptions,
         columns: Arc<[OutputColumn]>,
         settings: ValueSettings,
+        session: Arc<SessionHandle>,
     ) -> RowWriter {
         RowWriter {
             format: match format {
@@ -205,7 +215,9 @@ impl RowWriter {
                 CopyFormat::Binary => Format::Binary(BinaryWriter),
             },
             types: columns.iter().map(|column| column.ty.ty).collect(),
+            columns,
             settings,
+            session,
             header: options.header,
             encoding: Encoding::UTF8,
         }
@@ -259,6 +271,24 @@ impl RowWriter {
         Ok(Some(out))
     }
 
+    /// Appends the text of a value as a DataRow has it.
+    fn format_value(&self, value: &Datum, ty: TypeMod, shown: &mut String) {
+        let is_vector = ty.vector_oid().is_some();
+        if !is_vector && !ty.ty.element().unwrap_or(ty.ty).names_object() {
+            return text::format(value, ty.ty, &self.settings, shown);
+        }
+        let object_name = |ty, oid| self.session.object_name(ty, oid);
+        let (settings, scratch) = (&self.settings, &mut String::new());
+        let mut context = TextContext { settings, object_name: &object_name, scratch };
+        let mut field = Vec::new();
+        match is_vector {
+            true => encode::text::vector(&mut field, ty.ty, value, &mut context),
+            false => encode::text::datum(&mut field, ty.ty, value, &mut context),
+        }
+        // A field begins with its length.
+        shown.push_str(&String::from_utf8_lossy(&field[size_of::<u32>()..]));
+    }
+
     fn row(&self, row: &Row) -> Result<Bytes, PgError> {
         let mut out = Vec::new();
         if let Format::Binary(writer) = &self.format {
@@ -278,7 +308,7 @@ impl RowWriter {
             }
             shown.clear();
             if !is_null {
-                text::format(value, *ty, &self.settings, &mut shown);
+                self.format_value(value, self.columns[column].ty, &mut shown);
             }
             let field = (!is_null).then_some(shown.as_str());
             match &self.format {
