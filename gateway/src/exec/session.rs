@@ -287,6 +287,8 @@ impl Session {
             // A local value ends with its transaction, which was the statement itself.
             if !local || self.transaction.is_some() {
                 self.set(&name, Some(&value), local)?;
+            } else if Settings::definition(&name).is_none() {
+                self.settings.define_custom(&name)?;
             }
         }
         self.sync_settings();

@@ -9,7 +9,12 @@ mod rows;
 mod values;
 mod vector;
 
-use std::{collections::BTreeMap, iter, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    sync::Arc,
+    time::Duration,
+};
 
 use cortex_functions::encoding::Encoding;
 use cortex_planner::catalog::{
@@ -48,6 +53,8 @@ pub struct Settings {
     values: BTreeMap<String, String>,
     /// What the session started with (startup options): RESET returns to it.
     initial: BTreeMap<String, String>,
+    /// Custom settings that were ever set. Once their value is undone they are empty, not unknown.
+    custom: BTreeSet<String>,
     /// Where values that the session started with come from, unless the client gave them.
     sources: BTreeMap<String, &'static str>,
     /// Values at the start of the transaction, to which ROLLBACK returns.
@@ -105,6 +112,7 @@ pub(crate) enum PlanCache {
 #[derive(Clone, Debug)]
 pub struct Mark {
     values: BTreeMap<String, String>,
+    before_local: BTreeMap<String, Option<String>>,
     modes: Option<Modes>,
 }
 
@@ -124,6 +132,7 @@ impl Settings {
         let mut settings = Settings {
             values: BTreeMap::new(),
             initial: BTreeMap::new(),
+            custom: BTreeSet::new(),
             sources: BTreeMap::new(),
             before_transaction: None,
             before_local: BTreeMap::new(),
@@ -214,8 +223,10 @@ impl Settings {
 
     /// The value of a setting, or `None` if there is no such setting.
     pub fn get(&self, name: &str) -> Option<String> {
-        match self.values.get(&name.to_ascii_lowercase()) {
+        let lower = name.to_ascii_lowercase();
+        match self.values.get(&lower) {
             Some(value) => Some(value.clone()),
+            None if self.custom.contains(&lower) => Some(String::new()),
             None => Settings::definition(name).map(|definition| match definition.kind {
                 Kind::Mode(mode) => self.modes().shown(mode),
                 _ => definition.default.to_owned(),
@@ -232,8 +243,8 @@ impl Settings {
     pub fn set(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<(), PgError> {
         let lower = name.to_ascii_lowercase();
         let definition = Settings::definition(name);
-        if definition.is_none() && !is_custom(&lower) {
-            return Err(unrecognized(name));
+        if definition.is_none() {
+            self.define_custom(name)?;
         }
         let accepted = match (definition, value) {
             (Some(definition), Some(value)) if let Kind::OwnRole(others) = definition.kind => {
@@ -242,12 +253,6 @@ impl Settings {
             (Some(definition), Some(value)) => {
                 let current = self.get(name).unwrap_or_default();
                 Some(accept(definition, value, &current)?)
-            }
-            (None, Some(_)) if self.values.len() >= CUSTOM_MAX => {
-                return Err(PgError::new(
-                    SqlState::PROGRAM_LIMIT_EXCEEDED,
-                    format!("a session can have at most {CUSTOM_MAX} settings"),
-                ));
             }
             (None, Some(value)) => Some(value.to_owned()),
             (_, None) => self.initial.get(&lower).cloned(),
@@ -269,6 +274,26 @@ impl Settings {
             self.before_local.remove(&lower);
         }
         self.store(&lower, accepted);
+        Ok(())
+    }
+
+    /// Registers the name of a custom setting for the rest of the session.
+    pub(crate) fn define_custom(&mut self, name: &str) -> Result<(), PgError> {
+        let lower = name.to_ascii_lowercase();
+        if !is_custom(&lower) {
+            return Err(unrecognized(name));
+        }
+        if self.custom.len() >= CUSTOM_MAX && !self.custom.contains(&lower) {
+            // Only names that have a value count toward the limit.
+            self.custom.retain(|name| self.values.contains_key(name));
+            if self.custom.len() >= CUSTOM_MAX {
+                return Err(PgError::new(
+                    SqlState::PROGRAM_LIMIT_EXCEEDED,
+                    format!("a session can have at most {CUSTOM_MAX} settings"),
+                ));
+            }
+        }
+        self.custom.insert(lower);
         Ok(())
     }
 
@@ -307,7 +332,8 @@ impl Settings {
 
     /// RESET ALL.
     pub fn reset_all(&mut self) {
-        self.return_to(Mark { values: self.initial.clone(), modes: self.running });
+        let (values, before_local) = (self.initial.clone(), BTreeMap::new());
+        self.return_to(Mark { values, before_local, modes: self.running });
     }
 
     /// A transaction begins: remember what ROLLBACK returns to.
@@ -318,7 +344,8 @@ impl Settings {
 
     /// The values now, for a savepoint.
     pub fn mark(&self) -> Mark {
-        Mark { values: self.values.clone(), modes: self.running }
+        let (values, before_local) = (self.values.clone(), self.before_local.clone());
+        Mark { values, before_local, modes: self.running }
     }
 
     /// Returns the transaction's modes, and no other setting, to those of a savepoint.
@@ -329,6 +356,7 @@ impl Settings {
     /// Back to values remembered earlier.
     pub fn return_to(&mut self, mark: Mark) {
         self.running = mark.modes;
+        self.before_local = mark.before_local;
         let before = mark.values;
         let names: Vec<String> = self.values.keys().chain(before.keys()).cloned().collect();
         for name in names {
@@ -348,7 +376,7 @@ impl Settings {
                 self.store(&name, value);
             }
         } else if let Some(values) = before {
-            self.return_to(Mark { values, modes: None });
+            self.return_to(Mark { values, before_local: BTreeMap::new(), modes: None });
         }
     }
 
