@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::LockId;
+use crate::{cluster::LockId, version::Since};
 
 /// What is locked: a bigint or two ints, in the columns in which pg_locks shows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -18,15 +18,19 @@ pub struct AdvisoryKey {
     pub object: u32,
     /// `objsubid`: 1 for a bigint, 2 for two ints.
     pub form: u8,
+    /// OID of the database. 0 for the first database and for locks of the catalog, whose keys are
+    /// the same in all protocol versions.
+    #[serde(with = "Since::<11>")]
+    pub database: u32,
 }
 
 impl AdvisoryKey {
     pub const fn of_bigint(key: i64) -> AdvisoryKey {
-        AdvisoryKey { class: (key >> 32) as u32, object: key as u32, form: 1 }
+        AdvisoryKey { class: (key >> 32) as u32, object: key as u32, form: 1, database: 0 }
     }
 
     pub const fn of_ints(first: i32, second: i32) -> AdvisoryKey {
-        AdvisoryKey { class: first as u32, object: second as u32, form: 2 }
+        AdvisoryKey { class: first as u32, object: second as u32, form: 2, database: 0 }
     }
 }
 

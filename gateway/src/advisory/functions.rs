@@ -3,8 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use cortex_functions::session::Stop;
+use cortex_planner::catalog::edit::DATABASE;
 use cortex_shard_api::{
-    Datum, ValueError, ValueErrorKind,
+    Datum, Oid, ValueError, ValueErrorKind,
     advisory::{AdvisoryKey, AdvisoryLock},
 };
 
@@ -48,6 +49,7 @@ fn action(name: &str) -> Option<(Action, bool)> {
 /// Answers a call if it is of these functions.
 pub(crate) fn call(
     locks: &Arc<SessionLocks>,
+    database: Oid,
     lock_timeout: impl Fn() -> Option<Duration>,
     signature: &str,
     args: &[Datum],
@@ -61,7 +63,8 @@ pub(crate) fn call(
         // What unlocks all names none.
         _ => AdvisoryKey::of_bigint(0),
     };
-    let lock = AdvisoryLock { key, is_shared };
+    let database = if database == DATABASE { 0 } else { database.0 };
+    let lock = AdvisoryLock { key: AdvisoryKey { database, ..key }, is_shared };
     // Of type void.
     let nothing = Datum::Text("".into());
     let locks = locks.clone();

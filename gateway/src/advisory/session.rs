@@ -12,7 +12,11 @@ use std::{
     },
 };
 
-use cortex_shard_api::{advisory::AdvisoryLock, cluster::LockId};
+use cortex_shard_api::{
+    advisory::{AdvisoryKey, AdvisoryLock},
+    cluster::LockId,
+    version::is_spoken_by_all,
+};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -60,6 +64,20 @@ struct Held {
 impl Held {
     fn is_held(&self) -> bool {
         self.n_session > 0 || self.transaction.is_some()
+    }
+}
+
+/// Locks that the session has not recorded yet. Dropping this releases them.
+struct Granted<'g> {
+    gateway: &'g Arc<AdvisoryLocks>,
+    ids: Vec<LockId>,
+}
+
+impl Drop for Granted<'_> {
+    fn drop(&mut self) {
+        if !self.ids.is_empty() {
+            self.gateway.give_up(&self.ids);
+        }
     }
 }
 
@@ -142,25 +160,32 @@ impl SessionLocks {
         wait: Wait,
     ) -> Result<(), NotTaken> {
         self.is_used.store(true, Ordering::Release);
-        if self.note(lock, scope, None) {
+        if self.note(lock, scope, &[]) {
             return Ok(());
         }
-        let id = self.gateway.take(&self.holder, lock, wait).await?;
-        if !self.note(lock, scope, Some(id)) {
-            // The session has ended meanwhile.
-            self.gateway.release(vec![id]).await;
+        let mut granted = Granted { gateway: &self.gateway, ids: Vec::new() };
+        // Before protocol version 11 all databases share their keys. While such a process may run,
+        // both keys are taken, so that the lock also holds across the end of the upgrade.
+        if lock.key.database != 0 && !is_spoken_by_all(11) {
+            let shared = AdvisoryLock { key: AdvisoryKey { database: 0, ..lock.key }, ..lock };
+            granted.ids.push(self.gateway.take(&self.holder, shared, wait).await?);
+        }
+        granted.ids.push(self.gateway.take(&self.holder, lock, wait).await?);
+        // This fails if the session has ended meanwhile.
+        if self.note(lock, scope, &granted.ids) {
+            granted.ids.clear();
         }
         Ok(())
     }
 
     /// Counts a lock that is held already, or was just granted. `false`: it is not held.
-    fn note(&self, lock: AdvisoryLock, scope: Scope, granted: Option<LockId>) -> bool {
+    fn note(&self, lock: AdvisoryLock, scope: Scope, granted: &[LockId]) -> bool {
         let mut locks = self.locks.lock();
-        if locks.is_closed || granted.is_none() && !locks.held.contains_key(&lock) {
+        if locks.is_closed || granted.is_empty() && !locks.held.contains_key(&lock) {
             return false;
         }
         let held = locks.held.entry(lock).or_default();
-        held.ids.extend(granted);
+        held.ids.extend_from_slice(granted);
         match scope {
             Scope::Session => held.n_session += 1,
             Scope::Transaction => {

@@ -35,11 +35,14 @@ const CATALOG: u8 = 5;
 
 /// See `CATALOG`.
 pub(crate) const fn catalog(is_shared: bool) -> AdvisoryLock {
-    AdvisoryLock { key: AdvisoryKey { class: 0, object: 0, form: CATALOG }, is_shared }
+    AdvisoryLock { key: AdvisoryKey { class: 0, object: 0, form: CATALOG, database: 0 }, is_shared }
 }
 
 fn object(class: Oid, oid: Oid, is_shared: bool) -> AdvisoryLock {
-    AdvisoryLock { key: AdvisoryKey { class: class.0, object: oid.0, form: OBJECT }, is_shared }
+    AdvisoryLock {
+        key: AdvisoryKey { class: class.0, object: oid.0, form: OBJECT, database: 0 },
+        is_shared,
+    }
 }
 
 /// A table that is changed.
@@ -50,7 +53,10 @@ pub(crate) fn table(oid: Oid) -> AdvisoryLock {
 fn name(schema: Oid, name: &str) -> AdvisoryLock {
     // The same in all gateways, whichever release they are.
     let object = xxh3_64(name.as_bytes()) as u32;
-    AdvisoryLock { key: AdvisoryKey { class: schema.0, object, form: NAME }, is_shared: false }
+    AdvisoryLock {
+        key: AdvisoryKey { class: schema.0, object, form: NAME, database: 0 },
+        is_shared: false,
+    }
 }
 
 /// Whether a lock only puts schema changes in order: guards find out when it was lost.

@@ -36,6 +36,7 @@ use crate::{
 pub(crate) struct SessionHandle {
     pub(super) gateway: Arc<Gateway>,
     user: String,
+    database: Oid,
     pub(super) process_id: i32,
     pub names: Arc<Names>,
     running: Mutex<Running>,
@@ -82,6 +83,7 @@ impl SessionHandle {
         SessionHandle {
             gateway,
             user: user.to_owned(),
+            database,
             process_id,
             names: Arc::default(),
             running: Mutex::default(),
@@ -198,8 +200,15 @@ impl SessionFunctions for SessionHandle {
         stop: &Stop,
     ) -> Result<Datum, ValueError> {
         let lock_timeout = || self.state().settings.lock_timeout();
-        advisory::functions::call(&self.advisory, lock_timeout, signature, args, stop)
-            .unwrap_or_else(|| functions::call(self, signature, args))
+        advisory::functions::call(
+            &self.advisory,
+            self.database,
+            lock_timeout,
+            signature,
+            args,
+            stop,
+        )
+        .unwrap_or_else(|| functions::call(self, signature, args))
     }
 }
 

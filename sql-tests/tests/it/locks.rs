@@ -7,7 +7,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use cortex_sql_tests::{CortexServer, client::Client};
+use cortex_sql_tests::{
+    CortexServer,
+    client::{Client, Target},
+};
 
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -319,5 +322,24 @@ fn skip_locked_rechecks_a_changed_row_that_is_free() -> Result<()> {
     let rows = a.answer()?.text();
     let found: Vec<_> = rows.iter().flat_map(|row| &row[..2]).flatten().collect();
     assert_eq!(found, ["1", "1", "4", "0"]);
+    Ok(())
+}
+
+#[test]
+fn advisory_locks_of_two_databases_do_not_conflict() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut first = server.connect()?;
+    first.simple("CREATE DATABASE other")?;
+    let other = Target { database: "other".to_owned(), ..server.target.clone() };
+    let (mut a, mut b) = (Client::connect(&other)?, Client::connect(&other)?);
+    let lock = "SELECT pg_try_advisory_lock(5)";
+    assert_eq!(value(&mut first, lock)?, "t");
+    assert_eq!(value(&mut a, lock)?, "t");
+    assert_eq!(value(&mut b, lock)?, "f");
+    let databases = "SELECT datname FROM pg_locks JOIN pg_database d ON d.oid = database
+        WHERE locktype = 'advisory' ORDER BY 1";
+    assert_eq!(value(&mut b, databases)?, "other postgres");
+    assert_eq!(value(&mut a, "SELECT pg_advisory_unlock(5)")?, "t");
+    assert_eq!(value(&mut b, lock)?, "t");
     Ok(())
 }

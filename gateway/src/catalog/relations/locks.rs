@@ -1,6 +1,7 @@
 //! pg_locks: the table locks of this gateway; advisory locks and those of the catalog's objects
 //! over all gateways.
 
+use cortex_planner::catalog::edit::DATABASE;
 use cortex_shard_api::{Datum, Oid, TxnId, ValueError, advisory::AdvisoryEntry, client::TableLock};
 
 use super::rows::{Rows, oid, text};
@@ -42,9 +43,14 @@ pub async fn pg_locks(session: &dyn SessionInfo, rows: &mut Rows) -> Result<(), 
             ("relation", false) => "AccessExclusiveLock",
             _ => request.lock.mode_name(),
         };
+        let database = match (kind, key.database) {
+            ("advisory", 0) => oid(DATABASE),
+            ("advisory", other) => oid(Oid(other)),
+            _ => database.clone(),
+        };
         rows.push([
             ("locktype", text(kind)),
-            ("database", database.clone()),
+            ("database", database),
             ("relation", relation),
             ("classid", Datum::Oid(class)),
             ("objid", Datum::Oid(object)),

@@ -215,7 +215,7 @@ fn forget_wait(waiting: &mut HashMap<Owner, Vec<LockId>>, place: &Place) {
 
 fn describe(waiter: &Place, blocker: &Place) -> String {
     let lock = &waiter.request.lock;
-    let AdvisoryKey { class, object, form } = lock.key;
+    let AdvisoryKey { class, object, form, .. } = lock.key;
     format!(
         "Process {} waits for {} on advisory lock [{class},{object},{form}]; blocked by process {}.",
         waiter.request.process_id,
