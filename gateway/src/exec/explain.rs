@@ -20,6 +20,7 @@ use cortex_shard_api::{
 };
 use datafusion::physical_plan::ExecutionPlan;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 
 use super::{
     fast_scan, fast_search,
@@ -41,99 +42,108 @@ struct Shown {
 }
 
 impl Session {
-    pub async fn run_explain(
-        &mut self,
-        ast: &Ast,
-        inner: &PreparedPlan,
+    pub fn run_explain<'a>(
+        &'a mut self,
+        ast: &'a Ast,
+        inner: &'a PreparedPlan,
         parameters: Arc<[Datum]>,
-    ) -> Result<Execution, PgError> {
-        let Ast::Explain { options, statement } = ast else {
-            return Err(PgError::internal("EXPLAIN of another statement"));
-        };
-        if let Ast::Execute { name, arguments } = &**statement {
-            let (prepared, values) = self.executed(name, arguments)?;
-            let prepared = self.refreshed(&prepared)?;
-            let inner = PreparedPlan::of(&prepared)?;
-            let ast = Ast::Explain {
-                options: options.clone(),
-                statement: Box::new(inner.parsed.ast.as_ref().clone()),
+    ) -> BoxFuture<'a, Result<Execution, PgError>> {
+        // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
+        Box::pin(async move {
+            let Ast::Explain { options, statement } = ast else {
+                return Err(PgError::internal("EXPLAIN of another statement"));
             };
-            return Box::pin(self.run_explain(&ast, inner, values.into())).await;
-        }
-        if let Plan::Declare(query) = &*inner.plan
-            && let Ast::DeclareCursor { query: declared, .. } = &**statement
-        {
-            let ast = Ast::Explain {
-                options: options.clone(),
-                statement: Box::new(declared.ast.clone()),
-            };
-            return Box::pin(self.run_explain(&ast, PreparedPlan::of(query)?, parameters)).await;
-        }
-        let begun = Instant::now();
-        let mut shown = match &*inner.plan {
-            Plan::Query(query) => {
-                self.explain_query(query, &inner.parameters, &parameters, options.analyze).await?
+            if let Ast::Execute { name, arguments } = &**statement {
+                let (prepared, values) = self.executed(name, arguments)?;
+                let prepared = self.refreshed(&prepared)?;
+                let inner = PreparedPlan::of(&prepared)?;
+                let ast = Ast::Explain {
+                    options: options.clone(),
+                    statement: Box::new(inner.parsed.ast.as_ref().clone()),
+                };
+                return self.run_explain(&ast, inner, values.into()).await;
             }
-            Plan::FastRow(_) => {
-                Shown { plan: Explain::one_row(), planning: begun.elapsed(), execution: None }
+            if let Plan::Declare(query) = &*inner.plan
+                && let Ast::DeclareCursor { query: declared, .. } = &**statement
+            {
+                let ast = Ast::Explain {
+                    options: options.clone(),
+                    statement: Box::new(declared.ast.clone()),
+                };
+                return self.run_explain(&ast, PreparedPlan::of(query)?, parameters).await;
             }
-            Plan::FastSelect(fast) => {
-                let key = (&fast.key[..], fast.predicate.is_some());
-                Shown {
-                    plan: self.explain_key("select", &fast.table.descriptor, key, &parameters)?,
-                    planning: begun.elapsed(),
-                    execution: None,
+            let begun = Instant::now();
+            let mut shown = match &*inner.plan {
+                Plan::Query(query) => {
+                    self.explain_query(query, &inner.parameters, &parameters, options.analyze)
+                        .await?
                 }
-            }
-            Plan::FastSearch(search) => {
-                self.explain_search(inner, search, &parameters, options.analyze).await?
-            }
-            Plan::FastScan(scan) => {
-                self.explain_scan(inner, scan, &parameters, options.analyze).await?
-            }
-            Plan::Write(write) => {
-                let plan = self.explain_write(write, &inner.parameters, &parameters).await?;
-                Shown { plan, planning: begun.elapsed(), execution: None }
-            }
-            Plan::Ddl(_)
-            | Plan::Use(_)
-            | Plan::Administration(_)
-            | Plan::Declare(_)
-            | Plan::Utility
-            | Plan::Explain(_) => {
-                return Err(PgError::new(
-                    SqlState::SYNTAX_ERROR,
-                    "EXPLAIN takes SELECT, INSERT, UPDATE or DELETE",
-                ));
-            }
-        };
-        if options.analyze && shown.execution.is_none() {
-            let running = Instant::now();
-            match &*inner.plan {
-                Plan::FastRow(fast) => drop(self.run_fast_row(fast, &parameters)?),
-                Plan::FastSelect(fast) => drop(self.run_fast_select(fast, &parameters).await?),
-                Plan::Write(write) => {
-                    drop(self.run_write(write, &inner.parameters, parameters, false).await?);
+                Plan::FastRow(_) => {
+                    Shown { plan: Explain::one_row(), planning: begun.elapsed(), execution: None }
+                }
+                Plan::FastSelect(fast) => {
+                    let key = (&fast.key[..], fast.predicate.is_some());
+                    Shown {
+                        plan: self.explain_key(
+                            "select",
+                            &fast.table.descriptor,
+                            key,
+                            &parameters,
+                        )?,
+                        planning: begun.elapsed(),
+                        execution: None,
+                    }
+                }
+                Plan::FastSearch(search) => {
+                    self.explain_search(inner, search, &parameters, options.analyze).await?
                 }
                 Plan::FastScan(scan) => {
-                    drop(self.run_fast_scan(scan, &inner.parameters, &parameters).await?);
+                    self.explain_scan(inner, scan, &parameters, options.analyze).await?
                 }
-                Plan::Query(_)
-                | Plan::FastSearch(_)
-                | Plan::Ddl(_)
+                Plan::Write(write) => {
+                    let plan = self.explain_write(write, &inner.parameters, &parameters).await?;
+                    Shown { plan, planning: begun.elapsed(), execution: None }
+                }
+                Plan::Ddl(_)
                 | Plan::Use(_)
                 | Plan::Administration(_)
                 | Plan::Declare(_)
                 | Plan::Utility
-                | Plan::Explain(_) => {}
+                | Plan::Explain(_) => {
+                    return Err(PgError::new(
+                        SqlState::SYNTAX_ERROR,
+                        "EXPLAIN takes SELECT, INSERT, UPDATE or DELETE",
+                    ));
+                }
+            };
+            if options.analyze && shown.execution.is_none() {
+                let running = Instant::now();
+                match &*inner.plan {
+                    Plan::FastRow(fast) => drop(self.run_fast_row(fast, &parameters)?),
+                    Plan::FastSelect(fast) => drop(self.run_fast_select(fast, &parameters).await?),
+                    Plan::Write(write) => {
+                        drop(self.run_write(write, &inner.parameters, parameters, false).await?);
+                    }
+                    Plan::FastScan(scan) => {
+                        drop(self.run_fast_scan(scan, &inner.parameters, &parameters).await?);
+                    }
+                    Plan::Query(_)
+                    | Plan::FastSearch(_)
+                    | Plan::Ddl(_)
+                    | Plan::Use(_)
+                    | Plan::Administration(_)
+                    | Plan::Declare(_)
+                    | Plan::Utility
+                    | Plan::Explain(_) => {}
+                }
+                shown.execution = Some(running.elapsed());
             }
-            shown.execution = Some(running.elapsed());
-        }
-        if let Some(option) = &options.foreign {
-            let message = format!("EXPLAIN option \"{option}\" shows nothing here");
-            self.notice(message, "It counts pages and log records of PostgreSQL.", None);
-        }
-        Ok(answer(&shown, options))
+            if let Some(option) = &options.foreign {
+                let message = format!("EXPLAIN option \"{option}\" shows nothing here");
+                self.notice(message, "It counts pages and log records of PostgreSQL.", None);
+            }
+            Ok(answer(&shown, options))
+        })
     }
 
     async fn explain_query(

@@ -28,7 +28,7 @@ use datafusion::{
     common::ParamValues,
     logical_expr::{FetchType, LogicalPlan, LogicalPlanBuilder, SkipType},
 };
-use futures::stream;
+use futures::{future::BoxFuture, stream};
 
 use super::{
     plan::QueryPlan,
@@ -112,27 +112,30 @@ impl Session {
     }
 
     /// The query with rows in the place of each subquery that locks; `None` if it has none.
-    async fn answer_subqueries(
-        &mut self,
-        query: &QueryPlan,
-        statement: &mut Statement<'_>,
-    ) -> Result<Option<QueryPlan>, PgError> {
-        if query.locked.is_empty() {
-            return Ok(None);
-        }
-        for subquery in &query.locked {
-            if !statement.answered.iter().any(|(known, _)| known.is_same(subquery)) {
-                let inner = QueryPlan::new((*subquery.query).clone());
-                let answered = Box::pin(self.answer_subqueries(&inner, statement)).await?;
-                let rows = self.read_and_lock(&answered.unwrap_or(inner), statement).await?;
-                statement.answered.push((subquery.clone(), rows));
+    fn answer_subqueries<'a>(
+        &'a mut self,
+        query: &'a QueryPlan,
+        statement: &'a mut Statement<'_>,
+    ) -> BoxFuture<'a, Result<Option<QueryPlan>, PgError>> {
+        // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
+        Box::pin(async move {
+            if query.locked.is_empty() {
+                return Ok(None);
             }
-        }
-        let mut plan = query.bound.plan.clone();
-        for (subquery, rows) in &statement.answered {
-            plan = subquery.answered(plan, rows).map_err(query_error)?;
-        }
-        Ok(Some(query.with_plan(plan)))
+            for subquery in &query.locked {
+                if !statement.answered.iter().any(|(known, _)| known.is_same(subquery)) {
+                    let inner = QueryPlan::new((*subquery.query).clone());
+                    let answered = self.answer_subqueries(&inner, statement).await?;
+                    let rows = self.read_and_lock(&answered.unwrap_or(inner), statement).await?;
+                    statement.answered.push((subquery.clone(), rows));
+                }
+            }
+            let mut plan = query.bound.plan.clone();
+            for (subquery, rows) in &statement.answered {
+                plan = subquery.answered(plan, rows).map_err(query_error)?;
+            }
+            Ok(Some(query.with_plan(plan)))
+        })
     }
 
     /// On a fresh snapshot.

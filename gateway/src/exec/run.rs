@@ -24,6 +24,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{Datum, Oid, SqlType, value::ValueSettings};
+use futures::future::BoxFuture;
 
 use super::{
     cursor::{missing, opened, startable},
@@ -362,20 +363,23 @@ impl Session {
     }
 
     /// Runs a bound statement, again if the schema changes under it.
-    async fn dispatch(
-        &mut self,
-        prepared: &Arc<Prepared>,
-        plan: &PreparedPlan,
+    fn dispatch<'a>(
+        &'a mut self,
+        prepared: &'a Arc<Prepared>,
+        plan: &'a PreparedPlan,
         parameters: Arc<[Datum]>,
         autocommit: bool,
-    ) -> Result<Execution, PgError> {
-        match self.dispatch_once(prepared, plan, parameters.clone(), autocommit).await {
-            Err(error) if error.is_stale && self.snapshot().is_some() => Err(schema_changed()),
-            Err(error) if error.is_stale && plan.plan.can_run_again() => {
-                Box::pin(self.run_again(prepared, parameters, autocommit, error)).await
+    ) -> BoxFuture<'a, Result<Execution, PgError>> {
+        // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
+        Box::pin(async move {
+            match self.dispatch_once(prepared, plan, parameters.clone(), autocommit).await {
+                Err(error) if error.is_stale && self.snapshot().is_some() => Err(schema_changed()),
+                Err(error) if error.is_stale && plan.plan.can_run_again() => {
+                    Box::pin(self.run_again(prepared, parameters, autocommit, error)).await
+                }
+                done => done,
             }
-            done => done,
-        }
+        })
     }
 
     /// Runs a bound statement by its kind.
@@ -456,7 +460,7 @@ impl Session {
     ) -> Result<Execution, PgError> {
         self.check_new_cursor(declare, autocommit)?;
         let plan = PreparedPlan::of(query)?;
-        let execution = Box::pin(self.dispatch(query, plan, parameters, false)).await?;
+        let execution = self.dispatch(query, plan, parameters, false).await?;
         self.open_cursor(declare, query, execution).await
     }
 
