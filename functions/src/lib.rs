@@ -13,14 +13,7 @@ pub mod version;
 /// What each function computes over single values.
 mod kernels;
 
-/// Names and constants as SQL text.
-pub mod quoting;
-
-/// The orders of strings.
-pub mod collation;
-
-/// Text in the encodings of clients.
-pub mod encoding;
+pub use cortex_shard_api::{collation, encoding, quoting};
 
 /// How far vectors are from each other.
 pub mod distance;

@@ -11,6 +11,18 @@ pub mod types;
 /// SQL values and their representations.
 pub mod value;
 
+/// Names and constants as SQL text.
+pub mod quoting;
+
+/// The orders of strings.
+pub mod collation;
+
+/// Text in the encodings of clients.
+pub mod encoding;
+
+/// pgvector's operator classes.
+pub mod vector_classes;
+
 /// What a shard knows about a table.
 pub mod descriptor;
 

@@ -37,8 +37,7 @@ mod databases;
 /// Enum types and domains.
 mod user_types;
 
-/// pgvector's operator classes.
-pub mod vector_classes;
+pub use cortex_shard_api::vector_classes;
 
 pub use databases::Database;
 pub use ids::IdSource;

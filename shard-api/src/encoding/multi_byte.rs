@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, sync::LazyLock};
 
-use cortex_shard_api::ValueError;
+use crate::ValueError;
 use encoding_rs::{BIG5, EUC_JP, EUC_KR, EncoderResult, GB18030, GBK, SHIFT_JIS};
 
 use super::{Encoding, untranslatable};

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::LazyLock};
 
-use cortex_shard_api::ValueError;
+use crate::ValueError;
 
 use super::{Encoding, untranslatable};
 

@@ -1,6 +1,6 @@
 //! Text inside of values in binary form: PostgreSQL's send and recv functions convert it as well.
 
-use cortex_shard_api::{SqlType, ValueError};
+use crate::{SqlType, ValueError};
 
 use super::Encoding;
 
@@ -20,7 +20,7 @@ impl TextConversion {
                 Ok(())
             }
             TextConversion::ToClient(encoding) => {
-                encoding.encode(cortex_shard_api::value::binary::check_text(bytes)?, out)
+                encoding.encode(crate::value::binary::check_text(bytes)?, out)
             }
         }
     }

@@ -1,6 +1,6 @@
 //! pgvector's access methods and their operator classes.
 
-use cortex_shard_api::{
+use crate::{
     SqlType,
     vector::{VectorEngine, VectorIndexSpec, VectorMetric},
 };

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use cortex_shard_api::{ValueError, ValueErrorKind};
+use crate::{ValueError, ValueErrorKind};
 
 /// Encodings of two bytes and more.
 mod multi_byte;
@@ -149,7 +149,7 @@ impl Encoding {
             return Err(self.invalid(&bytes[zero..=zero]));
         }
         if !self.is_foreign() {
-            return cortex_shard_api::value::binary::check_text(bytes).map(Cow::Borrowed);
+            return crate::value::binary::check_text(bytes).map(Cow::Borrowed);
         }
         if bytes.is_ascii() {
             // Every encoding has ASCII as it is.

@@ -1,4 +1,4 @@
-use cortex_shard_api::{
+use crate::{
     Datum, SqlType,
     value::{ArrayValue, binary},
 };

@@ -11,13 +11,13 @@ use std::{
     sync::{LazyLock, OnceLock},
 };
 
-use cortex_shard_api::{ValueError, ValueErrorKind};
+use crate::{ValueError, ValueErrorKind};
 use icu_collator::{Collator, CollatorBorrowed, options::CollatorOptions};
 use icu_locale_core::Locale;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The rows of pg_collation as `COPY` prints them, made by `registry/facts/generate.sh`.
-pub const PG_COLLATION: &str = include_str!("registry/facts/pg_collation.tsv");
+/// The rows of pg_collation as `COPY` prints them, made by `functions/src/registry/facts/generate.sh`.
+pub const PG_COLLATION: &str = include_str!("pg_collation.tsv");
 
 /// The version of the shard protocol since which every process knows the functions that collations need.
 pub const KNOWN_SINCE: u32 = 10;
