@@ -416,6 +416,7 @@ pub const fn plan_state(kind: PlanErrorKind) -> SqlState {
         PlanErrorKind::DuplicateAlias => SqlState::DUPLICATE_ALIAS,
         PlanErrorKind::Grouping => SqlState::GROUPING_ERROR,
         PlanErrorKind::Windowing => SqlState::WINDOWING_ERROR,
+        PlanErrorKind::InvalidCursorDefinition => SqlState::INVALID_CURSOR_DEFINITION,
         PlanErrorKind::InvalidRecursion => SqlState::INVALID_RECURSION,
         PlanErrorKind::DatatypeMismatch => SqlState::DATATYPE_MISMATCH,
         PlanErrorKind::CannotCoerce => SqlState::CANNOT_COERCE,
@@ -460,6 +461,13 @@ impl From<PlanError> for PgError {
         out.detail = error.detail;
         out.hint = error.hint;
         out
+    }
+}
+
+impl From<cortex_sql_parser::ParseError> for PgError {
+    #[track_caller]
+    fn from(error: cortex_sql_parser::ParseError) -> PgError {
+        PgError::from(PlanError::from(error))
     }
 }
 

@@ -1,5 +1,7 @@
 //! What can be wrong with a statement before it runs.
 
+use cortex_sql_parser::{ParseError, ParseErrorKind};
+
 /// A statement that cannot be planned. `position` counts characters from 1 in the statement's text.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
@@ -48,6 +50,8 @@ pub enum PlanErrorKind {
     Windowing,
     /// 42P19
     InvalidRecursion,
+    /// 42P11
+    InvalidCursorDefinition,
     /// 42804
     DatatypeMismatch,
     /// 42846
@@ -131,5 +135,27 @@ impl From<cortex_shard_api::ValueError> for PlanError {
             detail: error.detail,
             hint: error.hint,
         }
+    }
+}
+
+impl From<ParseError> for PlanError {
+    fn from(error: ParseError) -> PlanError {
+        let ParseError { kind, message, position, detail, hint } = error;
+        let kind = match kind {
+            ParseErrorKind::Syntax => PlanErrorKind::Syntax,
+            ParseErrorKind::Unsupported => PlanErrorKind::Unsupported,
+            ParseErrorKind::TooComplex => PlanErrorKind::TooComplex,
+            ParseErrorKind::InvalidParameterValue => PlanErrorKind::InvalidParameterValue,
+            ParseErrorKind::InsufficientPrivilege => PlanErrorKind::InsufficientPrivilege,
+            ParseErrorKind::UndefinedFunction => PlanErrorKind::UndefinedFunction,
+            ParseErrorKind::UndefinedObject => PlanErrorKind::UndefinedObject,
+            ParseErrorKind::InvalidCursorDefinition => PlanErrorKind::InvalidCursorDefinition,
+            ParseErrorKind::InvalidTableDefinition => PlanErrorKind::InvalidTableDefinition,
+            ParseErrorKind::InvalidObjectDefinition => PlanErrorKind::InvalidObjectDefinition,
+            ParseErrorKind::Windowing => PlanErrorKind::Windowing,
+            ParseErrorKind::Internal => PlanErrorKind::Internal,
+            ParseErrorKind::Value(kind) => PlanErrorKind::Value(kind),
+        };
+        PlanError { kind, message, position, detail, hint }
     }
 }

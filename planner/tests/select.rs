@@ -11,7 +11,7 @@ use cortex_functions::{
     session::{EvalContext, install},
 };
 use cortex_planner::{
-    CortexDialect, PlanError,
+    PlanError,
     bind::{Binder, Clause, Scope, types::Target},
     catalog::{Catalog, Namespace, SystemRelation, SystemRelations},
     lower::optimizer,
@@ -66,7 +66,9 @@ fn load() -> Arc<Tables> {
     let settings = settings();
     let empty = namespace(Arc::new(Tables::default()));
     let mut shapes: Vec<Shape> = Vec::new();
-    let statements = Parser::parse_sql(&CortexDialect, DATA).expect("data.sql parses");
+    #[expect(clippy::disallowed_methods, reason = "the fixture needs sqlparser's CREATE TABLE")]
+    let statements =
+        Parser::parse_sql(&cortex_sql_parser::CortexDialect, DATA).expect("data.sql parses");
     for statement in statements {
         match statement {
             Statement::CreateTable(create) => {
@@ -183,10 +185,7 @@ fn run_failure(error: &DataFusionError) -> String {
 async fn answer(sql: &str, tables: &Arc<Tables>, state: &SessionState) -> Answer {
     let settings = settings();
     let namespace = namespace(tables.clone());
-    let query = match Parser::new(&CortexDialect)
-        .try_with_sql(sql)
-        .and_then(|mut parser| parser.parse_query())
-    {
+    let query = match cortex_sql_parser::parse_query(sql) {
         Ok(query) => query,
         Err(error) => return Answer { lines: vec![format!("error: {error}")], ordered: true },
     };

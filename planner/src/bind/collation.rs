@@ -14,12 +14,12 @@ use cortex_functions::{
     registry::{self, ResolvedAggregate, ResolvedCall},
 };
 use cortex_shard_api::{Datum, SqlType, TypeMod, version::is_spoken_by_all};
+use cortex_sql_parser::collation::{named, unknown_to_some};
 use datafusion::logical_expr::Operator;
 use sqlparser::ast::ObjectName;
 
 use super::{
     Binder,
-    names::fold_ident,
     typed::{Kind, SortKey, SubqueryKind, TypedExpr},
 };
 use crate::{PlanError, PlanErrorKind};
@@ -267,7 +267,7 @@ fn check_scalar(value: &TypedExpr, collation: Collation) -> Result<(), PlanError
 pub(crate) fn key(value: TypedExpr, collation: Collation) -> Result<TypedExpr, PlanError> {
     let position = value.position;
     if !is_spoken_by_all(KNOWN_SINCE) {
-        return Err(unknown_to_some(collation).at(position));
+        return Err(unknown_to_some(collation).at(position).into());
     }
     check_scalar(&value, collation)?;
     let text = TypeMod::plain(SqlType::Text);
@@ -300,17 +300,6 @@ fn call(name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr, PlanError> {
 /// Both are one type to functions.
 fn plain(ty: SqlType) -> SqlType {
     if ty == SqlType::Varchar { SqlType::Text } else { ty }
-}
-
-/// 0A000 as long as a process of the release before is in the cluster.
-pub(crate) fn unknown_to_some(collation: Collation) -> PlanError {
-    PlanError::unsupported(
-        format!(
-            "collation \"{}\" cannot be used before all processes of the cluster are upgraded",
-            collation.name()
-        ),
-        "Upgrade the other processes first; cortex.nodes shows them.",
-    )
 }
 
 /// min, max, percentile_disc and mode of strings in the order of a language: the call over their keys, whose value is the key
@@ -454,57 +443,4 @@ pub(crate) fn not_collatable(ty: SqlType) -> PlanError {
         PlanErrorKind::DatatypeMismatch,
         format!("collations are not supported by type {}", ty.sql_name()),
     )
-}
-
-/// The collation behind COLLATE.
-pub(crate) fn named(name: &ObjectName) -> Result<Collation, PlanError> {
-    let parts: Vec<String> =
-        name.0.iter().filter_map(|part| part.as_ident()).map(fold_ident).collect();
-    match parts.as_slice() {
-        [name] => find(None, name),
-        [.., schema, name] => find(Some(schema), name),
-        [] => Err(PlanError::new(PlanErrorKind::Syntax, "COLLATE wants a name")),
-    }
-}
-
-/// A collation by name. Those that other servers have for their operating system's locales: 0A000; what nobody has: 42704.
-pub(crate) fn find(schema: Option<&str>, name: &str) -> Result<Collation, PlanError> {
-    let is_here = schema.is_none_or(|schema| schema == "pg_catalog");
-    if let Some(found) = Collation::by_name(name).filter(|_| is_here) {
-        return match found {
-            _ if !found.is_supported() => Err(PlanError::unsupported(
-                format!("collation \"{name}\" is not supported: its language's rules are missing"),
-                "Use COLLATE \"und-x-icu\", the order that most languages share.",
-            )),
-            _ if !found.is_by_code_point() && !is_spoken_by_all(KNOWN_SINCE) => {
-                Err(unknown_to_some(found))
-            }
-            _ => Ok(found),
-        };
-    }
-    let language = name.split(['_', '-']).next().unwrap_or_default();
-    // Those of ICU are all here.
-    let is_locale = name == "unicode"
-        || !name.ends_with("-icu")
-            && matches!(language.len(), 2 | 3)
-            && language.chars().all(|c| c.is_ascii_lowercase())
-            && language.len() < name.len();
-    if is_here && is_locale {
-        // `sv_SE.utf8` is the operating system's, `sv-SE-x-icu` ICU's.
-        let locale = name.split(['.', '@']).next().unwrap_or_default().replace('_', "-");
-        let same = Collation::by_name(&format!("{locale}-x-icu")).filter(|it| it.is_supported());
-        let instead = same.map_or("und-x-icu", Collation::name);
-        return Err(PlanError::unsupported(
-            format!("collation \"{name}\" is not supported"),
-            format!("Use COLLATE \"{instead}\", or COLLATE \"C\" for the order by code point."),
-        ));
-    }
-    let name = match schema {
-        Some(schema) => format!("{schema}.{name}"),
-        None => name.to_owned(),
-    };
-    Err(PlanError::new(
-        PlanErrorKind::UndefinedObject,
-        format!("collation \"{name}\" for encoding \"UTF8\" does not exist"),
-    ))
 }

@@ -112,7 +112,7 @@ impl DdlBinder for StatementBinder<'_> {
     }
 
     fn query(&self, namespace: &Namespace, query: &Query) -> Result<BoundQuery, PlanError> {
-        let sql: Arc<str> = query.to_string().into();
+        let sql: Arc<str> = cortex_sql_parser::print_query(query).into();
         let mut binder = Binder::new(namespace, self.settings, sql, Vec::new());
         let bound = binder.bind_query(query)?;
         if !binder.parameters.is_empty() {
@@ -139,13 +139,13 @@ impl StatementBinder<'_> {
         expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
         let relations = qualify(namespace, &mut query);
         // Read again, each name has a place of its own.
-        let sql = query.to_string();
+        let sql = cortex_sql_parser::print_query(&query);
         let mut query = parse_view(&sql)?;
         let mut binder = Binder::new(namespace, self.settings, sql.into(), Vec::new());
         binder.meanings = Some(Meanings::default());
         binder.bind_query(&query)?;
         spell_out(&mut query, binder.meanings.unwrap_or_default(), namespace);
-        Ok((query.to_string(), relations))
+        Ok((cortex_sql_parser::print_query(&query), relations))
     }
 
     /// Binds with the table's columns in sight.

@@ -273,13 +273,7 @@ pub(crate) fn plan_column(qualifier: &str, name: &str) -> Column {
     Column::new(Some(datafusion::common::TableReference::bare(qualifier.to_owned())), name)
 }
 
-/// What an identifier denotes: the parser keeps the case, Postgres folds unless quoted.
-pub fn fold_ident(ident: &Ident) -> String {
-    match ident.quote_style {
-        Some(_) => ident.value.clone(),
-        None => ident.value.to_lowercase(),
-    }
-}
+pub use cortex_sql_parser::fold_ident;
 
 const SYSTEM_COLUMNS: [&str; 5] = ["ctid", "xmin", "xmax", "cmin", "cmax"];
 

@@ -167,15 +167,7 @@ pub struct Frame {
     pub exclusion: Option<Exclusion>,
 }
 
-/// Rows that a frame leaves out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exclusion {
-    CurrentRow,
-    /// The current row and its peers.
-    Group,
-    /// Its peers alone.
-    Ties,
-}
+pub use cortex_sql_parser::marks::Exclusion;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameUnits {

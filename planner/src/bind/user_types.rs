@@ -6,10 +6,7 @@ use cortex_shard_api::{
     Datum, SqlType, TypeMod,
     value::{ArrayValue, enumerated::EnumValues},
 };
-use sqlparser::{
-    ast::{ArrayElemTypeDef, DataType, Expr},
-    parser::Parser,
-};
+use sqlparser::ast::{ArrayElemTypeDef, DataType, Expr};
 
 use super::{
     Binder, Clause, Scope, TypedExpr,
@@ -20,7 +17,7 @@ use super::{
     types::data_type,
     write::split_name,
 };
-use crate::{CortexDialect, PlanError, PlanErrorKind, catalog::UserType};
+use crate::{PlanError, PlanErrorKind, catalog::UserType};
 
 impl Binder<'_> {
     /// A type as a statement names it, and the domain if it is one.
@@ -152,9 +149,7 @@ fn range(ty: SqlType, values: &EnumValues, first: Option<&str>, last: Option<&st
 }
 
 pub(super) fn parsed(sql: &str) -> Result<Expr, PlanError> {
-    let dialect = CortexDialect;
-    let parsed = Parser::new(&dialect).try_with_sql(sql).and_then(|mut it| it.parse_expr());
-    parsed.map_err(|error| {
+    cortex_sql_parser::parse_stored_expr(sql).map_err(|error| {
         PlanError::new(PlanErrorKind::Internal, format!("the stored expression {sql}: {error}"))
     })
 }

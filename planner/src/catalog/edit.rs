@@ -67,8 +67,7 @@ pub fn extension(name: &str) -> Option<Oid> {
     EXTENSIONS.iter().find(|(other, _)| *other == name).map(|(_, oid)| *oid)
 }
 
-/// The schema of a session's own relations.
-pub const TEMPORARY_SCHEMA: &str = "pg_temp";
+pub use cortex_sql_parser::ddl::TEMPORARY_SCHEMA;
 
 /// The role that exists from the beginning.
 pub const SUPERUSER: Oid = Oid(10);

@@ -38,6 +38,7 @@ mod databases;
 mod user_types;
 
 pub use cortex_shard_api::vector_classes;
+pub use cortex_sql_parser::ddl::{Deferral, Identity};
 
 pub use databases::Database;
 pub use ids::IdSource;
@@ -155,15 +156,6 @@ pub struct IndexCollation {
     pub is_written: bool,
 }
 
-/// When a DEFERRABLE constraint is checked unless SET CONSTRAINTS says otherwise.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Deferral {
-    /// At the end of each statement.
-    InitiallyImmediate,
-    /// Before the commit.
-    InitiallyDeferred,
-}
-
 impl Table {
     /// What shards are told of the table when they write it.
     pub fn written_as(&self) -> Arc<TableDescriptor> {
@@ -233,12 +225,6 @@ pub struct ColumnDefault {
     pub expr: ScalarExpr,
     /// As `pg_get_expr` prints it: `nextval('t_id_seq'::regclass)`.
     pub sql: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Identity {
-    Always,
-    ByDefault,
 }
 
 /// A view; if there is a table with its OID, a materialized one.

@@ -3,20 +3,16 @@
 //! What the user wrote becomes tokens, never text that is read again: no value can turn into SQL, and nothing is quoted.
 
 use cortex_shard_api::SqlType;
+use cortex_sql_parser::{
+    ParseError, ParseErrorKind, ddl_from_tokens, statement_from_tokens, tokenize,
+};
 use cortexql::{Span, ast::ParameterIndex};
 use sqlparser::{
     ast::Statement,
-    parser::{Parser, ParserError},
-    tokenizer::{Location, Span as SqlSpan, Token, TokenWithSpan, Tokenizer},
+    tokenizer::{Location, Span as SqlSpan, Token, TokenWithSpan},
 };
 
-use crate::{
-    CortexDialect, PlanError, PlanErrorKind,
-    bind::ddl::{DdlCommand, parse_ddl},
-};
-
-/// sqlparser's own depth counter; conditions of CortexQL nest 100 levels, with a few of these for each.
-const RECURSION_MAX: usize = 1_000;
+use crate::{PlanError, PlanErrorKind, bind::ddl::DdlCommand};
 
 /// SQL under construction.
 #[derive(Clone, Debug, Default)]
@@ -41,8 +37,8 @@ impl Sql {
     /// Fixed SQL.
     pub fn sql(mut self, text: &'static str) -> Sql {
         // Our own text: one that is no SQL fails in the parser, and in the first test that comes by.
-        let tokens = Tokenizer::new(&CortexDialect, text).tokenize().unwrap_or_default();
-        let tokens = tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_)));
+        let tokens = tokenize(text).unwrap_or_default().into_iter().map(|token| token.token);
+        let tokens = tokens.filter(|token| !matches!(token, Token::Whitespace(_)));
         let span = self.span;
         self.tokens.extend(tokens.map(|token| Placed { token, span }));
         self
@@ -126,26 +122,14 @@ impl Sql {
 
     /// The query or write that it says.
     pub fn statement(self, source: &str) -> Result<Box<Statement>, PlanError> {
-        let dialect = CortexDialect;
-        let mut parser = Parser::new(&dialect)
-            .with_recursion_limit(RECURSION_MAX)
-            .with_tokens_with_locations(self.located(source));
-        let statement = parser.parse_statement().map_err(wrong)?;
-        match &parser.peek_token_ref().token {
-            Token::EOF => Ok(Box::new(statement)),
-            other => Err(wrong(ParserError::ParserError(format!("{other} is too much")))),
-        }
+        statement_from_tokens(source, self.located(source)).map(Box::new).map_err(wrong)
     }
 
     /// The schema change that it says. Its errors have no place, as in Postgres.
     pub fn schema_change(self) -> Result<DdlCommand, PlanError> {
         let tokens = self.tokens.into_iter();
         let tokens = tokens.map(|placed| TokenWithSpan::new(placed.token, SqlSpan::empty()));
-        let dialect = CortexDialect;
-        let mut parser = Parser::new(&dialect)
-            .with_recursion_limit(RECURSION_MAX)
-            .with_tokens_with_locations(tokens.collect());
-        parse_ddl(&mut parser, "")
+        Ok(ddl_from_tokens("", tokens.collect())?)
     }
 
     /// Places as sqlparser has them. In the first line the column is the number of the character, so all are put there.
@@ -161,14 +145,14 @@ impl Sql {
 }
 
 /// What we wrote ourselves does not parse.
-fn wrong(error: ParserError) -> PlanError {
-    match error {
-        ParserError::RecursionLimitExceeded => {
+fn wrong(error: ParseError) -> PlanError {
+    match error.kind {
+        ParseErrorKind::TooComplex => {
             PlanError::new(PlanErrorKind::TooComplex, "statement is too complex")
         }
-        other => PlanError::new(
+        _ => PlanError::new(
             PlanErrorKind::Internal,
-            format!("a statement of CortexQL became wrong SQL: {other}"),
+            format!("a statement of CortexQL became wrong SQL: {error}"),
         ),
     }
 }

@@ -3,7 +3,7 @@
 //! DataFusion's frames have no holes. So the rows are numbered in the order of the window, the
 //! frame says from which number to which it reaches, and a correlated subquery aggregates the rows
 //! between them but for those that are excluded. It costs a join of each partition with itself.
-//! sqlparser does not know the clause: the parser of the gateway takes it out of the text and puts
+//! sqlparser does not know the clause: the parser takes it out of the text and puts
 //! it in front of PARTITION BY, as a placeholder of a name that nobody can write.
 
 use std::sync::Arc;
@@ -32,7 +32,6 @@ use datafusion::{
         lit,
     },
 };
-use sqlparser::ast::{Expr as AstExpr, Value, WindowSpec};
 
 use super::{
     asked::Asked,
@@ -51,36 +50,12 @@ use crate::{
     operators::once::Once,
 };
 
-const CURRENT_ROW: &str = "exclude current row";
-const GROUP: &str = "exclude group";
-const TIES: &str = "exclude ties";
+pub use cortex_sql_parser::marks::exclusion_mark;
+pub(crate) use cortex_sql_parser::marks::take_exclusion;
 
 /// Whether what a window function says depends on the frame.
 pub(super) fn reads_frame(call: &WindowCall) -> bool {
     !call.call.window_only || ordered(&call.call.signature).is_some()
-}
-
-/// What stands for the clause in front of PARTITION BY.
-pub fn exclusion_mark(exclusion: Exclusion) -> &'static str {
-    match exclusion {
-        Exclusion::CurrentRow => CURRENT_ROW,
-        Exclusion::Group => GROUP,
-        Exclusion::Ties => TIES,
-    }
-}
-
-/// Takes the mark out of a window's definition.
-pub(crate) fn take_exclusion(spec: &mut WindowSpec) -> Option<Exclusion> {
-    let Some(AstExpr::Value(first)) = spec.partition_by.first() else { return None };
-    let Value::Placeholder(mark) = &first.value else { return None };
-    let exclusion = match mark.as_str() {
-        CURRENT_ROW => Exclusion::CurrentRow,
-        GROUP => Exclusion::Group,
-        TIES => Exclusion::Ties,
-        _ => return None,
-    };
-    spec.partition_by.remove(0);
-    Some(exclusion)
 }
 
 /// The columns that number the rows.

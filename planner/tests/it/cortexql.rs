@@ -7,19 +7,14 @@
 use std::{fmt::Write, fs, path::Path};
 
 use cortex_planner::{
-    CortexDialect, PlanError,
-    bind::{
-        ddl::{DdlCommand, parse_ddl},
-        types::data_type,
-    },
+    PlanError,
+    bind::{ddl::DdlCommand, types::data_type},
     catalog::Namespace,
     cortexql::{Context, Lowered, lower},
 };
 use cortex_shard_api::{SqlType, vector::VectorMetric};
-use sqlparser::{
-    parser::Parser,
-    tokenizer::{Span, Token, TokenWithSpan, Tokenizer},
-};
+use cortex_sql_parser::{ddl_from_tokens, parse_type, tokenize};
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
 use crate::{
     cluster::{TableBuilder, Tables},
@@ -49,10 +44,8 @@ fn tables() -> Tables {
 
 /// `types int4, text`
 fn declared(line: &str) -> Vec<Option<SqlType>> {
-    let types = line.split(", ").map(|name| {
-        let mut parser = Parser::new(&CortexDialect).try_with_sql(name).expect(name);
-        data_type(&parser.parse_data_type().expect(name)).expect(name).ty
-    });
+    let types =
+        line.split(", ").map(|name| data_type(&parse_type(name).expect(name)).expect(name).ty);
     types.map(Some).collect()
 }
 
@@ -64,11 +57,10 @@ fn error(error: &PlanError) -> String {
 
 /// A schema change written in SQL, without the places of its text: those that are lowered have none.
 fn schema_change(sql: &str) -> String {
-    let tokens = Tokenizer::new(&CortexDialect, sql).tokenize().expect(sql).into_iter();
+    let tokens = tokenize(sql).expect(sql).into_iter().map(|token| token.token);
     let tokens = tokens.filter(|token| !matches!(token, Token::Whitespace(_)));
     let tokens = tokens.map(|token| TokenWithSpan::new(token, Span::empty())).collect();
-    let mut parser = Parser::new(&CortexDialect).with_tokens_with_locations(tokens);
-    shown(&parse_ddl(&mut parser, "").expect(sql))
+    shown(&ddl_from_tokens("", tokens).expect(sql))
 }
 
 /// A schema change but for what messages call the thing: that is the language's own.

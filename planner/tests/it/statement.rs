@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use cortex_planner::{
-    CortexDialect,
     bind::Binder,
     catalog::{Catalog, Namespace, Schema, SystemRelation, SystemRelations},
     operators::provider,
@@ -22,7 +21,6 @@ use datafusion::{
     physical_plan::{ExecutionPlan, collect},
     prelude::SessionContext,
 };
-use sqlparser::{ast::Statement, parser::Parser};
 
 use crate::cluster::{Cluster, Tables};
 
@@ -71,10 +69,7 @@ impl Scope {
 
     /// The bound and optimized plan of a query.
     pub fn logical(&self, sql: &str) -> LogicalPlan {
-        let statements = Parser::parse_sql(&CortexDialect, sql).expect(sql);
-        let Some(Statement::Query(query)) = statements.into_iter().next() else {
-            panic!("{sql} is not a query");
-        };
+        let query = cortex_sql_parser::parse_query(sql).expect(sql);
         let settings = ValueSettings::default();
         let mut binder = Binder::new(&self.namespace, &settings, sql.into(), vec![]);
         binder.uses_vector_indexes = self.uses_vector_indexes;

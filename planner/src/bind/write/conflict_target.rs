@@ -10,7 +10,7 @@ use cortex_shard_api::{
     client::Arbiter,
     descriptor::{IndexDescriptor, IndexKey},
 };
-use sqlparser::ast::{ConflictTarget, Expr, Ident, Insert, OnConflict, Setting};
+use sqlparser::ast::{ConflictTarget, Ident, OnConflict};
 
 use super::target::last_ident;
 use crate::{
@@ -20,42 +20,7 @@ use crate::{
     route::has_all_rows,
 };
 
-const KEY: &str = "conflict target";
-const PREDICATE: &str = "conflict predicate";
-
-/// What ON CONFLICT names in parentheses, and the rows that it speaks of.
-#[derive(Clone, Debug)]
-pub struct IndexTarget {
-    /// One in parentheses, or a row of several.
-    pub keys: Expr,
-    pub predicate: Option<Expr>,
-}
-
-impl IndexTarget {
-    pub fn attach(self, insert: &mut Insert) {
-        let settings = insert.settings.get_or_insert_default();
-        let mut push = |key, value| settings.push(Setting { key: Ident::new(key), value });
-        push(KEY, self.keys);
-        self.predicate.into_iter().for_each(|predicate| push(PREDICATE, predicate));
-    }
-
-    pub(super) fn of(insert: &Insert) -> Option<IndexTarget> {
-        let settings = insert.settings.as_deref().unwrap_or_default();
-        let find = |key| {
-            let setting = settings.iter().find(|setting| setting.key.value == key)?;
-            Some(setting.value.clone())
-        };
-        Some(IndexTarget { keys: find(KEY)?, predicate: find(PREDICATE) })
-    }
-
-    fn keys(&self) -> &[Expr] {
-        match &self.keys {
-            Expr::Tuple(keys) => keys,
-            Expr::Nested(key) => std::slice::from_ref(key),
-            key => std::slice::from_ref(key),
-        }
-    }
-}
+pub use cortex_sql_parser::marks::IndexTarget;
 
 impl Binder<'_> {
     /// The unique constraint that a conflict target names. 42P10 if there is none, 42704 for an unknown name.

@@ -6,7 +6,7 @@
 
 pub mod conflict_target;
 mod insert;
-pub mod overriding;
+pub use cortex_sql_parser::overriding;
 
 /// Assignments to elements and members.
 pub mod parts;

@@ -17,8 +17,7 @@ use crate::{
     },
 };
 
-/// A placeholder that no text can have.
-pub const PART_MARK: &str = "$ part";
+pub use cortex_sql_parser::marks::PART_MARK;
 
 /// Subscripts of one target. A document gets as deep.
 const SUBSCRIPTS_MAX: usize = 64;

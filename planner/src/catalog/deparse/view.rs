@@ -5,19 +5,17 @@ use std::{convert::Infallible, ops::ControlFlow};
 use sqlparser::{
     ast::{Ident, ObjectNamePart, Query, Select, SelectItem, SetExpr, visit_relations_mut},
     keywords::{RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_IDENTIFIER, RESERVED_FOR_TABLE_ALIAS},
-    parser::Parser,
     tokenizer::Token,
 };
 
 use super::quote;
 use crate::{
-    CortexDialect, PlanError, PlanErrorKind, bind::names::fold_ident, catalog::View,
-    lower::output::column_name,
+    PlanError, PlanErrorKind, bind::names::fold_ident, catalog::View, lower::output::column_name,
 };
 
 /// Reads the text that a view keeps.
 pub fn parse_view(sql: &str) -> Result<Box<Query>, PlanError> {
-    let parsed = Parser::new(&CortexDialect).try_with_sql(sql).and_then(|mut it| it.parse_query());
+    let parsed = cortex_sql_parser::parse_stored_query(sql);
     parsed.map_err(|error| {
         PlanError::new(
             PlanErrorKind::Internal,

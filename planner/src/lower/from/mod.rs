@@ -21,9 +21,8 @@ use datafusion::{
     datasource::provider_as_source,
     logical_expr::{EmptyRelation, Expr as PlanExpr, LogicalPlan, LogicalPlanBuilder},
 };
-use sqlparser::{
-    ast::{JoinConstraint, ObjectName, Spanned, TableAlias, TableFactor, TableWithJoins},
-    parser::Parser,
+use sqlparser::ast::{
+    JoinConstraint, ObjectName, Spanned, TableAlias, TableFactor, TableWithJoins,
 };
 
 use self::{before::Before, functions::view_of_call};
@@ -32,7 +31,7 @@ use super::{
     ties::needs_key_of_ties, volatile::computed_once,
 };
 use crate::{
-    CortexDialect, PlanError, PlanErrorKind,
+    PlanError, PlanErrorKind,
     bind::{
         Binder, Scope,
         collation::Collated,
@@ -463,15 +462,12 @@ impl Binder<'_> {
 
     /// The query of a relation, bound where nothing of this statement is in sight.
     fn bind_apart(&mut self, sql: &str, relation: &str) -> Result<Relational, PlanError> {
-        let query = Parser::new(&CortexDialect)
-            .try_with_sql(sql)
-            .and_then(|mut parser| parser.parse_query())
-            .map_err(|error| {
-                PlanError::new(
-                    PlanErrorKind::Internal,
-                    format!("the query of relation \"{relation}\" cannot be read: {error}"),
-                )
-            })?;
+        let query = cortex_sql_parser::parse_stored_query(sql).map_err(|error| {
+            PlanError::new(
+                PlanErrorKind::Internal,
+                format!("the query of relation \"{relation}\" cannot be read: {error}"),
+            )
+        })?;
         let outer = std::mem::take(&mut self.outer);
         let outer_used = std::mem::take(&mut self.outer_used);
         let ctes = std::mem::take(&mut self.ctes);

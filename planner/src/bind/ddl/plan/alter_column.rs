@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use cortex_functions::{collation::Collation, quoting::in_quotes};
 use cortex_shard_api::{Oid, ScalarExpr, SqlType, TypeMod};
-use sqlparser::{
-    ast::{Expr, Ident},
-    parser::Parser,
-};
+use sqlparser::ast::{Expr, Ident};
 
 use super::{
     Ddl, Violation, Work,
@@ -19,7 +16,7 @@ use super::{
     ttl::check_type,
 };
 use crate::{
-    CortexDialect, PlanError, PlanErrorKind,
+    PlanError, PlanErrorKind,
     bind::ddl::{SequenceOptions, SourceExpr},
     catalog::{
         Identity, Table,
@@ -288,9 +285,8 @@ impl Ddl<'_> {
     pub(super) fn reread(&self, table: &Table, expr: &ScalarExpr) -> Result<Expr, PlanError> {
         let names = deparse::column_names(table);
         let deparser = Deparser { catalog: &self.catalog, columns: &names, pretty: false };
-        let (text, dialect) = (deparser.top(expr), CortexDialect);
-        let parsed = Parser::new(&dialect).try_with_sql(&text);
-        parsed.and_then(|mut parser| parser.parse_expr()).map_err(|error| {
+        let text = deparser.top(expr);
+        cortex_sql_parser::parse_stored_expr(&text).map_err(|error| {
             PlanError::new(
                 PlanErrorKind::Internal,
                 format!("expression {text} of table \"{}\": {error}", table.descriptor.name),

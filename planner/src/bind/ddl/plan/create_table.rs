@@ -193,7 +193,7 @@ impl Ddl<'_> {
             if let (true, Some(expr)) = (like.generated, source.descriptor.generation(position)) {
                 let expr = self.reread(source, expr)?;
                 let column = ColumnDefinition {
-                    generated: Some(SourceExpr { sql: expr.to_string(), expr }),
+                    generated: Some(SourceExpr { sql: cortex_sql_parser::print_expr(&expr), expr }),
                     ..ColumnDefinition::plain(column.name.clone(), column.ty)
                 };
                 self.add_generated(table, &[column])?;

@@ -19,7 +19,7 @@ use crate::{
         collation::{Collated, not_collatable},
         ddl::{
             CreateIndex, IndexColumnDefinition, IndexDefinition, OrderedIndexDefinition,
-            parse_index::pattern_types,
+            pattern_types,
         },
     },
     catalog::{

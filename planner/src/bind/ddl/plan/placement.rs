@@ -9,12 +9,12 @@ use cortex_shard_api::{
     key::{self, KeyOrder},
     value::text,
 };
-use sqlparser::parser::Parser;
+use cortex_sql_parser::parse_fragment;
 
 use super::{Ddl, DefaultShardBy, Work, table::check_ordered};
 use crate::{
-    CortexDialect, PlanError, PlanErrorKind,
-    bind::ddl::{cursor::Cursor, parse::unknown_parameter, split_points},
+    PlanError, PlanErrorKind,
+    bind::ddl::{split_points, unknown_parameter},
     catalog::{Group, Table, edit::Grouped},
     cortexql::metric_by_name,
 };
@@ -65,7 +65,7 @@ pub(super) fn check_options(options: &[(String, String)]) -> Result<(), PlanErro
             || name.starts_with("autovacuum_")
             || name.starts_with("toast.autovacuum_");
         if !known {
-            return Err(unknown_parameter(name));
+            return Err(unknown_parameter(name).into());
         }
         if name == "fillfactor" {
             check_fillfactor(value)?;
@@ -106,21 +106,19 @@ fn parse_shard_by(text: &str) -> Result<ShardBy, PlanError> {
         )
         .with_hint("Available values: hash(column, ...), range(column), reference, none.")
     };
-    let dialect = CortexDialect;
-    let mut parser = Parser::new(&dialect).try_with_sql(text).map_err(|_| bad())?;
-    let mut cursor = Cursor::new(&mut parser, text);
-    let shard_by = if cursor.eat("reference") {
-        ShardBy::Reference
-    } else if cursor.eat("none") || cursor.eat("home") {
-        ShardBy::Home
-    } else if cursor.eat("hash") {
-        ShardBy::Hash(cursor.names_in_parentheses().map_err(|_| bad())?)
-    } else if cursor.eat("range") {
-        ShardBy::Range(cursor.names_in_parentheses().map_err(|_| bad())?)
-    } else {
-        return Err(bad());
-    };
-    if cursor.at_end() { Ok(shard_by) } else { Err(bad()) }
+    let shard_by = parse_fragment(text, |cursor| {
+        if cursor.eat("reference") {
+            Ok(ShardBy::Reference)
+        } else if cursor.eat("none") || cursor.eat("home") {
+            Ok(ShardBy::Home)
+        } else if cursor.eat("hash") {
+            cursor.names_in_parentheses().map(ShardBy::Hash)
+        } else {
+            cursor.expect("range")?;
+            cursor.names_in_parentheses().map(ShardBy::Range)
+        }
+    });
+    shard_by.map_err(|_| bad())
 }
 
 impl Ddl<'_> {
@@ -293,17 +291,13 @@ impl Ddl<'_> {
     }
 
     fn map_of_table(&self, other: &str, key_types: &[SqlType]) -> Result<Arc<SlotMap>, PlanError> {
-        let dialect = CortexDialect;
         let bad = |_| {
             PlanError::new(
                 PlanErrorKind::InvalidParameterValue,
                 format!("invalid value for parameter \"colocate_with\": \"{other}\""),
             )
         };
-        let mut parser = Parser::new(&dialect)
-            .try_with_sql(other)
-            .map_err(|_| bad(PlanError::new(PlanErrorKind::Syntax, "")))?;
-        let mut name = Cursor::new(&mut parser, other).qualified_name().map_err(bad)?;
+        let mut name = parse_fragment(other, |cursor| cursor.qualified_name()).map_err(bad)?;
         name.position = None;
         let parent = self.table(&name)?;
         let Placement::Hash { map, .. } = &parent.descriptor.placement else {

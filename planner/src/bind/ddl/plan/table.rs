@@ -13,14 +13,14 @@ use cortex_shard_api::{
     },
 };
 
-use sqlparser::parser::Parser;
+use cortex_sql_parser::parse_fragment;
 
 use super::{Ddl, generated::refuse_other_values, undefined_column};
 use crate::{
-    CortexDialect, PlanError, PlanErrorKind,
+    PlanError, PlanErrorKind,
     bind::{
         collation::{Collated, not_collatable},
-        ddl::{ColumnDefinition, QualifiedName, SourceExpr, cursor::Cursor},
+        ddl::{ColumnDefinition, QualifiedName, SourceExpr},
     },
     catalog::{ColumnDefault, ColumnExtra, Identity, Table},
 };
@@ -321,10 +321,8 @@ fn literal_text(expr: &ScalarExpr) -> Option<String> {
 
 /// A relation's name inside a string.
 fn relation_name(text: &str) -> Result<QualifiedName, PlanError> {
-    let dialect = CortexDialect;
     let invalid = || PlanError::new(PlanErrorKind::InvalidParameterValue, "invalid name syntax");
-    let mut parser = Parser::new(&dialect).try_with_sql(text).map_err(|_| invalid())?;
-    let mut name = Cursor::new(&mut parser, text).qualified_name().map_err(|_| invalid())?;
+    let mut name = parse_fragment(text, |cursor| cursor.qualified_name()).map_err(|_| invalid())?;
     name.position = None;
     Ok(name)
 }

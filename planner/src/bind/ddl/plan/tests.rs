@@ -10,15 +10,11 @@ use cortex_shard_api::{
     value::ValueSettings,
     version::{VERSION, VERSION_MIN},
 };
-use sqlparser::{
-    ast::{Expr, Query},
-    parser::Parser,
-};
+use sqlparser::ast::{Expr, Query};
 
 use super::*;
 use crate::{
-    CortexDialect,
-    bind::{ddl::parse_ddl, ddl_binder::StatementBinder},
+    bind::ddl_binder::StatementBinder,
     catalog::{
         Role, SystemRelation,
         edit::{PUBLIC, SUPERUSER},
@@ -155,9 +151,7 @@ impl Fixture {
     }
 
     fn run(&mut self, sql: &str) -> Result<(), PlanError> {
-        let dialect = CortexDialect;
-        let mut parser = Parser::new(&dialect).try_with_sql(sql).expect("tokens");
-        let command = parse_ddl(&mut parser, sql)?;
+        let command = cortex_sql_parser::ddl_from_tokens(sql, cortex_sql_parser::tokenize(sql)?)?;
         let system: Arc<dyn SystemRelations> = Arc::new(NoSystem);
         let settings = &ValueSettings::default();
         let env = DdlEnvironment {

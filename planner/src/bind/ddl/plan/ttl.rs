@@ -8,14 +8,14 @@ use std::sync::Arc;
 use cortex_shard_api::{
     ScalarExpr, SqlType, TableDescriptor, descriptor::IndexMethod, value::text::type_name,
 };
-use sqlparser::parser::Parser;
+use cortex_sql_parser::parse_fragment;
 
 use super::{
     Ddl, Work,
     remove::remove_index,
     table::{ascending, column_position},
 };
-use crate::{CortexDialect, PlanError, PlanErrorKind, bind::ddl::cursor::Cursor, catalog::Table};
+use crate::{PlanError, PlanErrorKind, catalog::Table};
 
 /// What messages call the index.
 const INDEX_NAME: &str = "ttl";
@@ -75,13 +75,7 @@ fn expiry_column(table: &Table, text: &str) -> Result<usize, PlanError> {
         )
         .with_hint("Name the column that says until when a row is there: ttl = 'expires_at'.")
     };
-    let dialect = CortexDialect;
-    let mut parser = Parser::new(&dialect).try_with_sql(text).map_err(|_| bad())?;
-    let mut cursor = Cursor::new(&mut parser, text);
-    let name = cursor.name().map_err(|_| bad())?;
-    if !cursor.at_end() {
-        return Err(bad());
-    }
+    let name = parse_fragment(text, |cursor| cursor.name()).map_err(|_| bad())?;
     let position = column_position(table, &name)?;
     check_type(&name, table.descriptor.columns[position].ty)?;
     Ok(position)

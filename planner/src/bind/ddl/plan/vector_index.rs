@@ -16,7 +16,7 @@ use sqlparser::ast::Expr;
 use super::{Ddl, DdlNotice, Work, constraint::columns_of, table::ascending};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::ddl::{CreateIndex, VectorIndexDefinition, parse::unknown_parameter},
+    bind::ddl::{CreateIndex, VectorIndexDefinition, unknown_parameter},
     catalog::{
         Table, deparse,
         vector_classes::{CLASSES, VectorMethod, class_of},
@@ -304,7 +304,7 @@ impl Options {
                     let lists = integer(name, value, LISTS_RANGE)?;
                     options.engine = VectorEngine::Ivfflat { lists };
                 }
-                _ if method == VectorMethod::Ivfflat => return Err(unknown_parameter(name)),
+                _ if method == VectorMethod::Ivfflat => return Err(unknown_parameter(name).into()),
                 "m" => options.m = integer(name, value, M_RANGE)?,
                 "ef_construction" => {
                     options.ef_construction = integer(name, value, EF_CONSTRUCTION_RANGE)?;
@@ -323,7 +323,7 @@ impl Options {
                         return Err(PlanError::unsupported(message, hint));
                     }
                 }
-                _ => return Err(unknown_parameter(name)),
+                _ => return Err(unknown_parameter(name).into()),
             }
         }
         Ok(options)

@@ -147,7 +147,7 @@ impl Ddl<'_> {
             let mut renamer = Renamer { from, to };
             let _ = query.visit(&mut renamer);
             let mut view = View::clone(view);
-            view.sql = query.to_string();
+            view.sql = cortex_sql_parser::print_query(&query);
             self.catalog.put_view(view);
         }
         Ok(())

@@ -7,10 +7,10 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::{
     ast::{Ast, ParsedText},
     cursor::Cursor,
-    sql::{byte_offset, parse_expression, parse_sql_text, parse_tokens, tokenize},
+    sql::{byte_offset, parse_expression, parse_statements, parse_tokens, tokenize},
     sql_cursor,
 };
-use crate::error::{PgError, SqlState};
+use crate::error::{ParseError, ParseErrorKind};
 
 /// BEGIN and its kin.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,13 +112,13 @@ pub enum ExplainFormat {
 }
 
 /// The statement if it is one of ours.
-pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, PgError> {
+pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, ParseError> {
     let mut cursor = Cursor::new(sql, tokens);
     let Some(Token::Word(first)) = cursor.peek() else { return Ok(None) };
     if first.quote_style.is_some() {
         return Ok(None);
     }
-    let parse: fn(&mut Cursor<'_>) -> Result<Ast, PgError> =
+    let parse: fn(&mut Cursor<'_>) -> Result<Ast, ParseError> =
         match first.value.to_ascii_lowercase().as_str() {
             "begin" | "start" => begin,
             "commit" | "end" => commit,
@@ -159,7 +159,7 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
 }
 
 /// Statements that Postgres has and we do not, by their first word.
-fn refused(word: &str) -> Option<PgError> {
+fn refused(word: &str) -> Option<ParseError> {
     let hint = match word {
         "listen" | "notify" => "CortexDB has no notification channels; poll a table instead.",
         "do" => "Run the statements themselves; procedural code is not supported.",
@@ -173,8 +173,8 @@ fn refused(word: &str) -> Option<PgError> {
         _ => return None,
     };
     Some(
-        PgError::new(
-            SqlState::FEATURE_NOT_SUPPORTED,
+        ParseError::new(
+            ParseErrorKind::Unsupported,
             format!("{} is not supported", word.to_ascii_uppercase()),
         )
         .with_hint(hint),
@@ -182,21 +182,21 @@ fn refused(word: &str) -> Option<PgError> {
 }
 
 /// `TABLE t` is `SELECT * FROM t`.
-fn table(sql: &str, cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn table(sql: &str, cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.advance();
     let mut tokens = tokenize("SELECT * FROM")?;
     tokens.extend(cursor.rest().1);
     parse_tokens(sql, tokens)
 }
 
-fn begin(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn begin(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let _ = cursor.take_word("work") || cursor.take_word("transaction");
     let modes = transaction_modes(cursor)?;
     cursor.expect_end()?;
     Ok(Ast::Transaction(TransactionStatement::Begin(modes)))
 }
 
-fn transaction_modes(cursor: &mut Cursor<'_>) -> Result<TransactionModes, PgError> {
+fn transaction_modes(cursor: &mut Cursor<'_>) -> Result<TransactionModes, ParseError> {
     let mut modes = TransactionModes::default();
     loop {
         if cursor.take_words(&["isolation", "level"]) {
@@ -216,7 +216,7 @@ fn transaction_modes(cursor: &mut Cursor<'_>) -> Result<TransactionModes, PgErro
     }
 }
 
-fn isolation_level(cursor: &mut Cursor<'_>) -> Result<IsolationLevel, PgError> {
+fn isolation_level(cursor: &mut Cursor<'_>) -> Result<IsolationLevel, ParseError> {
     IsolationLevel::ALL
         .iter()
         .find(|(name, _)| cursor.take_words(&name.split(' ').collect::<Vec<_>>()))
@@ -225,7 +225,7 @@ fn isolation_level(cursor: &mut Cursor<'_>) -> Result<IsolationLevel, PgError> {
 }
 
 /// `[WORK|TRANSACTION] [AND [NO] CHAIN]`
-fn chain(cursor: &mut Cursor<'_>) -> Result<bool, PgError> {
+fn chain(cursor: &mut Cursor<'_>) -> Result<bool, ParseError> {
     let _ = cursor.take_word("work") || cursor.take_word("transaction");
     let chain = if cursor.take_word("and") {
         let no = cursor.take_word("no");
@@ -238,19 +238,19 @@ fn chain(cursor: &mut Cursor<'_>) -> Result<bool, PgError> {
     Ok(chain)
 }
 
-fn commit(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn commit(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     if cursor.is_word("prepared") {
         return Err(two_phase());
     }
     Ok(Ast::Transaction(TransactionStatement::Commit { chain: chain(cursor)? }))
 }
 
-fn two_phase() -> PgError {
-    PgError::new(SqlState::FEATURE_NOT_SUPPORTED, "prepared transactions are not supported")
+fn two_phase() -> ParseError {
+    ParseError::new(ParseErrorKind::Unsupported, "prepared transactions are not supported")
         .with_hint("CortexDB has no two-phase commit by design: each shard commits on its own.")
 }
 
-fn rollback(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn rollback(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     if cursor.is_word("prepared") {
         return Err(two_phase());
     }
@@ -265,20 +265,20 @@ fn rollback(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     Ok(Ast::Transaction(TransactionStatement::Rollback { chain }))
 }
 
-fn savepoint(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn savepoint(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let name = cursor.identifier()?;
     cursor.expect_end()?;
     Ok(Ast::Transaction(TransactionStatement::Savepoint(name)))
 }
 
-fn release(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn release(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.take_word("savepoint");
     let name = cursor.identifier()?;
     cursor.expect_end()?;
     Ok(Ast::Transaction(TransactionStatement::Release(name)))
 }
 
-fn set(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn set(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     if cursor.take_words(&["session", "characteristics", "as", "transaction"]) {
         let modes = transaction_modes(cursor)?;
         cursor.expect_end()?;
@@ -338,7 +338,7 @@ fn set(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     Ok(Ast::Set { name, value, scope })
 }
 
-fn set_constraints(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn set_constraints(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let names = if cursor.take_word("all") {
         None
     } else {
@@ -356,7 +356,7 @@ fn set_constraints(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     Ok(Ast::SetConstraints { names, deferred })
 }
 
-fn set_value(cursor: &mut Cursor<'_>) -> Result<SetValue, PgError> {
+fn set_value(cursor: &mut Cursor<'_>) -> Result<SetValue, ParseError> {
     if cursor.take_word("default") {
         return Ok(SetValue::Default);
     }
@@ -370,7 +370,7 @@ fn set_value(cursor: &mut Cursor<'_>) -> Result<SetValue, PgError> {
 }
 
 /// A string, a number with an optional sign, or a word.
-fn setting_item(cursor: &mut Cursor<'_>) -> Result<String, PgError> {
+fn setting_item(cursor: &mut Cursor<'_>) -> Result<String, ParseError> {
     if let Some(text) = cursor.string() {
         return Ok(text);
     }
@@ -403,7 +403,7 @@ fn setting_item(cursor: &mut Cursor<'_>) -> Result<String, PgError> {
 }
 
 /// The name in SHOW and RESET: `TIME ZONE`, `TRANSACTION ISOLATION LEVEL`, `SESSION AUTHORIZATION`, `ALL`.
-fn setting_name(cursor: &mut Cursor<'_>) -> Result<Option<String>, PgError> {
+fn setting_name(cursor: &mut Cursor<'_>) -> Result<Option<String>, ParseError> {
     let name = if cursor.take_words(&["time", "zone"]) {
         Some("timezone".to_owned())
     } else if cursor.take_words(&["transaction", "isolation", "level"]) {
@@ -425,23 +425,23 @@ const SHOWN: [(&str, &str); 2] = [
     ("gateways", "SELECT * FROM cortex.gateways ORDER BY gateway_id"),
 ];
 
-fn show(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn show(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     for (word, query) in SHOWN {
         if cursor.take_word(word) {
             cursor.expect_end()?;
-            let parsed = parse_sql_text(query)?.into_iter().next();
-            let parsed = parsed.ok_or_else(|| PgError::internal("SHOW without a query"))?;
+            let parsed = parse_statements(query)?.into_iter().next();
+            let parsed = parsed.ok_or_else(|| ParseError::internal("SHOW without a query"))?;
             return Ok(Ast::clone(&parsed.ast));
         }
     }
     Ok(Ast::Show { name: setting_name(cursor)? })
 }
 
-fn reset(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn reset(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     Ok(Ast::Reset { name: setting_name(cursor)? })
 }
 
-fn discard(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn discard(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let target = if cursor.take_word("all") {
         DiscardTarget::All
     } else if cursor.take_word("plans") {
@@ -457,7 +457,7 @@ fn discard(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     Ok(Ast::Discard(target))
 }
 
-fn explain(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn explain(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let mut options = ExplainOptions::default();
     // `EXPLAIN (SELECT 1)` explains a query in parentheses.
     let is_option_list = cursor.peek() == Some(&Token::LParen)
@@ -492,7 +492,7 @@ fn explain(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     Ok(Ast::Explain { options, statement })
 }
 
-fn explain_option(cursor: &mut Cursor<'_>, options: &mut ExplainOptions) -> Result<(), PgError> {
+fn explain_option(cursor: &mut Cursor<'_>, options: &mut ExplainOptions) -> Result<(), ParseError> {
     let name = cursor.identifier()?;
     if name == "format" {
         let format = match cursor.string() {
@@ -503,8 +503,8 @@ fn explain_option(cursor: &mut Cursor<'_>, options: &mut ExplainOptions) -> Resu
             "text" => ExplainFormat::Text,
             "json" => ExplainFormat::Json,
             other => {
-                return Err(PgError::new(
-                    SqlState::FEATURE_NOT_SUPPORTED,
+                return Err(ParseError::new(
+                    ParseErrorKind::Unsupported,
                     format!("EXPLAIN format \"{other}\" is not supported"),
                 )
                 .with_hint("Use FORMAT TEXT or FORMAT JSON."));
@@ -523,15 +523,15 @@ fn explain_option(cursor: &mut Cursor<'_>, options: &mut ExplainOptions) -> Resu
         // Switched off they ask for nothing.
         "buffers" | "wal" | "settings" | "generic_plan" if !on => {}
         "settings" | "generic_plan" => {
-            return Err(PgError::new(
-                SqlState::FEATURE_NOT_SUPPORTED,
+            return Err(ParseError::new(
+                ParseErrorKind::Unsupported,
                 format!("EXPLAIN option \"{name}\" is not supported"),
             )
             .with_hint("ANALYZE, VERBOSE, COSTS, TIMING, SUMMARY and FORMAT are."));
         }
         other => {
-            return Err(PgError::new(
-                SqlState::SYNTAX_ERROR,
+            return Err(ParseError::new(
+                ParseErrorKind::Syntax,
                 format!("unrecognized EXPLAIN option \"{other}\""),
             ));
         }
@@ -540,7 +540,7 @@ fn explain_option(cursor: &mut Cursor<'_>, options: &mut ExplainOptions) -> Resu
 }
 
 /// `ON`, `TRUE`, `1`, nothing: true.
-pub(super) fn boolean_option(cursor: &mut Cursor<'_>) -> Result<bool, PgError> {
+pub(super) fn boolean_option(cursor: &mut Cursor<'_>) -> Result<bool, ParseError> {
     if let Some(number) = cursor.integer() {
         return Ok(number != 0);
     }
@@ -560,7 +560,7 @@ pub(super) fn boolean_option(cursor: &mut Cursor<'_>) -> Result<bool, PgError> {
 }
 
 /// The rest of the text as a statement.
-pub(super) fn parse_rest(cursor: &Cursor<'_>) -> Result<ParsedText, PgError> {
+pub(super) fn parse_rest(cursor: &Cursor<'_>) -> Result<ParsedText, ParseError> {
     let (_, tokens) = cursor.rest();
     if tokens.is_empty() {
         return Err(cursor.unexpected());
@@ -574,7 +574,7 @@ pub(super) fn parse_rest(cursor: &Cursor<'_>) -> Result<ParsedText, PgError> {
     Ok(ParsedText { sql: cursor.sql.into(), ast })
 }
 
-fn vacuum(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn vacuum(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     if cursor.take(&Token::LParen) {
         cursor.parenthesized()?;
     } else {
@@ -587,7 +587,7 @@ fn vacuum(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     Ok(Ast::Maintenance { command: "VACUUM", tables })
 }
 
-fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.advance();
     if cursor.take(&Token::LParen) {
         cursor.parenthesized()?;
@@ -599,7 +599,7 @@ fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
 }
 
 /// `REINDEX [(options)] INDEX|TABLE [CONCURRENTLY] name`, and of all in a schema or database.
-fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     if cursor.take(&Token::LParen) {
         cursor.parenthesized()?;
     }
@@ -614,7 +614,7 @@ fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
 }
 
 /// `t [(columns)], ...`, possibly empty.
-fn table_list(cursor: &mut Cursor<'_>) -> Result<Vec<Vec<String>>, PgError> {
+fn table_list(cursor: &mut Cursor<'_>) -> Result<Vec<Vec<String>>, ParseError> {
     let mut tables = Vec::new();
     while !cursor.at_end() {
         tables.push(cursor.qualified_name()?);
@@ -628,12 +628,12 @@ fn table_list(cursor: &mut Cursor<'_>) -> Result<Vec<Vec<String>>, PgError> {
     Ok(tables)
 }
 
-fn checkpoint(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn checkpoint(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.expect_end()?;
     Ok(Ast::Checkpoint)
 }
 
-fn prepare(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn prepare(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     if cursor.is_word("transaction") {
         return Err(two_phase());
     }
@@ -651,7 +651,7 @@ fn prepare(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     Ok(Ast::Prepare { name, types, statement })
 }
 
-fn execute(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn execute(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let name = cursor.identifier()?;
     let mut arguments = Vec::new();
     if cursor.take(&Token::LParen) {
@@ -690,14 +690,14 @@ fn text_of(sql: &str, tokens: &[TokenWithSpan]) -> String {
     sql.get(start..end).unwrap_or_default().to_owned()
 }
 
-fn deallocate(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn deallocate(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.take_word("prepare");
     let name = if cursor.take_word("all") { None } else { Some(cursor.identifier()?) };
     cursor.expect_end()?;
     Ok(Ast::Deallocate { name })
 }
 
-fn unlisten(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+fn unlisten(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     if !cursor.take(&Token::Mul) {
         cursor.identifier()?;
     }

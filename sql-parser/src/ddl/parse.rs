@@ -1,13 +1,13 @@
 //! First words to commands: CREATE, DROP, TRUNCATE. Which statements are ours is decided here.
 
-use cortex_functions::collation::Collation;
+use cortex_shard_api::collation::Collation;
 use sqlparser::{parser::Parser, tokenizer::Token};
 
 use super::{
     CreateSchema, CreateView, DdlCommand, Drop, ObjectKind, QualifiedName,
     cursor::{Cursor, Parsed},
 };
-use crate::{PlanError, PlanErrorKind, bind::collation, catalog::edit::TEMPORARY_SCHEMA};
+use crate::{ParseError, ParseErrorKind, collation, ddl::TEMPORARY_SCHEMA};
 
 /// Whether a statement that begins with this word (any case) is read by `parse_ddl`.
 pub fn is_ddl(first: &str) -> bool {
@@ -18,7 +18,7 @@ pub fn is_ddl(first: &str) -> bool {
 
 /// Reads one statement from the parser's position to its end (a semicolon or the end of input, which is left). `sql` is
 /// the text that the tokens' locations refer to.
-pub fn parse_ddl(parser: &mut Parser<'_>, sql: &str) -> Result<DdlCommand, PlanError> {
+pub fn parse_ddl(parser: &mut Parser<'_>, sql: &str) -> Result<DdlCommand, ParseError> {
     let mut cursor = Cursor::new(parser, sql);
     let command = cursor.command()?;
     cursor.expect_end()?;
@@ -144,7 +144,7 @@ impl Cursor<'_, '_> {
     }
 
     /// 0A000 for a statement that Postgres has and we have not; 42601 for what Postgres has not either.
-    pub fn no_such_command(&self, verb: &str) -> PlanError {
+    pub fn no_such_command(&self, verb: &str) -> ParseError {
         const KNOWN: &[&str] = &[
             "access",
             "aggregate",
@@ -193,13 +193,13 @@ impl Cursor<'_, '_> {
         {
             what = format!("{what} {}", second.to_uppercase());
         }
-        PlanError::unsupported(format!("{verb} {what} is not supported"), instead_of(&word))
+        ParseError::unsupported(format!("{verb} {what} is not supported"), instead_of(&word))
             .at(self.position())
     }
 
     fn create_view(&mut self, or_replace: bool) -> Parsed<DdlCommand> {
         if self.at("recursive") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "CREATE RECURSIVE VIEW is not supported",
                 "Write CREATE VIEW ... AS WITH RECURSIVE ...",
             ));
@@ -209,7 +209,7 @@ impl Cursor<'_, '_> {
         let columns =
             if self.at_token(&Token::LParen) { self.names_in_parentheses()? } else { Vec::new() };
         if self.at("with") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "options of views are not supported",
                 "Leave WITH (...) out.",
             )
@@ -218,7 +218,7 @@ impl Cursor<'_, '_> {
         self.expect("as")?;
         let (query, sql) = self.query()?;
         if self.at("with") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "WITH CHECK OPTION is not supported",
                 "Views cannot be written to; write to the table.",
             )
@@ -232,8 +232,8 @@ impl Cursor<'_, '_> {
         let name = self.qualified_name()?;
         let with_data = self.with_data();
         if concurrently && !with_data {
-            return Err(PlanError::new(
-                PlanErrorKind::Unsupported,
+            return Err(ParseError::new(
+                ParseErrorKind::Unsupported,
                 "CONCURRENTLY and WITH NO DATA options cannot be used together",
             ));
         }
@@ -262,8 +262,8 @@ impl Cursor<'_, '_> {
                     return Err(unknown_parameter(&option));
                 }
                 home = Some(value.parse().map_err(|_| {
-                    PlanError::new(
-                        PlanErrorKind::InvalidParameterValue,
+                    ParseError::new(
+                        ParseErrorKind::InvalidParameterValue,
                         format!("invalid value for parameter \"home\": \"{value}\""),
                     )
                     .with_hint("Give the number of a data shard; shards count from 1.")
@@ -271,7 +271,7 @@ impl Cursor<'_, '_> {
             }
         }
         if !self.at_end() {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "CREATE SCHEMA with further statements is not supported",
                 "Create the objects with statements of their own.",
             )
@@ -403,8 +403,8 @@ pub fn make_temporary(name: &mut QualifiedName) -> Parsed<()> {
     match name.schema.as_deref() {
         None | Some(TEMPORARY_SCHEMA) => name.schema = Some(TEMPORARY_SCHEMA.to_owned()),
         Some(_) => {
-            return Err(PlanError::new(
-                PlanErrorKind::InvalidTableDefinition,
+            return Err(ParseError::new(
+                ParseErrorKind::InvalidTableDefinition,
                 "cannot create temporary relation in non-temporary schema",
             )
             .at(name.position));
@@ -413,14 +413,14 @@ pub fn make_temporary(name: &mut QualifiedName) -> Parsed<()> {
     Ok(())
 }
 
-pub fn no_tablespaces() -> PlanError {
-    PlanError::unsupported("tablespaces are not supported", "Leave TABLESPACE out.")
+pub fn no_tablespaces() -> ParseError {
+    ParseError::unsupported("tablespaces are not supported", "Leave TABLESPACE out.")
 }
 
 /// 22023 for a storage parameter nobody knows.
-pub fn unknown_parameter(name: &str) -> PlanError {
-    PlanError::new(
-        PlanErrorKind::InvalidParameterValue,
+pub fn unknown_parameter(name: &str) -> ParseError {
+    ParseError::new(
+        ParseErrorKind::InvalidParameterValue,
         format!("unrecognized parameter \"{name}\""),
     )
 }

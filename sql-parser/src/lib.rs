@@ -1,7 +1,28 @@
-//! Query text → statements with source positions.
+//! Turns SQL strings into syntax trees with source positions, and syntax trees into SQL strings.
 //!
-//! `parse` is where every text comes in. Not here: what names and types mean
-//! (`cortex_planner::bind`).
+//! No other crate does either. All entry points share one grammar, so SQL that is valid in a query
+//! is valid in a view, a check or a default. `cortex_planner::bind` resolves names and types.
+
+/// Errors of the parser.
+mod error;
+
+/// Operator precedence and the expressions that sqlparser reads differently from PostgreSQL.
+pub mod dialect;
+
+/// Syntax that sqlparser has no node for.
+pub mod marks;
+
+/// The OVERRIDING clause of INSERT.
+pub mod overriding;
+
+/// Collation names.
+pub mod collation;
+
+/// Schema changes.
+pub mod ddl;
+
+/// Syntax trees as SQL strings.
+mod print;
 
 /// What a text becomes.
 mod ast;
@@ -42,25 +63,40 @@ mod utility;
 use std::sync::Arc;
 
 use ::cortexql::{Language, Piece, Preference, begins_as_sql};
+pub use cortex_shard_api::quoting::{in_quotes, quote_identifier, quote_literal};
+use sqlparser::ast::Ident;
 
 pub use self::{
     ast::{Ast, Parsed, ParsedText},
     constants::{Constant, Template, template},
     copy::{CopyDirection, CopyFormat, CopyOptions, CopySource, CopyStatement},
+    dialect::CortexDialect,
+    error::{ParseError, ParseErrorKind},
     lock::LockTable,
-    sql::{parse_sql_text, parse_type},
+    print::{print_expr, print_ident, print_query, print_select_item, print_statement, print_type},
+    sql::{
+        ddl_from_tokens, parse_expr, parse_fragment, parse_query, parse_statements,
+        parse_stored_expr, parse_stored_query, parse_type, statement_from_tokens, tokenize,
+    },
     sql_cursor::{ALL_ROWS, CursorOptions, FetchDirection},
     utility::{
         DiscardTarget, ExplainFormat, ExplainOptions, IsolationLevel, SetScope, SetValue,
         TransactionModes, TransactionStatement,
     },
 };
-use crate::error::PgError;
+
+/// Returns the name that an identifier stands for: in lower case unless it is quoted.
+pub fn fold_ident(ident: &Ident) -> String {
+    match ident.quote_style {
+        Some(_) => ident.value.clone(),
+        None => ident.value.to_lowercase(),
+    }
+}
 
 /// Parses every statement of a query text, in either language; empty for blanks and comments alone.
-pub fn parse(text: &str, preference: Preference) -> Result<Vec<Parsed>, PgError> {
+pub fn parse(text: &str, preference: Preference) -> Result<Vec<Parsed>, ParseError> {
     let Some(pieces) = language::pieces(text, preference)? else {
-        return parse_sql_text(text);
+        return parse_statements(text);
     };
     let mut characters = Characters { text, bytes: 0, characters: 0 };
     let parsed = pieces.iter().map(|piece| {
@@ -78,7 +114,7 @@ pub fn parse(text: &str, preference: Preference) -> Result<Vec<Parsed>, PgError>
 }
 
 /// One statement, with places that count from its own start.
-fn statement(piece: &Piece, characters: &mut Characters<'_>) -> Result<Parsed, PgError> {
+fn statement(piece: &Piece, characters: &mut Characters<'_>) -> Result<Parsed, ParseError> {
     let sql: Arc<str> = piece.span.of(characters.text).into();
     let offset = characters.before(piece.span.start);
     let ast = match piece.language {

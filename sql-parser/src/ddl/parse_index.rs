@@ -1,7 +1,6 @@
 //! CREATE INDEX: what each access method takes, refused by name where we have not got it.
 
-use cortex_functions::collation::Collation;
-use cortex_shard_api::SqlType;
+use cortex_shard_api::{SqlType, collation::Collation, vector_classes::VectorMethod};
 use sqlparser::{
     ast::{Expr, Ident},
     tokenizer::Token,
@@ -13,11 +12,7 @@ use super::{
     cursor::{Cursor, Parsed},
     parse::{no_tablespaces, unknown_parameter},
 };
-use crate::{
-    PlanError, PlanErrorKind,
-    bind::collation,
-    catalog::{deparse::quote, vector_classes::VectorMethod},
-};
+use crate::{ParseError, ParseErrorKind, collation, print_expr, quote_identifier as quote};
 
 impl Cursor<'_, '_> {
     pub fn create_index(&mut self) -> Parsed<DdlCommand> {
@@ -76,7 +71,7 @@ impl Cursor<'_, '_> {
             || matches!(self.peek_nth(1), Token::LParen | Token::Period)
         {
             let message = "expressions are not supported in included columns";
-            return Err(PlanError::new(PlanErrorKind::Unsupported, message).at(position));
+            return Err(ParseError::new(ParseErrorKind::Unsupported, message).at(position));
         }
         let name = self.name()?;
         let position = self.position();
@@ -88,7 +83,7 @@ impl Cursor<'_, '_> {
             Some(_) => "an operator class",
         };
         let message = format!("including column does not support {what}");
-        Err(PlanError::new(PlanErrorKind::InvalidObjectDefinition, message).at(position))
+        Err(ParseError::new(ParseErrorKind::InvalidObjectDefinition, message).at(position))
     }
 
     fn index_column(&mut self) -> Parsed<IndexColumnDefinition> {
@@ -100,7 +95,7 @@ impl Cursor<'_, '_> {
             if pattern_types(&class.name).is_some() {
                 pattern_class = Some(class.name);
             } else if !is_default_operator_class(&class.name) {
-                return Err(PlanError::unsupported(
+                return Err(ParseError::unsupported(
                     format!("operator class \"{}\" is not supported", class.name),
                     "Strings are always compared in C order, so text_pattern_ops is not needed.",
                 )
@@ -119,7 +114,7 @@ impl Cursor<'_, '_> {
     fn index_tail(&mut self) -> Parsed<()> {
         let position = self.position();
         if self.eat("nulls not distinct") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "NULLS NOT DISTINCT is not supported",
                 "Declare the columns NOT NULL.",
             )
@@ -197,7 +192,7 @@ fn without_collation(key: SourceExpr) -> Parsed<(SourceExpr, Option<Collation>)>
     match key.expr {
         Expr::Collate { expr, collation } => {
             let collation = collation::named(&collation)?;
-            Ok((SourceExpr { sql: expr.to_string(), expr: *expr }, Some(collation)))
+            Ok((SourceExpr { sql: print_expr(&expr), expr: *expr }, Some(collation)))
         }
         expr => Ok((SourceExpr { expr, ..key }, None)),
     }
@@ -208,15 +203,15 @@ fn is_order(word: &str) -> bool {
 }
 
 /// What pgvector's access methods have not got either.
-fn lacks(method: VectorMethod, what: &str) -> PlanError {
-    PlanError::new(
-        PlanErrorKind::Unsupported,
+fn lacks(method: VectorMethod, what: &str) -> ParseError {
+    ParseError::new(
+        ParseErrorKind::Unsupported,
         format!("access method \"{}\" does not support {what}", method.name()),
     )
 }
 
 /// What an operator class for patterns takes. Here texts compare byte by byte in every class.
-pub(super) fn pattern_types(class: &str) -> Option<&'static [SqlType]> {
+pub fn pattern_types(class: &str) -> Option<&'static [SqlType]> {
     match class {
         "text_pattern_ops" | "varchar_pattern_ops" => Some(&[SqlType::Text, SqlType::Varchar]),
         "bpchar_pattern_ops" => Some(&[SqlType::Bpchar]),
@@ -262,14 +257,14 @@ fn is_default_operator_class(name: &str) -> bool {
     CLASSES.contains(&name)
 }
 
-fn index_method(method: &str) -> PlanError {
+fn index_method(method: &str) -> ParseError {
     const METHODS: &[&str] = &["hash", "gin", "gist", "spgist", "brin"];
     if !METHODS.contains(&method) {
-        return PlanError::new(
-            PlanErrorKind::UndefinedObject,
+        return ParseError::new(
+            ParseErrorKind::UndefinedObject,
             format!("access method \"{method}\" does not exist"),
         );
     }
     let message = format!("index access method \"{method}\" is not supported");
-    PlanError::unsupported(message, "Use btree, the default.")
+    ParseError::unsupported(message, "Use btree, the default.")
 }

@@ -3,7 +3,7 @@
 use sqlparser::tokenizer::Token;
 
 use super::{ast::Ast, cursor::Cursor, sql::tokenize, utility::parse_rest};
-use crate::error::{PgError, SqlState};
+use crate::error::{ParseError, ParseErrorKind};
 
 /// What DECLARE says besides the query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl FetchDirection {
 
 /// `DECLARE name [BINARY] [INSENSITIVE|ASENSITIVE] [[NO] SCROLL] CURSOR [WITH|WITHOUT HOLD] FOR
 /// query`
-pub(super) fn declare(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+pub(super) fn declare(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     const OPTIONS: [&[&str]; 5] =
         [&["no", "scroll"], &["scroll"], &["binary"], &["insensitive"], &["asensitive"]];
     let name = cursor.identifier()?;
@@ -59,7 +59,7 @@ pub(super) fn declare(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     let query = Box::new(parse_rest(cursor)?);
     let both = |options: &str| {
         let message = format!("cannot specify both {options}");
-        Err(PgError::new(SqlState::INVALID_CURSOR_DEFINITION, message))
+        Err(ParseError::new(ParseErrorKind::InvalidCursorDefinition, message))
     };
     if scroll && no_scroll {
         return both("SCROLL and NO SCROLL");
@@ -73,7 +73,7 @@ pub(super) fn declare(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
 }
 
 /// `FETCH [direction] [FROM|IN] name`, and MOVE.
-pub(super) fn fetch(cursor: &mut Cursor<'_>, discard: bool) -> Result<Ast, PgError> {
+pub(super) fn fetch(cursor: &mut Cursor<'_>, discard: bool) -> Result<Ast, ParseError> {
     let direction = direction(cursor)?;
     let _ = cursor.take_word("from") || cursor.take_word("in");
     let name = cursor.identifier()?;
@@ -81,7 +81,7 @@ pub(super) fn fetch(cursor: &mut Cursor<'_>, discard: bool) -> Result<Ast, PgErr
     Ok(Ast::Fetch { cursor: name, direction, discard })
 }
 
-fn direction(cursor: &mut Cursor<'_>) -> Result<FetchDirection, PgError> {
+fn direction(cursor: &mut Cursor<'_>) -> Result<FetchDirection, ParseError> {
     // A word that stands alone is the cursor's name.
     let is_alone = cursor.peek_at(1).is_none() && !cursor.is_word("all");
     if is_alone && matches!(cursor.peek(), Some(Token::Word(_))) {
@@ -112,7 +112,7 @@ fn direction(cursor: &mut Cursor<'_>) -> Result<FetchDirection, PgError> {
 }
 
 /// ALL, a number, or nothing, which is one row.
-fn count(cursor: &mut Cursor<'_>) -> Result<i64, PgError> {
+fn count(cursor: &mut Cursor<'_>) -> Result<i64, ParseError> {
     if cursor.take_word("all") {
         return Ok(ALL_ROWS as i64);
     }
@@ -120,7 +120,7 @@ fn count(cursor: &mut Cursor<'_>) -> Result<i64, PgError> {
 }
 
 /// An integer of 32 bits, if there is a number.
-fn number(cursor: &mut Cursor<'_>) -> Result<Option<i64>, PgError> {
+fn number(cursor: &mut Cursor<'_>) -> Result<Option<i64>, ParseError> {
     let too_long = cursor.unexpected();
     match cursor.integer() {
         Some(number) if i32::try_from(number).is_err() => Err(too_long),
@@ -129,19 +129,19 @@ fn number(cursor: &mut Cursor<'_>) -> Result<Option<i64>, PgError> {
 }
 
 /// `CLOSE name`, or ALL.
-pub(super) fn close(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+pub(super) fn close(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let name = if cursor.take_word("all") { None } else { Some(cursor.identifier()?) };
     cursor.expect_end()?;
     Ok(Ast::CloseCursor { name })
 }
 
 /// Says why a statement does not parse if it is because of WHERE CURRENT OF.
-pub(super) fn about_current_of(sql: &str, error: PgError) -> PgError {
+pub(super) fn about_current_of(sql: &str, error: ParseError) -> ParseError {
     let tokens = tokenize(sql).unwrap_or_default();
     let mut cursor = Cursor::new(sql, &tokens);
     while !cursor.at_end() {
         if cursor.take_words(&["where", "current", "of"]) {
-            return PgError::unsupported(
+            return ParseError::unsupported(
                 "WHERE CURRENT OF is not supported",
                 "Name the row that the cursor is on by its primary key.",
             );

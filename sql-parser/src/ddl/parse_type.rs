@@ -7,7 +7,7 @@ use super::{
     QualifiedName, SourceExpr, TypeChange,
     cursor::{Cursor, Parsed},
 };
-use crate::PlanError;
+use crate::ParseError;
 
 impl Cursor<'_, '_> {
     /// Behind CREATE TYPE.
@@ -15,7 +15,7 @@ impl Cursor<'_, '_> {
         let name = self.qualified_name()?;
         let position = self.position();
         if !self.eat("as enum") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "only enum types can be created",
                 "Use CREATE TYPE ... AS ENUM (...), CREATE DOMAIN, or columns in the place of a composite type.",
             )

@@ -6,7 +6,7 @@ use super::{
     DatabaseCommand, DdlCommand, DefaultsOf,
     cursor::{Cursor, Parsed},
 };
-use crate::{PlanError, PlanErrorKind};
+use crate::{ParseError, ParseErrorKind};
 
 /// Databases that every PostgreSQL has for copies: both are empty.
 const TEMPLATES: [&str; 3] = ["template0", "template1", "default"];
@@ -46,8 +46,8 @@ impl Cursor<'_, '_> {
                 | "tablespace" | "allow_connections" | "connection" | "is_template"
                 | "locale_provider" | "icu_locale" | "collation_version" | "oid" => None,
                 _ => {
-                    return Err(PlanError::new(
-                        PlanErrorKind::Syntax,
+                    return Err(ParseError::new(
+                        ParseErrorKind::Syntax,
                         format!("option \"{option}\" not recognized"),
                     )
                     .at(position));
@@ -55,7 +55,7 @@ impl Cursor<'_, '_> {
             };
             if let Some(hint) = refused {
                 let message = format!("{} {value} is not supported", option.to_uppercase());
-                return Err(PlanError::unsupported(message, hint).at(position));
+                return Err(ParseError::unsupported(message, hint).at(position));
             }
         }
         Ok(DdlCommand::Database(DatabaseCommand::Create { name, owner }))

@@ -1,6 +1,6 @@
 //! COPY with both of Postgres's option syntaxes.
 
-use cortex_functions::encoding::Encoding;
+use cortex_shard_api::encoding::Encoding;
 use cortexql::Span;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -10,7 +10,7 @@ use super::{
     sql::{byte_offset, parse_tokens},
     utility::boolean_option,
 };
-use crate::error::{PgError, SqlState};
+use crate::error::{ParseError, ParseErrorKind};
 
 #[derive(Clone, Debug)]
 pub struct CopyStatement {
@@ -61,7 +61,10 @@ pub struct CopyOptions {
 }
 
 /// The statement if it is a COPY.
-pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<CopyStatement>, PgError> {
+pub(super) fn parse(
+    sql: &str,
+    tokens: &[TokenWithSpan],
+) -> Result<Option<CopyStatement>, ParseError> {
     let mut cursor = Cursor::new(sql, tokens);
     if !cursor.take_word("copy") {
         return Ok(None);
@@ -78,8 +81,8 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<CopySt
         match query {
             query @ (Ast::Sql(_) | Ast::CortexQl(_)) => CopySource::Query(Box::new(query)),
             _ => {
-                return Err(PgError::new(
-                    SqlState::FEATURE_NOT_SUPPORTED,
+                return Err(ParseError::new(
+                    ParseErrorKind::Unsupported,
                     "COPY takes a query in its parentheses",
                 )
                 .with_hint("SELECT, VALUES, or INSERT, UPDATE, DELETE with RETURNING."));
@@ -110,8 +113,8 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<CopySt
         legacy_options(&mut cursor, &mut options, &mut given)?;
     }
     if cursor.is_word("where") {
-        return Err(PgError::new(
-            SqlState::FEATURE_NOT_SUPPORTED,
+        return Err(ParseError::new(
+            ParseErrorKind::Unsupported,
             "COPY FROM ... WHERE is not supported",
         )
         .with_hint("Copy into a staging table and INSERT ... SELECT ... WHERE from it."));
@@ -120,7 +123,7 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<CopySt
     if let CopySource::Query(_) = source
         && direction == CopyDirection::FromStdin
     {
-        return Err(PgError::new(SqlState::SYNTAX_ERROR, "a query can only be copied TO"));
+        return Err(ParseError::new(ParseErrorKind::Syntax, "a query can only be copied TO"));
     }
     Ok(Some(CopyStatement { source, direction, options }))
 }
@@ -131,17 +134,17 @@ struct Given(Vec<String>);
 
 impl Given {
     /// 42601 for an option that was given before.
-    fn once(&mut self, name: &str) -> Result<(), PgError> {
+    fn once(&mut self, name: &str) -> Result<(), ParseError> {
         if self.0.iter().any(|given| given == name) {
             let message = "conflicting or redundant options";
-            return Err(PgError::new(SqlState::SYNTAX_ERROR, message));
+            return Err(ParseError::new(ParseErrorKind::Syntax, message));
         }
         self.0.push(name.to_owned());
         Ok(())
     }
 }
 
-fn direction(cursor: &mut Cursor<'_>) -> Result<CopyDirection, PgError> {
+fn direction(cursor: &mut Cursor<'_>) -> Result<CopyDirection, ParseError> {
     let direction = if cursor.take_word("from") {
         CopyDirection::FromStdin
     } else if cursor.take_word("to") {
@@ -153,8 +156,8 @@ fn direction(cursor: &mut Cursor<'_>) -> Result<CopyDirection, PgError> {
         return Ok(direction);
     }
     if cursor.is_word("program") || cursor.string().is_some() {
-        return Err(PgError::new(
-            SqlState::INSUFFICIENT_PRIVILEGE,
+        return Err(ParseError::new(
+            ParseErrorKind::InsufficientPrivilege,
             "COPY from or to files and programs of the server is not allowed",
         )
         .with_hint(
@@ -165,7 +168,7 @@ fn direction(cursor: &mut Cursor<'_>) -> Result<CopyDirection, PgError> {
 }
 
 /// The rest of `(a, b)`.
-fn names(cursor: &mut Cursor<'_>) -> Result<Vec<String>, PgError> {
+fn names(cursor: &mut Cursor<'_>) -> Result<Vec<String>, ParseError> {
     let mut names = Vec::new();
     loop {
         names.push(cursor.identifier()?);
@@ -177,7 +180,7 @@ fn names(cursor: &mut Cursor<'_>) -> Result<Vec<String>, PgError> {
 }
 
 /// `*` or `(a, b)`.
-fn column_set(cursor: &mut Cursor<'_>) -> Result<Option<Vec<String>>, PgError> {
+fn column_set(cursor: &mut Cursor<'_>) -> Result<Option<Vec<String>>, ParseError> {
     if cursor.take(&Token::Mul) {
         return Ok(Some(Vec::new()));
     }
@@ -185,14 +188,14 @@ fn column_set(cursor: &mut Cursor<'_>) -> Result<Option<Vec<String>>, PgError> {
     names(cursor).map(Some)
 }
 
-fn word_or_string(cursor: &mut Cursor<'_>) -> Result<String, PgError> {
+fn word_or_string(cursor: &mut Cursor<'_>) -> Result<String, ParseError> {
     match cursor.string() {
         Some(text) => Ok(text),
         None => cursor.identifier(),
     }
 }
 
-fn required_string(cursor: &mut Cursor<'_>) -> Result<Option<String>, PgError> {
+fn required_string(cursor: &mut Cursor<'_>) -> Result<Option<String>, ParseError> {
     cursor.string().map(Some).ok_or_else(|| cursor.unexpected())
 }
 
@@ -200,7 +203,7 @@ fn option(
     cursor: &mut Cursor<'_>,
     options: &mut CopyOptions,
     given: &mut Given,
-) -> Result<(), PgError> {
+) -> Result<(), ParseError> {
     let name = cursor.identifier()?;
     given.once(&name)?;
     match name.as_str() {
@@ -223,8 +226,8 @@ fn option(
         "force_null" => options.force_null = column_set(cursor)?,
         "encoding" => options.encoding = Some(encoding(&word_or_string(cursor)?)?),
         other => {
-            return Err(PgError::new(
-                SqlState::SYNTAX_ERROR,
+            return Err(ParseError::new(
+                ParseErrorKind::Syntax,
                 format!("option \"{other}\" not recognized"),
             ));
         }
@@ -232,30 +235,30 @@ fn option(
     Ok(())
 }
 
-fn format(name: &str) -> Result<CopyFormat, PgError> {
+fn format(name: &str) -> Result<CopyFormat, ParseError> {
     match name {
         "text" => Ok(CopyFormat::Text),
         "csv" => Ok(CopyFormat::Csv),
         "binary" => Ok(CopyFormat::Binary),
-        other => Err(PgError::new(
-            SqlState::INVALID_PARAMETER_VALUE,
+        other => Err(ParseError::new(
+            ParseErrorKind::InvalidParameterValue,
             format!("COPY format \"{other}\" not recognized"),
         )),
     }
 }
 
-fn encoding(name: &str) -> Result<Encoding, PgError> {
+fn encoding(name: &str) -> Result<Encoding, ParseError> {
     match Encoding::by_name(name) {
         Some(encoding) if encoding.is_supported() => Ok(encoding),
-        Some(encoding) => Err(PgError::new(
-            SqlState::UNDEFINED_FUNCTION,
+        Some(encoding) => Err(ParseError::new(
+            ParseErrorKind::UndefinedFunction,
             format!(
                 "default conversion function for encoding \"{}\" to \"UTF8\" does not exist",
                 encoding.name()
             ),
         )),
-        None => Err(PgError::new(
-            SqlState::INVALID_PARAMETER_VALUE,
+        None => Err(ParseError::new(
+            ParseErrorKind::InvalidParameterValue,
             "argument to option \"encoding\" must be a valid encoding name",
         )),
     }
@@ -266,7 +269,7 @@ fn legacy_options(
     cursor: &mut Cursor<'_>,
     options: &mut CopyOptions,
     given: &mut Given,
-) -> Result<(), PgError> {
+) -> Result<(), ParseError> {
     while !cursor.at_end() && !cursor.is_word("where") {
         if cursor.take_word("binary") {
             given.once("format")?;
@@ -314,7 +317,7 @@ fn legacy_options(
     Ok(())
 }
 
-fn legacy_columns(cursor: &mut Cursor<'_>) -> Result<Option<Vec<String>>, PgError> {
+fn legacy_columns(cursor: &mut Cursor<'_>) -> Result<Option<Vec<String>>, ParseError> {
     if cursor.take(&Token::Mul) {
         return Ok(Some(Vec::new()));
     }

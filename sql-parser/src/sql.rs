@@ -7,15 +7,9 @@
 
 use std::sync::Arc;
 
-use cortex_planner::{
-    CortexDialect,
-    bind::{
-        ddl::{is_ddl, parse_ddl},
-        write::conflict_target::IndexTarget,
-    },
-};
+use cortex_shard_api::ValueErrorKind;
 use sqlparser::{
-    ast::Statement,
+    ast::{DataType, Expr, Query, Statement},
     parser::{Parser, ParserError},
     tokenizer::{Location, Token, TokenWithSpan, Tokenizer},
 };
@@ -24,7 +18,11 @@ use super::{
     ast::{Ast, Parsed},
     copy, lexing, shim, sql_cursor, utility,
 };
-use crate::error::{PgError, SqlState};
+use crate::{
+    CortexDialect, ParseError, ParseErrorKind,
+    ddl::{DdlCommand, cursor::Cursor, is_ddl, parse_ddl},
+    marks::IndexTarget,
+};
 
 /// Parentheses and brackets inside each other. Postgres stops at its stack depth, at some
 /// thousands.
@@ -41,15 +39,15 @@ const RECURSION_MAX: usize = 1_000;
 const STATEMENTS_MAX: usize = 10_000;
 
 /// Parses every statement of a text that is SQL; empty for blanks and comments alone.
-pub fn parse_sql_text(sql: &str) -> Result<Vec<Parsed>, PgError> {
+pub fn parse_statements(sql: &str) -> Result<Vec<Parsed>, ParseError> {
     let tokens = tokenize(sql)?;
     let pieces: Vec<&[TokenWithSpan]> = tokens
         .split(|token| token.token == Token::SemiColon)
         .filter(|piece| piece.iter().any(|token| is_significant(&token.token)))
         .collect();
     if pieces.len() > STATEMENTS_MAX {
-        return Err(PgError::new(
-            SqlState::PROGRAM_LIMIT_EXCEEDED,
+        return Err(ParseError::new(
+            ParseErrorKind::Value(ValueErrorKind::LimitExceeded),
             format!("a query text may hold at most {STATEMENTS_MAX} statements"),
         ));
     }
@@ -63,7 +61,7 @@ pub fn parse_sql_text(sql: &str) -> Result<Vec<Parsed>, PgError> {
 
 /// One of several statements: its text is cut out and read again, so that positions count from its
 /// own start.
-fn parse_piece(sql: &str, piece: &[TokenWithSpan]) -> Result<Parsed, PgError> {
+fn parse_piece(sql: &str, piece: &[TokenWithSpan]) -> Result<Parsed, ParseError> {
     let first = piece.iter().find(|token| is_significant(&token.token));
     let start = first.map_or(0, |token| byte_offset(sql, token.span.start));
     let end = piece.last().map_or(sql.len(), |token| byte_offset(sql, token.span.end));
@@ -74,7 +72,7 @@ fn parse_piece(sql: &str, piece: &[TokenWithSpan]) -> Result<Parsed, PgError> {
 }
 
 /// The one statement of a text that is SQL.
-pub(super) fn parse_text(sql: &str) -> Result<Ast, PgError> {
+pub(super) fn parse_text(sql: &str) -> Result<Ast, ParseError> {
     parse_tokens(sql, tokenize(sql)?)
 }
 
@@ -82,13 +80,14 @@ fn is_significant(token: &Token) -> bool {
     !matches!(token, Token::Whitespace(_) | Token::EOF)
 }
 
-pub(super) fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, PgError> {
+/// Splits an SQL string into tokens, whitespace included.
+pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
     Tokenizer::new(&CortexDialect, sql)
         .with_unescape(true)
         .tokenize_with_location()
         .map(|tokens| lexing::join_strings(lexing::split_signs(tokens)))
         .map_err(|error| {
-            PgError::new(SqlState::SYNTAX_ERROR, lexer_message(&error.message))
+            ParseError::new(ParseErrorKind::Syntax, lexer_message(&error.message))
                 .at(char_position(sql, error.location))
         })
 }
@@ -109,7 +108,7 @@ fn lexer_message(message: &str) -> String {
 }
 
 /// Parses the tokens of exactly one statement.
-pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast, PgError> {
+pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast, ParseError> {
     check_bounds(sql, &tokens)?;
     if let Some(ast) = utility::parse(sql, &tokens)? {
         return Ok(ast);
@@ -122,23 +121,19 @@ pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast,
         _ => None,
     });
     if first.is_some_and(is_ddl) {
-        return parse_schema_change(sql, tokens);
+        return Ok(Ast::Ddl(Box::new(ddl_from_tokens(sql, tokens)?)));
     }
     let mut tokens = shim::mark_parts(shim::rewrite(tokens));
-    shim::move_exclusions(&mut tokens);
-    shim::fetch_as_limit(&mut tokens);
-    shim::lock_clauses(&mut tokens);
-    shim::locks_last(&mut tokens);
     if let Some(tokens) = shim::select_into(&tokens) {
-        return parse_schema_change(sql, tokens);
+        return Ok(Ast::Ddl(Box::new(ddl_from_tokens(sql, tokens)?)));
     }
     let overriding = shim::take_overriding(&mut tokens);
     let target = shim::take_conflict_target(&mut tokens);
     if let Some(token) = lexing::quoted_alias(&tokens) {
         return Err(near(sql, token));
     }
-    let mut statement =
-        parse_sql(sql, tokens).map_err(|error| sql_cursor::about_current_of(sql, error))?;
+    let mut statement = parse_all(sql, tokens, |parser| parser.parse_statement())
+        .map_err(|error| sql_cursor::about_current_of(sql, error))?;
     if let Some(overriding) = overriding
         && !overriding.attach(&mut statement)
     {
@@ -154,59 +149,91 @@ pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast,
     Ok(Ast::Sql(Box::new(statement)))
 }
 
-fn parse_schema_change(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast, PgError> {
-    let dialect = CortexDialect;
-    let mut parser = Parser::new(&dialect)
+#[expect(clippy::disallowed_methods, reason = "the only place that creates a parser")]
+fn parser(tokens: Vec<TokenWithSpan>) -> Parser<'static> {
+    Parser::new(&CortexDialect)
         .with_recursion_limit(RECURSION_MAX)
-        .with_tokens_with_locations(tokens);
-    Ok(Ast::Ddl(Box::new(parse_ddl(&mut parser, sql)?)))
+        .with_tokens_with_locations(tokens)
 }
 
-/// sqlparser over tokens, to the end of the statement.
-fn parse_sql(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Statement, PgError> {
-    let dialect = CortexDialect;
-    let mut parser = Parser::new(&dialect)
-        .with_recursion_limit(RECURSION_MAX)
-        .with_tokens_with_locations(tokens);
-    let statement = parser.parse_statement().map_err(|error| syntax_error(sql, &error))?;
-    let rest = parser.peek_token_ref();
-    if rest.token != Token::EOF {
-        return Err(near(sql, rest));
-    }
-    Ok(statement)
-}
-
-/// Parses one scalar expression, e.g. an argument of EXECUTE.
-pub(super) fn parse_expression(
+/// Applies a grammar rule that must consume all tokens.
+fn parse_all<T>(
     sql: &str,
     tokens: Vec<TokenWithSpan>,
-) -> Result<sqlparser::ast::Expr, PgError> {
-    let dialect = CortexDialect;
-    let mut parser = Parser::new(&dialect)
-        .with_recursion_limit(RECURSION_MAX)
-        .with_tokens_with_locations(tokens);
-    let expression = parser.parse_expr().map_err(|error| syntax_error(sql, &error))?;
+    rule: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>,
+) -> Result<T, ParseError> {
+    let mut parser = parser(tokens);
+    let tree = rule(&mut parser).map_err(|error| syntax_error(sql, &error))?;
     let rest = parser.peek_token_ref();
     if rest.token != Token::EOF {
         return Err(near(sql, rest));
     }
-    Ok(expression)
+    Ok(tree)
 }
 
-/// Parses a type's name, e.g. of PREPARE's parameters.
-pub fn parse_type(text: &str) -> Result<sqlparser::ast::DataType, PgError> {
-    let dialect = CortexDialect;
-    let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokenize(text)?);
-    let ty = parser.parse_data_type().map_err(|error| syntax_error(text, &error))?;
-    let rest = parser.peek_token_ref();
-    if rest.token != Token::EOF {
-        return Err(near(text, rest));
-    }
-    Ok(ty)
+/// Parses a schema change from tokens whose spans refer to `sql`.
+pub fn ddl_from_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<DdlCommand, ParseError> {
+    parse_ddl(&mut parser(shim::rewrite(tokens)), sql)
+}
+
+/// Parses a query or a write from generated tokens whose spans refer to `sql`.
+pub fn statement_from_tokens(
+    sql: &str,
+    tokens: Vec<TokenWithSpan>,
+) -> Result<Statement, ParseError> {
+    parse_all(sql, shim::rewrite(tokens), |parser| parser.parse_statement())
+}
+
+/// Parses one scalar expression from tokens, such as an argument of EXECUTE.
+pub(super) fn parse_expression(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Expr, ParseError> {
+    parse_all(sql, shim::rewrite(tokens), |parser| parser.parse_expr())
+}
+
+/// Parses an SQL string that holds one expression.
+pub fn parse_expr(sql: &str) -> Result<Expr, ParseError> {
+    let tokens = tokenize(sql)?;
+    check_bounds(sql, &tokens)?;
+    parse_expression(sql, tokens)
+}
+
+/// Parses an SQL string that holds one query.
+pub fn parse_query(sql: &str) -> Result<Box<Query>, ParseError> {
+    let tokens = tokenize(sql)?;
+    check_bounds(sql, &tokens)?;
+    parse_all(sql, shim::rewrite(tokens), |parser| parser.parse_query())
+}
+
+/// Parses the stored text of a view, which an earlier release may have written.
+pub fn parse_stored_query(sql: &str) -> Result<Box<Query>, ParseError> {
+    let mut parser = parser(shim::rewrite(tokenize(sql)?));
+    parser.parse_query().map_err(|error| syntax_error(sql, &error))
+}
+
+/// Parses a stored expression, which an earlier release may have written.
+pub fn parse_stored_expr(sql: &str) -> Result<Expr, ParseError> {
+    let mut parser = parser(shim::rewrite(tokenize(sql)?));
+    parser.parse_expr().map_err(|error| syntax_error(sql, &error))
+}
+
+/// Parses a type name, such as that of a parameter of PREPARE.
+pub fn parse_type(text: &str) -> Result<DataType, ParseError> {
+    parse_all(text, tokenize(text)?, |parser| parser.parse_data_type())
+}
+
+/// Applies a rule of the DDL grammar to an SQL string, such as the value of a storage parameter.
+pub fn parse_fragment<T>(
+    text: &str,
+    rule: impl FnOnce(&mut Cursor<'_, '_>) -> Result<T, ParseError>,
+) -> Result<T, ParseError> {
+    let mut parser = parser(tokenize(text)?);
+    let mut cursor = Cursor::new(&mut parser, text);
+    let value = rule(&mut cursor)?;
+    cursor.expect_end()?;
+    Ok(value)
 }
 
 /// Refuses what would overflow a stack later: deep nesting and long operator chains.
-fn check_bounds(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), PgError> {
+fn check_bounds(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseError> {
     // Operators for each open parenthesis, of the present element of its list and of the longest
     // one. Those in parentheses count outside of them as well: the optimizer takes most away, and
     // the chain is as long as all of them.
@@ -243,8 +270,8 @@ fn check_bounds(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), PgError> {
         if chains.len() > NESTING_MAX
             || chains.last().is_some_and(|(present, _)| *present > CHAIN_MAX)
         {
-            return Err(PgError::new(
-                SqlState::STATEMENT_TOO_COMPLEX,
+            return Err(ParseError::new(
+                ParseErrorKind::TooComplex,
                 "statement is too complex",
             )
             .at(char_position(sql, token.span.start))
@@ -282,11 +309,11 @@ fn is_operator_word(word: &str) -> bool {
 }
 
 /// sqlparser says where in its text: `... found: FOO at Line: 1, Column: 8`.
-fn syntax_error(sql: &str, error: &ParserError) -> PgError {
+fn syntax_error(sql: &str, error: &ParserError) -> ParseError {
     let message = match error {
         ParserError::TokenizerError(message) | ParserError::ParserError(message) => message,
         ParserError::RecursionLimitExceeded => {
-            return PgError::new(SqlState::STATEMENT_TOO_COMPLEX, "statement is too complex");
+            return ParseError::new(ParseErrorKind::TooComplex, "statement is too complex");
         }
     };
     let location = message.rsplit_once(" at Line: ").and_then(|(_, place)| {
@@ -298,31 +325,31 @@ fn syntax_error(sql: &str, error: &ParserError) -> PgError {
         None if message.ends_with("found: EOF") || message.contains("found: EOF") => {
             end_of_input(sql)
         }
-        None => PgError::new(SqlState::SYNTAX_ERROR, format!("syntax error: {message}")),
+        None => ParseError::new(ParseErrorKind::Syntax, format!("syntax error: {message}")),
     }
 }
 
 /// `syntax error at or near "x"` at a token.
-pub(super) fn near(sql: &str, token: &TokenWithSpan) -> PgError {
+pub(super) fn near(sql: &str, token: &TokenWithSpan) -> ParseError {
     if token.token == Token::EOF {
         return end_of_input(sql);
     }
     near_text(sql, token.span.start)
 }
 
-fn near_text(sql: &str, location: Location) -> PgError {
+fn near_text(sql: &str, location: Location) -> ParseError {
     let start = byte_offset(sql, location);
     let rest = sql.get(start..).unwrap_or_default();
     let word = first_lexeme(rest);
     if word.is_empty() {
         return end_of_input(sql);
     }
-    PgError::new(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{word}\""))
+    ParseError::new(ParseErrorKind::Syntax, format!("syntax error at or near \"{word}\""))
         .at(char_position(sql, location))
 }
 
-pub(super) fn end_of_input(sql: &str) -> PgError {
-    PgError::new(SqlState::SYNTAX_ERROR, "syntax error at end of input")
+pub(super) fn end_of_input(sql: &str) -> ParseError {
+    ParseError::new(ParseErrorKind::Syntax, "syntax error at end of input")
         .at(Some(sql.trim_end().trim_end_matches(';').chars().count() + 1))
 }
 
@@ -364,8 +391,8 @@ fn char_position(sql: &str, location: Location) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{parse_sql_text as parse, *};
-    use crate::parse::CopyFormat;
+    use super::{parse_statements as parse, *};
+    use crate::CopyFormat;
 
     fn error(sql: &str) -> (String, Option<usize>) {
         let error = parse(sql).expect_err("must not parse");

@@ -11,8 +11,9 @@ use super::{
     split_points,
 };
 use crate::{
-    PlanError, PlanErrorKind,
-    catalog::{Deferral, Identity, deparse::quote, edit::TEMPORARY_SCHEMA},
+    ParseError, ParseErrorKind,
+    ddl::{Deferral, Identity, TEMPORARY_SCHEMA},
+    quote_identifier as quote,
 };
 
 impl Cursor<'_, '_> {
@@ -69,7 +70,7 @@ impl Cursor<'_, '_> {
 
     fn rest_of_table(&mut self, mut table: CreateTable) -> Parsed<DdlCommand> {
         if self.at("partition") || self.at("of") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "partitions and typed tables are not supported",
                 "Shard the table: WITH (shard_by = 'range(column)').",
             )
@@ -182,28 +183,28 @@ impl Cursor<'_, '_> {
             } else if self.eat("using") {
                 let method = self.name()?;
                 if method != "heap" {
-                    return Err(PlanError::new(
-                        PlanErrorKind::UndefinedObject,
+                    return Err(ParseError::new(
+                        ParseErrorKind::UndefinedObject,
                         format!("access method \"{method}\" does not exist"),
                     )
                     .at(position));
                 }
             } else if self.at("partition") {
-                return Err(PlanError::unsupported(
+                return Err(ParseError::unsupported(
                     "PARTITION BY is not supported",
                     "Shard the table: WITH (shard_by = 'range(column)') or 'hash(column)'.",
                 )
                 .at(position));
             } else if self.at("inherits") {
-                return Err(PlanError::unsupported(
+                return Err(ParseError::unsupported(
                     "table inheritance is not supported",
                     "LIKE copies the columns of another table.",
                 )
                 .at(position));
             } else if self.eat("on commit") {
                 if table.name.schema.as_deref() != Some(TEMPORARY_SCHEMA) {
-                    return Err(PlanError::new(
-                        PlanErrorKind::InvalidTableDefinition,
+                    return Err(ParseError::new(
+                        ParseErrorKind::InvalidTableDefinition,
                         "ON COMMIT can only be used on temporary tables",
                     )
                     .at(position));
@@ -279,8 +280,8 @@ impl Cursor<'_, '_> {
                 column.not_null = Some(false);
             } else if self.eat("default") {
                 if column.default.is_some() {
-                    return Err(PlanError::new(
-                        PlanErrorKind::Syntax,
+                    return Err(ParseError::new(
+                        ParseErrorKind::Syntax,
                         format!("multiple default values specified for column \"{}\"", column.name),
                     )
                     .at(position));
@@ -294,7 +295,7 @@ impl Cursor<'_, '_> {
             } else if self.at("collate") {
                 if column.collation.is_some() {
                     let message = "multiple COLLATE clauses not allowed";
-                    return Err(PlanError::new(PlanErrorKind::Syntax, message).at(position));
+                    return Err(ParseError::new(ParseErrorKind::Syntax, message).at(position));
                 }
                 column.collation = self.collation()?;
             } else if self.eat("primary key") {
@@ -331,7 +332,7 @@ impl Cursor<'_, '_> {
             } else if constraint_name.is_some() {
                 return Err(self.unexpected());
             } else if self.at("compression") || self.at("storage") {
-                return Err(PlanError::unsupported(
+                return Err(ParseError::unsupported(
                     "STORAGE and COMPRESSION of columns are not supported",
                     "Leave them out.",
                 )
@@ -414,7 +415,7 @@ impl Cursor<'_, '_> {
             self.expect("references")?;
             return Ok(ConstraintDefinition { name, kind: self.references(columns)?, position });
         } else if self.at("exclude") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "EXCLUDE constraints are not supported",
                 "UNIQUE covers equality.",
             )
@@ -431,7 +432,7 @@ impl Cursor<'_, '_> {
         match (self.eat("not valid"), &constraint.kind) {
             (is_said, ConstraintKind::Check(_) | ConstraintKind::ForeignKey { .. })
             | (is_said @ false, _) => Ok(is_said),
-            (true, _) => Err(PlanError::unsupported(
+            (true, _) => Err(ParseError::unsupported(
                 "only checks and foreign keys can be marked NOT VALID",
                 "Leave it out.",
             )
@@ -448,7 +449,7 @@ impl Cursor<'_, '_> {
 
     fn nulls_distinct(&mut self) -> Parsed<()> {
         if self.at("nulls") && self.at_nth(1, "not") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "NULLS NOT DISTINCT is not supported",
                 "Declare the columns NOT NULL.",
             )
@@ -464,7 +465,7 @@ impl Cursor<'_, '_> {
         let expr = self.expr()?;
         self.expect_token(&Token::RParen)?;
         if self.at("no") && self.at_nth(1, "inherit") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "NO INHERIT is not supported",
                 "Leave it out: there is no inheritance.",
             )
@@ -485,7 +486,7 @@ impl Cursor<'_, '_> {
         let position = self.position();
         // With one column both are the same.
         if self.eat("match") && !(self.eat("simple") || columns.len() == 1 && self.eat("full")) {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "MATCH FULL over several columns and MATCH PARTIAL are not supported",
                 "Use MATCH SIMPLE, the default, with NOT NULL columns.",
             )
@@ -528,7 +529,7 @@ impl Cursor<'_, '_> {
             return Err(self.unexpected());
         };
         if self.at_token(&Token::LParen) {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "a column list for SET NULL and SET DEFAULT is not supported",
                 "Leave the list out.",
             )
@@ -550,7 +551,7 @@ impl Cursor<'_, '_> {
         let position = self.position();
         match self.constraint_tail()? {
             None => Ok(()),
-            Some(_) => Err(PlanError::unsupported(message, hint).at(position)),
+            Some(_) => Err(ParseError::unsupported(message, hint).at(position)),
         }
     }
 
@@ -559,8 +560,8 @@ impl Cursor<'_, '_> {
         let (mut deferrable, mut deferred) = (None, None);
         let note = |said: &mut Option<bool>, value: bool, position| {
             if said.replace(value).is_some_and(|before| before != value) {
-                return Err(PlanError::new(
-                    PlanErrorKind::Syntax,
+                return Err(ParseError::new(
+                    ParseErrorKind::Syntax,
                     "conflicting constraint properties",
                 )
                 .at(position));
@@ -593,8 +594,8 @@ impl Cursor<'_, '_> {
                 });
             }
             if (deferrable, deferred) == (Some(false), Some(true)) {
-                return Err(PlanError::new(
-                    PlanErrorKind::Syntax,
+                return Err(ParseError::new(
+                    ParseErrorKind::Syntax,
                     "constraint declared INITIALLY DEFERRED must be DEFERRABLE",
                 )
                 .at(position));
@@ -603,9 +604,9 @@ impl Cursor<'_, '_> {
     }
 }
 
-fn conflicting_null(column: &str) -> PlanError {
-    PlanError::new(
-        PlanErrorKind::Syntax,
+fn conflicting_null(column: &str) -> ParseError {
+    ParseError::new(
+        ParseErrorKind::Syntax,
         format!("conflicting NULL/NOT NULL declarations for column \"{column}\""),
     )
 }

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use cortex_planner::bind::ddl::DdlCommand;
 use sqlparser::ast::Statement;
 
 use super::{
     CopyStatement, CursorOptions, DiscardTarget, ExplainOptions, FetchDirection, LockTable,
-    SetScope, SetValue, TransactionStatement,
+    SetScope, SetValue, TransactionStatement, ddl::DdlCommand,
 };
 
 /// A parsed statement.
@@ -17,7 +16,7 @@ pub enum Ast {
     Sql(Box<Statement>),
     /// Everything of CortexQL that SQL has not got in the same form.
     CortexQl(Box<::cortexql::Parsed>),
-    /// Schema changes: read by the planner's own parser.
+    /// Schema changes: read by `ddl`.
     Ddl(Box<DdlCommand>),
     Transaction(TransactionStatement),
     Set {

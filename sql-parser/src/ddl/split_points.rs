@@ -2,7 +2,7 @@
 //! which a quote is written twice.
 
 /// The parameter that says these values.
-pub(super) fn written(values: &[String]) -> String {
+pub fn written(values: &[String]) -> String {
     let quoted = values.iter().map(|value| {
         let is_plain = !value.is_empty()
             && !value.contains([',', '"'])
@@ -13,7 +13,7 @@ pub(super) fn written(values: &[String]) -> String {
 }
 
 /// The values that the parameter says; blanks around them do not count. `None`: a quote is not closed, or something is behind it.
-pub(super) fn read(text: &str) -> Option<Vec<String>> {
+pub fn read(text: &str) -> Option<Vec<String>> {
     let mut values = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {

@@ -7,7 +7,7 @@ use super::{
     SequenceOptions,
     cursor::{Cursor, Parsed},
 };
-use crate::{PlanError, PlanErrorKind};
+use crate::{ParseError, ParseErrorKind};
 
 impl Cursor<'_, '_> {
     /// All options up to something else, in any order.
@@ -23,8 +23,8 @@ impl Cursor<'_, '_> {
             let position = self.position();
             let ty = self.built_in_type()?.ty;
             if !ty.is_integer() {
-                return Err(PlanError::new(
-                    PlanErrorKind::InvalidParameterValue,
+                return Err(ParseError::new(
+                    ParseErrorKind::InvalidParameterValue,
                     "sequence type must be smallint, integer, or bigint",
                 )
                 .at(position));
@@ -77,9 +77,8 @@ impl Cursor<'_, '_> {
         }
         let column = parts.pop().unwrap_or_default();
         let Some(name) = parts.pop() else {
-            return Err(
-                PlanError::new(PlanErrorKind::Syntax, "column name must be qualified").at(position)
-            );
+            return Err(ParseError::new(ParseErrorKind::Syntax, "column name must be qualified")
+                .at(position));
         };
         Ok((QualifiedName { schema: parts.pop(), name, position }, column))
     }
@@ -155,15 +154,15 @@ impl Cursor<'_, '_> {
                     }
                 }
                 "in" | "role" | "admin" | "user" => {
-                    return Err(PlanError::unsupported(
+                    return Err(ParseError::unsupported(
                         "memberships of roles are not supported",
                         "Every role has the rights of a superuser.",
                     )
                     .at(position));
                 }
                 _ => {
-                    return Err(PlanError::new(
-                        PlanErrorKind::Syntax,
+                    return Err(ParseError::new(
+                        ParseErrorKind::Syntax,
                         format!("unrecognized role option \"{word}\""),
                     )
                     .at(position));

@@ -1,6 +1,6 @@
 //! A cursor over tokens with Postgres's names and errors.
 
-use cortex_functions::quoting::is_reserved;
+use cortex_shard_api::quoting::is_reserved;
 use sqlparser::{
     ast::{Expr, Query},
     dialect::{Dialect, Precedence},
@@ -9,7 +9,7 @@ use sqlparser::{
 };
 
 use super::{QualifiedName, SourceExpr};
-use crate::{CortexDialect, PlanError, PlanErrorKind};
+use crate::{CortexDialect, ParseError, ParseErrorKind, print_expr, print_query};
 
 /// Bytes of a name at most; longer ones are cut, as Postgres does.
 pub const NAME_BYTES_MAX: usize = 63;
@@ -23,7 +23,7 @@ pub fn truncate_name(mut name: String) -> String {
     name
 }
 
-pub type Parsed<T> = Result<T, PlanError>;
+pub type Parsed<T> = Result<T, ParseError>;
 
 /// Reads tokens of one statement.
 pub struct Cursor<'p, 'd> {
@@ -120,14 +120,14 @@ impl<'p, 'd> Cursor<'p, 'd> {
     }
 
     /// 42601 at the cursor.
-    pub fn unexpected(&self) -> PlanError {
+    pub fn unexpected(&self) -> ParseError {
         let token = self.parser.peek_token();
         if matches!(token.token, Token::EOF) {
-            return PlanError::new(PlanErrorKind::Syntax, "syntax error at end of input")
+            return ParseError::new(ParseErrorKind::Syntax, "syntax error at end of input")
                 .at(Some(self.sql.chars().count() + 1));
         }
-        PlanError::new(
-            PlanErrorKind::Syntax,
+        ParseError::new(
+            ParseErrorKind::Syntax,
             format!("syntax error at or near \"{}\"", token.token),
         )
         .at(self.position())
@@ -181,8 +181,8 @@ impl<'p, 'd> Cursor<'p, 'd> {
         if let Some(database) = parts.pop()
             && database != "postgres"
         {
-            return Err(PlanError::new(
-                PlanErrorKind::Unsupported,
+            return Err(ParseError::new(
+                ParseErrorKind::Unsupported,
                 "cross-database references are not implemented",
             )
             .at(position));
@@ -305,7 +305,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
 
     fn finish_expr(&self, start: Location, expr: Expr) -> Parsed<SourceExpr> {
         let end = self.parser.peek_token_ref().span.start;
-        let sql = self.source(start, end).unwrap_or_else(|| expr.to_string());
+        let sql = self.source(start, end).unwrap_or_else(|| print_expr(&expr));
         Ok(SourceExpr { expr, sql })
     }
 
@@ -322,14 +322,14 @@ impl<'p, 'd> Cursor<'p, 'd> {
         let start = self.parser.peek_token_ref().span.start;
         let query = self.parser.parse_query().map_err(|error| self.parser_error(error))?;
         let end = self.parser.peek_token_ref().span.start;
-        let sql = self.source(start, end).unwrap_or_else(|| query.to_string());
+        let sql = self.source(start, end).unwrap_or_else(|| print_query(&query));
         Ok((query, sql))
     }
 
-    fn parser_error(&self, error: ParserError) -> PlanError {
+    fn parser_error(&self, error: ParserError) -> ParseError {
         match error {
             ParserError::RecursionLimitExceeded => {
-                PlanError::new(PlanErrorKind::TooComplex, "stack depth limit exceeded")
+                ParseError::new(ParseErrorKind::TooComplex, "stack depth limit exceeded")
             }
             ParserError::ParserError(_) | ParserError::TokenizerError(_) => self.unexpected(),
         }

@@ -4,10 +4,10 @@
 use cortexql::{Language, Piece, Preference, language_of, split};
 
 use super::cortexql::syntax_error;
-use crate::error::PgError;
+use crate::error::ParseError;
 
 /// The statements of a text, each in its language; `None`: all of it is SQL.
-pub(super) fn pieces(text: &str, preference: Preference) -> Result<Option<Vec<Piece>>, PgError> {
+pub(super) fn pieces(text: &str, preference: Preference) -> Result<Option<Vec<Piece>>, ParseError> {
     let is_one = || memchr::memchr(b';', text.as_bytes()).is_none_or(|at| at + 1 == text.len());
     // SQL knows no `#` at the beginning; clients tag their queries with other comments.
     let may_have_hash = || {

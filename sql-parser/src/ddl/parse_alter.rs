@@ -6,7 +6,7 @@ use super::{
     AlterAction, AlterTable, DdlCommand, DefaultsOf, ObjectKind, SequenceOptions, Triggers,
     cursor::{Cursor, Parsed},
 };
-use crate::{PlanError, catalog::Identity};
+use crate::{ParseError, ddl::Identity};
 
 impl Cursor<'_, '_> {
     pub fn alter(&mut self) -> Parsed<DdlCommand> {
@@ -51,7 +51,7 @@ impl Cursor<'_, '_> {
         let position = self.position();
         self.expect("update")?;
         if self.eat("to") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "extensions have one version",
                 "ALTER EXTENSION ... UPDATE without a version succeeds.",
             )
@@ -161,7 +161,7 @@ impl Cursor<'_, '_> {
             "replica", "force", "attach", "detach",
         ];
         match self.peek_word() {
-            Some(word) if KNOWN.contains(&word.as_str()) => Err(PlanError::unsupported(
+            Some(word) if KNOWN.contains(&word.as_str()) => Err(ParseError::unsupported(
                 format!("ALTER ... {} is not supported", word.to_uppercase()),
                 "Columns, constraints, names, owner, schema and SET (shard_by = ...) can be changed.",
             )
@@ -211,8 +211,8 @@ impl Cursor<'_, '_> {
             let collation = self.collation()?;
             let using = if self.eat("using") { Some(self.expr()?) } else { None };
             if ty.serial {
-                return Err(PlanError::new(
-                    crate::PlanErrorKind::UndefinedObject,
+                return Err(ParseError::new(
+                    crate::ParseErrorKind::UndefinedObject,
                     "type \"serial\" does not exist",
                 )
                 .at(position));
@@ -243,7 +243,7 @@ impl Cursor<'_, '_> {
             return Ok(AlterAction::SetStorage { column });
         }
         if self.at("set") || self.at("reset") || self.at("drop") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "this form of ALTER COLUMN is not supported",
                 "DEFAULT, NOT NULL, TYPE and identity can be changed.",
             )

@@ -5,17 +5,15 @@
 //! know, are taken out and put back into its AST (`planner::bind::write::overriding`); so are targets of ON CONFLICT that are more
 //! than columns (`conflict_target`), and what window frames leave out.
 
-use cortex_planner::{
-    bind::{
-        typed::Exclusion,
-        write::{overriding::Overriding, parts::PART_MARK},
-    },
-    dialect::is_word,
-    lower::frame_exclusion::exclusion_mark,
-};
 use sqlparser::{
     ast::{Insert, SetExpr, Statement},
     tokenizer::{Token, TokenWithSpan},
+};
+
+use crate::{
+    dialect::is_word,
+    marks::{Exclusion, PART_MARK, exclusion_mark},
+    overriding::Overriding,
 };
 
 /// OVERRIDING as it stood in the text.
@@ -360,7 +358,17 @@ pub(super) fn select_into(tokens: &[TokenWithSpan]) -> Option<Vec<TokenWithSpan>
     Some([&head, &tokens[..into], &tokens[end..]].concat())
 }
 
+/// Applies the rewrites of queries and expressions. Every entry point calls this function.
 pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let mut tokens = without_only(tokens);
+    move_exclusions(&mut tokens);
+    fetch_as_limit(&mut tokens);
+    lock_clauses(&mut tokens);
+    locks_last(&mut tokens);
+    tokens
+}
+
+fn without_only(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let mut rewritten: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
     let mut tokens =
         tokens.into_iter().filter(|token| !matches!(token.token, Token::Whitespace(_))).peekable();

@@ -1,17 +1,17 @@
 //! Statements that change the catalog.
 //!
-//! Lives here: from tokens to typed commands (`parse*`; sqlparser reads too little of Postgres's DDL, so we read it
-//! ourselves and use its expression and query parsers), and from a command and a catalog to an edited catalog with a
-//! list of work on shards (`plan`). Pure: nothing is read or written. Not here: doing the work (`gateway::catalog`).
+//! Turns tokens into typed commands. sqlparser reads too little of PostgreSQL's DDL, so only its
+//! expression parser is used. `cortex_planner::bind::ddl::plan` applies a command to the catalog.
 
-use cortex_functions::collation::Collation;
-use cortex_shard_api::{Oid, SqlType, TypeMod, descriptor::ReferentialAction};
+use cortex_shard_api::{
+    Oid, SqlType, TypeMod, collation::Collation, descriptor::ReferentialAction,
+    vector_classes::VectorMethod,
+};
+use serde::{Deserialize, Serialize};
 use sqlparser::ast::{Expr, Query};
 
-use crate::catalog::{Deferral, Identity, vector_classes::VectorMethod};
-
 /// A cursor over tokens with Postgres's names and errors.
-mod cursor;
+pub mod cursor;
 
 /// Type names with modifiers.
 mod type_name;
@@ -29,7 +29,7 @@ mod parse_type;
 mod parse_table;
 
 /// Where a range table is cut from the start.
-mod split_points;
+pub mod split_points;
 
 /// CREATE INDEX.
 mod parse_index;
@@ -43,10 +43,27 @@ mod parse_other;
 /// ALTER ... SET: what sessions begin with.
 mod parse_defaults;
 
-/// Commands to catalog edits and work.
-pub mod plan;
+pub use parse::{is_ddl, parse_ddl, unknown_parameter};
+pub use parse_index::pattern_types;
 
-pub use parse::{is_ddl, parse_ddl};
+/// The schema of a session's own relations.
+pub const TEMPORARY_SCHEMA: &str = "pg_temp";
+
+/// When a DEFERRABLE constraint is checked unless SET CONSTRAINTS says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Deferral {
+    /// At the end of each statement.
+    InitiallyImmediate,
+    /// Before the commit.
+    InitiallyDeferred,
+}
+
+/// When an identity column takes its value from the sequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Identity {
+    Always,
+    ByDefault,
+}
 
 /// A possibly qualified name, folded and cut as Postgres does.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,7 +11,7 @@ use super::{
     NamedType, QualifiedName,
     cursor::{Cursor, Parsed},
 };
-use crate::{PlanError, PlanErrorKind};
+use crate::{ParseError, ParseErrorKind};
 
 /// A column's type; `serial` and its like are an integer with a sequence.
 pub struct ParsedType {
@@ -40,15 +40,15 @@ impl Cursor<'_, '_> {
             return Ok(ParsedType { named: Some(NamedType { is_array: true, ..named }), ..scalar });
         }
         if scalar.serial {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "array of serial is not implemented",
                 "Use an integer array.",
             )
             .at(position));
         }
         let ty = scalar.ty.ty.array().ok_or_else(|| {
-            PlanError::new(
-                PlanErrorKind::UndefinedObject,
+            ParseError::new(
+                ParseErrorKind::UndefinedObject,
                 format!("could not find array type for data type {}", scalar.ty.ty.sql_name()),
             )
             .at(position)
@@ -288,7 +288,7 @@ impl Cursor<'_, '_> {
     fn time_type_without_zone(&mut self, position: Option<usize>) -> Parsed<ParsedType> {
         let parsed = self.precision(SqlType::Time)?;
         if self.eat("with time zone") {
-            return Err(PlanError::unsupported(
+            return Err(ParseError::unsupported(
                 "type \"time with time zone\" is not supported",
                 "Use time, or timestamp with time zone.",
             )
@@ -319,8 +319,8 @@ impl Cursor<'_, '_> {
                 serial: false,
                 named: None,
             }),
-            None => Err(PlanError::new(
-                PlanErrorKind::Syntax,
+            None => Err(ParseError::new(
+                ParseErrorKind::Syntax,
                 "these are no fields and precision of an interval",
             )
             .at(position)),
@@ -346,10 +346,10 @@ fn short(ty: SqlType) -> &'static str {
     }
 }
 
-fn bad_modifier(message: String) -> PlanError {
-    PlanError::new(PlanErrorKind::InvalidParameterValue, message)
+fn bad_modifier(message: String) -> ParseError {
+    ParseError::new(ParseErrorKind::InvalidParameterValue, message)
 }
 
-fn undefined_type(name: &str) -> PlanError {
-    PlanError::new(PlanErrorKind::UndefinedObject, format!("type \"{name}\" does not exist"))
+fn undefined_type(name: &str) -> ParseError {
+    ParseError::new(ParseErrorKind::UndefinedObject, format!("type \"{name}\" does not exist"))
 }

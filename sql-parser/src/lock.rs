@@ -4,7 +4,7 @@ use cortex_shard_api::TableMode;
 use sqlparser::tokenizer::Token;
 
 use super::{ast::Ast, cursor::Cursor};
-use crate::error::PgError;
+use crate::error::ParseError;
 
 /// What to lock, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct LockTable {
     pub nowait: bool,
 }
 
-pub(super) fn parse(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
+pub(super) fn parse(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.take_word("table");
     let mut tables = Vec::new();
     loop {
@@ -36,7 +36,7 @@ pub(super) fn parse(cursor: &mut Cursor<'_>) -> Result<Ast, PgError> {
     Ok(Ast::LockTable(LockTable { tables, mode, nowait }))
 }
 
-fn mode(cursor: &mut Cursor<'_>) -> Result<TableMode, PgError> {
+fn mode(cursor: &mut Cursor<'_>) -> Result<TableMode, ParseError> {
     let named = |cursor: &mut Cursor<'_>, mode: TableMode| {
         let words: Vec<&str> = mode.words().split(' ').chain(["MODE"]).collect();
         cursor.take_words(&words)

@@ -29,7 +29,7 @@ impl Overriding {
         insert.settings.get_or_insert_default().push(setting);
     }
 
-    pub(super) fn of(insert: &Insert) -> Option<Overriding> {
+    pub fn of(insert: &Insert) -> Option<Overriding> {
         let settings = insert.settings.as_deref().unwrap_or_default();
         let setting = settings.iter().find(|setting| setting.key.value == KEY)?;
         let Expr::Value(value) = &setting.value else { return None };

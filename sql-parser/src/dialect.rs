@@ -13,7 +13,7 @@
 
 use std::any::TypeId;
 
-use cortex_functions::registry;
+use cortex_shard_api::quoting::is_reserved;
 use sqlparser::{
     ast::{
         BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
@@ -26,7 +26,7 @@ use sqlparser::{
     tokenizer::{Token, TokenWithSpan},
 };
 
-use crate::bind::write::parts::PART_MARK;
+use crate::marks::PART_MARK;
 
 /// Below every operator.
 const NONE: u8 = 0;
@@ -244,7 +244,7 @@ impl Dialect for CortexDialect {
                     return Some(parse_collation_for(parser));
                 }
                 let is_literal = matches!(next, Token::SingleQuotedString(_))
-                    && registry::type_by_name(&name).is_some();
+                    && (word.quote_style.is_some() || !is_reserved(&name));
                 return is_literal.then(|| typed_literal(parser));
             }
             // Of hstore. There is no node for such an operator, but for the function behind it.

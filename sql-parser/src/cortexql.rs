@@ -2,19 +2,20 @@
 //!
 //! EXPLAIN and transactions mean in both languages the same, so they become what SQL's are.
 
+use cortex_shard_api::ValueErrorKind;
 use cortexql::{ErrorClass, Language, Span, SyntaxError, ast::Statement, language_of};
 
 use super::{ExplainOptions, TransactionStatement, ast::Ast};
-use crate::error::{PgError, SqlState};
+use crate::error::{ParseError, ParseErrorKind};
 
 /// Parses one statement.
-pub(super) fn parse(text: &str) -> Result<Ast, PgError> {
+pub(super) fn parse(text: &str) -> Result<Ast, ParseError> {
     cortexql::parse(text).map(ast).map_err(|error| syntax_error(text, &error))
 }
 
 /// The CortexQL statement that a part of a statement of SQL holds, as PREPARE, DECLARE and COPY do; none if that is SQL, too. Places
 /// count from the start of `sql`. The part was cut out by SQL's rules; where those of CortexQL would cut elsewhere, it does not parse.
-pub(super) fn parse_part(sql: &str, part: Span) -> Result<Option<Ast>, PgError> {
+pub(super) fn parse_part(sql: &str, part: Span) -> Result<Option<Ast>, ParseError> {
     if language_of(part.of(sql)) == Language::Sql {
         return Ok(None);
     }
@@ -36,14 +37,14 @@ fn ast(parsed: cortexql::Parsed) -> Ast {
     }
 }
 
-pub(super) fn syntax_error(text: &str, error: &SyntaxError) -> PgError {
+pub(super) fn syntax_error(text: &str, error: &SyntaxError) -> ParseError {
     let state = match error.class() {
-        ErrorClass::Syntax => SqlState::SYNTAX_ERROR,
-        ErrorClass::InvalidLiteral => SqlState::INVALID_TEXT_REPRESENTATION,
-        ErrorClass::OutOfRange => SqlState::NUMERIC_VALUE_OUT_OF_RANGE,
-        ErrorClass::Limit => SqlState::PROGRAM_LIMIT_EXCEEDED,
+        ErrorClass::Syntax => ParseErrorKind::Syntax,
+        ErrorClass::InvalidLiteral => ParseErrorKind::Value(ValueErrorKind::InvalidText),
+        ErrorClass::OutOfRange => ParseErrorKind::Value(ValueErrorKind::OutOfRange),
+        ErrorClass::Limit => ParseErrorKind::Value(ValueErrorKind::LimitExceeded),
     };
-    let shown = PgError::new(state, error.to_string()).at(Some(error.position(text)));
+    let shown = ParseError::new(state, error.to_string()).at(Some(error.position(text)));
     match &error.hint {
         Some(hint) => shown.with_hint(hint),
         None => shown,

@@ -3,7 +3,7 @@
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::sql::{byte_offset, end_of_input, near};
-use crate::error::PgError;
+use crate::error::ParseError;
 
 /// Walks over significant tokens; blanks and comments are skipped.
 pub(super) struct Cursor<'a> {
@@ -77,20 +77,20 @@ impl<'a> Cursor<'a> {
         found
     }
 
-    pub fn expect(&mut self, token: &Token) -> Result<(), PgError> {
+    pub fn expect(&mut self, token: &Token) -> Result<(), ParseError> {
         if self.take(token) { Ok(()) } else { Err(self.unexpected()) }
     }
 
-    pub fn expect_word(&mut self, word: &str) -> Result<(), PgError> {
+    pub fn expect_word(&mut self, word: &str) -> Result<(), ParseError> {
         if self.take_word(word) { Ok(()) } else { Err(self.unexpected()) }
     }
 
-    pub fn expect_end(&self) -> Result<(), PgError> {
+    pub fn expect_end(&self) -> Result<(), ParseError> {
         if self.at_end() { Ok(()) } else { Err(self.unexpected()) }
     }
 
     /// An identifier: folded to lower case unless quoted.
-    pub fn identifier(&mut self) -> Result<String, PgError> {
+    pub fn identifier(&mut self) -> Result<String, ParseError> {
         match self.peek() {
             Some(Token::Word(word)) => {
                 self.next += 1;
@@ -104,7 +104,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// `a`, `a.b`, `a.b.c`
-    pub fn qualified_name(&mut self) -> Result<Vec<String>, PgError> {
+    pub fn qualified_name(&mut self) -> Result<Vec<String>, ParseError> {
         let mut parts = vec![self.identifier()?];
         while self.take(&Token::Period) {
             parts.push(self.identifier()?);
@@ -146,7 +146,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Tokens up to the parenthesis that closes the one already taken, which is taken too.
-    pub fn parenthesized(&mut self) -> Result<Vec<TokenWithSpan>, PgError> {
+    pub fn parenthesized(&mut self) -> Result<Vec<TokenWithSpan>, ParseError> {
         let mut depth = 0usize;
         let start = self.next;
         while let Some(token) = self.advance() {
@@ -171,7 +171,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// A syntax error at the next token.
-    pub fn unexpected(&self) -> PgError {
+    pub fn unexpected(&self) -> ParseError {
         match self.tokens.get(self.next) {
             Some(token) => near(self.sql, token),
             None => end_of_input(self.sql),

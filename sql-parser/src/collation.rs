@@ -1,0 +1,73 @@
+//! Collation names after COLLATE.
+
+use cortex_shard_api::{
+    collation::{Collation, KNOWN_SINCE},
+    version::is_spoken_by_all,
+};
+use sqlparser::ast::ObjectName;
+
+use crate::{ParseError, ParseErrorKind, fold_ident};
+
+/// The collation behind COLLATE.
+pub fn named(name: &ObjectName) -> Result<Collation, ParseError> {
+    let parts: Vec<String> =
+        name.0.iter().filter_map(|part| part.as_ident()).map(fold_ident).collect();
+    match parts.as_slice() {
+        [name] => find(None, name),
+        [.., schema, name] => find(Some(schema), name),
+        [] => Err(ParseError::new(ParseErrorKind::Syntax, "COLLATE wants a name")),
+    }
+}
+
+/// A collation by name. Those that other servers have for their operating system's locales: 0A000; what nobody has: 42704.
+pub fn find(schema: Option<&str>, name: &str) -> Result<Collation, ParseError> {
+    let is_here = schema.is_none_or(|schema| schema == "pg_catalog");
+    if let Some(found) = Collation::by_name(name).filter(|_| is_here) {
+        return match found {
+            _ if !found.is_supported() => Err(ParseError::unsupported(
+                format!("collation \"{name}\" is not supported: its language's rules are missing"),
+                "Use COLLATE \"und-x-icu\", the order that most languages share.",
+            )),
+            _ if !found.is_by_code_point() && !is_spoken_by_all(KNOWN_SINCE) => {
+                Err(unknown_to_some(found))
+            }
+            _ => Ok(found),
+        };
+    }
+    let language = name.split(['_', '-']).next().unwrap_or_default();
+    // Those of ICU are all here.
+    let is_locale = name == "unicode"
+        || !name.ends_with("-icu")
+            && matches!(language.len(), 2 | 3)
+            && language.chars().all(|c| c.is_ascii_lowercase())
+            && language.len() < name.len();
+    if is_here && is_locale {
+        // `sv_SE.utf8` is the operating system's, `sv-SE-x-icu` ICU's.
+        let locale = name.split(['.', '@']).next().unwrap_or_default().replace('_', "-");
+        let same = Collation::by_name(&format!("{locale}-x-icu")).filter(|it| it.is_supported());
+        let instead = same.map_or("und-x-icu", Collation::name);
+        return Err(ParseError::unsupported(
+            format!("collation \"{name}\" is not supported"),
+            format!("Use COLLATE \"{instead}\", or COLLATE \"C\" for the order by code point."),
+        ));
+    }
+    let name = match schema {
+        Some(schema) => format!("{schema}.{name}"),
+        None => name.to_owned(),
+    };
+    Err(ParseError::new(
+        ParseErrorKind::UndefinedObject,
+        format!("collation \"{name}\" for encoding \"UTF8\" does not exist"),
+    ))
+}
+
+/// 0A000 as long as a process of the release before is in the cluster.
+pub fn unknown_to_some(collation: Collation) -> ParseError {
+    ParseError::unsupported(
+        format!(
+            "collation \"{}\" cannot be used before all processes of the cluster are upgraded",
+            collation.name()
+        ),
+        "Upgrade the other processes first; cortex.nodes shows them.",
+    )
+}
