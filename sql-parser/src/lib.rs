@@ -93,6 +93,11 @@ pub fn fold_ident(ident: &Ident) -> String {
     }
 }
 
+/// Runs one level of a recursion over a syntax tree, on a new stack segment if necessary.
+fn with_stack<T>(work: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(256 * 1024, 4 * 1024 * 1024, work)
+}
+
 /// Parses every statement of a query text, in either language; empty for blanks and comments alone.
 pub fn parse(text: &str, preference: Preference) -> Result<Vec<Parsed>, ParseError> {
     let Some(pieces) = language::pieces(text, preference)? else {

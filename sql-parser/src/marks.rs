@@ -3,7 +3,12 @@
 //! The parser writes these marks, the binder reads them, and the printer turns them back into SQL.
 //! Their operands are ordinary child nodes, so sqlparser's visitors reach them.
 
-use sqlparser::ast::{Expr, Ident, Insert, Setting, Value, WindowSpec};
+use std::borrow::Cow;
+
+use sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, GroupByWithModifier, Ident,
+    Insert, ObjectName, ObjectNamePart, Setting, TableSample, Value, WindowSpec,
+};
 
 /// Name of the call that stands for `SET a[2] = 5`. No SQL string produces this name.
 pub const PART_MARK: &str = "$ part";
@@ -70,14 +75,82 @@ pub fn exclusion_mark(exclusion: Exclusion) -> &'static str {
 
 /// Takes the mark out of a window's definition.
 pub fn take_exclusion(spec: &mut WindowSpec) -> Option<Exclusion> {
-    let Some(Expr::Value(first)) = spec.partition_by.first() else { return None };
-    let Value::Placeholder(mark) = &first.value else { return None };
-    let exclusion = match mark.as_str() {
-        CURRENT_ROW => Exclusion::CurrentRow,
-        GROUP => Exclusion::Group,
-        TIES => Exclusion::Ties,
-        _ => return None,
-    };
+    let exclusion = exclusion_of(spec)?;
     spec.partition_by.remove(0);
     Some(exclusion)
+}
+
+/// Returns the rows that the frame of a window excludes.
+pub fn exclusion_of(spec: &WindowSpec) -> Option<Exclusion> {
+    let Some(Expr::Value(first)) = spec.partition_by.first() else { return None };
+    let Value::Placeholder(mark) = &first.value else { return None };
+    let all = [Exclusion::CurrentRow, Exclusion::Group, Exclusion::Ties];
+    all.into_iter().find(|exclusion| exclusion_mark(*exclusion) == mark)
+}
+
+/// Name of the call around the array of `f(VARIADIC array)`.
+pub(crate) const VARIADIC: &str = "$ variadic";
+
+/// Name of the function in FROM whose arguments are the calls of `ROWS FROM (f(), g())`.
+pub(crate) const ROWS_FROM: &str = "$ rows from";
+
+/// Qualifier of the last name in `JoinConstraint::Using` if that name is the alias of the join.
+pub(crate) const USING_ALIAS: &str = "$ using alias";
+
+/// Modifier that stands for `GROUP BY DISTINCT`.
+pub(crate) const DISTINCT_GROUPING: GroupByWithModifier = GroupByWithModifier::Totals;
+
+fn is_mark(part: &ObjectNamePart, mark: &str) -> bool {
+    part.as_ident().is_some_and(|ident| ident.quote_style.is_none() && ident.value == mark)
+}
+
+/// Returns the arguments of a call of the mark.
+fn marked<'a>(expr: &'a Expr, mark: &str) -> Option<&'a [FunctionArg]> {
+    let Expr::Function(function) = expr else { return None };
+    match (&function.name.0[..], &function.args) {
+        ([name], FunctionArguments::List(list)) if is_mark(name, mark) => Some(&list.args),
+        _ => None,
+    }
+}
+
+fn positional(arg: &FunctionArg) -> Option<&Expr> {
+    match arg {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
+        _ => None,
+    }
+}
+
+/// Returns the array of an argument that was written `VARIADIC array`.
+pub fn variadic_array(argument: &Expr) -> Option<&Expr> {
+    positional(marked(argument, VARIADIC)?.first()?)
+}
+
+/// Returns the target and the value of an assignment such as `SET a[2] = 5`.
+pub fn assigned_part(value: &Expr) -> Option<(&Expr, &Expr)> {
+    let [target, value] = marked(value, PART_MARK)? else { return None };
+    Some((positional(target)?, positional(value)?))
+}
+
+/// True if a `TableFactor::Function` of this name is `ROWS FROM`.
+pub fn is_rows_from(name: &ObjectName) -> bool {
+    matches!(&name.0[..], [name] if is_mark(name, ROWS_FROM))
+}
+
+/// Splits the names of `JoinConstraint::Using` into the columns and the alias of `USING (a) AS j`.
+pub fn using_columns(names: &[ObjectName]) -> (&[ObjectName], Option<&Ident>) {
+    match names.split_last().map(|(last, columns)| (&last.0[..], columns)) {
+        Some(([mark, alias], columns)) if is_mark(mark, USING_ALIAS) => (columns, alias.as_ident()),
+        _ => (names, None),
+    }
+}
+
+/// True for `GROUP BY DISTINCT`, which removes duplicate grouping sets.
+pub fn is_distinct_grouping(group_by: &GroupByExpr) -> bool {
+    matches!(group_by, GroupByExpr::Expressions(_, modifiers) if modifiers[..] == [DISTINCT_GROUPING])
+}
+
+/// Returns the argument of REPEATABLE. `TableSample::offset` holds it unless it is a constant.
+pub fn sample_seed(sample: &TableSample) -> Option<Cow<'_, Expr>> {
+    let constant = sample.seed.as_ref().map(|seed| Cow::Owned(Expr::Value(seed.value.clone())));
+    constant.or(sample.offset.as_ref().map(Cow::Borrowed))
 }

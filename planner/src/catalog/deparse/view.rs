@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, ops::ControlFlow};
 
+use cortex_sql_parser::{print_ident, print_query, print_select_item};
 use sqlparser::{
     ast::{Ident, ObjectNamePart, Query, Select, SelectItem, SetExpr, visit_relations_mut},
     keywords::{RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_IDENTIFIER, RESERVED_FOR_TABLE_ALIAS},
@@ -50,12 +51,15 @@ pub fn view_definition(view: &View) -> String {
     let names: Vec<String> = view.columns.iter().map(|(name, _)| name.clone()).collect();
     let select = first_select(&query.body).filter(|it| output_names(it).as_ref() == Some(&names));
     let Some(select) = select else {
-        let names: Vec<String> = names.iter().map(|name| identifier(name).to_string()).collect();
+        let names: Vec<String> = names.iter().map(|name| print_ident(&identifier(name))).collect();
         let items: Vec<String> = names.iter().map(|name| format!("named.{name}")).collect();
-        return in_lines(&items, &format!("({query}) named ({})", names.join(", ")));
+        return in_lines(
+            &items,
+            &format!("({}) named ({})", print_query(&query), names.join(", ")),
+        );
     };
-    let items: Vec<String> = select.projection.iter().map(ToString::to_string).collect();
-    let sql = query.to_string();
+    let items: Vec<String> = select.projection.iter().map(print_select_item).collect();
+    let sql = print_query(&query);
     match sql.strip_prefix(&format!("SELECT {} FROM ", items.join(", "))) {
         Some(from) => in_lines(&items, from),
         None => format!(" {sql};"),

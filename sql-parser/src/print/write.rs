@@ -1,0 +1,118 @@
+//! Prints INSERT, UPDATE and DELETE.
+
+use sqlparser::ast::{
+    Assignment, AssignmentTarget, ConflictTarget, Delete, Expr, FromTable, Insert, OnConflict,
+    OnConflictAction, OnInsert, SelectItem, Statement, TableObject, Update, UpdateTableFromKind,
+};
+
+use super::Printer;
+use crate::{
+    marks::{self, IndexTarget},
+    overriding::Overriding,
+};
+
+impl Printer {
+    pub(super) fn statement(&mut self, statement: &Statement) -> &mut Self {
+        match statement {
+            Statement::Query(query) => self.query(query),
+            Statement::Insert(insert) => self.insert(insert),
+            Statement::Update(update) => self.update(update),
+            Statement::Delete(delete) => self.delete(delete),
+            _ => self.display(statement),
+        }
+    }
+
+    fn insert(&mut self, insert: &Insert) -> &mut Self {
+        self.text("INSERT INTO ");
+        match &insert.table {
+            TableObject::TableName(name) => self.name(name),
+            other => self.display(other),
+        };
+        if let Some(alias) = &insert.table_alias {
+            self.text(" AS ").ident(&alias.alias);
+        }
+        self.list_clause(" (", &insert.columns, Self::name);
+        self.text_if(!insert.columns.is_empty(), ")").text(match Overriding::of(insert) {
+            None => " ",
+            Some(Overriding::SystemValue) => " OVERRIDING SYSTEM VALUE ",
+            Some(Overriding::UserValue) => " OVERRIDING USER VALUE ",
+        });
+        match &insert.source {
+            Some(source) => self.query(source),
+            None => self.text("DEFAULT VALUES"),
+        };
+        match &insert.on {
+            None => &mut *self,
+            Some(OnInsert::OnConflict(conflict)) => {
+                self.conflict(conflict, IndexTarget::of(insert))
+            }
+            Some(OnInsert::DuplicateKeyUpdate(assignments)) => {
+                self.text(" ON DUPLICATE KEY UPDATE ").list(assignments, Self::assignment)
+            }
+            Some(other) => self.display(other),
+        };
+        self.returning(insert.returning.as_deref())
+    }
+
+    fn conflict(&mut self, conflict: &OnConflict, index: Option<IndexTarget>) -> &mut Self {
+        self.text(" ON CONFLICT");
+        match (&conflict.conflict_target, index) {
+            (_, Some(index)) => {
+                self.text(" ").expr(&index.keys).clause(" WHERE ", index.predicate.as_ref())
+            }
+            (Some(ConflictTarget::Columns(columns)), None) => {
+                self.text("(").list(columns, Self::ident).text(")")
+            }
+            (Some(ConflictTarget::OnConstraint(name)), None) => {
+                self.text(" ON CONSTRAINT ").name(name)
+            }
+            (None, None) => self,
+        };
+        match &conflict.action {
+            OnConflictAction::DoNothing => self.text(" DO NOTHING"),
+            OnConflictAction::DoUpdate(update) => {
+                self.text(" DO UPDATE SET ").list(&update.assignments, Self::assignment);
+                self.clause(" WHERE ", update.selection.as_ref())
+            }
+        }
+    }
+
+    fn update(&mut self, update: &Update) -> &mut Self {
+        self.text("UPDATE ").joined_table(&update.table);
+        self.text(" SET ").list(&update.assignments, Self::assignment);
+        if let Some(UpdateTableFromKind::BeforeSet(from) | UpdateTableFromKind::AfterSet(from)) =
+            &update.from
+        {
+            self.text(" FROM ").list(from, Self::joined_table);
+        }
+        self.clause(" WHERE ", update.selection.as_ref());
+        self.order_by(" ", &update.order_by).clause(" LIMIT ", update.limit.as_ref());
+        self.returning(update.returning.as_deref())
+    }
+
+    fn assignment(&mut self, assignment: &Assignment) -> &mut Self {
+        if let Some((target, value)) = marks::assigned_part(&assignment.value) {
+            return self.expr(target).text(" = ").expr(value);
+        }
+        let value: &Expr = &assignment.value;
+        match &assignment.target {
+            AssignmentTarget::ColumnName(name) => self.name(name),
+            AssignmentTarget::Tuple(names) => self.text("(").list(names, Self::name).text(")"),
+        };
+        self.text(" = ").expr(value)
+    }
+
+    fn delete(&mut self, delete: &Delete) -> &mut Self {
+        let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
+        self.text("DELETE FROM ").list(from, Self::joined_table);
+        let using = delete.using.as_deref().unwrap_or_default();
+        self.list_clause(" USING ", using, Self::joined_table);
+        self.clause(" WHERE ", delete.selection.as_ref());
+        self.order_by(" ", &delete.order_by).clause(" LIMIT ", delete.limit.as_ref());
+        self.returning(delete.returning.as_deref())
+    }
+
+    fn returning(&mut self, items: Option<&[SelectItem]>) -> &mut Self {
+        self.list_clause(" RETURNING ", items.unwrap_or_default(), Self::select_item)
+    }
+}
