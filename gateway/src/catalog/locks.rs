@@ -22,6 +22,9 @@ use crate::error::{PgError, SqlState};
 /// a table whose rows are being copied waits on: the copying waits for nobody.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
+const READER: TableLock = TableLock::Mode(TableMode::AccessShare);
+const EXCLUDES_READERS: TableLock = TableLock::Mode(TableMode::AccessExclusive);
+
 /// Who holds and awaits which table.
 #[derive(Debug, Default)]
 pub struct TableLocks {
@@ -56,18 +59,23 @@ impl State {
     /// an exclusive one (or they would never get it).
     fn blockers(&self, txn: TxnId, table: Oid, lock: TableLock) -> Vec<TxnId> {
         let holders = self.tables.get(&table);
+        // Readers hold no lock in the shards, so LOCK TABLE must wait for them here.
+        let own = holders.and_then(|holders| holders.get(&txn));
+        let awaits_readers = lock == EXCLUDES_READERS && own != Some(&EXCLUDES_READERS);
+        let conflicts = |held: TableLock| {
+            [lock, held].contains(&TableLock::Exclusive) || awaits_readers && held == READER
+        };
         let mut blockers: Vec<TxnId> = holders
             .into_iter()
             .flatten()
-            .filter(|(holder, held)| {
-                **holder != txn && (lock == TableLock::Exclusive || **held == TableLock::Exclusive)
-            })
+            .filter(|(holder, held)| **holder != txn && conflicts(**held))
             .map(|(holder, _)| *holder)
             .collect();
-        let holds = holders.is_some_and(|holders| holders.contains_key(&txn));
-        if lock != TableLock::Exclusive && !holds && !self.waiting.is_empty() {
+        if lock != TableLock::Exclusive && own.is_none() && !self.waiting.is_empty() {
             blockers.extend(self.waiting.iter().filter_map(|(waiter, wanted)| {
-                (*waiter != txn && *wanted == (table, TableLock::Exclusive)).then_some(*waiter)
+                let is_ahead = *wanted == (table, TableLock::Exclusive)
+                    || lock == READER && *wanted == (table, EXCLUDES_READERS);
+                (*waiter != txn && is_ahead).then_some(*waiter)
             }));
         }
         blockers

@@ -343,3 +343,17 @@ fn advisory_locks_of_two_databases_do_not_conflict() -> Result<()> {
     assert_eq!(value(&mut b, lock)?, "t");
     Ok(())
 }
+
+#[test]
+fn lock_table_waits_for_a_transaction_that_has_read_the_table() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let (mut a, mut b) = (server.connect()?, server.connect()?);
+    a.simple(JOBS)?;
+    a.simple("BEGIN; SELECT count(*) FROM jobs")?;
+    b.simple("SET lock_timeout = '100ms'")?;
+    b.simple("LOCK TABLE jobs IN EXCLUSIVE MODE; COMMIT")?;
+    assert_eq!(refused(&mut b, "LOCK TABLE jobs; COMMIT")?, "55P03");
+    a.simple("COMMIT")?;
+    b.simple("LOCK TABLE jobs; COMMIT")?;
+    Ok(())
+}
