@@ -95,7 +95,10 @@ pub(super) fn accept(
             format!("parameter \"{}\" cannot be changed", definition.name),
         )),
         Kind::Only(values, why) => {
-            let accepted = values.iter().find(|accepted| accepted.eq_ignore_ascii_case(value));
+            let as_boolean = boolean(value);
+            let accepted = values.iter().find(|accepted| {
+                accepted.eq_ignore_ascii_case(value) || as_boolean.as_deref() == Some(**accepted)
+            });
             accepted.and(values.first()).map(|first| (*first).to_owned()).ok_or_else(|| {
                 PgError::new(
                     SqlState::FEATURE_NOT_SUPPORTED,
