@@ -228,7 +228,12 @@ impl Settings {
             Some(value) => Some(value.clone()),
             None if self.custom.contains(&lower) => Some(String::new()),
             None => Settings::definition(name).map(|definition| match definition.kind {
-                Kind::Mode(mode) => self.modes().shown(mode),
+                Kind::Mode(mode) => {
+                    // Clients take `transaction_read_only` as a sign of a standby, so the isolation
+                    // level must not turn it on.
+                    let modes = self.chosen_modes();
+                    Modes { read_only: modes.read_only || self.is_standby, ..modes }.shown(mode)
+                }
                 _ => definition.default.to_owned(),
             }),
         }
