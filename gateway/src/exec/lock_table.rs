@@ -8,9 +8,9 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use cortex_planner::catalog::{Relation, Table};
-use cortex_shard_api::{ShardError, ShardId, TableMode, client::TableLock};
+use cortex_shard_api::{Oid, ShardError, ShardId, TableMode, client::TableLock};
 
-use super::{scope::lock_error, session::Session};
+use super::{scope::lock_error, session::Session, snapshots::schema_changed};
 use crate::{
     error::{PgError, SqlState},
     parse::LockTable,
@@ -32,9 +32,53 @@ impl Session {
             ));
         }
         for name in &lock.tables {
-            self.lock_table(name, lock).await?;
+            match self.view_named(name) {
+                Some(view) => self.lock_view(view, lock).await?,
+                None => self.lock_table(name, lock).await?,
+            }
         }
         Ok(Execution::Command("LOCK TABLE".to_owned()))
+    }
+
+    /// Locks a view and, as in PostgreSQL, every view and table below it.
+    async fn lock_view(&mut self, view: Oid, lock: &LockTable) -> Result<(), PgError> {
+        let catalog = self.catalog();
+        let (mut pending, mut seen) = (vec![view], BTreeSet::new());
+        while let Some(oid) = pending.pop() {
+            if !seen.insert(oid) {
+                continue;
+            }
+            match (catalog.views.get(&oid), catalog.tables.get(&oid)) {
+                (Some(view), None) => {
+                    self.lock_in_gateway(oid, &view.name, lock).await?;
+                    pending.extend(&view.depends_on);
+                }
+                (None, Some(table)) => {
+                    let name = [table.descriptor.schema.clone(), table.descriptor.name.clone()];
+                    self.lock_table(&name, lock).await?;
+                }
+                // PostgreSQL does not lock materialized views and sequences either.
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn lock_in_gateway(
+        &mut self,
+        oid: Oid,
+        name: &str,
+        lock: &LockTable,
+    ) -> Result<(), PgError> {
+        let (txn, wanted) = (self.ensure_transaction().id, TableLock::Mode(lock.mode));
+        let locks = self.gateway.store.locks();
+        if locks.try_lock(txn, oid, wanted) {
+            return Ok(());
+        }
+        if lock.nowait {
+            return Err(not_at_once(name));
+        }
+        locks.lock(txn, oid, wanted, self.settings.lock_timeout()).await
     }
 
     async fn lock_table(&mut self, name: &[String], lock: &LockTable) -> Result<(), PgError> {
@@ -45,15 +89,8 @@ impl Session {
         let mut locked: BTreeSet<ShardId> = BTreeSet::new();
         loop {
             let table = self.lockable(name)?;
-            let (oid, wanted) = (table.descriptor.oid, TableLock::Mode(lock.mode));
-            let txn = self.ensure_transaction().id;
-            let store = self.gateway.store.clone();
-            if !store.locks().try_lock(txn, oid, wanted) {
-                if lock.nowait {
-                    return Err(not_at_once(&table));
-                }
-                store.locks().lock(txn, oid, wanted, self.settings.lock_timeout()).await?;
-            }
+            let oid = table.descriptor.oid;
+            self.lock_in_gateway(oid, &table.descriptor.name, lock).await?;
             for shard in table.descriptor.written_shards() {
                 if locked.insert(shard) {
                     self.lock_on_shard(shard, &table, lock).await?;
@@ -63,7 +100,7 @@ impl Session {
             // nothing of the lock.
             match &mut self.ddl {
                 Some(ddl) => drop(ddl.catch_up().await?),
-                None => drop(store.refresh().await?),
+                None => drop(self.gateway.store.refresh().await?),
             }
             let now = self.lockable(name)?.descriptor.clone();
             if now.oid == oid && now.written_shards().iter().all(|shard| locked.contains(shard)) {
@@ -89,18 +126,28 @@ impl Session {
         let mode = TableLock::Mode(lock.mode);
         match client.lock_table(&context, table.descriptor.oid, mode).await {
             Ok(()) => Ok(()),
-            Err(ShardError::LockNotAvailable { .. }) if lock.nowait => Err(not_at_once(table)),
+            Err(ShardError::LockNotAvailable { .. }) if lock.nowait => Err(not_at_once(&table.descriptor.name)),
             Err(error) => Err(lock_error(&self.settings, shard, &context, error)),
         }
     }
 
+    fn relation_named(&self, parts: &[String]) -> Option<Relation> {
+        match parts {
+            [name] => self.namespace().relation(None, name),
+            [schema, name] | [_, schema, name] => self.namespace().relation(Some(schema), name),
+            _ => None,
+        }
+    }
+
     fn is_system_relation(&self, parts: &[String]) -> bool {
-        let (schema, name) = match parts {
-            [name] => (None, name),
-            [.., schema, name] => (Some(schema.as_str()), name),
-            [] => return false,
-        };
-        matches!(self.namespace().relation(schema, name), Some(Relation::System(_)))
+        matches!(self.relation_named(parts), Some(Relation::System(_)))
+    }
+
+    fn view_named(&self, parts: &[String]) -> Option<Oid> {
+        match self.relation_named(parts)? {
+            Relation::View(view) => Some(view.oid),
+            _ => None,
+        }
     }
 
     /// The table of this name as it is now.
@@ -118,10 +165,8 @@ impl Session {
         let namespace = self.namespace();
         match namespace.relation(schema, name) {
             Some(Relation::Table(table)) => Ok(table),
-            Some(Relation::View(_)) => Err(PgError::unsupported(
-                format!("LOCK TABLE of the view \"{name}\" is not supported"),
-                "Name the tables that it reads.",
-            )),
+            // A table was replaced by a view while the statement waited.
+            Some(Relation::View(_)) => Err(schema_changed()),
             Some(Relation::System(_)) => Err(PgError::unsupported(
                 format!("LOCK TABLE of the system relation \"{name}\" is not supported"),
                 "Schema changes wait for each other by themselves.",
@@ -141,9 +186,9 @@ fn not_a_table(name: &str) -> PgError {
 }
 
 /// NOWAIT
-fn not_at_once(table: &Table) -> PgError {
+fn not_at_once(name: &str) -> PgError {
     PgError::new(
         SqlState::LOCK_NOT_AVAILABLE,
-        format!("could not obtain lock on relation \"{}\"", table.descriptor.name),
+        format!("could not obtain lock on relation \"{name}\""),
     )
 }
