@@ -87,6 +87,7 @@ pub(crate) fn without_effect(name: &str) -> Option<&'static str> {
         "jit" => Some("Queries are not compiled."),
         "enable_seqscan" => Some("An index is used wherever it helps."),
         "maintenance_work_mem" => Some("An index takes the memory it needs, in the shards."),
+        "vacuum_cost_delay" => Some("VACUUM has no work to slow down."),
         "work_mem" => Some("cortex.query_memory bounds what a query takes."),
         "max_parallel_maintenance_workers"
         | "max_parallel_workers"
