@@ -2,12 +2,15 @@
 
 use cortex_shard_api::encoding::Encoding;
 use cortexql::Span;
-use sqlparser::tokenizer::{Token, TokenWithSpan};
+use sqlparser::{
+    ast::Expr,
+    tokenizer::{Token, TokenWithSpan},
+};
 
 use super::{
     ast::Ast,
     cursor::Cursor,
-    sql::{byte_offset, parse_tokens},
+    sql::{byte_offset, parse_expression, parse_tokens},
     utility::boolean_option,
 };
 use crate::error::{ParseError, ParseErrorKind};
@@ -17,6 +20,8 @@ pub struct CopyStatement {
     pub source: CopySource,
     pub direction: CopyDirection,
     pub options: CopyOptions,
+    /// The WHERE condition of COPY FROM.
+    pub filter: Option<Expr>,
 }
 
 #[derive(Clone, Debug)]
@@ -112,20 +117,25 @@ pub(super) fn parse(
     } else {
         legacy_options(&mut cursor, &mut options, &mut given)?;
     }
-    if cursor.is_word("where") {
-        return Err(ParseError::new(
-            ParseErrorKind::Unsupported,
-            "COPY FROM ... WHERE is not supported",
-        )
-        .with_hint("Copy into a staging table and INSERT ... SELECT ... WHERE from it."));
-    }
-    cursor.expect_end()?;
+    let filter = filter(&mut cursor, direction)?;
     if let CopySource::Query(_) = source
         && direction == CopyDirection::FromStdin
     {
         return Err(ParseError::new(ParseErrorKind::Syntax, "a query can only be copied TO"));
     }
-    Ok(Some(CopyStatement { source, direction, options }))
+    Ok(Some(CopyStatement { source, direction, options, filter }))
+}
+
+/// Parses the rest of the statement: an optional WHERE clause.
+fn filter(cursor: &mut Cursor<'_>, direction: CopyDirection) -> Result<Option<Expr>, ParseError> {
+    if !cursor.take_word("where") {
+        return cursor.expect_end().map(|()| None);
+    }
+    if direction == CopyDirection::ToStdout {
+        let message = "WHERE clause not allowed with COPY TO";
+        return Err(ParseError::new(ParseErrorKind::Syntax, message));
+    }
+    parse_expression(cursor.sql, cursor.rest().1).map(Some)
 }
 
 /// Names of the options so far.

@@ -126,7 +126,9 @@ impl Session {
         let mode = TableLock::Mode(lock.mode);
         match client.lock_table(&context, table.descriptor.oid, mode).await {
             Ok(()) => Ok(()),
-            Err(ShardError::LockNotAvailable { .. }) if lock.nowait => Err(not_at_once(&table.descriptor.name)),
+            Err(ShardError::LockNotAvailable { .. }) if lock.nowait => {
+                Err(not_at_once(&table.descriptor.name))
+            }
             Err(error) => Err(lock_error(&self.settings, shard, &context, error)),
         }
     }

@@ -260,3 +260,16 @@ fn copy_to_writes_what_postgresql_writes() -> Result<()> {
     assert_eq!(String::from_utf8_lossy(&copied), "a\\tb\tr\nx\\ty\tinteger\n");
     Ok(())
 }
+
+#[test]
+fn copy_from_where_stores_and_counts_only_matching_rows() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple("CREATE TABLE w (id int PRIMARY KEY, n int, least int DEFAULT 5)")?;
+    let sql = "COPY w (id, n) FROM STDIN (FORMAT csv) WHERE w.n >= least AND id <> 4";
+    let reply = client.copy_in(sql, &b"1,4\n2,5\n3,\n4,9\n5,6\n"[..])?;
+    assert_eq!(reply.n_rows(), 2);
+    let ids = client.simple("SELECT string_agg(id::text, ' ' ORDER BY id) FROM w")?.text();
+    assert_eq!(ids, [[Some("2 5".to_owned())]]);
+    Ok(())
+}

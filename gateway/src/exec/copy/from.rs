@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_functions::scalar;
 use cortex_planner::catalog::Table;
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId,
@@ -38,6 +39,7 @@ impl Session {
         table: &Arc<Table>,
         positions: Vec<usize>,
         given: &parse::CopyOptions,
+        filter: Option<ScalarExpr>,
     ) -> Result<Execution, PgError> {
         if table.descriptor.shards() != [ShardId::TEMPORARY] {
             self.refuse_in_read_only("COPY FROM")?;
@@ -90,6 +92,7 @@ impl Session {
         let sink = Sink {
             default_positions,
             default_exprs,
+            filter,
             sender: Some(InsertSender::new(OnConflict::Fail)),
             reader: RowReader::spawn(reader, input, layout),
             run,
@@ -116,6 +119,8 @@ struct Sink {
     /// Columns that the data does not have and that are not simply NULL.
     default_positions: Vec<usize>,
     default_exprs: Vec<ScalarExpr>,
+    /// The WHERE condition, over the row with its defaults.
+    filter: Option<ScalarExpr>,
     rows: u64,
 }
 
@@ -125,7 +130,6 @@ impl Sink {
         let Some(sender) = &mut self.sender else {
             return Err(PgError::internal("COPY data after its end"));
         };
-        self.rows += rows.len() as u64;
         let each = std::iter::repeat_n(self.default_exprs.as_slice(), rows.len());
         let mut maker = RowMaker::new(&self.functions, each).await?;
         let mut scope = self.lent.scope();
@@ -136,6 +140,12 @@ impl Sink {
                     row[*position] = value;
                 }
             }
+            if let Some(filter) = &self.filter
+                && !scalar::holds(filter, &row, &[], &self.run.eval)?
+            {
+                continue;
+            }
+            self.rows += 1;
             sender.push(&mut scope, &self.run, row).await?;
         }
         Ok(())

@@ -9,7 +9,13 @@ mod to;
 
 use std::sync::Arc;
 
-use cortex_planner::catalog::{Relation, Table};
+use cortex_planner::{
+    PlanError, PlanErrorKind,
+    bind::{Binder, Clause, Scope, TypedExpr, typed::Kind},
+    catalog::{Relation, Table},
+};
+use cortex_shard_api::ScalarExpr;
+use sqlparser::ast::Expr;
 
 use super::{rerun::RERUNS_MAX, session::Session};
 use crate::{
@@ -30,7 +36,11 @@ impl Session {
                 for _ in 0..RERUNS_MAX {
                     let table = self.copy_table(name)?;
                     let positions = column_positions(&table, columns)?;
-                    match self.copy_from(&table, positions, &copy.options).await {
+                    let filter =
+                        copy.filter.as_ref().map(|it| self.bind_filter(&table, it, parsed));
+                    let filter =
+                        filter.transpose().map_err(|error| error.shifted(parsed.offset))?;
+                    match self.copy_from(&table, positions, &copy.options, filter).await {
                         // The table changed while its lock was waited for; no data has been asked for yet.
                         Err(error) if error.is_stale => {}
                         done => return done,
@@ -52,6 +62,40 @@ impl Session {
                 Err(PgError::internal("COPY FROM into a query passed the parser"))
             }
         }
+    }
+
+    /// Binds the WHERE condition of COPY FROM over a row of the table.
+    fn bind_filter(
+        &self,
+        table: &Arc<Table>,
+        filter: &Expr,
+        parsed: &Parsed,
+    ) -> Result<ScalarExpr, PgError> {
+        let (namespace, settings) = (self.namespace(), self.eval_context().settings);
+        let mut binder = Binder::new(&namespace, &settings, parsed.sql.clone(), Vec::new());
+        let bound = binder.bind_predicate(filter, &Scope::of_table(table, None), Clause::Where)?;
+        if !binder.parameters.is_empty() {
+            let message = format!("there is no parameter ${}", binder.parameters.len());
+            return Err(PlanError::new(PlanErrorKind::UndefinedParameter, message).into());
+        }
+        // The shard computes generated columns, after the condition.
+        let mut is_generated = |expr: &TypedExpr| {
+            matches!(&expr.kind, Kind::Column { column, .. }
+                if table.descriptor.generation(column.position).is_some())
+        };
+        if bound.any(&mut is_generated) {
+            return Err(PgError::new(
+                SqlState::INVALID_COLUMN_REFERENCE,
+                "generated columns are not supported in COPY FROM WHERE conditions",
+            ));
+        }
+        bound.to_scalar().ok_or_else(|| {
+            let what = if bound.has_subquery() { "subquery" } else { "this expression" };
+            PgError::unsupported(
+                format!("cannot use {what} in COPY FROM WHERE condition"),
+                "Copy into a temporary table, then use INSERT ... SELECT ... WHERE.",
+            )
+        })
     }
 
     /// The table that data is copied into.
