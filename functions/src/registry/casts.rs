@@ -63,7 +63,6 @@ pub(crate) fn pathway(from: SqlType, to: SqlType, context: CastContext) -> Optio
 /// Whether a value of `from` may become `to` in this context.
 pub fn can_cast(from: SqlType, to: SqlType, context: CastContext) -> bool {
     match (from, to) {
-        (SqlType::Void, _) | (_, SqlType::Void) => from == to,
         (SqlType::Unknown, _) => true,
         (_, SqlType::Unknown) => false,
         (SqlType::Record, SqlType::Record) => true,

@@ -13,6 +13,8 @@ use datafusion::{
 use super::{
     PlanColumn, engine_error,
     expr::{function_name, lower},
+    project,
+    volatile::computed_once,
 };
 use crate::{
     PlanError,
@@ -20,6 +22,7 @@ use crate::{
         Binder,
         collation::Collated,
         typed::{Kind, TypedExpr},
+        write::is_stable,
     },
 };
 
@@ -62,6 +65,15 @@ pub(super) fn expand(
             lists.push((Column::from_name(&column), list));
         }
         found.push((Column::from_name(&column), outputs));
+    }
+    let mut input = input;
+    if !calls.iter().all(is_stable) {
+        // A volatile function runs exactly once for each row, even if nothing reads its column.
+        input = computed_once(project(input, exprs)?);
+        exprs = input.schema().columns().into_iter().map(Expr::Column).collect();
+        for (column, list) in &mut lists {
+            *list = Expr::Column(column.clone());
+        }
     }
     let ordinal = binder.fresh("ordinality");
     if ordinality {

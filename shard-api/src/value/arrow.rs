@@ -13,7 +13,7 @@
 //! | interval | IntervalMonthDayNano (nanoseconds a multiple of 1000) |
 //! | uuid | FixedSizeBinary(16) |
 //! | oid and reg* | UInt32 |
-//! | void | Null |
+//! | void | Utf8, the empty string |
 //! | arrays | List of the element, field name "item", nullable; `arrow::dimensions` |
 //!
 //! Lives here: types, fields and single values. Columns of stored rows are built in `arrow::batch`.
@@ -24,8 +24,7 @@ use arrow::{
     array::{
         Array, ArrayRef, BinaryArray, BooleanArray, Date32Array, FixedSizeBinaryArray,
         Float32Array, Float64Array, Int16Array, Int32Array, Int64Array, IntervalMonthDayNanoArray,
-        ListArray, NullArray, StringArray, Time64MicrosecondArray, TimestampMicrosecondArray,
-        UInt32Array,
+        ListArray, StringArray, Time64MicrosecondArray, TimestampMicrosecondArray, UInt32Array,
     },
     datatypes::{DataType, Field, IntervalMonthDayNano, IntervalUnit, TimeUnit},
 };
@@ -109,7 +108,7 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::Regconfig
         | SqlType::Regdictionary
         | SqlType::Xid => DataType::UInt32,
-        SqlType::Void => DataType::Null,
+        SqlType::Void => DataType::Utf8,
         SqlType::Array(element) => DataType::List(element_field(*element)),
     }
 }
@@ -220,7 +219,6 @@ pub fn datum_at(array: &dyn Array, row: usize, ty: SqlType) -> Result<Datum, Val
         | SqlType::Vector
         | SqlType::Halfvec
         | SqlType::Sparsevec => row::read_value(value!(BinaryArray), ty)?,
-        SqlType::Void => Datum::Null,
         SqlType::Array(element) => {
             let list = downcast::<ListArray>(array, ty)?.value(row);
             let front = dimensions::read(&list);
@@ -303,7 +301,6 @@ pub fn array_from_datums(ty: SqlType, values: &[Datum]) -> Result<ArrayRef, Valu
                 .collect::<Result<IntervalMonthDayNanoArray, ValueError>>()?;
             Arc::new(column)
         }
-        SqlType::Void => Arc::new(NullArray::new(values.len())),
         SqlType::Uuid
         | SqlType::Bit
         | SqlType::Varbit

@@ -100,7 +100,7 @@ pub fn decode_with(
         SqlType::Sparsevec => vector::decode_sparsevec(bytes)?,
         SqlType::Bit | SqlType::Varbit => vector::decode_bits(bytes)?,
         SqlType::Array(element) => Datum::Array(Box::new(array(bytes, *element, settings)?)),
-        SqlType::Void => Datum::Null,
+        SqlType::Void => Datum::Text("".into()),
         SqlType::Record => {
             return Err(ValueError::new(
                 ValueErrorKind::Unsupported,

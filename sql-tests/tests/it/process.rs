@@ -225,7 +225,8 @@ fn sigterm_lets_statements_finish_and_loses_nothing() -> Result<()> {
     idle.simple("BEGIN; INSERT INTO t VALUES (2, 2)")?;
     let mut running = server.connect()?;
     let answer = thread::spawn(move || {
-        running.simple("INSERT INTO t SELECT 3, CASE WHEN pg_sleep(3) IS NULL THEN 3 ELSE 4 END")
+        running
+            .simple("INSERT INTO t SELECT 3, CASE WHEN pg_sleep(3) IS NOT NULL THEN 3 ELSE 4 END")
     });
     client.await_statement("INSERT%pg_sleep%")?;
     server.terminate()?;

@@ -150,7 +150,7 @@ fn no_move(id: impl std::fmt::Display) -> PgError {
 
 /// The row of a function that returns nothing.
 fn void() -> Vec<Row> {
-    vec![vec![Datum::Null]]
+    vec![vec![Datum::Text("".into())]]
 }
 
 /// Evaluated arguments of a call.

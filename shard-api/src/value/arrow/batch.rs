@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use arrow::{
     array::{
-        ArrayRef, BinaryArray, BooleanArray, FixedSizeBinaryArray, ListArray, NullArray,
-        PrimitiveArray, StringArray,
+        ArrayRef, BinaryArray, BooleanArray, FixedSizeBinaryArray, ListArray, PrimitiveArray,
+        StringArray,
     },
     buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer},
     datatypes::{
@@ -80,7 +80,6 @@ enum Values {
         elements: Box<ColumnBuilder>,
         ends: Vec<i32>,
     },
-    Void,
 }
 
 /// Builds one column from stored bytes.
@@ -110,7 +109,6 @@ impl ColumnBuilder {
             SqlType::Float8 => Values::Float8(Vec::with_capacity(capacity)),
             SqlType::Interval => Values::Interval(Vec::with_capacity(capacity)),
             SqlType::Uuid => Values::Uuid(Vec::with_capacity(capacity * 16)),
-            SqlType::Void => Values::Void,
             SqlType::Array(element) => Values::List {
                 elements: Box::new(ColumnBuilder::new(*element, capacity)),
                 ends: ends(capacity),
@@ -145,7 +143,6 @@ impl ColumnBuilder {
                 elements.push_array(stored)?;
                 ends.push(i32::try_from(elements.len).map_err(|_| too_large())?);
             }
-            Values::Void => {}
         }
         self.validity.push(self.len, true);
         self.len += 1;
@@ -174,7 +171,6 @@ impl ColumnBuilder {
                 let end = ends.last().copied().unwrap_or(0);
                 ends.push(end);
             }
-            Values::Void => {}
         }
         self.validity.push(self.len, valid);
         self.len += 1;
@@ -220,7 +216,7 @@ impl ColumnBuilder {
     /// Yields the column and starts anew.
     pub(super) fn finish(&mut self) -> Result<ArrayRef, ValueError> {
         let nulls = self.validity.finish();
-        let len = std::mem::take(&mut self.len);
+        self.len = 0;
         Ok(match &mut self.values {
             Values::Bool(values) => {
                 let values = BooleanBuffer::from(std::mem::take(values));
@@ -264,7 +260,6 @@ impl ColumnBuilder {
                 let elements = elements.finish()?;
                 Arc::new(ListArray::try_new(field, offsets, elements, nulls).map_err(corrupt)?)
             }
-            Values::Void => Arc::new(NullArray::new(len)),
         })
     }
 }

@@ -110,7 +110,7 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
                 return Err(ValueError::new(ValueErrorKind::Internal, message));
             }
         },
-        SqlType::Void => Datum::Null,
+        SqlType::Void => Datum::Text("".into()),
         SqlType::Record => {
             return Err(ValueError::new(
                 ValueErrorKind::Unsupported,

@@ -270,7 +270,7 @@ async fn change_without_end(gateway: &Running, table: &str, stop: &AtomicBool) -
 
 /// An INSERT that is slow between its planning and its table: several changes pass it meanwhile.
 fn slow_insert(id: i32) -> String {
-    let value = "CASE WHEN pg_sleep(0.1) IS NULL THEN 'w' ELSE 'v' END";
+    let value = "CASE WHEN pg_sleep(0.1) IS NOT NULL THEN 'w' ELSE 'v' END";
     format!("INSERT INTO t (id, v) SELECT {id}, {value}")
 }
 
