@@ -102,6 +102,11 @@ impl Place {
     fn is_window(&self) -> bool {
         matches!(self, Place::Window { .. })
     }
+
+    /// Returns true if rows leave the frame as it moves.
+    fn is_sliding(&self) -> bool {
+        matches!(self, Place::Window { spec, .. } if !spec.frame.is_ever_expanding())
+    }
 }
 
 /// An aggregate over arguments that already have `call.arg_types`. `order_by` holds comparison keys: (key, ascending, nulls first).
@@ -172,6 +177,21 @@ pub(super) fn lower(
             return Ok(LoweredAggregate {
                 parts: vec![place.part(sum_udaf(), vec![arg])],
                 finish: Arc::new(|parts| finish::decimal_to_numeric(first(parts))),
+            });
+        }
+        // DataFusion subtracts the values that leave a frame, which is wrong for floats.
+        ("sum", Some(SqlType::Float4 | SqlType::Float8)) if place.is_sliding() => {}
+        ("avg", Some(SqlType::Float4 | SqlType::Float8)) if place.is_sliding() => {
+            let (ty, arg) = (SqlType::Float8, native_cast(args.swap_remove(0), DataType::Float64));
+            let sum = accumulate::function("sum", &[ty], ty, false, Vec::new())
+                .ok_or_else(|| missing(call))?;
+            let count = place.part(count_udaf(), vec![arg.clone()]);
+            return Ok(LoweredAggregate {
+                parts: vec![place.part(sum, vec![arg]), count],
+                finish: Arc::new(|mut parts| {
+                    let count = native_cast(parts.swap_remove(1), DataType::Float64);
+                    first(parts) / count
+                }),
             });
         }
         ("sum", Some(SqlType::Float8)) => return single(place.part(sum_udaf(), args)),

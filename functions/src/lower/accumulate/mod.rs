@@ -12,6 +12,7 @@ use datafusion::logical_expr::{AggregateUDF, Expr};
 use crate::registry::resolve_function;
 
 mod collect;
+mod float_sum;
 mod lists;
 mod moments;
 mod numeric_sum;

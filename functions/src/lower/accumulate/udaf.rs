@@ -29,6 +29,7 @@ use datafusion::{
 
 use super::{
     Spec, collect,
+    float_sum::{self, SlidingFloatSum},
     numeric_sum::{self, NumericSum, NumericSums},
     saved::State,
 };
@@ -135,6 +136,9 @@ impl AggregateUDFImpl for StateUdaf {
     }
 
     fn create_sliding_accumulator(&self, _args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        if float_sum::is_for(&self.spec) {
+            return Ok(Box::new(SlidingFloatSum::new(&self.spec)));
+        }
         Ok(Box::new(SlidingAccumulator {
             reader: Reader::new(&self.spec),
             rows: VecDeque::new(),
