@@ -25,6 +25,9 @@ mod input_order;
 /// Window functions.
 mod window;
 
+/// Window frames that end before they start.
+mod empty_frames;
+
 /// Window frames that leave rows out.
 pub mod frame_exclusion;
 

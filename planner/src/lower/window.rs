@@ -24,6 +24,7 @@ use sqlparser::ast::{
 };
 
 use super::{
+    empty_frames::rewrite_empty_frames,
     engine_error,
     expr::{key, lower},
     frame_exclusion::{exclusion_mark, reads_frame, take_exclusion},
@@ -243,7 +244,8 @@ impl Binder<'_> {
         exprs: &mut [&mut TypedExpr],
     ) -> Result<LogicalPlan, PlanError> {
         let mut calls: Vec<TypedExpr> = Vec::new();
-        for expr in exprs.iter() {
+        for expr in exprs.iter_mut() {
+            rewrite_empty_frames(expr)?;
             collect(expr, &mut calls);
         }
         let originals = calls.clone();
@@ -473,7 +475,7 @@ fn lower_spec(call: &WindowCall) -> Result<LoweredSpec, PlanError> {
     Ok(LoweredSpec { partition_by, order_by, frame })
 }
 
-fn lower_frame(frame: &Frame, order_by: &[SortKey]) -> Result<EngineFrame, PlanError> {
+pub(super) fn lower_frame(frame: &Frame, order_by: &[SortKey]) -> Result<EngineFrame, PlanError> {
     let units = match frame.units {
         FrameUnits::Rows => EngineUnits::Rows,
         FrameUnits::Range => EngineUnits::Range,
