@@ -2,10 +2,14 @@
 //! later, so that the last digits agree.
 
 use cortex_shard_api::{Datum, SqlType, ValueError, value::Numeric};
+use num_bigint::BigInt;
 
 use super::{
     Spec,
-    saved::{State, put_datum, put_f64, put_u64, take_datum, take_f64, take_u64},
+    float_sum::overflow,
+    saved::{
+        State, put_bytes, put_datum, put_f64, put_u64, take_bytes, take_datum, take_f64, take_u64,
+    },
 };
 use crate::{kernels::float, scalar::cast_value, session::EvalContext};
 
@@ -29,6 +33,7 @@ pub(super) fn state(spec: &Spec) -> Option<Box<dyn State>> {
                 n: 0,
                 sum: Numeric::from_i64(0),
                 squares: Numeric::from_i64(0),
+                wide_squares: Wide::default(),
             })
         });
     }
@@ -66,11 +71,18 @@ impl State for FloatMoments {
             return Ok(());
         }
         let x = float(&args[0])?;
+        let is_finite = self.sx.is_finite() && x.is_finite();
         self.n += 1.0;
         self.sx += x;
         if self.n > 1.0 {
             let distance = x * self.n - self.sx;
             self.sxx += distance * distance / (self.n * (self.n - 1.0));
+            if self.sx.is_infinite() || self.sxx.is_infinite() {
+                if is_finite {
+                    return Err(overflow());
+                }
+                self.sxx = f64::NAN;
+            }
         } else if !x.is_finite() {
             self.sxx = f64::NAN;
         }
@@ -114,6 +126,44 @@ impl State for FloatMoments {
     }
 }
 
+/// The largest scale of a numeric value.
+const SCALE_MAX: u16 = 16383;
+
+/// A decimal number without the limits of the type numeric: `digits` × 10^-`scale`.
+#[derive(Clone, Debug, Default)]
+struct Wide {
+    digits: BigInt,
+    scale: u32,
+}
+
+impl Wide {
+    /// Converts a finite value.
+    fn of(value: &Numeric) -> Wide {
+        Wide { digits: value.unscaled().unwrap_or_default(), scale: value.scale().into() }
+    }
+
+    fn squared(&self) -> Wide {
+        Wide { digits: &self.digits * &self.digits, scale: 2 * self.scale }
+    }
+
+    fn digits_at(&self, scale: u32) -> BigInt {
+        &self.digits * BigInt::from(10).pow(scale - self.scale)
+    }
+
+    fn plus(&self, other: &Wide) -> Wide {
+        let scale = self.scale.max(other.scale);
+        Wide { digits: self.digits_at(scale) + other.digits_at(scale), scale }
+    }
+
+    /// Drops the digits beyond `SCALE_MAX`. A quotient has far fewer, so truncation cannot change
+    /// how the quotient is rounded.
+    fn truncated(self) -> Numeric {
+        let excess = self.scale.saturating_sub(SCALE_MAX.into());
+        let scale = (self.scale - excess) as u16;
+        Numeric::from_bigint(self.digits / BigInt::from(10).pow(excess), scale)
+    }
+}
+
 #[derive(Debug)]
 struct NumericMoments {
     ty: SqlType,
@@ -121,17 +171,31 @@ struct NumericMoments {
     sample: bool,
     n: u64,
     sum: Numeric,
+    /// The sum of squares is `squares` plus `wide_squares`, the part that no numeric holds exactly.
     squares: Numeric,
+    wide_squares: Wide,
+}
+
+impl NumericMoments {
+    fn add_squares(&mut self, squares: &Numeric) {
+        match self.squares.add(squares) {
+            Ok(sum) => self.squares = sum,
+            Err(_) => self.wide_squares = self.wide_squares.plus(&Wide::of(squares)),
+        }
+    }
 }
 
 impl State for NumericMoments {
     fn update(&mut self, args: &[Datum]) -> Result<(), ValueError> {
         let value =
             cast_value(args[0].clone(), self.ty, SqlType::Numeric, true, &EvalContext::default())?;
-        if let Datum::Numeric(x) = value {
-            self.n += 1;
-            self.sum = self.sum.add(&x)?;
-            self.squares = self.squares.add(&x.mul(&x)?)?;
+        let Datum::Numeric(x) = value else { return Ok(()) };
+        self.n += 1;
+        // Only the sum of squares may exceed the range of numeric.
+        self.sum = self.sum.add(&x)?;
+        match x.mul(&x) {
+            Ok(square) if x.scale() <= SCALE_MAX / 2 => self.add_squares(&square),
+            _ => self.wide_squares = self.wide_squares.plus(&Wide::of(&x).squared()),
         }
         Ok(())
     }
@@ -140,32 +204,49 @@ impl State for NumericMoments {
         put_u64(out, self.n);
         put_datum(out, &Datum::Numeric(self.sum.clone()), SqlType::Numeric);
         put_datum(out, &Datum::Numeric(self.squares.clone()), SqlType::Numeric);
+        // Optional, so that states of protocol version 10 have the same form.
+        if self.wide_squares.digits != BigInt::ZERO {
+            put_u64(out, self.wide_squares.scale.into());
+            put_bytes(out, &self.wide_squares.digits.to_signed_bytes_be());
+        }
     }
 
     fn merge(&mut self, saved: &mut &[u8]) -> Result<(), ValueError> {
         self.n += take_u64(saved)?;
-        for sum in [&mut self.sum, &mut self.squares] {
-            if let Datum::Numeric(other) = take_datum(saved, SqlType::Numeric)? {
-                *sum = sum.add(&other)?;
-            }
+        if let Datum::Numeric(sum) = take_datum(saved, SqlType::Numeric)? {
+            self.sum = self.sum.add(&sum)?;
+        }
+        if let Datum::Numeric(squares) = take_datum(saved, SqlType::Numeric)? {
+            self.add_squares(&squares);
+        }
+        if !saved.is_empty() {
+            let scale = take_u64(saved)?.min(2 * u64::from(SCALE_MAX)) as u32;
+            let digits = BigInt::from_signed_bytes_be(take_bytes(saved)?);
+            self.wide_squares = self.wide_squares.plus(&Wide { digits, scale });
         }
         Ok(())
     }
 
-    /// (n·Σx² - (Σx)²) / (n·(n or n-1)), as `numeric_stddev_internal`; the root has as many digits as the quotient.
+    /// Returns (n·Σx² - (Σx)²) / (n·(n or n-1)). The root has as many digits as the quotient.
     fn finish(&self) -> Result<Datum, ValueError> {
         let minimum = if self.sample { 1 } else { 0 };
         if self.n <= minimum {
             return Ok(Datum::Null);
         }
-        let n = Numeric::from_i64(self.n as i64);
-        let numerator = n.mul(&self.squares)?.sub(&self.sum.mul(&self.sum)?)?;
-        if numerator <= Numeric::from_i64(0) {
+        if !self.sum.is_finite() {
+            return Ok(Datum::Numeric(Numeric::NAN));
+        }
+        let mut squares = Wide::of(&self.squares).plus(&self.wide_squares);
+        squares.digits *= self.n;
+        let mut square = Wide::of(&self.sum).squared();
+        square.digits = -square.digits;
+        let numerator = squares.plus(&square);
+        if numerator.digits <= BigInt::ZERO {
             return Ok(Datum::Numeric(Numeric::from_i64(0)));
         }
-        let divisor =
-            if self.sample { n.mul(&Numeric::from_i64(self.n as i64 - 1))? } else { n.mul(&n)? };
-        let variance = numerator.div(&divisor)?;
+        let n = Numeric::from_i64(self.n as i64);
+        let divisor = n.mul(&Numeric::from_i64((self.n - minimum) as i64))?;
+        let variance = numerator.truncated().div(&divisor)?;
         Ok(Datum::Numeric(if self.root {
             variance.sqrt_to(i32::from(variance.scale()))?
         } else {
@@ -174,7 +255,7 @@ impl State for NumericMoments {
     }
 
     fn size(&self) -> usize {
-        0
+        self.wide_squares.digits.bits() as usize / 8
     }
 }
 
@@ -212,6 +293,8 @@ impl State for Regressed {
             return Ok(());
         }
         let (y, x) = (float(&args[0])?, float(&args[1])?);
+        let (is_x_finite, is_y_finite) =
+            (self.sx.is_finite() && x.is_finite(), self.sy.is_finite() && y.is_finite());
         self.n += 1.0;
         self.sx += x;
         self.sy += y;
@@ -221,6 +304,17 @@ impl State for Regressed {
             self.sxx += dx * dx * scale;
             self.syy += dy * dy * scale;
             self.sxy += dx * dy * scale;
+            for (sum, is_finite) in [
+                (&mut self.sxx, is_x_finite),
+                (&mut self.syy, is_y_finite),
+                (&mut self.sxy, is_x_finite && is_y_finite),
+            ] {
+                match (sum.is_infinite(), is_finite) {
+                    (true, true) => return Err(overflow()),
+                    (true, false) => *sum = f64::NAN,
+                    (false, _) => {}
+                }
+            }
         } else {
             if !x.is_finite() {
                 (self.sxx, self.sxy) = (f64::NAN, f64::NAN);
