@@ -220,7 +220,7 @@ fn distinct_rows(plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
     let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
     match columns.is_empty() {
         true => LogicalPlanBuilder::from(plan)
-            .distinct()
+            .limit(0, Some(1))
             .and_then(|builder| builder.build())
             .map_err(engine_error),
         false => grouped(plan, columns, Vec::new()),

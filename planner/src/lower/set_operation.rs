@@ -7,7 +7,7 @@
 use cortex_functions::lower as functions;
 use datafusion::{
     common::{Column, JoinType, NullEquality, TableReference},
-    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder},
+    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit},
 };
 use sqlparser::ast::{OrderBy, SetExpr, SetOperator, SetQuantifier};
 
@@ -286,6 +286,11 @@ impl Binder<'_> {
                 exprs.push(key.alias(&name));
                 keys.push(name);
             }
+        }
+        if columns.is_empty() {
+            // Rows without columns are all equal, and a join needs a key.
+            keys.push("key#0".to_owned());
+            exprs.push(lit(true).alias("key#0"));
         }
         let mut builder = LogicalPlanBuilder::from(plan).project(exprs).map_err(engine_error)?;
         if numbered {

@@ -341,7 +341,10 @@ impl Binder<'_> {
         join_type: JoinType,
         predicate: Option<TypedExpr>,
     ) -> Result<LogicalPlan, PlanError> {
-        let Some(predicate) = predicate else {
+        // DataFusion requires a condition for an outer join.
+        let is_outer = join_type != JoinType::Inner;
+        let Some(predicate) = predicate.or_else(|| is_outer.then(|| TypedExpr::and(Vec::new())))
+        else {
             return LogicalPlanBuilder::from(left)
                 .join_on(right, join_type, std::iter::empty())
                 .and_then(|builder| builder.build())
