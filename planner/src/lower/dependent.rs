@@ -101,7 +101,7 @@ impl Binder<'_> {
             .iter()
             .map(|column| Expr::Column(column.clone()).alias(self.fresh("domain")))
             .collect();
-        let domain = Domain::Values(distinct_rows(project(outer.clone(), exprs)?)?);
+        let domain = Domain::Values(distinct_rows(project(source_of(outer, &named).clone(), exprs)?)?);
         let pushed =
             Push { binder: self, domain, named: named.clone(), work: Vec::new() }.push(subquery)?;
         Ok(pushed.map(|pushed| Dependent {
@@ -150,6 +150,17 @@ impl Binder<'_> {
             .map(Some)
             .map_err(engine_error)
     }
+}
+
+/// Returns the smallest factor of a cross product that has all of the columns. The domain then
+/// does not cost the whole product.
+fn source_of<'p>(plan: &'p LogicalPlan, columns: &[Column]) -> &'p LogicalPlan {
+    let LogicalPlan::Join(join) = plan else { return plan };
+    if join.join_type != JoinType::Inner || !join.on.is_empty() || join.filter.is_some() {
+        return plan;
+    }
+    let has_all = |side: &&LogicalPlan| columns.iter().all(|it| side.schema().has_column(it));
+    [&*join.left, &*join.right].into_iter().find(has_all).map_or(plan, |it| source_of(it, columns))
 }
 
 /// Of the outer columns that a subquery names those of one plan.
