@@ -144,7 +144,10 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         let nested = self.bind_nested(query, scope, clause)?;
         let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
-        let (plan, order_by) = split_order(nested.relational.plan);
+        let (plan, order_by) = match split_order(nested.relational.plan) {
+            (plan, keys) if keys.is_empty() => self.input_order(&plan)?.unwrap_or((plan, keys)),
+            sorted => sorted,
+        };
         let collected = Expr::Column(Column::from_name("elements"));
         // Of arrays there is an array of their own type, with a dimension more.
         let (array, aggregate, collected) = match ty.ty.element() {
