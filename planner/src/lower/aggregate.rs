@@ -39,12 +39,14 @@ pub(super) struct Groups {
     pub exprs: Vec<TypedExpr>,
     /// Positions in `exprs`, one list for each grouping set.
     pub sets: Vec<Vec<usize>>,
+    /// For each of `exprs`: the select item that GROUP BY names, if an earlier item is equal to it.
+    repeated: Vec<Option<usize>>,
 }
 
 impl Default for Groups {
     /// One group: the whole input.
     fn default() -> Self {
-        Groups { exprs: Vec::new(), sets: vec![Vec::new()] }
+        Groups { exprs: Vec::new(), sets: vec![Vec::new()], repeated: Vec::new() }
     }
 }
 
@@ -69,7 +71,7 @@ impl Binder<'_> {
         }
         let mut groups = Groups::default();
         for item in list {
-            let sets = self.group_item(item, items, scope, &mut groups.exprs)?;
+            let sets = self.group_item(item, items, scope, &mut groups)?;
             // The sets of the items multiply.
             groups.sets = groups
                 .sets
@@ -98,12 +100,12 @@ impl Binder<'_> {
         item: &AstExpr,
         items: &[Item],
         scope: &Scope,
-        exprs: &mut Vec<TypedExpr>,
+        groups: &mut Groups,
     ) -> Result<Vec<Vec<usize>>, PlanError> {
         let mut lists = |binder: &mut Self, lists: &[Vec<AstExpr>]| {
             lists
                 .iter()
-                .map(|list| binder.group_list(list, items, scope, exprs))
+                .map(|list| binder.group_list(list, items, scope, groups))
                 .collect::<Result<Vec<_>, _>>()
         };
         Ok(match item {
@@ -116,9 +118,9 @@ impl Binder<'_> {
                             | AstExpr::Cube(_)
                             | AstExpr::GroupingSets(_)),
                         ] => {
-                            all.extend(self.group_item(nested, items, scope, exprs)?);
+                            all.extend(self.group_item(nested, items, scope, groups)?);
                         }
-                        list => all.push(self.group_list(list, items, scope, exprs)?),
+                        list => all.push(self.group_list(list, items, scope, groups)?),
                     }
                 }
                 all
@@ -146,8 +148,8 @@ impl Binder<'_> {
                     })
                     .collect()
             }
-            AstExpr::Tuple(list) => vec![self.group_list(list, items, scope, exprs)?],
-            single => vec![self.group_list(std::slice::from_ref(single), items, scope, exprs)?],
+            AstExpr::Tuple(list) => vec![self.group_list(list, items, scope, groups)?],
+            single => vec![self.group_list(std::slice::from_ref(single), items, scope, groups)?],
         })
     }
 
@@ -156,20 +158,23 @@ impl Binder<'_> {
         list: &[AstExpr],
         items: &[Item],
         scope: &Scope,
-        exprs: &mut Vec<TypedExpr>,
+        groups: &mut Groups,
     ) -> Result<Vec<usize>, PlanError> {
         let mut positions = Vec::new();
         for expr in list {
             if let AstExpr::Tuple(inner) = expr {
-                positions.extend(self.group_list(inner, items, scope, exprs)?);
+                positions.extend(self.group_list(inner, items, scope, groups)?);
                 continue;
             }
-            let bound = self.group_expr(expr, items, scope)?;
-            let index = match exprs.iter().position(|other| other.same(&bound)) {
+            let (bound, output) = self.group_expr(expr, items, scope)?;
+            let repeated = output.filter(|at| items[..*at].iter().any(|it| it.expr.same(&bound)));
+            let mut known = groups.exprs.iter().zip(&groups.repeated);
+            let index = match known.position(|(it, item)| it.same(&bound) && *item == repeated) {
                 Some(index) => index,
                 None => {
-                    exprs.push(bound);
-                    exprs.len() - 1
+                    groups.exprs.push(bound);
+                    groups.repeated.push(repeated);
+                    groups.exprs.len() - 1
                 }
             };
             if !positions.contains(&index) {
@@ -179,13 +184,40 @@ impl Binder<'_> {
         Ok(positions)
     }
 
-    /// A column of FROM comes before an output name; an ordinal means an output column.
+    /// Gives equal select items that are grouped by separately their own columns. In
+    /// `SELECT a x, a y ... GROUP BY x, ROLLUP (y)`, only `y` becomes NULL.
+    pub(super) fn separate_repeated_items(
+        &mut self,
+        mut plan: LogicalPlan,
+        groups: &mut Groups,
+        items: &mut [Item],
+    ) -> Result<LogicalPlan, PlanError> {
+        for index in 0..groups.exprs.len() {
+            let Some(item) = groups.repeated[index] else { continue };
+            if groups.exprs.iter().filter(|it| it.same(&groups.exprs[index])).count() == 1 {
+                continue;
+            }
+            let group = &mut groups.exprs[index];
+            plan = self.project_subqueries(plan, &mut [&mut *group])?;
+            let name = self.fresh("repeated");
+            let mut exprs: Vec<Expr> =
+                plan.schema().columns().into_iter().map(Expr::Column).collect();
+            exprs.push(lower(group)?.alias(&name));
+            plan = project(plan, exprs)?;
+            group.kind = Kind::Plan(Expr::Column(Column::from_name(name)));
+            items[item].expr = group.clone();
+        }
+        Ok(plan)
+    }
+
+    /// Returns the expression, and the select item that it names. A column of FROM takes
+    /// precedence over an output name.
     fn group_expr(
         &mut self,
         expr: &AstExpr,
         items: &[Item],
         scope: &Scope,
-    ) -> Result<TypedExpr, PlanError> {
+    ) -> Result<(TypedExpr, Option<usize>), PlanError> {
         let is_column = match expr {
             AstExpr::Identifier(ident) => {
                 let name = fold_ident(ident);
@@ -220,7 +252,7 @@ impl Binder<'_> {
         };
         check_groupable(&bound)?;
         bound.check_collation()?;
-        Ok(bound)
+        Ok((bound, output))
     }
 
     /// Aggregates `plan` and makes `exprs` name the results.

@@ -215,6 +215,7 @@ impl Binder<'_> {
         let mut groups = clauses.groups.take().unwrap_or_default();
         let mut having = clauses.having.take();
         let plan = std::mem::take(&mut clauses.plan);
+        let plan = self.separate_repeated_items(plan, &mut groups, &mut clauses.items)?;
         let mut exprs = clauses.exprs();
         exprs.extend(having.as_mut());
         let plan = self.expand_grouped_sets(plan, &mut groups.exprs, &mut exprs)?;
