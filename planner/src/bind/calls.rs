@@ -266,6 +266,7 @@ impl Binder<'_> {
         }
         let form = match (name, args.len()) {
             ("coalesce", 1..) => {
+                args.iter().try_for_each(|arg| self.refuse_sets_in("COALESCE", arg))?;
                 let (args, ty) = self.unify(args, "COALESCE")?;
                 TypedExpr::new(Kind::Coalesce(args), ty)
             }

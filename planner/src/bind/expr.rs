@@ -534,7 +534,9 @@ impl Binder<'_> {
         let (mut values, ty) = self.unify(values, "CASE")?;
         let otherwise = has_else.then(|| Box::new(values.remove(0)));
         let branches = tests.into_iter().zip(values).collect();
-        Ok(repeated.around(TypedExpr::new(Kind::Case { branches, otherwise }, ty)))
+        let case = repeated.around(TypedExpr::new(Kind::Case { branches, otherwise }, ty));
+        self.refuse_sets_in("CASE", &case)?;
+        Ok(case)
     }
 
     fn bind_array(

@@ -20,9 +20,9 @@ use datafusion::{
 
 use super::{
     PlanColumn, Relational, distinct_rows, engine_error,
-    expr::lower,
+    expr::{key, lower},
     grouped, project,
-    select::{SortTarget, Stage, StageDistinct, StageSort, sorted, source_of, target_expr},
+    select::{Item, SortTarget, Stage, StageDistinct, StageSort, sorted, source_of, target_expr},
     ties::tie_breakers,
     volatile::computed_once,
 };
@@ -194,25 +194,50 @@ impl Binder<'_> {
                     None => Ok(()),
                 }
             }
-            StageDistinct::On(targets) => {
-                // Every key of ORDER BY up to the number of DISTINCT ON expressions must be one of
-                // them.
-                let matches = |key: &StageSort| {
-                    targets.iter().any(|target| match (target, &key.target) {
-                        (SortTarget::Output(a), SortTarget::Output(b)) => a == b,
-                        (SortTarget::Expr(a), SortTarget::Expr(b)) => a.same(b),
-                        _ => false,
-                    })
-                };
-                if stage.order_by.iter().take(targets.len()).all(matches) {
-                    return Ok(());
-                }
-                Err(PlanError::new(
-                    PlanErrorKind::InvalidColumnReference,
-                    "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
-                ))
+            StageDistinct::On(targets) => check_distinct_on(targets, &stage.order_by),
+        }
+    }
+
+    /// Applies DISTINCT ON before the set-returning calls of the select list, unless a key contains
+    /// such a call. PostgreSQL does the same for a query with ORDER BY.
+    pub(super) fn distinct_before_sets(
+        &mut self,
+        plan: LogicalPlan,
+        items: &mut [Item],
+        order_by: &mut [StageSort],
+        distinct: &mut StageDistinct,
+    ) -> Result<LogicalPlan, PlanError> {
+        let StageDistinct::On(targets) = distinct else { return Ok(plan) };
+        if order_by.is_empty() {
+            return Ok(plan);
+        }
+        check_distinct_on(targets, order_by)?;
+        let (mut outputs, mut exprs) = (HashSet::<usize>::new(), Vec::new());
+        for target in order_by.iter_mut().map(|key| &mut key.target).chain(targets.iter_mut()) {
+            match target {
+                SortTarget::Output(index) => outputs.extend([*index]),
+                SortTarget::Expr(expr) => exprs.push(expr),
             }
         }
+        let shown = items.iter_mut().enumerate().filter(|(index, _)| outputs.contains(index));
+        exprs.extend(shown.map(|(_, item)| &mut item.expr));
+        if exprs.iter().any(|expr| expr.has_set()) {
+            return Ok(plan);
+        }
+        let plan = self.project_subqueries(plan, &mut exprs)?;
+        let plan = self.project_volatile(plan, &mut exprs)?;
+        let mut keys = Vec::new();
+        for sort in order_by.iter() {
+            let expr = key(&sort.compared(sorted(items, sort).clone())?)?;
+            keys.push(SortExpr::new(expr, sort.ascending, sort.nulls_first));
+        }
+        let on = targets.iter().map(|target| match target {
+            SortTarget::Output(index) => key(&items[*index].expr),
+            SortTarget::Expr(expr) => key(expr),
+        });
+        let on = on.collect::<Result<_, _>>()?;
+        *distinct = StageDistinct::No;
+        distinct_on(plan, on, &keys)
     }
 
     /// One row of each group of equal rows.
@@ -244,6 +269,25 @@ impl Binder<'_> {
         });
         project(grouped(plan, groups, values)?, kept)
     }
+}
+
+/// Fails if a key of ORDER BY that is not in DISTINCT ON comes before one of its expressions.
+fn check_distinct_on(targets: &[SortTarget], order_by: &[StageSort]) -> Result<(), PlanError> {
+    let is_same = |target: &SortTarget, sort: &StageSort| match (target, &sort.target) {
+        (SortTarget::Output(a), SortTarget::Output(b)) => a == b,
+        (SortTarget::Expr(a), SortTarget::Expr(b)) => a.same(b),
+        _ => false,
+    };
+    let is_distinct = |sort: &&StageSort| targets.iter().any(|target| is_same(target, sort));
+    let leading: Vec<&StageSort> = order_by.iter().take_while(is_distinct).collect();
+    let is_leading = |target: &SortTarget| leading.iter().any(|sort| is_same(target, sort));
+    if leading.len() == order_by.len() || targets.iter().all(is_leading) {
+        return Ok(());
+    }
+    Err(PlanError::new(
+        PlanErrorKind::InvalidColumnReference,
+        "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
+    ))
 }
 
 /// Whether an item is computed behind the sort: nothing sorts by it, and it is more than its value.

@@ -145,7 +145,11 @@ impl Binder<'_> {
             plan = self.windows(plan, &mut exprs)?;
         }
         let has_sets = exprs.iter().any(|expr| expr.has_set());
-        plan = self.expand_sets(plan, &mut exprs)?;
+        if has_sets {
+            plan = self.distinct_before_sets(plan, &mut items, &mut order_by, &mut distinct)?;
+            let mut exprs = stage_exprs(&mut items, &mut order_by, &mut distinct);
+            plan = self.expand_sets(plan, &mut exprs)?;
+        }
         let unlockable = if is_grouped {
             Some(grouped_by(select))
         } else if is_windowed {

@@ -144,13 +144,6 @@ fn call_list(expr: &TypedExpr) -> Result<(Expr, Vec<(String, TypeMod)>), PlanErr
     if let Kind::Call { call, args } = &expr.kind
         && call.returns_set
     {
-        if args.iter().any(TypedExpr::has_set) {
-            return Err(PlanError::unsupported(
-                "set-returning functions inside each other are not supported",
-                "Call the inner one in FROM.",
-            )
-            .at(expr.position));
-        }
         let args = args
             .iter()
             .map(|arg| Ok((lower(arg)?, arg.ty)))
@@ -176,23 +169,42 @@ impl Binder<'_> {
     /// Unnests the set-returning calls inside expressions, which then name columns instead.
     pub(super) fn expand_sets(
         &mut self,
-        plan: LogicalPlan,
+        mut plan: LogicalPlan,
         exprs: &mut [&mut TypedExpr],
     ) -> Result<LogicalPlan, PlanError> {
-        let mut calls = Vec::new();
-        for expr in exprs.iter() {
-            collect_sets(expr, &mut calls);
+        // Calls at the same depth run in step, the innermost calls first.
+        loop {
+            let mut calls = Vec::new();
+            for expr in exprs.iter() {
+                collect_sets(expr, &mut calls);
+            }
+            if calls.is_empty() {
+                return Ok(plan);
+            }
+            let (expanded, columns) = expand(self, plan, &calls, false, false, "set")?;
+            let mut columns = columns.into_iter();
+            let mut next = calls.iter().map(|call| value_of(call, &mut columns));
+            for expr in exprs.iter_mut() {
+                replace_sets(expr, &mut next);
+            }
+            plan = expanded;
         }
-        if calls.is_empty() {
-            return Ok(plan);
+    }
+
+    /// Fails with 0A000 if a conditional construct contains a set-returning call.
+    pub(crate) fn refuse_sets_in(
+        &self,
+        construct: &str,
+        expr: &TypedExpr,
+    ) -> Result<(), PlanError> {
+        if self.is_in_view() || !expr.has_set() {
+            return Ok(());
         }
-        let (plan, columns) = expand(self, plan, &calls, false, false, "set")?;
-        let mut columns = columns.into_iter();
-        let mut next = calls.iter().map(|call| value_of(call, &mut columns));
-        for expr in exprs.iter_mut() {
-            replace_sets(expr, &mut next);
-        }
-        Ok(plan)
+        Err(PlanError::unsupported(
+            format!("set-returning functions are not allowed in {construct}"),
+            "You might be able to move the set-returning function into a LATERAL FROM item.",
+        )
+        .at(expr.position))
     }
 }
 
@@ -223,7 +235,8 @@ impl Binder<'_> {
         for expr in groups.iter_mut().chain(exprs.iter_mut().map(|expr| &mut **expr)) {
             replace_same(expr, &values);
         }
-        Ok(plan)
+        // The calls that had these calls as arguments are next.
+        self.expand_grouped_sets(plan, groups, exprs)
     }
 }
 
@@ -246,8 +259,10 @@ fn is_same_call(left: &TypedExpr, right: &TypedExpr) -> bool {
         && left.iter().zip(right).all(|(left, right)| left.same(right))
 }
 
+/// Returns true for a set-returning call whose arguments contain no such call.
 fn is_set(expr: &TypedExpr) -> bool {
-    matches!(&expr.kind, Kind::Call { call, .. } if call.returns_set)
+    let Kind::Call { call, args } = &expr.kind else { return false };
+    call.returns_set && !args.iter().any(TypedExpr::has_set)
 }
 
 fn collect_sets(expr: &TypedExpr, calls: &mut Vec<TypedExpr>) {

@@ -7,7 +7,7 @@ use sqlparser::ast::{
 
 use super::FromItem;
 use crate::{
-    PlanError,
+    PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope,
         names::fold_ident,
@@ -23,8 +23,6 @@ pub(super) struct TableFunction<'f> {
     args: Vec<&'f Expr>,
     alias: Option<&'f TableAlias>,
     ordinality: bool,
-    /// Each argument is a call of its own: `unnest(a, b)`.
-    each: bool,
     position: Option<usize>,
 }
 
@@ -102,7 +100,6 @@ impl Binder<'_> {
                     args: unnamed(&args.args, position)?,
                     alias: alias.as_ref(),
                     ordinality: *with_ordinality,
-                    each: false,
                     position,
                 })
             }
@@ -111,7 +108,6 @@ impl Binder<'_> {
                 args: unnamed(args, position)?,
                 alias: alias.as_ref(),
                 ordinality: *with_ordinality,
-                each: false,
                 position,
             }),
             TableFactor::UNNEST {
@@ -121,7 +117,6 @@ impl Binder<'_> {
                 args: array_exprs.iter().collect(),
                 alias: alias.as_ref(),
                 ordinality: *with_ordinality,
-                each: array_exprs.len() > 1,
                 position,
             }),
             other => Err(PlanError::unsupported(
@@ -146,7 +141,15 @@ impl Binder<'_> {
             .iter()
             .map(|arg| self.bind_expr(arg, scope, Clause::FromFunction))
             .collect::<Result<Vec<_>, _>>()?;
-        if function.each {
+        if let Some(nested) = args.iter().find(|arg| arg.has_set()) {
+            return Err(PlanError::new(
+                PlanErrorKind::Unsupported,
+                "set-returning functions must appear at top level of FROM",
+            )
+            .at(nested.position));
+        }
+        // Each array of `unnest(a, b)` is a call of its own.
+        if function.name == "unnest" && args.len() > 1 {
             return args
                 .into_iter()
                 .map(|arg| {
