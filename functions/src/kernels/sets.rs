@@ -107,20 +107,25 @@ fn bounded(rows: &[Row]) -> Result<()> {
 }
 
 fn generate_series(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
+    series_prefix(call, args, usize::MAX)
+}
+
+/// Returns the first `rows_max` rows of `generate_series`.
+pub(crate) fn series_prefix(call: &Call<'_>, args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
     match call.args[0] {
-        SqlType::Numeric => numeric_series(args),
-        SqlType::Timestamp | SqlType::Timestamptz => time_series(call, args),
-        _ => integer_series(call, args),
+        SqlType::Numeric => numeric_series(args, rows_max),
+        SqlType::Timestamp | SqlType::Timestamptz => time_series(call, args, rows_max),
+        _ => integer_series(call, args, rows_max),
     }
 }
 
-fn integer_series(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
+fn integer_series(call: &Call<'_>, args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
     let (start, stop) = (i128::from(int(&args[0])?), i128::from(int(&args[1])?));
     let step = i128::from(args.get(2).map_or(Ok(1), int)?);
     if step == 0 {
         return zero_step();
     }
-    let count = ((stop - start) / step + 1).max(0);
+    let count = ((stop - start) / step + 1).clamp(0, rows_max as i128);
     if (stop - start).signum() * step.signum() < 0 {
         return Ok(Vec::new());
     }
@@ -134,7 +139,7 @@ fn integer_series(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
         .collect()
 }
 
-fn numeric_series(args: &[Datum]) -> Result<Vec<Row>> {
+fn numeric_series(args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
     let one = Numeric::from_i64(1);
     let (start, stop) = (numeric(&args[0])?, numeric(&args[1])?);
     let step = args.get(2).map_or(Ok(&one), numeric)?;
@@ -150,7 +155,7 @@ fn numeric_series(args: &[Datum]) -> Result<Vec<Row>> {
     }
     let mut rows = Vec::new();
     let mut current = start.clone();
-    while if *step > zero { current <= *stop } else { current >= *stop } {
+    while rows.len() < rows_max && if *step > zero { current <= *stop } else { current >= *stop } {
         bounded(&rows)?;
         let next = current.add(step)?;
         rows.push(vec![Datum::Numeric(current)]);
@@ -159,7 +164,7 @@ fn numeric_series(args: &[Datum]) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-fn time_series(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
+fn time_series(call: &Call<'_>, args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
     let step = interval(&args[2])?;
     let zero = Datum::Interval(Default::default());
     let direction = compare(&args[2], SqlType::Interval, &zero, SqlType::Interval, call.context);
@@ -167,11 +172,17 @@ fn time_series(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
         return zero_step();
     }
     let stop = micros(&args[1])?;
+    let is_endless = stop == if direction.is_gt() { i64::MAX } else { i64::MIN };
+    if is_endless && rows_max > SET_ROWS_MAX {
+        // The series could only end with this error, after millions of rows.
+        return Err(ValueError::new(ValueErrorKind::DatetimeOverflow, "timestamp out of range")
+            .with_hint("Give generate_series a finite end, or put a LIMIT directly on its rows."));
+    }
     let mut current = args[0].clone();
     let mut rows = Vec::new();
     loop {
         let at = micros(&current)?;
-        if if direction.is_gt() { at > stop } else { at < stop } {
+        if rows.len() >= rows_max || if direction.is_gt() { at > stop } else { at < stop } {
             return Ok(rows);
         }
         bounded(&rows)?;

@@ -195,7 +195,7 @@ pub(super) fn schema_name(signature: &str, args: &[Expr]) -> Result<String> {
     Ok(format!("{signature}({})", args.join(",")))
 }
 
-fn list_array(element: SqlType, lists: Vec<Vec<Datum>>) -> Result<ArrayRef> {
+pub(super) fn list_array(element: SqlType, lists: Vec<Vec<Datum>>) -> Result<ArrayRef> {
     let lengths = lists.iter().map(Vec::len).collect::<Vec<_>>();
     let flat = lists.into_iter().flatten().collect::<Vec<_>>();
     let values = array_from_datums(element, &flat).map_err(external)?;

@@ -2,7 +2,7 @@
 
 use cortex_functions::registry::CastContext;
 use cortex_shard_api::{Datum, SqlType, TypeMod};
-use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use sqlparser::ast::{
     Expr as AstExpr, LimitClause, LockClause, LockType, NonBlock, Query, Spanned,
 };
@@ -12,6 +12,7 @@ use super::{
     expr::{check_count, lower},
     from::{Identity, mentioned::mentioned_names},
     select::Stage,
+    set_returning::limit_series,
     with_ties::with_ties,
 };
 use crate::{
@@ -45,8 +46,16 @@ impl Counts {
         {
             return with_ties(plan, n_keys, &limit, lowered(&self.offset)?.as_ref());
         }
+        let (limit, offset) = (lowered(&self.limit)?, lowered(&self.offset)?);
+        let is_fixed = |count: &Expr| !count.contains_outer() && !count.is_volatile();
+        let plan = match &limit {
+            Some(limit) if is_fixed(limit) && offset.iter().all(is_fixed) => {
+                limit_series(plan, limit, offset.as_ref())?
+            }
+            _ => plan,
+        };
         LogicalPlanBuilder::from(plan)
-            .limit_by_expr(lowered(&self.offset)?, lowered(&self.limit)?)
+            .limit_by_expr(offset, limit)
             .and_then(|builder| builder.build())
             .map_err(engine_error)
     }

@@ -6,7 +6,10 @@
 use cortex_functions::{lower as functions, registry};
 use cortex_shard_api::{SqlType, TypeMod};
 use datafusion::{
-    common::{Column, NullHandling, UnnestOptions},
+    common::{
+        Column, NullHandling, UnnestOptions,
+        tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+    },
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder},
 };
 
@@ -132,6 +135,35 @@ pub(super) fn expand(
         builder = builder.project(fields).map_err(engine_error)?;
     }
     Ok((builder.build().map_err(engine_error)?, columns))
+}
+
+/// Cuts the series directly below a LIMIT after the rows that it reads, so a series may be endless.
+pub(super) fn limit_series(
+    plan: LogicalPlan,
+    limit: &Expr,
+    offset: Option<&Expr>,
+) -> Result<LogicalPlan, PlanError> {
+    let cut = |expr: Expr| {
+        expr.transform_up(|expr| {
+            Ok(match functions::limited_series(&expr, limit, offset) {
+                Some(limited) => Transformed::yes(limited),
+                None => Transformed::no(expr),
+            })
+        })
+    };
+    let is_row_by_row = |plan: &LogicalPlan| {
+        matches!(plan, LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_))
+    };
+    plan.transform_down(|plan| match plan {
+        LogicalPlan::Unnest(_) => {
+            let plan = plan.map_children(|lists| lists.map_expressions(cut))?;
+            Ok(Transformed::new(plan.data, plan.transformed, TreeNodeRecursion::Stop))
+        }
+        plan if is_row_by_row(&plan) => Ok(Transformed::no(plan)),
+        plan => Ok(Transformed::new(plan, false, TreeNodeRecursion::Stop)),
+    })
+    .data()
+    .map_err(engine_error)
 }
 
 pub(super) fn plan_column(name: &str, ty: TypeMod, column: Column) -> PlanColumn {
