@@ -55,7 +55,13 @@ impl Binder<'_> {
         }
         let arguments = self.arguments(function, &name, position)?;
         if registry::is_aggregate(&name) || registry::is_window_function(&name) {
-            return self.bind_aggregate(&name, function, &arguments, position, scope, clause);
+            let bind = |binder: &mut Self, scope: &Scope, clause| {
+                binder.bind_aggregate(&name, function, &arguments, position, scope, clause)
+            };
+            return match function.over {
+                Some(_) => bind(self, scope, clause),
+                None => self.bind_in_owning_query(scope, clause, bind),
+            };
         }
         if function.over.is_some() {
             return Err(PlanError::new(
@@ -88,7 +94,9 @@ impl Binder<'_> {
             .at(position));
         }
         if name == "grouping" {
-            return self.bind_grouping(&arguments.args, position, scope, clause);
+            return self.bind_in_owning_query(scope, clause, |binder, scope, clause| {
+                binder.bind_grouping(&arguments.args, position, scope, clause)
+            });
         }
         let args = arguments
             .args
@@ -504,13 +512,6 @@ impl Binder<'_> {
             }
         };
         let value = TypedExpr::new(kind, ty).at(position);
-        if !windowed && is_of_outer_query(&value) {
-            return Err(PlanError::unsupported(
-                "an aggregate over columns of an outer query alone is not supported",
-                "Compute it in a subquery in FROM of that query, and name its column.",
-            )
-            .at(position));
-        }
         match key_of {
             Some(ty) => Ok(of_key(value, ty)?.with_collation(collated)),
             None => Ok(value),
@@ -594,13 +595,6 @@ impl Binder<'_> {
         check_orderable(&expr)?;
         Ok(SortKey { expr, ascending, nulls_first })
     }
-}
-
-/// An aggregate belongs to the innermost query whose columns it names, wherever it stands.
-fn is_of_outer_query(aggregate: &TypedExpr) -> bool {
-    aggregate.any(&mut |it| matches!(it.kind, Kind::Column { level: 1.., .. }))
-        && !aggregate
-            .any(&mut |it| matches!(it.kind, Kind::Column { level: 0, .. } | Kind::Subquery(_)))
 }
 
 /// A function that changes the cluster, called inside another statement.

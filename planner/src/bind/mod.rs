@@ -39,6 +39,9 @@ mod operators;
 /// Calls of functions, aggregates and window functions.
 mod calls;
 
+/// Aggregates that belong to an outer query.
+pub(crate) mod outer_aggregates;
+
 /// Arguments by name.
 mod named_arguments;
 

@@ -389,7 +389,7 @@ impl Binder<'_> {
             let owner = self.outer_used.len() - levels;
             let used = &mut self.outer_used[owner];
             if !used.iter().any(|seen| seen.column.same(&column)) {
-                used.push(OuterColumn { column, ty, position });
+                used.push(OuterColumn { column, ty, position, aggregate: None });
             }
         }
         for child in expr.children_mut() {

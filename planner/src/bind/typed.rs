@@ -200,6 +200,8 @@ pub struct OuterColumn {
     pub column: Arc<ColumnRef>,
     pub ty: TypeMod,
     pub position: Option<usize>,
+    /// The aggregate that the query around computes into the column, if it is not a stored column.
+    pub aggregate: Option<Arc<TypedExpr>>,
 }
 
 #[derive(Clone, Debug)]
@@ -375,7 +377,10 @@ impl TypedExpr {
     }
 
     pub fn has_aggregate(&self) -> bool {
-        self.any(&mut |expr| matches!(expr.kind, Kind::Aggregate(_) | Kind::Grouping(_)))
+        self.any(&mut |expr| match &expr.kind {
+            Kind::Subquery(subquery) => subquery.outer.iter().any(|it| it.aggregate.is_some()),
+            kind => matches!(kind, Kind::Aggregate(_) | Kind::Grouping(_)),
+        })
     }
 
     pub fn has_window(&self) -> bool {

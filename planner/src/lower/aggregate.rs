@@ -255,8 +255,30 @@ impl Binder<'_> {
         Ok((bound, output))
     }
 
-    /// Aggregates `plan` and makes `exprs` name the results.
+    /// Aggregates `plan` and makes `exprs` name the results. The plan also gets a column for each
+    /// of its aggregates that a subquery contains.
     pub(super) fn aggregate(
+        &mut self,
+        plan: LogicalPlan,
+        groups: Groups,
+        exprs: &mut [&mut TypedExpr],
+    ) -> Result<LogicalPlan, PlanError> {
+        let mut lifted: Vec<(Column, TypedExpr)> = Vec::new();
+        exprs.iter().for_each(|expr| collect_lifted(expr, &mut lifted));
+        let mut all: Vec<&mut TypedExpr> = exprs.iter_mut().map(|expr| &mut **expr).collect();
+        all.extend(lifted.iter_mut().map(|(_, value)| value));
+        let plan = self.aggregate_exprs(plan, groups, &mut all)?;
+        if lifted.is_empty() {
+            return Ok(plan);
+        }
+        let mut columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
+        for (column, value) in lifted {
+            columns.push(lower(&value)?.alias(column.name));
+        }
+        project(plan, columns)
+    }
+
+    fn aggregate_exprs(
         &mut self,
         plan: LogicalPlan,
         mut groups: Groups,
@@ -432,6 +454,20 @@ impl Binder<'_> {
     }
 }
 
+/// Finds the aggregates of this query inside subqueries, with the columns that replace them.
+fn collect_lifted(expr: &TypedExpr, lifted: &mut Vec<(Column, TypedExpr)>) {
+    if let Kind::Subquery(subquery) = &expr.kind {
+        for OuterColumn { column, aggregate, .. } in &subquery.outer {
+            if let Some(value) = aggregate
+                && !lifted.iter().any(|(known, _)| *known == column.column)
+            {
+                lifted.push((column.column.clone(), TypedExpr::clone(value)));
+            }
+        }
+    }
+    expr.children().into_iter().for_each(|child| collect_lifted(child, lifted));
+}
+
 fn grouping_name(number: usize) -> String {
     format!("grouping#{number}")
 }
@@ -547,7 +583,7 @@ fn check_outer(
     written: usize,
     single_set: bool,
 ) -> Result<(), PlanError> {
-    let OuterColumn { column, ty, position } = outer;
+    let OuterColumn { column, ty, position, aggregate: None } = outer else { return Ok(()) };
     let reference = TypedExpr::new(Kind::Column { column: column.clone(), level: 0 }, *ty);
     if groups.exprs.iter().any(|group| group.same(&reference)) {
         return Ok(());

@@ -39,6 +39,7 @@ use crate::{
     bind::{
         Binder, Clause, Scope,
         expr::no_array_type,
+        outer_aggregates::refuse_outer_aggregates,
         typed::{Kind, OuterColumn, SubqueryExpr, SubqueryKind, TypedExpr},
     },
 };
@@ -76,7 +77,11 @@ impl Binder<'_> {
         let bound = self.bind_subselect(query);
         self.outer.pop();
         let outer = self.outer_used.pop().unwrap_or_default();
-        Ok(Nested { relational: bound?, outer })
+        let relational = bound?;
+        if !clause.allows_aggregates() {
+            refuse_outer_aggregates(&outer, clause.name())?;
+        }
+        Ok(Nested { relational, outer })
     }
 
     fn one_column(&self, nested: &Nested, query: &Query) -> Result<PlanColumn, PlanError> {

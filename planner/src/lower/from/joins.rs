@@ -18,6 +18,7 @@ use crate::{
     bind::{
         Binder, Clause, Scope,
         names::{ScopeColumn, fold_ident},
+        outer_aggregates::refuse_outer_aggregates,
         search::conjuncts,
         typed::{Kind, TypedExpr},
     },
@@ -180,8 +181,9 @@ impl Binder<'_> {
         self.outer_used.push(Vec::new());
         let right = self.bind_factor(factor, identity);
         self.outer.pop();
-        self.outer_used.pop();
+        let used = self.outer_used.pop().unwrap_or_default();
         let right = right?;
+        refuse_outer_aggregates(&used, "FROM clause of their own query level")?;
         self.check_aliases(&left.scope, &right.scope)?;
         let outer = right.plan.all_out_ref_exprs();
         if outer.is_empty() {
