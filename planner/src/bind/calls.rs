@@ -19,6 +19,7 @@ use super::{
     names::{Clause, Scope, fold_ident},
     repeated::Repeated,
     typed::{AggregateCall, Frame, Kind, SortKey, TypedExpr, WindowCall},
+    within_group::is_hypothetical,
 };
 use crate::{PlanError, PlanErrorKind, lower::frame_exclusion::take_exclusion};
 
@@ -408,7 +409,10 @@ impl Binder<'_> {
             )
             .at(position));
         }
-        if registry::is_window_function(name) && !registry::is_aggregate(name) && !windowed {
+        self.check_within_group(name, function, arguments.distinct, !arguments.order_by.is_empty())
+            .map_err(|error| error.at(position))?;
+        let ordered_set = !function.within_group.is_empty();
+        if !registry::is_aggregate(name) && !windowed && !ordered_set {
             return Err(PlanError::new(
                 PlanErrorKind::WrongObjectType,
                 format!("window function {name} requires an OVER clause"),
@@ -429,12 +433,20 @@ impl Binder<'_> {
             let bound = self.aggregate_arg(arg, windowed, scope, clause, position)?;
             args.push(self.row_argument(name, arg, bound, scope)?);
         }
-        let ordered_set = !function.within_group.is_empty();
         let keys = if ordered_set { &function.within_group[..] } else { arguments.order_by };
         let mut order_by = Vec::new();
         for key in keys {
             order_by.push(self.sort_key(key, scope, inner)?);
         }
+        let filter = match &function.filter {
+            Some(filter) => Some(self.bind_predicate(filter, scope, Clause::Filter)?),
+            None => None,
+        };
+        if ordered_set && is_hypothetical(name) {
+            let value = self.hypothetical(name, args, order_by, filter);
+            return Ok(value.map_err(|error| error.at(position))?.at(position));
+        }
+        let direct = if ordered_set && !self.is_in_view() { args.clone() } else { Vec::new() };
         if ordered_set {
             args.extend(order_by.iter().map(|key| key.expr.clone()));
         }
@@ -485,16 +497,13 @@ impl Binder<'_> {
             }
         }
         let order_by = sort_keys(order_by)?;
-        let filter = match &function.filter {
-            Some(filter) => Some(self.bind_predicate(filter, scope, Clause::Filter)?),
-            None => None,
-        };
         let ty = TypeMod::plain(call.returns);
         let call = Arc::new(call);
         let kind = match &function.over {
             None => Kind::Aggregate(Box::new(AggregateCall {
                 call,
                 args,
+                direct,
                 distinct: arguments.distinct,
                 filter,
                 order_by,

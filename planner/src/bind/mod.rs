@@ -42,6 +42,9 @@ mod calls;
 /// Aggregates that belong to an outer query.
 pub(crate) mod outer_aggregates;
 
+/// Ordered-set and hypothetical-set aggregates.
+mod within_group;
+
 /// Arguments by name.
 mod named_arguments;
 

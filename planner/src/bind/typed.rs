@@ -143,6 +143,8 @@ pub struct SortKey {
 pub struct AggregateCall {
     pub call: Arc<ResolvedAggregate>,
     pub args: Vec<TypedExpr>,
+    /// Copies of the arguments before WITHIN GROUP, which may read grouped columns only.
+    pub direct: Vec<TypedExpr>,
     pub distinct: bool,
     pub filter: Option<TypedExpr>,
     pub order_by: Vec<SortKey>,

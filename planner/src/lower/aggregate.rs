@@ -271,7 +271,8 @@ impl Binder<'_> {
         if lifted.is_empty() {
             return Ok(plan);
         }
-        let mut columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
+        let mut columns: Vec<Expr> =
+            plan.schema().columns().into_iter().map(Expr::Column).collect();
         for (column, value) in lifted {
             columns.push(lower(&value)?.alias(column.name));
         }
@@ -345,11 +346,16 @@ impl Binder<'_> {
             .args
             .iter()
             .map(|arg| {
-                let arg = filtered(arg, call.filter.as_ref());
-                // Of `count` alone nobody sees the rows themselves.
-                let value = match call.distinct && call.call.signature.starts_with("count(") {
-                    true => lower_distinct(&arg)?,
-                    false => lower(&arg)?,
+                let filtered = |arg: &TypedExpr| filtered(arg, call.filter.as_ref());
+                // `count` does not return its rows, so it can compare their keys.
+                let is_count = call.distinct && call.call.signature.starts_with("count(");
+                let value = match &arg.kind {
+                    Kind::Row(fields) if is_count => {
+                        let mut row = arg.clone();
+                        row.kind = Kind::Row(fields.iter().map(filtered).collect());
+                        lower_distinct(&row)?
+                    }
+                    _ => lower(&filtered(arg))?,
                 };
                 Ok((value, arg.ty))
             })
@@ -542,7 +548,10 @@ fn collect(
         return Ok(());
     }
     match &expr.kind {
-        Kind::Aggregate(_) => {
+        Kind::Aggregate(call) => {
+            for arg in &call.direct {
+                collect(arg, groups, written, single_set, calls)?;
+            }
             // Volatile arguments are computed for each call, however alike they look.
             if !is_stable(expr) || !calls.iter().any(|call| call.same(expr)) {
                 calls.push(expr.clone());
