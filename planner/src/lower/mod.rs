@@ -7,6 +7,9 @@
 /// WITH queries.
 pub mod with;
 
+/// The form of WITH RECURSIVE.
+mod recursion;
+
 /// FROM: relations, joins, table functions.
 pub(crate) mod from;
 

@@ -18,6 +18,7 @@ use super::{
     from::Identity,
     output::column_name,
     search_below::{Below, below_joins, below_ranks},
+    with::has_recursive_reference,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -215,6 +216,14 @@ impl Binder<'_> {
             || clauses.exprs().iter().any(|expr| expr.has_aggregate());
         if !is_grouped {
             return Ok(false);
+        }
+        let has_aggregate = clauses.having.as_ref().is_some_and(TypedExpr::has_aggregate)
+            || clauses.exprs().iter().any(|expr| expr.has_aggregate());
+        if has_aggregate && !self.is_in_view() && has_recursive_reference(&clauses.plan) {
+            return Err(PlanError::new(
+                PlanErrorKind::InvalidRecursion,
+                "aggregate functions are not allowed in a recursive query's recursive term",
+            ));
         }
         let mut groups = clauses.groups.take().unwrap_or_default();
         let mut having = clauses.having.take();

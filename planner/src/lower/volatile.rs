@@ -121,7 +121,7 @@ pub(super) fn is_open(plan: &LogicalPlan) -> bool {
     !plan.all_out_ref_exprs().is_empty() || reads_step(plan, &mut Vec::new())
 }
 
-fn is_work_table(scan: &TableScan) -> bool {
+pub(super) fn is_work_table(scan: &TableScan) -> bool {
     source_as_provider(&scan.source).is_ok_and(|provider| provider.is::<CteWorkTable>())
 }
 

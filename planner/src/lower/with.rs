@@ -3,25 +3,30 @@
 //! A WITH query is planned once and stands in the plan wherever it is named; its rows are the same everywhere. A recursive one is DataFusion's `RecursiveQuery`
 //! over a work table.
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::sync::Arc;
 
+use cortex_shard_api::SqlType;
 use datafusion::{
     catalog::cte_worktable::CteWorkTable,
     datasource::provider_as_source,
     logical_expr::{LogicalPlan, LogicalPlanBuilder},
 };
-use sqlparser::{
-    ast::{
-        Expr, FunctionArguments, Ident, Query, SetExpr, SetOperator, SetQuantifier, Spanned, Visit,
-        With,
-    },
-    tokenizer::Span,
-};
+use sqlparser::ast::{Ident, SetExpr, With};
 
-use super::{PlanColumn, Relational, engine_error, from::plan_alias, project};
+use super::{
+    PlanColumn, Relational, engine_error,
+    finish::check_groupable,
+    from::{Identity, plan_alias},
+    project,
+    recursion::Recursion,
+    volatile::is_work_table,
+};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, names::fold_ident},
+    bind::{
+        Binder,
+        names::{fold_ident, stand_in},
+    },
 };
 
 /// A WITH query in sight.
@@ -35,7 +40,8 @@ impl Binder<'_> {
     /// Plans the WITH queries and brings them in sight; the caller takes them out again.
     pub(crate) fn bind_with(&mut self, with: &With) -> Result<(), PlanError> {
         let first = self.ctes.len();
-        for cte in &with.cte_tables {
+        for index in self.binding_order(with)? {
+            let cte = &with.cte_tables[index];
             let name = fold_ident(&cte.alias.name);
             if self.ctes[first..].iter().any(|other| other.name == name) {
                 return Err(PlanError::new(
@@ -45,21 +51,13 @@ impl Binder<'_> {
                 .at(self.position(cte.alias.name.span)));
             }
             let names: Vec<&Ident> = cte.alias.columns.iter().map(|column| &column.name).collect();
-            let recursive = if with.recursive { recursive_parts(&cte.query, &name) } else { None };
-            if let Some((_, step, _)) = recursive
-                && let Some(span) = reference_in_subquery(step, &name)
-            {
-                return Err(PlanError::new(
-                    PlanErrorKind::InvalidRecursion,
-                    format!(
-                        "recursive reference to query \"{name}\" must not appear within a subquery"
-                    ),
-                )
-                .at(self.position(span)));
-            }
-            let relational = match recursive {
-                Some((left, right, all)) => {
-                    self.bind_recursive(&name, left, right, all, &names, &cte.query)?
+            let recursion = if with.recursive { self.recursion(&name, &cte.query)? } else { None };
+            let relational = match recursion {
+                Some(recursion) => {
+                    let in_sight = self.ctes.len();
+                    let bound = self.deeper(|it| it.bind_recursive(&name, &recursion, &names));
+                    self.ctes.truncate(in_sight);
+                    bound?
                 }
                 None => {
                     let bound = self.bind_subselect(&cte.query)?;
@@ -99,25 +97,13 @@ impl Binder<'_> {
     fn bind_recursive(
         &mut self,
         name: &str,
-        left: &SetExpr,
-        right: &SetExpr,
-        all: bool,
+        recursion: &Recursion<'_>,
         names: &[&Ident],
-        query: &Query,
     ) -> Result<Relational, PlanError> {
-        if query.order_by.is_some() || query.limit_clause.is_some() || query.fetch.is_some() {
-            return Err(PlanError::unsupported(
-                "ORDER BY and LIMIT in a recursive query are not implemented",
-                "Put them into the query that reads it.",
-            ));
+        if let Some(with) = recursion.with {
+            self.bind_with(with)?;
         }
-        if query.with.is_some() {
-            return Err(PlanError::unsupported(
-                "WITH inside a recursive WITH query is not supported",
-                "Move it in front of the recursive query.",
-            ));
-        }
-        let start = self.bind_body_finished(left)?;
+        let start = self.bind_body_finished(recursion.start)?;
         let mut start = self.rename(start, names, name)?;
         start.plan = under_names(start.plan, None)?;
         for (column, plan) in start.columns.iter_mut().zip(start.plan.schema().columns()) {
@@ -149,28 +135,10 @@ impl Binder<'_> {
             .collect();
         let own = Relational { plan: scan, columns, rows: None, constants: None };
         self.ctes.push(Cte { name: name.to_owned(), relational: Arc::new(own) });
-        let step = self.bind_body_finished(right);
-        self.ctes.pop();
-        let step = step?;
-        if step.columns.len() != start.columns.len() {
-            return Err(PlanError::new(
-                PlanErrorKind::Syntax,
-                "each UNION query must have the same number of columns",
-            ));
-        }
-        for (index, (start, step)) in start.columns.iter().zip(&step.columns).enumerate() {
-            if start.ty.ty != step.ty.ty {
-                return Err(PlanError::new(
-                    PlanErrorKind::DatatypeMismatch,
-                    format!(
-                        "recursive query \"{name}\" column {} has type {} in non-recursive term but type {} overall",
-                        index + 1,
-                        start.ty.ty.sql_name(),
-                        step.ty.ty.sql_name()
-                    ),
-                )
-                .with_hint("Cast the output of the non-recursive term to the correct type."));
-            }
+        let step = self.bind_step(name, recursion.step, &start.columns)?;
+        let all = recursion.all;
+        if !all && !self.is_in_view() {
+            start.columns.iter().try_for_each(|it| check_groupable(&stand_in(0, it.ty)))?;
         }
         let step_plan = under_names(step.plan, Some(&start.plan))?;
         let start_columns = start.columns;
@@ -184,6 +152,45 @@ impl Binder<'_> {
             .map(|(column, plan)| PlanColumn { column: plan, source: (0, 0), ..column })
             .collect();
         Ok(Relational { plan, columns, rows: None, constants: None })
+    }
+
+    /// Binds the recursive term, whose columns must fit into those of the non-recursive term.
+    fn bind_step(
+        &mut self,
+        name: &str,
+        step: &SetExpr,
+        columns: &[PlanColumn],
+    ) -> Result<Relational, PlanError> {
+        let mut step = self.bind_body(step, None, Identity::Without)?;
+        if step.items.len() != columns.len() {
+            return Err(PlanError::new(
+                PlanErrorKind::Syntax,
+                "each UNION query must have the same number of columns",
+            ));
+        }
+        for (index, (column, item)) in columns.iter().zip(&mut step.items).enumerate() {
+            let pair = vec![stand_in(0, column.ty), item.expr.clone()];
+            let (mut pair, ty) = self.unify(pair, "UNION")?;
+            let loses_precision = ty.ty == SqlType::Numeric
+                && column.ty.typmod >= 0
+                && column.ty != item.expr.ty
+                && !self.is_in_view();
+            if ty.ty != column.ty.ty || loses_precision {
+                return Err(PlanError::new(
+                    PlanErrorKind::DatatypeMismatch,
+                    format!(
+                        "recursive query \"{name}\" column {} has type {} in non-recursive term \
+                         but type {} overall",
+                        index + 1,
+                        column.ty,
+                        ty.ty.sql_name()
+                    ),
+                )
+                .with_hint("Cast the output of the non-recursive term to the correct type."));
+            }
+            item.expr = pair.swap_remove(1);
+        }
+        self.finish(step, None, false)
     }
 
     /// A WITH query by name, if it is in sight.
@@ -210,50 +217,15 @@ fn under_names(term: LogicalPlan, start: Option<&LogicalPlan>) -> Result<Logical
     project(term, exprs)
 }
 
-/// `start UNION [ALL] step` where the step names the query itself.
-fn recursive_parts<'q>(query: &'q Query, name: &str) -> Option<(&'q SetExpr, &'q SetExpr, bool)> {
-    let SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } =
-        &*query.body
-    else {
-        return None;
-    };
-    let all = *set_quantifier == SetQuantifier::All;
-    names_relation(right, name).then_some((left, right, all))
-}
-
-/// Whether a query body reads a relation of this name: the recursive reference.
-fn names_relation(body: &SetExpr, name: &str) -> bool {
-    reference(body, name).is_some()
-}
-
-/// Where a part of a query first reads a relation of this name.
-fn reference(part: &impl Visit, name: &str) -> Option<Span> {
-    let found = sqlparser::ast::visit_relations(part, |relation| match relation.0.as_slice() {
-        [part] if part.as_ident().is_some_and(|ident| fold_ident(ident) == name) => {
-            ControlFlow::Break(relation.span())
+/// Returns true if a FROM clause contains the recursive reference outside of its subqueries.
+pub(super) fn has_recursive_reference(from: &LogicalPlan) -> bool {
+    match from {
+        LogicalPlan::SubqueryAlias(alias) => {
+            matches!(&*alias.input, LogicalPlan::TableScan(scan) if is_work_table(scan))
         }
-        _ => ControlFlow::Continue(()),
-    });
-    found.break_value()
-}
-
-/// Where a subquery of an expression reads a relation of this name.
-fn reference_in_subquery(body: &SetExpr, name: &str) -> Option<Span> {
-    let found = sqlparser::ast::visit_expressions(body, |expr| {
-        let subquery = match expr {
-            Expr::Subquery(query)
-            | Expr::Exists { subquery: query, .. }
-            | Expr::InSubquery { subquery: query, .. } => Some(query),
-            Expr::Function(function) => match &function.args {
-                FunctionArguments::Subquery(query) => Some(query),
-                _ => None,
-            },
-            _ => None,
-        };
-        match subquery.and_then(|query| reference(&**query, name)) {
-            Some(span) => ControlFlow::Break(span),
-            None => ControlFlow::Continue(()),
+        LogicalPlan::Filter(_) | LogicalPlan::Join(_) => {
+            from.inputs().into_iter().any(has_recursive_reference)
         }
-    });
-    found.break_value()
+        _ => false,
+    }
 }
