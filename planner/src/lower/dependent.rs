@@ -10,6 +10,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use cortex_functions::lower::{balanced, row_count};
+use cortex_shard_api::SqlType;
 use datafusion::{
     catalog::cte_worktable::CteWorkTable,
     common::{
@@ -34,6 +35,7 @@ use crate::{
     PlanError,
     bind::Binder,
     operators::{
+        distinct_recursion::DistinctRecursion,
         for_each_row::ForEachRow,
         once::Once,
         vector_top_k::{Output, VectorTopK},
@@ -101,7 +103,8 @@ impl Binder<'_> {
             .iter()
             .map(|column| Expr::Column(column.clone()).alias(self.fresh("domain")))
             .collect();
-        let domain = Domain::Values(distinct_rows(project(source_of(outer, &named).clone(), exprs)?)?);
+        let domain =
+            Domain::Values(distinct_rows(project(source_of(outer, &named).clone(), exprs)?)?);
         let pushed =
             Push { binder: self, domain, named: named.clone(), work: Vec::new() }.push(subquery)?;
         Ok(pushed.map(|pushed| Dependent {
@@ -307,6 +310,10 @@ impl Push<'_, '_> {
                 let each = each.over(input.plan, asked).map_err(engine_error)?;
                 Ok(Some(Pushed { plan: each.into_plan(), domain: input.domain }))
             }
+            LogicalPlan::Extension(_) if let Some(node) = DistinctRecursion::of(plan) => {
+                let LogicalPlan::RecursiveQuery(query) = &node.input else { return Ok(None) };
+                self.push_recursive(query, &node.types)
+            }
             LogicalPlan::Extension(_) => self.push_search(plan),
             LogicalPlan::Limit(limit) => self.push_limit(limit),
             LogicalPlan::Aggregate(aggregate) => self.push_aggregate(aggregate),
@@ -316,7 +323,7 @@ impl Push<'_, '_> {
                 Ok(Some(Pushed { plan: distinct_rows(input.plan)?, domain: input.domain }))
             }
             LogicalPlan::Union(union) => self.push_union(union),
-            LogicalPlan::RecursiveQuery(query) => self.push_recursive(query),
+            LogicalPlan::RecursiveQuery(query) => self.push_recursive(query, &[]),
             LogicalPlan::TableScan(scan) => self.push_work_table(scan),
             LogicalPlan::Values(values) => {
                 // A row that names outer columns is a projection of the domain.
@@ -612,7 +619,11 @@ impl Push<'_, '_> {
     }
 
     /// Each value of the domain has a recursion of its own; all of them take their steps together.
-    fn push_recursive(&mut self, query: &RecursiveQuery) -> Result<Option<Pushed>, PlanError> {
+    fn push_recursive(
+        &mut self,
+        query: &RecursiveQuery,
+        types: &[SqlType],
+    ) -> Result<Option<Pushed>, PlanError> {
         let outputs = query.static_term.schema().columns();
         let Some(start) = self.push(&query.static_term)? else { return Ok(None) };
         let domain: Vec<String> =
@@ -640,6 +651,7 @@ impl Push<'_, '_> {
             .to_recursive_query(name, step, query.is_distinct)
             .and_then(|builder| builder.build())
             .map_err(engine_error)?;
+        let whole = DistinctRecursion { types: types.to_vec(), input: whole }.into_plan();
         let mut columns = whole.schema().columns();
         let outputs = columns.split_off(domain.len());
         let exprs = outputs

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cortex_shard_api::SqlType;
+use cortex_shard_api::{SqlType, value::text::type_name};
 use datafusion::{
     catalog::cte_worktable::CteWorkTable,
     datasource::provider_as_source,
@@ -27,6 +27,7 @@ use crate::{
         Binder,
         names::{fold_ident, stand_in},
     },
+    operators::distinct_recursion::DistinctRecursion,
 };
 
 /// A WITH query in sight.
@@ -146,6 +147,8 @@ impl Binder<'_> {
             .to_recursive_query(table_name, step_plan, !all)
             .and_then(|builder| builder.build())
             .map_err(engine_error)?;
+        let types = start_columns.iter().filter(|_| !all).map(|column| column.ty.ty).collect();
+        let plan = DistinctRecursion { types, input: plan }.into_plan();
         let columns = start_columns
             .into_iter()
             .zip(plan.schema().columns())
@@ -182,7 +185,7 @@ impl Binder<'_> {
                         "recursive query \"{name}\" column {} has type {} in non-recursive term \
                          but type {} overall",
                         index + 1,
-                        column.ty,
+                        type_name(column.ty),
                         ty.ty.sql_name()
                     ),
                 )

@@ -25,6 +25,9 @@ pub mod once;
 /// Subqueries that run for each row.
 pub mod for_each_row;
 
+/// Recursive UNION by comparison keys.
+pub(crate) mod distinct_recursion;
+
 /// Small sides of joins, sent along with a fragment.
 mod broadcast;
 /// Answers without the shards that are down.

@@ -30,6 +30,7 @@ use super::{
 use crate::{
     operators::{
         StatementContext,
+        distinct_recursion::DistinctRecursionPlanner,
         for_each_row::{ForEachRowPlanner, about_to_run},
         once::OncePlanner,
     },
@@ -51,8 +52,12 @@ impl QueryPlanner for Planner {
         plan: &LogicalPlan,
         session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let ours: Vec<Arc<dyn ExtensionPlanner + Send + Sync>> =
-            vec![Arc::new(Planner), Arc::new(OncePlanner::new(plan)?), Arc::new(ForEachRowPlanner)];
+        let ours: Vec<Arc<dyn ExtensionPlanner + Send + Sync>> = vec![
+            Arc::new(Planner),
+            Arc::new(OncePlanner::new(plan)?),
+            Arc::new(ForEachRowPlanner),
+            Arc::new(DistinctRecursionPlanner),
+        ];
         let planner = DefaultPhysicalPlanner::with_extension_planners(ours);
         let ready = about_to_run(plan)?;
         planner.create_physical_plan(ready.as_ref().unwrap_or(plan), session).await
