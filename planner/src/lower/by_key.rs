@@ -121,7 +121,7 @@ impl Binder<'_> {
     }
 }
 
-fn argument_of_single_value(call: &Expr) -> Option<Expr> {
+pub(super) fn argument_of_single_value(call: &Expr) -> Option<Expr> {
     let Expr::AggregateFunction(call) = call.clone().unalias() else { return None };
     let [argument] = &call.params.args[..] else { return None };
     let is_bare = single_value(argument.clone()) == Expr::AggregateFunction(call.clone());

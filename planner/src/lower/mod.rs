@@ -64,6 +64,12 @@ mod search_below;
 /// Subqueries in expressions.
 mod subquery;
 
+/// Scalar subqueries in a branch of CASE or COALESCE.
+mod conditional_subquery;
+
+/// Functions that check a value when a row reaches them.
+mod row_checks;
+
 /// Correlated subqueries that a row can make fail.
 mod asked;
 

@@ -307,6 +307,9 @@ impl Binder<'_> {
         exprs: &mut [&mut TypedExpr],
     ) -> Result<LogicalPlan, PlanError> {
         for expr in exprs.iter_mut() {
+            if !has_no_rows(&plan) {
+                plan = self.join_conditional_subqueries(plan, expr, false)?;
+            }
             let asked = any_needs_care(expr).then(Asked::default);
             plan = self.mark_in(plan, expr, asked.as_ref())?;
         }
