@@ -52,6 +52,9 @@ mod query;
 /// Subqueries that lock rows.
 pub mod locked;
 
+/// LIMIT and OFFSET with subqueries.
+mod computed_limit;
+
 /// FETCH FIRST ... WITH TIES.
 mod with_ties;
 

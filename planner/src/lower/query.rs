@@ -35,6 +35,10 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
+    fn has_subquery(&self) -> bool {
+        self.limit.iter().chain(&self.offset).any(TypedExpr::has_subquery)
+    }
+
     /// `n_keys`: of ORDER BY.
     fn apply(&self, plan: LogicalPlan, n_keys: usize) -> Result<LogicalPlan, PlanError> {
         if self.limit.is_none() && self.offset.is_none() {
@@ -142,12 +146,20 @@ impl Binder<'_> {
         let n_keys = stage.order_by.len();
         if counts.with_ties {
             check_ties(n_keys, locks)?;
-        } else if !locks {
+        } else if locks && counts.has_subquery() {
+            return Err(PlanError::unsupported(
+                "FOR UPDATE and FOR SHARE are not supported with a subquery in LIMIT or OFFSET",
+                "Run the subquery first and pass the number as a parameter.",
+            ));
+        } else if !locks && !counts.has_subquery() {
             self.search_index(&mut stage, &counts)?;
         }
         let mut relational = self.finish(stage, targets, locks)?;
         if counts.limit.is_some() || counts.offset.is_some() {
-            relational.plan = counts.apply(relational.plan, n_keys)?;
+            relational.plan = match counts.has_subquery() {
+                true => self.computed_limit(relational.plan, counts, n_keys)?,
+                false => counts.apply(relational.plan, n_keys)?,
+            };
             relational.rows = None;
             relational.constants = None;
         }
@@ -224,13 +236,6 @@ impl Binder<'_> {
             Kind::Literal(Datum::Null) => return Ok(None),
             Kind::Literal(value) => check_count(value, clause.name())?,
             _ => {}
-        }
-        if count.has_subquery() {
-            return Err(PlanError::unsupported(
-                format!("a subquery in {} is not supported", clause.name()),
-                "Run it first and pass the number as a parameter.",
-            )
-            .at(position));
         }
         Ok(Some(count))
     }
