@@ -54,6 +54,8 @@ states! {
     INVALID_ESCAPE_SEQUENCE = "22025";
     STRING_DATA_LENGTH_MISMATCH = "22026";
     ARRAY_SUBSCRIPT_ERROR = "2202E";
+    INVALID_TABLESAMPLE_REPEAT = "2202G";
+    INVALID_TABLESAMPLE_ARGUMENT = "2202H";
     INVALID_TEXT_REPRESENTATION = "22P02";
     INVALID_BINARY_REPRESENTATION = "22P03";
     BAD_COPY_FILE_FORMAT = "22P04";
@@ -418,6 +420,8 @@ pub const fn plan_state(kind: PlanErrorKind) -> SqlState {
         PlanErrorKind::Windowing => SqlState::WINDOWING_ERROR,
         PlanErrorKind::InvalidCursorDefinition => SqlState::INVALID_CURSOR_DEFINITION,
         PlanErrorKind::InvalidRecursion => SqlState::INVALID_RECURSION,
+        PlanErrorKind::InvalidSampleArgument => SqlState::INVALID_TABLESAMPLE_ARGUMENT,
+        PlanErrorKind::InvalidSampleRepeat => SqlState::INVALID_TABLESAMPLE_REPEAT,
         PlanErrorKind::DatatypeMismatch => SqlState::DATATYPE_MISMATCH,
         PlanErrorKind::CannotCoerce => SqlState::CANNOT_COERCE,
         PlanErrorKind::IndeterminateDatatype => SqlState::INDETERMINATE_DATATYPE,

@@ -52,6 +52,10 @@ pub enum PlanErrorKind {
     InvalidRecursion,
     /// 42P11
     InvalidCursorDefinition,
+    /// 2202H
+    InvalidSampleArgument,
+    /// 2202G
+    InvalidSampleRepeat,
     /// 42804
     DatatypeMismatch,
     /// 42846

@@ -10,6 +10,7 @@ mod joins;
 /// JSON objects as rows.
 mod json_records;
 pub(crate) mod mentioned;
+mod sample;
 mod sequences;
 
 use std::sync::Arc;
@@ -169,11 +170,10 @@ impl Binder<'_> {
             TableFactor::Table {
                 name, alias, args: None, sample, with_ordinality: false, ..
             } => {
-                if sample.is_some() {
-                    return Err(PlanError::unsupported(
-                        "TABLESAMPLE is not supported",
-                        "Use WHERE random() < p.",
-                    ));
+                if let Some(sample) = sample {
+                    let table = self.bind_relation(name, alias.as_ref(), Identity::With)?;
+                    let position = self.position(name.span());
+                    return self.sampled(table, sample, identity).map_err(|it| it.at(position));
                 }
                 self.bind_relation(name, alias.as_ref(), identity)
             }
