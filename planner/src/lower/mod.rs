@@ -103,6 +103,9 @@ pub(crate) mod output;
 /// The read half of UPDATE and DELETE.
 pub mod target;
 
+/// RETURNING lists with subqueries.
+pub mod returned;
+
 /// LIMIT and OFFSET as numbers.
 pub mod row_count;
 

@@ -72,7 +72,7 @@ impl Session {
         if is_fast(write) {
             self.gateway.counters.count_fast_statement();
         }
-        if plan.locks_rows() {
+        if plan.locks_rows() || write.returning().is_some_and(returning::can_fail) {
             self.ensure_transaction();
         }
         let table = write.table();
@@ -91,9 +91,14 @@ impl Session {
             joined: write.returning().map_or(0, |returning| returning.joined),
             autocommit,
         };
+        let subqueries = self.open_returning(write.returning()).await?;
         let written = self.attempts(plan, &run).await?;
         drop(guard);
-        answer(plan.verb, write.returning(), &run, written)
+        match answer(plan.verb, write.returning(), &run, written, subqueries).await {
+            // The statement is bound and run again.
+            Err(error) if error.is_stale => self.undo_statement().await.and(Err(error)),
+            answer => answer,
+        }
     }
 
     /// What shards are told of a table that this session writes. Who loads or empties tables in any

@@ -1,21 +1,65 @@
 //! What a write answers: its tag, and RETURNING's rows.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use cortex_functions::scalar;
-use cortex_planner::bind::write::Returning;
-use cortex_shard_api::client::Row;
+use cortex_planner::{
+    bind::write::Returning,
+    operators::{CopyUse, tables_read},
+};
+use cortex_shard_api::{ScalarExpr, ShardId, client::Row};
+use futures::future::try_join_all;
 
 use super::request::{WriteRun, Written};
 use crate::{
     error::PgError,
+    exec::{
+        plan::QueryPlan,
+        query::{QueryRun, collect, physical_plan},
+        session::Session,
+    },
     statement::{Execution, RowSource, RowsTag},
 };
 
-/// The tag, and RETURNING's rows.
-pub(super) fn answer(
+/// Returns true if computing the list can fail. The write must then commit after the list is
+/// computed, so that an error undoes it.
+pub(super) fn can_fail(returning: &Returning) -> bool {
+    let is_plain =
+        |expr: &ScalarExpr| matches!(expr, ScalarExpr::Column { .. } | ScalarExpr::Literal { .. });
+    returning.query.is_some() || !returning.exprs.iter().all(is_plain)
+}
+
+impl Session {
+    /// Opens snapshots for the subqueries of RETURNING, which must not see the statement's writes.
+    pub(super) async fn open_returning(
+        &mut self,
+        returning: Option<&Returning>,
+    ) -> Result<Option<QueryRun>, PgError> {
+        let Some(query) = returning.and_then(|it| it.query.as_ref()) else { return Ok(None) };
+        let catalog = self.catalog();
+        let tables = tables_read(&query.query.plan);
+        let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
+        let shards: BTreeSet<ShardId> = tables.flat_map(|it| it.descriptor.shards()).collect();
+        let run = QueryRun::new(
+            &self.gateway,
+            &self.settings,
+            Arc::new(self.eval_context()),
+            self.read_base(),
+            CopyUse::PrimaryOnly,
+            (self.readers().clone(), BTreeSet::new()),
+        )?;
+        try_join_all(shards.into_iter().map(|shard| run.context.context(shard))).await?;
+        Ok(Some(run))
+    }
+}
+
+/// Returns the tag and RETURNING's rows. `subqueries` is the result of `open_returning`.
+pub(super) async fn answer(
     verb: &'static str,
     returning: Option<&Returning>,
     run: &WriteRun,
     written: Written,
+    subqueries: Option<QueryRun>,
 ) -> Result<Execution, PgError> {
     let prefix = if verb == "INSERT" { "INSERT 0" } else { verb };
     let Some(returning) = returning else {
@@ -27,9 +71,18 @@ pub(super) fn answer(
             returning.exprs.iter().map(|it| scalar::evaluate(it, row, &run.parameters, &run.eval));
         rows.push(values.collect::<Result<Row, _>>()?);
     }
+    let rows = match returning.query.as_ref().zip(subqueries) {
+        None => RowSource::Rows(rows.into_iter()),
+        Some((query, subqueries)) => {
+            let (n_rows, query) = (rows.len(), QueryPlan::new(query.over(rows)?));
+            let physical = physical_plan(&subqueries, &query, &run.types, &run.parameters).await?;
+            let batches = collect(subqueries.stream(physical), n_rows).await?;
+            RowSource::Batches(Box::pin(futures::stream::iter(batches.into_iter().map(Ok))))
+        }
+    };
     Ok(Execution::Rows {
         columns: returning.columns.clone(),
-        rows: RowSource::Rows(rows.into_iter()),
+        rows,
         tag: RowsTag::Counted(prefix, written.affected),
     })
 }

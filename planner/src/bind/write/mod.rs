@@ -22,7 +22,11 @@ use sqlparser::ast::{Query, SetExpr, Statement};
 pub(crate) use self::target::{is_stable, split_name};
 pub use self::{insert::column_default, target::key_of};
 use super::{Binder, OutputColumn};
-use crate::{PlanError, PlanErrorKind, catalog::Table, lower::BoundQuery};
+use crate::{
+    PlanError, PlanErrorKind,
+    catalog::Table,
+    lower::{BoundQuery, returned::ReturningQuery},
+};
 
 /// Whether a query is a write behind WITH: the parser has both in one form.
 pub fn is_write(query: &Query) -> bool {
@@ -124,6 +128,8 @@ impl BoundWrite {
 pub struct Returning {
     pub exprs: Vec<ScalarExpr>,
     pub joined: usize,
+    /// Computes the list from the values of `exprs`, if the list has subqueries.
+    pub query: Option<Arc<ReturningQuery>>,
     pub columns: Arc<[OutputColumn]>,
 }
 

@@ -1,19 +1,21 @@
 //! RETURNING over the written table's row, and over the rows joined with it.
 
-use std::sync::Arc;
+use std::{borrow::Cow, ops::ControlFlow, sync::Arc};
 
 use cortex_shard_api::ScalarExpr;
-use sqlparser::ast::{SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions};
+use sqlparser::ast::{
+    Query, SelectItem, SelectItemQualifiedWildcardKind, Visit, Visitor, WildcardAdditionalOptions,
+};
 
 use super::Returning;
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, OutputColumn, Scope, TypedExpr,
-        names::{ScopeColumn, fold_ident},
+        names::{ScopeColumn, fold_ident, table_relation},
         typed::{ColumnRef, Kind},
     },
-    lower::output::column_name,
+    lower::{output::column_name, select::Item},
 };
 
 impl Binder<'_> {
@@ -24,7 +26,19 @@ impl Binder<'_> {
         scope: &Scope,
     ) -> Result<Option<Returning>, PlanError> {
         let width = usize::MAX;
-        Ok(self.bind_joined_returning(items, scope, width)?.map(|(returning, _)| returning))
+        let mut scope = Cow::Borrowed(scope);
+        if items.is_some_and(|items| items.iter().any(has_subquery))
+            && let [relation] = scope.relations.as_slice()
+            && let Some(table) = &relation.table
+        {
+            // The columns need a qualifier, or a subquery's columns of the same name hide them.
+            let alias = relation.table_name.as_ref().map(|_| relation.name.as_str());
+            let qualifier = self.qualifier(&relation.name);
+            let relation = table_relation(table, alias, 0, 0, Some(&qualifier));
+            let visible = relation.columns.clone();
+            scope = Cow::Owned(Scope { visible, relations: vec![relation], ..Scope::default() });
+        }
+        Ok(self.bind_joined_returning(items, &scope, width)?.map(|(returning, _)| returning))
     }
 
     /// The RETURNING list over the scope of a write's query: the written table first (`width` columns, dropped ones
@@ -44,16 +58,27 @@ impl Binder<'_> {
         let mut joined = Joined { written, width, found: Vec::new() };
         let mut exprs: Vec<ScalarExpr> = Vec::new();
         let mut columns = Vec::new();
-        for ScopeColumn { name, mut expr } in self.returned(items, scope)? {
+        let mut items_bound = Vec::new();
+        for ScopeColumn { name, expr } in self.returned(items, scope)? {
             let source = match &expr.kind {
                 Kind::Column { column, level: 0 } => column.source(),
                 _ => (0, 0),
             };
-            columns.push(OutputColumn { name, ty: expr.ty, source });
+            columns.push(OutputColumn { name: name.clone(), ty: expr.ty, source });
+            items_bound.push(Item { name, expr });
+        }
+        let (query, values) = if items_bound.iter().any(|item| item.expr.has_subquery()) {
+            let (query, inputs) = self.returning_query(items_bound)?;
+            (Some(Arc::new(query)), inputs)
+        } else {
+            (None, items_bound.into_iter().map(|item| item.expr).collect())
+        };
+        for mut expr in values {
             joined.move_behind(&mut expr);
             exprs.push(expr.to_row_scalar().ok_or_else(unsupported)?);
         }
-        let returning = Returning { exprs, joined: joined.found.len(), columns: columns.into() };
+        let returning =
+            Returning { exprs, joined: joined.found.len(), query, columns: columns.into() };
         Ok(Some((returning, joined.found)))
     }
 
@@ -134,6 +159,18 @@ impl Joined {
     }
 }
 
+fn has_subquery(item: &SelectItem) -> bool {
+    struct Search;
+    impl Visitor for Search {
+        type Break = ();
+
+        fn pre_visit_query(&mut self, _query: &Query) -> ControlFlow<()> {
+            ControlFlow::Break(())
+        }
+    }
+    item.visit(&mut Search).is_break()
+}
+
 fn is_plain(options: &WildcardAdditionalOptions) -> bool {
     options.to_string().is_empty()
 }
@@ -144,6 +181,6 @@ fn unsupported() -> PlanError {
         message: "RETURNING supports expressions over the written and joined rows only".to_owned(),
         position: None,
         detail: None,
-        hint: Some("Subqueries and aggregates need a SELECT of their own.".to_owned()),
+        hint: Some("Return the columns, and compute the value in a SELECT.".to_owned()),
     }
 }
