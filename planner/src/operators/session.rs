@@ -23,6 +23,10 @@ use crate::{
 /// DataFusion's own number, 10 MB, would leave nothing of a small `cortex.query_memory`.
 const SORT_MERGE_PART: usize = 8;
 
+/// Memory of a query for each row of a batch. A merge holds a batch of every shard and cannot
+/// spill them, so batches shrink with `cortex.query_memory`.
+const MEMORY_PER_BATCH_ROW: usize = 4096;
+
 /// Settings of every statement.
 ///
 /// - `target_partitions = 1`: partitions are shards and nothing else. Scans still come in one partition for each shard, so
@@ -35,6 +39,7 @@ const SORT_MERGE_PART: usize = 8;
 /// - Statistics are not collected: we have none to give while planning.
 pub fn session_config(batch_rows: usize, memory_bytes: usize) -> SessionConfig {
     static COMMON: LazyLock<SessionConfig> = LazyLock::new(common_config);
+    let batch_rows = batch_rows.min(memory_bytes.div_ceil(MEMORY_PER_BATCH_ROW)).max(1);
     let mut config = COMMON.clone().with_batch_size(batch_rows);
     let execution = &mut config.options_mut().execution;
     let merge_bytes = execution.sort_spill_reservation_bytes.min(memory_bytes / SORT_MERGE_PART);

@@ -31,7 +31,7 @@ use datafusion::{
 };
 use futures::{StreamExt, stream};
 
-/// Rows per batch that fragments make.
+/// Maximum number of rows in a batch of a fragment.
 const BATCH_ROWS: usize = 8192;
 
 /// Runs fragments within one memory bound, shared by all that run at the same time.
@@ -60,7 +60,16 @@ impl FragmentRunner {
         source: Arc<dyn ScanSource>,
         report: Option<Arc<FragmentReport>>,
     ) -> Result<BatchStream, ShardError> {
-        let config = self.config.clone().with_extension(Arc::new(FragmentSource(source)));
+        // The gateway chooses the batch size of the scans by its memory; sorts must not exceed it.
+        let mut batch_rows = BATCH_ROWS;
+        each_scan(&plan, &mut |scan| {
+            if scan.batch_rows > 0 {
+                batch_rows = batch_rows.min(scan.batch_rows);
+            }
+            Ok(())
+        })?;
+        let config = self.config.clone().with_batch_size(batch_rows);
+        let config = config.with_extension(Arc::new(FragmentSource(source)));
         let context = TaskContext::new(
             None,
             String::new(),
