@@ -28,6 +28,7 @@ use super::{
     engine_error,
     expr::{key, lower},
     frame_exclusion::{exclusion_mark, reads_frame, take_exclusion},
+    project,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -206,6 +207,14 @@ impl Binder<'_> {
     ) -> Result<Datum, PlanError> {
         let bound = self.bind_expr(offset, scope, Clause::Window)?;
         let position = bound.position;
+        if bound.has_column() {
+            let units = format!("{units:?}").to_uppercase();
+            return Err(PlanError::new(
+                PlanErrorKind::InvalidColumnReference,
+                format!("argument of {units} must not contain variables"),
+            )
+            .at(position));
+        }
         let ty = match units {
             FrameUnits::Rows | FrameUnits::Groups => SqlType::Int8,
             FrameUnits::Range => match order_by {
@@ -268,7 +277,11 @@ impl Binder<'_> {
             let lowered = lower_window(call).map_err(|error| error.at(expr.position))?;
             let mut columns = Vec::new();
             for part in &lowered.parts {
-                columns.push(Expr::Column(parts.add(self, part)));
+                let mut part = part.clone();
+                if has_range_offset(call) {
+                    parts.project_sort_keys(self, &mut part);
+                }
+                columns.push(Expr::Column(parts.add(self, &part)));
             }
             finished.push(lowered.finish(columns));
         }
@@ -327,9 +340,28 @@ pub(super) struct WindowParts {
     named: Vec<Expr>,
     /// Those whose names others have already: DataFusion's names say nothing of casts.
     renamed: Vec<Expr>,
+    /// Sort keys that are computed before the windows, with their column names.
+    keys: Vec<(Expr, String)>,
 }
 
 impl WindowParts {
+    /// Replaces the computed sort keys of a call by columns. DataFusion's optimizer rewrites a cast
+    /// differently in the calls of one window, and then finds that their orders differ.
+    fn project_sort_keys(&mut self, binder: &mut Binder<'_>, part: &mut Expr) {
+        let Expr::WindowFunction(call) = part else { return };
+        for key in &mut call.params.order_by {
+            if matches!(key.expr, Expr::Column(_)) {
+                continue;
+            }
+            let known = self.keys.iter().position(|(known, _)| *known == key.expr);
+            let index = known.unwrap_or_else(|| {
+                self.keys.push((key.expr.clone(), binder.fresh("key")));
+                self.keys.len() - 1
+            });
+            key.expr = Expr::Column(Column::from_name(&self.keys[index].1));
+        }
+    }
+
     pub fn add(&mut self, binder: &mut Binder<'_>, part: &Expr) -> Column {
         if let Some((_, column)) = self.computed.iter().find(|(known, _)| known == part) {
             return column.clone();
@@ -345,7 +377,12 @@ impl WindowParts {
         column
     }
 
-    pub fn plan(self, input: LogicalPlan) -> Result<LogicalPlan, PlanError> {
+    pub fn plan(self, mut input: LogicalPlan) -> Result<LogicalPlan, PlanError> {
+        if !self.keys.is_empty() {
+            let columns = input.schema().columns().into_iter().map(Expr::Column);
+            let keys = self.keys.into_iter().map(|(key, name)| key.alias(name));
+            input = project(input, columns.chain(keys))?;
+        }
         let mut plan = LogicalPlanBuilder::window_plan(input, self.named).map_err(engine_error)?;
         // One by one: the functions of one node have one order.
         for part in self.renamed {
@@ -454,12 +491,16 @@ fn lower_window(call: &WindowCall) -> Result<functions::LoweredAggregate, PlanEr
     Ok(functions::window(&call.call, args, filter, lower_spec(call)?)?)
 }
 
-fn lower_spec(call: &WindowCall) -> Result<LoweredSpec, PlanError> {
-    let partition_by = call.partition_by.iter().map(key).collect::<Result<Vec<_>, _>>()?;
-    let has_offset = call.frame.units == FrameUnits::Range
+fn has_range_offset(call: &WindowCall) -> bool {
+    call.frame.units == FrameUnits::Range
         && [&call.frame.start, &call.frame.end]
             .iter()
-            .any(|bound| matches!(bound, FrameBound::Preceding(_) | FrameBound::Following(_)));
+            .any(|bound| matches!(bound, FrameBound::Preceding(_) | FrameBound::Following(_)))
+}
+
+fn lower_spec(call: &WindowCall) -> Result<LoweredSpec, PlanError> {
+    let partition_by = call.partition_by.iter().map(key).collect::<Result<Vec<_>, _>>()?;
+    let has_offset = has_range_offset(call);
     let order_by = call
         .order_by
         .iter()
@@ -568,6 +609,13 @@ fn step(offset: &Datum, key: SqlType) -> Result<Option<ScalarValue>, PlanError> 
             }
             (SqlType::Interval, micros < 0)
         }
+        (Datum::Float8(offset), _) if *offset == f64::INFINITY => {
+            return Err(PlanError::unsupported(
+                "a RANGE frame with an infinite offset is not supported",
+                "Use UNBOUNDED PRECEDING or UNBOUNDED FOLLOWING.",
+            ));
+        }
+        (Datum::Numeric(offset), _) if offset.is_nan() => return Ok(None),
         (Datum::Float8(offset), _) => (SqlType::Float8, offset.is_nan() || *offset < 0.0),
         (Datum::Int8(offset), _) => (SqlType::Int8, *offset < 0),
         _ => {
