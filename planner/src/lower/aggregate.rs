@@ -43,6 +43,14 @@ pub(super) struct Groups {
     repeated: Vec<Option<usize>>,
 }
 
+impl Groups {
+    /// Returns the expressions that every grouping set contains.
+    fn common(&self) -> Vec<&TypedExpr> {
+        let is_common = |index: &usize| self.sets.iter().all(|set| set.contains(index));
+        (0..self.exprs.len()).filter(is_common).map(|index| &self.exprs[index]).collect()
+    }
+}
+
 impl Default for Groups {
     /// One group: the whole input.
     fn default() -> Self {
@@ -289,11 +297,14 @@ impl Binder<'_> {
         let single_set = groups.sets.len() == 1;
         let written = groups.exprs.len();
         for expr in exprs.iter() {
-            collect(expr, &mut groups, written, single_set, &mut calls)?;
+            check_direct_arguments(expr, &groups)?;
+        }
+        for expr in exprs.iter() {
+            collect(expr, &mut groups, &mut calls)?;
         }
         // Columns that the primary key determines are grouped by, too.
-        if single_set {
-            groups.sets[0].extend(written..groups.exprs.len());
+        for set in &mut groups.sets {
+            set.extend(written..groups.exprs.len());
         }
         let originals = groups.exprs.clone();
         let original_calls = calls.clone();
@@ -474,6 +485,25 @@ fn collect_lifted(expr: &TypedExpr, lifted: &mut Vec<(Column, TypedExpr)>) {
     expr.children().into_iter().for_each(|child| collect_lifted(child, lifted));
 }
 
+/// Rejects a direct argument that is NULL in some grouping sets: it is computed from the input rows.
+fn check_direct_arguments(expr: &TypedExpr, groups: &Groups) -> Result<(), PlanError> {
+    let Kind::Aggregate(call) = &expr.kind else {
+        return expr.children().into_iter().try_for_each(|it| check_direct_arguments(it, groups));
+    };
+    let mut varies = |part: &TypedExpr| {
+        groups.exprs.iter().any(|it| it.same(part))
+            && !groups.common().iter().any(|it| it.same(part))
+    };
+    match call.direct.iter().find(|arg| arg.any(&mut varies)) {
+        None => Ok(()),
+        Some(arg) => Err(PlanError::unsupported(
+            "a direct argument that only some grouping sets contain is not supported",
+            "Write one query for each grouping set, and combine them with UNION ALL.",
+        )
+        .at(arg.position)),
+    }
+}
+
 fn grouping_name(number: usize) -> String {
     format!("grouping#{number}")
 }
@@ -540,8 +570,6 @@ fn filter_volatile(expr: &mut TypedExpr) {
 fn collect(
     expr: &TypedExpr,
     groups: &mut Groups,
-    written: usize,
-    single_set: bool,
     calls: &mut Vec<TypedExpr>,
 ) -> Result<(), PlanError> {
     if groups.exprs.iter().any(|group| group.same(expr)) {
@@ -550,7 +578,7 @@ fn collect(
     match &expr.kind {
         Kind::Aggregate(call) => {
             for arg in &call.direct {
-                collect(arg, groups, written, single_set, calls)?;
+                collect(arg, groups, calls)?;
             }
             // Volatile arguments are computed for each call, however alike they look.
             if !is_stable(expr) || !calls.iter().any(|call| call.same(expr)) {
@@ -560,7 +588,7 @@ fn collect(
         }
         Kind::Grouping(_) => Ok(()),
         Kind::Column { column, level: 0 } => {
-            if single_set && is_determined(column, &groups.exprs[..written]) {
+            if is_determined(column, &groups.common()) {
                 groups.exprs.push(expr.clone());
                 return Ok(());
             }
@@ -576,28 +604,21 @@ fn collect(
         _ => {
             if let Kind::Subquery(subquery) = &expr.kind {
                 for outer in &subquery.outer {
-                    check_outer(outer, groups, written, single_set)?;
+                    check_outer(outer, groups)?;
                 }
             }
-            expr.children()
-                .into_iter()
-                .try_for_each(|child| collect(child, groups, written, single_set, calls))
+            expr.children().into_iter().try_for_each(|child| collect(child, groups, calls))
         }
     }
 }
 
-fn check_outer(
-    outer: &OuterColumn,
-    groups: &mut Groups,
-    written: usize,
-    single_set: bool,
-) -> Result<(), PlanError> {
+fn check_outer(outer: &OuterColumn, groups: &mut Groups) -> Result<(), PlanError> {
     let OuterColumn { column, ty, position, aggregate: None } = outer else { return Ok(()) };
     let reference = TypedExpr::new(Kind::Column { column: column.clone(), level: 0 }, *ty);
     if groups.exprs.iter().any(|group| group.same(&reference)) {
         return Ok(());
     }
-    if single_set && is_determined(column, &groups.exprs[..written]) {
+    if is_determined(column, &groups.common()) {
         groups.exprs.push(reference);
         return Ok(());
     }
@@ -612,7 +633,7 @@ fn check_outer(
 }
 
 /// Whether the column's table has its whole primary key among the groups.
-fn is_determined(column: &ColumnRef, groups: &[TypedExpr]) -> bool {
+fn is_determined(column: &ColumnRef, groups: &[&TypedExpr]) -> bool {
     let Some(table) = &column.table else { return false };
     let key = &table.descriptor.primary_key;
     !key.is_empty()
