@@ -129,7 +129,7 @@ impl Binder<'_> {
         }
         let function = self.table_function(factor)?;
         let calls = self.bind_table_calls(&function, &visible)?;
-        if !calls.iter().any(TypedExpr::has_column) {
+        if calls.iter().all(|call| named_columns(call).is_empty()) {
             let right = self.unnest_calls(None, calls, &function, false)?;
             self.check_aliases(&left.scope, &right.scope)?;
             return self.join_items(left, right, join_type, constraint);
@@ -404,8 +404,9 @@ impl Binder<'_> {
 /// The columns of the plan that an expression names.
 fn named_columns(expr: &TypedExpr) -> Vec<&Column> {
     let own = match &expr.kind {
-        Kind::Column { column, level: 0 } => Some(&column.column),
-        _ => None,
+        Kind::Column { column, level: 0 } => vec![&column.column],
+        Kind::Subquery(subquery) => subquery.outer.iter().map(|it| &it.column.column).collect(),
+        _ => Vec::new(),
     };
     own.into_iter().chain(expr.children().into_iter().flat_map(named_columns)).collect()
 }
