@@ -1,7 +1,7 @@
 //! Queries: WITH in front of a body, ORDER BY, LIMIT and locking behind it.
 
 use cortex_functions::registry::CastContext;
-use cortex_shard_api::{Datum, SqlType, TypeMod};
+use cortex_shard_api::{Datum, SqlType, TypeMod, ValueErrorKind};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use sqlparser::ast::{
     Expr as AstExpr, LimitClause, LockClause, LockType, NonBlock, Query, Spanned,
@@ -194,9 +194,17 @@ impl Binder<'_> {
             }
             limit = Some(fetch.quantity.as_ref().unwrap_or(&one));
         }
+        let with_ties = query.fetch.as_ref().is_some_and(|fetch| fetch.with_ties);
+        let is_null =
+            matches!(limit, Some(AstExpr::Value(it)) if it.value == sqlparser::ast::Value::Null);
+        if with_ties && is_null && !self.is_in_view() {
+            return Err(PlanError::new(
+                PlanErrorKind::Value(ValueErrorKind::InvalidRowCount),
+                "row count cannot be null in FETCH FIRST ... WITH TIES clause",
+            ));
+        }
         let limit = self.row_count(limit, Clause::Limit)?;
         let offset = self.row_count(offset, Clause::Offset)?;
-        let with_ties = query.fetch.as_ref().is_some_and(|fetch| fetch.with_ties);
         Ok(Counts { limit, offset, with_ties })
     }
 
