@@ -302,6 +302,13 @@ impl Binder<'_> {
             }
             ("greatest", 1..) => self.extreme(args, "GREATEST", ">=", position)?,
             ("least", 1..) => self.extreme(args, "LEAST", "<=", position)?,
+            ("pg_collation_for", 1) if args[0].has_aggregate() || args[0].has_set() => {
+                // The argument stays in the expression: it decides how many rows the query has.
+                let name = collation_for(&args[0])?;
+                let is_null = TypedExpr::boolean(Kind::IsNull(Box::new(args.remove(0))));
+                let (ty, branches) = (name.ty, vec![(is_null, name.clone())]);
+                TypedExpr::new(Kind::Case { branches, otherwise: Some(Box::new(name)) }, ty)
+            }
             ("pg_collation_for", 1) => collation_for(&args[0])?,
             // Rows are JSON by now.
             ("row_to_json", 1) if args[0].ty.ty == SqlType::Json => args.remove(0),
