@@ -411,7 +411,7 @@ impl TypedExpr {
 
     /// `to_scalar` where there is no other way, as in CHECK and RETURNING: with `= ANY` too.
     /// A WHERE that has it is better off as a query, which finds rows by the elements.
-    pub(crate) fn to_row_scalar(&self) -> Option<ScalarExpr> {
+    pub fn to_row_scalar(&self) -> Option<ScalarExpr> {
         fn as_calls(expr: &mut TypedExpr) {
             expr.children_mut().into_iter().for_each(as_calls);
             if let Kind::Quantified { left, array, call, all } = &expr.kind {
