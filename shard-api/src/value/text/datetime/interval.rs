@@ -38,7 +38,8 @@ const CLOCK: u32 = HOUR | MINUTE | ALL_SECONDS;
 /// Sums up the parts; every step is checked.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sum {
-    months: i64,
+    years: i32,
+    months: i32,
     days: i32,
     micros: i64,
 }
@@ -58,7 +59,7 @@ pub(in super::super) fn parse_interval(
         other => other,
     }
     .map_err(fail)?;
-    let months = i32::try_from(sum.months)
+    let months = i32::try_from(i64::from(sum.years) * MONTHS_PER_YEAR + i64::from(sum.months))
         .map_err(|_| ValueError::new(ValueErrorKind::DatetimeOverflow, "interval out of range"))?;
     Ok(Datum::Interval(Interval { months, days: sum.days, micros: sum.micros }))
 }
@@ -72,10 +73,14 @@ fn by_fields(text: &str, typmod: i32, style: IntervalStyle) -> Result<Sum, Failu
     let mut known = 0;
     let mut unit: Option<Unit> = None;
     let mut ago = false;
+    // In the SQL standard `-1 2:00` is all negative, unless other parts have signs of their own.
+    let is_all_negative = style == IntervalStyle::SqlStandard
+        && fields.first().is_some_and(|field| field.text.starts_with('-'))
+        && !fields.iter().skip(1).any(|field| field.text.starts_with(['-', '+']));
     for Field { kind, text } in fields.iter().rev() {
         let new = match kind {
             Kind::Time => {
-                sum.set_clock(text, 1, is_minutes)?;
+                sum.set_clock(text, if is_all_negative { -1 } else { 1 }, is_minutes)?;
                 unit = Some(Unit::Day);
                 CLOCK
             }
@@ -84,6 +89,9 @@ fn by_fields(text: &str, typmod: i32, style: IntervalStyle) -> Result<Sum, Failu
                 sum.set_clock(&text[1..], sign, is_minutes)?;
                 unit = Some(Unit::Day);
                 CLOCK
+            }
+            Kind::Date | Kind::Number if is_all_negative => {
+                sum.add_number(&format!("-0{text}"), last_field.unwrap_or(Unit::Second), &mut unit)?
             }
             Kind::Signed | Kind::Date | Kind::Number => {
                 sum.add_number(text, last_field.unwrap_or(Unit::Second), &mut unit)?
@@ -109,14 +117,6 @@ fn by_fields(text: &str, typmod: i32, style: IntervalStyle) -> Result<Sum, Failu
     if known == 0 {
         return Err(Failure::Format);
     }
-    // In the SQL standard `-1 2:00` is all negative, unless other parts have signs of their own.
-    let is_signed = |field: &Field| field.text.starts_with(['-', '+']);
-    if style == IntervalStyle::SqlStandard
-        && fields[0].text.starts_with('-')
-        && !fields[1..].iter().any(is_signed)
-    {
-        sum = sum.all_negative();
-    }
     if ago { sum.negated() } else { Ok(sum) }
 }
 
@@ -140,17 +140,10 @@ fn last_field(typmod: i32) -> Option<Unit> {
 }
 
 impl Sum {
-    fn all_negative(self) -> Sum {
-        Sum {
-            months: -self.months.abs(),
-            days: -self.days.saturating_abs(),
-            micros: -self.micros.saturating_abs(),
-        }
-    }
-
     fn negated(self) -> Result<Sum, Failure> {
         Ok(Sum {
-            months: -self.months,
+            years: self.years.checked_neg().ok_or(Failure::Field)?,
+            months: self.months.checked_neg().ok_or(Failure::Field)?,
             days: self.days.checked_neg().ok_or(Failure::Field)?,
             micros: self.micros.checked_neg().ok_or(Failure::Field)?,
         })
@@ -268,16 +261,16 @@ impl Sum {
     }
 
     fn add_months(&mut self, value: i64) -> Result<(), Failure> {
-        let months = i64::from(i32::try_from(value).map_err(|_| Failure::Field)?);
-        self.months += months;
+        let months = i32::try_from(value).ok().and_then(|months| months.checked_add(self.months));
+        self.months = months.ok_or(Failure::Field)?;
         Ok(())
     }
 
     fn add_years(&mut self, value: i64, part: f64, unit: i64, bit: u32) -> Result<u32, Failure> {
         let years = value.checked_mul(unit).and_then(|years| i32::try_from(years).ok());
-        let years = i64::from(years.ok_or(Failure::Field)?);
+        self.years = years.and_then(|years| years.checked_add(self.years)).ok_or(Failure::Field)?;
         let months = (part * (unit * MONTHS_PER_YEAR) as f64).round_ties_even() as i64;
-        self.months += years * MONTHS_PER_YEAR + months;
+        self.add_months(months)?;
         Ok(bit)
     }
 
@@ -314,24 +307,23 @@ impl Sum {
 
 /// A number with its fraction at the start of an ISO 8601 part, and the rest.
 fn iso_number(text: &str) -> Result<(i64, f64, &str), Failure> {
-    let negative = text.starts_with('-');
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if !digits.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
-        return Err(Failure::Format);
+    let digits_end =
+        |from: usize| from + text[from..].bytes().take_while(u8::is_ascii_digit).count();
+    let signed_end =
+        |from: usize| digits_end(from + usize::from(text[from..].starts_with(['-', '+'])));
+    let mut end = signed_end(0);
+    if text[end..].starts_with('.') {
+        end = digits_end(end + 1);
     }
-    let end = digits.bytes().take_while(u8::is_ascii_digit).count();
-    let value: i64 = match &digits[..end] {
-        "" => 0,
-        digits => digits.parse().map_err(|_| Failure::Field)?,
-    };
-    let mut rest = &digits[end..];
-    let mut part = 0.0;
-    if rest.starts_with('.') {
-        let length = 1 + rest[1..].bytes().take_while(u8::is_ascii_digit).count();
-        part = fraction(&rest[..length])?;
-        rest = &rest[length..];
+    if text[end..].starts_with(['e', 'E']) {
+        end = signed_end(end + 1);
     }
-    Ok(if negative { (-value, -part, rest) } else { (value, part, rest) })
+    let number: f64 = text[..end].parse().map_err(|_| Failure::Format)?;
+    // Beyond this a float has no exact whole part.
+    if number.abs() > 1e15 {
+        return Err(Failure::Field);
+    }
+    Ok((number.trunc() as i64, number.fract(), &text[end..]))
 }
 
 /// `P1Y2M3W4DT5H6M7.8S`, `P0001-02-03T04:05:06`, and the same without signs between.
