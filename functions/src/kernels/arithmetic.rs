@@ -143,9 +143,7 @@ fn remainder(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// `div(numeric, numeric)`: the quotient truncated towards zero.
 fn div_trunc(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
-    let (left, right) = (numeric(&args[0])?, numeric(&args[1])?);
-    let rest = left.rem(right)?;
-    Ok(Datum::Numeric(left.sub(&rest)?.div(right)?.round(0)))
+    numeric(&args[0])?.div_trunc(numeric(&args[1])?).map(Datum::Numeric)
 }
 
 fn plus(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {

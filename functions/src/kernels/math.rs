@@ -4,7 +4,8 @@ use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::Numeri
 use rand::Rng;
 
 use super::{
-    Call, Kernel, Result, arithmetic::float8_result, error, float, int, int4, make_int, numeric,
+    Call, Kernel, Result, arithmetic::float8_result, array, compare::compare, error, float, int,
+    int4, make_int, numeric,
 };
 
 pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
@@ -45,6 +46,12 @@ pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
         "lcm" => lcm,
         "factorial" => factorial,
         "width_bucket" if args.len() == 4 => width_bucket,
+        "width_bucket" => threshold_bucket,
+        "float4send" | "float8send" | "int2send" | "int4send" | "int8send" => |call, args| {
+            let mut bytes = Vec::new();
+            cortex_shard_api::value::binary::encode(&args[0], call.args[0], &mut bytes);
+            Ok(Datum::Bytea(bytes.into()))
+        },
         "scale" if first_is_numeric => scale,
         "min_scale" => |_, args| match numeric(&args[0])?.is_finite() {
             true => Ok(Datum::Int4(i32::from(numeric(&args[0])?.normalized().scale()))),
@@ -106,17 +113,17 @@ fn floor(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     }
 }
 
-/// Digits that round and trunc keep: what Postgres clamps its argument to.
+/// Returns the number of decimals that round and trunc keep.
 fn scale_argument(args: &[Datum]) -> Result<i32> {
     match args.get(1) {
         None => Ok(0),
-        Some(scale) => Ok(int4(scale)?.clamp(-2000, 2000)),
+        Some(scale) => int4(scale),
     }
 }
 
 fn round(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     match &args[0] {
-        Datum::Numeric(value) => Ok(Datum::Numeric(value.round(scale_argument(args)?))),
+        Datum::Numeric(value) => value.checked_round(scale_argument(args)?).map(Datum::Numeric),
         value => Ok(Datum::Float8(float(value)?.round_ties_even())),
     }
 }
@@ -147,7 +154,7 @@ pub(super) fn power(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if base == 0.0 && exponent < 0.0 {
         return error(ValueErrorKind::InvalidPower, "zero raised to a negative power is undefined");
     }
-    if base < 0.0 && exponent.is_finite() && exponent.fract() != 0.0 && base.is_finite() {
+    if base < 0.0 && exponent.is_finite() && exponent.fract() != 0.0 {
         return error(
             ValueErrorKind::InvalidPower,
             "a negative number raised to a non-integer power yields a complex result",
@@ -277,7 +284,7 @@ fn lcm(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
             return Ok(divisor);
         }
         let scale = left.scale().max(right.scale());
-        let quotient = left.div(numeric(&divisor)?)?.round(0);
+        let quotient = left.div_trunc(numeric(&divisor)?)?;
         return Ok(Datum::Numeric(quotient.mul(right)?.abs().round(i32::from(scale))));
     }
     let (left, right) = (i128::from(int(&args[0])?), i128::from(int(&args[1])?));
@@ -302,65 +309,62 @@ fn factorial(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Numeric::parse(&product.to_string()).map(Datum::Numeric)
 }
 
-fn width_bucket(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+fn width_bucket(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let invalid = |message| error(ValueErrorKind::InvalidBucket, message);
     let count = int(&args[3])?;
     if count <= 0 {
-        return error(ValueErrorKind::InvalidBucket, "count must be greater than zero");
+        return invalid("count must be greater than zero");
     }
-    let overflow = || ValueError::out_of_range("integer");
-    let bucket = match (&args[0], &args[1], &args[2]) {
-        (Datum::Numeric(value), Datum::Numeric(low), Datum::Numeric(high)) => {
-            if low == high {
-                return error(
-                    ValueErrorKind::InvalidBucket,
-                    "lower bound cannot equal upper bound",
-                );
-            }
-            let ascending = low < high;
-            if (ascending && value < low) || (!ascending && value > low) {
-                0
-            } else if (ascending && value >= high) || (!ascending && value <= high) {
-                count + 1
-            } else {
-                let scaled = value
-                    .sub(low)?
-                    .mul(&Numeric::from_i64(count))?
-                    .div(&high.sub(low)?)?
-                    .trunc(0)
-                    .to_i64()?;
-                scaled + 1
-            }
-        }
-        _ => {
-            let (value, low, high) = (float(&args[0])?, float(&args[1])?, float(&args[2])?);
-            if value.is_nan() || low.is_nan() || high.is_nan() {
-                return error(
-                    ValueErrorKind::InvalidBucket,
-                    "operand, lower bound, and upper bound cannot be NaN",
-                );
-            }
-            if low.is_infinite() || high.is_infinite() {
-                return error(
-                    ValueErrorKind::InvalidBucket,
-                    "lower and upper bounds must be finite",
-                );
-            }
-            if low == high {
-                return error(
-                    ValueErrorKind::InvalidBucket,
-                    "lower bound cannot equal upper bound",
-                );
-            }
-            let (from, to, value) =
-                if low < high { (low, high, value) } else { (-low, -high, -value) };
-            if value < from {
-                0
-            } else if value >= to {
-                count + 1
-            } else {
-                ((count as f64) * ((value - from) / (to - from))) as i64 + 1
-            }
-        }
+    // Per argument: whether it is NaN, and whether it is finite.
+    let class = |value: &Datum| match value {
+        Datum::Numeric(value) => Ok((value.is_nan(), value.is_finite())),
+        value => float(value).map(|value| (value.is_nan(), value.is_finite())),
     };
-    i32::try_from(bucket).map(Datum::Int4).map_err(|_| overflow())
+    let classes = [class(&args[0])?, class(&args[1])?, class(&args[2])?];
+    if classes.iter().any(|(is_nan, _)| *is_nan) {
+        return invalid("operand, lower bound, and upper bound cannot be NaN");
+    }
+    if !classes[1..].iter().all(|(_, is_finite)| *is_finite) {
+        return invalid("lower and upper bounds must be finite");
+    }
+    let ty = call.args[0];
+    let order =
+        |left: usize, right: usize| compare(&args[left], ty, &args[right], ty, call.context);
+    let direction = order(1, 2);
+    if direction.is_eq() {
+        return invalid("lower bound cannot equal upper bound");
+    }
+    let bucket = if order(0, 1) == direction {
+        0
+    } else if order(0, 2) != direction {
+        count + 1
+    } else if let [Datum::Numeric(value), Datum::Numeric(low), Datum::Numeric(high), _] = args {
+        value.sub(low)?.mul(&count.into())?.div_trunc(&high.sub(low)?)?.to_i64()? + 1
+    } else {
+        let (value, low, high) = (float(&args[0])?, float(&args[1])?, float(&args[2])?);
+        // Halves keep the differences finite.
+        let unit = if (high - low).is_finite() { 1.0 } else { 0.5 };
+        let (offset, width) = (value * unit - low * unit, high * unit - low * unit);
+        let scaled = match count as f64 * offset {
+            product if product.is_finite() => product / width,
+            _ => count as f64 * (offset / width),
+        };
+        (scaled as i64).min(count - 1) + 1
+    };
+    make_int(bucket, SqlType::Int4)
+}
+
+/// `width_bucket(operand, thresholds)`: counts the sorted thresholds that are not above the operand.
+fn threshold_bucket(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let thresholds = array(&args[1])?;
+    if thresholds.n_dimensions() > 1 {
+        return error(ValueErrorKind::ArraySubscript, "thresholds must be one-dimensional array");
+    }
+    if thresholds.elements.iter().any(Datum::is_null) {
+        return error(ValueErrorKind::NullNotAllowed, "thresholds array must not contain NULLs");
+    }
+    let is_reached = |threshold: &Datum| {
+        compare(threshold, thresholds.element, &args[0], call.args[0], call.context).is_le()
+    };
+    make_int(thresholds.elements.partition_point(is_reached) as i64, SqlType::Int4)
 }

@@ -3,7 +3,7 @@
 use num_bigint::BigInt;
 use num_traits::{Signed, Zero};
 
-use super::{Numeric, Repr, SCALE_MAX, pow10, pow10_i128};
+use super::{INTEGER_DIGITS_MAX, Numeric, Repr, SCALE_MAX, pow10, pow10_i128};
 use crate::error::{ValueError, ValueErrorKind};
 
 /// Digits a quotient shows at least: `NUMERIC_MIN_SIG_DIGITS`.
@@ -12,8 +12,8 @@ pub(super) const SIGNIFICANT_MIN: i32 = 16;
 /// Digits behind the point that a computed result shows at most: `NUMERIC_MAX_DISPLAY_SCALE`.
 pub(super) const DISPLAY_SCALE_MAX: i32 = 1000;
 
-/// `round` and `trunc` take scales up to this: `NUMERIC_MAX_RESULT_SCALE`.
-const ROUND_SCALE_MAX: i32 = 2000;
+/// Every number rounds to zero at this scale and below.
+const ROUND_SCALE_MIN: i32 = -(INTEGER_DIGITS_MAX as i32) - 1;
 
 /// Which way a cut goes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -222,11 +222,16 @@ impl Numeric {
 
     /// Rounds half away from zero to `scale` digits behind the point (negative: before it).
     pub fn round(&self, scale: i32) -> Numeric {
-        self.cut(scale.clamp(-ROUND_SCALE_MAX, ROUND_SCALE_MAX), Cut::HalfAwayFromZero)
+        self.cut(scale.clamp(ROUND_SCALE_MIN, SCALE_MAX.into()), Cut::HalfAwayFromZero)
+    }
+
+    /// Like `round`, but fails with 22003 if rounding up exceeds the largest number.
+    pub fn checked_round(&self, scale: i32) -> Result<Numeric, ValueError> {
+        self.round(scale).checked()
     }
 
     pub fn trunc(&self, scale: i32) -> Numeric {
-        self.cut(scale.clamp(-ROUND_SCALE_MAX, ROUND_SCALE_MAX), Cut::Truncate)
+        self.cut(scale.clamp(ROUND_SCALE_MIN, SCALE_MAX.into()), Cut::Truncate)
     }
 
     /// The least integer not below, scale 0.
