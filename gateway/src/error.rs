@@ -43,6 +43,7 @@ states! {
     INVALID_PRECEDING_OR_FOLLOWING_SIZE = "22013";
     INVALID_ARGUMENT_FOR_NTILE = "22014";
     INVALID_ARGUMENT_FOR_NTH_VALUE = "22016";
+    INVALID_TIME_ZONE_DISPLACEMENT_VALUE = "22009";
     INTERVAL_FIELD_OVERFLOW = "22015";
     INVALID_ARGUMENT_FOR_LOG = "2201E";
     INVALID_ARGUMENT_FOR_POWER = "2201F";
@@ -354,6 +355,8 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::StringTooLong => SqlState::STRING_DATA_RIGHT_TRUNCATION,
         ValueErrorKind::InvalidDatetime => SqlState::INVALID_DATETIME_FORMAT,
         ValueErrorKind::DatetimeOverflow => SqlState::DATETIME_FIELD_OVERFLOW,
+        ValueErrorKind::InvalidZoneDisplacement => SqlState::INVALID_TIME_ZONE_DISPLACEMENT_VALUE,
+        ValueErrorKind::InvalidTemplate => SqlState::SYNTAX_ERROR,
         ValueErrorKind::IntervalOverflow => SqlState::INTERVAL_FIELD_OVERFLOW,
         ValueErrorKind::InvalidParameter => SqlState::INVALID_PARAMETER_VALUE,
         ValueErrorKind::InvalidCharacter => SqlState::CHARACTER_NOT_IN_REPERTOIRE,

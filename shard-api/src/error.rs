@@ -116,6 +116,17 @@ pub enum ValueErrorKind {
     DomainViolation,
     /// 23502: of a domain.
     DomainNull,
+    /// 22009. Since protocol version 11.
+    InvalidZoneDisplacement,
+    /// 42601: a malformed template of `to_char`. Since protocol version 11.
+    InvalidTemplate,
+}
+
+impl ValueErrorKind {
+    /// Returns this kind, or `older` while a process below protocol `version` could not read it.
+    pub fn or_before(self, version: u32, older: ValueErrorKind) -> ValueErrorKind {
+        if crate::version::is_spoken_by_all(version) { self } else { older }
+    }
 }
 
 impl ValueError {

@@ -11,7 +11,7 @@ use crate::{
     error::{ValueError, ValueErrorKind},
     types::SqlType,
     value::{
-        ArrayValue, BitString, Datum, Dimension, Interval, Numeric, SparseVector,
+        ArrayValue, BitString, Datum, Dimension, Interval, Numeric, SparseVector, TimeTz,
         array::{DIMENSIONS_MAX, n_elements},
     },
 };
@@ -53,7 +53,9 @@ pub const fn fixed_width(ty: SqlType) -> Option<usize> {
         | SqlType::Xid => 4,
         SqlType::Int8
         | SqlType::Float8
+        | SqlType::Money
         | SqlType::Time
+        | SqlType::Timetz
         | SqlType::Timestamp
         | SqlType::Timestamptz => 8,
         SqlType::Interval | SqlType::Uuid => 16,
@@ -337,9 +339,11 @@ pub fn write_value(out: &mut Vec<u8>, value: &Datum) {
         Datum::Int2(value) => out.extend_from_slice(&value.to_le_bytes()),
         Datum::Int4(value) | Datum::Date(value) => out.extend_from_slice(&value.to_le_bytes()),
         Datum::Int8(value)
+        | Datum::Money(value)
         | Datum::Time(value)
         | Datum::Timestamp(value)
         | Datum::Timestamptz(value) => out.extend_from_slice(&value.to_le_bytes()),
+        Datum::Timetz(value) => out.extend_from_slice(&value.to_bits().to_le_bytes()),
         Datum::Float4(value) => out.extend_from_slice(&value.to_le_bytes()),
         Datum::Float8(value) => out.extend_from_slice(&value.to_le_bytes()),
         Datum::Numeric(value) => value.write_sortable(out),
@@ -415,6 +419,8 @@ pub fn read_value(bytes: &[u8], ty: SqlType) -> Result<Datum, ValueError> {
         SqlType::Numeric => Datum::Numeric(Numeric::from_sortable(bytes)?),
         SqlType::Bytea => Datum::Bytea(bytes.into()),
         SqlType::Date => Datum::Date(i32::from_le_bytes(fixed(bytes)?)),
+        SqlType::Money => Datum::Money(i64::from_le_bytes(fixed(bytes)?)),
+        SqlType::Timetz => Datum::Timetz(TimeTz::from_bits(i64::from_le_bytes(fixed(bytes)?))),
         SqlType::Time => Datum::Time(i64::from_le_bytes(fixed(bytes)?)),
         SqlType::Timestamp => Datum::Timestamp(i64::from_le_bytes(fixed(bytes)?)),
         SqlType::Timestamptz => Datum::Timestamptz(i64::from_le_bytes(fixed(bytes)?)),

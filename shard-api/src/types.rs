@@ -20,6 +20,8 @@ pub enum SqlType {
     Float4,
     Float8,
     Numeric,
+    /// An amount of currency, in cents.
+    Money,
     Text,
     Varchar,
     /// `char(n)`: blank-padded to n; trailing blanks do not count in comparisons.
@@ -30,6 +32,8 @@ pub enum SqlType {
     Bytea,
     Date,
     Time,
+    /// A time of day with a fixed offset from UTC.
+    Timetz,
     Timestamp,
     Timestamptz,
     Interval,
@@ -179,6 +183,7 @@ types! {
     Float8, 701, 1022, "float8", "double precision";
     Unknown, 705, 10_000_705, "unknown", "unknown";
     Macaddr8, 774, 775, "macaddr8", "macaddr8";
+    Money, 790, 791, "money", "money";
     Macaddr, 829, 1040, "macaddr", "macaddr";
     Inet, 869, 1041, "inet", "inet";
     Aclitem, 1033, 1034, "aclitem", "aclitem";
@@ -189,6 +194,7 @@ types! {
     Timestamp, 1114, 1115, "timestamp", "timestamp without time zone";
     Timestamptz, 1184, 1185, "timestamptz", "timestamp with time zone";
     Interval, 1186, 1187, "interval", "interval";
+    Timetz, 1266, 1270, "timetz", "time with time zone";
     Bit, 1560, 1561, "bit", "bit";
     Varbit, 1562, 1563, "varbit", "bit varying";
     Numeric, 1700, 1231, "numeric", "numeric";
@@ -248,6 +254,7 @@ impl SqlType {
             | SqlType::Regconfig
             | SqlType::Regdictionary
             | SqlType::Enum(_) => 10,
+            SqlType::Timetz | SqlType::Money => 11,
             _ => VERSION_UNSAID,
         }
     }
@@ -365,11 +372,12 @@ impl SqlType {
             SqlType::Macaddr => 6,
             SqlType::Int8
             | SqlType::Float8
+            | SqlType::Money
             | SqlType::Macaddr8
             | SqlType::Time
             | SqlType::Timestamp
             | SqlType::Timestamptz => 8,
-            SqlType::Aclitem => 12,
+            SqlType::Aclitem | SqlType::Timetz => 12,
             SqlType::Interval | SqlType::Uuid => 16,
             SqlType::Name => 64,
             SqlType::Unknown => -2,
@@ -463,7 +471,8 @@ impl TypeMod {
         }
     }
 
-    /// (precision, scale) of `numeric(p, s)`.
+    /// (precision, scale) of `numeric(p, s)`. A negative scale is in 11-bit two's complement, as
+    /// `information_schema` shows it.
     pub const fn numeric_limits(self) -> Option<(u16, u16)> {
         let ty = match self.ty {
             SqlType::Array(element) => *element,

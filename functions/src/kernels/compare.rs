@@ -14,8 +14,10 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
     Some(match name {
         "int2larger" | "int4larger" | "int8larger" | "float4larger" | "float8larger"
         | "numeric_larger" | "text_larger" | "bpchar_larger" | "date_larger" | "time_larger"
-        | "timestamp_larger" | "timestamptz_larger" | "interval_larger" | "oidlarger"
-        | "network_larger" | "array_larger" => |call, args| pick(call, args, Ordering::Greater),
+        | "timetz_larger" | "cashlarger" | "timestamp_larger" | "timestamptz_larger"
+        | "interval_larger" | "oidlarger" | "network_larger" | "array_larger" => {
+            |call, args| pick(call, args, Ordering::Greater)
+        }
         "int2smaller"
         | "int4smaller"
         | "int8smaller"
@@ -26,6 +28,8 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
         | "bpchar_smaller"
         | "date_smaller"
         | "time_smaller"
+        | "timetz_smaller"
+        | "cashsmaller"
         | "timestamp_smaller"
         | "timestamptz_smaller"
         | "interval_smaller"
@@ -34,8 +38,8 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
         | "array_smaller" => |call, args| pick(call, args, Ordering::Less),
         "btint4cmp" | "btint8cmp" | "btint2cmp" | "bttextcmp" | "numeric_cmp" | "date_cmp"
         | "timestamp_cmp" | "timestamptz_cmp" | "interval_cmp" | "uuid_cmp" | "jsonb_cmp"
-        | "byteacmp" | "time_cmp" | "btfloat8cmp" | "network_cmp" | "macaddr_cmp"
-        | "macaddr8_cmp" | "hstore_cmp" => order,
+        | "byteacmp" | "time_cmp" | "timetz_cmp" | "cash_cmp" | "btfloat8cmp" | "network_cmp"
+        | "macaddr_cmp" | "macaddr8_cmp" | "hstore_cmp" => order,
         "text_pattern_lt" | "hstore_lt" => |call, args| pattern(call, args, Comparison::Lt),
         "text_pattern_le" | "hstore_le" => |call, args| pattern(call, args, Comparison::LtEq),
         "text_pattern_gt" | "hstore_gt" => |call, args| pattern(call, args, Comparison::Gt),
@@ -123,6 +127,8 @@ pub(crate) fn compare(
         (D::Bytea(l), D::Bytea(r)) => l.cmp(r),
         (D::Uuid(l), D::Uuid(r)) => l.cmp(r),
         (D::Interval(l), D::Interval(r)) => interval_key(*l).cmp(&interval_key(*r)),
+        (D::Timetz(l), D::Timetz(r)) => l.cmp(r),
+        (D::Money(l), D::Money(r)) => l.cmp(r),
         (D::Date(l), D::Date(r)) => l.cmp(r),
         (D::Time(l), D::Time(r)) | (D::Timestamp(l), D::Timestamp(r)) => l.cmp(r),
         (D::Timestamptz(l), D::Timestamptz(r)) => l.cmp(r),

@@ -20,6 +20,12 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
         "hashtextextended" => |_, args| {
             Ok(Datum::Int8(hash(text(&args[0])?.as_bytes(), int(&args[1])? as u64) as i64))
         },
+        "interval_hash" => |_, args| {
+            // Equal intervals have the same length, which is hashed as a bigint.
+            let length = super::compare::interval_key(super::interval(&args[0])?) as i64;
+            let high = if length < 0 { !(length >> 32) } else { length >> 32 };
+            Ok(Datum::Int4(hash(&((length ^ high) as u32).to_le_bytes(), 0) as i32))
+        },
         _ => return None,
     })
 }

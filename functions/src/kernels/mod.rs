@@ -34,6 +34,7 @@ pub(crate) mod json;
 mod json_fields;
 pub(crate) mod macaddr;
 pub(crate) mod math;
+pub(crate) mod money;
 pub(crate) mod regex;
 pub(crate) mod sets;
 pub(crate) mod strings;
@@ -134,6 +135,7 @@ pub(crate) fn find(
         return hstore::find(name).or_else(|| compare::find(name)).map(Implementation::Scalar);
     }
     catalogs::find(name, &types)
+        .or_else(|| money::find(name))
         .or_else(|| arithmetic::find(name, operator))
         .or_else(|| math::find(name, &types))
         .or_else(|| degrees::find(name))

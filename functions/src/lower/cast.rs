@@ -141,6 +141,7 @@ pub(crate) fn depends_on_session(ty: SqlType) -> bool {
         SqlType::Array(element) => depends_on_session(*element),
         SqlType::Date
         | SqlType::Time
+        | SqlType::Timetz
         | SqlType::Timestamp
         | SqlType::Timestamptz
         | SqlType::Interval

@@ -15,7 +15,11 @@ use arrow::{
 use cortex_shard_api::{
     SqlType,
     key::{KeyOrder, encode_datum},
-    value::{Interval, arrow::datum_at, numeric::SCALE_BYTES, text::fold_case},
+    value::{
+        arrow::{datum_at, interval_from_arrow},
+        numeric::SCALE_BYTES,
+        text::fold_case,
+    },
 };
 use datafusion::{
     common::ScalarValue,
@@ -207,15 +211,7 @@ impl KeyUdf {
                 let values = array.as_primitive::<IntervalMonthDayNanoType>();
                 let keys = values
                     .iter()
-                    .map(|value| {
-                        value.map(|value| {
-                            interval_key(Interval {
-                                months: value.months,
-                                days: value.days,
-                                micros: value.nanoseconds / 1000,
-                            })
-                        })
-                    })
+                    .map(|value| value.map(interval_from_arrow).map(interval_key))
                     .collect::<Decimal128Array>();
                 Arc::new(keys.with_precision_and_scale(38, 0)?)
             }

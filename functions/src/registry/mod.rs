@@ -18,6 +18,7 @@ mod records;
 mod resolve;
 pub(crate) mod total;
 mod types;
+mod versions;
 
 pub use casts::can_cast;
 pub(crate) use casts::{Pathway, pathway};
@@ -140,6 +141,7 @@ pub fn resolve_function(name: &str, args: &[SqlType]) -> Result<ResolvedCall, Re
         Ok(choice) => Ok(resolved(choice.item, choice.arg_types, choice.returns)),
         Err(error) => function_style_cast(name, args).ok_or(error),
     }
+    .and_then(|call| versions::check(name, call))
 }
 
 fn resolved(procedure: &Procedure, arg_types: Vec<SqlType>, returns: SqlType) -> ResolvedCall {

@@ -71,6 +71,7 @@ pub fn category(ty: SqlType) -> char {
         | SqlType::Float4
         | SqlType::Float8
         | SqlType::Numeric
+        | SqlType::Money
         | SqlType::Oid
         | SqlType::Regclass
         | SqlType::Regtype
@@ -85,7 +86,11 @@ pub fn category(ty: SqlType) -> char {
         | SqlType::Regdictionary => 'N',
         SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name | SqlType::Citext => 'S',
         SqlType::Char | SqlType::PgNodeTree => 'Z',
-        SqlType::Date | SqlType::Time | SqlType::Timestamp | SqlType::Timestamptz => 'D',
+        SqlType::Date
+        | SqlType::Time
+        | SqlType::Timetz
+        | SqlType::Timestamp
+        | SqlType::Timestamptz => 'D',
         SqlType::Interval => 'T',
         SqlType::Bytea
         | SqlType::Uuid
@@ -163,6 +168,7 @@ fn scalar_by_name(name: &str) -> Option<SqlType> {
         "character varying" | "char varying" => SqlType::Varchar,
         "char" | "character" => SqlType::Bpchar,
         "time without time zone" => SqlType::Time,
+        "time with time zone" => SqlType::Timetz,
         "timestamp without time zone" => SqlType::Timestamp,
         "timestamp with time zone" => SqlType::Timestamptz,
         other => {

@@ -92,6 +92,9 @@ pub(crate) fn cast_value(
     if let Some(cast) = kernels::inet::cast(&value, from, to) {
         return cast;
     }
+    if let Some(cast) = kernels::money::cast(&value, to) {
+        return cast;
+    }
     match &value {
         Datum::Bit(_) if to.is_bits() => Ok(value),
         Datum::Bit(bits) if to.is_integer() => kernels::bits::to_integer(bits, to),
@@ -106,6 +109,7 @@ pub(crate) fn cast_value(
         Datum::Jsonb(text) => from_jsonb(text, from, to, context),
         Datum::Date(_)
         | Datum::Time(_)
+        | Datum::Timetz(_)
         | Datum::Timestamp(_)
         | Datum::Timestamptz(_)
         | Datum::Interval(_) => between_times(&value, from, to, context),
@@ -236,7 +240,8 @@ fn from_numeric(value: &Numeric, from: SqlType, to: SqlType) -> Result<Datum> {
             }
             float => Ok(Datum::Float8(float)),
         },
-        SqlType::Float4 => from_float(value.to_f64(), SqlType::Float8, SqlType::Float4),
+        // Going through a double would round twice.
+        SqlType::Float4 => parse(to, &value.to_string(), &ValueSettings::default()),
         to if to.is_integer() => {
             let special = value.to_string();
             match special.as_str() {
@@ -302,10 +307,12 @@ pub(crate) fn midnight(days: i32) -> Result<i64> {
         days => i64::from(days)
             .checked_mul(DAY_MICROS)
             .filter(|micros| *micros < datetime::TIMESTAMP_END)
-            .ok_or_else(|| {
-                ValueError::new(ValueErrorKind::DatetimeOverflow, "date out of range for timestamp")
-            }),
+            .ok_or_else(date_out_of_range),
     }
+}
+
+fn date_out_of_range() -> ValueError {
+    ValueError::new(ValueErrorKind::DatetimeOverflow, "date out of range for timestamp")
 }
 
 fn finite(micros: i64) -> bool {
@@ -319,14 +326,18 @@ fn between_times(
     context: &EvalContext,
 ) -> Result<Datum> {
     let zone = context.settings.zone();
-    let to_utc = |local: i64| if finite(local) { zone.to_utc(local) } else { local };
+    let to_utc = |local: i64| datetime::to_utc(zone, local);
     let to_local = |utc: i64| if finite(utc) { zone.to_local(utc) } else { utc };
     Ok(match (value, to) {
         (Datum::Date(days), SqlType::Timestamp) => Datum::Timestamp(midnight(*days)?),
-        (Datum::Date(days), SqlType::Timestamptz) => Datum::Timestamptz(to_utc(midnight(*days)?)),
+        (Datum::Date(days), SqlType::Timestamptz) => {
+            Datum::Timestamptz(to_utc(midnight(*days)?).map_err(|_| date_out_of_range())?)
+        }
         (Datum::Timestamp(micros), SqlType::Date) => Datum::Date(day_of(*micros)),
-        (Datum::Timestamp(micros), SqlType::Timestamptz) => Datum::Timestamptz(to_utc(*micros)),
-        (Datum::Timestamptz(micros), SqlType::Timestamp) => Datum::Timestamp(to_local(*micros)),
+        (Datum::Timestamp(micros), SqlType::Timestamptz) => Datum::Timestamptz(to_utc(*micros)?),
+        (Datum::Timestamptz(micros), SqlType::Timestamp) => {
+            Datum::Timestamp(datetime::to_local(zone, *micros)?)
+        }
         (Datum::Timestamptz(micros), SqlType::Date) => Datum::Date(day_of(to_local(*micros))),
         (Datum::Timestamp(micros), SqlType::Time) if finite(*micros) => {
             Datum::Time(micros.rem_euclid(DAY_MICROS))
@@ -334,7 +345,17 @@ fn between_times(
         (Datum::Timestamptz(micros), SqlType::Time) if finite(*micros) => {
             Datum::Time(to_local(*micros).rem_euclid(DAY_MICROS))
         }
-        (Datum::Timestamp(_) | Datum::Timestamptz(_), SqlType::Time) => Datum::Null,
+        (Datum::Timestamptz(utc), SqlType::Timetz) if finite(*utc) => {
+            datetime::timetz::make(to_local(*utc).rem_euclid(DAY_MICROS), zone.offset_at(*utc))?
+        }
+        (Datum::Timestamp(_) | Datum::Timestamptz(_), SqlType::Time | SqlType::Timetz) => {
+            Datum::Null
+        }
+        (Datum::Time(micros), SqlType::Timetz) => {
+            let today = to_local(context.transaction_micros).div_euclid(DAY_MICROS) * DAY_MICROS;
+            datetime::timetz::make(*micros, zone.offset_of_local(today + micros))?
+        }
+        (Datum::Timetz(value), SqlType::Time) => Datum::Time(value.micros()),
         (Datum::Time(micros), SqlType::Interval) => {
             Datum::Interval(Interval { months: 0, days: 0, micros: *micros })
         }

@@ -45,6 +45,8 @@ fn extremes(ty: SqlType) -> &'static [&'static str] {
         ],
         SqlType::Bytea => &["\\x", "\\x00", "\\xffffffffffffffffff"],
         SqlType::Date => &["1970-01-01", "infinity", "-infinity", "4714-11-24 BC", "5874897-12-31"],
+        SqlType::Money => &["0", "-0.01", "92233720368547758.07", "-92233720368547758.08"],
+        SqlType::Timetz => &["00:00+15:59", "12:34:56.789+00", "24:00:00-15:59"],
         SqlType::Time => &["00:00", "12:34:56.789", "24:00:00"],
         SqlType::Timestamp => &[
             "2020-02-29 12:00",

@@ -54,6 +54,8 @@ pub(super) fn edges(ty: SqlType) -> &'static [&'static str] {
         SqlType::Bpchar => &["", "a", "a ", "a  ", "ab", "B"],
         SqlType::Bytea => &["\\x", "\\x00", "\\x0001", "\\xff"],
         SqlType::Date => &["1970-01-01", "2020-02-29", "infinity", "-infinity", "0044-03-15 BC"],
+        SqlType::Money => &["0", "-1.5", "92233720368547758.07"],
+        SqlType::Timetz => &["00:00+15:59", "12:00+00", "13:00+01", "24:00:00-15:59"],
         SqlType::Time => &["00:00", "12:34:56.789", "24:00:00"],
         SqlType::Timestamp => &["1970-01-01", "2020-02-29 23:59:59.5", "infinity", "-infinity"],
         SqlType::Timestamptz => &["1970-01-01 00:00+00", "2020-02-29 01:00+00", "infinity"],

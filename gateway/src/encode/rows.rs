@@ -19,7 +19,7 @@ use arrow::{
 use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::{
     Datum, SqlType,
-    value::{self, ArrayValue, Interval, Numeric},
+    value::{self, ArrayValue, Numeric},
 };
 
 use super::{
@@ -271,10 +271,8 @@ impl<'a> Writer<'a> {
                 self.put(out, Datum::Timestamptz(array.value(row)), context);
             }
             Values::Interval(array) => {
-                let value = array.value(row);
-                let (months, days) = (value.months, value.days);
-                let micros = value.nanoseconds / 1000;
-                self.put(out, Datum::Interval(Interval { months, days, micros }), context);
+                let interval = value::arrow::interval_from_arrow(array.value(row));
+                self.put(out, Datum::Interval(interval), context);
             }
             Values::Uuid(array) => {
                 let bytes = array.value(row).try_into().unwrap_or_default();
@@ -429,11 +427,15 @@ mod tests {
             SqlType::Macaddr8 => vec![Datum::Text("08:00:2b:01:02:03:04:05".into())],
             SqlType::Bytea => vec![Datum::Bytea([0u8, 0xab, 0xff].as_slice().into())],
             SqlType::Date => vec![Datum::Date(0), Datum::Date(i32::MAX)],
+            SqlType::Money => vec![Datum::Money(-123_456)],
+            SqlType::Timetz => {
+                value::TimeTz::new(1, -3600).map(Datum::Timetz).into_iter().collect()
+            }
             SqlType::Time => vec![Datum::Time(86_400_000_000)],
             SqlType::Timestamp => vec![Datum::Timestamp(-1), Datum::Timestamp(i64::MIN)],
             SqlType::Timestamptz => vec![Datum::Timestamptz(1), Datum::Timestamptz(i64::MAX)],
             SqlType::Interval => {
-                vec![Datum::Interval(Interval { months: 1, days: -2, micros: 3_000_001 })]
+                vec![Datum::Interval(value::Interval { months: 1, days: -2, micros: 3_000_001 })]
             }
             SqlType::Uuid => vec![Datum::Uuid([7; 16])],
             SqlType::Json => vec![Datum::Json("{\"a\" : 1}".into())],

@@ -317,13 +317,7 @@ impl Binder<'_> {
             ("localtimestamp", _) => self.now_as(SqlType::Timestamp, &args)?,
             ("localtime", _) => self.now_as(SqlType::Time, &args)?,
             ("current_date", 0) => self.now_as(SqlType::Date, &args)?,
-            ("current_time", _) => {
-                return Err(PlanError::unsupported(
-                    "type time with time zone is not supported",
-                    "Use localtime or current_timestamp.",
-                )
-                .at(position));
-            }
+            ("current_time", _) => self.now_as(SqlType::Timetz, &args)?,
             ("user" | "current_role", 0) => {
                 self.call("current_user", args, position, Clause::Select)?
             }

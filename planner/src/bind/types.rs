@@ -72,6 +72,9 @@ pub fn data_type(ty: &DataType) -> Result<TypeMod, PlanError> {
         DataType::Time(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
             time(SqlType::Time, *precision)
         }
+        DataType::Time(precision, TimezoneInfo::WithTimeZone | TimezoneInfo::Tz) => {
+            time(SqlType::Timetz, *precision)
+        }
         DataType::Timestamp(precision, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
             time(SqlType::Timestamp, *precision)
         }
@@ -114,13 +117,12 @@ fn unsupported_type(ty: &DataType) -> PlanError {
     let name = ty.to_string().to_lowercase();
     // Words that only other dialects know are plain unknown types.
     match ty {
-        DataType::Time(..)
-        | DataType::GeometricType(_)
-        | DataType::TsVector
-        | DataType::TsQuery => PlanError::unsupported(
-            format!("type {name} is not supported"),
-            "Use text, numbers or jsonb in its place; for a time with its zone, timestamptz.",
-        ),
+        DataType::GeometricType(_) | DataType::TsVector | DataType::TsQuery => {
+            PlanError::unsupported(
+                format!("type {name} is not supported"),
+                "Use text, numbers or jsonb in its place.",
+            )
+        }
         _ => undefined_type(&name),
     }
 }
@@ -171,18 +173,15 @@ fn numeric(info: &ExactNumberInfo) -> Result<TypeMod, PlanError> {
             "NUMERIC precision {precision} must be between 1 and {PRECISION_MAX}"
         )));
     }
-    if scale < 0 {
-        return Err(PlanError::unsupported(
-            "negative scale of numeric is not supported",
-            "Use round(x, -n).",
-        ));
-    }
-    if scale as u64 > precision {
+    if scale.unsigned_abs() > PRECISION_MAX {
         return Err(invalid(&format!(
-            "NUMERIC scale {scale} must be between 0 and precision {precision}"
+            "NUMERIC scale {scale} must be between -{PRECISION_MAX} and {PRECISION_MAX}"
         )));
     }
-    Ok(TypeMod { ty: SqlType::Numeric, typmod: (((precision as i32) << 16) | scale as i32) + 4 })
+    Ok(TypeMod {
+        ty: SqlType::Numeric,
+        typmod: (((precision as i32) << 16) | (scale as i32 & 0x7ff)) + 4,
+    })
 }
 
 fn time(ty: SqlType, precision: Option<u64>) -> Result<TypeMod, PlanError> {
@@ -234,9 +233,10 @@ fn custom(name: &ObjectName, modifiers: &[String]) -> Result<TypeMod, PlanError>
         (SqlType::Numeric, [precision, scale]) => {
             numeric(&ExactNumberInfo::PrecisionAndScale(unsigned(*precision), *scale))
         }
-        (SqlType::Time | SqlType::Timestamp | SqlType::Timestamptz, [precision]) => {
-            time(ty, Some(unsigned(*precision)))
-        }
+        (
+            SqlType::Time | SqlType::Timetz | SqlType::Timestamp | SqlType::Timestamptz,
+            [precision],
+        ) => time(ty, Some(unsigned(*precision))),
         (SqlType::Bit | SqlType::Varbit, [length]) => bits(ty, Some(unsigned(*length))),
         (SqlType::Vector | SqlType::Halfvec | SqlType::Sparsevec, [dimensions]) => {
             Ok(TypeMod { ty, typmod: value::vector::dimensions_typmod(ty, *dimensions)? })
@@ -391,6 +391,7 @@ impl Binder<'_> {
     ) -> Result<Result<TypedExpr, TypedExpr>, PlanError> {
         let position = expr.position;
         let explicit = context == CastContext::Explicit;
+        check_known_to_cluster(to.ty).map_err(|error| error.at(position))?;
         if let Kind::Parameter(index) = expr.kind
             && expr.ty.ty == SqlType::Unknown
         {
@@ -587,6 +588,17 @@ impl Binder<'_> {
             _ => Ok(expr),
         }
     }
+}
+
+/// Rejects values of the newest types while a process of the cluster could not read them.
+fn check_known_to_cluster(ty: SqlType) -> Result<(), PlanError> {
+    if ty.since() < 11 || cortex_shard_api::version::is_spoken_by_all(ty.since()) {
+        return Ok(());
+    }
+    Err(PlanError::unsupported(
+        format!("type {} is not available until all processes are upgraded", ty.sql_name()),
+        "Upgrade the remaining processes; cortex.nodes lists them.",
+    ))
 }
 
 /// Casts of constants that mean the same in every session, so that pruning sees a plain constant.

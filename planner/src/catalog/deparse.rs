@@ -304,6 +304,7 @@ fn clock_word(arg: &ScalarExpr, to: TypeMod) -> Option<String> {
         SqlType::Timestamp => "LOCALTIMESTAMP",
         SqlType::Date => "CURRENT_DATE",
         SqlType::Time => "LOCALTIME",
+        SqlType::Timetz => "CURRENT_TIME",
         _ => return None,
     };
     Some(if to.typmod < 0 { word.to_owned() } else { format!("{word}({})", to.typmod) })

@@ -8,7 +8,7 @@ use cortex_functions::{
 };
 use cortex_shard_api::{
     Datum, SqlType, TypeMod, ValueErrorKind,
-    value::{ValueSettings, arrow::array_from_datums, text},
+    value::{TimeTz, ValueSettings, arrow::array_from_datums, text},
 };
 use datafusion::{
     arrow::datatypes::{DataType, IntervalMonthDayNano},
@@ -410,6 +410,7 @@ fn range_offset(key: SqlType, offset: SqlType) -> Result<SqlType, PlanError> {
         | SqlType::Timestamp
         | SqlType::Timestamptz
         | SqlType::Time
+        | SqlType::Timetz
         | SqlType::Interval
             if fits(offset == SqlType::Interval) =>
         {
@@ -425,6 +426,7 @@ fn range_offset(key: SqlType, offset: SqlType) -> Result<SqlType, PlanError> {
                 | SqlType::Timestamp
                 | SqlType::Timestamptz
                 | SqlType::Time
+                | SqlType::Timetz
                 | SqlType::Interval
         );
     ty.ok_or_else(|| match is_counted {
@@ -594,6 +596,11 @@ fn step(offset: &Datum, key: SqlType) -> Result<Option<ScalarValue>, PlanError> 
             let micros = offset.micros;
             return Ok((micros >= 0).then(|| ScalarValue::Int64(Some(micros))));
         }
+        (Datum::Interval(offset), SqlType::Timetz) => {
+            // The limit exceeds the distance between any two values.
+            let step = offset.micros.clamp(0, 15 * MICROS_PER_DAY) << TimeTz::OFFSET_BITS;
+            return Ok((offset.micros >= 0).then_some(ScalarValue::Int64(Some(step))));
+        }
         (Datum::Interval(offset), _) => {
             let days = i128::from(offset.months) * DAYS_PER_MONTH + i128::from(offset.days);
             let micros = days * i128::from(MICROS_PER_DAY) + i128::from(offset.micros);
@@ -606,6 +613,12 @@ fn step(offset: &Datum, key: SqlType) -> Result<Option<ScalarValue>, PlanError> 
                 // Without days DataFusion can tell which end of a frame comes first.
                 let nanos = IntervalMonthDayNano::new(0, 0, micros * NANOS_PER_MICRO);
                 return Ok(Some(ScalarValue::IntervalMonthDayNano(Some(nanos))));
+            }
+            if offset.micros.checked_mul(NANOS_PER_MICRO).is_none() {
+                return Err(PlanError::unsupported(
+                    "a RANGE frame with an offset of more than 2,562,047 hours is not supported",
+                    "Write the offset in days.",
+                ));
             }
             (SqlType::Interval, micros < 0)
         }

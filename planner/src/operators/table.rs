@@ -306,6 +306,8 @@ fn is_ordered_as_key(ty: SqlType) -> bool {
                 | SqlType::Bytea
                 | SqlType::Date
                 | SqlType::Time
+                | SqlType::Timetz
+                | SqlType::Money
                 | SqlType::Timestamp
                 | SqlType::Timestamptz
                 | SqlType::Uuid

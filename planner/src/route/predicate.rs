@@ -352,6 +352,8 @@ fn arrow_comparison(comparison: Comparison, ty: SqlType) -> Option<Comparison> {
         | SqlType::Bytea
         | SqlType::Date
         | SqlType::Time
+        | SqlType::Timetz
+        | SqlType::Money
         | SqlType::Timestamp
         | SqlType::Timestamptz
         | SqlType::Uuid

@@ -9,8 +9,8 @@ use crate::{
     error::ValueError,
     types::SqlType,
     value::{
-        ArrayValue, Datum, Dimension, Interval, Numeric, array::DIMENSIONS_MAX, json, macaddr,
-        numeric, text::fold_case,
+        ArrayValue, Datum, Dimension, Interval, Numeric, TimeTz, array::DIMENSIONS_MAX, json,
+        macaddr, numeric, text::fold_case,
     },
 };
 
@@ -62,11 +62,13 @@ fn encode_value(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
             out.extend_from_slice(&((*value as u32) ^ 0x8000_0000).to_be_bytes());
         }
         Datum::Int8(value)
+        | Datum::Money(value)
         | Datum::Time(value)
         | Datum::Timestamp(value)
         | Datum::Timestamptz(value) => {
             out.extend_from_slice(&((*value as u64) ^ (1 << 63)).to_be_bytes());
         }
+        Datum::Timetz(value) => encode_value(out, &Datum::Int8(value.to_bits()), SqlType::Int8),
         Datum::Float4(value) => {
             out.extend_from_slice(&ordered_f32(*value).to_be_bytes());
         }
@@ -231,7 +233,9 @@ fn value_len(bytes: &[u8], ty: SqlType, descending: bool) -> Result<usize, Value
         SqlType::Int4 | SqlType::Date | SqlType::Float4 => 4,
         SqlType::Int8
         | SqlType::Float8
+        | SqlType::Money
         | SqlType::Time
+        | SqlType::Timetz
         | SqlType::Timestamp
         | SqlType::Timestamptz => 8,
         SqlType::Interval | SqlType::Uuid => 16,
@@ -292,6 +296,8 @@ fn decode_value(bytes: &[u8], ty: SqlType) -> Result<Datum, ValueError> {
         SqlType::Int4 => Datum::Int4(int4(bytes)?),
         SqlType::Date => Datum::Date(int4(bytes)?),
         SqlType::Int8 => Datum::Int8(int8(bytes)?),
+        SqlType::Money => Datum::Money(int8(bytes)?),
+        SqlType::Timetz => Datum::Timetz(TimeTz::from_bits(int8(bytes)?)),
         SqlType::Time => Datum::Time(int8(bytes)?),
         SqlType::Timestamp => Datum::Timestamp(int8(bytes)?),
         SqlType::Timestamptz => Datum::Timestamptz(int8(bytes)?),

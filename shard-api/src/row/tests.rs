@@ -59,13 +59,15 @@ fn value_of(ty: SqlType) -> BoxedStrategy<Datum> {
             .boxed(),
         SqlType::Bytea => any::<Vec<u8>>().prop_map(|bytes| Datum::Bytea(bytes.into())).boxed(),
         SqlType::Date => any::<i32>().prop_map(Datum::Date).boxed(),
+        SqlType::Money => any::<i64>().prop_map(Datum::Money).boxed(),
+        SqlType::Timetz => any::<i64>()
+            .prop_map(|bits| Datum::Timetz(crate::value::TimeTz::from_bits(bits)))
+            .boxed(),
         SqlType::Time => any::<i64>().prop_map(Datum::Time).boxed(),
         SqlType::Timestamp => any::<i64>().prop_map(Datum::Timestamp).boxed(),
         SqlType::Timestamptz => any::<i64>().prop_map(Datum::Timestamptz).boxed(),
-        SqlType::Interval => (any::<i32>(), any::<i32>(), any::<i32>())
-            .prop_map(|(months, days, micros)| {
-                Datum::Interval(Interval { months, days, micros: micros.into() })
-            })
+        SqlType::Interval => (any::<i32>(), any::<i32>(), any::<i64>())
+            .prop_map(|(months, days, micros)| Datum::Interval(Interval { months, days, micros }))
             .boxed(),
         SqlType::Uuid => any::<[u8; 16]>().prop_map(Datum::Uuid).boxed(),
         SqlType::Json => Just(Datum::Json("[1,  2]".into())).boxed(),

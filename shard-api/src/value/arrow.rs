@@ -10,7 +10,8 @@
 //! | vector, halfvec | Binary: little-endian elements, as stored; kernels read them in place |
 //! | sparsevec, bit, varbit | Binary: as stored (docs/format/rows.md) |
 //! | date, time, timestamp, timestamptz | Date32, Time64(us), Timestamp(us), Timestamp(us, "UTC") |
-//! | interval | IntervalMonthDayNano (nanoseconds a multiple of 1000) |
+//! | interval | IntervalMonthDayNano (`interval_from_arrow`) |
+//! | timetz, money | Int64: `TimeTz::to_bits`; cents |
 //! | uuid | FixedSizeBinary(16) |
 //! | oid and reg* | UInt32 |
 //! | void | Utf8, the empty string |
@@ -29,7 +30,7 @@ use arrow::{
     datatypes::{DataType, Field, IntervalMonthDayNano, IntervalUnit, TimeUnit},
 };
 
-use super::{ArrayValue, Datum, Interval, Numeric};
+use super::{ArrayValue, Datum, Interval, Numeric, TimeTz};
 use crate::{
     error::{ValueError, ValueErrorKind},
     row,
@@ -61,7 +62,7 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         SqlType::Bool => DataType::Boolean,
         SqlType::Int2 => DataType::Int16,
         SqlType::Int4 => DataType::Int32,
-        SqlType::Int8 => DataType::Int64,
+        SqlType::Int8 | SqlType::Timetz | SqlType::Money => DataType::Int64,
         SqlType::Float4 => DataType::Float32,
         SqlType::Float8 => DataType::Float64,
         SqlType::Numeric
@@ -199,16 +200,13 @@ pub fn datum_at(array: &dyn Array, row: usize, ty: SqlType) -> Result<Datum, Val
         SqlType::Jsonb => Datum::Jsonb(value!(StringArray).into()),
         SqlType::Enum(_) => Datum::Enum(value!(StringArray).into()),
         SqlType::Date => Datum::Date(value!(Date32Array)),
+        SqlType::Money => Datum::Money(value!(Int64Array)),
+        SqlType::Timetz => Datum::Timetz(TimeTz::from_bits(value!(Int64Array))),
         SqlType::Time => Datum::Time(value!(Time64MicrosecondArray)),
         SqlType::Timestamp => Datum::Timestamp(value!(TimestampMicrosecondArray)),
         SqlType::Timestamptz => Datum::Timestamptz(value!(TimestampMicrosecondArray)),
         SqlType::Interval => {
-            let value = value!(IntervalMonthDayNanoArray);
-            Datum::Interval(Interval {
-                months: value.months,
-                days: value.days,
-                micros: value.nanoseconds / NANOS_PER_MICRO,
-            })
+            Datum::Interval(interval_from_arrow(value!(IntervalMonthDayNanoArray)))
         }
         SqlType::Uuid => {
             let bytes = value!(FixedSizeBinaryArray);
@@ -275,6 +273,8 @@ pub fn array_from_datums(ty: SqlType, values: &[Datum]) -> Result<ArrayRef, Valu
         SqlType::Numeric => column!(BinaryArray, Datum::Numeric(value) => value.to_sortable()),
         SqlType::Bytea => column!(BinaryArray, Datum::Bytea(value) => value),
         SqlType::Date => column!(Date32Array, Datum::Date(value) => *value),
+        SqlType::Money => column!(Int64Array, Datum::Money(value) => *value),
+        SqlType::Timetz => column!(Int64Array, Datum::Timetz(value) => value.to_bits()),
         SqlType::Time => column!(Time64MicrosecondArray, Datum::Time(value) => *value),
         SqlType::Timestamp => {
             column!(TimestampMicrosecondArray, Datum::Timestamp(value) => *value)
@@ -364,12 +364,39 @@ pub fn arrays_of_lists(lists: ListArray) -> Result<ArrayRef, ValueError> {
     array_from_datums(nearest_type(lists.data_type()), &arrays)
 }
 
-/// Refuses what nanoseconds cannot hold: 292 years of hours and less.
+/// Largest time part of an interval that nanoseconds can hold: about 292 years.
+pub const NATIVE_MICROS_MAX: i64 = i64::MAX / NANOS_PER_MICRO;
+
+/// Converts an interval for an Arrow column. See `interval_from_arrow`.
 fn interval_to_arrow(interval: &Interval) -> Result<IntervalMonthDayNano, ValueError> {
-    let nanoseconds = interval.micros.checked_mul(NANOS_PER_MICRO).ok_or_else(|| {
-        ValueError::new(ValueErrorKind::DatetimeOverflow, "interval out of range")
-    })?;
+    let nanoseconds = match interval.micros.checked_mul(NANOS_PER_MICRO) {
+        Some(nanoseconds) => nanoseconds,
+        None if crate::version::is_spoken_by_all(11) => {
+            let sign = interval.micros.signum();
+            let excess = interval.micros - sign * NATIVE_MICROS_MAX;
+            excess + (excess - sign) / (NANOS_PER_MICRO - 1)
+        }
+        None => {
+            return Err(ValueError::new(ValueErrorKind::DatetimeOverflow, "interval out of range"));
+        }
+    };
     Ok(IntervalMonthDayNano { months: interval.months, days: interval.days, nanoseconds })
+}
+
+/// Converts a value of an Arrow column to an interval.
+///
+/// A multiple of 1000 counts nanoseconds. The other numbers encode the time parts that nanoseconds
+/// cannot hold: the n-th of them stands for `NATIVE_MICROS_MAX + n`, and likewise below zero.
+/// Arrow's own arithmetic is therefore right only for intervals up to that limit.
+#[inline]
+pub fn interval_from_arrow(value: IntervalMonthDayNano) -> Interval {
+    let IntervalMonthDayNano { months, days, nanoseconds } = value;
+    let multiples = nanoseconds / NANOS_PER_MICRO;
+    let micros = match nanoseconds % NANOS_PER_MICRO {
+        0 => multiples,
+        _ => nanoseconds - multiples + nanoseconds.signum() * NATIVE_MICROS_MAX,
+    };
+    Interval { months, days, micros }
 }
 
 fn wrong_variant(value: &Datum, ty: SqlType) -> ValueError {

@@ -4,7 +4,7 @@
 //! outside, so every read is checked and a bad one is 22P03.
 
 use super::{
-    ArrayValue, Datum, Dimension, Interval, ValueSettings,
+    ArrayValue, Datum, Dimension, Interval, TimeTz, ValueSettings,
     array::{DIMENSIONS_MAX, n_elements, too_many_dimensions},
     enumerated::label,
     json, macaddr, numeric,
@@ -65,6 +65,8 @@ pub fn decode_with(
             micros @ 0..=MICROS_PER_DAY => Datum::Time(micros),
             _ => return Err(out_of_range("time")),
         },
+        SqlType::Money => Datum::Money(i64::from_be_bytes(fixed(bytes)?)),
+        SqlType::Timetz => Datum::Timetz(timetz(bytes)?),
         SqlType::Timestamp => Datum::Timestamp(timestamp(bytes)?),
         SqlType::Timestamptz => Datum::Timestamptz(timestamp(bytes)?),
         SqlType::Interval => {
@@ -143,7 +145,13 @@ pub fn encode(value: &Datum, ty: SqlType, out: &mut Vec<u8>) {
         Datum::Bool(value) => out.push(u8::from(*value)),
         Datum::Int2(value) => out.extend_from_slice(&value.to_be_bytes()),
         Datum::Int4(value) => out.extend_from_slice(&value.to_be_bytes()),
-        Datum::Int8(value) | Datum::Time(value) => out.extend_from_slice(&value.to_be_bytes()),
+        Datum::Int8(value) | Datum::Time(value) | Datum::Money(value) => {
+            out.extend_from_slice(&value.to_be_bytes());
+        }
+        Datum::Timetz(value) => {
+            out.extend_from_slice(&value.micros().to_be_bytes());
+            out.extend_from_slice(&(-value.offset()).to_be_bytes());
+        }
         Datum::Float4(value) => out.extend_from_slice(&value.to_be_bytes()),
         Datum::Float8(value) => out.extend_from_slice(&value.to_be_bytes()),
         Datum::Numeric(value) => numeric::to_wire(value, out),
@@ -186,6 +194,18 @@ pub fn encode(value: &Datum, ty: SqlType, out: &mut Vec<u8>) {
             vector::encode(value, out);
         }
     }
+}
+
+/// Reads microseconds, then the offset in seconds west of UTC.
+fn timetz(bytes: &[u8]) -> Result<TimeTz, ValueError> {
+    let mut reader = Reader(bytes);
+    let micros = i64::from_be_bytes(reader.take()?);
+    let west = i32::from_be_bytes(reader.take()?);
+    reader.end()?;
+    if west.unsigned_abs() >= 16 * 3600 {
+        return Err(super::zone::displacement_error("time zone displacement out of range".into()));
+    }
+    TimeTz::new(micros, -west).ok_or_else(|| out_of_range("time"))
 }
 
 fn timestamp(bytes: &[u8]) -> Result<i64, ValueError> {

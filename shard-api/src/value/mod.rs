@@ -46,6 +46,9 @@ pub enum Datum {
     Bit(Box<BitString>),
     /// A value of an enum type: its place and its label (`enumerated`).
     Enum(Box<str>),
+    Timetz(TimeTz),
+    /// Cents.
+    Money(i64),
 }
 
 /// `interval`: three fields that do not mix, as in Postgres.
@@ -92,6 +95,9 @@ pub mod numeric;
 /// Text input and output of every type.
 pub mod text;
 
+/// Times of day with an offset.
+mod timetz;
+
 /// Vectors, dense and sparse.
 pub mod vector;
 
@@ -104,6 +110,7 @@ pub use enumerated::EnumType;
 use enumerated::EnumTypes;
 pub use numeric::Numeric;
 use text::datetime::{DateStyle, IntervalStyle};
+pub use timetz::TimeTz;
 pub use vector::SparseVector;
 use zone::{PosixZone, Zone};
 
@@ -140,6 +147,8 @@ impl Datum {
             Datum::Sparsevec(_) => "sparsevec",
             Datum::Bit(_) => "bit",
             Datum::Enum(_) => "enum",
+            Datum::Timetz(_) => "timetz",
+            Datum::Money(_) => "money",
         }
     }
 

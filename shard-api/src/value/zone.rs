@@ -12,6 +12,7 @@ use super::calendar::{
     JULIAN_EPOCH, MICROS_PER_DAY, MICROS_PER_SECOND, civil_from_days, days_from_civil, is_leap,
     weekday,
 };
+use crate::error::{ValueError, ValueErrorKind};
 
 /// Zones that are written as rules.
 mod posix;
@@ -24,6 +25,8 @@ pub enum Zone {
     Named(Tz),
     Fixed(i32),
     Posix(PosixZone),
+    /// The abbreviation MSK: Moscow's standard time, also while the city observed another time.
+    MoscowStandard,
 }
 
 /// The last year whose rules are asked for; later ones are as a like year of the 28 before.
@@ -232,6 +235,59 @@ const ABBREVIATIONS: &[(&str, i32)] = &[
     ("zulu", 0),
 ];
 
+/// Abbreviations whose offset has changed. Each follows the history of a zone.
+const HISTORIC: &[(&str, Tz)] = &[
+    ("amst", Tz::Asia__Yerevan),
+    ("anast", Tz::Asia__Anadyr),
+    ("anat", Tz::Asia__Anadyr),
+    ("arst", Tz::America__Argentina__Buenos_Aires),
+    ("art", Tz::America__Argentina__Buenos_Aires),
+    ("azst", Tz::Asia__Baku),
+    ("azt", Tz::Asia__Baku),
+    ("ckt", Tz::Pacific__Rarotonga),
+    ("clt", Tz::America__Santiago),
+    ("davt", Tz::Antarctica__Davis),
+    ("easst", Tz::Pacific__Easter),
+    ("east", Tz::Pacific__Easter),
+    ("fkst", Tz::Atlantic__Stanley),
+    ("fkt", Tz::Atlantic__Stanley),
+    ("gest", Tz::Asia__Tbilisi),
+    ("get", Tz::Asia__Tbilisi),
+    ("gyt", Tz::America__Guyana),
+    ("iot", Tz::Indian__Chagos),
+    ("irkst", Tz::Asia__Irkutsk),
+    ("irkt", Tz::Asia__Irkutsk),
+    ("kgt", Tz::Asia__Bishkek),
+    ("kost", Tz::Pacific__Kosrae),
+    ("krast", Tz::Asia__Krasnoyarsk),
+    ("krat", Tz::Asia__Krasnoyarsk),
+    ("lhdt", Tz::Australia__Lord_Howe),
+    ("lint", Tz::Pacific__Kiritimati),
+    ("lkt", Tz::Asia__Colombo),
+    ("magst", Tz::Asia__Magadan),
+    ("magt", Tz::Asia__Magadan),
+    ("mawt", Tz::Antarctica__Mawson),
+    ("novst", Tz::Asia__Novosibirsk),
+    ("novt", Tz::Asia__Novosibirsk),
+    ("nut", Tz::Pacific__Niue),
+    ("omsst", Tz::Asia__Omsk),
+    ("omst", Tz::Asia__Omsk),
+    ("petst", Tz::Asia__Kamchatka),
+    ("pett", Tz::Asia__Kamchatka),
+    ("pyt", Tz::America__Asuncion),
+    ("sgt", Tz::Asia__Singapore),
+    ("tkt", Tz::Pacific__Fakaofo),
+    ("tmt", Tz::Asia__Ashgabat),
+    ("ulat", Tz::Asia__Ulaanbaatar),
+    ("vet", Tz::America__Caracas),
+    ("vlast", Tz::Asia__Vladivostok),
+    ("vlat", Tz::Asia__Vladivostok),
+    ("volt", Tz::Europe__Volgograd),
+    ("yakst", Tz::Asia__Yakutsk),
+    ("yakt", Tz::Asia__Yakutsk),
+    ("yekt", Tz::Asia__Yekaterinburg),
+];
+
 /// A zone by its name in any case (`europe/berlin`), or by its rules (`UTC+3` is west, `<+03>-3`).
 pub fn by_name(name: &str) -> Option<Zone> {
     by_full_name(name).map(|(zone, _)| zone)
@@ -266,24 +322,56 @@ pub fn name_of_offset(east: i32) -> String {
 
 /// A zone by abbreviation, which goes first, or by name: what AT TIME ZONE takes.
 pub fn by_any_name(name: &str) -> Option<Zone> {
-    match abbreviation(&name.to_ascii_lowercase()) {
-        Some(minutes) => Some(Zone::Fixed(minutes * 60)),
-        None => by_name(name),
+    by_abbreviation(&name.to_ascii_lowercase()).or_else(|| by_name(name))
+}
+
+/// Returns the zone of an abbreviation in lower case.
+pub fn by_abbreviation(name: &str) -> Option<Zone> {
+    match HISTORIC.binary_search_by_key(&name, |(name, _)| name) {
+        Ok(at) => Some(Zone::Named(HISTORIC[at].1)),
+        Err(_) if name == "msk" => Some(Zone::MoscowStandard),
+        Err(_) => abbreviation(name).map(|minutes| Zone::Fixed(minutes * 60)),
     }
 }
 
-/// Minutes east of UTC of an abbreviation in lower case.
+/// Returns the error 22009, for an offset from UTC that is out of range.
+pub fn displacement_error(message: String) -> ValueError {
+    let kind = ValueErrorKind::InvalidZoneDisplacement;
+    ValueError::new(kind.or_before(11, ValueErrorKind::DatetimeOverflow), message)
+}
+
+/// Returns the current minutes east of UTC of an abbreviation in lower case.
 pub fn abbreviation(name: &str) -> Option<i32> {
     let at = ABBREVIATIONS.binary_search_by_key(&name, |(name, _)| name).ok()?;
     Some(ABBREVIATIONS[at].1)
 }
 
 impl Zone {
+    /// True if the zone has had only one offset.
+    pub fn is_fixed(self) -> bool {
+        match self {
+            Zone::Fixed(_) => true,
+            Zone::Posix(zone) => zone.is_fixed(),
+            // Every place began with its local mean time. The other two instants are in 1970's
+            // winter and summer.
+            Zone::Named(_) => {
+                let first = self.offset_at(i64::MIN);
+                [0, 180 * MICROS_PER_DAY].iter().all(|at| self.offset_at(*at) == first)
+            }
+            Zone::MoscowStandard => false,
+        }
+    }
+
     /// The offset at a moment in microseconds since 1970 UTC.
     pub fn offset_at(self, utc_micros: i64) -> i32 {
         match self {
             Zone::Fixed(offset) => offset,
             Zone::Posix(zone) => zone.at(utc_micros).0,
+            Zone::MoscowStandard => {
+                let moscow = Zone::Named(Tz::Europe__Moscow);
+                let is_observed = moscow.abbreviation_at(utc_micros) == "MSK";
+                if is_observed { moscow.offset_at(utc_micros) } else { 3 * 3600 }
+            }
             Zone::Named(Tz::UTC | Tz::Etc__UTC) => 0,
             Zone::Named(tz) => {
                 let seconds = like_second(utc_micros.div_euclid(MICROS_PER_SECOND));
@@ -301,6 +389,7 @@ impl Zone {
     pub fn abbreviation_at(self, utc_micros: i64) -> String {
         match self {
             Zone::Fixed(_) => String::new(),
+            Zone::MoscowStandard => "MSK".to_owned(),
             Zone::Posix(zone) => zone.at(utc_micros).1.to_owned(),
             Zone::Named(tz) => {
                 let seconds = like_second(utc_micros.div_euclid(MICROS_PER_SECOND));
@@ -327,7 +416,7 @@ impl Zone {
         match self {
             Zone::Fixed(offset) => return offset,
             Zone::Posix(zone) if zone.is_fixed() => return zone.at(0).0,
-            Zone::Named(_) | Zone::Posix(_) => {}
+            Zone::Named(_) | Zone::Posix(_) | Zone::MoscowStandard => {}
         }
         let day = |shift: i64| {
             self.offset_at(local_micros.saturating_add(shift.saturating_mul(MICROS_PER_DAY)))

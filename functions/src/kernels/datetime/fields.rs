@@ -2,7 +2,7 @@
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError, ValueErrorKind,
-    value::{Interval, Numeric},
+    value::{Interval, Numeric, calendar::JULIAN_EPOCH},
 };
 
 use super::{
@@ -29,6 +29,9 @@ fn unit(value: &Datum) -> Result<String> {
         "d" | "days" => "day",
         "w" | "weeks" => "week",
         "mon" | "mons" | "months" => "month",
+        "j" | "jd" => "julian",
+        "timezone_h" => "timezone_hour",
+        "timezone_m" => "timezone_minute",
         "qtr" | "quarters" => "quarter",
         "y" | "yr" | "yrs" | "years" => "year",
         "dec" | "decs" | "decades" => "decade",
@@ -59,7 +62,7 @@ fn truncate_local(unit: &str, local: i64, ty: SqlType) -> Result<i64> {
     let days = local.div_euclid(DAY_MICROS);
     let Civil { year, month, .. } = civil(days);
     let start_of_year = |year: i64| days_of(year, 1, 1) * DAY_MICROS;
-    Ok(match unit {
+    let truncated = match unit {
         "microseconds" => local,
         "milliseconds" => floor(1000),
         "second" => floor(SECOND_MICROS),
@@ -74,8 +77,10 @@ fn truncate_local(unit: &str, local: i64, ty: SqlType) -> Result<i64> {
         "decade" => start_of_year(year.div_euclid(10) * 10),
         "century" => start_of_year((year - 1).div_euclid(100) * 100 + 1),
         "millennium" => start_of_year((year - 1).div_euclid(1000) * 1000 + 1),
+        "timezone" | "timezone_hour" | "timezone_minute" => return unsupported_unit(unit, ty),
         other => return unknown_unit(other, ty),
-    })
+    };
+    super::check_timestamp(truncated.into())
 }
 
 pub(super) fn date_trunc(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
@@ -139,6 +144,8 @@ fn truncate_interval(unit: &str, value: Interval) -> Result<Interval> {
 /// A field's exact value: a number of 10^-scale, or an infinity (true: positive), or nothing.
 enum Field {
     Number(i128, u16),
+    /// The Julian day of this wall-clock time, with its fraction.
+    Julian(i64),
     Infinite(bool),
     Missing,
 }
@@ -152,6 +159,11 @@ impl Field {
 pub(super) fn extract(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(match field(call, &args[0], &args[1])? {
         Field::Number(value, scale) => Datum::Numeric(Numeric::from_i128(value, scale)),
+        Field::Julian(local) => {
+            let day = Numeric::from_i64(local.div_euclid(DAY_MICROS) + JULIAN_EPOCH);
+            let time = Numeric::from_i64(local.rem_euclid(DAY_MICROS));
+            Datum::Numeric(day.add(&time.div(&Numeric::from_i64(DAY_MICROS))?)?)
+        }
         Field::Infinite(positive) => {
             Datum::Numeric(Numeric::parse(if positive { "Infinity" } else { "-Infinity" })?)
         }
@@ -174,7 +186,16 @@ pub(super) fn date_part(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Float8(seconds));
     }
     Ok(match field(call, &args[0], &args[1])? {
+        // Whole seconds and their fraction are converted separately, which rounds as PostgreSQL does.
+        Field::Number(value, scale) if unit(&args[0])? != "epoch" => {
+            let (fraction, divisor) = (value % 1_000_000, 10f64.powi(i32::from(scale)));
+            Datum::Float8((value - fraction) as f64 / divisor + fraction as f64 / divisor)
+        }
         Field::Number(value, scale) => Datum::Float8(value as f64 / 10f64.powi(i32::from(scale))),
+        Field::Julian(local) => {
+            let day = (local.div_euclid(DAY_MICROS) + JULIAN_EPOCH) as f64;
+            Datum::Float8(day + local.rem_euclid(DAY_MICROS) as f64 / 1e6 / SECONDS_PER_DAY)
+        }
         Field::Infinite(true) => Datum::Float8(f64::INFINITY),
         Field::Infinite(false) => Datum::Float8(f64::NEG_INFINITY),
         Field::Missing => Datum::Null,
@@ -186,7 +207,13 @@ fn field(call: &Call<'_>, name: &Datum, value: &Datum) -> Result<Field> {
     let ty = call.args[1];
     match value {
         Datum::Interval(value) => interval_field(&unit, *value),
-        Datum::Time(value) => time_field(&unit, *value).map_or_else(|| time_unsupported(&unit), Ok),
+        Datum::Time(value) => {
+            time_field(&unit, *value).map_or_else(|| no_such_field(&unit, ty), Ok)
+        }
+        Datum::Timetz(value) if unit == "epoch" => Ok(Field::Number(value.utc_micros().into(), 6)),
+        Datum::Timetz(value) => zone_field(&unit, value.offset().into())
+            .or_else(|| time_field(&unit, value.micros()))
+            .map_or_else(|| no_such_field(&unit, ty), Ok),
         Datum::Date(days) => {
             if *days == i32::MIN || *days == i32::MAX {
                 return infinite_field(&unit, *days > 0, ty);
@@ -217,10 +244,7 @@ fn field(call: &Call<'_>, name: &Datum, value: &Datum) -> Result<Field> {
             let east = (local - utc) / SECOND_MICROS;
             match unit.as_str() {
                 "epoch" => Ok(Field::Number(i128::from(*utc), 6)),
-                "timezone" => Ok(Field::whole(east)),
-                "timezone_hour" => Ok(Field::whole(east / 3600)),
-                "timezone_minute" => Ok(Field::whole(east / 60 % 60)),
-                _ => timestamp_field(&unit, local, ty),
+                _ => zone_field(&unit, east).map_or_else(|| timestamp_field(&unit, local, ty), Ok),
             }
         }
         value => {
@@ -237,12 +261,23 @@ fn field(call: &Call<'_>, name: &Datum, value: &Datum) -> Result<Field> {
     }
 }
 
-fn time_unsupported<T>(unit: &str) -> Result<T> {
+/// Returns a field of an offset in seconds east of UTC.
+fn zone_field(unit: &str, east: i64) -> Option<Field> {
+    Some(Field::whole(match unit {
+        "timezone" => east,
+        "timezone_hour" => east / 3600,
+        "timezone_minute" => east / 60 % 60,
+        _ => return None,
+    }))
+}
+
+/// Fails for a unit that a time of day lacks.
+fn no_such_field<T>(unit: &str, ty: SqlType) -> Result<T> {
     match unit {
         "day" | "week" | "month" | "quarter" | "year" | "decade" | "century" | "millennium"
         | "dow" | "doy" | "isodow" | "isoyear" | "julian" | "timezone" | "timezone_hour"
-        | "timezone_minute" => unsupported_unit(unit, SqlType::Time),
-        _ => unknown_unit(unit, SqlType::Time),
+        | "timezone_minute" => unsupported_unit(unit, ty),
+        _ => unknown_unit(unit, ty),
     }
 }
 
@@ -273,13 +308,7 @@ fn time_field(unit: &str, time: i64) -> Option<Field> {
 
 fn timestamp_field(unit: &str, local: i64, ty: SqlType) -> Result<Field> {
     if unit == "julian" {
-        let days = Numeric::from_i64(local.div_euclid(DAY_MICROS) + 2_440_588);
-        let time = Numeric::from_i64(local.rem_euclid(DAY_MICROS));
-        let value = days.add(&time.div(&Numeric::from_i64(DAY_MICROS))?)?;
-        let shown = value.to_string();
-        let scale = shown.split_once('.').map_or(0, |(_, fraction)| fraction.len() as u16);
-        let digits = shown.replace('.', "").parse::<i128>().unwrap_or_default();
-        return Ok(Field::Number(digits, scale));
+        return Ok(Field::Julian(local));
     }
     match time_field(unit, local.rem_euclid(DAY_MICROS)) {
         Some(field) => Ok(field),

@@ -1,6 +1,6 @@
 //! Arithmetic of intervals, whose months, days and microseconds stay apart.
 
-use cortex_shard_api::{ValueError, ValueErrorKind, value::Interval};
+use cortex_shard_api::{ValueError, value::Interval};
 
 use super::out_of_range;
 use crate::kernels::{Result, calendar::DAY_MICROS};
@@ -24,6 +24,14 @@ pub(crate) fn add_intervals(left: Interval, right: Interval) -> Result<Interval>
         (Some(months), Some(days), Some(micros)) => Ok(Interval { months, days, micros }),
         _ => out_of_range("interval"),
     }
+}
+
+pub(super) fn subtract(left: Interval, right: Interval) -> Result<Interval> {
+    checked(
+        i128::from(left.months) - i128::from(right.months),
+        i128::from(left.days) - i128::from(right.days),
+        i128::from(left.micros) - i128::from(right.micros),
+    )
 }
 
 pub(super) fn justify_hours(value: Interval) -> Result<Interval> {
@@ -81,11 +89,9 @@ pub(crate) fn multiply_interval(interval: Interval, factor: f64) -> Result<Inter
 
 /// Whole months and days with their fractions handed down, as `interval_mul` and `interval_div` do.
 fn scaled_interval(months: f64, days: f64, micros: f64) -> Result<Interval> {
-    let out_of_range =
-        || ValueError::new(ValueErrorKind::DatetimeOverflow, "interval out of range");
-    let fits = |value: f64| value.is_finite() && value.abs() < 2_147_483_648.0;
-    if !fits(months) || !fits(days) {
-        return Err(out_of_range());
+    let fits = |value: f64| (-2_147_483_648.0..2_147_483_648.0).contains(&value);
+    if !fits(months) || !fits(days) || !micros.is_finite() {
+        return out_of_range("interval");
     }
     let whole_months = months.trunc();
     let whole_days = days.trunc();
@@ -100,12 +106,5 @@ fn scaled_interval(months: f64, days: f64, micros: f64) -> Result<Interval> {
         seconds -= carried * SECONDS_PER_DAY;
     }
     let total = (micros + seconds * 1_000_000.0).round_ties_even();
-    if !total.is_finite() || total.abs() >= 9.223_372_036_854_775e18 {
-        return Err(out_of_range());
-    }
-    Ok(Interval {
-        months: whole_months as i32,
-        days: (whole_days + extra_days) as i32,
-        micros: total as i64,
-    })
+    checked(whole_months as i128, (whole_days + extra_days) as i128, total as i128)
 }

@@ -2,11 +2,13 @@
 
 mod fields;
 mod intervals;
+mod overlaps;
+pub(crate) mod timetz;
 mod zones;
 
 use cortex_shard_api::{
     Datum, SqlType, ValueErrorKind,
-    value::{Interval, zone::Zone},
+    value::{Interval, calendar::DATE_MAX, zone::Zone},
 };
 
 pub(crate) use self::intervals::{add_intervals, divide_interval, multiply_interval};
@@ -26,13 +28,12 @@ pub(crate) const TIMESTAMP_END: i64 = i64::MAX;
 pub(crate) const TIMESTAMP_MIN: i64 = -210_866_803_200_000_000;
 /// The first date (4714-11-24 BC) and the one after the last (5874898-01-01).
 const DATE_MIN: i64 = -2_440_588;
-const DATE_END: i64 = 2_145_042_541;
+const DATE_END: i64 = DATE_MAX as i64 + 1;
 const HOUR_MICROS: i64 = 3_600_000_000;
 const MINUTE_MICROS: i64 = 60_000_000;
 const SECOND_MICROS: i64 = 1_000_000;
 
 pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
-    let second = args.get(1).copied().flatten();
     Some(match name {
         "date_pli" => |_, args| add_days(&args[0], int(&args[1])?),
         "integer_pl_date" => |_, args| add_days(&args[1], int(&args[0])?),
@@ -47,6 +48,22 @@ pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
         "date_mi_interval" | "timestamp_mi_interval" | "timestamptz_mi_interval" => {
             |call, args| shift(call, &args[0], negated(interval(&args[1])?)?)
         }
+        "datetimetz_pl" => |_, args| timetz::on_date(&args[0], &args[1]),
+        "timetzdate_pl" => |_, args| timetz::on_date(&args[1], &args[0]),
+        "timetz_pl_interval" => |_, args| timetz::shift(&args[0], interval(&args[1])?, 1),
+        "interval_pl_timetz" => |_, args| timetz::shift(&args[1], interval(&args[0])?, 1),
+        "timetz_mi_interval" => |_, args| timetz::shift(&args[0], interval(&args[1])?, -1),
+        "timestamp" | "timestamptz" if matches!(args, [Some(SqlType::Date), _]) => combine,
+        "timetz" if args.len() == 1 => |call, args| {
+            crate::scalar::cast_value(
+                args[0].clone(),
+                call.args[0],
+                call.returns,
+                true,
+                call.context,
+            )
+        },
+        "overlaps" => overlaps::overlaps,
         "datetime_pl" => |_, args| date_and_time(&args[0], &args[1]),
         "timedate_pl" => |_, args| date_and_time(&args[1], &args[0]),
         "timestamp_mi" | "timestamptz_mi" => timestamp_difference,
@@ -54,7 +71,7 @@ pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
             |_, args| add_intervals(interval(&args[0])?, interval(&args[1])?).map(Datum::Interval)
         }
         "interval_mi" => |_, args| {
-            add_intervals(interval(&args[0])?, negated(interval(&args[1])?)?).map(Datum::Interval)
+            intervals::subtract(interval(&args[0])?, interval(&args[1])?).map(Datum::Interval)
         },
         "interval_um" => |_, args| negated(interval(&args[0])?).map(Datum::Interval),
         "interval_mul" => {
@@ -114,17 +131,17 @@ pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
         "make_timestamptz" => |call, args| {
             let local = make_timestamp(args)?;
             let zone = match args.get(6) {
-                Some(name) => zones::parse(text(name)?)?,
+                Some(name) => zones::parse_offset_or_name(text(name)?)?,
                 None => call.context.settings.zone(),
             };
-            Ok(Datum::Timestamptz(zone.to_utc(local)))
+            to_utc(zone, local).map(Datum::Timestamptz)
         },
         "make_interval" => make_interval,
         "justify_hours" => |_, args| Ok(Datum::Interval(justify_hours(interval(&args[0])?)?)),
         "justify_days" => |_, args| Ok(Datum::Interval(justify_days(interval(&args[0])?)?)),
         "justify_interval" => |_, args| Ok(Datum::Interval(justify_interval(interval(&args[0])?)?)),
         "to_timestamp" if args.len() == 1 => to_timestamp,
-        "timezone" if second != Some(SqlType::Time) => timezone,
+        "timezone" => timezone,
         "isfinite" => |_, args| {
             Ok(Datum::Bool(match &args[0] {
                 Datum::Date(days) => *days != i32::MIN && *days != i32::MAX,
@@ -162,11 +179,30 @@ fn out_of_range<T>(what: &str) -> Result<T> {
     error(ValueErrorKind::DatetimeOverflow, format!("{what} out of range"))
 }
 
-fn check_timestamp(micros: i128) -> Result<i64> {
+pub(super) fn check_timestamp(micros: i128) -> Result<i64> {
     match i64::try_from(micros) {
         Ok(micros) if (TIMESTAMP_MIN..TIMESTAMP_END).contains(&micros) => Ok(micros),
         _ => out_of_range("timestamp"),
     }
+}
+
+/// Converts a wall-clock time to an instant. Infinities stay; fails outside of the valid range.
+pub(crate) fn to_utc(zone: Zone, local: i64) -> Result<i64> {
+    if is_finite(local) { check_timestamp(zone.to_utc(local).into()) } else { Ok(local) }
+}
+
+/// Converts an instant to a wall-clock time. Infinities stay; fails outside of the valid range.
+pub(crate) fn to_local(zone: Zone, utc: i64) -> Result<i64> {
+    if is_finite(utc) { check_timestamp(zone.to_local(utc).into()) } else { Ok(utc) }
+}
+
+/// `timestamp(date, time)`, `timestamptz(date, time)` and `timestamptz(date, timetz)`.
+fn combine(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    if let Datum::Timetz(_) = args[1] {
+        return timetz::on_date(&args[0], &args[1]);
+    }
+    let local = date_and_time(&args[0], &args[1])?;
+    crate::scalar::cast_value(local, SqlType::Timestamp, call.returns, true, call.context)
 }
 
 /// A time of day moved by less than a day, around midnight if need be.
@@ -234,9 +270,12 @@ fn shift_zoned(utc: i64, by: Interval, zone: Zone) -> Result<i64> {
         return Ok(utc);
     }
     let mut moved = utc;
-    if by.months != 0 || by.days != 0 {
-        let whole = Interval { micros: 0, ..by };
-        moved = zone.to_utc(shift_local(zone.to_local(utc), whole)?);
+    // Each step may land on a time that the zone skips.
+    let none = Interval::default();
+    for step in [Interval { months: by.months, ..none }, Interval { days: by.days, ..none }] {
+        if step != none {
+            moved = to_utc(zone, shift_local(to_local(zone, moved)?, step)?)?;
+        }
     }
     check_timestamp(i128::from(moved) + i128::from(by.micros))
 }
@@ -258,13 +297,14 @@ pub(super) fn shift_local(local: i64, by: Interval) -> Result<i64> {
 }
 
 /// `timezone(zone, x)`: AT TIME ZONE.
-fn timezone(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+fn timezone(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let zone = match &args[0] {
         Datum::Interval(offset) => {
             if offset.months != 0 || offset.days != 0 {
+                let shown = super::output(&args[0], SqlType::Interval, call)?;
                 return error(
                     ValueErrorKind::InvalidParameter,
-                    "interval time zone must not include months or days",
+                    format!("interval time zone \"{shown}\" must not include months or days"),
                 );
             }
             Zone::Fixed((offset.micros / SECOND_MICROS) as i32)
@@ -272,10 +312,11 @@ fn timezone(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         name => zones::parse(text(name)?)?,
     };
     Ok(match &args[1] {
-        Datum::Timestamptz(utc) if is_finite(*utc) => Datum::Timestamp(zone.to_local(*utc)),
-        Datum::Timestamptz(utc) => Datum::Timestamp(*utc),
-        Datum::Timestamp(local) if is_finite(*local) => Datum::Timestamptz(zone.to_utc(*local)),
-        value => Datum::Timestamptz(micros(value)?),
+        Datum::Timetz(time) => {
+            timetz::at_offset(*time, zone.offset_at(call.context.transaction_micros))?
+        }
+        Datum::Timestamptz(utc) => Datum::Timestamp(to_local(zone, *utc)?),
+        value => Datum::Timestamptz(to_utc(zone, micros(value)?)?),
     })
 }
 
@@ -340,7 +381,7 @@ fn make_time(hour: i64, minute: i64, second: f64) -> Result<i64> {
     let valid = (0..=24).contains(&hour)
         && (0..60).contains(&minute)
         && (0.0..=60.0).contains(&second)
-        && (hour < 24 || (minute == 0 && second == 0.0));
+        && ((hour * 60 + minute) as f64 * 60.0 + second) * 1e6 < DAY_MICROS as f64 + 0.5;
     if !valid {
         return error(
             ValueErrorKind::DatetimeOverflow,
@@ -413,5 +454,8 @@ fn date_bin(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         return error(ValueErrorKind::DatetimeOverflow, "stride must be greater than zero");
     }
     let distance = i128::from(source) - i128::from(origin);
+    if i64::try_from(step).is_err() || i64::try_from(distance).is_err() {
+        return out_of_range("interval");
+    }
     check_timestamp(i128::from(origin) + distance.div_euclid(step) * step).map(wrap)
 }

@@ -1,11 +1,27 @@
 //! Time zones as functions name them. What a zone is: `cortex_shard_api::value::zone`.
 
 use cortex_shard_api::{
-    ValueErrorKind,
-    value::zone::{self, Zone},
+    ValueError, ValueErrorKind,
+    value::{
+        text::datetime::parse_offset,
+        zone::{self, Zone},
+    },
 };
 
 use crate::kernels::{Result, error};
+
+/// Parses the zone of `make_timestamptz`, where `+02:00` is east of Greenwich as in a literal.
+pub(super) fn parse_offset_or_name(name: &str) -> Result<Zone> {
+    if name.starts_with(|c: char| c.is_ascii_digit()) {
+        let message = format!("invalid input syntax for type numeric time zone: \"{name}\"");
+        return Err(ValueError::new(ValueErrorKind::InvalidParameter, message)
+            .with_hint("Numeric time zones must have \"-\" or \"+\" as first character."));
+    }
+    match parse_offset(name)? {
+        Some(offset) => Ok(Zone::Fixed(offset)),
+        None => parse(name),
+    }
+}
 
 /// A zone by abbreviation, name or rules.
 pub(crate) fn parse(name: &str) -> Result<Zone> {

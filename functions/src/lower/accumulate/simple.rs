@@ -26,7 +26,12 @@ enum Step {
 pub(super) fn state(spec: &Spec) -> Option<Box<dyn State>> {
     let [ty] = spec.args[..] else { return None };
     let step = match spec.name.as_str() {
-        "sum" if matches!(ty, SqlType::Numeric | SqlType::Interval) || ty.is_vector() => Step::Sum,
+        "sum"
+            if matches!(ty, SqlType::Numeric | SqlType::Interval | SqlType::Money)
+                || ty.is_vector() =>
+        {
+            Step::Sum
+        }
         "sum" if ty.is_number() => return Some(Box::new(NumberSum::new(ty, spec.returns))),
         "min" => Step::Min,
         "max" => Step::Max,
@@ -63,6 +68,9 @@ impl Folded {
             }
             (Step::Sum, Datum::Interval(sum), Datum::Interval(next)) => {
                 Datum::Interval(add_intervals(*sum, *next)?)
+            }
+            (Step::Sum, Datum::Money(sum), Datum::Money(next)) => {
+                crate::kernels::money::add(*sum, *next)?
             }
             (Step::Sum, sum, next) if self.ty.is_vector() => {
                 crate::kernels::vector::add(sum, next)?

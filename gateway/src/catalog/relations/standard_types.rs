@@ -74,7 +74,11 @@ fn limits(ty: TypeMod) -> Vec<(&'static str, i32)> {
         SqlType::Text | SqlType::Varchar | SqlType::Bpchar => vec![(OCTETS, OCTETS_MAX)],
         SqlType::Bit | SqlType::Varbit if ty.typmod >= 0 => vec![(LENGTH, ty.typmod)],
         SqlType::Date => vec![(DIGITS, 0)],
-        SqlType::Time | SqlType::Timestamp | SqlType::Timestamptz | SqlType::Interval => {
+        SqlType::Time
+        | SqlType::Timetz
+        | SqlType::Timestamp
+        | SqlType::Timestamptz
+        | SqlType::Interval => {
             // Intervals have their fields in the upper half; a full lower half is no precision.
             vec![(DIGITS, (ty.typmod & 0xffff).min(6))]
         }

@@ -102,9 +102,12 @@ impl ColumnBuilder {
             SqlType::Bool => Values::Bool(Vec::with_capacity(capacity)),
             SqlType::Int2 => Values::Int2(Vec::with_capacity(capacity)),
             SqlType::Int4 | SqlType::Date => Values::Int4(Vec::with_capacity(capacity)),
-            SqlType::Int8 | SqlType::Time | SqlType::Timestamp | SqlType::Timestamptz => {
-                Values::Int8(Vec::with_capacity(capacity))
-            }
+            SqlType::Int8
+            | SqlType::Money
+            | SqlType::Time
+            | SqlType::Timetz
+            | SqlType::Timestamp
+            | SqlType::Timestamptz => Values::Int8(Vec::with_capacity(capacity)),
             SqlType::Float4 => Values::Float4(Vec::with_capacity(capacity)),
             SqlType::Float8 => Values::Float8(Vec::with_capacity(capacity)),
             SqlType::Interval => Values::Interval(Vec::with_capacity(capacity)),

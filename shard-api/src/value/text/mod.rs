@@ -31,6 +31,9 @@ mod float;
 /// Integers and OIDs.
 mod integer;
 
+/// Amounts of currency.
+mod money;
+
 /// Type modifiers and type names.
 mod typmod;
 
@@ -118,6 +121,8 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
             ));
         }
         SqlType::Date => datetime::parse_date(text, settings)?,
+        SqlType::Money => Datum::Money(money::parse(text)?),
+        SqlType::Timetz => datetime::parse_timetz(text, settings)?,
         SqlType::Time => datetime::parse_time(text, settings)?,
         SqlType::Timestamp => datetime::parse_timestamp(text, settings)?,
         SqlType::Timestamptz => datetime::parse_timestamptz(text, settings)?,
@@ -157,6 +162,8 @@ pub fn format(value: &Datum, _ty: SqlType, settings: &ValueSettings, out: &mut S
             datetime::write_timestamp(*micros, zoned, settings, out);
         }
         Datum::Date(days) => datetime::format_date(*days, out),
+        Datum::Money(cents) => money::format(*cents, out),
+        Datum::Timetz(value) => datetime::format_timetz(*value, out),
         Datum::Time(micros) => datetime::format_time(*micros, out),
         Datum::Timestamp(micros) => datetime::format_timestamp(*micros, out),
         Datum::Timestamptz(micros) => {

@@ -9,12 +9,6 @@ use crate::error::ValueErrorKind;
 const KNOWN: &[(&str, &str, &str)] = &[
     // Units as labels of numbers: PostgreSQL 16 dropped them too.
     ("date", "y2024m1d2", "!22007 invalid input syntax for type date: \"y2024m1d2\""),
-    // 22009 has no kind of its own.
-    (
-        "timestamp",
-        "2024-01-02 10:15:30 +16",
-        "!22008 time zone displacement out of range: \"2024-01-02 10:15:30 +16\"",
-    ),
 ];
 
 fn sqlstate(kind: ValueErrorKind) -> &'static str {
@@ -24,6 +18,7 @@ fn sqlstate(kind: ValueErrorKind) -> &'static str {
         ValueErrorKind::StringTooLong => "22001",
         ValueErrorKind::InvalidDatetime => "22007",
         ValueErrorKind::DatetimeOverflow => "22008",
+        ValueErrorKind::InvalidZoneDisplacement => "22009",
         ValueErrorKind::IntervalOverflow => "22015",
         ValueErrorKind::InvalidParameter => "22023",
         ValueErrorKind::UntranslatableCharacter => "22P05",

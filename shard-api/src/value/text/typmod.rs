@@ -3,7 +3,7 @@
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::{SqlType, TypeMod},
-    value::{ArrayValue, BitString, Datum, Interval, vector},
+    value::{ArrayValue, BitString, Datum, Interval, TimeTz, vector},
 };
 
 /// Precision of times at most; a value has microseconds anyway.
@@ -52,6 +52,10 @@ pub fn apply_typmod(value: Datum, to: TypeMod, explicit: bool) -> Result<Datum, 
             None => Datum::Numeric(number),
         },
         (SqlType::Time, Datum::Time(micros)) => Datum::Time(round_micros(micros, to.typmod)),
+        (SqlType::Timetz, Datum::Timetz(value)) => {
+            let rounded = TimeTz::new(round_micros(value.micros(), to.typmod), value.offset());
+            Datum::Timetz(rounded.unwrap_or(value))
+        }
         (SqlType::Timestamp, Datum::Timestamp(micros)) => {
             Datum::Timestamp(round_timestamp(micros, to.typmod))
         }
@@ -226,6 +230,7 @@ pub fn type_name(ty: TypeMod) -> String {
             None => "numeric".into(),
         },
         SqlType::Time => format!("time({typmod}) without time zone"),
+        SqlType::Timetz => format!("time({typmod}) with time zone"),
         SqlType::Timestamp => format!("timestamp({typmod}) without time zone"),
         SqlType::Timestamptz => format!("timestamp({typmod}) with time zone"),
         SqlType::Interval => interval_name(typmod),

@@ -70,6 +70,8 @@ struct Parts {
     /// Seconds east of UTC.
     offset: i32,
     zone: Option<Zone>,
+    /// True if `zone` was given by an abbreviation.
+    is_abbreviated: bool,
     two_digit_year: bool,
     text_month: bool,
     julian: bool,
@@ -94,40 +96,46 @@ pub(super) fn date_time(text: &str, settings: &ValueSettings) -> Result<Decoded,
     if parts.known & DATE != DATE {
         return Err(Failure::Format);
     }
-    let local = days.saturating_mul(MICROS_PER_DAY).saturating_add(parts.micros);
-    let offset = match parts.zone {
-        Some(zone) if parts.known & DAYLIGHT == 0 => zone.offset_of_local(local),
-        Some(_) => return Err(Failure::Format),
-        None if parts.known & ZONE != 0 => parts.offset,
-        None if parts.known & DAYLIGHT != 0 => return Err(Failure::Format),
-        None => settings.zone().offset_of_local(local),
-    };
+    let offset = parts.offset_on(days, settings)?;
     Ok(Decoded::At(Clock { days, micros: parts.micros, offset }))
 }
 
-/// A time of day; a date and a zone may stand with it and do not count.
-pub(super) fn time_of_day(text: &str, settings: &ValueSettings) -> Result<i64, Failure> {
+/// Returns a time of day and its offset from UTC. A date in the input only selects the offset.
+pub(super) fn time_of_day(text: &str, settings: &ValueSettings) -> Result<(i64, i32), Failure> {
     let fields = cut(text)?;
     let mut parts = Parts::default();
     parts.take_all(&fields, settings, true)?;
     if parts.special.is_some() {
         return Err(Failure::Format);
     }
-    if parts.known & DATE != 0 {
-        parts.check_date()?;
-    }
+    let days = match parts.known & DATE {
+        0 => settings.zone().to_local(settings.now_micros).div_euclid(MICROS_PER_DAY),
+        _ => parts.check_date()?,
+    };
     parts.apply_half_day()?;
     if parts.known & TIME == 0 || parts.micros > MICROS_PER_DAY {
         return Err(Failure::Format);
     }
     // Whether a named zone was in summer time depends on the date.
-    if parts.zone.is_some() && parts.known & DATE != DATE {
+    let needs_date = !parts.is_abbreviated && parts.zone.is_some_and(|zone| !zone.is_fixed());
+    if needs_date && parts.known & DATE != DATE {
         return Err(Failure::Format);
     }
-    Ok(parts.micros)
+    Ok((parts.micros, parts.offset_on(days, settings)?))
 }
 
 impl Parts {
+    /// Returns the offset of the time on a date: as written, else that of the zone or the session.
+    fn offset_on(&self, days: i64, settings: &ValueSettings) -> Result<i32, Failure> {
+        let local = days.saturating_mul(MICROS_PER_DAY).saturating_add(self.micros);
+        match self.zone {
+            None if self.known & ZONE != 0 => Ok(self.offset),
+            _ if self.known & DAYLIGHT != 0 => Err(Failure::Format),
+            Some(zone) => Ok(zone.offset_of_local(local)),
+            None => Ok(settings.zone().offset_of_local(local)),
+        }
+    }
+
     fn take_all(
         &mut self,
         fields: &[Field],
@@ -484,8 +492,11 @@ impl Parts {
         time_only: bool,
     ) -> Result<u32, Failure> {
         // Abbreviations of zones go before other words.
-        if let Some(minutes) = zone::abbreviation(text) {
-            self.offset = minutes * 60;
+        if let Some(zone) = zone::by_abbreviation(text) {
+            match zone {
+                Zone::Fixed(offset) => self.offset = offset,
+                zone => (self.zone, self.is_abbreviated) = (Some(zone), true),
+            }
             return Ok(ZONE);
         }
         let Some(word) = date_word(text) else {
@@ -637,7 +648,7 @@ impl Parts {
 }
 
 /// `+hh`, `+hhmm`, `+hh:mm`, `+hh:mm:ss` to seconds east of UTC.
-fn offset(text: &str) -> Result<i32, Failure> {
+pub(super) fn offset(text: &str) -> Result<i32, Failure> {
     let negative = match text.as_bytes().first() {
         Some(b'-') => true,
         Some(b'+') => false,

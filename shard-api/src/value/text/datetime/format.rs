@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::value::{
-    Interval,
+    Interval, TimeTz,
     calendar::{
         MICROS_PER_DAY, MICROS_PER_HOUR, MICROS_PER_MINUTE, MICROS_PER_SECOND, civil_from_days,
     },
@@ -29,6 +29,12 @@ pub fn format_time(micros: i64, out: &mut String) {
     write_time(micros, out);
 }
 
+/// Appends `10:15:00.5+05:30`.
+pub fn format_timetz(value: TimeTz, out: &mut String) {
+    write_time(value.micros(), out);
+    write_offset(value.offset(), out);
+}
+
 /// Appends `2024-01-02 10:15:00`.
 pub fn format_timestamp(micros: i64, out: &mut String) {
     if !write_infinite(micros, out) && write_timestamp(micros, out) {
@@ -44,6 +50,13 @@ pub fn format_timestamptz(micros: i64, zone: Zone, out: &mut String) {
     let offset = zone.offset_at(micros);
     let local = micros.saturating_add(i64::from(offset) * MICROS_PER_SECOND);
     let is_bc = write_timestamp(local, out);
+    write_offset(offset, out);
+    if is_bc {
+        out.push_str(" BC");
+    }
+}
+
+fn write_offset(offset: i32, out: &mut String) {
     out.push(if offset < 0 { '-' } else { '+' });
     let seconds = offset.unsigned_abs();
     write_two(u64::from(seconds / 3600), out);
@@ -54,9 +67,6 @@ pub fn format_timestamptz(micros: i64, zone: Zone, out: &mut String) {
             out.push(':');
             write_two(u64::from(seconds % 60), out);
         }
-    }
-    if is_bc {
-        out.push_str(" BC");
     }
 }
 

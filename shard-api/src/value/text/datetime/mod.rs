@@ -8,7 +8,7 @@ use super::ValueSettings;
 use crate::{
     error::{ValueError, ValueErrorKind},
     value::{
-        Datum,
+        Datum, TimeTz,
         calendar::{
             DATE_MAX, DATE_MIN, MICROS_PER_DAY, MICROS_PER_SECOND, TIMESTAMP_MAX, TIMESTAMP_MIN,
         },
@@ -36,7 +36,9 @@ mod style;
 /// Words that mean something in dates and intervals.
 mod words;
 
-pub use format::{format_date, format_interval, format_time, format_timestamp, format_timestamptz};
+pub use format::{
+    format_date, format_interval, format_time, format_timestamp, format_timestamptz, format_timetz,
+};
 pub use style::{DateStyle, IntervalStyle};
 
 pub(super) use interval::parse_interval;
@@ -55,7 +57,7 @@ enum Failure {
     MonthOrDay,
     /// 22015
     Interval,
-    /// 22009 in Postgres
+    /// 22009
     Displacement,
     /// 22023
     UnknownZone(String),
@@ -82,10 +84,9 @@ impl Failure {
                 ValueErrorKind::IntervalOverflow,
                 format!("interval field value out of range: \"{text}\""),
             ),
-            Failure::Displacement => ValueError::new(
-                ValueErrorKind::DatetimeOverflow,
-                format!("time zone displacement out of range: \"{text}\""),
-            ),
+            Failure::Displacement => crate::value::zone::displacement_error(format!(
+                "time zone displacement out of range: \"{text}\""
+            )),
             Failure::UnknownZone(zone) => ValueError::new(
                 ValueErrorKind::InvalidParameter,
                 format!("time zone \"{zone}\" not recognized"),
@@ -96,6 +97,20 @@ impl Failure {
 
 fn overflow(what: &str, text: &str) -> ValueError {
     ValueError::new(ValueErrorKind::DatetimeOverflow, format!("{what} out of range: \"{text}\""))
+}
+
+/// Parses an ISO offset such as `+02:00` to seconds east of UTC.
+///
+/// Returns `None` if the text has another form, and an error if the offset is out of range.
+pub fn parse_offset(text: &str) -> Result<Option<i32>, ValueError> {
+    match decode::offset(text) {
+        Ok(offset) => Ok(Some(offset)),
+        Err(Failure::Displacement) => Err(ValueError::new(
+            ValueErrorKind::InvalidParameter,
+            format!("numeric time zone \"{text}\" out of range"),
+        )),
+        Err(_) => Ok(None),
+    }
 }
 
 pub(super) fn parse_date(text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
@@ -116,8 +131,15 @@ pub(super) fn parse_date(text: &str, settings: &ValueSettings) -> Result<Datum, 
 
 pub(super) fn parse_time(text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
     decode::time_of_day(text, settings)
-        .map(Datum::Time)
+        .map(|(micros, _)| Datum::Time(micros))
         .map_err(|failure| failure.into_error("time", text))
+}
+
+pub(super) fn parse_timetz(text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
+    decode::time_of_day(text, settings)
+        .and_then(|(micros, offset)| TimeTz::new(micros, offset).ok_or(Failure::Displacement))
+        .map(Datum::Timetz)
+        .map_err(|failure| failure.into_error("time with time zone", text))
 }
 
 pub(super) fn parse_timestamp(text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
