@@ -1,42 +1,60 @@
 //! `to_char`, `to_date`, `to_timestamp` and `to_number`: templates of numbers and times.
 
-use cortex_shard_api::{Datum, SqlType, value::Numeric};
+use cortex_shard_api::{
+    Datum, SqlType, TypeMod, ValueErrorKind,
+    value::{
+        calendar::{DATE_MAX, DATE_MIN},
+        text::apply_typmod,
+        zone::Zone,
+    },
+};
 
-use super::{Call, Kernel, Result, float, int, interval, make_text, micros, text};
-use crate::scalar;
+use super::{Call, Kernel, Result, calendar::DAY_MICROS, datetime, error, make_text, micros, text};
 
+mod number_input;
+mod number_template;
 mod numbers;
 mod spans;
+mod time_input;
+mod time_parts;
 mod times;
 
 pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
     Some(match name {
         "to_char" => to_char,
-        "to_date" => |_, args| {
-            times::parse(text(&args[0])?, text(&args[1])?).map(|(days, _)| Datum::Date(days as i32))
+        "to_date" => to_date,
+        "to_timestamp" if args.len() == 2 => to_timestamp,
+        "to_number" => |_, args| match text(&args[1])? {
+            "" => Ok(Datum::Null),
+            template => number_input::parse(text(&args[0])?, template).map(Datum::Numeric),
         },
-        "to_timestamp" if args.len() == 2 => |call, args| {
-            let (days, time) = times::parse(text(&args[0])?, text(&args[1])?)?;
-            let local = scalar::midnight(days as i32)?.saturating_add(time);
-            Ok(Datum::Timestamptz(call.context.settings.zone().to_utc(local)))
-        },
-        "to_number" => {
-            |_, args| numbers::parse(text(&args[0])?, text(&args[1])?).map(Datum::Numeric)
-        }
         _ => return None,
     })
+}
+
+fn to_date(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let input = text(&args[0])?;
+    match i32::try_from(time_input::parse(input, text(&args[1])?)?.days) {
+        Ok(days @ DATE_MIN..=DATE_MAX) => Ok(Datum::Date(days)),
+        _ => error(ValueErrorKind::DatetimeOverflow, format!("date out of range: \"{input}\"")),
+    }
+}
+
+fn to_timestamp(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let parsed = time_input::parse(text(&args[0])?, text(&args[1])?)?;
+    let local = i128::from(parsed.days) * i128::from(DAY_MICROS) + i128::from(parsed.micros);
+    let zone = parsed.offset.map_or_else(|| call.context.settings.zone(), Zone::Fixed);
+    let utc = datetime::to_utc(zone, datetime::check_timestamp(local)?)?;
+    let ty = TypeMod { ty: SqlType::Timestamptz, typmod: parsed.precision.map_or(-1, i32::from) };
+    apply_typmod(Datum::Timestamptz(utc), ty, true)
 }
 
 fn to_char(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let template = text(&args[1])?;
     let shown = match &args[0] {
-        Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => {
-            numbers::format(&Numeric::from_i64(int(&args[0])?), template)?
-        }
-        Datum::Float4(value) => numbers::format(&Numeric::from_f32(*value), template)?,
-        Datum::Float8(_) => numbers::format(&Numeric::from_f64(float(&args[0])?), template)?,
-        Datum::Numeric(value) => numbers::format(value, template)?,
-        Datum::Interval(_) => times::format_interval(interval(&args[0])?, template)?,
+        value if call.args[0].is_number() => numbers::format(value, template)?,
+        _ if template.is_empty() => return Ok(Datum::Null),
+        Datum::Interval(value) => times::format_interval(*value, template)?,
         value => {
             let utc = micros(value)?;
             if utc == i64::MIN || utc == i64::MAX {
@@ -52,6 +70,42 @@ fn to_char(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         }
     };
     Ok(make_text(shown))
+}
+
+/// True if a template begins with an upper-case pattern or its lower-case form.
+fn starts_with_pattern(template: &str, pattern: &str) -> bool {
+    let lower = pattern.bytes().map(|byte| byte.to_ascii_lowercase());
+    template.starts_with(pattern) || template.bytes().take(pattern.len()).eq(lower)
+}
+
+/// Consumes one character or one quoted string of a template, and returns the rest.
+///
+/// `push` gets each character, and whether it was quoted.
+fn literals(template: &str, mut push: impl FnMut(char, bool)) -> &str {
+    let mut chars = template.chars();
+    match chars.next() {
+        Some('"') => {
+            while let Some(c) = chars.next().filter(|c| *c != '"') {
+                push(if c == '\\' { chars.next().unwrap_or(c) } else { c }, true);
+            }
+        }
+        // Outside of quotes a backslash escapes only a quote.
+        Some('\\') if chars.as_str().starts_with('"') => {
+            chars.next();
+            push('"', false);
+        }
+        Some(c) => push(c, false),
+        None => {}
+    }
+    chars.as_str()
+}
+
+fn skip_chars(text: &str, count: usize) -> &str {
+    text.char_indices().nth(count).map_or("", |(at, _)| &text[at..])
+}
+
+fn is_space(c: char) -> bool {
+    c.is_ascii_whitespace() || c == '\x0b'
 }
 
 /// Roman numerals of 1 to 3999.

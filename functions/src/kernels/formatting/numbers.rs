@@ -1,390 +1,284 @@
-//! Templates of numbers: `FM9,999.00`, `S999`, `RN`.
+//! `to_char` of numbers: turns a value into digits, then lays them out by a template.
 
-use cortex_shard_api::{ValueError, ValueErrorKind, value::Numeric};
+use cortex_shard_api::{Datum, value::Numeric};
 
-use super::{ordinal, roman};
-use crate::kernels::Result;
+use super::{
+    number_template::{Anchor, Piece, Template},
+    ordinal, roman,
+};
+use crate::kernels::{Result, float, int};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Piece {
-    Nine,
-    Zero,
-    Point,
-    Comma,
-    /// S at its place in the template.
-    Sign,
-    Minus,
-    Plus,
-    SignAlways,
-    Currency,
-    Ordinal {
-        upper: bool,
-    },
-    Literal(char),
+/// Width of a Roman numeral.
+const ROMAN_WIDTH: usize = 15;
+
+/// A double has no more nonzero decimals than this.
+const FLOAT_DECIMALS_MAX: usize = 1100;
+
+enum Number {
+    Exact(Numeric),
+    /// A float, with the number of significant digits of its type.
+    Float(f64, usize),
 }
 
-/// Where the sign goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SignStyle {
-    /// Before the first digit; a blank if positive.
-    Before,
-    /// S in front of the digits: + or - before the first digit.
-    Explicit,
-    /// S behind the digits.
-    Behind,
-    /// `<12>`.
-    Brackets,
-    /// MI or SG stand in the template themselves; PL alone leaves a minus before the digits.
-    Placed,
-}
-
-#[derive(Debug)]
-struct Template {
-    pieces: Vec<Piece>,
-    fill: bool,
-    before: usize,
-    after: usize,
-    /// Digits behind V: the number is multiplied by as many tens.
-    shift: usize,
-    has_point: bool,
-    style: SignStyle,
-    /// RN: upper case or not.
-    roman: Option<bool>,
-    exponent: bool,
-    /// First 0 before the point, and the last 0 behind it (counted from 1).
-    zero_start: Option<usize>,
-    zero_end: usize,
-}
-
-fn read(template: &str) -> Result<Template> {
-    let mut t = Template {
-        pieces: Vec::new(),
-        fill: true,
-        before: 0,
-        after: 0,
-        shift: 0,
-        has_point: false,
-        style: SignStyle::Before,
-        roman: None,
-        exponent: false,
-        zero_start: None,
-        zero_end: 0,
+pub(super) fn format(value: &Datum, template: &str) -> Result<String> {
+    let mut template = Template::parse(template)?;
+    let number = match value {
+        Datum::Numeric(value) => Number::Exact(value.clone()),
+        Datum::Float4(_) => Number::Float(float(value)?, f32::DIGITS as usize),
+        Datum::Float8(_) => Number::Float(float(value)?, f64::DIGITS as usize),
+        Datum::Int4(value) if template.is_scientific => Number::Float((*value).into(), 10),
+        value => Number::Exact(int(value)?.into()),
     };
-    let mut shifted = false;
-    let mut rest = template;
-    while let Some(c) = rest.chars().next() {
-        let starts =
-            |word: &str| rest.get(..word.len()).is_some_and(|head| head.eq_ignore_ascii_case(word));
-        let mut length = c.len_utf8();
-        if starts("FM") {
-            t.fill = false;
-            length = 2;
-        } else if starts("RN") {
-            t.roman = Some(c == 'R');
-            length = 2;
-        } else if starts("EEEE") {
-            t.exponent = true;
-            length = 4;
-        } else if starts("MI") {
-            t.pieces.push(Piece::Minus);
-            t.style = SignStyle::Placed;
-            length = 2;
-        } else if starts("PL") {
-            t.pieces.push(Piece::Plus);
-            length = 2;
-        } else if starts("SG") {
-            t.pieces.push(Piece::SignAlways);
-            t.style = SignStyle::Placed;
-            length = 2;
-        } else if starts("PR") {
-            t.style = SignStyle::Brackets;
-            length = 2;
-        } else if starts("TH") {
-            t.pieces.push(Piece::Ordinal { upper: c == 'T' });
-            length = 2;
-        } else {
-            match c {
-                '9' | '0' => {
-                    if t.has_point {
-                        t.after += 1;
-                        if c == '0' {
-                            t.zero_end = t.after;
-                        }
-                    } else {
-                        if shifted {
-                            t.shift += 1;
-                        }
-                        if c == '0' && t.zero_start.is_none() {
-                            t.zero_start = Some(t.before);
-                        }
-                        t.before += 1;
+    if template.is_scientific {
+        return Ok(scientific(&number, &template));
+    }
+    if template.is_roman {
+        return Ok(roman_form(&number, &template));
+    }
+    let signed = decimal(number, &mut template)?;
+    Ok(Layout::new(&template, &signed).write())
+}
+
+/// Returns the number with the template's decimals, and fits the template to the result.
+fn decimal(number: Number, template: &mut Template) -> Result<String> {
+    let shift = template.shift.unwrap_or(0);
+    template.before += shift;
+    Ok(match number {
+        Number::Exact(mut value) => {
+            if shift > 0 {
+                value = value.mul(&Numeric::parse(&format!("1e{shift}"))?)?;
+            }
+            value.round(template.after.try_into().unwrap_or(i32::MAX)).to_string()
+        }
+        Number::Float(value, significant) => {
+            let value = value * 10f64.powf(shift as f64);
+            let print = |value: f64, decimals: usize| match value.is_finite() {
+                true => format!("{value:.decimals$}"),
+                false => Numeric::from_f64(value).to_string(),
+            };
+            let whole = print(value.abs(), 0).len();
+            template.after = template.after.min(significant.saturating_sub(whole));
+            print(value, template.after)
+        }
+    })
+}
+
+/// State of the output of one number.
+struct Layout<'a> {
+    template: &'a Template,
+    /// The number without its sign, or `#` for each digit if it does not fit.
+    digits: String,
+    is_negative: bool,
+    /// Digit positions of the template before the first digit.
+    padding: usize,
+    /// Under FM, the index in `digits` of the last character that is shown.
+    last_shown: Option<usize>,
+    anchor: Option<Anchor>,
+    has_brackets: bool,
+    /// True until the sign before the number is written.
+    needs_sign: bool,
+    /// Position after which a trailing sign is written.
+    last_position: Option<usize>,
+    /// True if the previous position showed a digit.
+    is_in_number: bool,
+    out: String,
+}
+
+impl<'a> Layout<'a> {
+    fn new(template: &'a Template, signed: &str) -> Layout<'a> {
+        let Template { before, after, is_compact, has_point, .. } = *template;
+        let is_negative = signed.starts_with('-');
+        let digits = signed.trim_start_matches('-');
+        let (digits, padding) = match before.checked_sub(digits.find('.').unwrap_or(digits.len())) {
+            Some(padding) => (digits.to_owned(), padding),
+            None => (format!("{}.{}", "#".repeat(before), "#".repeat(after)), 0),
+        };
+        let last_shown = (is_compact && has_point && digits.contains('.')).then(|| {
+            let last_zero = template.zeros_end.saturating_sub(padding).min(digits.len() - 1);
+            last_zero.max(digits.trim_end_matches('0').len() - 1)
+        });
+        let has_own_sign = template.has_minus || template.has_plus;
+        let needs_sign = match has_own_sign {
+            true => !template.has_minus,
+            false => is_negative || !is_compact || template.anchor.is_some(),
+        };
+        // S after all digits of the integer part follows the whole number.
+        let anchor =
+            template.anchor.map(|(side, at)| if at == before { Anchor::After } else { side });
+        let extra = usize::from(needs_sign || padding > 0) + usize::from(has_point);
+        Layout {
+            template,
+            digits,
+            is_negative,
+            padding,
+            last_shown,
+            anchor,
+            has_brackets: template.has_brackets && (has_own_sign || is_negative || !is_compact),
+            needs_sign,
+            last_position: (before + after + extra).checked_sub(2),
+            is_in_number: false,
+            out: String::new(),
+        }
+    }
+
+    fn write(mut self) -> String {
+        let template = self.template;
+        let mut position = 0;
+        for piece in &template.pieces {
+            match *piece {
+                Piece::Nine | Piece::Zero | Piece::Point => {
+                    // PostgreSQL ends the output where the digits run out.
+                    if !self.write_position(position, *piece == Piece::Zero) {
+                        break;
                     }
-                    t.pieces.push(if c == '0' { Piece::Zero } else { Piece::Nine });
+                    position += 1;
                 }
-                '.' | 'D' | 'd' => {
-                    if t.has_point {
-                        return syntax("multiple decimal points");
-                    }
-                    t.has_point = true;
-                    t.pieces.push(Piece::Point);
-                }
-                ',' | 'G' | 'g' => t.pieces.push(Piece::Comma),
-                'V' | 'v' => shifted = true,
-                'S' | 's' => {
-                    if t.before == 0 && t.after == 0 {
-                        t.style = SignStyle::Explicit;
-                    } else {
-                        t.style = SignStyle::Behind;
-                        t.pieces.push(Piece::Sign);
+                Piece::Comma if self.is_in_number => self.out.push(','),
+                Piece::Sign { minus: true, .. } if self.is_negative => self.out.push('-'),
+                Piece::Sign { plus: true, .. } if !self.is_negative => self.out.push('+'),
+                Piece::Comma | Piece::Sign { .. } => self.pad(),
+                Piece::Currency => self.out.push(' '),
+                Piece::Ordinal { upper } => {
+                    if !self.is_negative && !template.has_point && !self.digits.starts_with('#') {
+                        self.out += &cased(ordinal(&self.digits), upper);
                     }
                 }
-                'L' | 'l' => t.pieces.push(Piece::Currency),
-                '"' => {
-                    let inside = rest[1..].split('"').next().unwrap_or("");
-                    t.pieces.extend(inside.chars().map(Piece::Literal));
-                    length = (inside.len() + 2).min(rest.len());
-                }
-                '\\' => {
-                    if let Some(next) = rest[1..].chars().next() {
-                        t.pieces.push(Piece::Literal(next));
-                        length += next.len_utf8();
-                    }
-                }
-                c => t.pieces.push(Piece::Literal(c)),
+                Piece::Literal(c) => self.out.push(c),
+                Piece::Roman { .. } => {}
             }
         }
-        rest = &rest[length..];
+        self.out
     }
-    Ok(t)
+
+    fn pad(&mut self) {
+        if !self.template.is_compact {
+            self.out.push(' ');
+        }
+    }
+
+    /// Writes one digit position or the point. Returns false if no digit is left for it.
+    fn write_position(&mut self, position: usize, is_zero: bool) -> bool {
+        let first_zero = self.template.first_zero;
+        let index = position.checked_sub(self.padding);
+        // The 0 of `0.5` shows only where the template has a 0, or where nothing else would.
+        let is_lone_zero = first_zero.is_none()
+            && index.unwrap_or(0) == 0
+            && self.digits.starts_with('0')
+            && self.template.after > 0;
+        let ends_at_point = self.last_shown.is_some_and(|at| self.digits.as_bytes()[at] == b'.');
+        let has_begun = index.is_some() || first_zero == Some(position);
+        if self.needs_sign && has_begun && (!is_lone_zero || ends_at_point) {
+            self.write_leading_sign();
+        }
+        self.is_in_number = false;
+        match index.map(|index| (index, self.digits.as_bytes().get(index).copied())) {
+            None if first_zero.is_some_and(|first| first <= position) => self.write_digit(b'0'),
+            None => self.pad(),
+            Some((_, Some(b'.'))) => self.out.push('.'),
+            Some((index, _)) if !is_zero && self.last_shown.is_some_and(|last| index > last) => {}
+            Some(_) if is_lone_zero && ends_at_point => self.out.push('0'),
+            Some(_) if is_lone_zero => self.pad(),
+            Some((_, Some(digit))) => self.write_digit(digit),
+            Some((_, None)) => return false,
+        }
+        let next = index.map_or(0, |index| index + 1);
+        if self.last_position == Some(position) && self.last_shown != Some(next) {
+            self.write_trailing_sign();
+        }
+        true
+    }
+
+    fn write_digit(&mut self, digit: u8) {
+        self.out.push(digit.into());
+        self.is_in_number = true;
+    }
+
+    fn write_leading_sign(&mut self) {
+        match (self.anchor, self.is_negative) {
+            (Some(Anchor::After), _) => return,
+            (None, true) if self.has_brackets => self.out.push('<'),
+            (None, false) if self.has_brackets => self.out.push(' '),
+            (_, true) => self.out.push('-'),
+            (Some(Anchor::Before), false) => self.out.push('+'),
+            (None, false) => self.pad(),
+        }
+        self.needs_sign = false;
+    }
+
+    fn write_trailing_sign(&mut self) {
+        if self.has_brackets && !self.needs_sign {
+            self.out.push(if self.is_negative { '>' } else { ' ' });
+        } else if self.anchor == Some(Anchor::After) {
+            self.out.push(if self.is_negative { '-' } else { '+' });
+        }
+    }
 }
 
-fn syntax<T>(message: &str) -> Result<T> {
-    Err(ValueError::new(ValueErrorKind::InvalidParameter, message))
+fn cased(word: &str, upper: bool) -> String {
+    if upper { word.to_ascii_uppercase() } else { word.to_ascii_lowercase() }
 }
 
-/// A number by its template.
-pub(super) fn format(value: &Numeric, template: &str) -> Result<String> {
-    let t = read(template)?;
-    if let Some(upper) = t.roman {
-        return Ok(roman_form(value, upper, t.fill));
-    }
-    if t.exponent {
-        return Ok(scientific(value, &t));
-    }
-    let mut number = value.clone();
-    for _ in 0..t.shift {
-        number = number.mul(&Numeric::from_i64(10))?;
-    }
-    let rounded = number.round(t.after as i32);
-    let text = rounded.to_string();
-    let finite = rounded.is_finite();
-    let negative = text.starts_with('-') && text.bytes().any(|b| (b'1'..=b'9').contains(&b));
-    let plain = text.trim_start_matches('-');
-    let (whole, fraction) = plain.split_once('.').unwrap_or((plain, ""));
-    // A lone zero before the point shows only where a 0 asks for it.
-    let mut whole =
-        if whole == "0" && (t.has_point && t.after > 0 || t.before == 0) { "" } else { whole }
-            .to_owned();
-    let mut fraction = format!("{fraction:0<width$}", width = t.after);
-    if !finite || whole.len() > t.before {
-        whole = "#".repeat(t.before);
-        fraction = "#".repeat(t.after);
-    }
-    Ok(lay_out(&t, &whole, &fraction, negative))
-}
-
-fn lay_out(t: &Template, whole: &str, fraction: &str, negative: bool) -> String {
-    let spaces = t.before - whole.len();
-    // Without filling, zeros at the end of the fraction go, but for those that 0 asks for.
-    let kept = if t.fill {
-        t.after
-    } else {
-        fraction.trim_end_matches('0').len().max(t.zero_end).min(t.after)
+fn roman_form(number: &Number, template: &Template) -> String {
+    let whole = match number {
+        Number::Exact(value) => value.to_i64().ok(),
+        Number::Float(value, _) => Some(value.round_ties_even() as i64),
     };
-    // Where all of the fraction goes, a zero stays.
-    let zero = t.before > 0 && whole.is_empty() && kept == 0;
-    let (whole, spaces) = if zero { ("0", t.before - 1) } else { (whole, spaces) };
-    let sign = match (t.style, negative) {
-        (SignStyle::Before, true) => "-",
-        (SignStyle::Explicit, true) => "-",
-        (SignStyle::Explicit, false) => "+",
-        (SignStyle::Brackets, true) => "<",
-        (SignStyle::Before | SignStyle::Brackets, false) if t.fill => " ",
-        _ => "",
-    };
+    let numeral = whole.and_then(roman).unwrap_or_else(|| "#".repeat(ROMAN_WIDTH));
+    let width = if template.is_compact { 0 } else { ROMAN_WIDTH };
     let mut out = String::new();
-    let mut sign_written = false;
-    let mut at = 0;
-    let mut behind = None;
-    for piece in &t.pieces {
-        match piece {
-            Piece::Nine | Piece::Zero => match &mut behind {
-                None => {
-                    let from_zero = t.zero_start.is_some_and(|start| at >= start);
-                    let digit = if at >= spaces {
-                        whole.get(at - spaces..at - spaces + 1)
-                    } else if from_zero {
-                        Some("0")
-                    } else {
-                        None
-                    };
-                    match digit {
-                        Some(digit) => {
-                            if !sign_written {
-                                out.push_str(sign);
-                                sign_written = true;
-                            }
-                            out.push_str(digit);
-                        }
-                        None if t.fill => out.push(' '),
-                        None => {}
-                    }
-                    at += 1;
-                }
-                Some(position) => {
-                    if *position < kept {
-                        out.push_str(&fraction[*position..*position + 1]);
-                    }
-                    *position += 1;
-                }
-            },
-            Piece::Point => {
-                if !sign_written {
-                    out.push_str(sign);
-                    sign_written = true;
-                }
-                if t.after > 0 {
-                    out.push('.');
-                }
-                behind = Some(0);
-            }
-            Piece::Comma => {
-                if behind.is_some() || sign_written {
-                    out.push(',');
-                } else if t.fill {
-                    out.push(' ');
-                }
-            }
-            Piece::Sign => {
-                sign_written = true;
-                out.push(if negative { '-' } else { '+' });
-            }
-            Piece::SignAlways => out.push(if negative { '-' } else { '+' }),
-            Piece::Minus if negative => out.push('-'),
-            Piece::Plus if !negative => out.push('+'),
-            Piece::Minus | Piece::Plus | Piece::Currency if t.fill => out.push(' '),
-            Piece::Minus | Piece::Plus | Piece::Currency => {}
-            Piece::Ordinal { upper } => {
-                if !negative && !t.has_point {
-                    let ending = ordinal(whole);
-                    out.push_str(&if *upper {
-                        ending.to_ascii_uppercase()
-                    } else {
-                        ending.to_owned()
-                    });
-                }
-            }
-            Piece::Literal(c) => out.push(*c),
-        }
-    }
-    if t.style == SignStyle::Brackets {
-        if negative {
-            out.push('>');
-        } else if t.fill {
-            out.push(' ');
+    for piece in &template.pieces {
+        match *piece {
+            Piece::Roman { upper } => out += &format!("{:>width$}", cased(&numeral, upper)),
+            Piece::Literal(c) => out.push(c),
+            Piece::Currency => out.push(' '),
+            Piece::Comma | Piece::Sign { .. } if !template.is_compact => out.push(' '),
+            _ => {}
         }
     }
     out
 }
 
-fn roman_form(value: &Numeric, upper: bool, fill: bool) -> String {
-    let numeral = value.round(0).to_i64().ok().and_then(roman).unwrap_or_else(|| "#".repeat(15));
-    let numeral = if upper { numeral } else { numeral.to_ascii_lowercase() };
-    if fill { format!("{numeral:>15}") } else { numeral }
+fn scientific(number: &Number, template: &Template) -> String {
+    let after = template.after;
+    let (is_negative, mantissa, exponent) = match number {
+        Number::Exact(value) if value.is_finite() => {
+            let (mantissa, exponent) = exact_mantissa(value, after);
+            (value.is_negative(), mantissa, exponent)
+        }
+        Number::Float(value, _) if value.is_finite() => {
+            let decimals = after.min(FLOAT_DECIMALS_MAX);
+            let printed = format!("{:.decimals$e}", value.abs());
+            let (mantissa, exponent) = printed.split_once('e').unwrap_or_default();
+            let mantissa = mantissa.to_owned() + &"0".repeat(after - decimals);
+            (value.is_sign_negative(), mantissa, exponent.parse().unwrap_or(0))
+        }
+        _ => return format!(" {}.{}", "#".repeat(template.before), "#".repeat(after + 4)),
+    };
+    format!("{}{mantissa}e{exponent:+03}", if is_negative { '-' } else { ' ' })
 }
 
-fn scientific(value: &Numeric, t: &Template) -> String {
-    if !value.is_finite() {
-        return format!(" {}", "#".repeat(t.before + t.after + 6));
-    }
-    let text = value.to_string();
-    let digits = text.trim_start_matches('-').replace('.', "");
-    let significant = digits.trim_start_matches('0');
-    let whole = text.trim_start_matches('-').split('.').next().unwrap_or("").len() as i64;
-    let mut exponent = if significant.is_empty() {
-        0
-    } else {
-        whole - 1 - (digits.len() - significant.len()) as i64
+/// Returns the digits of a finite number as `d.ddd`, and their power of ten.
+///
+/// As in PostgreSQL, rounding does not change the exponent: 9.99 may become `10.0`.
+fn exact_mantissa(value: &Numeric, decimals: usize) -> (String, i64) {
+    let all = value.abs().to_string().replace('.', "");
+    let significant = all.trim_start_matches('0');
+    let exponent = match significant.len() {
+        0 => 0,
+        length => length as i64 - 1 - i64::from(value.scale()),
     };
-    // One digit before the point: round the digits as an integer with `after` more.
-    let shift = t.after as i64 - exponent;
-    let scaled = |shift: i64| {
-        let ten = Numeric::from_i64(10);
-        let mut number = value.abs();
-        for _ in 0..shift.unsigned_abs() {
-            let next = if shift > 0 { number.mul(&ten) } else { number.div(&ten) };
-            match next {
-                Ok(next) => number = next,
-                Err(_) => break,
-            }
-        }
-        number.round(0).to_string()
-    };
-    let mut mantissa = scaled(shift);
-    if mantissa.len() > t.after + 1 {
-        exponent += 1;
-        mantissa.pop();
-    }
-    let mantissa = format!("{mantissa:0<width$}", width = t.after + 1);
-    let sign = if value.is_negative() {
-        "-"
-    } else if t.fill {
-        " "
-    } else {
-        ""
-    };
-    let point = if t.after > 0 { "." } else { "" };
-    let exponent_sign = if exponent < 0 { '-' } else { '+' };
-    format!(
-        "{sign}{}{point}{}e{exponent_sign}{:02}",
-        &mantissa[..1],
-        &mantissa[1..],
-        exponent.unsigned_abs()
-    )
-}
-
-/// A number out of a text that follows a template.
-pub(super) fn parse(input: &str, template: &str) -> Result<Numeric> {
-    let t = read(template)?;
-    let mut negative = false;
-    let mut digits = String::new();
-    let (mut before, mut after) = (0, 0);
-    let mut seen_point = false;
-    for c in input.chars() {
-        match c {
-            '-' | '<' => negative = true,
-            '0'..='9' if seen_point && after < t.after => {
-                digits.push(c);
-                after += 1;
-            }
-            '0'..='9' if !seen_point && before < t.before => {
-                digits.push(c);
-                before += 1;
-            }
-            '.' if t.has_point && !seen_point => {
-                seen_point = true;
-                digits.push('.');
-            }
-            '.' => break,
-            _ => {}
+    let padded = significant.bytes().chain(std::iter::repeat(b'0'));
+    let mut digits: Vec<u8> = padded.take(decimals + 2).collect();
+    if digits.pop().is_some_and(|next| next >= b'5') {
+        let kept = digits.iter().rposition(|digit| *digit != b'9');
+        digits[kept.map_or(0, |at| at + 1)..].fill(b'0');
+        match kept {
+            Some(at) => digits[at] += 1,
+            None => digits.insert(0, b'1'),
         }
     }
-    if before + after == 0 {
-        return Err(ValueError::invalid_text("numeric", input.trim()));
+    if decimals > 0 {
+        digits.insert(digits.len() - decimals, b'.');
     }
-    let mut number = Numeric::parse(digits.trim_end_matches('.'))?;
-    for _ in 0..t.shift {
-        number = number.div(&Numeric::from_i64(10))?;
-    }
-    Ok(if negative { number.neg() } else { number })
+    (digits.into_iter().map(char::from).collect(), exponent)
 }

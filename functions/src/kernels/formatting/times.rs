@@ -1,15 +1,14 @@
-//! Templates of dates and times: `YYYY-MM-DD HH24:MI:SS`.
+//! Templates of dates and times, such as `YYYY-MM-DD HH24:MI:SS`, and `to_char` by them.
 
-use cortex_shard_api::{ValueError, ValueErrorKind, value::Interval};
+use cortex_shard_api::value::Interval;
 
-use super::{ordinal, roman, spans::Span};
+use super::{literals, ordinal, roman, spans::Span, starts_with_pattern};
 use crate::kernels::{
     Result,
-    calendar::{DAY_MICROS, civil, days_in_month, days_of, iso_week},
-    datetime::make_date,
+    calendar::{DAY_MICROS, civil, days_of, iso_week},
 };
 
-const MONTHS: [&str; 12] = [
+pub(super) const MONTHS: [&str; 12] = [
     "January",
     "February",
     "March",
@@ -23,81 +22,76 @@ const MONTHS: [&str; 12] = [
     "November",
     "December",
 ];
-const DAYS: [&str; 7] =
+pub(super) const DAYS: [&str; 7] =
     ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
-/// Fields of a template, longest first where one begins another; matched without regard to case.
+/// Fields of a template, longest first where one begins another.
 const FIELDS: &[&str] = &[
     "SSSSS", "SSSS", "Y,YYY", "IYYY", "YYYY", "MONTH", "IDDD", "HH24", "HH12", "A.D.", "B.C.",
     "A.M.", "P.M.", "IYY", "YYY", "DDD", "DAY", "MON", "FF1", "FF2", "FF3", "FF4", "FF5", "FF6",
     "TZH", "TZM", "AD", "BC", "AM", "PM", "CC", "DD", "DY", "HH", "ID", "IW", "IY", "YY", "MI",
-    "MM", "MS", "OF", "RM", "SS", "TZ", "US", "WW", "D", "I", "J", "Q", "W", "Y",
+    "FX", "MM", "MS", "OF", "RM", "SS", "TZ", "US", "WW", "D", "I", "J", "Q", "W", "Y",
 ];
 
-#[derive(Debug)]
-enum Piece<'a> {
-    Field {
-        name: &'static str,
-        written: &'a str,
-        fill: bool,
-        ordinal: Option<&'a str>,
-    },
-    /// One character as it is; quoted text comes as several.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Field<'a> {
+    /// Entry of `FIELDS`.
+    pub name: &'static str,
+    pub written: &'a str,
+    /// False after the prefix FM.
+    pub fill: bool,
+    /// The suffix TH or th.
+    pub ordinal: Option<&'a str>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Piece<'a> {
+    Field(Field<'a>),
+    /// Whitespace or punctuation outside of quotes.
+    Separator(char),
     Literal(char),
 }
 
-fn pieces(template: &str) -> Vec<Piece<'_>> {
+const NAME_FIELDS: [&str; 4] = ["Month", "Mon", "Day", "Dy"];
+
+/// True for fields whose text begins with a digit.
+pub(super) fn is_numeric(name: &str) -> bool {
+    let is_era_or_half_day = name.starts_with(['A', 'B', 'P']);
+    !is_era_or_half_day
+        && !matches!(name, "MONTH" | "MON" | "DAY" | "DY" | "RM" | "OF" | "TZ" | "TZH" | "FX")
+}
+
+pub(super) fn is_separator(c: char) -> bool {
+    c.is_ascii_punctuation() || super::is_space(c)
+}
+
+pub(super) fn pieces(template: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let mut rest = template;
-    while let Some(c) = rest.chars().next() {
-        let starts = |prefix: &str| {
-            rest.get(..prefix.len()).is_some_and(|head| head.eq_ignore_ascii_case(prefix))
-        };
-        if c == '"' {
-            rest = &rest[1..];
-            while let Some(c) = rest.chars().next() {
-                rest = &rest[c.len_utf8()..];
-                match c {
-                    '"' => break,
-                    '\\' => {
-                        if let Some(next) = rest.chars().next() {
-                            pieces.push(Piece::Literal(next));
-                            rest = &rest[next.len_utf8()..];
-                        }
-                    }
-                    c => pieces.push(Piece::Literal(c)),
-                }
-            }
-            continue;
-        }
-        if c == '\\' && rest[1..].starts_with('"') {
-            pieces.push(Piece::Literal('"'));
-            rest = &rest[2..];
-            continue;
-        }
-        let fill = !starts("FM");
-        let prefix = if starts("FM") || starts("FX") || starts("TM") { 2 } else { 0 };
-        let after = &rest[prefix..];
-        let field = FIELDS.iter().find(|field| {
-            after.get(..field.len()).is_some_and(|head| head.eq_ignore_ascii_case(field))
+    while !rest.is_empty() {
+        let prefix = ["FM", "TM"].into_iter().find(|prefix| starts_with_pattern(rest, prefix));
+        rest = &rest[prefix.map_or(0, str::len)..];
+        let capitalized = NAME_FIELDS.into_iter().find(|name| rest.starts_with(name));
+        let found = FIELDS.iter().copied().find(|field| match capitalized {
+            Some(name) => field.eq_ignore_ascii_case(name),
+            None => starts_with_pattern(rest, field),
         });
-        match field {
-            Some(name) => {
-                let written = &after[..name.len()];
-                let mut tail = &after[name.len()..];
-                let suffix = tail.get(..2).filter(|suffix| suffix.eq_ignore_ascii_case("TH"));
-                if suffix.is_some() {
-                    tail = &tail[2..];
-                }
-                pieces.push(Piece::Field { name, written, fill, ordinal: suffix });
-                rest = tail;
-            }
-            None if prefix > 0 => rest = after,
-            None => {
-                pieces.push(Piece::Literal(c));
-                rest = &rest[c.len_utf8()..];
-            }
-        }
+        let Some(name) = found else {
+            rest = literals(rest, |c, is_quoted| {
+                let separates = !is_quoted && is_separator(c);
+                pieces.push(if separates { Piece::Separator(c) } else { Piece::Literal(c) });
+            });
+            continue;
+        };
+        let (written, tail) = rest.split_at(name.len());
+        let ordinal = starts_with_pattern(tail, "TH").then(|| &tail[..2]);
+        rest = if ordinal.is_some() || tail.starts_with("SP") { &tail[2..] } else { tail };
+        // TM asks for localized names, which are not padded.
+        let fill = match prefix {
+            Some("TM") => !matches!(name, "MONTH" | "DAY"),
+            other => other.is_none(),
+        };
+        pieces.push(Piece::Field(Field { name, written, fill, ordinal }));
     }
     pieces
 }
@@ -172,11 +166,12 @@ fn show(template: &str, field: impl Fn(&str, &str, bool) -> Result<String>) -> R
     let mut out = String::new();
     for piece in pieces(template) {
         match piece {
-            Piece::Literal(c) => out.push(c),
-            Piece::Field { name, written, fill, ordinal: suffix } => {
+            Piece::Literal(c) | Piece::Separator(c) => out.push(c),
+            Piece::Field(Field { name: "FX", .. }) => {}
+            Piece::Field(Field { name, written, fill, ordinal: suffix }) => {
                 let shown = field(name, written, fill)?;
                 out.push_str(&shown);
-                match suffix {
+                match suffix.filter(|_| is_numeric(name) && name != "TZM" && !shown.is_empty()) {
                     Some(suffix) if suffix.starts_with('T') => {
                         out.push_str(&ordinal(&shown).to_ascii_uppercase());
                     }
@@ -197,6 +192,7 @@ fn field(parts: &Parts, name: &str, written: &str, fill: bool) -> String {
     let shown_year = if parts.year > 0 { parts.year } else { 1 - parts.year };
     let day_of_year = days - days_of(parts.year, 1, 1) + 1;
     let (iso_year, week) = iso_week(days);
+    let iso_year = if iso_year > 0 { iso_year } else { 1 - iso_year };
     let hour12 = (parts.hour.rem_euclid(12) + 11) % 12 + 1;
     let month_name = |short: bool| {
         let name = MONTHS.get((parts.month - 1).max(0) as usize).copied().unwrap_or("");
@@ -238,7 +234,7 @@ fn field(parts: &Parts, name: &str, written: &str, fill: bool) -> String {
         "W" => number((parts.day - 1) / 7 + 1, 1),
         "IW" => number(week, 2),
         "Q" => number((parts.month - 1).max(0) / 3 + 1, 1),
-        "CC" => number((shown_year + 99) / 100, 2),
+        "CC" => number((shown_year + 99) / 100 * if parts.year > 0 { 1 } else { -1 }, 2),
         "J" => number(days + 2_440_588, 1),
         "HH24" => number(parts.hour, 2),
         "HH12" | "HH" => number(hour12, 2),
@@ -264,9 +260,9 @@ fn field(parts: &Parts, name: &str, written: &str, fill: bool) -> String {
             let (hours, minutes) = (east.abs() / 3600, east.abs() / 60 % 60);
             let sign = if east < 0 { '-' } else { '+' };
             if minutes == 0 {
-                format!("{sign}{hours:02}")
+                format!("{sign}{}", number(hours, 2))
             } else {
-                format!("{sign}{hours:02}:{minutes:02}")
+                format!("{sign}{}:{minutes:02}", number(hours, 2))
             }
         }
         "TZH" => {
@@ -297,313 +293,4 @@ fn era(year: i64, ad: &str, bc: &str, written: &str) -> String {
     } else {
         word.to_owned()
     }
-}
-
-/// What a text said, field by field.
-#[derive(Default)]
-struct Read {
-    year: Option<i64>,
-    month: Option<i64>,
-    day: Option<i64>,
-    day_of_year: Option<i64>,
-    julian: Option<i64>,
-    iso_year: Option<i64>,
-    iso_week: Option<i64>,
-    iso_day: Option<i64>,
-    hour: Option<i64>,
-    twelve: bool,
-    afternoon: Option<bool>,
-    minute: i64,
-    second: i64,
-    day_seconds: Option<i64>,
-    micros: i64,
-    before_christ: bool,
-}
-
-/// Reads a text by a template: (days since 1970, microseconds of the day).
-pub(super) fn parse(input: &str, template: &str) -> Result<(i64, i64)> {
-    let pieces = pieces(template);
-    let mut read = Read::default();
-    let mut rest = input.trim_start();
-    for (position, piece) in pieces.iter().enumerate() {
-        match piece {
-            Piece::Literal(c) if c.is_whitespace() => rest = rest.trim_start(),
-            Piece::Literal(c) if !c.is_alphanumeric() => {
-                // A separator matches any one separator, or nothing.
-                let trimmed = rest.trim_start();
-                if let Some(next) = trimmed.chars().next().filter(|c| c.is_ascii_punctuation()) {
-                    rest = &trimmed[next.len_utf8()..];
-                } else {
-                    rest = trimmed;
-                }
-            }
-            Piece::Literal(_) => {
-                rest = rest.chars().next().map_or("", |c| &rest[c.len_utf8()..]);
-            }
-            Piece::Field { name, fill, ordinal, .. } => {
-                rest = rest.trim_start();
-                if rest.is_empty() {
-                    break;
-                }
-                let next_is_digit = matches!(pieces.get(position + 1), Some(Piece::Field { .. }));
-                rest = read_field(&mut read, name, rest, *fill && next_is_digit)?;
-                if ordinal.is_some() {
-                    rest = rest.get(2..).unwrap_or("");
-                }
-            }
-        }
-    }
-    finish(&read, input)
-}
-
-fn bad_value(text: &str, field: &str, detail: &str) -> ValueError {
-    ValueError::new(
-        ValueErrorKind::InvalidDatetime,
-        format!("invalid value \"{text}\" for \"{field}\""),
-    )
-    .with_detail(detail)
-}
-
-/// Takes a number from the front: exactly `width` characters where another field follows at once, else all digits.
-fn take_number<'a>(
-    text: &'a str,
-    field: &str,
-    width: usize,
-    fixed: bool,
-) -> Result<(i64, &'a str)> {
-    let sign = usize::from(text.starts_with(['-', '+']));
-    let digits = text[sign..].bytes().take_while(u8::is_ascii_digit).count();
-    let end = if fixed { (sign + digits).min(width) } else { sign + digits };
-    text[..end].parse::<i64>().map(|value| (value, &text[end..])).map_err(|_| {
-        let shown = text.chars().take(width).collect::<String>();
-        bad_value(&shown, field, "Value must be an integer.")
-    })
-}
-
-fn take_name<'a>(
-    text: &'a str,
-    field: &str,
-    names: &[&str],
-    short: bool,
-) -> Result<(usize, &'a str)> {
-    for (position, name) in names.iter().enumerate() {
-        let name = if short { &name[..3] } else { name };
-        if text.get(..name.len()).is_some_and(|head| head.eq_ignore_ascii_case(name)) {
-            return Ok((position, &text[name.len()..]));
-        }
-    }
-    let shown = text.split_whitespace().next().unwrap_or("");
-    Err(bad_value(
-        shown,
-        field,
-        "The given value did not match any of the allowed values for this field.",
-    ))
-}
-
-fn read_field<'a>(read: &mut Read, name: &str, text: &'a str, fixed: bool) -> Result<&'a str> {
-    let number = |width: usize| take_number(text, name, width, fixed);
-    let rest = match name {
-        "YYYY" | "IYYY" => {
-            let (value, rest) = number(4)?;
-            if name == "YYYY" {
-                read.year = Some(value)
-            } else {
-                read.iso_year = Some(value)
-            }
-            rest
-        }
-        "Y,YYY" => {
-            let plain = text.replacen(',', "", 1);
-            let digits = plain.bytes().take_while(u8::is_ascii_digit).count();
-            read.year = plain[..digits].parse().ok();
-            text.get(digits + 1..).unwrap_or("")
-        }
-        "YYY" | "YY" | "Y" | "IYY" | "IY" | "I" => {
-            let (value, rest) = number(name.trim_start_matches('I').len().max(1))?;
-            let year = match value {
-                0..70 => value + 2000,
-                70..100 => value + 1900,
-                100..520 => value + 2000,
-                520..1000 => value + 1000,
-                value => value,
-            };
-            if name.starts_with('I') {
-                read.iso_year = Some(year)
-            } else {
-                read.year = Some(year)
-            }
-            rest
-        }
-        "MM" => {
-            let (value, rest) = number(2)?;
-            read.month = Some(value);
-            rest
-        }
-        "MONTH" | "MON" => {
-            let (month, rest) = match take_name(text, name, &MONTHS, false) {
-                Ok(found) if name == "MONTH" => found,
-                _ => take_name(text, name, &MONTHS, name == "MON")?,
-            };
-            read.month = Some(month as i64 + 1);
-            rest
-        }
-        "RM" => {
-            let letters = text.bytes().take_while(|b| b"IVXivx".contains(b)).count();
-            let wanted = text[..letters].to_ascii_uppercase();
-            read.month = (1..=12).find(|month| roman(*month).as_deref() == Some(&wanted));
-            &text[letters..]
-        }
-        "DD" => {
-            let (value, rest) = number(2)?;
-            read.day = Some(value);
-            rest
-        }
-        "DDD" => {
-            let (value, rest) = number(3)?;
-            read.day_of_year = Some(value);
-            rest
-        }
-        "J" => {
-            let (value, rest) = take_number(text, name, 10, false)?;
-            read.julian = Some(value);
-            rest
-        }
-        "IW" => {
-            let (value, rest) = number(2)?;
-            read.iso_week = Some(value);
-            rest
-        }
-        "ID" => {
-            let (value, rest) = number(1)?;
-            read.iso_day = Some(value);
-            rest
-        }
-        "D" | "Q" | "W" => number(1)?.1,
-        "WW" | "CC" => number(2)?.1,
-        "IDDD" => number(3)?.1,
-        "DAY" | "DY" => take_name(text, name, &DAYS, name == "DY")?.1,
-        "HH24" => {
-            let (value, rest) = number(2)?;
-            read.hour = Some(value);
-            rest
-        }
-        "HH12" | "HH" => {
-            let (value, rest) = number(2)?;
-            read.hour = Some(value);
-            read.twelve = true;
-            rest
-        }
-        "MI" => {
-            let (value, rest) = number(2)?;
-            read.minute = value;
-            rest
-        }
-        "SS" => {
-            let (value, rest) = number(2)?;
-            read.second = value;
-            rest
-        }
-        "SSSS" | "SSSSS" => {
-            let (value, rest) = number(5)?;
-            read.day_seconds = Some(value);
-            rest
-        }
-        "MS" | "US" | "FF1" | "FF2" | "FF3" | "FF4" | "FF5" | "FF6" => {
-            let width = match name {
-                "MS" => 3,
-                "US" => 6,
-                name => usize::from(name.as_bytes()[2] - b'0'),
-            };
-            let digits = text.bytes().take(width).take_while(u8::is_ascii_digit).count();
-            if digits == 0 {
-                return Err(bad_value(text, name, "Value must be an integer."));
-            }
-            // 5 milliseconds after "." are 500: digits count from the point.
-            let value = text[..digits].parse::<i64>().unwrap_or(0);
-            read.micros = value * 10i64.pow(6 - digits as u32);
-            &text[digits..]
-        }
-        "AM" | "PM" | "A.M." | "P.M." => {
-            let length = name.len();
-            let half = text.get(..length).unwrap_or("").to_ascii_uppercase();
-            read.afternoon = match half.bytes().next() {
-                Some(b'A') => Some(false),
-                Some(b'P') => Some(true),
-                _ => {
-                    return Err(bad_value(
-                        &half,
-                        name,
-                        "The given value did not match any of the allowed values for this field.",
-                    ));
-                }
-            };
-            text.get(length..).unwrap_or("")
-        }
-        "AD" | "BC" | "A.D." | "B.C." => {
-            read.before_christ = text.starts_with(['B', 'b']);
-            text.get(name.len()..).unwrap_or("")
-        }
-        other => {
-            return Err(ValueError::new(
-                ValueErrorKind::Unsupported,
-                format!("formatting field \"{other}\" is only supported in to_char"),
-            ));
-        }
-    };
-    Ok(rest)
-}
-
-fn finish(read: &Read, input: &str) -> Result<(i64, i64)> {
-    let out_of_range = || {
-        ValueError::new(
-            ValueErrorKind::DatetimeOverflow,
-            format!("date/time field value out of range: \"{input}\""),
-        )
-    };
-    let mut hour = read.hour.unwrap_or(0);
-    if read.twelve || read.afternoon.is_some() {
-        if !(1..=12).contains(&hour) {
-            return Err(ValueError::new(
-                ValueErrorKind::InvalidDatetime,
-                format!("hour \"{hour}\" is invalid for the 12-hour clock"),
-            )
-            .with_hint("Use the 24-hour clock, or give an hour between 1 and 12."));
-        }
-        hour %= 12;
-        if read.afternoon == Some(true) {
-            hour += 12;
-        }
-    }
-    let in_day =
-        (0..24).contains(&hour) && (0..60).contains(&read.minute) && (0..60).contains(&read.second);
-    if !in_day {
-        return Err(out_of_range());
-    }
-    let seconds = read.day_seconds.unwrap_or(hour * 3600 + read.minute * 60 + read.second);
-    let time = seconds * 1_000_000 + read.micros;
-    if let Some(julian) = read.julian {
-        return Ok((julian - 2_440_588, time));
-    }
-    if let Some(year) = read.iso_year {
-        let week = read.iso_week.unwrap_or(1);
-        let fourth = days_of(year, 1, 4);
-        let monday = fourth - (fourth + 3).rem_euclid(7);
-        return Ok((monday + (week - 1) * 7 + read.iso_day.unwrap_or(1) - 1, time));
-    }
-    let mut year = read.year.unwrap_or(0);
-    if read.before_christ && year > 0 {
-        year = -year;
-    }
-    // A missing year is 1 BC, written 0000.
-    let calendar = if year < 0 { year + 1 } else { year };
-    if let Some(day) = read.day_of_year {
-        let length = if days_in_month(calendar, 2) == 29 { 366 } else { 365 };
-        if !(1..=length).contains(&day) {
-            return Err(out_of_range());
-        }
-        return Ok((days_of(calendar, 1, 1) + day - 1, time));
-    }
-    let (month, day) = (read.month.unwrap_or(1), read.day.unwrap_or(1));
-    let written = if calendar > 0 { calendar } else { calendar - 1 };
-    make_date(written, month, day).map(|days| (days, time)).map_err(|_| out_of_range())
 }
