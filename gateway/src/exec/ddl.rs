@@ -232,13 +232,16 @@ impl Session {
         query: &Query,
         sql: &Arc<str>,
     ) -> Result<Execution, PgError> {
-        let namespace = self.namespace();
+        let mut catalog = Catalog::clone(&self.catalog());
+        let Some(table) = catalog.tables.get(&created).cloned() else {
+            return Err(PgError::internal("the new table is not in the catalog"));
+        };
+        // The new table must not hide a source of the same name later in the search path.
+        catalog.forget_table_names(created);
+        let namespace = self.namespace_of(&Arc::new(catalog));
         let settings = self.eval_context().settings;
         let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
         let bound = binder.bind_query(query)?;
-        let Some(table) = namespace.catalog.tables.get(&created).cloned() else {
-            return Err(PgError::internal("the new table is not in the catalog"));
-        };
         let row = bound.columns.iter().enumerate();
         let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });
         let insert = BoundInsert {

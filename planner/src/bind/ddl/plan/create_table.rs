@@ -60,6 +60,8 @@ impl Ddl<'_> {
             self.catalog.refresh_referenced_by(parent);
         }
         if let (true, Some(definition)) = (command.materialized, &command.as_query) {
+            // The query must not resolve a name to the view itself. Storing the view restores it.
+            self.catalog.names.remove(&(schema.oid, name.clone()));
             self.put_definition(oid, definition)?;
         }
         self.created = Some(oid);
