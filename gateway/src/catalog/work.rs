@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_functions::{scalar, session::EvalContext};
+use cortex_functions::scalar;
 use cortex_planner::{
     bind::ddl::plan::{Violation, Work, nextval_sequence},
     catalog::Catalog,
@@ -274,8 +274,11 @@ impl Conversion<'_> {
             let mut new: Row = Vec::with_capacity(self.columns.len());
             for (column, reserved) in self.columns.iter().zip(&mut reserved) {
                 let eval = self.context.environment.eval;
-                new.push(match reserved {
-                    Some(values) => values.next(column.ty(), eval)?,
+                new.push(match reserved.as_mut().and_then(Iterator::next) {
+                    Some(value) => {
+                        let from = TypeMod::plain(SqlType::Int8);
+                        scalar::cast(Datum::Int8(value), from, column.ty(), false, eval)?
+                    }
                     None => scalar::evaluate(column, &old, &[], eval)?,
                 });
             }
@@ -319,38 +322,30 @@ fn write_error(error: ShardError) -> PgError {
     }
 }
 
-/// Values of a sequence for the rows of a batch: the sequence may be as new as the column.
-struct Reserved {
-    next: i64,
-    increment: i64,
-}
-
-impl Reserved {
-    fn next(&mut self, ty: TypeMod, eval: &EvalContext) -> Result<Datum, PgError> {
-        let value = Datum::Int8(self.next);
-        self.next = self.next.wrapping_add(self.increment);
-        Ok(scalar::cast(value, TypeMod::plain(SqlType::Int8), ty, false, eval)?)
-    }
-}
-
-/// Reserves `count` values for every column that takes them from a sequence.
+/// Reserves `count` values for every column that takes them from a sequence. The sequence may be
+/// as new as the column, so `nextval` cannot find it yet.
 async fn reserve(
     columns: &[ScalarExpr],
     count: usize,
     store: &CatalogStore,
     catalog: &Catalog,
-) -> Result<Vec<Option<Reserved>>, PgError> {
+) -> Result<Vec<Option<std::vec::IntoIter<i64>>>, PgError> {
     let mut reserved = Vec::with_capacity(columns.len());
     for column in columns {
-        let sequence = nextval_sequence(column).and_then(|oid| catalog.sequences.get(&oid));
-        reserved.push(match sequence {
-            None => None,
-            Some(sequence) => {
-                let shard = store.shard(sequence.home)?;
-                let values = shard.sequence_next(&sequence.spec, count as u32).await?;
-                Some(Reserved { next: values.first, increment: sequence.spec.increment })
-            }
-        });
+        let Some(sequence) = nextval_sequence(column).and_then(|oid| catalog.sequences.get(&oid))
+        else {
+            reserved.push(None);
+            continue;
+        };
+        let (shard, spec) = (store.shard(sequence.home)?, &sequence.spec);
+        let mut values = Vec::with_capacity(count);
+        // A reservation ends at the limit of the sequence; the next one cycles or fails.
+        while values.len() < count {
+            let run = shard.sequence_next(spec, (count - values.len()) as u32).await?;
+            let next = |value: &i64| value.checked_add(spec.increment);
+            values.extend(std::iter::successors(Some(run.first), next).take(run.count as usize));
+        }
+        reserved.push(Some(values.into_iter()));
     }
     Ok(reserved)
 }
