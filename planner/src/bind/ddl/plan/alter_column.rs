@@ -11,8 +11,8 @@ use super::{
     constraint::check_key_defaults,
     generated::generated_from,
     placement::{same_columns, shard_key},
-    sequence::{nextval, nextval_sequence},
-    table::{column_position, qualified},
+    sequence::{identity_sequence, nextval, nextval_sequence},
+    table::{check_identity_type, column_position, qualified},
     ttl::check_type,
 };
 use crate::{
@@ -103,6 +103,18 @@ impl Ddl<'_> {
             return Ok(());
         }
         self.check_known(ty.ty)?;
+        if using.is_some() && table.descriptor.generation(position).is_some() {
+            return Err(PlanError::new(
+                PlanErrorKind::InvalidColumnDefinition,
+                "cannot specify USING when altering type of generated column",
+            )
+            .with_detail(format!("Column \"{column}\" is a generated column.")));
+        }
+        if let Some(sequence) = identity_sequence(&table, position) {
+            check_identity_type(ty, domain)?;
+            let options = SequenceOptions { ty: Some(ty.ty), ..SequenceOptions::default() };
+            self.change_sequence(sequence, &options)?;
+        }
         table.columns[position].domain = domain;
         table.columns[position].collation = collation;
         self.refuse_under_views(
@@ -319,8 +331,8 @@ impl Ddl<'_> {
         let mut table = self.next_version(oid)?;
         let position = column_position(&table, column)?;
         let name = &table.descriptor.name;
-        let invalid =
-            |message: String| PlanError::new(PlanErrorKind::InvalidObjectDefinition, message);
+        check_identity_type(table.descriptor.columns[position].ty, table.columns[position].domain)?;
+        let invalid = |message: String| PlanError::new(PlanErrorKind::WrongState, message);
         if !table.descriptor.columns[position].not_null {
             return Err(invalid(format!(
                 "column \"{column}\" of relation \"{name}\" must be declared NOT NULL before identity can be added"
@@ -351,23 +363,13 @@ impl Ddl<'_> {
     ) -> Result<(), PlanError> {
         let mut table = self.next_version(oid)?;
         let position = column_position(&table, column)?;
-        if table.columns[position].identity.is_none() {
-            return Err(not_identity(&table, column));
-        }
+        let sequence =
+            identity_sequence(&table, position).ok_or_else(|| not_identity(&table, column))?;
         if identity.is_some() {
             table.columns[position].identity = identity;
             self.catalog.put_table(table);
         }
-        let owned = self
-            .catalog
-            .sequences
-            .values()
-            .find(|sequence| sequence.owned_by == Some((oid, position)))
-            .map(|sequence| sequence.oid);
-        match owned {
-            Some(sequence) => self.change_sequence(sequence, options),
-            None => Ok(()),
-        }
+        self.change_sequence(sequence, options)
     }
 
     pub(super) fn drop_identity(
@@ -432,7 +434,7 @@ fn identity_error(table: &Table, column: &str) -> PlanError {
 
 fn not_identity(table: &Table, column: &str) -> PlanError {
     PlanError::new(
-        PlanErrorKind::InvalidObjectDefinition,
+        PlanErrorKind::WrongState,
         format!(
             "column \"{column}\" of relation \"{}\" is not an identity column",
             table.descriptor.name

@@ -24,7 +24,7 @@ impl Ddl<'_> {
             return Ok(());
         }
         let owned_by = match &options.owned_by {
-            Some(Some((table, column))) => Some(self.owner_column(table, column)?),
+            Some(Some((table, column))) => Some(self.owner_column(schema.oid, table, column)?),
             Some(None) | None => None,
         };
         let sequence = self.new_sequence(&schema, &name.name, options, owned_by)?;
@@ -32,9 +32,33 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    fn owner_column(&self, table: &QualifiedName, column: &str) -> Result<(Oid, usize), PlanError> {
+    /// Resolves OWNED BY for a sequence in `schema`.
+    fn owner_column(
+        &self,
+        schema: Oid,
+        table: &QualifiedName,
+        column: &str,
+    ) -> Result<(Oid, usize), PlanError> {
         let table = self.table(table)?;
+        if table.schema != schema {
+            let message = "sequence must be in same schema as table it is linked to";
+            return Err(PlanError::new(PlanErrorKind::WrongState, message));
+        }
         Ok((table.descriptor.oid, column_position(&table, column)?))
+    }
+
+    /// Fails with 0A000 if the sequence belongs to an identity column.
+    fn refuse_identity_sequence(&self, sequence: &Sequence) -> Result<(), PlanError> {
+        let Some((table, position)) = sequence.owned_by else { return Ok(()) };
+        let table = self.table_by_oid(table)?;
+        if identity_sequence(&table, position) != Some(sequence.oid) {
+            return Ok(());
+        }
+        let message = "cannot change ownership of identity sequence";
+        Err(PlanError::new(PlanErrorKind::Unsupported, message).with_detail(format!(
+            "Sequence \"{}\" is linked to table \"{}\".",
+            sequence.name, table.descriptor.name
+        )))
     }
 
     pub(super) fn alter_sequence(
@@ -70,20 +94,21 @@ impl Ddl<'_> {
     ) -> Result<(), PlanError> {
         let Some(sequence) = self.catalog.sequences.get(&oid) else { return Ok(()) };
         let mut sequence = Sequence::clone(sequence);
-        let (old_min, old_max) = default_bounds(sequence.ty, sequence.spec.increment);
+        let (old_low, old_high) = type_bounds(sequence.ty);
         sequence.ty = options.ty.unwrap_or(sequence.ty);
+        let (low, high) = type_bounds(sequence.ty);
         let spec = &mut sequence.spec;
         spec.increment = options.increment.unwrap_or(spec.increment);
         let (min, max) = default_bounds(sequence.ty, spec.increment);
-        // A bound that was the type's own follows the type.
+        // A bound that was the limit of the old type becomes the limit of the new type.
         spec.min = match options.min {
             Some(given) => given.unwrap_or(min),
-            None if spec.min == old_min => min,
+            None if spec.min == old_low => low,
             None => spec.min,
         };
         spec.max = match options.max {
             Some(given) => given.unwrap_or(max),
-            None if spec.max == old_max => max,
+            None if spec.max == old_high => high,
             None => spec.max,
         };
         spec.start = options.start.unwrap_or(spec.start);
@@ -91,8 +116,9 @@ impl Ddl<'_> {
         check_spec(spec, sequence.ty)?;
         sequence.cache = check_cache(options.cache.unwrap_or(sequence.cache))?;
         if let Some(owned_by) = &options.owned_by {
+            self.refuse_identity_sequence(&sequence)?;
             sequence.owned_by = match owned_by {
-                Some((table, column)) => Some(self.owner_column(table, column)?),
+                Some((table, column)) => Some(self.owner_column(sequence.schema, table, column)?),
                 None => None,
             };
         }
@@ -136,6 +162,7 @@ impl Ddl<'_> {
                 "seq",
             ),
         };
+        self.name_taken(&schema, &name, false)?;
         let mut options = options.clone();
         options.ty = options.ty.or(Some(column_type.ty));
         let owned_by = Some((table.descriptor.oid, position));
@@ -214,6 +241,12 @@ pub fn nextval_sequence(expr: &ScalarExpr) -> Option<Oid> {
         }
         _ => None,
     }
+}
+
+/// Returns the sequence of an identity column, or `None` for any other column.
+pub(super) fn identity_sequence(table: &Table, position: usize) -> Option<Oid> {
+    let extra = table.columns.get(position).filter(|extra| extra.identity.is_some())?;
+    nextval_sequence(&extra.default.as_ref()?.expr)
 }
 
 pub(super) fn default_bounds(ty: SqlType, increment: i64) -> (i64, i64) {

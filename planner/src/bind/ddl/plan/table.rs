@@ -84,6 +84,7 @@ impl Ddl<'_> {
                 )
                 .at(column.position));
             }
+            check_identity_type(column.ty, column.domain)?;
             extra = self.identity_extra(table, position, *identity, options)?;
         } else if let Some(default) = &column.default {
             extra.default = self.bind_default(&column.name, column.ty, default)?;
@@ -230,13 +231,6 @@ impl Ddl<'_> {
         identity: Identity,
         options: &crate::bind::ddl::SequenceOptions,
     ) -> Result<ColumnExtra, PlanError> {
-        let column = &table.descriptor.columns[position];
-        if !column.ty.ty.is_integer() {
-            return Err(PlanError::new(
-                PlanErrorKind::InvalidParameterValue,
-                "identity column type must be smallint, integer, or bigint",
-            ));
-        }
         let default = self.sequence_default(table, position, options)?;
         Ok(ColumnExtra {
             default: Some(default),
@@ -309,6 +303,17 @@ impl Ddl<'_> {
     pub(super) fn move_storage(&self, table: &mut Table) -> Result<(), PlanError> {
         table.move_storage(&self.catalog.ids)
     }
+}
+
+/// Fails with 22023 unless an identity column can have this type.
+pub(super) fn check_identity_type(ty: TypeMod, domain: Option<Oid>) -> Result<(), PlanError> {
+    if ty.ty.is_integer() && domain.is_none() {
+        return Ok(());
+    }
+    Err(PlanError::new(
+        PlanErrorKind::InvalidParameterValue,
+        "identity column type must be smallint, integer, or bigint",
+    ))
 }
 
 fn literal_text(expr: &ScalarExpr) -> Option<String> {
