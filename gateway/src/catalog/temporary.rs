@@ -11,8 +11,8 @@ use std::{
 
 use cortex_planner::{
     bind::ddl::{
-        CommentTarget, DdlCommand, OnCommit, QualifiedName,
-        plan::{self, DdlPlan, Work},
+        CommentTarget, DdlCommand, ObjectKind, OnCommit, QualifiedName,
+        plan::{self, DdlPlan, Work, nextval_sequence},
     },
     catalog::{
         Catalog, CommentKey, Schema, Sequence, Table, View,
@@ -50,8 +50,8 @@ pub struct TemporaryObjects {
     current: Arc<Objects>,
     /// Storage that the running transaction made.
     fresh: BTreeSet<StorageId>,
-    /// Whether a command has reached the gateway's shard in the running transaction.
-    is_reached: bool,
+    /// The gateway's shard, if a command has reached it in the running transaction.
+    reached: BTreeSet<ShardId>,
     /// Counts changes of `current`.
     generation: u64,
     /// The last catalog that was asked for, with the one below it.
@@ -65,7 +65,7 @@ impl TemporaryObjects {
             committed: Arc::default(),
             current: Arc::default(),
             fresh: BTreeSet::new(),
-            is_reached: false,
+            reached: BTreeSet::new(),
             generation: 0,
             seen: Mutex::default(),
         }
@@ -108,8 +108,8 @@ impl TemporaryObjects {
         self.set(savepoint.0);
     }
 
-    /// Whether a command is about temporary objects.
-    pub fn concerns(&self, command: &DdlCommand) -> Result<bool, PgError> {
+    /// Whether a command names only temporary objects. Such a command needs no catalog transaction.
+    pub fn concerns(&self, command: &DdlCommand) -> bool {
         let names = names_of(command);
         let makes = matches!(
             command,
@@ -121,20 +121,22 @@ impl TemporaryObjects {
             Some(schema) => schema == TEMPORARY_SCHEMA,
             None => !makes && self.current.has(&name.name),
         };
-        match names.iter().filter(|name| is_temporary(name)).count() {
-            0 => Ok(false),
-            n_temporary if n_temporary == names.len() => Ok(true),
-            _ => Err(PgError::new(
-                SqlState::FEATURE_NOT_SUPPORTED,
-                "one command cannot change temporary and other objects",
-            )
-            .with_hint("Use a command for each kind.")),
-        }
+        !names.is_empty() && names.iter().all(|name| is_temporary(&name))
+    }
+
+    /// Whether the object is one of the session's temporary relations.
+    pub fn contains(&self, oid: Oid) -> bool {
+        self.current.contains(oid)
+    }
+
+    /// Whether a commit empties or drops the table.
+    pub fn ends_on_commit(&self, table: Oid) -> bool {
+        self.current.on_commit.contains_key(&table)
     }
 
     /// Whether the transaction has to end on the gateway's shard because of a command. Says so once.
     pub fn take_reached(&mut self) -> bool {
-        std::mem::take(&mut self.is_reached)
+        !std::mem::take(&mut self.reached).is_empty()
     }
 
     /// Runs one command. After an error nothing of it is left but rows, which the caller undoes on
@@ -161,19 +163,67 @@ impl TemporaryObjects {
         let plan = plan::plan(command, &before, &context.environment)?;
         let changed = objects.changed_by(&plan, command);
         self.fresh.extend(changed.storages());
-        let mut shards = BTreeSet::new();
         for item in &plan.work {
-            // Nobody else has the tables.
-            if matches!(item, Work::Lock(_)) {
-                continue;
-            }
-            self.is_reached = true;
-            let (store, catalog) = (&self.store, &plan.catalog);
-            let fresh = &mut self.fresh;
-            work::run(item, store, catalog, &context, &mut shards, fresh, None).await?;
+            self.run(item, &plan.catalog, &context).await?;
         }
         self.set(Arc::new(changed));
         Ok(DdlOutcome { tag: plan.tag, notices: notices_of(plan.notices), created: plan.created })
+    }
+
+    /// Splits the catalog of a plan over `self.over(..)` into its permanent and temporary parts.
+    pub(super) fn split(
+        &mut self,
+        plan: &DdlPlan,
+        command: &DdlCommand,
+    ) -> Result<(Arc<Catalog>, TemporarySavepoint), PgError> {
+        let Some(schema) = self.current.schema.as_ref().map(|schema| schema.oid) else {
+            return Ok((plan.catalog.clone(), self.savepoint()));
+        };
+        let objects = self.current.changed_by(plan, command);
+        let mut shared = Catalog::clone(&plan.catalog);
+        let is_intact =
+            shared.schemas.remove(&schema).is_some_and(|it| it.name == TEMPORARY_SCHEMA);
+        if !is_intact {
+            let message = format!("schema \"{TEMPORARY_SCHEMA}\" does not exist");
+            return Err(PgError::new(SqlState::INVALID_SCHEMA_NAME, message));
+        }
+        shared.tables.retain(|_, table| table.schema != schema);
+        shared.views.retain(|_, view| view.schema != schema);
+        shared.sequences.retain(|_, sequence| sequence.schema != schema);
+        shared.comments.retain(|key, _| !objects.comments.contains_key(key));
+        shared.rebuild_names();
+        objects.refuse_dependents(&shared, schema)?;
+        self.fresh.extend(objects.storages());
+        Ok((Arc::new(shared), TemporarySavepoint(Arc::new(objects))))
+    }
+
+    /// Takes over the temporary part that `split` returned.
+    pub(super) fn adopt(&mut self, objects: TemporarySavepoint) {
+        self.set(objects.0);
+    }
+
+    /// Does one item of work on a temporary object.
+    pub(super) async fn run(
+        &mut self,
+        item: &Work,
+        catalog: &Catalog,
+        context: &DdlContext<'_>,
+    ) -> Result<(), PgError> {
+        // No other session can use the tables.
+        if matches!(item, Work::Lock(_)) {
+            return Ok(());
+        }
+        work::run(item, &self.store, catalog, context, &mut self.reached, &mut self.fresh, None)
+            .await
+    }
+
+    /// Reserves the storage IDs with which `commit` empties tables.
+    pub async fn prepare_commit(&self) -> Result<(), PgError> {
+        if self.current.on_commit.is_empty() {
+            return Ok(());
+        }
+        self.current.check_on_commit_keys()?;
+        self.store.reserve_ids(&self.store.current().ids).await
     }
 
     /// The transaction has ended well: rows go that were for it alone.
@@ -274,7 +324,8 @@ impl Objects {
             comments: BTreeMap::new(),
             on_commit: self.on_commit.clone(),
         };
-        let comments = catalog.comments.iter().filter(|(key, _)| objects.contains(key.object));
+        let own = objects.commentable();
+        let comments = catalog.comments.iter().filter(|(key, _)| own.contains(&key.object));
         objects.comments = comments.map(|(key, text)| (*key, text.clone())).collect();
         if let (DdlCommand::CreateTable(table), Some(created)) = (command, plan.created)
             && let Some(on_commit) = table.on_commit
@@ -289,6 +340,74 @@ impl Objects {
         self.tables.contains_key(&oid)
             || self.views.contains_key(&oid)
             || self.sequences.contains_key(&oid)
+    }
+
+    /// Returns the OIDs of all objects that can have a comment.
+    fn commentable(&self) -> BTreeSet<Oid> {
+        let mut oids: BTreeSet<Oid> = self.schema.iter().map(|schema| schema.oid).collect();
+        oids.extend(self.views.keys().chain(self.sequences.keys()));
+        for table in self.tables.values() {
+            oids.extend(table.relation_names().into_iter().map(|(oid, _)| oid));
+            oids.extend(table.constraint_oids());
+        }
+        oids
+    }
+
+    /// Fails if a permanent object would be left broken when the session ends.
+    fn refuse_dependents(&self, shared: &Catalog, schema: Oid) -> Result<(), PgError> {
+        if shared.types.values().any(|ty| ty.schema == schema) {
+            return Err(PgError::unsupported(
+                "temporary types are not supported",
+                "Create the type in a permanent schema.",
+            ));
+        }
+        for view in shared.views.values() {
+            if !view.depends_on.iter().any(|oid| self.contains(*oid)) {
+                continue;
+            }
+            return Err(match shared.materialized(view.oid) {
+                Some(_) => PgError::new(
+                    SqlState::FEATURE_NOT_SUPPORTED,
+                    "materialized views must not use temporary tables or views",
+                ),
+                None => PgError::new(
+                    SqlState::INVALID_TABLE_DEFINITION,
+                    "cannot create temporary relation in non-temporary schema",
+                ),
+            });
+        }
+        let columns = shared.tables.values().flat_map(|table| &table.columns);
+        let domains = shared.types.values().filter_map(|ty| ty.domain());
+        let mut defaults = columns
+            .filter_map(|column| column.default.as_ref())
+            .chain(domains.filter_map(|domain| domain.default.as_ref()));
+        if defaults.any(|it| nextval_sequence(&it.expr).is_some_and(|oid| self.contains(oid))) {
+            return Err(PgError::unsupported(
+                "the default of a permanent object cannot use a temporary sequence",
+                "Use a permanent sequence.",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Fails with 0A000 if a commit would empty a table and keep rows that reference it.
+    fn check_on_commit_keys(&self) -> Result<(), PgError> {
+        let is_emptied = |table: &Oid| self.on_commit.get(table) == Some(&OnCommit::DeleteRows);
+        for (oid, child) in self.tables.iter().filter(|(oid, _)| !is_emptied(oid)) {
+            let mut parents = child.descriptor.foreign_keys.iter().map(|key| key.parent);
+            let parent = parents.find(is_emptied).and_then(|parent| self.tables.get(&parent));
+            if let Some(parent) = parent.filter(|_| !self.on_commit.contains_key(oid)) {
+                return Err(PgError::new(
+                    SqlState::FEATURE_NOT_SUPPORTED,
+                    "unsupported ON COMMIT and foreign key combination",
+                )
+                .with_detail(format!(
+                    "Table \"{}\" references \"{}\", but they do not have the same ON COMMIT setting.",
+                    child.descriptor.name, parent.descriptor.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn storages(&self) -> BTreeSet<StorageId> {
@@ -318,7 +437,39 @@ impl Objects {
             owner.is_some_and(|(table, _)| !tables.contains_key(&table))
         };
         next.sequences.retain(|_, sequence| !is_gone(sequence.owned_by));
+        next.drop_dependents(self);
         next
+    }
+
+    /// Drops the views and foreign keys that need a relation of `before` that was dropped.
+    fn drop_dependents(&mut self, before: &Objects) {
+        loop {
+            let is_dropped = |oid: &Oid| before.contains(*oid) && !self.contains(*oid);
+            let broken = self.views.values().find(|view| view.depends_on.iter().any(is_dropped));
+            let Some(view) = broken.map(|view| view.oid) else { break };
+            self.views.remove(&view);
+        }
+        let left: BTreeSet<Oid> = self.tables.keys().copied().collect();
+        if left.len() == before.tables.len() {
+            return;
+        }
+        for table in self.tables.values_mut() {
+            let descriptor = Arc::make_mut(&mut Arc::make_mut(table).descriptor);
+            descriptor.foreign_keys.retain(|key| left.contains(&key.parent));
+            descriptor.referenced_by.retain(|child| left.contains(child));
+        }
+    }
+}
+
+/// Whether the work is on a temporary table or sequence.
+pub(super) fn is_temporary_work(work: &Work) -> bool {
+    match work {
+        Work::Lock(table)
+        | Work::BuildIndex { table, .. }
+        | Work::Rewrite { to: table, .. }
+        | Work::Convert { to: table, .. } => table.shards() == [ShardId::TEMPORARY],
+        Work::SetSequence { shard, .. } => *shard == ShardId::TEMPORARY,
+        Work::Verify { .. } => false,
     }
 }
 
@@ -328,6 +479,16 @@ fn entry<T>((oid, object): (&Oid, &Arc<T>)) -> (Oid, Arc<T>) {
 
 /// The relations that a command makes or changes; none for what is never temporary.
 fn names_of(command: &DdlCommand) -> Vec<&QualifiedName> {
+    let is_relation = |kind: ObjectKind| {
+        matches!(
+            kind,
+            ObjectKind::Table
+                | ObjectKind::Index
+                | ObjectKind::View
+                | ObjectKind::MaterializedView
+                | ObjectKind::Sequence
+        )
+    };
     match command {
         DdlCommand::CreateTable(table) => vec![&table.name],
         DdlCommand::CreateView(view) => vec![&view.name],
@@ -335,8 +496,8 @@ fn names_of(command: &DdlCommand) -> Vec<&QualifiedName> {
         DdlCommand::CreateSequence { name, .. }
         | DdlCommand::AlterSequence { name, .. }
         | DdlCommand::Refresh { name, .. } => vec![name],
-        DdlCommand::AlterTable(alter) => vec![&alter.name],
-        DdlCommand::Drop(drop) => drop.names.iter().collect(),
+        DdlCommand::AlterTable(alter) if is_relation(alter.kind) => vec![&alter.name],
+        DdlCommand::Drop(drop) if is_relation(drop.kind) => drop.names.iter().collect(),
         DdlCommand::Truncate { tables, .. } => tables.iter().collect(),
         DdlCommand::Comment {
             target:

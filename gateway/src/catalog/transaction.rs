@@ -38,7 +38,7 @@ use futures::future::try_join_all;
 
 use super::{
     CatalogStore, changes::ChangeHandle, format::Intent, in_use::refuse_waiting, merge::merge,
-    objects, store::FENCES_PER_REQUEST, work,
+    objects, store::FENCES_PER_REQUEST, temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work}, work,
 };
 use crate::{clock::now_micros, cluster::ClusterGuard, error::PgError, statement::Notice};
 
@@ -190,22 +190,29 @@ impl CatalogTransaction {
         self.progress.clear();
     }
 
-    /// Runs one command. After an error nothing of it is left in the catalog; the caller undoes its mark on the shards.
+    /// Runs one command. After an error nothing of it is left in the catalog; the caller undoes its
+    /// mark on the shards. The command also sees and changes the session's temporary objects,
+    /// because they can depend on permanent objects.
     pub async fn execute(
         &mut self,
         command: &DdlCommand,
+        temporary: &mut TemporaryObjects,
         mut context: DdlContext<'_>,
     ) -> Result<DdlOutcome, PgError> {
         self.store.reserve_ids(&self.current.ids).await?;
-        let plan = self.plan(command, &context).await?;
-        refuse_waiting(command, &self.current, &plan, context.waiting)?;
+        let (plan, shared, objects) = self.plan(command, temporary, &context).await?;
+        refuse_waiting(command, &temporary.over(self.current.clone()), &plan, context.waiting)?;
         let before = self.current.storages();
-        self.fresh.extend(plan.catalog.storages().difference(&before));
-        work::expect_new_tables(&self.current, &plan.catalog, &self.store).await?;
+        self.fresh.extend(shared.storages().difference(&before));
+        work::expect_new_tables(&self.current, &shared, &self.store).await?;
         // Dropped with the command if it fails.
         let mut progress: Vec<_> =
             plan.work.iter().map(|item| work::announce(item, &self.store, &context)).collect();
         for (item, progress) in plan.work.iter().zip(&progress) {
+            if is_temporary_work(item) {
+                temporary.run(item, &plan.catalog, &context).await?;
+                continue;
+            }
             let (shards, fresh) = (&mut self.shards, &mut self.fresh);
             let progress = progress.as_ref();
             work::run(item, &self.store, &plan.catalog, &context, shards, fresh, progress).await?;
@@ -215,22 +222,27 @@ impl CatalogTransaction {
             }
         }
         self.progress.extend(progress.drain(..).flatten());
-        self.current = plan.catalog;
+        self.current = shared;
+        temporary.adopt(objects);
         let notices = notices_of(plan.notices);
         Ok(DdlOutcome { tag: plan.tag, notices, created: plan.created })
     }
 
     /// Plans a command and locks what it changes. Where others were waited for, or have published
-    /// meanwhile, it is planned again.
+    /// meanwhile, it is planned again. Returns the plan with the permanent and the temporary part of
+    /// its catalog.
     async fn plan(
         &mut self,
         command: &DdlCommand,
+        temporary: &mut TemporaryObjects,
         context: &DdlContext<'_>,
-    ) -> Result<DdlPlan, PgError> {
+    ) -> Result<(DdlPlan, Arc<Catalog>, TemporarySavepoint), PgError> {
         let mut locked = BTreeSet::new();
         for _ in 0..PLANS_MAX {
-            let plan = plan::plan(command, &self.current, &context.environment)?;
-            let wanted = objects::locks_of(&self.current, &plan.catalog);
+            let seen = temporary.over(self.current.clone());
+            let plan = plan::plan(command, &seen, &context.environment)?;
+            let (shared, own) = temporary.split(&plan, command)?;
+            let wanted = objects::locks_of(&self.current, &shared);
             let missing: Vec<AdvisoryLock> = wanted.difference(&locked).copied().collect();
             let changes =
                 |lock: &AdvisoryLock| !lock.is_shared && objects::relation(lock).is_some();
@@ -252,7 +264,7 @@ impl CatalogTransaction {
             self.store.undo_behind(&tables).await?;
             locked.extend(missing);
             if !self.catch_up().await? {
-                return Ok(plan);
+                return Ok((plan, shared, own));
             }
         }
         Err(PgError::schema_changed("Other objects that the command needs change again and again."))

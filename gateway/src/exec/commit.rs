@@ -44,7 +44,8 @@ impl Session {
             self.abandon(transaction).await;
             return Ok(());
         }
-        if let Err(error) = self.advisory().check() {
+        let prepared = self.temporary.prepare_commit().await;
+        if let Err(error) = prepared.and_then(|()| self.advisory().check()) {
             self.abandon(transaction).await;
             return Err(error);
         }

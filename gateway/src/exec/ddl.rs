@@ -11,14 +11,14 @@ use cortex_planner::{
             AlterAction, ColumnDefinition, ConstraintDefinition, ConstraintKind, DdlCommand,
             IndexDefinition, Triggers,
             plan::{
-                DdlEnvironment, DefaultShardBy, SchemaPlacement, derived_collations,
+                DdlBinder, DdlEnvironment, DefaultShardBy, SchemaPlacement, derived_collations,
                 table_for_query,
             },
         },
         ddl_binder::StatementBinder,
         write::{BoundConflict, BoundInsert, BoundWrite, InsertSource},
     },
-    catalog::{Catalog, Namespace},
+    catalog::{Catalog, Namespace, edit::TEMPORARY_SCHEMA},
     cortexql::verb,
     operators::CopyUse,
 };
@@ -42,7 +42,7 @@ use crate::{
     error::{PgError, SqlState},
     parse::{self, Ast, Parsed},
     session::auth::scram_verifier,
-    statement::Execution,
+    statement::{Execution, Notice},
 };
 
 /// The version of the shard protocol that came with user-defined types, the types of extensions but vectors, generated
@@ -83,6 +83,7 @@ impl Session {
             Some(completed) => Some(completed),
             None => self.with_good_default(command)?,
         };
+        let completed = self.as_temporary(completed.as_ref().unwrap_or(command))?.or(completed);
         if let Some(completed) = &completed {
             self.refuse_before_upgrade(completed)?;
         }
@@ -107,6 +108,41 @@ impl Session {
             self.ensure_transaction().created_index = outcome.created;
         }
         Ok(Execution::Command(outcome.tag.to_owned()))
+    }
+
+    /// Moves a new relation to `pg_temp` if that schema is first in `search_path`, or if it is a
+    /// view over a temporary relation. Returns `None` for other commands.
+    fn as_temporary(&mut self, command: &DdlCommand) -> Result<Option<DdlCommand>, PgError> {
+        let path = self.settings.get("search_path").unwrap_or_default();
+        let first = path.split(',').next().unwrap_or_default();
+        let mut is_temporary = first.trim().trim_matches('"') == TEMPORARY_SCHEMA;
+        if let DdlCommand::CreateView(view) = command
+            && !is_temporary
+            && view.name.schema.is_none()
+            && self.catalog().schema_by_name(TEMPORARY_SCHEMA).is_some()
+        {
+            let settings = self.eval_context().settings;
+            let binder = StatementBinder { settings: &settings };
+            let bound = binder.query(&self.namespace(), &view.query)?;
+            is_temporary = bound.relations.iter().any(|oid| self.temporary.contains(*oid));
+            if is_temporary {
+                let message = format!("view \"{}\" will be a temporary view", view.name.name);
+                let (severity, code) = ("NOTICE", "00000");
+                self.tell(vec![Notice { severity, code, message, detail: None, hint: None }]);
+            }
+        }
+        if !is_temporary {
+            return Ok(None);
+        }
+        let mut command = command.clone();
+        let name = match &mut command {
+            DdlCommand::CreateTable(table) if !table.materialized => &mut table.name,
+            DdlCommand::CreateView(view) => &mut view.name,
+            DdlCommand::CreateSequence { name, .. } => name,
+            _ => return Ok(None),
+        };
+        name.schema.get_or_insert_with(|| TEMPORARY_SCHEMA.to_owned());
+        Ok(Some(command))
     }
 
     /// Processes of the release before would lose what they do not know of a catalog record.
@@ -167,7 +203,7 @@ impl Session {
     /// One command inside the session's transaction.
     pub async fn change_schema(&mut self, command: &DdlCommand) -> Result<DdlOutcome, PgError> {
         let waiting = self.check_deferred(Some(&[])).await?;
-        let is_temporary = self.temporary.concerns(command)?;
+        let is_temporary = self.temporary.concerns(command);
         let transaction = self.ensure_transaction();
         transaction.next_mark();
         let (txn, mark) = (transaction.id, transaction.mark);
@@ -215,7 +251,7 @@ impl Session {
         let below = self.shared_catalog();
         let outcome = match &mut self.ddl {
             _ if is_temporary => self.temporary.execute(command, below, context).await,
-            Some(ddl) => ddl.execute(command, context).await,
+            Some(ddl) => ddl.execute(command, &mut self.temporary, context).await,
             None => Err(PgError::internal("a schema change without its transaction")),
         };
         self.note_changed_shards();

@@ -72,7 +72,11 @@ impl Session {
         if is_fast(write) {
             self.gateway.counters.count_fast_statement();
         }
-        if plan.locks_rows() || write.returning().is_some_and(returning::can_fail) {
+        // ON COMMIT acts when the session ends a transaction, so the shard must not commit alone.
+        if plan.locks_rows()
+            || write.returning().is_some_and(returning::can_fail)
+            || self.temporary.ends_on_commit(write.table().descriptor.oid)
+        {
             self.ensure_transaction();
         }
         let table = write.table();

@@ -21,7 +21,7 @@ use crate::{
     bind::ddl::{
         AlterAction, AlterTable, ColumnDefinition, ConstraintKind, ObjectKind, QualifiedName,
     },
-    catalog::{Schema, Sequence, Table, View},
+    catalog::{Schema, Sequence, Table, View, edit::TEMPORARY_SCHEMA},
 };
 
 impl Ddl<'_> {
@@ -68,7 +68,14 @@ impl Ddl<'_> {
         match action {
             AlterAction::RenameTo(to) => return self.rename(oid, to),
             AlterAction::OwnerTo(role) => return self.set_owner(oid, role),
-            AlterAction::SetSchema(schema) => return self.set_schema(oid, kind, schema),
+            AlterAction::SetSchema(schema) => {
+                let from = crate::catalog::deparse::relation_parts(&self.catalog, oid);
+                if schema == TEMPORARY_SCHEMA || from.is_some_and(|it| self.is_temporary(it.0)) {
+                    let message = "cannot move objects into or out of temporary schemas";
+                    return Err(PlanError::new(PlanErrorKind::Unsupported, message));
+                }
+                return self.set_schema(oid, kind, schema);
+            }
             AlterAction::RenameColumn { name, to } if kind == ObjectKind::View => {
                 return self.rename_view_column(oid, name, to);
             }

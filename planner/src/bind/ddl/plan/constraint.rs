@@ -191,6 +191,13 @@ impl Ddl<'_> {
         }
         check_key_length(positions.len())?;
         let parent_table = self.foreign_key_parent(table, parent)?;
+        if let Some(parent) = &parent_table
+            && self.is_temporary(parent.schema) != self.is_temporary(table.schema)
+        {
+            let kind = if self.is_temporary(table.schema) { "temporary" } else { "permanent" };
+            let message = format!("constraints on {kind} tables may reference only {kind} tables");
+            return Err(PlanError::new(PlanErrorKind::InvalidTableDefinition, message));
+        }
         let parent_descriptor = match &parent_table {
             Some(parent) => parent.descriptor.clone(),
             None => table.descriptor.clone(),
@@ -265,6 +272,8 @@ impl Ddl<'_> {
         let found = self.lookup(parent)?;
         match found {
             Some(oid) if oid == table.descriptor.oid => Ok(None),
+            // A new temporary table hides a permanent table of the same name.
+            Some(_) if itself && self.is_temporary(table.schema) => Ok(None),
             Some(_) => Ok(Some(self.table(parent)?)),
             None if itself => Ok(None),
             None => Err(super::undefined_relation(parent)),

@@ -19,7 +19,7 @@ use crate::{
     bind::collation::Collated,
     catalog::{
         Catalog, Namespace, Relation, Schema, SystemRelations, Table,
-        edit::{CORTEX, INFORMATION_SCHEMA, PG_CATALOG},
+        edit::{CORTEX, INFORMATION_SCHEMA, PG_CATALOG, TEMPORARY_SCHEMA},
     },
 };
 
@@ -364,6 +364,7 @@ impl Ddl<'_> {
                 .env
                 .search_path
                 .iter()
+                .filter(|schema| *schema != TEMPORARY_SCHEMA)
                 .find_map(|schema| {
                     self.catalog.schema_by_name(schema).filter(|schema| schema.oid != PG_CATALOG)
                 })
@@ -440,6 +441,11 @@ impl Ddl<'_> {
         self.catalog.tables.get(&oid).cloned().ok_or_else(|| {
             PlanError::new(PlanErrorKind::Internal, format!("no table with OID {oid}"))
         })
+    }
+
+    /// Whether the schema holds the session's temporary objects.
+    fn is_temporary(&self, schema: Oid) -> bool {
+        self.catalog.schemas.get(&schema).is_some_and(|schema| schema.name == TEMPORARY_SCHEMA)
     }
 
     fn kind_of(&self, oid: Oid) -> ObjectKind {

@@ -74,7 +74,8 @@ impl Ddl<'_> {
         match self.env.schema_placement {
             SchemaPlacement::Home => default,
             SchemaPlacement::RoundRobin => {
-                let users = self.catalog.schemas.keys().filter(|oid| !is_system_schema(**oid));
+                let users = self.catalog.schemas.keys();
+                let users = users.filter(|oid| !is_system_schema(**oid) && !self.is_temporary(**oid));
                 let place = users.count() % self.env.shards.len().max(1);
                 self.env.shards.get(place).copied().unwrap_or(default)
             }
