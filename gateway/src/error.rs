@@ -131,6 +131,7 @@ states! {
     OBJECT_IN_USE = "55006";
     CANT_CHANGE_RUNTIME_PARAM = "55P02";
     LOCK_NOT_AVAILABLE = "55P03";
+    UNSAFE_NEW_ENUM_VALUE_USAGE = "55P04";
     QUERY_CANCELED = "57014";
     ADMIN_SHUTDOWN = "57P01";
     CANNOT_CONNECT_NOW = "57P03";
@@ -392,6 +393,7 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
             SqlState::CHECK_VIOLATION
         }
         ValueErrorKind::DomainNull => SqlState::NOT_NULL_VIOLATION,
+        ValueErrorKind::UnsafeEnumValue => SqlState::UNSAFE_NEW_ENUM_VALUE_USAGE,
         ValueErrorKind::UntranslatableCharacter => SqlState::UNTRANSLATABLE_CHARACTER,
         ValueErrorKind::InvalidFrameOffset => SqlState::INVALID_PRECEDING_OR_FOLLOWING_SIZE,
         ValueErrorKind::InvalidNtile => SqlState::INVALID_ARGUMENT_FOR_NTILE,

@@ -120,6 +120,8 @@ pub enum ValueErrorKind {
     InvalidZoneDisplacement,
     /// 42601: a malformed template of `to_char`. Since protocol version 11.
     InvalidTemplate,
+    /// 55P04. Only gateways read enum labels, so it never travels.
+    UnsafeEnumValue,
 }
 
 impl ValueErrorKind {

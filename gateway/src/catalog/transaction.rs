@@ -31,14 +31,24 @@ use cortex_planner::{
     catalog::Catalog,
 };
 use cortex_shard_api::{
-    Oid, ShardId, StorageId, TableDescriptor, advisory::AdvisoryLock, client::RequestContext,
+    Oid, ShardId, StorageId, TableDescriptor,
+    advisory::AdvisoryLock,
+    client::RequestContext,
     descriptor::Fence,
+    value::enumerated::{EnumTypes, place},
 };
 use futures::future::try_join_all;
 
 use super::{
-    CatalogStore, changes::ChangeHandle, format::Intent, in_use::refuse_waiting, merge::merge,
-    objects, store::FENCES_PER_REQUEST, temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work}, work,
+    CatalogStore,
+    changes::ChangeHandle,
+    format::Intent,
+    in_use::refuse_waiting,
+    merge::merge,
+    objects,
+    store::FENCES_PER_REQUEST,
+    temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work},
+    work,
 };
 use crate::{clock::now_micros, cluster::ClusterGuard, error::PgError, statement::Notice};
 
@@ -105,6 +115,8 @@ pub struct CatalogTransaction {
     progress: Vec<ChangeHandle>,
     /// The right to publish, from `fence` on.
     publishing: Option<ClusterGuard>,
+    /// Enum values that the transaction has added: OID of the type, and place.
+    new_values: Vec<(u32, String)>,
 }
 
 /// How often a command is planned again because others have changed what it needs. Each time it has
@@ -128,6 +140,7 @@ impl CatalogTransaction {
             progress: Vec::new(),
             store,
             publishing: None,
+            new_values: Vec::new(),
         })
     }
 
@@ -159,6 +172,28 @@ impl CatalogTransaction {
     /// The session's version.
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.current
+    }
+
+    /// Returns the enum types of the session's version, with the uncommitted values marked.
+    pub fn enum_types(&self) -> EnumTypes {
+        let mut types = self.current.enums.clone();
+        for (oid, place) in &self.new_values {
+            if let Some(ty) = Arc::make_mut(&mut types).get_mut(oid) {
+                ty.uncommitted.push(place.clone());
+            }
+        }
+        types
+    }
+
+    /// Records the values that `next` adds to existing enum types.
+    fn note_new_values(&mut self, next: &Catalog) {
+        for (oid, ty) in next.enums.iter() {
+            let Some(old) = self.current.enums.get(oid) else { continue };
+            if old.values.len() < ty.values.len() {
+                let added = ty.values.iter().filter(|it| old.values.binary_search(it).is_err());
+                self.new_values.extend(added.map(|value| (*oid, place(value).to_owned())));
+            }
+        }
     }
 
     /// Whether anything would be written.
@@ -222,6 +257,7 @@ impl CatalogTransaction {
             }
         }
         self.progress.extend(progress.drain(..).flatten());
+        self.note_new_values(&shared);
         self.current = shared;
         temporary.adopt(objects);
         let notices = notices_of(plan.notices);

@@ -23,7 +23,7 @@ use cortex_planner::{
     operators::CopyUse,
 };
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType, advisory::AdvisoryLock, client::RequestContext, value::text,
+    Datum, Oid, ScalarExpr, SqlType, advisory::AdvisoryLock, client::RequestContext, value::{enumerated::EnumTypes, text},
 };
 use futures::StreamExt;
 use sqlparser::ast::{Query, Statement};
@@ -197,6 +197,14 @@ impl Session {
         match &mut self.ddl {
             Some(ddl) => ddl.catch_up().await.map(drop),
             None => Ok(()),
+        }
+    }
+
+    /// Returns the enum types as the running transaction may use them.
+    pub(super) fn enum_types(&self) -> EnumTypes {
+        match &self.ddl {
+            Some(ddl) => ddl.enum_types(),
+            None => self.shared_catalog().enums.clone(),
         }
     }
 

@@ -178,7 +178,7 @@ impl SqlSession for Session {
 
     fn value_settings(&self) -> ValueSettings {
         let now = self.transaction_micros();
-        let enums = self.shared_catalog().enums.clone();
+        let enums = self.enum_types();
         ValueSettings { now_micros: now, enums, ..self.settings.value_settings().clone() }
     }
 

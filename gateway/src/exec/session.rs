@@ -210,7 +210,7 @@ impl Session {
         EvalContext {
             settings: ValueSettings {
                 now_micros: now,
-                enums: self.shared_catalog().enums.clone(),
+                enums: self.enum_types(),
                 ..self.settings.value_settings().clone()
             },
             transaction_micros: now,

@@ -105,18 +105,22 @@ impl Binder<'_> {
                 )
             })
         };
-        let value = |value: Option<&String>| {
-            let value = value.map_or(Datum::Null, |value| Datum::Enum(value.as_str().into()));
-            TypedExpr::literal(value, ty)
+        let value = |value: Option<&String>| -> Result<TypedExpr, PlanError> {
+            let value = match value {
+                Some(value) => Datum::Enum(values()?.usable(value)?.into()),
+                None => Datum::Null,
+            };
+            Ok(TypedExpr::literal(value, ty))
         };
         Ok(Some(match (name, args) {
             ("pg_typeof", [_]) => TypedExpr::literal(Datum::Oid(ty.oid()), SqlType::Regtype),
-            ("enum_first", [_]) => value(values()?.values.first()),
-            ("enum_last", [_]) => value(values()?.values.last()),
-            ("enum_range", [_]) => range(ty, values()?, None, None),
+            ("enum_first", [_]) => value(values()?.values.first())?,
+            ("enum_last", [_]) => value(values()?.values.last())?,
+            ("enum_range", [_]) => range(ty, values()?, None, None)?,
             ("enum_range", [first, last]) => match (&first.kind, &last.kind) {
                 (Kind::Literal(first), Kind::Literal(last)) => {
-                    range(ty, values()?, bound(first), bound(last))
+                    let values = values()?;
+                    range(ty, values, bound(first, values)?, bound(last, values)?)?
                 }
                 _ => {
                     return Err(PlanError::unsupported(
@@ -130,22 +134,31 @@ impl Binder<'_> {
     }
 }
 
-fn bound(value: &Datum) -> Option<&str> {
-    match value {
-        Datum::Enum(value) => Some(value),
+/// Resolves a bound of `enum_range`; NULL leaves the range open.
+fn bound<'v>(value: &'v Datum, values: &'v EnumValues) -> Result<Option<&'v str>, PlanError> {
+    Ok(match value {
+        Datum::Enum(value) => Some(&**value),
+        Datum::Text(label) => Some(values.value(label)?),
         _ => None,
-    }
+    })
 }
 
-fn range(ty: SqlType, values: &EnumValues, first: Option<&str>, last: Option<&str>) -> TypedExpr {
+fn range(
+    ty: SqlType,
+    values: &EnumValues,
+    first: Option<&str>,
+    last: Option<&str>,
+) -> Result<TypedExpr, PlanError> {
     let is_inside = |value: &&String| {
         first.is_none_or(|first| value.as_str() >= first)
             && last.is_none_or(|last| value.as_str() <= last)
     };
-    let elements = values.values.iter().filter(is_inside);
-    let elements = elements.map(|value| Datum::Enum(value.as_str().into())).collect();
+    let mut elements = Vec::new();
+    for value in values.values.iter().filter(is_inside) {
+        elements.push(Datum::Enum(values.usable(value)?.into()));
+    }
     let array = ArrayValue::flat(ty, elements);
-    TypedExpr::literal(Datum::Array(Box::new(array)), ty.array().unwrap_or(ty))
+    Ok(TypedExpr::literal(Datum::Array(Box::new(array)), ty.array().unwrap_or(ty)))
 }
 
 pub(super) fn parsed(sql: &str) -> Result<Expr, PlanError> {

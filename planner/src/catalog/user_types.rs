@@ -106,7 +106,7 @@ impl Catalog {
     pub(super) fn know_types(&mut self) {
         let enums = self.types.values().filter_map(|ty| match &ty.definition {
             TypeDefinition::Enum(values) => {
-                let values = EnumValues { name: ty.name.clone(), values: values.clone() };
+                let values = EnumValues { name: ty.name.clone(), values: values.clone(), uncommitted: Vec::new() };
                 Some((ty.oid.0, values))
             }
             TypeDefinition::Domain(_) => None,

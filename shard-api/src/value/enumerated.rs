@@ -110,20 +110,32 @@ impl Ord for EnumType {
 pub struct EnumValues {
     pub name: String,
     pub values: Vec<String>,
+    /// Places of the values that the running transaction has added.
+    pub uncommitted: Vec<String>,
 }
 
 /// Values of all enum types that a statement can meet, by OID.
 pub type EnumTypes = Arc<BTreeMap<u32, EnumValues>>;
 
 impl EnumValues {
-    /// The value with this label; 22P02 if there is none.
+    /// Returns the value with this label. Fails with 22P02 if there is none.
     pub fn value(&self, wanted: &str) -> Result<&str, ValueError> {
-        self.values.iter().map(String::as_str).find(|value| label(value) == wanted).ok_or_else(
-            || {
-                let message = format!("invalid input value for enum {}: \"{wanted}\"", self.name);
-                ValueError::new(ValueErrorKind::InvalidText, message)
-            },
-        )
+        let value = self.values.iter().find(|value| label(value) == wanted).ok_or_else(|| {
+            let message = format!("invalid input value for enum {}: \"{wanted}\"", self.name);
+            ValueError::new(ValueErrorKind::InvalidText, message)
+        })?;
+        self.usable(value)
+    }
+
+    /// Returns the value. Fails with 55P04 if the running transaction has added it.
+    pub fn usable<'v>(&self, value: &'v str) -> Result<&'v str, ValueError> {
+        if !self.uncommitted.iter().any(|new| new == place(value)) {
+            return Ok(value);
+        }
+        let message =
+            format!("unsafe use of new value \"{}\" of enum type {}", label(value), self.name);
+        Err(ValueError::new(ValueErrorKind::UnsafeEnumValue, message)
+            .with_hint("New enum values must be committed before they can be used."))
     }
 }
 
