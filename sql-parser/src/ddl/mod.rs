@@ -258,6 +258,8 @@ pub struct AsQuery {
 #[derive(Clone, Debug)]
 pub struct LikeClause {
     pub source: QualifiedName,
+    /// Number of column definitions that precede the clause.
+    pub columns_before: usize,
     pub defaults: bool,
     pub constraints: bool,
     pub identity: bool,

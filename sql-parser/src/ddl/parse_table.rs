@@ -108,7 +108,7 @@ impl Cursor<'_, '_> {
         }
         loop {
             if self.eat("like") {
-                let like = self.like_clause()?;
+                let like = self.like_clause(table.columns.len())?;
                 table.likes.push(like);
             } else if self.at_table_constraint() {
                 let constraint = self.table_constraint()?;
@@ -126,10 +126,11 @@ impl Cursor<'_, '_> {
         self.expect_token(&Token::RParen)
     }
 
-    fn like_clause(&mut self) -> Parsed<LikeClause> {
+    fn like_clause(&mut self, columns_before: usize) -> Parsed<LikeClause> {
         let source = self.qualified_name()?;
         let mut like = LikeClause {
             source,
+            columns_before,
             defaults: false,
             constraints: false,
             identity: false,

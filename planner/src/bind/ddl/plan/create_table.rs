@@ -120,13 +120,15 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// The statement's columns behind those of LIKE.
+    /// Returns the defined columns and the columns of LIKE, in the order of the statement.
     fn create_columns(
         &mut self,
         command: &CreateTable,
     ) -> Result<Vec<ColumnDefinition>, PlanError> {
-        let mut columns = Vec::new();
+        let (mut columns, mut taken) = (Vec::new(), 0);
         for like in &command.likes {
+            columns.extend_from_slice(&command.columns[taken..like.columns_before]);
+            taken = like.columns_before;
             let source = self.table(&like.source)?;
             for (position, column) in source.descriptor.live_columns() {
                 columns.push(ColumnDefinition {
@@ -137,7 +139,7 @@ impl Ddl<'_> {
                 });
             }
         }
-        columns.extend(command.columns.iter().cloned());
+        columns.extend_from_slice(&command.columns[taken..]);
         self.settle_types(columns)
     }
 
