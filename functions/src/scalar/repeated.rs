@@ -13,6 +13,10 @@ use crate::session::EvalContext;
 const ONCE: &str = "once()";
 const AGAIN: &str = "again()";
 
+/// A name that stands for each element of an array in turn. The body is evaluated only for its
+/// errors, and the result is true. Arrays of domains are checked this way.
+pub const EACH_ELEMENT: i32 = i32::MAX;
+
 /// The expression `body`, in which `again(name)` is the one value of `value`.
 pub fn once(name: i32, value: ScalarExpr, body: ScalarExpr) -> ScalarExpr {
     let ty = body.ty();
@@ -51,9 +55,21 @@ pub(super) fn evaluated(
         };
         let ty = value.ty();
         let value = evaluate(value, row, parameters, context)?;
-        let mut body = body.clone();
-        replace(&mut body, *name, &ScalarExpr::Literal { value, ty });
-        evaluate(&body, row, parameters, context)
+        let with = |value: Datum, ty: TypeMod| {
+            let mut body = body.clone();
+            replace(&mut body, *name, &ScalarExpr::Literal { value, ty });
+            evaluate(&body, row, parameters, context)
+        };
+        if *name != EACH_ELEMENT {
+            return with(value, ty);
+        }
+        if let Datum::Array(array) = &value {
+            let ty = TypeMod { ty: ty.ty.element().unwrap_or(ty.ty), typmod: ty.typmod };
+            for element in &array.elements {
+                with(element.clone(), ty)?;
+            }
+        }
+        Ok(Datum::Bool(true))
     };
     Some(evaluated())
 }
@@ -65,6 +81,10 @@ pub fn spelled_out(expr: &ScalarExpr) -> ScalarExpr {
         && let Some([ScalarExpr::Literal { value: Datum::Int4(name), .. }, value, body]) =
             parts(function, args)
     {
+        // SQL has no syntax for the check of the elements.
+        if *name == EACH_ELEMENT {
+            return ScalarExpr::literal(Datum::Bool(true), SqlType::Bool);
+        }
         let mut body = body.clone();
         replace(&mut body, *name, value);
         return spelled_out(&body);

@@ -8,11 +8,11 @@ use std::{
 use bytes::Bytes;
 use cortex_functions::scalar;
 use cortex_planner::{
-    bind::ddl::plan::{Violation, Work, nextval_sequence},
+    bind::ddl::plan::{Violation, Work, columns_of, nextval_sequence},
     catalog::Catalog,
 };
 use cortex_shard_api::{
-    Datum, ScalarExpr, ShardError, ShardId, SqlType, StorageId, TableDescriptor, TypeMod,
+    Datum, Oid, ScalarExpr, ShardError, ShardId, SqlType, StorageId, TableDescriptor, TypeMod,
     client::{
         Access, OnConflict, Row, SCAN_ROWS_MAX, ScanRowsRequest, ScanSpec, StoredRow, TableLock,
         WriteOp, WriteRequest,
@@ -36,12 +36,31 @@ const FIRST_READ_ROWS: usize = 64;
 /// Bytes of rows in one read: what the gateway holds of a table on its way, a few times over.
 const READ_BYTES: usize = 4 << 20;
 
-/// For rows that are written anew: they may be older than a check that is NOT VALID.
-fn with_valid_checks(table: &TableDescriptor, catalog: &Catalog) -> TableDescriptor {
-    let mut table = table.clone();
-    if let Some(known) = catalog.tables.get(&table.oid) {
-        table.checks.retain(|check| !known.not_valid.contains(&check.oid));
-    }
+/// Returns the table with the checks that rewritten rows must pass. Rows may be older than a
+/// constraint that is NOT VALID, so a domain is checked only in columns that get new values.
+/// `columns` computes the new row; it is empty if rows are copied unchanged.
+fn with_valid_checks(
+    from: &TableDescriptor,
+    to: &TableDescriptor,
+    columns: &[ScalarExpr],
+    catalog: &Catalog,
+) -> TableDescriptor {
+    let not_valid = catalog.tables.get(&to.oid).map(|known| &known.not_valid);
+    let is_computed = |at: usize| {
+        let is_copy =
+            |it: &ScalarExpr| matches!(it, ScalarExpr::Column { position, .. } if *position == at);
+        columns.get(at).is_some_and(|column| !is_copy(column))
+    };
+    let mut table = to.clone();
+    table.checks.retain(|check| {
+        if check.oid != Oid::INVALID {
+            return not_valid.is_none_or(|not_valid| !not_valid.contains(&check.oid));
+        }
+        let mut used = BTreeSet::new();
+        columns_of(&check.expr, &mut used);
+        let mut before = from.checks.iter();
+        used.into_iter().any(is_computed) || !before.any(|old| old.expr.is_same(&check.expr))
+    });
     table
 }
 
@@ -69,7 +88,7 @@ pub async fn run(
         }
         Work::Rewrite { from, to } => {
             note_storages(to, fresh);
-            let to = Arc::new(with_valid_checks(to, catalog));
+            let to = Arc::new(with_valid_checks(from, to, &[], catalog));
             for id in from.written_shards() {
                 shards.insert(id);
                 store.shard(id)?.rewrite_table(&context.request, from.clone(), to.clone()).await?;
@@ -79,7 +98,7 @@ pub async fn run(
         Work::Convert { from, to, columns } => {
             note_storages(to, fresh);
             // Foreign keys hold as they did, and their other tables need not be asked.
-            let mut target = with_valid_checks(to, catalog);
+            let mut target = with_valid_checks(from, to, columns, catalog);
             target.foreign_keys.clear();
             target.referenced_by.clear();
             let to = Arc::new(target);
@@ -388,6 +407,17 @@ fn violation_error(violation: &Violation, row: &[Option<String>]) -> PgError {
             ));
             error.table = Some(table.clone());
             error.constraint = Some(constraint.clone());
+            error
+        }
+        Violation::Domain { table, column } => {
+            let mut error = PgError::new(
+                SqlState::CHECK_VIOLATION,
+                format!(
+                    "column \"{column}\" of table \"{table}\" contains values that violate the new constraint"
+                ),
+            );
+            error.table = Some(table.clone());
+            error.column = Some(column.clone());
             error
         }
         Violation::TooLong { ty } => PgError::new(

@@ -170,6 +170,15 @@ impl Session {
         let settings = self.eval_context().settings;
         let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
         let bound = binder.bind_query(&query.query)?;
+        // The table of a materialized view must not block changes of the domain.
+        let domains: Vec<Option<Oid>> = (bound.columns.iter())
+            .map(|column| {
+                let (source, number) = column.source;
+                let source = namespace.catalog.tables.get(&Oid(source))?;
+                let extra = source.columns.get(usize::try_from(number - 1).ok()?)?;
+                extra.domain.filter(|_| !table.materialized)
+            })
+            .collect();
         let columns = bound.columns.into_iter().map(|column| (column.name, column.ty));
         let columns: Vec<_> = columns.collect();
         let collations = derived_collations(&columns, &bound.collated, |name, ty| {
@@ -178,7 +187,7 @@ impl Session {
         })?;
         let columns = columns.into_iter().enumerate().map(|(position, (name, ty))| {
             let collation = collations.get(position).copied().flatten();
-            ColumnDefinition { collation, ..ColumnDefinition::plain(name, ty) }
+            ColumnDefinition { collation, domain: domains[position], ..ColumnDefinition::plain(name, ty) }
         });
         let table = table_for_query(table, columns.collect())?;
         Ok(Some(DdlCommand::CreateTable(Box::new(table))))
@@ -277,9 +286,11 @@ impl Session {
         sql: &Arc<str>,
     ) -> Result<Execution, PgError> {
         let mut catalog = Catalog::clone(&self.catalog());
-        let Some(table) = catalog.tables.get(&created).cloned() else {
+        let Some(mut table) = catalog.tables.get(&created).cloned() else {
             return Err(PgError::internal("the new table is not in the catalog"));
         };
+        // Values that have a domain already are not checked again: an outer join may add NULLs.
+        Arc::make_mut(&mut Arc::make_mut(&mut table).descriptor).checks.clear();
         // The new table must not hide a source of the same name later in the search path.
         catalog.forget_table_names(created);
         let namespace = self.namespace_of(&Arc::new(catalog));

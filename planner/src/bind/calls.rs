@@ -107,6 +107,11 @@ impl Binder<'_> {
                 self.row_argument(&name, arg, bound, scope)
             })
             .collect::<Result<Vec<_>, _>>()?;
+        if let ("pg_typeof", [arg]) = (name.as_str(), &arguments.args[..])
+            && let Some(domain) = self.domain_of(arg, scope, clause)
+        {
+            return Ok(TypedExpr::literal(Datum::Oid(domain.0), SqlType::Regtype).at(position));
+        }
         match self.special_form(&name, args, position)? {
             // By this cast a definition tells it from `now()`.
             Ok(now @ TypedExpr { kind: Kind::Call { .. }, .. })

@@ -1,30 +1,29 @@
 //! Types that users made, in expressions: by name, in casts, and what can be asked of them.
 
-use std::sync::Arc;
-
+use cortex_functions::scalar::repeated::EACH_ELEMENT;
 use cortex_shard_api::{
-    Datum, SqlType, TypeMod,
+    Datum, Oid, SqlType, TypeMod,
     value::{ArrayValue, enumerated::EnumValues},
 };
-use sqlparser::ast::{ArrayElemTypeDef, DataType, Expr};
+use sqlparser::ast::{
+    AccessExpr, ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
+    Subscript,
+};
 
 use super::{
     Binder, Clause, Scope, TypedExpr,
     collation::Collated,
-    names::{ScopeColumn, ScopeRelation},
+    names::{ScopeColumn, ScopeRelation, fold_ident},
     repeated::Repeated,
     typed::Kind,
     types::data_type,
     write::split_name,
 };
-use crate::{PlanError, PlanErrorKind, catalog::UserType};
+use crate::{PlanError, PlanErrorKind, catalog::DomainLevel};
 
 impl Binder<'_> {
-    /// A type as a statement names it, and the domain if it is one.
-    pub(crate) fn named_type(
-        &self,
-        ty: &DataType,
-    ) -> Result<(TypeMod, Option<Arc<UserType>>), PlanError> {
+    /// A type as a statement names it, and its OID if it is a domain or an array of one.
+    pub(crate) fn named_type(&self, ty: &DataType) -> Result<(TypeMod, Option<Oid>), PlanError> {
         let error = match data_type(ty) {
             Ok(ty) => return Ok((ty, None)),
             Err(error) => error,
@@ -41,39 +40,34 @@ impl Binder<'_> {
         let Some(found) = self.namespace.user_type(schema.as_deref(), &name) else {
             return Err(error);
         };
-        let ty = found.sql_type();
-        if is_array {
-            let array = ty.ty.array().filter(|_| found.domain().is_none());
-            return array.map(|array| (TypeMod::plain(array), None)).ok_or(error);
-        }
-        Ok((ty, found.domain().is_some().then_some(found)))
+        found.declared(is_array)
     }
 
-    /// The value, or an error where it is none of the domain.
-    pub(super) fn as_domain(
+    /// Returns the value, checked against a domain or an array of a domain.
+    pub(crate) fn as_domain(
         &mut self,
         value: TypedExpr,
-        ty: Option<&UserType>,
+        domain: Option<Oid>,
     ) -> Result<TypedExpr, PlanError> {
-        let Some((ty, domain)) = ty.and_then(|ty| Some((ty, ty.domain()?))) else {
-            return Ok(value);
-        };
-        let text = |text: &str| TypedExpr::literal(Datum::Text(text.into()), SqlType::Text);
+        let Some(domain) = domain else { return Ok(value) };
+        let namespace = self.namespace;
+        let levels = namespace.catalog.domain_levels(domain);
         let mut repeated = Repeated::default();
         let value = repeated.argument(value);
         let mut conditions = Vec::new();
-        if domain.not_null {
-            let is_there = TypedExpr::boolean(Kind::IsNull(Box::new(value.clone()))).negate();
-            let args = vec![is_there, text(&ty.name)];
-            conditions.push(self.call("domain_not_null", args, None, Clause::Select)?);
+        for level in &levels {
+            if !level.of_elements {
+                conditions.extend(self.domain_conditions(level, &value)?);
+                continue;
+            }
+            let name = EACH_ELEMENT as usize;
+            let element = TypedExpr::new(Kind::Again(name), level.domain.base);
+            for condition in self.domain_conditions(level, &element)? {
+                let (value, body) = (Box::new(value.clone()), Box::new(condition));
+                conditions.push(TypedExpr::boolean(Kind::Once { name, value, body }));
+            }
         }
-        for check in &domain.checks {
-            let holds =
-                self.bind_predicate(&parsed(&check.sql)?, &value_alone(&value), Clause::Check)?;
-            let args = vec![holds, text(&ty.name), text(&check.name)];
-            conditions.push(self.call("domain_check", args, None, Clause::Select)?);
-        }
-        let value = match domain.collation {
+        let value = match levels.last().and_then(|level| level.domain.collation) {
             Some(collation) => value.with_collation(Collated::Implicit(collation)),
             None => value,
         };
@@ -84,6 +78,82 @@ impl Binder<'_> {
         let branches = vec![(TypedExpr::and(conditions), value)];
         let checked = TypedExpr::new(Kind::Case { branches, otherwise: None }, kind);
         Ok(repeated.around(checked.at(position)))
+    }
+
+    /// Returns calls that are true, or fail because the value violates a constraint of the level.
+    fn domain_conditions(
+        &mut self,
+        level: &DomainLevel<'_>,
+        value: &TypedExpr,
+    ) -> Result<Vec<TypedExpr>, PlanError> {
+        let text = |text: &str| TypedExpr::literal(Datum::Text(text.into()), SqlType::Text);
+        let mut conditions = Vec::new();
+        if level.domain.not_null {
+            let is_there = TypedExpr::boolean(Kind::IsNull(Box::new(value.clone()))).negate();
+            let args = vec![is_there, text(level.reported_as)];
+            conditions.push(self.call("domain_not_null", args, None, Clause::Select)?);
+        }
+        for check in &level.domain.checks {
+            let holds =
+                self.bind_predicate(&parsed(&check.sql)?, &value_alone(value), Clause::Check)?;
+            let args = vec![holds, text(level.reported_as), text(&check.name)];
+            conditions.push(self.call("domain_check", args, None, Clause::Select)?);
+        }
+        Ok(conditions)
+    }
+
+    /// Returns the domain, or array of a domain, that an expression is declared with. A bound
+    /// expression has only the base type, so this looks at columns of tables and at casts.
+    pub(super) fn domain_of(&mut self, expr: &Expr, scope: &Scope, clause: Clause) -> Option<Oid> {
+        match expr {
+            Expr::Nested(inner) => self.domain_of(inner, scope, clause),
+            Expr::Cast { data_type, .. } => self.named_type(data_type).ok()?.1,
+            Expr::TypedString(literal) => self.named_type(&literal.data_type).ok()?.1,
+            Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
+                let Kind::Column { column, .. } = self.bind_expr(expr, scope, clause).ok()?.kind
+                else {
+                    return None;
+                };
+                let table = column.table.as_ref()?;
+                table.columns.get(table.descriptor.column(&column.name)?)?.domain
+            }
+            Expr::CompoundFieldAccess { root, access_chain } => {
+                let is_index = |access: &AccessExpr| {
+                    matches!(access, AccessExpr::Subscript(Subscript::Index { .. }))
+                };
+                let array = self.domain_of(root, scope, clause)?;
+                let levels = self.namespace.catalog.domain_levels(array);
+                let element = levels.iter().rfind(|level| level.of_elements)?;
+                access_chain.iter().all(is_index).then_some(element.oid)
+            }
+            Expr::Array(array) => {
+                self.common_domain(&array.elem, scope, clause).map(|element| Oid(element.0 | 1))
+            }
+            Expr::Function(call)
+                if let FunctionArguments::List(list) = &call.args
+                    && let Some(name) = call.name.0.last().and_then(|part| part.as_ident())
+                    && matches!(fold_ident(name).as_str(), "coalesce" | "greatest" | "least") =>
+            {
+                let args = list.args.iter().filter_map(|arg| match arg {
+                    FunctionArg::Unnamed(FunctionArgExpr::Expr(arg)) => Some(arg),
+                    _ => None,
+                });
+                self.common_domain(args, scope, clause)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the domain that all expressions have.
+    fn common_domain<'e>(
+        &mut self,
+        exprs: impl IntoIterator<Item = &'e Expr>,
+        scope: &Scope,
+        clause: Clause,
+    ) -> Option<Oid> {
+        let mut domains = exprs.into_iter().map(|expr| self.domain_of(expr, scope, clause));
+        let first = domains.next()??;
+        domains.all(|domain| domain == Some(first)).then_some(first)
     }
 
     /// enum_first, enum_last, enum_range and pg_typeof of enum types: the type says it all.

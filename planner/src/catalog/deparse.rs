@@ -398,7 +398,7 @@ pub fn column_default(catalog: &Catalog, table: &Table, position: usize) -> Opti
         let columns = &column_names(table);
         return Some(Deparser { catalog, columns, pretty: false }.top(expr));
     }
-    let default = table.columns.get(position)?.default.as_ref()?;
+    let default = table.columns.get(position)?.own_default()?;
     let mut written = &default.expr;
     while let ScalarExpr::Cast { arg, explicit: false, .. } = written {
         written = arg;
@@ -439,7 +439,8 @@ pub fn constraint_definition(
     let mut domains = catalog.types.values().filter_map(|ty| ty.domain());
     if let Some(check) = domains.find_map(|it| it.checks.iter().find(|check| check.oid == oid)) {
         let expr = Deparser { catalog, columns: &[String::new()], pretty }.top(&check.expr);
-        return Some(format!("CHECK ({expr})"));
+        let validity = if check.not_valid { " NOT VALID" } else { "" };
+        return Some(format!("CHECK ({expr}){validity}"));
     }
     let table = catalog.tables.values().find(|table| table.constraint_oids().contains(&oid))?;
     let names = column_names(table);

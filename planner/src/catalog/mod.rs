@@ -42,7 +42,21 @@ pub use cortex_sql_parser::ddl::{Deferral, Identity};
 
 pub use databases::Database;
 pub use ids::IdSource;
-pub use user_types::{Domain, DomainCheck, TypeDefinition, UserType};
+pub use user_types::{Domain, DomainCheck, DomainLevel, TypeDefinition, UserType};
+
+/// The protocol version that added nested domains, arrays of domains, NOT VALID on domains,
+/// NULLS NOT DISTINCT, MATCH FULL and column lists of referential actions.
+const CONSTRAINT_OPTIONS_SINCE: u32 = 11;
+
+/// Fails with 55000 while a process of the cluster would ignore the feature.
+pub(crate) fn require_upgrade(feature: &str) -> Result<(), crate::PlanError> {
+    if cortex_shard_api::version::is_spoken_by_all(CONSTRAINT_OPTIONS_SINCE) {
+        return Ok(());
+    }
+    let message = format!("{feature} cannot be used until the whole cluster is upgraded");
+    Err(crate::PlanError::new(crate::PlanErrorKind::WrongState, message)
+        .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
+}
 
 /// One version of everything that has a name. Cheap to clone; a change makes the next version.
 #[derive(Clone, Debug, Default)]
@@ -210,12 +224,23 @@ pub struct ColumnExtra {
     /// Bound default, cast to the column's type; with its text.
     pub default: Option<ColumnDefault>,
     pub identity: Option<Identity>,
-    /// The column's type is this domain: its conditions are among the table's checks.
+    /// The column's type is this domain, or this array type of a domain (`Catalog::type_by_oid`).
+    /// The constraints of the domain are among the table's checks.
     #[serde(default)]
     pub domain: Option<Oid>,
     /// Where it is another one than the type's.
     #[serde(default)]
     pub collation: Option<Collation>,
+    /// Whether `default` is a copy of the domain's default. Earlier releases did not record this.
+    #[serde(default)]
+    pub inherits_default: Option<bool>,
+}
+
+impl ColumnExtra {
+    /// Returns the default that the column's definition has, without that of its domain.
+    pub fn own_default(&self) -> Option<&ColumnDefault> {
+        self.default.as_ref().filter(|_| self.inherits_default != Some(true))
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -12,7 +12,8 @@ use cortex_shard_api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, ColumnDefault, Namespace};
+use super::{Catalog, ColumnDefault, Namespace, require_upgrade};
+use crate::PlanError;
 
 /// A type with a name of its own. The type of its arrays has the next OID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,6 +42,20 @@ pub struct Domain {
     /// Where it is another one than the type's.
     #[serde(default)]
     pub collation: Option<Collation>,
+    /// The domain, or array of a domain, that this domain is defined over. `base` is its base type.
+    #[serde(default)]
+    pub over: Option<Oid>,
+}
+
+/// One of the domains whose constraints apply to the values of a type.
+#[derive(Clone, Copy, Debug)]
+pub struct DomainLevel<'a> {
+    pub oid: Oid,
+    pub domain: &'a Domain,
+    /// The name in error messages: of the outermost domain that the value or element has.
+    pub reported_as: &'a str,
+    /// Whether the constraints apply to each element of the value.
+    pub of_elements: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,6 +66,9 @@ pub struct DomainCheck {
     pub expr: ScalarExpr,
     /// As it was written, with VALUE.
     pub sql: String,
+    /// NOT VALID: values stored before the constraint was added may violate it.
+    #[serde(default)]
+    pub not_valid: bool,
 }
 
 impl UserType {
@@ -62,6 +80,25 @@ impl UserType {
             }
             TypeDefinition::Domain(domain) => domain.base,
         }
+    }
+
+    /// Returns the type of the values and, for a domain or an array of one, its OID.
+    pub fn declared(&self, is_array: bool) -> Result<(TypeMod, Option<Oid>), PlanError> {
+        let ty = self.sql_type();
+        let domain = self.domain().map(|_| Oid(self.oid.0 + u32::from(is_array)));
+        if !is_array {
+            return Ok((ty, domain));
+        }
+        if domain.is_some() {
+            require_upgrade("an array of a domain")?;
+        }
+        let array = ty.ty.array().filter(|_| ty.ty.element().is_none()).ok_or_else(|| {
+            PlanError::unsupported(
+                format!("arrays of type {} are not supported", self.name),
+                "Use a multidimensional array of the element type.",
+            )
+        })?;
+        Ok((TypeMod { ty: array, typmod: ty.typmod }, domain))
     }
 
     pub fn domain(&self) -> Option<&Domain> {
@@ -91,6 +128,25 @@ impl Catalog {
     /// The type with this OID, or the type of whose arrays it is.
     pub fn type_by_oid(&self, oid: Oid) -> Option<&Arc<UserType>> {
         self.types.get(&Oid(oid.0 & !1))
+    }
+
+    /// Returns the domains that constrain a domain or an array of a domain, innermost first.
+    pub fn domain_levels(&self, oid: Oid) -> Vec<DomainLevel<'_>> {
+        let mut levels: Vec<DomainLevel<'_>> = Vec::new();
+        let mut next = Some(oid);
+        while let Some(oid) = next
+            && let Some(ty) = self.type_by_oid(oid)
+            && let Some(domain) = ty.domain()
+        {
+            let (reported_as, of_elements) = match levels.last() {
+                Some(outer) if oid == ty.oid => (outer.reported_as, outer.of_elements),
+                _ => (ty.name.as_str(), oid != ty.oid),
+            };
+            levels.push(DomainLevel { oid: ty.oid, domain, reported_as, of_elements });
+            next = domain.over;
+        }
+        levels.reverse();
+        levels
     }
 
     /// A type by the OID that a client gives: built in, or of this catalog.

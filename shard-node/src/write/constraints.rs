@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
-    Datum, ShardError, SqlType, TableDescriptor, ValueError, ValueErrorKind,
+    Datum, Oid, ScalarExpr, ShardError, SqlType, TableDescriptor, ValueError, ValueErrorKind,
     client::Row,
     descriptor::{IndexDescriptor, IndexKey, IndexState},
     key,
@@ -37,6 +37,17 @@ pub(super) fn check_row(
     row: &[Datum],
     eval: &EvalContext,
 ) -> Result<(), ShardError> {
+    check_changed_row(table, None, row, eval)
+}
+
+/// Checks NOT NULL and CHECK for a row that replaces `old`. An unchanged value may violate its
+/// domain, because it can be older than a constraint that is NOT VALID.
+pub(super) fn check_changed_row(
+    table: &TableDescriptor,
+    old: Option<&[Datum]>,
+    row: &[Datum],
+    eval: &EvalContext,
+) -> Result<(), ShardError> {
     for (position, column) in table.live_columns() {
         if column.not_null && matches!(row.get(position), None | Some(Datum::Null)) {
             return Err(ShardError::NotNullViolation {
@@ -49,6 +60,12 @@ pub(super) fn check_row(
     }
     for check in &table.checks {
         let checked = scalar::evaluate(&check.expr, row, &[], eval);
+        if checked.is_err()
+            && check.oid == Oid::INVALID
+            && old.is_some_and(|old| has_same_inputs(&check.expr, old, row))
+        {
+            continue;
+        }
         if let Err(ValueError { kind: ValueErrorKind::CheckViolation, message, .. }) = checked {
             return Err(ShardError::DocumentViolation {
                 schema: table.schema.clone(),
@@ -68,6 +85,16 @@ pub(super) fn check_row(
         }
     }
     Ok(())
+}
+
+/// Whether the columns that the expression reads are identical in both rows.
+fn has_same_inputs(expr: &ScalarExpr, old: &[Datum], new: &[Datum]) -> bool {
+    let over = |row: &[Datum]| {
+        scalar::replace_columns(expr, &|position| {
+            ScalarExpr::literal(row.get(position).cloned().unwrap_or_default(), SqlType::Unknown)
+        })
+    };
+    over(old).is_same(&over(new))
 }
 
 /// A value as error details show it.

@@ -15,7 +15,7 @@ use cortex_shard_api::{
 
 use super::{
     constraints::{
-        IndexEntry, check_row, entries, generate, index_violation, primary_key_violation,
+        IndexEntry, check_changed_row, entries, generate, index_violation, primary_key_violation,
     },
     statement::{Effect, Statement},
 };
@@ -200,7 +200,7 @@ impl Statement<'_> {
         let mut changes = Vec::with_capacity(planned.len());
         let mut keys = Vec::new();
         for update in planned {
-            check_row(table, &update.new_row, &self.eval)?;
+            check_changed_row(table, Some(&update.old_row[..]), &update.new_row, &self.eval)?;
             let new_key = if table.primary_key.is_empty() {
                 update.old.key.clone()
             } else {

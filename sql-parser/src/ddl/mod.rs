@@ -364,6 +364,7 @@ pub struct CreateDomain {
 pub struct DomainConstraint {
     pub name: Option<String>,
     pub expr: SourceExpr,
+    pub not_valid: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -376,6 +377,8 @@ pub struct AlterDomain {
 pub enum DomainChange {
     AddCheck(DomainConstraint),
     DropCheck { name: String, if_exists: bool },
+    ValidateCheck(String),
+    RenameCheck { name: String, to: String },
     SetDefault(Option<SourceExpr>),
     SetNotNull(bool),
 }

@@ -79,6 +79,11 @@ impl Cursor<'_, '_> {
             checks: Vec::new(),
         };
         while !self.at_end() {
+            // Only a check keeps its name.
+            if self.at("constraint") && !self.at_nth(2, "check") {
+                self.skip();
+                self.name()?;
+            }
             if self.eat("default") {
                 domain.default = Some(self.default_expr()?);
             } else if self.eat("not null") {
@@ -102,14 +107,21 @@ impl Cursor<'_, '_> {
         self.expect_token(&Token::LParen)?;
         let expr: SourceExpr = self.expr()?;
         self.expect_token(&Token::RParen)?;
-        Ok(DomainConstraint { name, expr })
+        Ok(DomainConstraint { name, expr, not_valid: false })
     }
 
     /// Behind ALTER DOMAIN.
     pub fn alter_domain(&mut self) -> Parsed<DdlCommand> {
         let name: QualifiedName = self.qualified_name()?;
         let change = if self.eat("add") {
-            DomainChange::AddCheck(self.domain_check()?)
+            let check = self.domain_check()?;
+            DomainChange::AddCheck(DomainConstraint { not_valid: self.eat("not valid"), ..check })
+        } else if self.eat("validate constraint") {
+            DomainChange::ValidateCheck(self.name()?)
+        } else if self.eat("rename constraint") {
+            let constraint = self.name()?;
+            self.expect("to")?;
+            DomainChange::RenameCheck { name: constraint, to: self.name()? }
         } else if self.eat("drop constraint") {
             let if_exists = self.if_exists();
             let constraint = self.name()?;

@@ -242,7 +242,8 @@ impl<'a> Attribute<'a> {
 
     fn push(&self, rows: &mut Rows) {
         let type_oid = self.ty.vector_oid().unwrap_or_else(|| self.ty.ty.oid());
-        let typmod = if self.ty.counts_from_zero() { -1 } else { self.ty.typmod };
+        let typmod =
+            if self.ty.counts_from_zero() || self.domain.is_some() { -1 } else { self.ty.typmod };
         let facts = TypeFacts::of(self.ty);
         let type_oid = self.domain.map_or(type_oid, |domain| domain.0);
         let type_oid = if self.dropped { 0 } else { type_oid };
@@ -321,7 +322,8 @@ fn table_attributes(table: &Table, rows: &mut Rows) {
             number: position + 1,
             ty: column.ty,
             not_null: column.not_null,
-            has_default: identity.is_none() && extra.is_some_and(|extra| extra.default.is_some()),
+            has_default: identity.is_none()
+                && extra.is_some_and(|extra| extra.own_default().is_some()),
             has_missing: column.added_in > 1 && !matches!(column.missing, Datum::Null),
             identity,
             is_generated: descriptor.generation(position).is_some(),
@@ -345,7 +347,7 @@ fn table_attributes(table: &Table, rows: &mut Rows) {
 fn pg_attrdef(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for table in source.catalog.tables.values() {
         for (position, extra) in table.columns.iter().enumerate() {
-            let (Some(default), None) = (&extra.default, extra.identity) else { continue };
+            let (Some(default), None) = (extra.own_default(), extra.identity) else { continue };
             let sql = deparse::column_default(source.catalog, table, position);
             rows.push([
                 ("oid", oid(default.oid)),

@@ -132,7 +132,7 @@ fn pg_constraint(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError>
                 ("conname", text(&check.name)),
                 ("connamespace", oid(ty.schema)),
                 ("contype", letter('c')),
-                ("convalidated", Datum::Bool(true)),
+                ("convalidated", Datum::Bool(!check.not_valid)),
                 ("contypid", oid(ty.oid)),
                 ("confupdtype", letter(' ')),
                 ("confdeltype", letter(' ')),

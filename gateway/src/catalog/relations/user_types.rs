@@ -31,7 +31,7 @@ fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         let array = Oid(ty.oid.0 + 1);
         let functions = if domain.is_some() { DOMAIN_IN } else { ENUM_IN };
         push(ty, rows, Shape { oid: ty.oid, name: ty.name.clone(), kind, category, functions });
-        if domain.is_none() {
+        if ty.sql_type().ty.element().is_none() {
             let name = format!("_{}", ty.name);
             let functions = ARRAY_IN;
             push(ty, rows, Shape { oid: array, name, kind: 'b', category: 'A', functions });
@@ -54,8 +54,9 @@ fn push(ty: &UserType, rows: &mut Rows, shape: Shape) {
     let is_array = shape.category == 'A' && shape.kind == 'b';
     let own = ty.sql_type();
     let facts = TypeFacts::of(own.ty.array().filter(|_| is_array).map_or(own, Into::into));
-    let has_array = !is_array && ty.domain().is_none();
-    let base = domain.map_or(0, |domain| domain.base.ty.oid());
+    let has_array = !is_array && own.ty.element().is_none();
+    let base = domain.map_or(0, |domain| domain.over.map_or(domain.base.ty.oid(), |over| over.0));
+    let modified = domain.filter(|domain| domain.over.is_none());
     let default = domain.and_then(|domain| domain.default.as_ref());
     let collation = domain.map_or(0, |domain| collation_of(domain.base.ty, domain.collation));
     rows.push([
@@ -77,7 +78,7 @@ fn push(ty: &UserType, rows: &mut Rows, shape: Shape) {
         ("typstorage", letter(facts.storage)),
         ("typnotnull", Datum::Bool(domain.is_some_and(|domain| domain.not_null))),
         ("typbasetype", Datum::Oid(base)),
-        ("typtypmod", Datum::Int4(domain.map_or(-1, |domain| domain.base.typmod))),
+        ("typtypmod", Datum::Int4(modified.map_or(-1, |domain| domain.base.typmod))),
         ("typcollation", Datum::Oid(collation)),
         ("typdefault", default.map_or(Datum::Null, |default| text(&default.sql))),
     ]);

@@ -186,6 +186,8 @@ impl Ddl<'_> {
             None => Some(Datum::Null),
             Some(expr) => scalar::fold(expr, self.env.eval).transpose()?,
         };
+        // A value outside of the domain is an error only if there are rows, so they are rewritten.
+        let missing = missing.filter(|value| self.satisfies_domain(column.domain, value, column.ty));
         match (missing, default) {
             (Some(missing), _) => {
                 let is_null = matches!(missing, Datum::Null);
@@ -206,7 +208,8 @@ impl Ddl<'_> {
             (None, default) => {
                 self.move_storage(&mut table)?;
                 let mut columns = same_columns(&from).to_vec();
-                columns.extend(default);
+                let null = ScalarExpr::Literal { value: Datum::Null, ty: column.ty };
+                columns.push(default.unwrap_or(null));
                 self.work.push(Work::Convert {
                     from,
                     to: table.descriptor.clone(),

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use cortex_functions::{collation::Collation, quoting::in_quotes};
-use cortex_shard_api::{Oid, ScalarExpr, SqlType, TypeMod};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
 use sqlparser::ast::{Expr, Ident};
 
 use super::{
     Ddl, Violation, Work,
     constraint::check_key_defaults,
+    domain::is_of_domain,
     generated::generated_from,
     placement::{same_columns, shard_key},
     sequence::{identity_sequence, nextval, nextval_sequence},
@@ -48,10 +49,7 @@ impl Ddl<'_> {
             return Err(if default.is_none() { error.with_hint(hint) } else { error });
         }
         let ty = table.descriptor.columns[position].ty;
-        table.columns[position].default = match default {
-            Some(default) => self.bind_default(column, ty, default)?,
-            None => None,
-        };
+        self.set_column_default(&mut table.columns[position], column, ty, default)?;
         check_key_defaults(&table)?;
         self.catalog.put_table(table);
         Ok(())
@@ -139,7 +137,10 @@ impl Ddl<'_> {
         let from = table.descriptor.clone();
         let conversion = self.type_conversion(&table, position, ty, using)?;
         Arc::make_mut(&mut table.descriptor).columns[position].ty = ty;
-        self.convert_default(&mut table, position, ty)?;
+        match table.columns[position].own_default() {
+            Some(_) => self.convert_default(&mut table, position, ty)?,
+            None => self.inherit_default(&mut table.columns[position])?,
+        }
         self.convert_generation(&mut table, position)?;
         self.add_domain_checks(&mut table);
         let before = table.descriptor.checks.clone();
@@ -241,7 +242,13 @@ impl Ddl<'_> {
         position: usize,
         ty: TypeMod,
     ) -> Result<(), PlanError> {
+        // The default of a generated column only holds an OID.
+        let is_generated = table.descriptor.generation(position).is_some();
         let Some(default) = &mut table.columns[position].default else { return Ok(()) };
+        if is_generated {
+            default.expr = ScalarExpr::Literal { value: Datum::Null, ty };
+            return Ok(());
+        }
         default.expr = match nextval_sequence(&default.expr) {
             Some(sequence) => nextval(sequence, ty),
             None => {
@@ -285,7 +292,7 @@ impl Ddl<'_> {
     fn rebind_checks(&self, table: &mut Table) -> Result<(), PlanError> {
         let namespace = self.namespace();
         let mut checks = table.descriptor.checks.clone();
-        for check in &mut checks {
+        for check in checks.iter_mut().filter(|check| !is_of_domain(check)) {
             let expr = self.reread(table, &check.expr)?;
             check.expr = self.env.binder.check(&namespace, table, &expr)?;
         }

@@ -7,7 +7,7 @@ use cortex_shard_api::{
     descriptor::{IndexDescriptor, Placement},
 };
 
-use super::user_types::is_of_domain;
+use super::domain::is_of_domain;
 use super::{Ddl, DefaultShardBy, Work, placement::check_keys, remove::remove_index};
 use crate::{
     PlanError, PlanErrorKind,

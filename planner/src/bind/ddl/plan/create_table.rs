@@ -182,12 +182,13 @@ impl Ddl<'_> {
             let Some(target) = table.descriptor.column(&column.name) else { continue };
             let extra = &source.columns[position];
             let is_generated = source.descriptor.generation(position).is_some();
-            if let (true, None, Some(default)) = (like.defaults, extra.identity, &extra.default)
+            if let (true, None, Some(default)) = (like.defaults, extra.identity, extra.own_default())
                 && !is_generated
             {
                 let mut default = default.clone();
                 default.oid = self.catalog.ids.oid()?;
                 table.columns[target].default = Some(default);
+                table.columns[target].inherits_default = extra.inherits_default;
             }
             if let (true, Some(identity)) = (like.identity, extra.identity) {
                 let default = self.sequence_default(table, target, &Default::default())?;

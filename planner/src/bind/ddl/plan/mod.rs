@@ -77,8 +77,11 @@ mod sequence;
 /// Materialized views.
 mod materialized;
 
-/// Enum types and domains.
+/// Enum types, and the names of all user-defined types.
 mod user_types;
+
+/// CREATE and ALTER DOMAIN.
+mod domain;
 
 /// Columns that are computed from others.
 mod generated;
@@ -240,6 +243,8 @@ pub enum Violation {
     ForeignKey { table: String, constraint: String, columns: Vec<String>, parent: String },
     /// 22001
     TooLong { ty: String },
+    /// 23514 for a new constraint of a domain.
+    Domain { table: String, column: String },
 }
 
 /// A NOTICE of a command.

@@ -86,21 +86,35 @@ impl Ddl<'_> {
             }
             check_identity_type(column.ty, column.domain)?;
             extra = self.identity_extra(table, position, *identity, options)?;
-        } else if let Some(default) = &column.default {
-            extra.default = self.bind_default(&column.name, column.ty, default)?;
         }
         extra.domain = column.domain;
         let collation = self.column_collation(column.ty.ty, column.domain, column.collation);
         extra.collation = collation.map_err(|error| error.at(column.position))?;
-        if let Some(ty) = column.domain.and_then(|domain| self.catalog.types.get(&domain))
-            && extra.default.is_none()
-            && column.generated.is_none()
-        {
-            let default = ty.domain().and_then(|domain| domain.default.clone());
-            extra.default = default.map(|default| self.own_default(default)).transpose()?;
+        if extra.identity.is_none() && !column.serial && column.generated.is_none() {
+            self.set_column_default(&mut extra, &column.name, column.ty, column.default.as_ref())?;
         }
         table.columns.push(extra);
         Ok(position)
+    }
+
+    /// Gives a column this default, or else the default of its domain.
+    pub(super) fn set_column_default(
+        &self,
+        extra: &mut ColumnExtra,
+        column: &str,
+        ty: TypeMod,
+        default: Option<&SourceExpr>,
+    ) -> Result<(), PlanError> {
+        let Some(default) = default else { return self.inherit_default(extra) };
+        extra.default = self.bind_default(column, ty, default)?;
+        extra.inherits_default = extra.domain.map(|_| false);
+        if extra.default.is_none() && extra.domain.is_some() {
+            // DEFAULT NULL overrides the default of the domain.
+            let expr = ScalarExpr::Literal { value: Datum::Null, ty };
+            let (oid, sql) = (self.catalog.ids.oid()?, default.sql.clone());
+            extra.default = Some(ColumnDefault { oid, expr, sql });
+        }
+        Ok(())
     }
 
     /// Whether the catalog has a place for collations in every process. Without one COLLATE "C" is taken and forgotten, which
@@ -118,7 +132,7 @@ impl Ddl<'_> {
         given: Option<Collation>,
     ) -> Result<Option<Collation>, PlanError> {
         let Some(given) = given else {
-            let domain = domain.and_then(|domain| self.catalog.types.get(&domain));
+            let domain = domain.and_then(|domain| self.catalog.type_by_oid(domain));
             return Ok(domain.and_then(|ty| ty.domain()?.collation));
         };
         match Collated::of_type(ty) {

@@ -1,25 +1,20 @@
-//! Enum types and domains.
+//! Enum types, and the names of all user-defined types.
 
 use std::sync::Arc;
 
-use cortex_functions::{collation::Collation, scalar::replace_columns};
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType, StorageId, TypeMod, ValueErrorKind,
-    descriptor::{CheckDescriptor, ColumnDescriptor},
+    Datum, Oid, ScalarExpr, SqlType, TypeMod, ValueErrorKind,
     value::enumerated::{at_place, between, in_order, label, place},
 };
 
-use super::{Ddl, Violation, Work, table::empty_table};
+use super::{Ddl, Work};
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{
-        AlterDomain, AlterType, ColumnDefinition, CreateDomain, DomainChange, DomainConstraint,
-        Drop, NamedType, Neighbour, ObjectKind, QualifiedName, TypeChange,
+        AlterType, ColumnDefinition, Drop, NamedType, Neighbour, ObjectKind, QualifiedName,
+        TypeChange,
     },
-    catalog::{
-        ColumnExtra, Domain, DomainCheck, Schema, Table, TypeDefinition, UserType,
-        naming::{NAME_BYTES_MAX, choose},
-    },
+    catalog::{Schema, TypeDefinition, UserType, naming::NAME_BYTES_MAX},
 };
 
 /// Values of an enum type at most: each statement that reads one has them all at hand.
@@ -49,7 +44,7 @@ impl Ddl<'_> {
         self.put_new_type(name, TypeDefinition::Enum(in_order(labels)))
     }
 
-    fn put_new_type(
+    pub(super) fn put_new_type(
         &mut self,
         name: &QualifiedName,
         definition: TypeDefinition,
@@ -104,19 +99,7 @@ impl Ddl<'_> {
         named: &NamedType,
     ) -> Result<(TypeMod, Option<Oid>), PlanError> {
         let ty = self.user_type(&named.name)?;
-        let domain = ty.domain().map(|_| ty.oid);
-        match (named.is_array, domain) {
-            (false, domain) => Ok((ty.sql_type(), domain)),
-            (true, None) => {
-                let array = ty.sql_type().ty.array();
-                Ok((TypeMod::plain(array.unwrap_or(SqlType::Text)), None))
-            }
-            (true, Some(_)) => Err(PlanError::unsupported(
-                "arrays of domains are not supported",
-                "Use an array of the type that the domain is over.",
-            )
-            .at(named.name.position)),
-        }
+        ty.declared(named.is_array).map_err(|error| error.at(named.name.position))
     }
 
     pub(super) fn alter_type(&mut self, command: &AlterType) -> Result<(), PlanError> {
@@ -348,229 +331,11 @@ impl Ddl<'_> {
         self.drop_types(&Drop { kind, called, names, if_exists, cascade })
     }
 
-    pub(super) fn create_domain(&mut self, command: &CreateDomain) -> Result<(), PlanError> {
-        let base = match &command.named_type {
-            None => command.ty,
-            Some(named) => match self.named_type(named)? {
-                (ty, None) => ty,
-                (_, Some(_)) => {
-                    return Err(PlanError::unsupported(
-                        "domains over domains are not supported",
-                        "Repeat the conditions over the type that the other domain is over.",
-                    ));
-                }
-            },
-        };
-        self.check_known(base.ty)?;
-        let mut domain = Domain {
-            base,
-            not_null: command.not_null,
-            default: None,
-            checks: Vec::new(),
-            collation: self.column_collation(base.ty, None, command.collation)?,
-        };
-        if let Some(default) = &command.default {
-            domain.default = self.bind_default(&command.name.name, base, default)?;
-        }
-        for check in &command.checks {
-            self.add_domain_check(&command.name.name, &mut domain, check)?;
-        }
-        self.put_new_type(&command.name, TypeDefinition::Domain(domain))
-    }
-
-    fn add_domain_check(
-        &self,
-        domain_name: &str,
-        domain: &mut Domain,
-        check: &DomainConstraint,
-    ) -> Result<(), PlanError> {
-        let is_taken = |name: &str| domain.checks.iter().any(|check| check.name == name);
-        let name = match &check.name {
-            None => choose(domain_name, None, "check", is_taken),
-            Some(name) if is_taken(name) => {
-                return Err(PlanError::new(
-                    PlanErrorKind::DuplicateObject,
-                    format!("constraint \"{name}\" for domain \"{domain_name}\" already exists"),
-                ));
-            }
-            Some(name) => name.clone(),
-        };
-        let over = self.value_alone(domain.base, domain.collation)?;
-        let expr = self.env.binder.check(&self.namespace(), &over, &check.expr.expr)?;
-        let (oid, sql) = (self.catalog.ids.oid()?, check.expr.sql.clone());
-        domain.checks.push(DomainCheck { oid, name, expr, sql });
-        Ok(())
-    }
-
-    /// What conditions of a domain are over: VALUE.
-    fn value_alone(&self, ty: TypeMod, collation: Option<Collation>) -> Result<Table, PlanError> {
-        let schema = Schema {
-            oid: Oid::INVALID,
-            name: String::new(),
-            owner: Oid::INVALID,
-            home: cortex_shard_api::ShardId::HOME,
-            database: Oid::INVALID,
-        };
-        let mut table = empty_table(Oid::INVALID, &schema, "domain", StorageId(0), Oid::INVALID);
-        Arc::make_mut(&mut table.descriptor).columns.push(ColumnDescriptor {
-            name: "value".to_owned(),
-            ty,
-            not_null: false,
-            dropped: false,
-            added_in: 1,
-            missing: Datum::Null,
-        });
-        table.columns.push(ColumnExtra { collation, ..ColumnExtra::default() });
-        Ok(table)
-    }
-
-    pub(super) fn alter_domain(&mut self, command: &AlterDomain) -> Result<(), PlanError> {
-        let mut ty = UserType::clone(&*self.user_type(&command.name)?);
-        let (oid, name) = (ty.oid, ty.name.clone());
-        let TypeDefinition::Domain(domain) = &mut ty.definition else {
-            let message = format!("\"{name}\" is not a domain");
-            return Err(PlanError::new(PlanErrorKind::WrongObjectType, message));
-        };
-        let default_before = domain.default.as_ref().map(|default| default.sql.clone());
-        match &command.change {
-            DomainChange::AddCheck(check) => self.add_domain_check(&name, domain, check)?,
-            DomainChange::DropCheck { name: check, if_exists } => {
-                let before = domain.checks.len();
-                domain.checks.retain(|other| other.name != *check);
-                if domain.checks.len() == before {
-                    let message =
-                        format!("constraint \"{check}\" of domain \"{name}\" does not exist");
-                    if !if_exists {
-                        return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
-                    }
-                    self.notice("00000", format!("{message}, skipping"));
-                }
-            }
-            DomainChange::SetDefault(default) => {
-                domain.default = match default {
-                    Some(default) => self.bind_default(&name, domain.base, default)?,
-                    None => None,
-                };
-            }
-            DomainChange::SetNotNull(not_null) => domain.not_null = *not_null,
-        }
-        let default = domain.default.clone();
-        let columns = self.columns_with(&ty);
-        self.catalog.put_type(ty);
-        let mut tables: Vec<Oid> = columns.into_iter().map(|(table, _)| table).collect();
-        tables.dedup();
-        for table in tables {
-            let mut table = self.next_version(table)?;
-            self.work.push(Work::Lock(self.table_by_oid(table.descriptor.oid)?.descriptor.clone()));
-            // A column without a default of its own has a copy of the domain's.
-            for column in table.columns.iter_mut().filter(|column| column.domain == Some(oid)) {
-                if matches!(command.change, DomainChange::SetDefault(_))
-                    && column.default.as_ref().map(|it| &it.sql) == default_before.as_ref()
-                {
-                    column.default = default.clone().map(|it| self.own_default(it)).transpose()?;
-                }
-            }
-            self.add_domain_checks(&mut table);
-            self.verify_domain(&table, oid);
-            self.catalog.put_table(table);
-        }
-        Ok(())
-    }
-
-    /// What a table's columns must satisfy because of their domains, in the place of what there was.
-    pub(super) fn add_domain_checks(&self, table: &mut Table) {
-        let mut texts = std::mem::take(&mut table.check_sql).into_iter();
-        let descriptor = Arc::make_mut(&mut table.descriptor);
-        let own: Vec<(CheckDescriptor, String)> = std::mem::take(&mut descriptor.checks)
-            .into_iter()
-            .map(|check| (check, texts.next().unwrap_or_default()))
-            .filter(|(check, _)| !is_of_domain(check))
-            .collect();
-        (descriptor.checks, table.check_sql) = own.into_iter().unzip();
-        for (position, extra) in table.columns.iter().enumerate() {
-            let Some(ty) = extra.domain.and_then(|domain| self.catalog.types.get(&domain)) else {
-                continue;
-            };
-            let Some(domain) = ty.domain() else { continue };
-            let column = ScalarExpr::Column { position, ty: domain.base };
-            let conditions = domain_conditions(&ty.name, domain, &column);
-            for expr in conditions {
-                let name = ty.name.clone();
-                descriptor.checks.push(CheckDescriptor { oid: Oid::INVALID, name, expr });
-                table.check_sql.push(String::new());
-            }
-        }
-    }
-
-    /// Rows that are there must satisfy a domain as it is now.
-    fn verify_domain(&mut self, table: &Table, domain: Oid) {
-        let descriptor = &table.descriptor;
-        for (position, extra) in table.columns.iter().enumerate() {
-            if extra.domain != Some(domain) {
-                continue;
-            }
-            let Some(ty) = self.catalog.types.get(&domain).cloned() else { continue };
-            let Some(definition) = ty.domain() else { continue };
-            let column = cortex_functions::quoting::in_quotes(&descriptor.columns[position].name);
-            let from = super::table::qualified(descriptor);
-            if definition.not_null {
-                let violation = Violation::NotNull {
-                    table: descriptor.name.clone(),
-                    column: descriptor.columns[position].name.clone(),
-                };
-                self.verify(
-                    format!("SELECT 1 FROM {from} WHERE {column} IS NULL LIMIT 1"),
-                    violation,
-                );
-            }
-            for check in &definition.checks {
-                let violation = Violation::Check {
-                    table: descriptor.name.clone(),
-                    constraint: check.name.clone(),
-                };
-                let sql = format!(
-                    "SELECT 1 FROM (SELECT {column} AS value FROM {from}) v WHERE NOT ({}) LIMIT 1",
-                    check.sql
-                );
-                self.verify(sql, violation);
-            }
-        }
-    }
-
     fn schema_by_oid(&self, oid: Oid) -> Result<Arc<Schema>, PlanError> {
         self.catalog.schemas.get(&oid).cloned().ok_or_else(|| {
             PlanError::new(PlanErrorKind::Internal, format!("no schema with OID {oid}"))
         })
     }
-}
-
-/// Whether a check belongs to a column's domain: the domain lists it, not the table.
-pub fn is_of_domain(check: &CheckDescriptor) -> bool {
-    check.oid == Oid::INVALID
-}
-
-/// Calls that are true, or fail because a value is none of the domain.
-fn domain_conditions(name: &str, domain: &Domain, value: &ScalarExpr) -> Vec<ScalarExpr> {
-    let boolean = TypeMod::plain(SqlType::Bool);
-    let text = |text: &str| ScalarExpr::literal(Datum::Text(text.into()), SqlType::Text);
-    let mut conditions = Vec::new();
-    if domain.not_null {
-        let is_there = ScalarExpr::Not(Box::new(ScalarExpr::IsNull(Box::new(value.clone()))));
-        conditions.push(ScalarExpr::Call {
-            function: "domain_not_null(bool,text)".to_owned(),
-            args: vec![is_there, text(name)],
-            ty: boolean,
-        });
-    }
-    for check in &domain.checks {
-        let holds = replace_columns(&check.expr, &|_| value.clone());
-        conditions.push(ScalarExpr::Call {
-            function: "domain_check(bool,text,text)".to_owned(),
-            args: vec![holds, text(name), text(&check.name)],
-            ty: boolean,
-        });
-    }
-    conditions
 }
 
 fn enum_values(ty: &mut UserType) -> Result<&mut Vec<String>, PlanError> {
