@@ -171,9 +171,12 @@ impl Statement<'_> {
             for (child, position) in self.referencing(&effect.table)? {
                 let Some(foreign_key) = child.foreign_keys.get(position) else { continue };
                 let columns = &foreign_key.parent_columns;
-                if has_null(&values_of(old, columns))
-                    || (effect.new.is_some() && !self.is_changed(&effect, columns))
-                {
+                // A key that is equal but not identical (-0 and 0, 1.0 and 1.00) is propagated.
+                let old_key = values_of(old, columns);
+                let is_kept = effect.new.as_ref().is_some_and(|new| {
+                    values_of(new, columns).iter().zip(&old_key).all(|(a, b)| a.is_identical(b))
+                });
+                if is_kept || has_null(&old_key) {
                     continue;
                 }
                 let gone = NeedsNoChildren {
