@@ -353,8 +353,15 @@ impl Statement<'_> {
                 continue;
             }
             let to_type = TypeMod::plain(to_type.ty);
-            let cast = scalar::cast(value.clone(), from_type, to_type, false, &self.eval);
-            converted.push(cast.ok()?);
+            let cast = scalar::cast(value.clone(), from_type, to_type, false, &self.eval).ok()?;
+            // A value that the cast rounds, such as 1.5 as an integer, equals nothing.
+            let plain = TypeMod::plain(from_type.ty);
+            let back = scalar::cast(cast.clone(), to_type, plain, false, &self.eval).ok()?;
+            let encoded = |value| encode(from.0, &[*from_column], std::slice::from_ref(value));
+            if encoded(&back) != encoded(value) {
+                return None;
+            }
+            converted.push(cast);
         }
         Some(converted)
     }
@@ -581,15 +588,17 @@ impl Statement<'_> {
         }
         let values = match (action, new_parent) {
             (ReferentialAction::Cascade, Some(new_parent)) => {
-                let parent_columns = &foreign_key.parent_columns[..];
-                let values = values_of(new_parent, parent_columns);
-                let from = (&*gone.parent, parent_columns);
-                self.convert(&values, from, (child, &foreign_key.columns)).ok_or_else(|| {
-                    unsupported(
-                        "the new key does not fit the type of a referencing column",
-                        "Give both columns the same type.",
-                    )
-                })?
+                let mut values = values_of(new_parent, &foreign_key.parent_columns);
+                let pairs = foreign_key.parent_columns.iter().zip(&foreign_key.columns);
+                for (value, (from, to)) in values.iter_mut().zip(pairs) {
+                    if let Some((from, to)) = type_of(&gone.parent, *from).zip(type_of(child, *to))
+                        && from != to
+                        && !matches!(value, Datum::Null)
+                    {
+                        *value = scalar::cast(std::mem::take(value), from, to, false, &self.eval)?;
+                    }
+                }
+                values
             }
             (ReferentialAction::SetNull, _) => vec![Datum::Null; foreign_key.columns.len()],
             _ => {

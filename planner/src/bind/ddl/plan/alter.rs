@@ -53,10 +53,18 @@ impl Ddl<'_> {
             let table = self.table_by_oid(oid)?;
             self.work.push(Work::Lock(table.descriptor.clone()));
         }
+        // Both ends of a foreign key may change in one statement, so it is checked at the end.
+        let mut converted = Vec::new();
         for action in &command.actions {
+            let before = self.catalog.tables.get(&oid).cloned();
             self.alter_action(oid, kind, action)?;
+            if let (AlterAction::SetType { column, .. }, Some(before)) = (action, before)
+                && self.table_by_oid(oid)?.descriptor.storage != before.descriptor.storage
+            {
+                converted.extend(before.descriptor.column(column));
+            }
         }
-        Ok(())
+        if converted.is_empty() { Ok(()) } else { self.revalidate_foreign_keys(oid, &converted) }
     }
 
     fn alter_action(

@@ -204,7 +204,7 @@ impl Ddl<'_> {
         })
     }
 
-    /// Shard keys and foreign keys compare stored values with those of other tables.
+    /// The type of a shard key decides where rows are and which tables are co-located.
     fn refuse_type_of_key(
         &self,
         table: &Table,
@@ -219,18 +219,6 @@ impl Ddl<'_> {
             return Err(PlanError::unsupported(
                 "cannot alter the type of a shard key",
                 "Bring the table home first: ALTER TABLE ... SET (shard_by = 'none').",
-            ));
-        }
-        let children = self.catalog.tables.values();
-        let referenced = children.flat_map(|child| &child.descriptor.foreign_keys).any(|key| {
-            key.parent == table.descriptor.oid && key.parent_columns.contains(&position)
-        });
-        let refers =
-            table.descriptor.foreign_keys.iter().any(|key| key.columns.contains(&position));
-        if referenced || refers {
-            return Err(PlanError::unsupported(
-                "cannot alter the type of a column in a foreign key",
-                "Drop the foreign key, alter both columns, and add it again.",
             ));
         }
         Ok(())

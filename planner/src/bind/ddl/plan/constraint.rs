@@ -4,12 +4,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_functions::quoting::in_quotes;
 use cortex_shard_api::{
-    ScalarExpr, SqlType, TableDescriptor, ValueErrorKind,
+    ScalarExpr, TableDescriptor, ValueErrorKind,
     descriptor::{CheckDescriptor, ForeignKeyDescriptor, ReferentialAction},
 };
 
 use super::{
     Ddl, Violation, Work,
+    foreign_key_types::check_key_types,
     index::{included_columns, joined_names},
     table::{ascending, check_key_length, qualified},
     ttl::refers_to_expiring,
@@ -225,9 +226,6 @@ impl Ddl<'_> {
                 })
             }
         };
-        for (child, parent) in positions.iter().zip(&parent_positions) {
-            check_types(&name, &table.descriptor, *child, &parent_descriptor, *parent)?;
-        }
         for action in [on_delete, on_update] {
             if *action == ReferentialAction::SetNull || *action == ReferentialAction::SetDefault {
                 self.check_set_action(table, &positions)?;
@@ -243,6 +241,7 @@ impl Ddl<'_> {
             on_update: *on_update,
             set_default: Vec::new(),
         };
+        check_key_types(&key, &table.descriptor, &parent_descriptor)?;
         table.deferrable.extend(deferral.map(|deferral| (key.oid, deferral)));
         Arc::make_mut(&mut table.descriptor).foreign_keys.push(key);
         check_key_defaults(table)?;
@@ -432,44 +431,6 @@ fn referenced_columns(parent: &TableDescriptor, names: &[String]) -> Result<Vec<
             parent.name
         ),
     ))
-}
-
-/// Keys are compared in their stored form, so both columns must have one.
-fn check_types(
-    constraint: &str,
-    child: &TableDescriptor,
-    child_column: usize,
-    parent: &TableDescriptor,
-    parent_column: usize,
-) -> Result<(), PlanError> {
-    let (child, parent) = (&child.columns[child_column], &parent.columns[parent_column]);
-    let (a, b) = (child.ty.ty, parent.ty.ty);
-    let strings = |ty| matches!(ty, SqlType::Text | SqlType::Varchar);
-    if a == b || strings(a) && strings(b) {
-        return Ok(());
-    }
-    let detail = format!(
-        "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
-        child.name,
-        parent.name,
-        a.sql_name(),
-        b.sql_name()
-    );
-    let alike = [SqlType::is_number, SqlType::is_string, SqlType::is_network];
-    if alike.iter().any(|is_one| is_one(a) && is_one(b)) {
-        return Err(PlanError::unsupported(
-            format!(
-                "foreign key constraint \"{constraint}\" between different types is not supported"
-            ),
-            format!("Give column \"{}\" the type {}.", child.name, b.sql_name()),
-        )
-        .with_detail(detail));
-    }
-    Err(PlanError::new(
-        PlanErrorKind::DatatypeMismatch,
-        format!("foreign key constraint \"{constraint}\" cannot be implemented"),
-    )
-    .with_detail(detail))
 }
 
 /// Positions of the columns that an expression reads.

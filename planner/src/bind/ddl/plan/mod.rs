@@ -29,6 +29,9 @@ mod create_table;
 /// PRIMARY KEY, UNIQUE, CHECK, FOREIGN KEY.
 mod constraint;
 
+/// Column types of foreign keys.
+mod foreign_key_types;
+
 /// Where a table's rows live.
 mod placement;
 
