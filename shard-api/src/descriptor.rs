@@ -214,6 +214,12 @@ pub struct ForeignKeyDescriptor {
     /// What SET DEFAULT sets, in the order of `columns`; immutable, over no row. Empty without such an action.
     #[serde(default)]
     pub set_default: Vec<ScalarExpr>,
+    /// MATCH FULL: the referencing columns are all NULL, or none is.
+    #[serde(default, with = "Since::<11>")]
+    pub match_full: bool,
+    /// Positions of the columns that ON DELETE SET NULL or SET DEFAULT sets. Empty: all `columns`.
+    #[serde(default, with = "Since::<11>")]
+    pub delete_sets: Vec<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,6 +232,11 @@ pub enum ReferentialAction {
 }
 
 impl ForeignKeyDescriptor {
+    /// Returns the columns that the action for a deleted or an updated referenced row sets.
+    pub fn set_columns(&self, is_delete: bool) -> &[usize] {
+        if is_delete && !self.delete_sets.is_empty() { &self.delete_sets } else { &self.columns }
+    }
+
     /// Whether an action sets the columns to their defaults.
     pub fn sets_default(&self) -> bool {
         [self.on_delete, self.on_update].contains(&ReferentialAction::SetDefault)

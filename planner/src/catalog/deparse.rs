@@ -469,6 +469,9 @@ pub fn constraint_definition(
     let key = descriptor.foreign_keys.iter().find(|key| key.oid == oid)?;
     let columns = list(&mut key.columns.iter().copied());
     let mut out = foreign_key_definition(catalog, key, columns, name_of);
+    if !key.delete_sets.is_empty() {
+        out += &format!(" ({})", list(&mut key.delete_sets.iter().copied()));
+    }
     out += deferral_words(table, oid);
     Some(out + validity)
 }
@@ -501,6 +504,9 @@ fn foreign_key_definition(
         name_of(key.parent),
         parent_columns.join(", ")
     );
+    if key.match_full {
+        out += " MATCH FULL";
+    }
     for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
         if let Some(action) = action_words(action) {
             out += &format!(" ON {event} {action}");

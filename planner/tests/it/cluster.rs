@@ -325,6 +325,8 @@ impl TableBuilder {
             on_delete: ReferentialAction::NoAction,
             on_update: ReferentialAction::NoAction,
             set_default: vec![],
+match_full: false,
+delete_sets: Vec::new(),
         });
         self
     }

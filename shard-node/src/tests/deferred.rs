@@ -60,6 +60,8 @@ impl Family {
             on_delete: ReferentialAction::NoAction,
             on_update: ReferentialAction::NoAction,
             set_default: Vec::new(),
+            match_full: false,
+            delete_sets: Vec::new(),
         }];
         Family {
             shard: Shard::open(config).expect("the shard opens").0,

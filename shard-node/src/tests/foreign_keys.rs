@@ -220,6 +220,8 @@ fn tree() -> (Arc<Shard>, Arc<TableDescriptor>, tempfile::TempDir) {
         on_delete: ReferentialAction::NoAction,
         on_update: ReferentialAction::NoAction,
         set_default: Vec::new(),
+        match_full: false,
+        delete_sets: Vec::new(),
     }];
     (shard, Arc::new(tree), directory)
 }

@@ -21,7 +21,8 @@ use cortex_shard_api::{
 
 use super::{
     foreign_keys::{
-        NeedsNoChildren, NeedsParent, STEP_ROWS, Unindexed, encode, has_null, values_of,
+        NeedsNoChildren, NeedsParent, STEP_ROWS, Unindexed, encode, has_null, references_row,
+        values_of,
     },
     statement::{Effect, Statement, internal},
 };
@@ -201,7 +202,9 @@ impl Statement<'_> {
             }
             let row = self.decode(child, &stored)?;
             let values = values_of(&row, &foreign_key.columns);
-            if has_null(&values) || !seen.insert(encode(child, &foreign_key.columns, &values)) {
+            if !references_row(child, foreign_key, &row)?
+                || !seen.insert(encode(child, &foreign_key.columns, &values))
+            {
                 continue;
             }
             needing.push(NeedsParent { child: child.clone(), foreign_key: position, row });

@@ -157,7 +157,7 @@ impl Statement<'_> {
                         continue;
                     }
                     let needs_parent = is_renewed || self.is_changed(&effect, columns);
-                    if !needs_parent || has_null(&values_of(new, columns)) {
+                    if !needs_parent || !references_row(&effect.table, foreign_key, new)? {
                         continue;
                     }
                     orphans.push(NeedsParent {
@@ -611,7 +611,9 @@ impl Statement<'_> {
         for (old, old_row) in found {
             let mut new_row = old_row.clone();
             for (position, value) in foreign_key.columns.iter().zip(&values) {
-                if let Some(column) = new_row.get_mut(*position) {
+                if foreign_key.set_columns(new_parent.is_none()).contains(position)
+                    && let Some(column) = new_row.get_mut(*position)
+                {
                     *column = value.clone();
                 }
             }
@@ -676,6 +678,21 @@ fn unsupported(message: &str, hint: &str) -> ShardError {
     ShardError::Value(ValueError::new(ValueErrorKind::Unsupported, message).with_hint(hint))
 }
 
+/// Whether the row needs a referenced row. Fails if MATCH FULL rejects its NULLs.
+pub(super) fn references_row(
+    child: &TableDescriptor,
+    foreign_key: &ForeignKeyDescriptor,
+    row: &[Datum],
+) -> Result<bool, ShardError> {
+    let is_null = |position: &&usize| matches!(row.get(**position), None | Some(Datum::Null));
+    let nulls = foreign_key.columns.iter().filter(is_null).count();
+    if foreign_key.match_full && nulls != 0 && nulls != foreign_key.columns.len() {
+        let detail = "MATCH FULL does not allow mixing of null and nonnull key values.";
+        return Err(invalid_reference(child, foreign_key, detail.to_owned()));
+    }
+    Ok(nulls == 0)
+}
+
 fn missing_parent(
     child: &TableDescriptor,
     foreign_key: &ForeignKeyDescriptor,
@@ -683,6 +700,15 @@ fn missing_parent(
     row: &[Datum],
 ) -> ShardError {
     let key = describe_key(child, &foreign_key.columns, row);
+    let detail = format!("{key} is not present in table \"{}\".", parent.name);
+    invalid_reference(child, foreign_key, detail)
+}
+
+fn invalid_reference(
+    child: &TableDescriptor,
+    foreign_key: &ForeignKeyDescriptor,
+    detail: String,
+) -> ShardError {
     ShardError::ForeignKeyViolation {
         schema: child.schema.clone(),
         table: child.name.clone(),
@@ -691,6 +717,6 @@ fn missing_parent(
             "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
             child.name, foreign_key.name
         ),
-        detail: format!("{key} is not present in table \"{}\".", parent.name),
+        detail,
     }
 }

@@ -429,6 +429,9 @@ pub enum ConstraintKind {
         parent_columns: Vec<String>,
         on_delete: ReferentialAction,
         on_update: ReferentialAction,
+        match_full: bool,
+        /// The column list of ON DELETE SET NULL or SET DEFAULT. Empty: all `columns`.
+        delete_sets: Vec<String>,
         /// `None`: NOT DEFERRABLE.
         deferral: Option<Deferral>,
     },

@@ -485,21 +485,32 @@ impl Cursor<'_, '_> {
         let parent_columns =
             if self.at_token(&Token::LParen) { self.names_in_parentheses()? } else { Vec::new() };
         let position = self.position();
-        // With one column both are the same.
-        if self.eat("match") && !(self.eat("simple") || columns.len() == 1 && self.eat("full")) {
+        if self.eat("match partial") {
             return Err(ParseError::unsupported(
-                "MATCH FULL over several columns and MATCH PARTIAL are not supported",
-                "Use MATCH SIMPLE, the default, with NOT NULL columns.",
+                "MATCH PARTIAL not yet implemented",
+                "Use MATCH FULL or MATCH SIMPLE.",
             )
             .at(position));
         }
+        let match_full = !self.eat("match simple") && self.eat("match full");
+        let mut delete_sets = Vec::new();
         let mut on_delete = ReferentialAction::NoAction;
         let mut on_update = ReferentialAction::NoAction;
         loop {
             if self.eat("on delete") {
                 on_delete = self.referential_action()?;
+                if self.at_column_list(on_delete) {
+                    delete_sets = self.names_in_parentheses()?;
+                }
             } else if self.eat("on update") {
                 on_update = self.referential_action()?;
+                if self.at_column_list(on_update) {
+                    return Err(ParseError::unsupported(
+                        "a column list is only supported for ON DELETE actions",
+                        "Leave the list out.",
+                    )
+                    .at(self.position()));
+                }
             } else {
                 break;
             }
@@ -511,6 +522,8 @@ impl Cursor<'_, '_> {
             parent_columns,
             on_delete,
             on_update,
+            match_full,
+            delete_sets,
             deferral,
         })
     }
@@ -529,14 +542,12 @@ impl Cursor<'_, '_> {
         } else {
             return Err(self.unexpected());
         };
-        if self.at_token(&Token::LParen) {
-            return Err(ParseError::unsupported(
-                "a column list for SET NULL and SET DEFAULT is not supported",
-                "Leave the list out.",
-            )
-            .at(self.position()));
-        }
         Ok(action)
+    }
+
+    fn at_column_list(&self, action: ReferentialAction) -> bool {
+        matches!(action, ReferentialAction::SetNull | ReferentialAction::SetDefault)
+            && self.at_token(&Token::LParen)
     }
 
     /// Rows are stored under their primary key, so that two of them are never alike.

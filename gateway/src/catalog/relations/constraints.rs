@@ -149,6 +149,7 @@ fn pg_constraint(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError>
 fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mut Rows) {
     let numbers = |columns: &[usize]| int2_array(columns.iter().map(|column| *column as i16 + 1));
     let key = constraint.foreign_key;
+    let delete_sets = key.map(|key| &key.delete_sets).filter(|columns| !columns.is_empty());
     let letter_of = |action: Option<ReferentialAction>| letter(action.map_or(' ', action_letter));
     let names = deparse::column_names(table);
     let check = constraint.check.and_then(|position| table.descriptor.checks.get(position));
@@ -168,7 +169,8 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
         ("confrelid", oid(key.map_or(Oid::INVALID, |key| key.parent))),
         ("confupdtype", letter_of(key.map(|key| key.on_update))),
         ("confdeltype", letter_of(key.map(|key| key.on_delete))),
-        ("confmatchtype", letter(if key.is_some() { 's' } else { ' ' })),
+        ("confmatchtype", letter(key.map_or(' ', |key| if key.match_full { 'f' } else { 's' }))),
+        ("confdelsetcols", delete_sets.map_or(Datum::Null, |columns| numbers(columns))),
         ("conislocal", Datum::Bool(true)),
         ("connoinherit", Datum::Bool(constraint.kind != 'c')),
         ("conkey", numbers(&constraint.columns)),

@@ -415,7 +415,7 @@ fn referential_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), V
             ("unique_constraint_catalog", rows.database()),
             ("unique_constraint_schema", schema_name(source.catalog, parent.schema)),
             ("unique_constraint_name", maybe_text(unique)),
-            ("match_option", text("NONE")),
+            ("match_option", text(if key.match_full { "FULL" } else { "NONE" })),
             ("update_rule", rule(key.on_update)),
             ("delete_rule", rule(key.on_delete)),
         ]);

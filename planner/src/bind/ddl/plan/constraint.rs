@@ -21,6 +21,7 @@ use crate::{
     catalog::{
         Deferral, Table, deparse,
         naming::{self, joined_columns},
+        require_upgrade,
     },
 };
 
@@ -174,21 +175,36 @@ impl Ddl<'_> {
             on_delete,
             on_update,
             deferral,
+            match_full,
+            delete_sets,
         } = &definition.kind
         else {
             return Err(PlanError::new(PlanErrorKind::Internal, "not a foreign key"));
         };
-        let mut positions = Vec::with_capacity(columns.len());
-        for name in columns {
-            positions.push(table.descriptor.column(name).ok_or_else(|| {
-                PlanError::new(
-                    PlanErrorKind::UndefinedColumn,
-                    format!(
-                        "column \"{name}\" referenced in foreign key constraint does not exist"
-                    ),
-                )
-                .at(definition.position)
-            })?);
+        let position_of = |name: &String| {
+            table.descriptor.column(name).ok_or_else(|| {
+                let message =
+                    format!("column \"{name}\" referenced in foreign key constraint does not exist");
+                PlanError::new(PlanErrorKind::UndefinedColumn, message).at(definition.position)
+            })
+        };
+        let positions = columns.iter().map(position_of).collect::<Result<Vec<_>, _>>()?;
+        let mut set_positions = Vec::new();
+        for name in delete_sets {
+            let position = position_of(name)?;
+            if !positions.contains(&position) {
+                let message = format!(
+                    "column \"{name}\" referenced in ON DELETE SET action must be part of foreign key"
+                );
+                return Err(PlanError::new(PlanErrorKind::InvalidColumnReference, message));
+            }
+            require_upgrade("a column list for ON DELETE")?;
+            if !set_positions.contains(&position) {
+                set_positions.push(position);
+            }
+        }
+        if *match_full && positions.len() > 1 {
+            require_upgrade("MATCH FULL")?;
         }
         check_key_length(positions.len())?;
         let parent_table = self.foreign_key_parent(table, parent)?;
@@ -226,11 +242,6 @@ impl Ddl<'_> {
                 })
             }
         };
-        for action in [on_delete, on_update] {
-            if *action == ReferentialAction::SetNull || *action == ReferentialAction::SetDefault {
-                self.check_set_action(table, &positions)?;
-            }
-        }
         let key = ForeignKeyDescriptor {
             oid: self.catalog.ids.oid()?,
             name,
@@ -240,24 +251,15 @@ impl Ddl<'_> {
             on_delete: *on_delete,
             on_update: *on_update,
             set_default: Vec::new(),
+            match_full: *match_full,
+            delete_sets: set_positions,
         };
+        check_actions(&table.descriptor, &key)?;
         check_key_types(&key, &table.descriptor, &parent_descriptor)?;
         table.deferrable.extend(deferral.map(|deferral| (key.oid, deferral)));
         Arc::make_mut(&mut table.descriptor).foreign_keys.push(key);
         check_key_defaults(table)?;
         Ok(table.descriptor.foreign_keys.len() - 1)
-    }
-
-    /// ON ... SET NULL would change the shard key of a row.
-    fn check_set_action(&self, table: &Table, columns: &[usize]) -> Result<(), PlanError> {
-        let key = super::placement::shard_key(&table.descriptor);
-        if columns.iter().any(|column| key.contains(column)) {
-            return Err(PlanError::unsupported(
-                "SET NULL and SET DEFAULT cannot change a shard key",
-                "Use ON DELETE CASCADE or NO ACTION.",
-            ));
-        }
-        Ok(())
     }
 
     /// The parent; `None` is the table itself, which may not be in the catalog yet.
@@ -344,10 +346,11 @@ impl Ddl<'_> {
             })
             .collect();
         let sql = format!(
-            "SELECT {} FROM {} c WHERE {} AND NOT EXISTS (SELECT 1 FROM {} p WHERE {}) LIMIT 1",
+            "SELECT {} FROM {} c WHERE ({}) AND NOT EXISTS (SELECT 1 FROM {} p WHERE {}) LIMIT 1",
             selected.join(", "),
             qualified(&table.descriptor),
-            present.join(" AND "),
+            // With MATCH FULL a key that is partly NULL needs a referenced row, and equals none.
+            present.join(if key.match_full { " OR " } else { " AND " }),
             qualified(&parent),
             equal.join(" AND "),
         );
@@ -365,6 +368,29 @@ impl Ddl<'_> {
         let catalog = Arc::new(self.catalog.clone());
         self.work.push(Work::Verify { catalog, sql, violation });
     }
+}
+
+/// Fails if a referential action would set a generated column or a shard key.
+fn check_actions(table: &TableDescriptor, key: &ForeignKeyDescriptor) -> Result<(), PlanError> {
+    for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
+        let is_delete = event == "DELETE";
+        let resets = matches!(action, ReferentialAction::SetNull | ReferentialAction::SetDefault);
+        let assigns = resets || action == ReferentialAction::Cascade && !is_delete;
+        if assigns && key.columns.iter().any(|column| table.generation(*column).is_some()) {
+            let message = format!(
+                "invalid ON {event} action for foreign key constraint containing generated column"
+            );
+            return Err(PlanError::new(PlanErrorKind::Syntax, message));
+        }
+        let shard_key = super::placement::shard_key(table);
+        if resets && key.set_columns(is_delete).iter().any(|column| shard_key.contains(column)) {
+            return Err(PlanError::unsupported(
+                "SET NULL and SET DEFAULT cannot change a shard key",
+                "Name the other columns in ON DELETE SET NULL (...), or use CASCADE or NO ACTION.",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// ON ... SET DEFAULT happens in the shard, where there are no sequences and no sessions.
