@@ -142,6 +142,9 @@ pub struct IndexDescriptor {
     pub state: IndexState,
     #[serde(default)]
     pub method: IndexMethod,
+    /// NULLS NOT DISTINCT: for uniqueness, NULL equals NULL.
+    #[serde(default, with = "Since::<11>")]
+    pub nulls_not_distinct: bool,
 }
 
 /// How an index finds rows.

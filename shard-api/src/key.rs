@@ -138,7 +138,7 @@ pub fn index_entry(
             encode_datum(&mut key, value, ty, order);
         }
     }
-    if index.unique && !has_null {
+    if index.unique && (!has_null || index.nulls_not_distinct) {
         return (key.into(), tail);
     }
     key.extend_from_slice(&tail);
@@ -165,14 +165,14 @@ pub fn row_key_of_entry(
 }
 
 /// What an index entry's key begins with: all up to the row key's tail. `None` where a column is
-/// NULL, which equals nothing.
+/// NULL, which equals nothing unless the index has NULLS NOT DISTINCT.
 pub fn columns_of_entry(
     table: &TableDescriptor,
     index: &IndexDescriptor,
     key: &Bytes,
 ) -> Result<Option<Bytes>, ValueError> {
     let (end, has_null) = end_of_columns(table, index, key)?;
-    Ok((!has_null).then(|| key.slice(..end)))
+    Ok((!has_null || index.nulls_not_distinct).then(|| key.slice(..end)))
 }
 
 /// Where the columns of an index end in an entry's key, and whether one of them is NULL.

@@ -364,6 +364,7 @@ mod tests {
             predicate: None,
             state: IndexState::Public,
             method: IndexMethod::Ordered,
+            nulls_not_distinct: false,
         };
         let descriptor = TableDescriptor {
             oid: Oid(20_000),

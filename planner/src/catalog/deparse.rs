@@ -459,7 +459,8 @@ pub fn constraint_definition(
         let index = descriptor.indexes.get(*index)?;
         let columns = list(&mut index.columns.iter().filter_map(|column| column.column));
         let deferral = deferral_words(table, index.oid);
-        return Some(format!("UNIQUE ({columns}){}{deferral}", included(index.oid)));
+        let nulls = if index.nulls_not_distinct { " NULLS NOT DISTINCT" } else { "" };
+        return Some(format!("UNIQUE{nulls} ({columns}){}{deferral}", included(index.oid)));
     }
     let validity = if table.not_valid.contains(&oid) { " NOT VALID" } else { "" };
     if let Some(check) = descriptor.checks.iter().find(|check| check.oid == oid) {

@@ -325,8 +325,8 @@ impl TableBuilder {
             on_delete: ReferentialAction::NoAction,
             on_update: ReferentialAction::NoAction,
             set_default: vec![],
-match_full: false,
-delete_sets: Vec::new(),
+            match_full: false,
+            delete_sets: Vec::new(),
         });
         self
     }
@@ -379,6 +379,7 @@ delete_sets: Vec::new(),
             predicate: None,
             state: IndexState::Public,
             method: IndexMethod::Ordered,
+            nulls_not_distinct: false,
         });
         self
     }

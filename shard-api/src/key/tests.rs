@@ -349,6 +349,7 @@ fn index_entries_lead_back_to_the_row() {
                 predicate: None,
                 state: IndexState::Public,
                 method: IndexMethod::Ordered,
+                nulls_not_distinct: false,
             });
             for name in [Datum::Text("abc".into()), Datum::Null] {
                 let mut row = row(5, "", 1);

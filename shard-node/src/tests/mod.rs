@@ -112,6 +112,7 @@ pub(crate) fn index(storage: u32, column: usize, unique: bool) -> IndexDescripto
         predicate: None,
         state: IndexState::Public,
         method: IndexMethod::Ordered,
+        nulls_not_distinct: false,
     }
 }
 

@@ -79,6 +79,7 @@ fn table_with_vectors() -> Arc<TableDescriptor> {
         predicate: None,
         state: IndexState::Public,
         method: IndexMethod::Vector(Arc::new(spec)),
+        nulls_not_distinct: false,
     });
     Arc::new(table)
 }

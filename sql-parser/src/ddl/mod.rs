@@ -396,12 +396,13 @@ pub struct KeyColumns {
     pub columns: Vec<String>,
     /// No part of the key.
     pub included: Vec<String>,
+    pub nulls_not_distinct: bool,
 }
 
 impl KeyColumns {
     /// The key of a column that is one by itself.
     pub fn one(column: &str) -> KeyColumns {
-        KeyColumns { columns: vec![column.to_owned()], included: Vec::new() }
+        KeyColumns { columns: vec![column.to_owned()], included: Vec::new(), nulls_not_distinct: false }
     }
 }
 
@@ -475,6 +476,7 @@ pub struct OrderedIndexDefinition {
     pub columns: Vec<IndexColumnDefinition>,
     /// `INCLUDE (b, c)`
     pub included: Vec<String>,
+    pub nulls_not_distinct: bool,
     pub predicate: Option<SourceExpr>,
 }
 

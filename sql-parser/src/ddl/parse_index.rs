@@ -58,10 +58,11 @@ impl Cursor<'_, '_> {
             included = self.list(Self::included_column)?;
             self.expect_token(&Token::RParen)?;
         }
+        let nulls_not_distinct = self.nulls_not_distinct();
         self.index_tail()?;
         let predicate = if self.eat("where") { Some(self.expr()?) } else { None };
         let instead_of = Some(method).filter(|method| method != "btree");
-        Ok(OrderedIndexDefinition { instead_of, columns, included, predicate })
+        Ok(OrderedIndexDefinition { instead_of, columns, included, nulls_not_distinct, predicate })
     }
 
     /// A column's name. What orders keys has no meaning here.
@@ -113,14 +114,6 @@ impl Cursor<'_, '_> {
 
     fn index_tail(&mut self) -> Parsed<()> {
         let position = self.position();
-        if self.eat("nulls not distinct") {
-            return Err(ParseError::unsupported(
-                "NULLS NOT DISTINCT is not supported",
-                "Declare the columns NOT NULL.",
-            )
-            .at(position));
-        }
-        self.eat("nulls distinct");
         if self.eat("with") {
             // They tell how pages are filled; we have no pages.
             let known = ["fillfactor", "deduplicate_items", "pages_per_range", "autosummarize"];

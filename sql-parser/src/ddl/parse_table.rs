@@ -308,9 +308,9 @@ impl Cursor<'_, '_> {
                     position,
                 });
             } else if self.eat("unique") {
-                self.nulls_distinct()?;
-                let deferral = self.constraint_tail()?;
-                let kind = ConstraintKind::Unique { key: KeyColumns::one(&column.name), deferral };
+                let nulls_not_distinct = self.nulls_not_distinct();
+                let key = KeyColumns { nulls_not_distinct, ..KeyColumns::one(&column.name) };
+                let kind = ConstraintKind::Unique { key, deferral: self.constraint_tail()? };
                 column.constraints.push(ConstraintDefinition {
                     name: constraint_name,
                     kind,
@@ -405,8 +405,8 @@ impl Cursor<'_, '_> {
                 let deferral = self.constraint_tail()?;
                 ConstraintKind::UsingIndex { index, primary: false, deferral }
             } else {
-                self.nulls_distinct()?;
-                let key = self.key_columns()?;
+                let nulls_not_distinct = self.nulls_not_distinct();
+                let key = KeyColumns { nulls_not_distinct, ..self.key_columns()? };
                 ConstraintKind::Unique { key, deferral: self.constraint_tail()? }
             }
         } else if self.eat("check") {
@@ -445,19 +445,12 @@ impl Cursor<'_, '_> {
     fn key_columns(&mut self) -> Parsed<KeyColumns> {
         let columns = self.names_in_parentheses()?;
         let included = if self.eat("include") { self.names_in_parentheses()? } else { Vec::new() };
-        Ok(KeyColumns { columns, included })
+        Ok(KeyColumns { columns, included, nulls_not_distinct: false })
     }
 
-    fn nulls_distinct(&mut self) -> Parsed<()> {
-        if self.at("nulls") && self.at_nth(1, "not") {
-            return Err(ParseError::unsupported(
-                "NULLS NOT DISTINCT is not supported",
-                "Declare the columns NOT NULL.",
-            )
-            .at(self.position()));
-        }
-        self.eat("nulls distinct");
-        Ok(())
+    /// `[NULLS [NOT] DISTINCT]`
+    pub fn nulls_not_distinct(&mut self) -> bool {
+        !self.eat("nulls distinct") && self.eat("nulls not distinct")
     }
 
     /// Behind CHECK.

@@ -322,6 +322,7 @@ fn vector_keys(catalog: &Catalog, table: &Table, spec: &VectorIndexSpec) -> Keys
 impl IndexRow {
     fn push(self, table: &Table, mut keys: Keys, rows: &mut Rows) {
         let n_keys = keys.columns.len() as i16;
+        let index = table.descriptor.indexes.iter().find(|index| index.oid == self.oid);
         let included = table.included_in(self.oid).iter();
         keys.columns.extend(included.map(|position| *position as i16 + 1));
         rows.push([
@@ -330,6 +331,7 @@ impl IndexRow {
             ("indnatts", Datum::Int2(keys.columns.len() as i16)),
             ("indnkeyatts", Datum::Int2(n_keys)),
             ("indisunique", Datum::Bool(self.is_unique)),
+            ("indnullsnotdistinct", Datum::Bool(index.is_some_and(|it| it.nulls_not_distinct))),
             ("indisprimary", Datum::Bool(self.is_primary)),
             ("indimmediate", Datum::Bool(self.is_immediate)),
             ("indisvalid", Datum::Bool(true)),

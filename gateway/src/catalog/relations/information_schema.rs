@@ -283,6 +283,8 @@ fn not_null_name(table: &Table, position: usize) -> String {
 
 fn table_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let mut push = |table: &Table, name: &str, kind: &str, deferral: Option<Deferral>| {
+        let mut indexes = table.descriptor.indexes.iter();
+        let nulls_distinct = !indexes.any(|index| index.name == name && index.nulls_not_distinct);
         rows.push([
             ("constraint_catalog", rows.database()),
             ("constraint_schema", schema_name(source.catalog, table.schema)),
@@ -294,7 +296,7 @@ fn table_constraints(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueEr
             ("is_deferrable", yes_no(deferral.is_some())),
             ("initially_deferred", yes_no(deferral == Some(Deferral::InitiallyDeferred))),
             ("enforced", yes_no(true)),
-            ("nulls_distinct", if kind == "UNIQUE" { yes_no(true) } else { Datum::Null }),
+            ("nulls_distinct", if kind == "UNIQUE" { yes_no(nulls_distinct) } else { Datum::Null }),
         ]);
     };
     each_constraint(source.catalog, |table, constraint| {

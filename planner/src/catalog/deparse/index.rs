@@ -83,6 +83,9 @@ pub fn index_definition(
         keys.join(", ")
     );
     definition += &include_clause(table, included);
+    if index.is_some_and(|index| index.nulls_not_distinct) {
+        definition += " NULLS NOT DISTINCT";
+    }
     if let Some(predicate) = index.and_then(|index| index.predicate.as_ref()) {
         let columns = column_names(table);
         let deparser = Deparser { catalog, columns: &columns, pretty: part.pretty };

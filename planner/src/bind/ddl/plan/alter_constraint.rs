@@ -179,6 +179,7 @@ impl Ddl<'_> {
         let key = KeyColumns {
             columns: plain.iter().map(name_of).collect(),
             included: table.included_in(found.oid).iter().map(name_of).collect(),
+            nulls_not_distinct: found.nulls_not_distinct,
         };
         let name = name.unwrap_or(index);
         if primary || deferral.is_some() {

@@ -11,7 +11,7 @@ use cortex_shard_api::{
 use super::{
     Ddl, Violation, Work,
     foreign_key_types::check_key_types,
-    index::{included_columns, joined_names},
+    index::{included_columns, joined_names, set_null_treatment},
     table::{ascending, check_key_length, qualified},
     ttl::refers_to_expiring,
 };
@@ -68,7 +68,8 @@ impl Ddl<'_> {
         let joined = joined_names(key.columns.clone(), &key.included);
         let name = self.index_constraint_name(table, name, Some(&joined), "key")?;
         let columns = positions.into_iter().map(ascending).collect();
-        let index = self.new_index(name.clone(), deferral.is_none(), true, columns)?;
+        let mut index = self.new_index(name.clone(), deferral.is_none(), true, columns)?;
+        set_null_treatment(&mut index, key.nulls_not_distinct)?;
         table.deferrable.extend(deferral.map(|deferral| (index.oid, deferral)));
         self.include(table, index.oid, &index.name, included);
         let position = table.descriptor.indexes.len();

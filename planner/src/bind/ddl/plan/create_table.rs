@@ -229,12 +229,13 @@ fn liked_keys(source: &Table) -> Vec<ConstraintDefinition> {
     let included = |index: Oid| names(&mut source.included_in(index).iter().copied());
     if let Some((_, index)) = source.primary_key_oids {
         let columns = names(&mut source.descriptor.primary_key.iter().copied());
-        let key = KeyColumns { columns, included: included(index) };
+        let key = KeyColumns { columns, included: included(index), nulls_not_distinct: false };
         constraints.push(definition(ConstraintKind::PrimaryKey(key)));
     }
     for index in source.descriptor.indexes.iter().filter(|index| index.constraint) {
         let columns = names(&mut index.columns.iter().filter_map(|column| column.column));
-        let key = KeyColumns { columns, included: included(index.oid) };
+        let nulls_not_distinct = index.nulls_not_distinct;
+        let key = KeyColumns { columns, included: included(index.oid), nulls_not_distinct };
         let deferral = source.deferrable.get(&index.oid).copied();
         constraints.push(definition(ConstraintKind::Unique { key, deferral }));
     }

@@ -26,6 +26,7 @@ use crate::{
         IndexCollation, Table,
         deparse::{self, IndexPart},
         naming::joined_columns,
+        require_upgrade,
     },
     lower::output::column_name,
 };
@@ -106,6 +107,7 @@ impl Ddl<'_> {
             );
         }
         let mut index = self.new_index(name, command.unique, false, columns)?;
+        set_null_treatment(&mut index, definition.nulls_not_distinct)?;
         (index.expressions, index.predicate) = (expressions, predicate);
         if !classes.is_empty() {
             table.index_options.insert(index.oid, classes);
@@ -240,6 +242,18 @@ impl Ddl<'_> {
             }
         }
     }
+}
+
+/// Applies NULLS [NOT] DISTINCT to a new index.
+pub(super) fn set_null_treatment(
+    index: &mut IndexDescriptor,
+    nulls_not_distinct: bool,
+) -> Result<(), PlanError> {
+    if nulls_not_distinct {
+        require_upgrade("NULLS NOT DISTINCT")?;
+    }
+    index.nulls_not_distinct = nulls_not_distinct;
+    Ok(())
 }
 
 /// The name of an expression's column in an index, as Postgres chooses it.

@@ -310,6 +310,7 @@ impl Ddl<'_> {
             predicate: None,
             state: IndexState::Public,
             method: IndexMethod::Ordered,
+nulls_not_distinct: false,
         })
     }
 
