@@ -5,11 +5,8 @@ use cortex_shard_api::Oid;
 use super::{Ddl, Work, placement::check_options, table::empty_table, vector_index::check_metric};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::ddl::{
-        ColumnDefinition, ConstraintDefinition, ConstraintKind, CreateTable, KeyColumns,
-        LikeClause, SourceExpr,
-    },
-    catalog::{CommentKey, Table, edit::class},
+    bind::ddl::{ColumnDefinition, ConstraintDefinition, ConstraintKind, CreateTable, LikeClause},
+    catalog::Table,
 };
 
 impl Ddl<'_> {
@@ -38,19 +35,20 @@ impl Ddl<'_> {
             }
             self.append_column(&mut table, column)?;
         }
+        for like in &command.likes {
+            self.copy_column_properties(like, &mut table)?;
+        }
         self.add_generated(&mut table, &columns)?;
         self.add_domain_checks(&mut table);
         check_metric(&table)?;
-        let inherited = self.liked_constraints(command, &mut table)?;
         let constraints: Vec<(&ConstraintDefinition, Option<&str>)> = columns
             .iter()
             .flat_map(|column| {
                 column.constraints.iter().map(|constraint| (constraint, Some(column.name.as_str())))
             })
             .chain(command.constraints.iter().map(|constraint| (constraint, None)))
-            .chain(inherited.iter().map(|constraint| (constraint, None)))
             .collect();
-        self.create_constraints(&mut table, &constraints)?;
+        self.create_constraints(&mut table, &constraints, &command.likes)?;
         self.settle_ttl(&mut table)?;
         self.place(&mut table)?;
         let parents: Vec<_> = table.descriptor.foreign_keys.iter().map(|key| key.parent).collect();
@@ -85,6 +83,7 @@ impl Ddl<'_> {
         &mut self,
         table: &mut Table,
         constraints: &[(&ConstraintDefinition, Option<&str>)],
+        likes: &[LikeClause],
     ) -> Result<(), PlanError> {
         for (constraint, _) in constraints {
             if let ConstraintKind::PrimaryKey(key) = &constraint.kind {
@@ -112,6 +111,9 @@ impl Ddl<'_> {
                 self.add_check(table, constraint.name.as_deref(), check, *column)?;
             }
         }
+        for like in likes {
+            self.copy_constraints(like, table)?;
+        }
         for (constraint, _) in constraints {
             if matches!(constraint.kind, ConstraintKind::ForeignKey { .. }) {
                 self.add_foreign_key(table, constraint)?;
@@ -121,125 +123,16 @@ impl Ddl<'_> {
     }
 
     /// Returns the defined columns and the columns of LIKE, in the order of the statement.
-    fn create_columns(
-        &mut self,
-        command: &CreateTable,
-    ) -> Result<Vec<ColumnDefinition>, PlanError> {
+    fn create_columns(&self, command: &CreateTable) -> Result<Vec<ColumnDefinition>, PlanError> {
         let (mut columns, mut taken) = (Vec::new(), 0);
         for like in &command.likes {
             columns.extend_from_slice(&command.columns[taken..like.columns_before]);
             taken = like.columns_before;
-            let source = self.table(&like.source)?;
-            for (position, column) in source.descriptor.live_columns() {
-                columns.push(ColumnDefinition {
-                    domain: source.columns[position].domain,
-                    collation: source.columns[position].collation,
-                    not_null: column.not_null.then_some(true),
-                    ..ColumnDefinition::plain(column.name.clone(), column.ty)
-                });
-            }
+            columns.extend(self.liked_columns(like)?);
         }
         columns.extend_from_slice(&command.columns[taken..]);
         self.settle_types(columns)
     }
-
-    /// What LIKE ... INCLUDING copies besides names, types and NOT NULL. Constraints are returned to be made with the others.
-    fn liked_constraints(
-        &mut self,
-        command: &CreateTable,
-        table: &mut Table,
-    ) -> Result<Vec<ConstraintDefinition>, PlanError> {
-        let mut constraints = Vec::new();
-        for like in &command.likes {
-            let source = self.table(&like.source)?;
-            self.liked_columns(like, &source, table)?;
-            if like.indexes {
-                constraints.extend(liked_keys(&source));
-                if source.descriptor.public_indexes().any(|index| !index.constraint) {
-                    return Err(PlanError::unsupported(
-                        "LIKE INCLUDING INDEXES does not copy indexes without a constraint",
-                        "Leave INCLUDING INDEXES out and create the indexes.",
-                    ));
-                }
-            }
-            if like.constraints && source.own_checks().next().is_some() {
-                return Err(PlanError::unsupported(
-                    "LIKE INCLUDING CONSTRAINTS does not copy CHECK constraints",
-                    "Leave INCLUDING CONSTRAINTS out and add the constraints.",
-                ));
-            }
-        }
-        Ok(constraints)
-    }
-
-    fn liked_columns(
-        &mut self,
-        like: &LikeClause,
-        source: &Table,
-        table: &mut Table,
-    ) -> Result<(), PlanError> {
-        for (position, column) in source.descriptor.live_columns() {
-            let Some(target) = table.descriptor.column(&column.name) else { continue };
-            let extra = &source.columns[position];
-            let is_generated = source.descriptor.generation(position).is_some();
-            if let (true, None, Some(default)) = (like.defaults, extra.identity, extra.own_default())
-                && !is_generated
-            {
-                let mut default = default.clone();
-                default.oid = self.catalog.ids.oid()?;
-                table.columns[target].default = Some(default);
-                table.columns[target].inherits_default = extra.inherits_default;
-            }
-            if let (true, Some(identity)) = (like.identity, extra.identity) {
-                let default = self.sequence_default(table, target, &Default::default())?;
-                table.columns[target].default = Some(default);
-                table.columns[target].identity = Some(identity);
-            }
-            if let (true, Some(expr)) = (like.generated, source.descriptor.generation(position)) {
-                let expr = self.reread(source, expr)?;
-                let column = ColumnDefinition {
-                    generated: Some(SourceExpr { sql: cortex_sql_parser::print_expr(&expr), expr }),
-                    ..ColumnDefinition::plain(column.name.clone(), column.ty)
-                };
-                self.add_generated(table, &[column])?;
-            }
-            if like.comments {
-                let key = |object, column: usize| CommentKey {
-                    class: class::RELATION,
-                    object,
-                    column: column as i32 + 1,
-                };
-                let comment =
-                    self.catalog.comments.get(&key(source.descriptor.oid, position)).cloned();
-                if let Some(comment) = comment {
-                    self.catalog.comments.insert(key(table.descriptor.oid, target), comment);
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-fn liked_keys(source: &Table) -> Vec<ConstraintDefinition> {
-    let names = |positions: &mut dyn Iterator<Item = usize>| -> Vec<String> {
-        positions.map(|position| source.descriptor.columns[position].name.clone()).collect()
-    };
-    let mut constraints = Vec::new();
-    let definition = |kind| ConstraintDefinition { name: None, kind, position: None };
-    let included = |index: Oid| names(&mut source.included_in(index).iter().copied());
-    if let Some((_, index)) = source.primary_key_oids {
-        let columns = names(&mut source.descriptor.primary_key.iter().copied());
-        let key = KeyColumns { columns, included: included(index), nulls_not_distinct: false };
-        constraints.push(definition(ConstraintKind::PrimaryKey(key)));
-    }
-    for index in source.descriptor.indexes.iter().filter(|index| index.constraint) {
-        let columns = names(&mut index.columns.iter().filter_map(|column| column.column));
-        let nulls_not_distinct = index.nulls_not_distinct;
-        let key = KeyColumns { columns, included: included(index.oid), nulls_not_distinct };
-        let deferral = source.deferrable.get(&index.oid).copied();
-        constraints.push(definition(ConstraintKind::Unique { key, deferral }));
-    }
-    constraints
 }
 
 /// CREATE TABLE AS: the command that makes the table for a query's columns.

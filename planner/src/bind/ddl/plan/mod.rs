@@ -26,6 +26,9 @@ use crate::{
 /// CREATE TABLE.
 mod create_table;
 
+/// The LIKE clause of CREATE TABLE.
+mod like;
+
 /// PRIMARY KEY, UNIQUE, CHECK, FOREIGN KEY.
 mod constraint;
 
