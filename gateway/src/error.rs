@@ -111,6 +111,7 @@ states! {
     INVALID_COLUMN_REFERENCE = "42P10";
     DUPLICATE_DATABASE = "42P04";
     INVALID_CURSOR_DEFINITION = "42P11";
+    INVALID_SCHEMA_DEFINITION = "42P15";
     INVALID_TABLE_DEFINITION = "42P16";
     INVALID_OBJECT_DEFINITION = "42P17";
     INDETERMINATE_DATATYPE = "42P18";
@@ -435,6 +436,7 @@ pub const fn plan_state(kind: PlanErrorKind) -> SqlState {
         PlanErrorKind::InvalidColumnReference => SqlState::INVALID_COLUMN_REFERENCE,
         PlanErrorKind::WrongState => SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
         PlanErrorKind::WrongObjectType => SqlState::WRONG_OBJECT_TYPE,
+        PlanErrorKind::InvalidSchemaDefinition => SqlState::INVALID_SCHEMA_DEFINITION,
         PlanErrorKind::InvalidTableDefinition => SqlState::INVALID_TABLE_DEFINITION,
         PlanErrorKind::InvalidForeignKey => SqlState::INVALID_FOREIGN_KEY,
         PlanErrorKind::InvalidObjectDefinition => SqlState::INVALID_OBJECT_DEFINITION,

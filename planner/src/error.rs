@@ -72,6 +72,8 @@ pub enum PlanErrorKind {
     WrongObjectType,
     /// 42P16
     InvalidTableDefinition,
+    /// 42P15
+    InvalidSchemaDefinition,
     /// 42830
     InvalidForeignKey,
     /// 42P17

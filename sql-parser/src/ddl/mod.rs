@@ -525,6 +525,8 @@ pub struct CreateSchema {
     pub owner: Option<String>,
     /// `WITH (home = n)`
     pub home: Option<u32>,
+    /// CREATE TABLE, VIEW, INDEX and SEQUENCE, and GRANT, as written.
+    pub elements: Vec<DdlCommand>,
 }
 
 #[derive(Clone, Debug, Default)]

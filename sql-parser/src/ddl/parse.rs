@@ -270,15 +270,35 @@ impl Cursor<'_, '_> {
                 })?);
             }
         }
-        if !self.at_end() {
+        if if_not_exists && self.at("create") {
             return Err(ParseError::unsupported(
-                "CREATE SCHEMA with further statements is not supported",
+                "CREATE SCHEMA IF NOT EXISTS cannot include schema elements",
                 "Create the objects with statements of their own.",
             )
             .at(self.position()));
         }
+        let mut elements = Vec::new();
+        while self.at("create") || self.at("grant") {
+            elements.push(self.schema_element()?);
+        }
         let Some(name) = name.or_else(|| owner.clone()) else { return Err(self.unexpected()) };
-        Ok(DdlCommand::CreateSchema(CreateSchema { name, if_not_exists, owner, home }))
+        Ok(DdlCommand::CreateSchema(CreateSchema { name, if_not_exists, owner, home, elements }))
+    }
+
+    fn schema_element(&mut self) -> Parsed<DdlCommand> {
+        let unexpected = self.unexpected();
+        if self.at_nth(1, "schema") {
+            return Err(unexpected);
+        }
+        let command = self.command()?;
+        match &command {
+            DdlCommand::CreateTable(table) if table.as_query.is_none() => Ok(command),
+            DdlCommand::CreateView(_)
+            | DdlCommand::CreateIndex(_)
+            | DdlCommand::CreateSequence { .. }
+            | DdlCommand::Grant(_) => Ok(command),
+            _ => Err(unexpected),
+        }
     }
 
     fn drop_objects(&mut self) -> Parsed<DdlCommand> {

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use cortex_shard_api::{Oid, ids::ShardId};
 
-use super::{Ddl, SchemaPlacement, is_system_schema, table::column_position};
+use super::{Ddl, DdlEnvironment, SchemaPlacement, is_system_schema, table::column_position};
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{
-        AlterAction, CommentTarget, CreateSchema, Grant, ObjectKind, QualifiedName, RoleOptions,
+        AlterAction, CommentTarget, CreateSchema, DdlCommand, Grant, ObjectKind, QualifiedName, RoleOptions,
     },
     catalog::{
         CommentKey, Role, Schema,
@@ -22,7 +22,9 @@ impl Ddl<'_> {
             Some(owner) => self.role(owner)?,
             None => self.env.current_role,
         };
-        let name = &command.name;
+        // AUTHORIZATION CURRENT_USER without a name gives the schema the name of that role.
+        let role = self.catalog.roles.get(&owner).filter(|_| command.owner.as_ref() == Some(&command.name));
+        let name = &role.map_or(&command.name, |role| &role.name).clone();
         if self.catalog.schema_by_name(name).is_some() {
             let message = format!("schema \"{name}\" already exists");
             if command.if_not_exists {
@@ -63,6 +65,46 @@ impl Ddl<'_> {
             home,
             database: self.catalog.current_database(),
         });
+        self.create_schema_elements(name, owner, &command.elements)
+    }
+
+    /// Runs the elements with the new schema first in the search path. Sequences are created
+    /// first, then tables, views and indexes, so that an element may precede what it uses.
+    fn create_schema_elements(
+        &mut self,
+        schema: &str,
+        owner: Oid,
+        elements: &[DdlCommand],
+    ) -> Result<(), PlanError> {
+        let mut ordered = Vec::with_capacity(elements.len());
+        for element in elements {
+            let (pass, name) = match element {
+                DdlCommand::CreateSequence { name, .. } => (0, Some(name)),
+                DdlCommand::CreateTable(table) => (1, Some(&table.name)),
+                DdlCommand::CreateView(view) => (2, Some(&view.name)),
+                DdlCommand::CreateIndex(index) => (3, Some(&index.table)),
+                _ => (4, None),
+            };
+            if let Some(other) = name.and_then(|name| name.schema.as_ref())
+                && other != schema
+            {
+                let message = format!(
+                    "CREATE specifies a schema ({other}) different from the one being created ({schema})"
+                );
+                return Err(PlanError::new(PlanErrorKind::InvalidSchemaDefinition, message));
+            }
+            ordered.push((pass, element));
+        }
+        ordered.sort_by_key(|(pass, _)| *pass);
+        let search_path = [&[schema.to_owned()], self.env.search_path].concat();
+        let env = DdlEnvironment { search_path: &search_path, current_role: owner, ..*self.env };
+        for (_, element) in ordered {
+            let before = Arc::new(std::mem::take(&mut self.catalog));
+            let plan = super::plan(element, &before, &env)?;
+            self.catalog = Arc::unwrap_or_clone(plan.catalog);
+            self.work.extend(plan.work);
+            self.notices.extend(plan.notices);
+        }
         Ok(())
     }
 
