@@ -18,6 +18,9 @@ pub mod overriding;
 /// Collation names.
 pub mod collation;
 
+/// Names that begin with a database.
+pub mod database_names;
+
 /// Schema changes.
 pub mod ddl;
 

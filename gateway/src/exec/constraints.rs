@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use cortex_planner::catalog::{Catalog, Table, edit::DATABASE_NAME};
+use cortex_planner::catalog::{Catalog, Table};
 use cortex_shard_api::{
     Oid, ShardError, ShardId, TableDescriptor, client::CheckDeferredRequest, client::RequestContext,
 };
@@ -143,26 +143,15 @@ impl Session {
         parts: &'n [String],
     ) -> Result<(Vec<Oid>, &'n str), PgError> {
         let by_name = |name: &String| catalog.schema_by_name(name).map(|schema| schema.oid);
-        let (database, schema, name) = match parts {
+        catalog.check_database_of(parts)?;
+        let (schema, name) = match parts {
             [name] => {
                 let path = self.settings.search_path();
                 return Ok((path.iter().filter_map(by_name).collect(), name));
             }
-            [schema, name] => (None, schema, name),
-            [database, schema, name] => (Some(database), schema, name),
-            _ => {
-                return Err(PgError::new(
-                    SqlState::SYNTAX_ERROR,
-                    format!("improper qualified name (too many dotted names): {}", parts.join(".")),
-                ));
-            }
+            [.., schema, name] => (schema, name),
+            [] => return Err(PgError::internal("a constraint has no name")),
         };
-        if database.is_some_and(|database| database != DATABASE_NAME) {
-            return Err(PgError::new(
-                SqlState::FEATURE_NOT_SUPPORTED,
-                format!("cross-database references are not implemented: \"{}\"", parts.join(".")),
-            ));
-        }
         match by_name(schema) {
             Some(schema) => Ok((vec![schema], name)),
             None => Err(PgError::new(

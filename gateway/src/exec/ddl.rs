@@ -23,7 +23,10 @@ use cortex_planner::{
     operators::CopyUse,
 };
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType, advisory::AdvisoryLock, client::RequestContext, value::{enumerated::EnumTypes, text},
+    Datum, Oid, ScalarExpr, SqlType,
+    advisory::AdvisoryLock,
+    client::RequestContext,
+    value::{enumerated::EnumTypes, text},
 };
 use futures::StreamExt;
 use sqlparser::ast::{Query, Statement};
@@ -74,6 +77,13 @@ impl Session {
         sql: &Arc<str>,
     ) -> Result<Execution, PgError> {
         self.refuse_in_read_only(command.tag())?;
+        let command = match command {
+            DdlCommand::InDatabase { names, command } => {
+                self.shared_catalog().check_database_names(names)?;
+                &**command
+            }
+            command => command,
+        };
         self.refuse_before_upgrade(command)?;
         if let DdlCommand::Database(change) = command {
             self.change_databases(change, command.tag()).await?;
@@ -187,7 +197,11 @@ impl Session {
         })?;
         let columns = columns.into_iter().enumerate().map(|(position, (name, ty))| {
             let collation = collations.get(position).copied().flatten();
-            ColumnDefinition { collation, domain: domains[position], ..ColumnDefinition::plain(name, ty) }
+            ColumnDefinition {
+                collation,
+                domain: domains[position],
+                ..ColumnDefinition::plain(name, ty)
+            }
         });
         let table = table_for_query(table, columns.collect())?;
         Ok(Some(DdlCommand::CreateTable(Box::new(table))))

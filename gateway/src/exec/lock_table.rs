@@ -32,6 +32,7 @@ impl Session {
             ));
         }
         for name in &lock.tables {
+            self.shared_catalog().check_database_of(name)?;
             match self.view_named(name) {
                 Some(view) => self.lock_view(view, lock).await?,
                 None => self.lock_table(name, lock).await?,

@@ -12,6 +12,7 @@ use cortex_planner::{
     cortexql::{self, Context, Lowered},
 };
 use cortex_shard_api::{SqlType, TypeMod};
+use cortex_sql_parser::database_names::{may_name_database, take_database_names};
 use sqlparser::ast::{Query, Statement};
 
 use super::{
@@ -132,6 +133,11 @@ impl Session {
         statement: &Statement,
         parameters: Vec<Option<SqlType>>,
     ) -> Result<Bound, PgError> {
+        let mut local = may_name_database(sql).then(|| statement.clone());
+        if let Some(local) = &mut local {
+            namespace.catalog.check_database_names(&take_database_names(local))?;
+        }
+        let statement = local.as_ref().unwrap_or(statement);
         let fast_path = self.settings.fast_path();
         let settings = self.eval_context().settings;
         let mut binder = Binder::new(namespace, &settings, sql.clone(), parameters);

@@ -99,6 +99,7 @@ impl Session {
         }
         let namespace = self.namespace();
         for parts in tables {
+            namespace.catalog.check_database_of(parts)?;
             let (schema, name) = match &parts[..] {
                 [name] => (None, name),
                 [schema, name] | [_, schema, name] => (Some(schema.as_str()), name),

@@ -6,12 +6,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_shard_api::{Oid, ShardId};
+use cortex_sql_parser::database_names::DatabaseName;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Catalog, Schema,
     edit::{CORTEX, DATABASE, DATABASE_NAME, INFORMATION_SCHEMA, PG_CATALOG},
 };
+use crate::PlanError;
 
 /// A database beside the first one, which needs no entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,6 +42,20 @@ impl Catalog {
     /// The one that this is a view of; the first one where there is no other.
     pub fn current_database(&self) -> Oid {
         self.view_of.unwrap_or(DATABASE)
+    }
+
+    /// Fails with 0A000 if one of the names begins with another database than the current one.
+    pub fn check_database_names<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n DatabaseName>,
+    ) -> Result<(), PlanError> {
+        let current = self.database_name(self.current_database()).unwrap_or_default();
+        Ok(names.into_iter().try_for_each(|name| name.check(current))?)
+    }
+
+    /// Checks the database in the name of a relation or type, if the name has one.
+    pub fn check_database_of(&self, parts: &[String]) -> Result<(), PlanError> {
+        self.check_database_names(&DatabaseName::new(parts, 2))
     }
 
     /// All OIDs and names of databases.

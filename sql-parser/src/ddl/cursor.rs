@@ -2,13 +2,14 @@
 
 use cortex_shard_api::quoting::is_reserved;
 use sqlparser::{
-    ast::{Expr, Query},
+    ast::{Expr, Query, VisitMut},
     dialect::{Dialect, Precedence},
     parser::{Parser, ParserError},
     tokenizer::{Location, Token},
 };
 
 use super::{QualifiedName, SourceExpr};
+use crate::database_names::{DatabaseName, take_database_names};
 use crate::{CortexDialect, ParseError, ParseErrorKind, print_expr, print_query};
 
 /// Bytes of a name at most; longer ones are cut, as Postgres does.
@@ -29,11 +30,13 @@ pub type Parsed<T> = Result<T, ParseError>;
 pub struct Cursor<'p, 'd> {
     parser: &'p mut Parser<'d>,
     sql: &'p str,
+    /// The names read so far that began with a database.
+    pub database_names: Vec<DatabaseName>,
 }
 
 impl<'p, 'd> Cursor<'p, 'd> {
     pub fn new(parser: &'p mut Parser<'d>, sql: &'p str) -> Self {
-        Cursor { parser, sql }
+        Cursor { parser, sql, database_names: Vec::new() }
     }
 
     /// The unquoted word at the cursor, in lower case.
@@ -176,17 +179,9 @@ impl<'p, 'd> Cursor<'p, 'd> {
         while self.eat_token(&Token::Period) {
             parts.push(self.name()?);
         }
+        self.database_names.extend(DatabaseName::new(&parts, 2));
         let name = parts.pop().unwrap_or_default();
         let schema = parts.pop();
-        if let Some(database) = parts.pop()
-            && database != "postgres"
-        {
-            return Err(ParseError::new(
-                ParseErrorKind::Unsupported,
-                "cross-database references are not implemented",
-            )
-            .at(position));
-        }
         Ok(QualifiedName { schema, name, position })
     }
 
@@ -303,10 +298,24 @@ impl<'p, 'd> Cursor<'p, 'd> {
         self.finish_expr(start, expr)
     }
 
-    fn finish_expr(&self, start: Location, expr: Expr) -> Parsed<SourceExpr> {
-        let end = self.parser.peek_token_ref().span.start;
-        let sql = self.source(start, end).unwrap_or_else(|| print_expr(&expr));
-        Ok(SourceExpr { expr, sql })
+    fn finish_expr(&mut self, start: Location, mut expr: Expr) -> Parsed<SourceExpr> {
+        let sql = self.source_without_databases(start, &mut expr);
+        Ok(SourceExpr { sql: sql.unwrap_or_else(|| print_expr(&expr)), expr })
+    }
+
+    /// Removes the databases from the names in a tree that was just read. Returns the source text
+    /// of the tree if it still matches.
+    fn source_without_databases(
+        &mut self,
+        start: Location,
+        node: &mut impl VisitMut,
+    ) -> Option<String> {
+        let names = take_database_names(node);
+        if !names.is_empty() {
+            self.database_names.extend(names);
+            return None;
+        }
+        self.source(start, self.parser.peek_token_ref().span.start)
     }
 
     /// The text between two locations; to the end if the second has none.
@@ -320,9 +329,9 @@ impl<'p, 'd> Cursor<'p, 'd> {
     /// A query with its text, up to where it ends.
     pub fn query(&mut self) -> Parsed<(Box<Query>, String)> {
         let start = self.parser.peek_token_ref().span.start;
-        let query = self.parser.parse_query().map_err(|error| self.parser_error(error))?;
-        let end = self.parser.peek_token_ref().span.start;
-        let sql = self.source(start, end).unwrap_or_else(|| print_query(&query));
+        let mut query = self.parser.parse_query().map_err(|error| self.parser_error(error))?;
+        let sql =
+            self.source_without_databases(start, &mut query).unwrap_or_else(|| print_query(&query));
         Ok((query, sql))
     }
 

@@ -165,6 +165,11 @@ pub enum DdlCommand {
     },
     /// Only what changes nothing can be accepted: everybody's rights are those of the superuser.
     Grant(Grant),
+    /// A command in which these names began with a database.
+    InDatabase {
+        names: Vec<crate::database_names::DatabaseName>,
+        command: Box<DdlCommand>,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -721,6 +726,7 @@ impl DdlCommand {
     /// The command tag.
     pub fn tag(&self) -> &'static str {
         match self {
+            DdlCommand::InDatabase { command, .. } => command.tag(),
             DdlCommand::CreateTable(table) if table.materialized => "CREATE MATERIALIZED VIEW",
             DdlCommand::Refresh { .. } => "REFRESH MATERIALIZED VIEW",
             DdlCommand::CreateTable(table) if table.as_query.is_some() => "CREATE TABLE AS",

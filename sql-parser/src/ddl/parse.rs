@@ -22,7 +22,10 @@ pub fn parse_ddl(parser: &mut Parser<'_>, sql: &str) -> Result<DdlCommand, Parse
     let mut cursor = Cursor::new(parser, sql);
     let command = cursor.command()?;
     cursor.expect_end()?;
-    Ok(command)
+    Ok(match cursor.database_names {
+        names if names.is_empty() => command,
+        names => DdlCommand::InDatabase { names, command: Box::new(command) },
+    })
 }
 
 impl Cursor<'_, '_> {

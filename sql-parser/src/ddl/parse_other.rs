@@ -7,7 +7,7 @@ use super::{
     SequenceOptions,
     cursor::{Cursor, Parsed},
 };
-use crate::{ParseError, ParseErrorKind};
+use crate::{database_names::DatabaseName, ParseError, ParseErrorKind};
 
 impl Cursor<'_, '_> {
     /// All options up to something else, in any order.
@@ -75,6 +75,7 @@ impl Cursor<'_, '_> {
         while self.eat_token(&Token::Period) {
             parts.push(self.name()?);
         }
+        self.database_names.extend(DatabaseName::new(&parts, 3));
         let column = parts.pop().unwrap_or_default();
         let Some(name) = parts.pop() else {
             return Err(ParseError::new(ParseErrorKind::Syntax, "column name must be qualified")

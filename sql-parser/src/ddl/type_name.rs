@@ -11,7 +11,7 @@ use super::{
     NamedType, QualifiedName,
     cursor::{Cursor, Parsed},
 };
-use crate::{ParseError, ParseErrorKind};
+use crate::{ParseError, ParseErrorKind, database_names::DatabaseName};
 
 /// A column's type; `serial` and its like are an integer with a sequence.
 pub struct ParsedType {
@@ -91,7 +91,12 @@ impl Cursor<'_, '_> {
         let quoted = self.peek_word().is_none();
         let mut name = self.name()?;
         if self.eat_token(&Token::Period) {
-            let last = self.name()?;
+            let mut last = self.name()?;
+            if self.eat_token(&Token::Period) {
+                let parts = [name, last, self.name()?];
+                self.database_names.extend(DatabaseName::new(&parts, 2));
+                [_, name, last] = parts;
+            }
             let is_ours = |ty: &&SqlType| ty.is_of_extension() && ty.catalog_name() == last;
             match (name.as_str(), SCALARS.iter().find(is_ours)) {
                 ("public", Some(ty)) if ty.is_vector() => return self.vector_type(*ty),

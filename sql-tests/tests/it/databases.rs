@@ -47,6 +47,34 @@ fn databases_see_nothing_of_each_other() -> Result<()> {
 }
 
 #[test]
+fn three_part_names_reach_only_the_current_database() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut first = server.connect()?;
+    first.simple("CREATE DATABASE shop")?;
+    let mut shop = in_database(&server, "shop")?;
+    shop.simple(
+        "CREATE TYPE shop.public.e AS ENUM ('a');
+         CREATE SEQUENCE shop.public.s;
+         CREATE TABLE shop.public.t (
+             n shop.pg_catalog.int4 DEFAULT nextval('shop.public.s'),
+             e shop.public.e CHECK (shop.pg_catalog.length(e::text) = 1));
+         CREATE INDEX ON shop.public.t (n);
+         COMMENT ON COLUMN shop.public.t.n IS 'number';
+         INSERT INTO shop.public.t (e) VALUES ('a'::shop.public.e) RETURNING shop.public.t.*;
+         CREATE VIEW shop.public.v AS
+             SELECT shop.pg_catalog.abs(shop.public.t.n) AS n FROM shop.public.t",
+    )?;
+    for sql in ["DELETE FROM postgres.public.t", "DROP TABLE postgres.public.t"] {
+        let refused = shop.simple(sql).err().context(sql)?;
+        ensure!(refused.code() == Some("0A000"), "{refused}");
+    }
+    drop(shop);
+    first.simple("ALTER DATABASE shop RENAME TO store")?;
+    assert_eq!(value(&mut in_database(&server, "store")?, "SELECT n FROM store.public.v")?, "1");
+    Ok(())
+}
+
+#[test]
 fn temporary_tables_end_with_their_gateway() -> Result<()> {
     let mut server = CortexServer::start(2)?;
     let mut client = server.connect()?;

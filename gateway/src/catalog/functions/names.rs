@@ -46,6 +46,12 @@ pub fn split_name(name: &str) -> Result<Vec<String>> {
     }
 }
 
+/// Fails with 0A000 if the name begins with another database than the current one.
+fn check_database(catalog: &Catalog, parts: &[String]) -> Result<()> {
+    let unsupported = |message| ValueError::new(ValueErrorKind::Unsupported, message);
+    catalog.check_database_of(parts).map_err(|error| unsupported(error.message))
+}
+
 /// What an unqualified or qualified relation name means in a session.
 pub fn relation_by_name(session: &dyn SessionInfo, parts: &[String]) -> Result<Option<Oid>> {
     let catalog = session.catalog();
@@ -67,6 +73,7 @@ pub fn relation_by_name(session: &dyn SessionInfo, parts: &[String]) -> Result<O
             Ok(path.iter().find_map(|schema| in_schema(schema, name)))
         }
         [.., schema, name] => {
+            check_database(&catalog, parts)?;
             if catalog.schema_by_name(schema).is_none() {
                 return Err(ValueError::new(
                     ValueErrorKind::UndefinedSchema,
@@ -150,6 +157,7 @@ fn user_type_by_name(session: &dyn SessionInfo, name: &str) -> Result<Option<Oid
     };
     let parts = split_name(name)?;
     let catalog = session.catalog();
+    check_database(&catalog, &parts)?;
     let schemas = match &parts[..] {
         [.., schema, _] => vec![schema.clone()],
         _ => session.search_path(),

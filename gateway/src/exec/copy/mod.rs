@@ -31,6 +31,9 @@ impl Session {
         parsed: &Parsed,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
+        if let CopySource::Table { name, .. } = &copy.source {
+            self.shared_catalog().check_database_of(name)?;
+        }
         match (&copy.source, copy.direction) {
             (CopySource::Table { name, columns }, CopyDirection::FromStdin) => {
                 for _ in 0..RERUNS_MAX {

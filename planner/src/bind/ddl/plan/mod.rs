@@ -350,6 +350,10 @@ impl Ddl<'_> {
             }
             DdlCommand::Comment { target, text } => self.comment(target, text.as_deref()),
             DdlCommand::Grant(grant) => self.grant(grant),
+            DdlCommand::InDatabase { names, command } => {
+                self.catalog.check_database_names(names)?;
+                self.command(command)
+            }
         }
     }
 

@@ -22,7 +22,7 @@ use crate::{
         collation::{Collated, not_collatable},
         ddl::{ColumnDefinition, QualifiedName, SourceExpr},
     },
-    catalog::{ColumnDefault, ColumnExtra, Identity, Table},
+    catalog::{Catalog, ColumnDefault, ColumnExtra, Identity, Table},
 };
 
 /// Columns of a table at most, dropped ones included: attribute numbers are small.
@@ -227,7 +227,7 @@ impl Ddl<'_> {
             };
             match name {
                 Some(name) => {
-                    let name = relation_name(&name)?;
+                    let name = relation_name(&self.catalog, &name)?;
                     let oid =
                         self.lookup(&name)?.ok_or_else(|| super::undefined_relation(&name))?;
                     *arg = ScalarExpr::literal(Datum::Oid(oid.0), SqlType::Regclass);
@@ -340,9 +340,12 @@ fn literal_text(expr: &ScalarExpr) -> Option<String> {
 }
 
 /// A relation's name inside a string.
-fn relation_name(text: &str) -> Result<QualifiedName, PlanError> {
+fn relation_name(catalog: &Catalog, text: &str) -> Result<QualifiedName, PlanError> {
     let invalid = || PlanError::new(PlanErrorKind::InvalidParameterValue, "invalid name syntax");
-    let mut name = parse_fragment(text, |cursor| cursor.qualified_name()).map_err(|_| invalid())?;
+    let parsed =
+        parse_fragment(text, |cursor| Ok((cursor.qualified_name()?, cursor.database_names.pop())));
+    let (mut name, database) = parsed.map_err(|_| invalid())?;
+    catalog.check_database_names(&database)?;
     name.position = None;
     Ok(name)
 }
