@@ -55,7 +55,7 @@ impl Ddl<'_> {
         }
         // Both ends of a foreign key may change in one statement, so it is checked at the end.
         let mut converted = Vec::new();
-        for action in &command.actions {
+        for action in in_passes(&command.actions) {
             let before = self.catalog.tables.get(&oid).cloned();
             self.alter_action(oid, kind, action)?;
             if let (AlterAction::SetType { column, .. }, Some(before)) = (action, before)
@@ -683,6 +683,52 @@ impl Ddl<'_> {
         descriptor.version = now.descriptor.version + 1;
         Ok(Arc::new(descriptor))
     }
+}
+
+/// Returns the actions in PostgreSQL's order: drops, type changes, new columns, NOT NULL, keys, and
+/// then the rest. Actions that PostgreSQL does not have keep a statement in its written order.
+fn in_passes(actions: &[AlterAction]) -> Vec<&AlterAction> {
+    let mut ordered: Vec<&AlterAction> = actions.iter().collect();
+    let is_positional = |action: &AlterAction| {
+        matches!(
+            action,
+            AlterAction::SetOptions(_)
+                | AlterAction::ResetOptions(_)
+                | AlterAction::RenameColumn { .. }
+                | AlterAction::RenameConstraint { .. }
+        )
+    };
+    // A column that the statement adds can be changed only after it is added.
+    let is_added = |name: &String| {
+        let adds = |it: &AlterAction| matches!(it, AlterAction::AddColumn { column, .. } if column.name == *name);
+        actions.iter().any(adds)
+    };
+    if !actions.iter().any(is_positional) {
+        ordered.sort_by_cached_key(|action| match action {
+            AlterAction::DropColumn { .. } | AlterAction::DropConstraint { .. } => 0,
+            AlterAction::SetDefault { column, default: None }
+            | AlterAction::SetNotNull { column, not_null: false }
+            | AlterAction::DropIdentity { column, .. }
+            | AlterAction::DropExpression { column, .. }
+                if !is_added(column) =>
+            {
+                0
+            }
+            AlterAction::SetType { column, .. } if !is_added(column) => 1,
+            AlterAction::AddColumn { .. } => 2,
+            AlterAction::SetNotNull { .. } => 3,
+            AlterAction::AddConstraint { constraint }
+                if !matches!(
+                    constraint.kind,
+                    ConstraintKind::Check(_) | ConstraintKind::ForeignKey { .. }
+                ) =>
+            {
+                4
+            }
+            _ => 5,
+        });
+    }
+    ordered
 }
 
 /// The shard key, and the column by which rows expire, are kept by name in the options.
