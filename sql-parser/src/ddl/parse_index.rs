@@ -20,7 +20,8 @@ impl Cursor<'_, '_> {
         self.expect("index")?;
         let concurrently = self.eat("concurrently");
         let if_not_exists = self.if_not_exists();
-        let name = if self.at("on") { None } else { Some(self.qualified_name()?) };
+        let name =
+            if self.at("on") && !if_not_exists { None } else { Some(self.qualified_name()?) };
         self.expect("on")?;
         self.eat("only");
         let table = self.qualified_name()?;

@@ -289,9 +289,17 @@ impl Cursor<'_, '_> {
                 }
                 column.default = Some(self.default_expr()?);
             } else if self.eat("generated") {
-                match self.generation()? {
-                    Some(expr) => column.generated = Some(expr),
-                    None => column.identity = Some(self.identity()?),
+                let repeated = match self.generation()? {
+                    Some(expr) => {
+                        column.generated.replace(expr).map(|_| "generation clauses specified")
+                    }
+                    None => {
+                        column.identity.replace(self.identity()?).map(|_| "identity specifications")
+                    }
+                };
+                if let Some(what) = repeated {
+                    let message = format!("multiple {what} for column \"{}\"", column.name);
+                    return Err(ParseError::new(ParseErrorKind::Syntax, message).at(position));
                 }
             } else if self.at("collate") {
                 if column.collation.is_some() {

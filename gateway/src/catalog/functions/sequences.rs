@@ -121,7 +121,9 @@ impl Call<'_> {
     }
 
     pub(super) fn lastval(&self) -> Result<Datum> {
-        let last = self.session.last_sequence().and_then(|oid| self.session.last_value(oid));
+        let exists = |oid: &_| self.session.catalog().sequences.contains_key(oid);
+        let last = self.session.last_sequence().filter(exists);
+        let last = last.and_then(|oid| self.session.last_value(oid));
         last.map(Datum::Int8).ok_or_else(|| {
             ValueError::new(
                 ValueErrorKind::NotInPrerequisiteState,

@@ -42,7 +42,10 @@ impl Ddl<'_> {
             Err(error) => return Err(error),
         };
         let kind = self.kind_of(oid);
-        if command.kind != ObjectKind::Table && command.kind != kind {
+        // PostgreSQL lets ALTER INDEX rename any relation.
+        let renames = command.kind == ObjectKind::Index
+            && matches!(command.actions[..], [AlterAction::RenameTo(_)]);
+        if command.kind != ObjectKind::Table && command.kind != kind && !renames {
             let article = if command.kind == ObjectKind::Index { "an" } else { "a" };
             return Err(PlanError::new(
                 PlanErrorKind::WrongObjectType,
@@ -86,6 +89,19 @@ impl Ddl<'_> {
             }
             AlterAction::RenameColumn { name, to } if kind == ObjectKind::View => {
                 return self.rename_view_column(oid, name, to);
+            }
+            AlterAction::AddColumn { .. }
+            | AlterAction::DropColumn { .. }
+            | AlterAction::SetNotNull { .. }
+            | AlterAction::SetType { .. }
+            | AlterAction::AddConstraint { .. }
+            | AlterAction::DropConstraint { .. }
+                if kind != ObjectKind::Table =>
+            {
+                let name = crate::catalog::deparse::relation_name(&self.catalog, oid);
+                let message = format!("ALTER action cannot be performed on relation \"{name}\"");
+                return Err(PlanError::new(PlanErrorKind::WrongObjectType, message)
+                    .with_detail("This operation is supported only for tables."));
             }
             _ if kind != ObjectKind::Table => {
                 let article = if kind == ObjectKind::Index { "an" } else { "a" };
@@ -195,7 +211,8 @@ impl Ddl<'_> {
             Some(expr) => scalar::fold(expr, self.env.eval).transpose()?,
         };
         // A value outside of the domain is an error only if there are rows, so they are rewritten.
-        let missing = missing.filter(|value| self.satisfies_domain(column.domain, value, column.ty));
+        let missing =
+            missing.filter(|value| self.satisfies_domain(column.domain, value, column.ty));
         match (missing, default) {
             (Some(missing), _) => {
                 let is_null = matches!(missing, Datum::Null);
@@ -227,12 +244,7 @@ impl Ddl<'_> {
             }
         }
         for constraint in &column.constraints {
-            match &constraint.kind {
-                ConstraintKind::Check(check) => {
-                    self.add_check_to(oid, constraint.name.as_deref(), check, Some(&column.name))?;
-                }
-                _ => self.add_constraint(oid, constraint)?,
-            }
+            self.add_constraint(oid, constraint)?;
         }
         Ok(())
     }

@@ -27,7 +27,7 @@ impl Ddl<'_> {
             ConstraintKind::Unique { key, deferral } => {
                 self.add_unique_to(oid, name, key, *deferral)
             }
-            ConstraintKind::Check(check) => self.add_check_to(oid, name, check, None),
+            ConstraintKind::Check(check) => self.add_check_to(oid, name, check),
             ConstraintKind::ForeignKey { .. } => self.add_foreign_key_to(oid, definition, true),
             ConstraintKind::UsingIndex { index, primary, deferral } => {
                 self.add_using_index(oid, name, index, *primary, *deferral)
@@ -45,7 +45,7 @@ impl Ddl<'_> {
             return self.add_foreign_key_to(oid, definition, false);
         };
         let mut table = self.next_version(oid)?;
-        let position = self.add_check(&mut table, definition.name.as_deref(), check, None)?;
+        let position = self.add_check(&mut table, definition.name.as_deref(), check)?;
         table.not_valid.insert(table.descriptor.checks[position].oid);
         self.catalog.put_table(table);
         Ok(())
@@ -108,10 +108,9 @@ impl Ddl<'_> {
         oid: Oid,
         name: Option<&str>,
         check: &SourceExpr,
-        column: Option<&str>,
     ) -> Result<(), PlanError> {
         let mut table = self.next_version(oid)?;
-        let position = self.add_check(&mut table, name, check, column)?;
+        let position = self.add_check(&mut table, name, check)?;
         self.verify_check(&table, position);
         self.catalog.put_table(table);
         Ok(())
@@ -168,7 +167,10 @@ impl Ddl<'_> {
         let found = &table.descriptor.indexes[position];
         let is_plain = found.unique && !found.constraint;
         let plain = found.plain_columns().filter(|_| is_plain);
-        let Some(plain) = plain.filter(|_| !found.columns.iter().any(|it| it.descending)) else {
+        let has_default_order = !found.columns.iter().any(|it| it.descending || it.nulls_first)
+            && !table.index_options.contains_key(&found.oid)
+            && !table.index_collations.contains_key(&found.oid);
+        let Some(plain) = plain.filter(|_| has_default_order) else {
             return Err(PlanError::new(
                 PlanErrorKind::WrongObjectType,
                 format!("\"{index}\" is not a plain unique index"),
@@ -182,6 +184,9 @@ impl Ddl<'_> {
             nulls_not_distinct: found.nulls_not_distinct,
         };
         let name = name.unwrap_or(index);
+        if name != index {
+            self.check_relation_free(&table, name)?;
+        }
         if primary || deferral.is_some() {
             // Neither has the entries of a unique index.
             let mut without = Table::clone(&table);

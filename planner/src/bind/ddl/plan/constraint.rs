@@ -12,7 +12,7 @@ use super::{
     Ddl, Violation, Work,
     foreign_key_types::check_key_types,
     index::{included_columns, joined_names, set_null_treatment},
-    table::{ascending, check_key_length, qualified},
+    table::{SYSTEM_COLUMNS, ascending, check_key_length, qualified},
     ttl::refers_to_expiring,
 };
 use crate::{
@@ -134,7 +134,6 @@ impl Ddl<'_> {
         table: &mut Table,
         name: Option<&str>,
         check: &SourceExpr,
-        column: Option<&str>,
     ) -> Result<usize, PlanError> {
         let expr = self.env.binder.check(&self.namespace(), table, &check.expr)?;
         let descriptor = &table.descriptor;
@@ -146,11 +145,8 @@ impl Ddl<'_> {
             None => {
                 let mut used = BTreeSet::new();
                 columns_of(&expr, &mut used);
-                let only = match (column, used.len(), used.first()) {
-                    (Some(column), ..) => Some(column.to_owned()),
-                    (None, 1, Some(position)) => Some(descriptor.columns[*position].name.clone()),
-                    _ => None,
-                };
+                let only = used.first().filter(|_| used.len() == 1);
+                let only = only.map(|position| descriptor.columns[*position].name.clone());
                 let names = table.constraint_names();
                 naming::choose(&descriptor.name, only.as_deref(), "check", |name| {
                     names.contains(&name)
@@ -184,11 +180,17 @@ impl Ddl<'_> {
         };
         let position_of = |name: &String| {
             table.descriptor.column(name).ok_or_else(|| {
-                let message =
-                    format!("column \"{name}\" referenced in foreign key constraint does not exist");
+                let message = format!(
+                    "column \"{name}\" referenced in foreign key constraint does not exist"
+                );
                 PlanError::new(PlanErrorKind::UndefinedColumn, message).at(definition.position)
             })
         };
+        if columns.iter().chain(parent_columns).any(|name| SYSTEM_COLUMNS.contains(&name.as_str()))
+        {
+            let message = "system columns cannot be used in foreign keys";
+            return Err(PlanError::new(PlanErrorKind::Unsupported, message));
+        }
         let positions = columns.iter().map(position_of).collect::<Result<Vec<_>, _>>()?;
         let mut set_positions = Vec::new();
         for name in delete_sets {

@@ -17,6 +17,15 @@ impl Ddl<'_> {
             return Ok(());
         }
         check_options(&command.options)?;
+        let is_off = |value: &str| matches!(value.to_lowercase().as_str(), "false" | "off" | "0");
+        if command.options.iter().any(|(name, value)| name == "oids" && !is_off(value)) {
+            let message = "tables declared WITH OIDS are not supported";
+            return Err(PlanError::new(PlanErrorKind::Unsupported, message));
+        }
+        if command.unlogged && self.is_temporary(schema.oid) {
+            let message = "only temporary relations may be created in temporary schemas";
+            return Err(PlanError::new(PlanErrorKind::InvalidTableDefinition, message));
+        }
         if command.unlogged {
             self.notice("00000", format!("table \"{name}\" is logged: every table is"));
         }
@@ -41,13 +50,8 @@ impl Ddl<'_> {
         self.add_generated(&mut table, &columns)?;
         self.add_domain_checks(&mut table);
         check_metric(&table)?;
-        let constraints: Vec<(&ConstraintDefinition, Option<&str>)> = columns
-            .iter()
-            .flat_map(|column| {
-                column.constraints.iter().map(|constraint| (constraint, Some(column.name.as_str())))
-            })
-            .chain(command.constraints.iter().map(|constraint| (constraint, None)))
-            .collect();
+        let of_columns = columns.iter().flat_map(|column| &column.constraints);
+        let constraints = without_duplicate_keys(of_columns.chain(&command.constraints));
         self.create_constraints(&mut table, &constraints, &command.likes)?;
         self.settle_ttl(&mut table)?;
         self.place(&mut table)?;
@@ -82,16 +86,16 @@ impl Ddl<'_> {
     fn create_constraints(
         &mut self,
         table: &mut Table,
-        constraints: &[(&ConstraintDefinition, Option<&str>)],
+        constraints: &[ConstraintDefinition],
         likes: &[LikeClause],
     ) -> Result<(), PlanError> {
-        for (constraint, _) in constraints {
+        for constraint in constraints {
             if let ConstraintKind::PrimaryKey(key) = &constraint.kind {
                 self.set_primary_key(table, constraint.name.as_deref(), key)
                     .map_err(|error| error.at(constraint.position))?;
             }
         }
-        for (constraint, _) in constraints {
+        for constraint in constraints {
             match &constraint.kind {
                 ConstraintKind::Unique { key, deferral } => {
                     self.add_unique(table, constraint.name.as_deref(), key, *deferral)
@@ -106,15 +110,15 @@ impl Ddl<'_> {
                 _ => {}
             }
         }
-        for (constraint, column) in constraints {
+        for constraint in constraints {
             if let ConstraintKind::Check(check) = &constraint.kind {
-                self.add_check(table, constraint.name.as_deref(), check, *column)?;
+                self.add_check(table, constraint.name.as_deref(), check)?;
             }
         }
         for like in likes {
             self.copy_constraints(like, table)?;
         }
-        for (constraint, _) in constraints {
+        for constraint in constraints {
             if matches!(constraint.kind, ConstraintKind::ForeignKey { .. }) {
                 self.add_foreign_key(table, constraint)?;
             }
@@ -133,6 +137,34 @@ impl Ddl<'_> {
         columns.extend_from_slice(&command.columns[taken..]);
         self.settle_types(columns)
     }
+}
+
+/// Leaves out each unnamed UNIQUE constraint that repeats the primary key or an earlier constraint.
+fn without_duplicate_keys<'c>(
+    constraints: impl Iterator<Item = &'c ConstraintDefinition> + Clone,
+) -> Vec<ConstraintDefinition> {
+    let key_of = |constraint: &'c ConstraintDefinition| {
+        let (key, deferral) = match &constraint.kind {
+            ConstraintKind::PrimaryKey(key) => (key, None),
+            ConstraintKind::Unique { key, deferral } => (key, *deferral),
+            _ => return None,
+        };
+        Some((&key.columns, &key.included, key.nulls_not_distinct, deferral))
+    };
+    let may_go = |constraint: &ConstraintDefinition| {
+        constraint.name.is_none() && matches!(constraint.kind, ConstraintKind::Unique { .. })
+    };
+    let mut seen: Vec<_> =
+        constraints.clone().filter(|it| !may_go(it)).filter_map(key_of).collect();
+    let mut kept = Vec::new();
+    for constraint in constraints {
+        match key_of(constraint).filter(|_| may_go(constraint)) {
+            Some(key) if seen.contains(&key) => continue,
+            key => seen.extend(key),
+        }
+        kept.push(constraint.clone());
+    }
+    kept
 }
 
 /// CREATE TABLE AS: the command that makes the table for a query's columns.

@@ -32,7 +32,7 @@ pub const COLUMNS_MAX: usize = 1600;
 pub const KEY_COLUMNS_MAX: usize = 32;
 
 /// Names that every table of Postgres has already.
-const SYSTEM_COLUMNS: &[&str] =
+pub(super) const SYSTEM_COLUMNS: &[&str] =
     &["tableoid", "cmax", "xmax", "cmin", "xmin", "ctid", "cortex_key", "cortex_version"];
 
 impl Ddl<'_> {
@@ -310,7 +310,7 @@ impl Ddl<'_> {
             predicate: None,
             state: IndexState::Public,
             method: IndexMethod::Ordered,
-nulls_not_distinct: false,
+            nulls_not_distinct: false,
         })
     }
 
