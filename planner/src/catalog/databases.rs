@@ -111,6 +111,9 @@ impl Catalog {
     fn known_objects(&self) -> impl Iterator<Item = Oid> + '_ {
         let relations = self.names.values().copied();
         let constraints = self.tables.values().flat_map(|table| table.constraint_oids());
+        let domains = self.types.values().filter_map(|ty| ty.domain());
+        let checks = domains.flat_map(|domain| &domain.checks);
+        let constraints = constraints.chain(checks.map(|check| check.oid));
         let others = self.schemas.keys().chain(self.types.keys()).chain(self.roles.keys());
         relations.chain(constraints).chain(others.chain(self.databases.keys()).copied())
     }

@@ -116,8 +116,11 @@ impl Catalog {
     }
 
     pub fn remove_type(&mut self, oid: Oid) {
-        self.types.remove(&oid);
-        self.comments.retain(|key, _| key.object != oid);
+        let removed = self.types.remove(&oid);
+        let checks =
+            removed.as_ref().and_then(|ty| ty.domain()).map_or(&[][..], |it| &it.checks[..]);
+        let is_check = |object: Oid| checks.iter().any(|check| check.oid == object);
+        self.comments.retain(|key, _| key.object != oid && !is_check(key.object));
         self.know_types();
     }
 
@@ -162,7 +165,11 @@ impl Catalog {
     pub(super) fn know_types(&mut self) {
         let enums = self.types.values().filter_map(|ty| match &ty.definition {
             TypeDefinition::Enum(values) => {
-                let values = EnumValues { name: ty.name.clone(), values: values.clone(), uncommitted: Vec::new() };
+                let values = EnumValues {
+                    name: ty.name.clone(),
+                    values: values.clone(),
+                    uncommitted: Vec::new(),
+                };
                 Some((ty.oid.0, values))
             }
             TypeDefinition::Domain(_) => None,

@@ -407,7 +407,11 @@ pub struct KeyColumns {
 impl KeyColumns {
     /// The key of a column that is one by itself.
     pub fn one(column: &str) -> KeyColumns {
-        KeyColumns { columns: vec![column.to_owned()], included: Vec::new(), nulls_not_distinct: false }
+        KeyColumns {
+            columns: vec![column.to_owned()],
+            included: Vec::new(),
+            nulls_not_distinct: false,
+        }
     }
 }
 
@@ -705,6 +709,7 @@ pub enum CommentTarget {
     Relation(ObjectKind, QualifiedName),
     Column(QualifiedName, String),
     Constraint(String, QualifiedName),
+    DomainConstraint(String, QualifiedName),
     Type(QualifiedName),
     Schema(String),
     Role(String),

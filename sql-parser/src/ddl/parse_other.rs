@@ -7,7 +7,7 @@ use super::{
     SequenceOptions,
     cursor::{Cursor, Parsed},
 };
-use crate::{database_names::DatabaseName, ParseError, ParseErrorKind};
+use crate::{ParseError, ParseErrorKind, database_names::DatabaseName};
 
 impl Cursor<'_, '_> {
     /// All options up to something else, in any order.
@@ -181,7 +181,14 @@ impl Cursor<'_, '_> {
         } else if self.eat("constraint") {
             let name = self.name()?;
             self.expect("on")?;
-            CommentTarget::Constraint(name, self.qualified_name()?)
+            // A table may be called "domain".
+            let has_name = matches!(self.peek_nth(1), Token::Word(_)) && !self.at_nth(1, "is");
+            if self.at("domain") && has_name {
+                self.skip();
+                CommentTarget::DomainConstraint(name, self.qualified_name()?)
+            } else {
+                CommentTarget::Constraint(name, self.qualified_name()?)
+            }
         } else if self.eat("database") {
             CommentTarget::Database(self.name()?)
         } else {

@@ -8,7 +8,8 @@ use super::{Ddl, DdlEnvironment, SchemaPlacement, is_system_schema, table::colum
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{
-        AlterAction, CommentTarget, CreateSchema, DdlCommand, Grant, ObjectKind, QualifiedName, RoleOptions,
+        AlterAction, CommentTarget, CreateSchema, DdlCommand, Grant, ObjectKind, QualifiedName,
+        RoleOptions,
     },
     catalog::{
         CommentKey, Role, Schema,
@@ -23,7 +24,11 @@ impl Ddl<'_> {
             None => self.env.current_role,
         };
         // AUTHORIZATION CURRENT_USER without a name gives the schema the name of that role.
-        let role = self.catalog.roles.get(&owner).filter(|_| command.owner.as_ref() == Some(&command.name));
+        let role = self
+            .catalog
+            .roles
+            .get(&owner)
+            .filter(|_| command.owner.as_ref() == Some(&command.name));
         let name = &role.map_or(&command.name, |role| &role.name).clone();
         if self.catalog.schema_by_name(name).is_some() {
             let message = format!("schema \"{name}\" already exists");
@@ -117,7 +122,8 @@ impl Ddl<'_> {
             SchemaPlacement::Home => default,
             SchemaPlacement::RoundRobin => {
                 let users = self.catalog.schemas.keys();
-                let users = users.filter(|oid| !is_system_schema(**oid) && !self.is_temporary(**oid));
+                let users =
+                    users.filter(|oid| !is_system_schema(**oid) && !self.is_temporary(**oid));
                 let place = users.count() % self.env.shards.len().max(1);
                 self.env.shards.get(place).copied().unwrap_or(default)
             }
@@ -318,6 +324,16 @@ impl Ddl<'_> {
                         ));
                     }
                 }
+            }
+            CommentTarget::DomainConstraint(name, domain) => {
+                let ty = self.user_type(domain)?;
+                let mut checks = ty.domain().into_iter().flat_map(|domain| &domain.checks);
+                let check = checks.find(|check| check.name == *name).ok_or_else(|| {
+                    let message =
+                        format!("constraint \"{name}\" for domain {domain} does not exist");
+                    PlanError::new(PlanErrorKind::UndefinedObject, message)
+                })?;
+                key(class::CONSTRAINT, check.oid)
             }
             CommentTarget::Type(name) => key(class::TYPE, self.user_type(name)?.oid),
             CommentTarget::Schema(name) => key(class::SCHEMA, self.schema(name)?.oid),
