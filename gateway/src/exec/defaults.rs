@@ -65,13 +65,20 @@ impl RowMaker {
         parameters: &[Datum],
         eval: &EvalContext,
     ) -> Result<Row, PgError> {
-        let mut row = Vec::with_capacity(exprs.len());
-        for expr in exprs {
-            let value = match self.next_value(expr) {
+        // Constants come first: one that does not fit its column must not use up a sequence value.
+        let is_constant = |expr: &ScalarExpr| {
+            matches!(expr, ScalarExpr::Cast { arg, .. }
+                if matches!(**arg, ScalarExpr::Literal { .. } | ScalarExpr::Parameter { .. }))
+        };
+        let mut row = vec![Datum::Null; exprs.len()];
+        for (value, expr) in row.iter_mut().zip(exprs).filter(|(_, expr)| is_constant(expr)) {
+            *value = scalar::evaluate(expr, source, parameters, eval)?;
+        }
+        for (value, expr) in row.iter_mut().zip(exprs).filter(|(_, expr)| !is_constant(expr)) {
+            *value = match self.next_value(expr) {
                 Some(value) => value,
                 None => scalar::evaluate(expr, source, parameters, eval)?,
             };
-            row.push(value);
         }
         Ok(row)
     }
