@@ -8,7 +8,7 @@ use cortex_planner::{
 };
 use cortex_shard_api::{Oid, ShardId};
 
-use super::{CatalogStore, merge::merge};
+use super::{CatalogStore, database_options::DatabaseOptions, merge::merge};
 use crate::error::{PgError, SqlState};
 
 /// What sessions of each database see of a version of the catalog.
@@ -63,12 +63,13 @@ impl CatalogStore {
         self.reserve_ids(&base.ids).await?;
         let mut next = Catalog::clone(&base);
         match command {
-            DatabaseCommand::Create { name, owner } => {
+            DatabaseCommand::Create { name, owner, options } => {
                 check_free(&base, name)?;
                 let owner = owner.as_ref().map_or(Ok(role), |owner| role_by_name(&base, owner))?;
                 let oid = base.ids.oid()?;
                 let home = self.data_shards().first().copied().unwrap_or(ShardId::HOME);
-                let database = Database { oid, name: name.clone(), owner };
+                let DatabaseOptions { collate, ctype, .. } = DatabaseOptions::read(options)?;
+                let database = Database { oid, name: name.clone(), owner, collate, ctype };
                 next.create_database(database, base.ids.oid()?, home);
             }
             DatabaseCommand::Drop { name, if_exists: true, .. } if find(&base, name).is_err() => {

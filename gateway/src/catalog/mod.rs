@@ -55,6 +55,9 @@ pub mod relations;
 /// OIDs of the row types of tables and views.
 mod row_types;
 
+/// The effect of the options of CREATE DATABASE.
+pub(crate) mod database_options;
+
 /// Which functions change the cluster.
 pub mod administration;
 

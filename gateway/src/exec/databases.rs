@@ -10,7 +10,10 @@ use cortex_planner::{
 use cortex_shard_api::Oid;
 
 use super::session::Session;
-use crate::error::{PgError, SqlState};
+use crate::{
+    catalog::database_options::DatabaseOptions,
+    error::{PgError, SqlState},
+};
 
 /// A client does not wait for the end of a session that it closes, so test runners drop a database
 /// while its last ones are still there. PostgreSQL gives them as long.
@@ -35,7 +38,13 @@ impl Session {
         let catalog = self.shared_catalog();
         let role = catalog.role_by_name(self.functions.user()).map_or(SUPERUSER, |role| role.oid);
         let in_use = |database| self.sessions_in(database).len();
-        self.gateway.store.change_databases(command, self.database, role, in_use).await
+        self.gateway.store.change_databases(command, self.database, role, in_use).await?;
+        if let DatabaseCommand::Create { options, .. } = command {
+            for (message, detail) in DatabaseOptions::read(options)?.notices {
+                self.notice(message, detail, None);
+            }
+        }
+        Ok(())
     }
 
     /// Until the sessions of a database have ended, or for `LEAVE_WAIT`. `force` ends them.

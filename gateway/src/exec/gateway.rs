@@ -49,6 +49,9 @@ impl SqlService for Service {
         let catalog = self.0.catalog_of(database);
         let role = catalog.role_by_name(user).map_or(Oid::INVALID, |role| role.oid);
         let mut settings = Settings::over(user, catalog.defaults_of(role), options)?;
+        let (collate, ctype) = whole.database_locale(database);
+        settings.tell("lc_collate", collate.to_owned());
+        settings.tell("lc_ctype", ctype.to_owned());
         if let Some(connections) = self.0.connections() {
             settings.tell("max_connections", connections.max().to_string());
         }

@@ -21,9 +21,24 @@ pub struct Database {
     pub oid: Oid,
     pub name: String,
     pub owner: Oid,
+    /// `LC_COLLATE`, if CREATE DATABASE named a locale that orders by code point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collate: Option<String>,
+    /// `LC_CTYPE`, if CREATE DATABASE named one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ctype: Option<String>,
 }
 
 impl Catalog {
+    /// Returns `LC_COLLATE` and `LC_CTYPE` of a database.
+    pub fn database_locale(&self, oid: Oid) -> (&str, &str) {
+        let database = self.databases.get(&oid);
+        (
+            database.and_then(|it| it.collate.as_deref()).unwrap_or("C"),
+            database.and_then(|it| it.ctype.as_deref()).unwrap_or("C.UTF-8"),
+        )
+    }
+
     /// The database with this name.
     pub fn database_by_name(&self, name: &str) -> Option<Oid> {
         if name == DATABASE_NAME {

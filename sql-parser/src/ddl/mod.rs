@@ -177,6 +177,8 @@ pub enum DatabaseCommand {
     Create {
         name: String,
         owner: Option<String>,
+        /// The other options, by their names in lower case.
+        options: Vec<(String, String)>,
     },
     /// `force`: its sessions are ended.
     Drop {

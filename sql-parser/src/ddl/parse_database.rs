@@ -15,7 +15,7 @@ impl Cursor<'_, '_> {
     /// Behind CREATE DATABASE.
     pub fn create_database(&mut self) -> Parsed<DdlCommand> {
         let name = self.name()?;
-        let mut owner = None;
+        let (mut owner, mut options) = (None, Vec::new());
         self.eat("with");
         while !self.at_end() {
             let position = self.position();
@@ -57,8 +57,11 @@ impl Cursor<'_, '_> {
                 let message = format!("{} {value} is not supported", option.to_uppercase());
                 return Err(ParseError::unsupported(message, hint).at(position));
             }
+            if option != "owner" && value != "default" {
+                options.push((option, value));
+            }
         }
-        Ok(DdlCommand::Database(DatabaseCommand::Create { name, owner }))
+        Ok(DdlCommand::Database(DatabaseCommand::Create { name, owner, options }))
     }
 
     /// Behind DROP DATABASE.

@@ -90,3 +90,31 @@ fn temporary_tables_end_with_their_gateway() -> Result<()> {
     ensure!(value(&mut client, "SELECT count(*) FROM kept")? == "0");
     Ok(())
 }
+
+#[test]
+fn database_locale_is_reported_after_a_restart() -> Result<()> {
+    let mut server = CortexServer::start(1)?;
+    let cases = [
+        ("plain", "", "C C.UTF-8"),
+        ("ascii", "TEMPLATE template0 LC_COLLATE 'C' LC_CTYPE 'C'", "C C"),
+        ("both_set", "TEMPLATE template0 LC_CTYPE = 'C.UTF-8' LOCALE = 'POSIX'", "POSIX C.UTF-8"),
+        // Text is ordered by code point whatever the client asks for, and the catalog says so.
+        ("english", "TEMPLATE template0 LOCALE 'en_US.UTF-8'", "C en_US.UTF-8"),
+    ];
+    for (name, options, _) in cases {
+        server.connect()?.simple(&format!("CREATE DATABASE {name} {options}"))?;
+    }
+    let refused = server.connect()?.simple("CREATE DATABASE bad LC_CTYPE 'no such locale'");
+    ensure!(refused.err().is_some_and(|error| error.code() == Some("42809")));
+    server.stop()?;
+    server.restart()?;
+    for (name, _, expected) in cases {
+        let mut client = in_database(&server, name)?;
+        let listed = "SELECT datcollate || ' ' || datctype FROM pg_database
+            WHERE datname = current_database()";
+        assert_eq!(value(&mut client, listed)?, expected);
+        let shown = "SELECT current_setting('lc_collate') || ' ' || current_setting('lc_ctype')";
+        assert_eq!(value(&mut client, shown)?, expected);
+    }
+    Ok(())
+}

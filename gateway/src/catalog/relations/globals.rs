@@ -56,12 +56,13 @@ fn open_to_all(source: &Source<'_>, owner: Oid) -> Datum {
 fn pg_database(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for (database, name) in source.catalog.all_databases() {
         let owner = source.catalog.databases.get(&database).map_or(SUPERUSER, |it| it.owner);
-        push_database(rows, database, name, owner);
+        push_database(rows, database, name, owner, source.catalog.database_locale(database));
     }
     Ok(())
 }
 
-fn push_database(rows: &mut Rows, database: Oid, name: &str, owner: Oid) {
+fn push_database(rows: &mut Rows, database: Oid, name: &str, owner: Oid, locale: (&str, &str)) {
+    let (collate, ctype) = locale;
     rows.push([
         ("oid", oid(database)),
         ("datname", text(name)),
@@ -71,8 +72,8 @@ fn push_database(rows: &mut Rows, database: Oid, name: &str, owner: Oid) {
         ("datallowconn", Datum::Bool(true)),
         ("datconnlimit", Datum::Int4(-1)),
         ("dattablespace", Datum::Oid(DEFAULT_TABLESPACE)),
-        ("datcollate", text("C")),
-        ("datctype", text("C.UTF-8")),
+        ("datcollate", text(collate)),
+        ("datctype", text(ctype)),
     ]);
 }
 
