@@ -92,7 +92,7 @@ impl Session {
                 "generated columns are not supported in COPY FROM WHERE conditions",
             ));
         }
-        bound.to_scalar().ok_or_else(|| {
+        bound.to_row_scalar().ok_or_else(|| {
             let what = if bound.has_subquery() { "subquery" } else { "this expression" };
             PgError::unsupported(
                 format!("cannot use {what} in COPY FROM WHERE condition"),
