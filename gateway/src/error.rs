@@ -400,6 +400,7 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::InvalidNtile => SqlState::INVALID_ARGUMENT_FOR_NTILE,
         ValueErrorKind::InvalidNthValue => SqlState::INVALID_ARGUMENT_FOR_NTH_VALUE,
         ValueErrorKind::LockNotAvailable => SqlState::LOCK_NOT_AVAILABLE,
+        ValueErrorKind::ReadOnlyTransaction => SqlState::READ_ONLY_SQL_TRANSACTION,
         ValueErrorKind::Deadlock => SqlState::DEADLOCK_DETECTED,
         ValueErrorKind::OutOfMemory => SqlState::OUT_OF_MEMORY,
     }

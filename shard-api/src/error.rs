@@ -122,6 +122,8 @@ pub enum ValueErrorKind {
     InvalidTemplate,
     /// 55P04. Only gateways read enum labels, so it never travels.
     UnsafeEnumValue,
+    /// 25006. Only gateways call sequence functions, so it never travels.
+    ReadOnlyTransaction,
 }
 
 impl ValueErrorKind {

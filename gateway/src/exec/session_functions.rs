@@ -181,6 +181,23 @@ impl SessionHandle {
         state.last_sequence = Some(sequence);
     }
 
+    /// Fails with 25006 in a read-only transaction, unless the sequence is temporary.
+    pub(super) fn check_sequence_write(
+        &self,
+        function: &str,
+        sequence: Oid,
+    ) -> Result<(), ValueError> {
+        let state = self.state();
+        let is_permanent = || {
+            state.catalog.sequences.get(&sequence).is_some_and(|it| it.home != ShardId::TEMPORARY)
+        };
+        if state.settings.chosen_modes().read_only && is_permanent() {
+            let message = format!("cannot execute {function}() in a read-only transaction");
+            return Err(ValueError::new(ValueErrorKind::ReadOnlyTransaction, message));
+        }
+        Ok(())
+    }
+
     /// The shard that counts a sequence: its schema's home.
     pub fn sequence_shard(&self, sequence: &Sequence) -> ShardId {
         let catalog = self.state().catalog.clone();
@@ -199,6 +216,11 @@ impl SessionFunctions for SessionHandle {
         args: &[Datum],
         stop: &Stop,
     ) -> Result<Datum, ValueError> {
+        if let (Some((name @ ("nextval" | "setval"), _)), Some(Datum::Oid(sequence))) =
+            (signature.split_once('('), args.first())
+        {
+            self.check_sequence_write(name, Oid(*sequence))?;
+        }
         let lock_timeout = || self.state().settings.lock_timeout();
         advisory::functions::call(
             &self.advisory,
