@@ -21,8 +21,8 @@ pub use cast::cast;
 pub(crate) use cast::{cast_value, midnight};
 pub use index::index_entry;
 pub use placement::{
-    columns_of, computes_of_parameters, has_parameter, is_immutable, is_volatile, replace_columns,
-    runs_in_shard, settle, settle_all,
+    children, children_mut, columns_of, computes_of_parameters, has_parameter, is_immutable,
+    is_volatile, replace_columns, runs_in_shard, settle, settle_all,
 };
 
 /// Nesting of scalar expressions at the most.

@@ -148,7 +148,8 @@ fn has_column(expr: &ScalarExpr) -> bool {
     matches!(expr, ScalarExpr::Column { .. }) || children(expr).into_iter().any(has_column)
 }
 
-fn children(expr: &ScalarExpr) -> Vec<&ScalarExpr> {
+/// Returns the direct operands of an expression.
+pub fn children(expr: &ScalarExpr) -> Vec<&ScalarExpr> {
     match expr {
         ScalarExpr::Literal { .. } | ScalarExpr::Column { .. } | ScalarExpr::Parameter { .. } => {
             Vec::new()
@@ -165,7 +166,8 @@ fn children(expr: &ScalarExpr) -> Vec<&ScalarExpr> {
     }
 }
 
-pub(super) fn children_mut(expr: &mut ScalarExpr) -> Vec<&mut ScalarExpr> {
+/// Returns the direct operands of an expression, for replacement.
+pub fn children_mut(expr: &mut ScalarExpr) -> Vec<&mut ScalarExpr> {
     match expr {
         ScalarExpr::Literal { .. } | ScalarExpr::Column { .. } | ScalarExpr::Parameter { .. } => {
             Vec::new()

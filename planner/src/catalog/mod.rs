@@ -22,6 +22,9 @@ pub mod deparse;
 /// The next version of a catalog.
 pub mod edit;
 
+/// The bound expressions of tables and domains.
+pub mod expressions;
+
 /// Where OIDs and storage ids come from.
 pub mod ids;
 

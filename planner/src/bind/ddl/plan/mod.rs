@@ -62,6 +62,9 @@ mod alter_constraint;
 /// TRUNCATE.
 mod truncate;
 
+/// ALTER TYPE ... RENAME VALUE.
+mod rename_value;
+
 /// Views, and what changes under them.
 mod view;
 

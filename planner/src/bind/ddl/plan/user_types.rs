@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType, TypeMod, ValueErrorKind,
+    Oid, SqlType, TypeMod, ValueErrorKind,
     value::enumerated::{at_place, between, in_order, label, place},
 };
 
-use super::{Ddl, Work};
+use super::{Ddl, Work, rename_value::RenamedValue};
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{
@@ -174,60 +174,8 @@ impl Ddl<'_> {
         let at = position_of(values, from)?;
         let new = at_place(place(&values[at]), to);
         let old = std::mem::replace(&mut values[at], new.clone());
-        let constant =
-            |value: &str| ScalarExpr::Literal { value: Datum::Enum(value.into()), ty: sql_type };
-        let (old, new) = (constant(&old), constant(&new));
         self.catalog.put_type(ty);
-        for (oid, column) in self.columns_of_type(sql_type.ty) {
-            self.replace_values(oid, column, &old, &new)?;
-        }
-        Ok(())
-    }
-
-    fn replace_values(
-        &mut self,
-        oid: Oid,
-        column: usize,
-        old: &ScalarExpr,
-        new: &ScalarExpr,
-    ) -> Result<(), PlanError> {
-        let mut table = self.next_version(oid)?;
-        let from = table.descriptor.clone();
-        self.work.push(Work::Lock(from.clone()));
-        let ty = from.columns[column].ty;
-        if ty.ty.element().is_some() {
-            return Err(PlanError::unsupported(
-                "a value of an enum type cannot be renamed while arrays of it are stored",
-                format!(
-                    "Column \"{}\" of table \"{}\" has such arrays.",
-                    from.columns[column].name, from.name
-                ),
-            ));
-        }
-        let value = ScalarExpr::Column { position: column, ty };
-        let is_old = ScalarExpr::Call {
-            function: "texteq(text,text)".to_owned(),
-            args: vec![value.clone(), old.clone()],
-            ty: TypeMod::plain(SqlType::Bool),
-        };
-        let mut columns = super::placement::same_columns(&from).to_vec();
-        columns[column] = ScalarExpr::Case {
-            branches: vec![(is_old, new.clone())],
-            otherwise: Some(Box::new(value)),
-            ty,
-        };
-        if let Some(default) = &mut table.columns[column].default
-            && let (ScalarExpr::Literal { value, .. }, ScalarExpr::Literal { value: old, .. }) =
-                (&default.expr, old)
-            && value.is_identical(old)
-        {
-            default.expr = new.clone();
-        }
-        self.move_storage(&mut table)?;
-        let to = table.descriptor.clone();
-        self.work.push(Work::Convert { from, to, columns: columns.into() });
-        self.catalog.put_table(table);
-        Ok(())
+        self.replace_value(&RenamedValue { ty: sql_type.ty, old: &old, new: &new })
     }
 
     /// Live columns of an enum type or of arrays of it: (table, position).
