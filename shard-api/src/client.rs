@@ -27,7 +27,8 @@ use crate::{
     expr::ScalarExpr,
     ids::{LogIndex, Oid, SnapshotId, StorageId, TxnId},
     report::FragmentReport,
-    value::Datum,
+    value::{Datum, check_settings::CheckSettings},
+    version::Since,
 };
 
 /// Record batches of one shard, in the order the fragment promises.
@@ -63,6 +64,9 @@ pub struct RequestContext {
     /// The request may take at most so long. A shard in another process ends it then by itself, for a cancellation may not
     /// reach it. `None`: as long as it takes.
     pub timeout: Option<Duration>,
+    /// The session's settings for CHECK constraints; `None` for the defaults.
+    #[serde(default, with = "Since::<11>")]
+    pub check_settings: Option<Box<CheckSettings>>,
     /// How a write that commits itself is cancelled: it then ends with `ShardError::Canceled`, and
     /// has changed nothing, or with its outcome, if it cannot be stopped any more. Who drops its
     /// future instead does not know what becomes of it.

@@ -12,7 +12,7 @@ use cortex_planner::{
     catalog::Catalog,
 };
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, ShardError, ShardId, SqlType, StorageId, TableDescriptor, TypeMod,
+    Datum, ScalarExpr, ShardError, ShardId, SqlType, StorageId, TableDescriptor, TypeMod,
     client::{
         Access, OnConflict, Row, SCAN_ROWS_MAX, ScanRowsRequest, ScanSpec, StoredRow, TableLock,
         WriteOp, WriteRequest,
@@ -37,7 +37,8 @@ const FIRST_READ_ROWS: usize = 64;
 const READ_BYTES: usize = 4 << 20;
 
 /// Returns the table with the checks that rewritten rows must pass. Rows may be older than a
-/// constraint that is NOT VALID, so a domain is checked only in columns that get new values.
+/// constraint that is NOT VALID, or come from a session with another time zone. So an existing
+/// check is repeated only if one of its columns gets new values.
 /// `columns` computes the new row; it is empty if rows are copied unchanged.
 fn with_valid_checks(
     from: &TableDescriptor,
@@ -53,8 +54,8 @@ fn with_valid_checks(
     };
     let mut table = to.clone();
     table.checks.retain(|check| {
-        if check.oid != Oid::INVALID {
-            return not_valid.is_none_or(|not_valid| !not_valid.contains(&check.oid));
+        if not_valid.is_some_and(|not_valid| not_valid.contains(&check.oid)) {
+            return false;
         }
         let mut used = BTreeSet::new();
         columns_of(&check.expr, &mut used);

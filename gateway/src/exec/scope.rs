@@ -8,7 +8,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use cortex_shard_api::{ShardError, ShardId, client::RequestContext};
+use cortex_shard_api::{
+    ShardError, ShardId, client::RequestContext, value::check_settings::CheckSettings,
+};
 
 use super::{
     activity::ActivityHandle,
@@ -127,6 +129,7 @@ pub(super) fn request_base(
         any_replica: false,
         lock_timeout: settings.lock_timeout(),
         timeout: settings.statement_timeout(),
+        check_settings: CheckSettings::of(settings.value_settings()),
         cancel: None,
     }
 }

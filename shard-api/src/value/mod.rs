@@ -71,6 +71,9 @@ pub mod binary;
 /// Days and their names in the Gregorian calendar.
 pub mod calendar;
 
+/// Session settings for CHECK constraints.
+pub mod check_settings;
+
 /// Enum types and their values.
 pub mod enumerated;
 

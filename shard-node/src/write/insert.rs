@@ -132,7 +132,7 @@ impl Statement<'_> {
         let mut prepared = Vec::with_capacity(rows.len());
         for mut row in rows {
             generate(table, &mut row, &self.eval)?;
-            check_row(table, &row, &self.eval)?;
+            check_row(table, &row, &*self.check_eval()?)?;
             let key = key::row_key(table, &row, row_id)?;
             row_id = row_id.map(|id| id + 1);
             self.check_owner(table, &key)?;

@@ -1,7 +1,7 @@
 //! A running request: its transaction, the locks on its keys, and rows and index entries on their
 //! way into the write set.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 use cortex_functions::session::EvalContext;
@@ -156,6 +156,18 @@ pub(crate) fn eval_context(context: &RequestContext) -> EvalContext {
 }
 
 impl<'a> Statement<'a> {
+    /// Returns the context for CHECK constraints, which has the session's time zone. Index entries
+    /// and generated columns use `eval`, because they must not depend on a session.
+    pub(super) fn check_eval(&self) -> Result<Cow<'_, EvalContext>, ShardError> {
+        match &self.context.check_settings {
+            Some(session) if !self.table.checks.is_empty() => {
+                let settings = session.apply_to(&self.eval.settings)?;
+                Ok(Cow::Owned(EvalContext { settings, ..self.eval.clone() }))
+            }
+            _ => Ok(Cow::Borrowed(&self.eval)),
+        }
+    }
+
     pub(super) fn new(
         shard: &'a Shard,
         txn: &'a Txn,

@@ -200,7 +200,8 @@ impl Statement<'_> {
         let mut changes = Vec::with_capacity(planned.len());
         let mut keys = Vec::new();
         for update in planned {
-            check_changed_row(table, Some(&update.old_row[..]), &update.new_row, &self.eval)?;
+            let eval = self.check_eval()?;
+            check_changed_row(table, Some(&update.old_row[..]), &update.new_row, &eval)?;
             let new_key = if table.primary_key.is_empty() {
                 update.old.key.clone()
             } else {

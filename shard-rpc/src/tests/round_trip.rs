@@ -42,6 +42,7 @@ fn context() -> RequestContext {
         any_replica: true,
         lock_timeout: Some(Duration::from_millis(7)),
         timeout: Some(Duration::from_secs(60)),
+        check_settings: None,
         cancel: None,
     }
 }
