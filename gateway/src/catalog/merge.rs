@@ -168,6 +168,7 @@ mod tests {
             columns: Vec::new(),
             collations: Vec::new(),
             depends_on: depends_on.iter().map(|oid| Oid(*oid)).collect(),
+            uses: None,
             is_populated: false,
         }
     }

@@ -15,6 +15,7 @@ use cortex_planner::{
     bind::ddl::plan::nextval_sequence,
     catalog::{
         Catalog, Table,
+        dependencies::Object,
         edit::{Grouped, SUPERUSER, class},
     },
 };
@@ -143,6 +144,14 @@ pub(crate) fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLo
         locks.names([old, new].map(|it| it.map(|view| vec![(view.schema, view.name.clone())])));
         let read = new.into_iter().flat_map(|view| &view.depends_on);
         locks.shared.extend(read.copied());
+        // A concurrent rename would not see this text.
+        for used in new.into_iter().flat_map(|view| view.uses.iter().flatten()) {
+            match used {
+                Object::Type(ty) => _ = locks.types.insert(*ty),
+                Object::Schema(schema) => _ = locks.schemas.insert(*schema),
+                part => _ = locks.shared.insert(part.owner()),
+            }
+        }
     }
     for (old, new) in changed(&before.sequences, &after.sequences) {
         locks.relation([old, new].map(|it| it.map(|it| (it.oid, it.schema, it.owner))));
@@ -161,6 +170,7 @@ struct Locks {
     own: BTreeSet<AdvisoryLock>,
     /// Relations that must stay.
     shared: BTreeSet<Oid>,
+    types: BTreeSet<Oid>,
     schemas: BTreeSet<Oid>,
     owners: BTreeSet<Oid>,
 }
@@ -194,7 +204,9 @@ impl Locks {
         let owners = owners.map(|owner| object(class::ROLE, *owner, true));
         let relations = self.shared.iter().filter(|oid| oid.0 >= Oid::FIRST_USER.0);
         let relations = relations.map(|relation| object(class::RELATION, *relation, true));
-        let shared: Vec<AdvisoryLock> = schemas.chain(owners).chain(relations).collect();
+        let types = self.types.iter().map(|ty| object(class::TYPE, *ty, true));
+        let shared: Vec<AdvisoryLock> =
+            schemas.chain(owners).chain(relations).chain(types).collect();
         for lock in shared {
             if !all.contains(&AdvisoryLock { is_shared: false, ..lock }) {
                 all.insert(lock);
@@ -246,6 +258,7 @@ mod tests {
             columns: Vec::new(),
             collations: Vec::new(),
             depends_on: depends_on.iter().map(|oid| Oid(*oid)).collect(),
+            uses: None,
             is_populated: false,
         }
     }

@@ -179,6 +179,7 @@ impl Session {
         let namespace = self.namespace();
         let settings = self.eval_context().settings;
         let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
+        binder.describes_only = true;
         let bound = binder.bind_query(&query.query)?;
         // The table of a materialized view must not block changes of the domain.
         let domains: Vec<Option<Oid>> = (bound.columns.iter())

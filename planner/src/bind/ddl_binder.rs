@@ -2,8 +2,8 @@
 
 use std::{ops::ControlFlow, sync::Arc};
 
-use cortex_functions::scalar::DEPTH_MAX;
-use cortex_shard_api::{Oid, ScalarExpr, TypeMod, value::ValueSettings};
+use cortex_functions::scalar::{DEPTH_MAX, children_mut};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod, value::ValueSettings};
 use sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart, Query, VisitMut, VisitorMut, With};
 
 use super::{
@@ -11,13 +11,14 @@ use super::{
     collation::Collated,
     ddl::plan::{BoundQuery, DdlBinder},
     names::fold_ident,
-    spelled_out::{Meanings, spell_out},
+    spelled_out::{Change, SpelledOut},
+    typed::Kind,
     types::Target,
     write::split_name,
 };
 use crate::{
     PlanError,
-    catalog::{Namespace, Relation, Table, deparse::parse_view},
+    catalog::{Namespace, Relation, Table, naming::split_qualified},
     cortexql::{Context, in_from::expand},
 };
 
@@ -48,7 +49,9 @@ impl DdlBinder for StatementBinder<'_> {
         expr: &Expr,
     ) -> Result<ScalarExpr, PlanError> {
         self.over_row(namespace, table, "check constraint", |binder, scope| {
-            binder.bind_predicate(expr, scope, Clause::Check)
+            let mut condition = binder.bind_predicate(expr, scope, Clause::Check)?;
+            mark_disjunctions(&mut condition);
+            Ok(condition)
         })
     }
 
@@ -114,6 +117,7 @@ impl DdlBinder for StatementBinder<'_> {
     fn query(&self, namespace: &Namespace, query: &Query) -> Result<BoundQuery, PlanError> {
         let sql: Arc<str> = cortex_sql_parser::print_query(query).into();
         let mut binder = Binder::new(namespace, self.settings, sql, Vec::new());
+        binder.describes_only = true;
         let bound = binder.bind_query(query)?;
         if !binder.parameters.is_empty() {
             return Err(PlanError::new(
@@ -122,32 +126,18 @@ impl DdlBinder for StatementBinder<'_> {
             ));
         }
         let columns = bound.columns.into_iter().map(|column| (column.name, column.ty)).collect();
-        let (sql, relations) = self.stored(namespace, query)?;
-        Ok(BoundQuery { columns, collated: bound.collated, relations, sql })
+        let mut query = query.clone();
+        let keyspace = &namespace.keyspace;
+        expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
+        let change =
+            Change { before: namespace, settings: self.settings, after: &namespace.catalog };
+        let SpelledOut { sql, relations, uses, unresolved } = change.query(query)?;
+        let bound = BoundQuery { columns, collated: bound.collated, relations, uses, sql };
+        unresolved.map_or(Ok(bound), Err)
     }
 }
 
 impl StatementBinder<'_> {
-    /// The query as a text that keeps its meaning, and what it reads.
-    fn stored(
-        &self,
-        namespace: &Namespace,
-        query: &Query,
-    ) -> Result<(String, Vec<Oid>), PlanError> {
-        let mut query = query.clone();
-        let keyspace = &namespace.keyspace;
-        expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
-        let relations = qualify(namespace, &mut query);
-        // Read again, each name has a place of its own.
-        let sql = cortex_sql_parser::print_query(&query);
-        let mut query = parse_view(&sql)?;
-        let mut binder = Binder::new(namespace, self.settings, sql.into(), Vec::new());
-        binder.meanings = Some(Meanings::default());
-        binder.bind_query(&query)?;
-        spell_out(&mut query, binder.meanings.unwrap_or_default(), namespace);
-        Ok((cortex_sql_parser::print_query(&query), relations))
-    }
-
     /// Binds with the table's columns in sight.
     fn over_row(
         &self,
@@ -171,7 +161,7 @@ fn scalar(binder: &Binder<'_>, expr: TypedExpr, clause: &str) -> Result<ScalarEx
             format!("{clause}s cannot have parameters"),
         ));
     }
-    expr.to_row_scalar().ok_or_else(|| {
+    let mut expr = expr.to_row_scalar().ok_or_else(|| {
         PlanError::new(
             crate::PlanErrorKind::Unsupported,
             format!("cannot use subquery in {clause}"),
@@ -179,7 +169,36 @@ fn scalar(binder: &Binder<'_>, expr: TypedExpr, clause: &str) -> Result<ScalarEx
         .with_hint(format!(
             "Expressions over the row nest at most {DEPTH_MAX} deep and have no queries."
         ))
-    })
+    })?;
+    resolve_relations(binder.namespace, &mut expr);
+    Ok(expr)
+}
+
+/// Replaces the names in `regclass` constants by OIDs, which survive a rename.
+fn resolve_relations(namespace: &Namespace, expr: &mut ScalarExpr) {
+    if let ScalarExpr::Cast { arg, to, .. } = expr
+        && to.ty == SqlType::Regclass
+        && let ScalarExpr::Literal { value: Datum::Text(name), .. } = &**arg
+        && let Some(mut parts) = split_qualified(name)
+        && let Some(name) = parts.pop()
+        && let Some(oid) = namespace.relation_oid(parts.pop().as_deref(), &name)
+        && oid >= Oid::FIRST_USER
+    {
+        *expr = ScalarExpr::literal(Datum::Oid(oid.0), SqlType::Regclass);
+    }
+    children_mut(expr).into_iter().for_each(|child| resolve_relations(namespace, child));
+}
+
+/// Wraps the first term of `a = 1 OR a = 2`, which is otherwise stored like `a IN (1, 2)` and
+/// printed as `a = ANY (...)`.
+fn mark_disjunctions(expr: &mut TypedExpr) {
+    expr.children_mut().into_iter().for_each(mark_disjunctions);
+    if let Kind::Or(terms) = &mut expr.kind
+        && terms.iter().all(|term| matches!(term.kind, Kind::Call { .. }))
+        && let Some(first) = terms.first_mut()
+    {
+        *first = TypedExpr::boolean(Kind::Or(vec![first.clone()]));
+    }
 }
 
 /// Gives every relation its schema; the OIDs of what the query reads, ascending.

@@ -32,6 +32,7 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
         let bound = self.deeper(|binder| binder.bind_form(expr, scope, clause))?;
+        self.note_type(expr, bound.ty);
         match bound.collated {
             Collated::Contradictory(left, right) => {
                 Err(contradictory(left, right).at(bound.position))

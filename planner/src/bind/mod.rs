@@ -34,7 +34,7 @@ pub mod expr;
 pub mod collation;
 
 /// Operators, comparisons, LIKE, IN, BETWEEN.
-mod operators;
+pub(crate) mod operators;
 
 /// Calls of functions, aggregates and window functions.
 mod calls;
@@ -102,8 +102,11 @@ pub mod ddl;
 /// Expressions and queries inside schema changes.
 pub mod ddl_binder;
 
-/// Queries of views that keep their meaning.
-mod spelled_out;
+/// What the names of a stored query resolved to.
+pub(crate) mod resolution;
+
+/// Stored SQL that keeps its meaning.
+pub(crate) mod spelled_out;
 
 /// One column of a statement's answer.
 #[derive(Clone, Debug)]
@@ -139,8 +142,10 @@ pub struct Binder<'a> {
     pub(crate) view_depth: usize,
     /// The names in the query that is bound, unless it may mean columns without naming them.
     pub(crate) mentioned: Option<Names>,
-    /// Collected for the query of a new view.
-    meanings: Option<spelled_out::Meanings>,
+    /// Filled while the text of a view is resolved.
+    resolution: Option<Box<resolution::Resolution>>,
+    /// True if the plan will not run, so it may name materialized views without data.
+    pub describes_only: bool,
     /// Whether rows are searched by vector indexes. Without, ORDER BY distance LIMIT k sorts all that match.
     pub uses_vector_indexes: bool,
     /// Whether views may be read, but for those of the system.
@@ -170,7 +175,8 @@ impl<'a> Binder<'a> {
             depth: 0,
             view_depth: 0,
             mentioned: None,
-            meanings: None,
+            resolution: None,
+            describes_only: false,
             uses_vector_indexes: true,
             allows_views: true,
         }

@@ -287,11 +287,9 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         let position = parts.first().and_then(|first| self.position(first.span));
         let names: Vec<String> = parts.iter().map(fold_ident).collect();
+        self.note_column(parts, scope, clause);
         let found = match names.as_slice() {
-            [column] => {
-                self.note_column(&parts[0], scope);
-                self.find_unqualified(column, scope, position)
-            }
+            [column] => self.find_unqualified(column, scope, position),
             [table, column] => self.find_qualified(None, table, column, scope, position),
             [schema, table, column] => {
                 self.find_qualified(Some(schema), table, column, scope, position)

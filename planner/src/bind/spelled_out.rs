@@ -1,164 +1,365 @@
-//! The query of a view with all spelled out that could mean something else later.
+//! Rewrites stored SQL so that it keeps its meaning, and lists the objects that it uses.
 //!
-//! A view is kept as text and bound whenever it is read. By then its tables may have more columns,
-//! and the reader another search path:
+//! A view is stored as text and bound whenever it is read. By then its tables may have more columns,
+//! and the reader may have another search path or DateStyle. So the stored text leaves nothing open:
 //!
 //! ```text
-//!   SELECT * FROM a NATURAL JOIN b WHERE v = 'ok'::mood
-//!   SELECT a.id, a.v, b.w FROM a JOIN b USING (id) WHERE a.v = 'ok'::public.mood
+//!   SELECT * FROM a NATURAL JOIN b WHERE v = 'ok'::mood AND d > '1/2/26'
+//!   SELECT a.id, a.v, b.d FROM public.a JOIN public.b USING (id)
+//!     WHERE a.v = 'ok'::public.mood AND b.d > '2026-01-02'
 //! ```
 //!
-//! The binder notes what it has found by the places in the text. Not here: the schemas of relations
-//! (`ddl_binder`).
+//! The text is resolved in one version of the catalog and written for another. CREATE VIEW passes
+//! the same version twice. RENAME and ADD COLUMN pass the versions before and after the command.
 
-use std::{collections::HashMap, convert::Infallible, ops::ControlFlow};
+use std::{
+    collections::{BTreeSet, HashSet},
+    convert::Infallible,
+    ops::ControlFlow,
+};
 
+use cortex_shard_api::{Oid, SqlType, TypeMod, value::ValueSettings};
+use cortex_sql_parser::{parse_stored_expr, parse_stored_query, print_expr, print_query};
 use sqlparser::{
     ast::{
-        ArrayElemTypeDef, DataType, Expr, Ident, JoinConstraint, JoinOperator, Query, Select,
-        SelectItem, Spanned, TableFactor, TableWithJoins, Value, VisitMut, VisitorMut,
-        WildcardAdditionalOptions,
+        AccessExpr, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
+        Ident, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem,
+        SelectItemQualifiedWildcardKind, SetExpr, TableFactor, Value, ValueWithSpan, VisitMut,
+        VisitorMut,
     },
     keywords::ALL_KEYWORDS,
-    tokenizer::Span,
 };
 
+use self::{
+    constants::Constants,
+    from_names::{FromClause, Names, Taken},
+};
 use super::{
-    Binder, Scope,
-    names::{ScopeColumn, fold_ident},
-    types::data_type,
-    write::split_name,
+    Clause,
+    ddl_binder::qualify,
+    names::{fold_ident, stand_in},
+    resolution::{
+        ColumnId, FromRelation, Meaning, Resolution, address, name_parts, untyped_string,
+    },
+    user_types::value_alone,
 };
-use crate::catalog::{Namespace, deparse::identifier};
+use crate::{
+    PlanError,
+    catalog::{
+        Catalog, Namespace,
+        deparse::{identifier, relation_parts},
+        dependencies::Object,
+    },
+    lower::output::column_name,
+};
 
-/// What the binder has found, by place.
-#[derive(Debug, Default)]
-pub(crate) struct Meanings {
-    /// The relations of columns that were named without.
-    relations: HashMap<Span, String>,
-    stars: HashMap<Span, Vec<SelectItem>>,
-    /// Common columns of NATURAL JOIN, by the place of its right side.
-    joins: HashMap<Span, Vec<String>>,
+/// Constants and type names.
+mod constants;
+
+/// Names of relations and columns.
+mod from_names;
+
+pub(crate) use from_names::constraint_of;
+
+/// Two versions of the catalog.
+#[derive(Debug)]
+pub(crate) struct Change<'a> {
+    /// The version in which the text has its meaning.
+    pub before: &'a Namespace,
+    /// For constants of the text. The enum types are those of `before`.
+    pub settings: &'a ValueSettings,
+    /// The version that the new text is written for.
+    pub after: &'a Catalog,
 }
 
-impl Binder<'_> {
-    /// `None` if nobody asks, and in the texts of other views.
-    fn meanings(&mut self) -> Option<&mut Meanings> {
-        self.meanings.as_mut().filter(|_| self.view_depth == 0)
+/// Stored SQL and the objects that it uses.
+#[derive(Debug)]
+pub(crate) struct SpelledOut {
+    pub sql: String,
+    /// The relations that it reads, ascending.
+    pub relations: Vec<Oid>,
+    pub uses: Vec<Object>,
+    /// The error for a `regclass` constant that names no relation.
+    pub unresolved: Option<PlanError>,
+}
+
+impl Change<'_> {
+    /// Rewrites the query of a view.
+    pub fn query(&self, mut query: Query) -> Result<SpelledOut, PlanError> {
+        let relations = qualify(self.before, &mut query);
+        // In the printed text, each name has a source position of its own.
+        let sql = print_query(&query);
+        let mut query = parse_stored_query(&sql)?;
+        let resolution = Resolution::of_query(self.before, self.settings, &sql, &query)?;
+        let mut speller = Speller::new(self, &resolution);
+        let ControlFlow::Continue(()) = VisitMut::visit(&mut query, &mut speller);
+        let Constants { mut uses, unresolved, .. } = speller.constants;
+        uses.extend(relations.iter().copied().map(Object::Relation));
+        for table in &resolution.grouped_by_key {
+            let key = self.before.catalog.tables.get(table).and_then(|it| it.primary_key_oids);
+            uses.extend(key.map(|(constraint, _)| Object::Constraint(*table, constraint)));
+        }
+        let (sql, uses) = (print_query(&query), uses.into_iter().collect());
+        Ok(SpelledOut { sql, relations, uses, unresolved })
     }
 
-    pub(super) fn note_column(&mut self, written: &Ident, scope: &Scope) {
-        if self.meanings().is_none() || written.span == Span::empty() {
-            return;
-        }
-        let name = fold_ident(written);
-        let scopes: Vec<&Scope> =
-            [scope].into_iter().chain(self.outer.iter().rev().map(|it| &**it)).collect();
-        let found = scopes.iter().enumerate().find_map(|(level, scope)| {
-            Some((level, scope.visible.iter().find(|column| column.name == name)?))
-        });
-        if let Some(relation) =
-            found.and_then(|(level, column)| relation_of(column, &scopes[..=level]))
-            && let Some(meanings) = self.meanings()
-        {
-            meanings.relations.insert(written.span, relation);
-        }
-    }
-
-    pub(crate) fn note_star(
-        &mut self,
-        star: &WildcardAdditionalOptions,
-        columns: &[ScopeColumn],
-        scope: &Scope,
-    ) {
-        let Some(meanings) = self.meanings() else { return };
-        let item = |column: &ScopeColumn| {
-            let name = identifier(&column.name);
-            Some(SelectItem::UnnamedExpr(match relation_of(column, &[scope]) {
-                Some(relation) => Expr::CompoundIdentifier(vec![in_front(&relation), name]),
-                None if is_only(column, &scope.visible) => Expr::Identifier(in_front(&column.name)),
-                // Two columns of a subquery have one name.
-                None => return None,
-            }))
-        };
-        if let Some(items) = columns.iter().map(item).collect() {
-            meanings.stars.insert(star.wildcard_token.0.span, items);
-        }
-    }
-
-    pub(crate) fn note_natural_join(
-        &mut self,
-        right: &TableFactor,
-        common: impl FnOnce() -> Vec<String>,
-    ) {
-        if let Some(meanings) = self.meanings() {
-            meanings.joins.insert(right.span(), common());
-        }
+    /// Rewrites a check of a domain whose values have type `base`.
+    pub fn domain_check(&self, sql: &str, base: TypeMod) -> Result<String, PlanError> {
+        let mut expr = Box::new(parse_stored_expr(sql)?);
+        let resolution = Resolution::record(self.before, self.settings, sql, |binder| {
+            binder.bind_predicate(&expr, &value_alone(&stand_in(0, base)), Clause::Check).map(drop)
+        })?;
+        let mut speller = Speller::new(self, &resolution);
+        let ControlFlow::Continue(()) = VisitMut::visit(&mut expr, &mut speller);
+        Ok(print_expr(&expr))
     }
 }
 
-/// The relation by whose name the column of the last scope is found from the first one. The merged
-/// columns of FULL JOIN have none.
-fn relation_of(column: &ScopeColumn, scopes: &[&Scope]) -> Option<String> {
-    let relation = scopes.last()?.relations.iter().find(|it| is_only(column, &it.columns))?;
-    let all = scopes.iter().flat_map(|scope| &scope.relations);
-    (all.filter(|it| it.name == relation.name).count() == 1).then(|| relation.name.clone())
-}
-
-/// Whether its name means this column among those.
-fn is_only(column: &ScopeColumn, columns: &[ScopeColumn]) -> bool {
-    let mut named = columns.iter().filter(|it| it.name == column.name);
-    named.next().is_some_and(|it| it.expr.same(&column.expr)) && named.next().is_none()
-}
-
-/// The first name of an expression or a type, where many keywords mean something.
+/// Returns the first name of an expression or a type, where many keywords have a meaning.
 fn in_front(name: &str) -> Ident {
     let is_keyword = ALL_KEYWORDS.binary_search(&name.to_uppercase().as_str()).is_ok();
     if is_keyword { Ident::with_quote('"', name) } else { identifier(name) }
 }
 
-/// Writes into a query what was found when it was bound.
-pub(super) fn spell_out(query: &mut Query, meanings: Meanings, namespace: &Namespace) {
-    let ControlFlow::Continue(()) = query.visit(&mut Speller { meanings, namespace });
+/// The names of one query level.
+#[derive(Debug, Default)]
+struct Level<'a> {
+    /// Address of the SELECT that the names belong to.
+    select: Option<usize>,
+    taken: Taken,
+    /// The FROM items with their new names.
+    relations: Vec<(&'a FromRelation, String)>,
 }
 
 struct Speller<'a> {
-    meanings: Meanings,
-    namespace: &'a Namespace,
+    resolution: &'a Resolution,
+    after: &'a Catalog,
+    constants: Constants<'a>,
+    names: Names,
+    /// The names of all columns of all FROM items, before and after the change.
+    column_names: HashSet<String>,
+    /// True if a subquery refers to a merged USING column of an enclosing query.
+    has_outer_merged: bool,
+    /// The enclosing queries, innermost last.
+    levels: Vec<Level<'a>>,
+    /// For each enclosing SELECT: whether it added a level.
+    selects: Vec<bool>,
 }
 
-impl Speller<'_> {
-    fn joins(&mut self, item: &mut TableWithJoins) {
-        use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
-        for join in &mut item.joins {
-            if let Join(on) | Inner(on) | Left(on) | LeftOuter(on) | Right(on) | RightOuter(on)
-            | FullOuter(on) = &mut join.join_operator
-                && let Some(common) = self.meanings.joins.remove(&join.relation.span())
-            {
-                *on = match common.is_empty() {
-                    true => JoinConstraint::On(Expr::value(Value::Boolean(true))),
-                    false => JoinConstraint::Using(
-                        common.iter().map(|it| vec![identifier(it)].into()).collect(),
-                    ),
-                };
-            }
+impl<'a> Speller<'a> {
+    fn new(change: &'a Change<'a>, resolution: &'a Resolution) -> Speller<'a> {
+        let mut column_names = HashSet::new();
+        for relation in resolution.relations.values() {
+            column_names.extend(relation.columns.iter().map(|column| column.name.clone()));
+            let current = relation.source.and_then(|it| change.after.relation_columns(it));
+            column_names.extend(current.into_iter().flatten().map(|(_, name)| name.to_owned()));
+        }
+        let mut references = resolution.references.values();
+        Speller {
+            resolution,
+            after: change.after,
+            constants: Constants { change, uses: BTreeSet::new(), unresolved: None },
+            names: Names::default(),
+            column_names,
+            has_outer_merged: references
+                .any(|it| it.is_outer && matches!(it.meaning, Some(Meaning::Merged { .. }))),
+            levels: Vec::new(),
+            selects: Vec::new(),
         }
     }
 
-    fn user_type(&self, ty: &mut DataType) {
-        if data_type(ty).is_ok() {
-            return;
+    fn inner_level(&self) -> Level<'a> {
+        let mut taken = self.levels.last().map(|it| it.taken.clone()).unwrap_or_default();
+        if !self.has_outer_merged {
+            taken.columns.clear();
         }
-        match ty {
-            DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => self.user_type(element),
-            DataType::Custom(written, _)
-                if let Ok((None, name)) = split_name(written)
-                    && let Some(found) = self.namespace.user_type(None, &name)
-                    && let Some(schema) = self.namespace.catalog.schemas.get(&found.schema) =>
+        Level { taken, ..Level::default() }
+    }
+
+    /// Names the FROM items of a SELECT, expands its stars and fixes its output names.
+    fn enter_select(&mut self, select: &mut Select, order_by: Option<&mut OrderBy>) {
+        let mut level = Level { select: Some(address(&*select)), ..self.inner_level() };
+        let clause = FromClause::new(&select.from, self.resolution, self.after);
+        let renaming = clause.choose(&mut level.taken, &self.column_names, &mut self.names);
+        select.from.iter_mut().for_each(|item| renaming.apply(item));
+        self.constants.uses.extend(renaming.reads);
+        let items = renaming.items.into_iter();
+        let relations = &self.resolution.relations;
+        level.relations =
+            items.filter_map(|(at, name)| Some((relations.get(&at)?, name))).collect();
+        self.levels.push(level);
+        let outputs = self.fix_outputs(&mut select.projection);
+        let mut keys: Vec<&mut Expr> = Vec::new();
+        if let GroupByExpr::Expressions(list, _) = &mut select.group_by {
+            keys.extend(list);
+        }
+        if let Some(Distinct::On(list)) = &mut select.distinct {
+            keys.extend(list);
+        }
+        if let Some(OrderBy { kind: OrderByKind::Expressions(list), .. }) = order_by {
+            keys.extend(list.iter_mut().map(|key| &mut key.expr));
+        }
+        keys.into_iter().for_each(|key| self.number_outputs(key, &outputs));
+    }
+
+    /// Gives every output column its name as an alias. Returns the names.
+    fn fix_outputs(&mut self, projection: &mut Vec<SelectItem>) -> Vec<String> {
+        let mut names = Vec::new();
+        let aliased =
+            |expr, name: &str| SelectItem::ExprWithAlias { expr, alias: identifier(name) };
+        for mut item in std::mem::take(projection) {
+            match item {
+                SelectItem::UnnamedExpr(expr) => {
+                    let name = column_name(&expr);
+                    projection.push(aliased(expr, &name));
+                    names.push(name);
+                    continue;
+                }
+                SelectItem::ExprWithAlias { ref alias, .. } => names.push(fold_ident(alias)),
+                SelectItem::Wildcard(ref star) | SelectItem::QualifiedWildcard(_, ref star) => {
+                    let columns = self.resolution.stars.get(&star.wildcard_token.0.span);
+                    names.extend(columns.into_iter().flatten().map(|(name, _)| name.clone()));
+                    let items = columns.and_then(|columns| {
+                        let items = columns.iter().map(|(name, meaning)| {
+                            Some(aliased(self.reference((*meaning)?, name)?, name))
+                        });
+                        items.collect::<Option<Vec<_>>>()
+                    });
+                    if let Some(items) = items {
+                        projection.extend(items);
+                        continue;
+                    }
+                }
+                SelectItem::ExprWithAliases { .. } => {}
+            }
+            if let SelectItem::QualifiedWildcard(kind, _) = &mut item
+                && let SelectItemQualifiedWildcardKind::ObjectName(name) = kind
             {
-                *written = vec![in_front(&schema.name), identifier(&name)].into();
+                self.rename_relation(name);
+            }
+            projection.push(item);
+        }
+        names
+    }
+
+    /// Replaces output names in a key by their ordinals, which no new column can capture.
+    fn number_outputs(&self, key: &mut Expr, outputs: &[String]) {
+        match key {
+            Expr::Identifier(name) if !self.resolution.references.contains_key(&name.span) => {
+                let name = fold_ident(name);
+                if let Some(index) = outputs.iter().position(|output| *output == name) {
+                    *key = Expr::value(Value::Number((index + 1).to_string(), false));
+                }
+            }
+            Expr::Tuple(keys) => keys.iter_mut().for_each(|key| self.number_outputs(key, outputs)),
+            Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) => {
+                sets.iter_mut().flatten().for_each(|key| self.number_outputs(key, outputs));
             }
             _ => {}
+        }
+    }
+
+    /// Returns the expression that has a meaning now. `written`: the last part of its old name.
+    fn reference(&mut self, meaning: Meaning, written: &str) -> Option<Expr> {
+        let relation = |instance: usize| self.names.relations.get(&instance).map(|it| in_front(it));
+        let (id, is_qualified) = match meaning {
+            Meaning::Row(instance) => return relation(instance).map(Expr::Identifier),
+            Meaning::System(instance) => {
+                let parts = vec![relation(instance)?, identifier(written)];
+                return Some(Expr::CompoundIdentifier(parts));
+            }
+            Meaning::Column(id) => (id, true),
+            Meaning::Merged { first, cast_to } => match self.names.uncast.get(&first) {
+                Some((id, ty)) if cast_to.is_some_and(|to| to.ty == ty.ty) => (*id, true),
+                _ => (first, false),
+            },
+        };
+        let (qualifier, column) = (relation(id.instance)?, self.names.columns.get(&id)?);
+        self.constants.uses.extend(&column.reads);
+        Some(match is_qualified {
+            true => Expr::CompoundIdentifier(vec![qualifier, identifier(&column.name)]),
+            false => Expr::Identifier(in_front(&column.name)),
+        })
+    }
+
+    /// Rewrites a column reference. Returns `None` if `parts` is no complete reference.
+    fn column(&mut self, parts: &[Ident]) -> Option<Expr> {
+        let found = self.resolution.references.get(&parts.first()?.span)?;
+        let meaning = found.meaning.filter(|_| found.n_parts == parts.len())?;
+        self.reference(meaning, &fold_ident(parts.last()?))
+    }
+
+    /// Rewrites the column of `t.a[1]` or `(t).a`, which the parser reads as a field of `t`.
+    fn column_with_fields(&mut self, root: &mut Expr, chain: &mut Vec<AccessExpr>) -> Option<()> {
+        let mut inner = &*root;
+        while let Expr::Nested(next) = inner {
+            inner = next;
+        }
+        let mut parts = match inner {
+            Expr::Identifier(ident) => vec![ident.clone()],
+            Expr::CompoundIdentifier(parts) => parts.clone(),
+            _ => return None,
+        };
+        let found = self.resolution.references.get(&parts.first()?.span)?;
+        let n_fields = found.n_parts.checked_sub(parts.len()).filter(|n| *n > 0)?;
+        for access in chain.get(..n_fields)? {
+            let AccessExpr::Dot(Expr::Identifier(field)) = access else { return None };
+            parts.push(field.clone());
+        }
+        *root = self.column(&parts)?;
+        chain.drain(..n_fields);
+        Some(())
+    }
+
+    /// Finds the innermost FROM item that had this name.
+    fn relation(&self, name: &ObjectName) -> Option<&(&'a FromRelation, String)> {
+        let written = name_parts(name).pop()?;
+        let mut relations = self.levels.iter().rev().flat_map(|level| &level.relations);
+        relations.find(|(relation, _)| relation.name == written)
+    }
+
+    fn rename_relation(&self, name: &mut ObjectName) {
+        if let Some((_, current)) = self.relation(name) {
+            *name = vec![in_front(current)].into();
+        }
+    }
+
+    /// Returns the columns of `t.*` in a row constructor.
+    fn fields(&mut self, name: &ObjectName) -> Option<Vec<Expr>> {
+        let relation = self.relation(name)?.0;
+        let instance = relation.instance?;
+        let fields = relation.columns.iter().map(|column| {
+            let id = ColumnId { instance, position: column.position };
+            self.reference(Meaning::Column(id), &column.name)
+        });
+        fields.collect()
+    }
+
+    fn star_arguments(&mut self, args: &mut Vec<FunctionArg>, is_row: bool) {
+        for mut arg in std::mem::take(args) {
+            if let FunctionArg::Unnamed(
+                FunctionArgExpr::QualifiedWildcard(name)
+                | FunctionArgExpr::Expr(Expr::QualifiedWildcard(name, _)),
+            ) = &arg
+                && is_row
+                && let Some(fields) = self.fields(name)
+            {
+                let fields = fields.into_iter().map(FunctionArgExpr::Expr);
+                args.extend(fields.map(FunctionArg::Unnamed));
+                continue;
+            }
+            if let FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) = &mut arg {
+                self.rename_relation(name);
+            }
+            args.push(arg);
+        }
+    }
+
+    fn constant(&mut self, value: &mut ValueWithSpan, ty: Option<TypeMod>) {
+        if let (Some(ty), Some(text)) = (ty, untyped_string(&value.value))
+            && let Some(text) = self.constants.string(text, ty)
+        {
+            *value = Value::SingleQuotedString(text).with_empty_span();
         }
     }
 }
@@ -166,38 +367,110 @@ impl Speller<'_> {
 impl VisitorMut for Speller<'_> {
     type Break = Infallible;
 
+    /// WITH and ORDER BY are outside of the `Select` node, but share its names.
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Infallible> {
+        match &mut *query.body {
+            SetExpr::Select(select) => self.enter_select(select, query.order_by.as_mut()),
+            _ => self.levels.push(self.inner_level()),
+        }
+        let locked = query.locks.iter_mut().filter_map(|lock| lock.of.as_mut());
+        locked.for_each(|name| self.rename_relation(name));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &mut Query) -> ControlFlow<Infallible> {
+        self.levels.pop();
+        ControlFlow::Continue(())
+    }
+
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<Infallible> {
-        select.from.iter_mut().for_each(|item| self.joins(item));
-        let items =
-            std::mem::take(&mut select.projection).into_iter().flat_map(|item| match &item {
-                SelectItem::Wildcard(star) | SelectItem::QualifiedWildcard(_, star)
-                    if let Some(items) =
-                        self.meanings.stars.remove(&star.wildcard_token.0.span) =>
-                {
-                    items
-                }
-                _ => vec![item],
-            });
+        let is_new = self.levels.last().is_none_or(|it| it.select != Some(address(&*select)));
+        if is_new {
+            self.enter_select(select, None);
+        }
+        self.selects.push(is_new);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<Infallible> {
+        if self.selects.pop() == Some(true) {
+            self.levels.pop();
+        }
+        let items = std::mem::take(&mut select.projection).into_iter().map(|item| match item {
+            SelectItem::ExprWithAlias { expr, alias }
+                if column_name(&expr) == fold_ident(&alias) =>
+            {
+                SelectItem::UnnamedExpr(expr)
+            }
+            other => other,
+        });
         select.projection = items.collect();
         ControlFlow::Continue(())
     }
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Infallible> {
-        if let TableFactor::NestedJoin { table_with_joins, .. } = factor {
-            self.joins(table_with_joins);
+        let source = self.resolution.relation(factor).and_then(|relation| relation.source);
+        if let TableFactor::Table { name, .. } = factor
+            && let Some((schema, current)) = source.and_then(|it| relation_parts(self.after, it))
+            && let Some(schema) = self.after.schemas.get(&schema)
+        {
+            *name = vec![in_front(&schema.name), identifier(&current)].into();
+        }
+        if let TableFactor::Table { alias: Some(alias), .. }
+        | TableFactor::Function { alias: Some(alias), .. } = factor
+        {
+            let types = alias.columns.iter_mut().filter_map(|it| it.data_type.as_mut());
+            types.for_each(|ty| self.constants.type_name(ty));
         }
         ControlFlow::Continue(())
     }
 
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+        let mut replacement = None;
         match expr {
-            Expr::Identifier(column)
-                if let Some(relation) = self.meanings.relations.get(&column.span) =>
-            {
-                *expr = Expr::CompoundIdentifier(vec![in_front(relation), column.clone()]);
+            Expr::Identifier(ident) => replacement = self.column(std::slice::from_ref(ident)),
+            Expr::CompoundIdentifier(parts) => replacement = self.column(parts),
+            Expr::CompoundFieldAccess { root, access_chain } => {
+                if self.column_with_fields(root, access_chain).is_some() && access_chain.is_empty()
+                {
+                    replacement = Some(Expr::clone(root));
+                }
             }
-            Expr::Cast { data_type, .. } => self.user_type(data_type),
+            Expr::QualifiedWildcard(name, _) => self.rename_relation(name),
+            Expr::Tuple(items) => {
+                for item in std::mem::take(items) {
+                    match &item {
+                        Expr::QualifiedWildcard(name, _) if let Some(all) = self.fields(name) => {
+                            items.extend(all);
+                        }
+                        _ => items.push(item),
+                    }
+                }
+            }
+            Expr::Function(function) => {
+                if let FunctionArguments::List(list) = &mut function.args {
+                    self.star_arguments(&mut list.args, name_parts(&function.name) == ["row"]);
+                }
+            }
+            Expr::Cast { data_type, .. } => self.constants.type_name(data_type),
+            Expr::TypedString(literal) => {
+                self.constants.type_name(&mut literal.data_type);
+                let ty = self.resolution.constant_type(&literal.value);
+                self.constant(&mut literal.value, ty);
+            }
+            Expr::Interval(interval) if interval.leading_field.is_none() => {
+                if let Expr::Value(value) = &mut *interval.value {
+                    self.constant(value, Some(TypeMod::plain(SqlType::Interval)));
+                }
+            }
+            Expr::Value(value) => {
+                let ty = self.resolution.constant_type(value);
+                self.constant(value, ty);
+            }
             _ => {}
+        }
+        if let Some(replacement) = replacement {
+            *expr = replacement;
         }
         ControlFlow::Continue(())
     }

@@ -454,6 +454,7 @@ impl Binder<'_> {
                 return Ok(TypedExpr::new(kind, to).at(position));
             }
         };
+        self.note_constant(position, &literal, to);
         let ty = to.ty.element().unwrap_or(to.ty);
         if ty.names_object() || ty == SqlType::Void {
             // Names are looked up by the session when the statement runs.

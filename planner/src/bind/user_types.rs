@@ -238,7 +238,7 @@ pub(super) fn parsed(sql: &str) -> Result<Expr, PlanError> {
 }
 
 /// What VALUE means.
-fn value_alone(value: &TypedExpr) -> Scope {
+pub(super) fn value_alone(value: &TypedExpr) -> Scope {
     let column = ScopeColumn { name: "value".to_owned(), expr: value.clone() };
     let relation = ScopeRelation {
         name: "domain".to_owned(),

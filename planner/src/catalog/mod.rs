@@ -16,6 +16,9 @@ use cortex_shard_api::{
 use datafusion::catalog::TableProvider;
 use serde::{Deserialize, Serialize};
 
+/// Which objects need which others.
+pub mod dependencies;
+
 /// Typed expressions and definitions as SQL text.
 pub mod deparse;
 
@@ -270,6 +273,10 @@ pub struct View {
     pub collations: Vec<Option<Collation>>,
     /// Relations it reads.
     pub depends_on: Vec<Oid>,
+    /// The objects that the query resolved to. `None` if the view was stored before protocol
+    /// version 11: see `View::used_objects`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uses: Option<Vec<dependencies::Object>>,
     /// Of a materialized view: whether its table has been filled.
     #[serde(default)]
     pub is_populated: bool,
@@ -378,6 +385,17 @@ impl Namespace {
         self.search_path.iter().find_map(|schema| self.relation_in(schema, name))
     }
 
+    /// Returns the OID of a table, view, sequence, index or system relation.
+    pub fn relation_oid(&self, schema: Option<&str>, name: &str) -> Option<Oid> {
+        Some(match self.relation(schema, name) {
+            Some(Relation::Table(table)) => table.descriptor.oid,
+            Some(Relation::View(view)) => view.oid,
+            Some(Relation::Sequence(sequence)) => sequence.oid,
+            Some(Relation::System(system)) => system.oid,
+            None => self.index(schema, name)?,
+        })
+    }
+
     /// The OID of an index by name.
     pub fn index(&self, schema: Option<&str>, name: &str) -> Option<Oid> {
         let path = self.search_path.iter().map(String::as_str);
@@ -422,6 +440,16 @@ impl Catalog {
             let outdated = indexes.filter(|(_, index)| index.has_first_meaning());
             outdated.map(|(position, _)| (&**table, position))
         })
+    }
+
+    /// Returns the positions and names of the columns of a table or view.
+    pub fn relation_columns(&self, oid: Oid) -> Option<Vec<(usize, &str)>> {
+        if let Some(table) = self.tables.get(&oid) {
+            let columns = table.descriptor.live_columns();
+            return Some(columns.map(|(position, it)| (position, it.name.as_str())).collect());
+        }
+        let columns = self.views.get(&oid)?.columns.iter();
+        Some(columns.map(|(name, _)| name.as_str()).enumerate().collect())
     }
 
     /// Views whose query runs each time they are read.

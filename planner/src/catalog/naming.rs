@@ -6,6 +6,44 @@ use cortex_shard_api::Oid;
 /// Bytes of a name at most.
 pub const NAME_BYTES_MAX: usize = 63;
 
+/// Splits a name in a string, such as `"a".b`, into its folded parts; `None` if it is no name.
+pub fn split_qualified(name: &str) -> Option<Vec<String>> {
+    let mut parts = Vec::new();
+    let mut rest = name.trim();
+    loop {
+        if let Some(quoted) = rest.strip_prefix('"') {
+            let mut part = String::new();
+            let mut chars = quoted.char_indices().peekable();
+            let end = loop {
+                match chars.next() {
+                    Some((_, '"')) if chars.peek().is_some_and(|(_, c)| *c == '"') => {
+                        chars.next();
+                        part.push('"');
+                    }
+                    Some((position, '"')) => break position + 1,
+                    Some((_, c)) => part.push(c),
+                    None => return None,
+                }
+            };
+            parts.push(part);
+            rest = quoted[end..].trim_start();
+        } else {
+            let end = rest.find('.').unwrap_or(rest.len());
+            let part = rest[..end].trim();
+            if part.is_empty() || part.contains(char::is_whitespace) || part.contains('"') {
+                return None;
+            }
+            parts.push(part.to_lowercase());
+            rest = &rest[end..];
+        }
+        match rest.strip_prefix('.') {
+            Some(after) => rest = after.trim_start(),
+            None if rest.is_empty() => return Some(parts),
+            None => return None,
+        }
+    }
+}
+
 /// `name1_name2_label`, with the longer of the two names cut until it fits.
 pub fn object_name(name1: &str, name2: Option<&str>, label: &str) -> String {
     let overhead = label.len() + 1 + usize::from(name2.is_some());

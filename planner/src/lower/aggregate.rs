@@ -302,6 +302,7 @@ impl Binder<'_> {
         for expr in exprs.iter() {
             collect(expr, &mut groups, &mut calls)?;
         }
+        self.note_determined(&groups.exprs[written..]);
         // Columns that the primary key determines are grouped by, too.
         for set in &mut groups.sets {
             set.extend(written..groups.exprs.len());

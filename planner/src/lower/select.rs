@@ -276,7 +276,7 @@ impl Binder<'_> {
                         )
                         .at(self.position(options.wildcard_token.0.span)));
                     }
-                    self.note_star(options, &scope.visible, scope);
+                    self.note_star(options, &scope.visible);
                     items.extend(star_items(scope.visible.clone()));
                 }
                 SelectItem::QualifiedWildcard(
@@ -287,7 +287,7 @@ impl Binder<'_> {
                     let parts: Vec<_> =
                         name.0.iter().filter_map(|part| part.as_ident()).cloned().collect();
                     let columns = self.star_columns(&parts, scope)?;
-                    self.note_star(options, &columns, scope);
+                    self.note_star(options, &columns);
                     items.extend(star_items(columns));
                 }
                 other => {

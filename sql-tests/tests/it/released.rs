@@ -192,3 +192,34 @@ fn released_backup_restores_whole_as_a_cluster() -> Result<()> {
     }
     Ok(())
 }
+
+/// These views have no recorded dependencies until a command needs them.
+#[test]
+fn released_views_follow_renames_and_prevent_drops() -> Result<()> {
+    let format = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(WITH_ROLES);
+    let directory = TempDir::new()?;
+    unpack(&format.join("embedded.tar.gz"), &directory.path().join("data"))?;
+    let mut server = CortexServer::open(directory, SHARDS)?;
+    let mut client = server.connect()?;
+    let rows = "SELECT * FROM on_view ORDER BY u";
+    let uses = "SELECT refobjid, refobjsubid FROM pg_depend
+        WHERE objid = 'on_view'::regclass AND refobjsubid > 0 ORDER BY 1, 2";
+    let before = (client.simple(rows)?.text(), client.simple(uses)?.text());
+    ensure!(!before.0.is_empty() && before.1.len() == 5, "{:?}", before.1);
+    ensure!(client.simple("ALTER TABLE people DROP COLUMN name").is_err());
+    for change in [
+        "ALTER TABLE kid RENAME u TO renamed",
+        "ALTER VIEW star RENAME p TO parent",
+        "ALTER TYPE mood RENAME VALUE 'meh' TO 'so so'",
+        "ALTER TABLE people RENAME m TO feeling",
+        "REFRESH MATERIALIZED VIEW per_mood",
+    ] {
+        client.simple(change).context(change)?;
+    }
+    drop(client);
+    server.stop()?;
+    server.restart()?;
+    let mut client = server.connect()?;
+    ensure!((client.simple(rows)?.text(), client.simple(uses)?.text()) == before);
+    Ok(())
+}

@@ -1,7 +1,7 @@
 //! Objects by name, and names of objects: regclass and its like, visibility.
 
 use cortex_functions::registry;
-use cortex_planner::catalog::{Catalog, deparse, edit::class};
+use cortex_planner::catalog::{Catalog, deparse, edit::class, naming::split_qualified};
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind};
 
 use super::{Call, Result, maybe_text, procedures, text};
@@ -10,40 +10,7 @@ use crate::catalog::{SessionInfo, administration, relations, row_types};
 /// Splits `"a".b` into its parts, folded. 42602 for what is no name.
 pub fn split_name(name: &str) -> Result<Vec<String>> {
     let invalid = || ValueError::new(ValueErrorKind::InvalidName, "invalid name syntax");
-    let mut parts = Vec::new();
-    let mut rest = name.trim();
-    loop {
-        if let Some(quoted) = rest.strip_prefix('"') {
-            let mut part = String::new();
-            let mut chars = quoted.char_indices().peekable();
-            let end = loop {
-                match chars.next() {
-                    Some((_, '"')) if chars.peek().is_some_and(|(_, c)| *c == '"') => {
-                        chars.next();
-                        part.push('"');
-                    }
-                    Some((position, '"')) => break position + 1,
-                    Some((_, c)) => part.push(c),
-                    None => return Err(invalid()),
-                }
-            };
-            parts.push(part);
-            rest = quoted[end..].trim_start();
-        } else {
-            let end = rest.find('.').unwrap_or(rest.len());
-            let part = rest[..end].trim();
-            if part.is_empty() || part.contains(char::is_whitespace) || part.contains('"') {
-                return Err(invalid());
-            }
-            parts.push(part.to_lowercase());
-            rest = &rest[end..];
-        }
-        match rest.strip_prefix('.') {
-            Some(after) => rest = after.trim_start(),
-            None if rest.is_empty() => return Ok(parts),
-            None => return Err(invalid()),
-        }
-    }
+    split_qualified(name).ok_or_else(invalid)
 }
 
 /// Fails with 0A000 if the name begins with another database than the current one.

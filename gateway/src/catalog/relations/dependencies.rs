@@ -1,18 +1,20 @@
 //! pg_depend, pg_description, pg_shdescription, pg_shdepend.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use crate::catalog::administration::FUNCTIONS;
-use cortex_planner::{
-    bind::ddl::plan::{columns_of_index, nextval_sequence},
-    catalog::{CommentKey, edit::class},
+use cortex_planner::catalog::{
+    Catalog, CommentKey,
+    dependencies::{Graph, Kind, Object},
+    edit::class,
 };
-use cortex_shard_api::{Datum, Oid, ValueError};
+use cortex_shard_api::{Datum, Oid, ValueError, value::ValueSettings};
 
 use super::{
     Fill, Source, extensions,
     rows::{Rows, letter, oid, text},
+    views::describing_namespace,
 };
+use crate::catalog::administration::FUNCTIONS;
 
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_depend", pg_depend),
@@ -33,65 +35,34 @@ fn depend(rows: &mut Rows, dependent: (Oid, Oid, i32), on: (Oid, Oid, i32), kind
     ]);
 }
 
+/// Returns the class, OID and column number of an object.
+fn address(catalog: &Catalog, object: Object) -> Option<(Oid, Oid, i32)> {
+    Some(match object {
+        Object::Schema(oid) => (class::SCHEMA, oid, 0),
+        Object::Relation(oid) => (class::RELATION, oid, 0),
+        Object::Column(oid, position) => (class::RELATION, oid, position as i32 + 1),
+        Object::Type(oid) => (class::TYPE, oid, 0),
+        Object::Constraint(_, oid) => (class::CONSTRAINT, oid, 0),
+        Object::Default(table, position) => {
+            let column = catalog.tables.get(&table)?.columns.get(position)?;
+            (class::DEFAULT, column.default.as_ref()?.oid, 0)
+        }
+        // A rule has the OID of its view: see `pg_rewrite`.
+        Object::Rule(view) => (class::REWRITE, view, 0),
+    })
+}
+
 fn pg_depend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    let relation = |oid| (class::RELATION, oid, 0);
-    for table in source.catalog.tables.values() {
-        let oid = table.descriptor.oid;
-        depend(rows, relation(oid), (class::SCHEMA, table.schema, 0), 'n');
-        for constraint in super::constraints::constraints(source.catalog, table) {
-            let this = (class::CONSTRAINT, constraint.oid, 0);
-            // The index of a foreign key is the other table's.
-            let included = match constraint.foreign_key {
-                None => table.included_in(constraint.index),
-                Some(_) => &[],
-            };
-            let columns: BTreeSet<usize> =
-                constraint.columns.iter().chain(included).copied().collect();
-            for column in &columns {
-                depend(rows, this, (class::RELATION, oid, *column as i32 + 1), 'a');
-            }
-            match constraint.foreign_key {
-                Some(key) => {
-                    depend(rows, this, relation(constraint.index).max(relation(key.parent)), 'n')
-                }
-                None if constraint.kind == 'c' => {}
-                None => depend(rows, relation(constraint.index), this, 'i'),
-            }
-        }
-        for index in table.descriptor.public_indexes().filter(|index| !index.constraint) {
-            let mut columns = columns_of_index(index);
-            columns.extend(table.included_in(index.oid));
-            for column in columns {
-                let on = (class::RELATION, oid, column as i32 + 1);
-                depend(rows, relation(index.oid), on, 'a');
-            }
-        }
-        for (position, extra) in table.columns.iter().enumerate() {
-            let (Some(default), None) = (&extra.default, extra.identity) else { continue };
-            let this = (class::DEFAULT, default.oid, 0);
-            depend(rows, this, (class::RELATION, oid, position as i32 + 1), 'a');
-            if let Some(sequence) = nextval_sequence(&default.expr) {
-                depend(rows, this, relation(sequence), 'n');
-            }
-        }
-    }
-    for sequence in source.catalog.sequences.values() {
-        depend(rows, relation(sequence.oid), (class::SCHEMA, sequence.schema, 0), 'n');
-        let Some((table, column)) = sequence.owned_by else { continue };
-        let identity =
-            source.catalog.tables.get(&table).is_some_and(|table| {
-                table.columns.get(column).is_some_and(|c| c.identity.is_some())
-            });
-        let on = (class::RELATION, table, column as i32 + 1);
-        depend(rows, relation(sequence.oid), on, if identity { 'i' } else { 'a' });
-    }
-    for view in source.catalog.views.values() {
-        depend(rows, relation(view.oid), (class::SCHEMA, view.schema, 0), 'n');
-        // What a view reads its rule reads (`pg_rewrite`), and the rule belongs to the view.
-        let rule = (class::REWRITE, view.oid, 0);
-        depend(rows, rule, relation(view.oid), 'i');
-        for other in &view.depends_on {
-            depend(rows, rule, relation(*other), 'n');
+    let namespace = describing_namespace(Arc::new(source.catalog.clone()), Vec::new());
+    for edge in Graph::new(&namespace, &ValueSettings::default()).edges() {
+        let kind = match edge.kind {
+            Kind::Normal => 'n',
+            Kind::Automatic => 'a',
+            Kind::Internal => 'i',
+        };
+        let [dependent, on] = [edge.dependent, edge.on].map(|it| address(source.catalog, it));
+        if let (Some(dependent), Some(on)) = (dependent, on) {
+            depend(rows, dependent, on, kind);
         }
     }
     for (class, object, extension) in extensions::members(source.catalog) {

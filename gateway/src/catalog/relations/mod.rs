@@ -61,7 +61,7 @@ mod extensions;
 mod globals;
 
 /// pg_tables, pg_views, pg_indexes, pg_rewrite, and statistics by table and index.
-mod views;
+pub(super) mod views;
 
 /// pg_settings, pg_stat_activity.
 mod sessions;

@@ -1,14 +1,19 @@
 //! pg_tables, pg_views, pg_indexes, pg_rewrite, and statistics by table and index.
 
-use cortex_planner::catalog::Catalog;
+use std::sync::Arc;
+
+use cortex_planner::catalog::{
+    Catalog, Namespace, SystemRelation, SystemRelations,
+    deparse::{self, IndexPart},
+};
 use cortex_shard_api::{Datum, Oid, ValueError};
+use datafusion::datasource::empty::EmptyTable;
 
 use super::{
     Fill, Source, facts,
     held::{Held, rows_and_bytes},
     rows::{Rows, letter, text},
 };
-use cortex_planner::catalog::deparse::{self, IndexPart};
 
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_tables", pg_tables),
@@ -23,6 +28,29 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_statio_user_indexes", pg_stat_user_indexes),
     ("pg_statio_all_indexes", pg_stat_user_indexes),
 ];
+
+/// The system relations without their rows.
+#[derive(Debug)]
+struct SystemColumns;
+
+impl SystemRelations for SystemColumns {
+    fn relation(&self, schema: &str, name: &str) -> Option<Arc<SystemRelation>> {
+        let facts = facts::relation(schema, name)?;
+        Some(Arc::new(SystemRelation {
+            oid: facts.oid,
+            schema: facts.schema,
+            name: facts.name,
+            columns: facts.columns.iter().map(|column| (column.name, column.ty)).collect(),
+            always_empty: true,
+            provider: Arc::new(EmptyTable::new(super::schema_of(facts))),
+        }))
+    }
+}
+
+/// Returns a namespace for binding queries that will not run.
+pub fn describing_namespace(catalog: Arc<Catalog>, search_path: Vec<String>) -> Namespace {
+    Namespace { catalog, search_path, keyspace: String::new(), system: Arc::new(SystemColumns) }
+}
 
 pub fn schema_name(catalog: &Catalog, oid: Oid) -> Datum {
     catalog.schemas.get(&oid).map_or(Datum::Null, |schema| text(&schema.name))

@@ -111,9 +111,6 @@ impl Binder<'_> {
         }
         if !is_lateral(factor) {
             let right = self.bind_factor(factor, identity)?;
-            if matches!(constraint, JoinConstraint::Natural) {
-                self.note_natural_join(factor, || common_columns(&left.scope, &right.scope));
-            }
             self.check_aliases(&left.scope, &right.scope)?;
             return self.join_items(left, right, join_type, constraint);
         }

@@ -127,6 +127,17 @@ impl Binder<'_> {
         item: &TableWithJoins,
         identity: Identity,
     ) -> Result<FromItem, PlanError> {
+        let joined = self.bind_join_chain(before, item, identity)?;
+        self.note_from(item, &joined.scope);
+        Ok(joined)
+    }
+
+    fn bind_join_chain(
+        &mut self,
+        before: Option<FromItem>,
+        item: &TableWithJoins,
+        identity: Identity,
+    ) -> Result<FromItem, PlanError> {
         // Columns of the list before are in sight of LATERAL items only.
         let simple = item.joins.is_empty();
         if simple && let Some(before) = before {
@@ -294,7 +305,7 @@ impl Binder<'_> {
         match self.namespace.relation(schema, relation) {
             Some(Relation::Table(table)) => {
                 let definition = self.namespace.catalog.materialized(table.descriptor.oid);
-                if definition.is_some_and(|view| !view.is_populated) {
+                if definition.is_some_and(|view| !view.is_populated) && !self.describes_only {
                     return Err(PlanError::new(
                         PlanErrorKind::WrongState,
                         format!("materialized view \"{relation}\" has not been populated"),

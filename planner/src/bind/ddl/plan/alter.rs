@@ -21,7 +21,7 @@ use crate::{
     bind::ddl::{
         AlterAction, AlterTable, ColumnDefinition, ConstraintKind, ObjectKind, QualifiedName,
     },
-    catalog::{Schema, Sequence, Table, View, edit::TEMPORARY_SCHEMA},
+    catalog::{Schema, Sequence, Table, View, dependencies::Object, edit::TEMPORARY_SCHEMA},
 };
 
 impl Ddl<'_> {
@@ -102,6 +102,9 @@ impl Ddl<'_> {
                 let message = format!("ALTER action cannot be performed on relation \"{name}\"");
                 return Err(PlanError::new(PlanErrorKind::WrongObjectType, message)
                     .with_detail("This operation is supported only for tables."));
+            }
+            AlterAction::RenameColumn { name, to } if kind == ObjectKind::MaterializedView => {
+                return self.rename_column(oid, name, to);
             }
             _ if kind != ObjectKind::Table => {
                 let article = if kind == ObjectKind::Index { "an" } else { "a" };
@@ -185,7 +188,6 @@ impl Ddl<'_> {
         column: &ColumnDefinition,
         if_not_exists: bool,
     ) -> Result<(), PlanError> {
-        self.spell_out_views(oid);
         let mut table = self.next_version(oid)?;
         if if_not_exists && table.descriptor.column(&column.name).is_some() {
             self.notice(
@@ -283,25 +285,7 @@ impl Ddl<'_> {
                 "Reset the parameter first: ALTER TABLE ... RESET (ttl).",
             ));
         }
-        let views = self.views_using(&table, position);
-        let relation = self.describe_relation(oid);
-        let what = format!("column {name} of {relation}");
-        if !views.is_empty() {
-            if !cascade {
-                return Err(PlanError::new(
-                    PlanErrorKind::DependentObjects,
-                    format!("cannot drop {what} because other objects depend on it"),
-                )
-                .with_detail(self.describe_views(&views, &what))
-                .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
-            }
-            for view in &views {
-                let view = self.describe_relation(*view);
-                self.notice("00000", format!("drop cascades to {view}"));
-            }
-            self.drop_relations(&views, true)?;
-        }
-        self.drop_generated_from(oid, position, cascade)?;
+        self.drop_with_dependents(&[Object::Column(oid, position)], cascade)?;
         self.drop_uses(oid, position, cascade)?;
         let mut table = self.next_version(oid)?;
         let descriptor = Arc::make_mut(&mut table.descriptor);
@@ -311,15 +295,7 @@ impl Ddl<'_> {
         column.dropped = true;
         column.not_null = false;
         table.columns[position] = Default::default();
-        let owned: Vec<Oid> = self
-            .catalog
-            .sequences
-            .values()
-            .filter(|sequence| sequence.owned_by == Some((oid, position)))
-            .map(|sequence| sequence.oid)
-            .collect();
         self.catalog.put_table(table);
-        self.drop_relations(&owned, cascade)?;
         self.catalog
             .comments
             .retain(|key, _| key.object != oid || key.column != position as i32 + 1);
@@ -387,7 +363,11 @@ impl Ddl<'_> {
                 format!("column \"{to}\" of relation \"{}\" already exists", table.descriptor.name),
             ));
         }
-        self.refuse_under_views(&table, position, "cannot rename a column used by a view")?;
+        if let Some(view) = self.catalog.views.get(&oid) {
+            let mut view = View::clone(view);
+            view.columns[position].0 = to.to_owned();
+            self.catalog.put_view(view);
+        }
         Arc::make_mut(&mut table.descriptor).columns[position].name = to.to_owned();
         rename_in_options(&mut table, name, to);
         self.describe_indexes(&mut table);
@@ -413,30 +393,20 @@ impl Ddl<'_> {
                 ));
             }
         }
-        if !self.views_on(oid).is_empty() {
-            return Err(PlanError::unsupported(
-                "cannot rename a column of a view that another view uses",
-                "Drop the other view, rename the column, and create the view again.",
-            ));
-        }
         self.catalog.put_view(view);
         Ok(())
     }
 
     fn rename(&mut self, oid: Oid, to: &str) -> Result<(), PlanError> {
-        let Some((schema, from)) = crate::catalog::deparse::relation_parts(&self.catalog, oid)
-        else {
+        let Some((schema, _)) = crate::catalog::deparse::relation_parts(&self.catalog, oid) else {
             return Ok(());
         };
-        let schema_name =
-            self.catalog.schemas.get(&schema).map(|s| s.name.clone()).unwrap_or_default();
         if self.catalog.names.contains_key(&(schema, to.to_owned())) {
             return Err(PlanError::new(
                 PlanErrorKind::DuplicateTable,
                 format!("relation \"{to}\" already exists"),
             ));
         }
-        self.rename_in_views(oid, (&schema_name, &from), (&schema_name, to))?;
         if self.catalog.tables.contains_key(&oid) {
             let mut table = self.next_version(oid)?;
             Arc::make_mut(&mut table.descriptor).name = to.to_owned();
@@ -516,9 +486,6 @@ impl Ddl<'_> {
         }
         self.check_free(oid, &schema)?;
         self.check_home(oid, &schema)?;
-        let from_name =
-            self.catalog.schemas.get(&from).map(|schema| schema.name.clone()).unwrap_or_default();
-        self.rename_in_views(oid, (&from_name, &name), (&schema.name, &name))?;
         self.move_to_schema(oid, &schema)
     }
 

@@ -1,6 +1,6 @@
 //! ADD and DROP CONSTRAINT: on tables with rows.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use cortex_shard_api::{
     Oid,
@@ -218,7 +218,7 @@ impl Ddl<'_> {
         let table = self.table_by_oid(oid)?;
         let descriptor = &table.descriptor;
         if descriptor.primary_key_name.as_deref() == Some(name) {
-            return self.drop_primary_key(&table, name, cascade);
+            return self.drop_primary_key(&table, cascade);
         }
         if let Some((_, _, index)) = table.unique_constraints.iter().find(|(_, n, _)| n == name) {
             let index = *index;
@@ -250,16 +250,9 @@ impl Ddl<'_> {
         Err(PlanError::new(PlanErrorKind::UndefinedObject, message))
     }
 
-    fn drop_primary_key(
-        &mut self,
-        table: &Table,
-        name: &str,
-        cascade: bool,
-    ) -> Result<(), PlanError> {
+    fn drop_primary_key(&mut self, table: &Table, cascade: bool) -> Result<(), PlanError> {
         let oid = table.descriptor.oid;
-        let columns: BTreeSet<usize> = table.descriptor.primary_key.iter().copied().collect();
-        let what = format!("constraint {name} on {}", self.describe_relation(oid));
-        self.drop_foreign_keys_on(table, &columns, &what, cascade)?;
+        self.check_unreferenced_key(table, cascade)?;
         let mut table = self.next_version(oid)?;
         let from = table.descriptor.clone();
         let descriptor = Arc::make_mut(&mut table.descriptor);

@@ -59,37 +59,6 @@ impl Ddl<'_> {
         Ok(expr)
     }
 
-    /// Columns that are computed from this one: 2BP01, or dropped with CASCADE.
-    pub(super) fn drop_generated_from(
-        &mut self,
-        oid: Oid,
-        position: usize,
-        cascade: bool,
-    ) -> Result<(), PlanError> {
-        let table = self.table_by_oid(oid)?;
-        let relation = self.describe_relation(oid);
-        let name = |position: usize| &table.descriptor.columns[position].name;
-        let dependent: Vec<&String> =
-            generated_from(&table, position).into_iter().map(name).collect();
-        if !dependent.is_empty() && !cascade {
-            let what = format!("column {} of {relation}", name(position));
-            let lines = dependent
-                .iter()
-                .map(|column| format!("column {column} of {relation} depends on {what}"));
-            return Err(PlanError::new(
-                PlanErrorKind::DependentObjects,
-                format!("cannot drop {what} because other objects depend on it"),
-            )
-            .with_detail(lines.collect::<Vec<_>>().join("\n"))
-            .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
-        }
-        for column in dependent {
-            self.notice("00000", format!("drop cascades to column {column} of {relation}"));
-            self.drop_column(oid, column, false, cascade)?;
-        }
-        Ok(())
-    }
-
     /// `ALTER COLUMN ... DROP EXPRESSION`: the column keeps its values.
     pub(super) fn drop_expression(
         &mut self,

@@ -29,6 +29,7 @@ impl Ddl<'_> {
             // Those of its table.
             collations: Vec::new(),
             depends_on: bound.relations,
+            uses: self.recorded(bound.uses),
             is_populated: definition.with_data,
         });
         Ok(())

@@ -47,8 +47,14 @@ mod index;
 /// CREATE INDEX ... USING hnsw.
 mod vector_index;
 
-/// DROP, with what depends on what.
+/// DROP.
 mod remove;
+
+/// RESTRICT and CASCADE.
+mod cascade;
+
+/// Stored SQL after renames and added columns.
+mod follow;
 
 /// ALTER TABLE and its like.
 mod alter;
@@ -179,6 +185,8 @@ pub struct BoundQuery {
     /// By column.
     pub collated: Vec<Collated>,
     pub relations: Vec<Oid>,
+    /// All objects that the query resolved to.
+    pub uses: Vec<crate::catalog::dependencies::Object>,
     /// The query's text with every relation qualified.
     pub sql: String,
 }
@@ -299,6 +307,7 @@ pub fn plan(
         created: None,
     };
     ddl.command(command)?;
+    ddl.follow_changes(catalog);
     Ok(DdlPlan {
         catalog: Arc::new(ddl.catalog),
         work: ddl.work,

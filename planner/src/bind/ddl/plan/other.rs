@@ -145,20 +145,11 @@ impl Ddl<'_> {
             ));
         }
         check_schema_name(to)?;
-        let inside: Vec<(String, Oid)> = self
-            .catalog
-            .names
-            .iter()
-            .filter(|((owner, _), _)| *owner == schema.oid)
-            .map(|((_, name), oid)| (name.clone(), *oid))
-            .collect();
-        for (relation, oid) in inside {
-            self.rename_in_views(oid, (name, &relation), (to, &relation))?;
-            if self.catalog.tables.contains_key(&oid) {
-                let mut table = self.next_version(oid)?;
-                Arc::make_mut(&mut table.descriptor).schema = to.to_owned();
-                self.catalog.put_table(table);
-            }
+        let inside = self.catalog.tables.values().filter(|table| table.schema == schema.oid);
+        for oid in inside.map(|table| table.descriptor.oid).collect::<Vec<_>>() {
+            let mut table = self.next_version(oid)?;
+            Arc::make_mut(&mut table.descriptor).schema = to.to_owned();
+            self.catalog.put_table(table);
         }
         self.catalog.put_schema(Schema { name: to.to_owned(), ..Schema::clone(&schema) });
         Ok(())

@@ -107,6 +107,7 @@ impl DdlBinder for TestBinder {
             columns: Vec::new(),
             collated: Vec::new(),
             relations: Vec::new(),
+            uses: Vec::new(),
             sql: query.to_string(),
         })
     }

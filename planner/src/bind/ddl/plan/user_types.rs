@@ -3,17 +3,14 @@
 use std::sync::Arc;
 
 use cortex_shard_api::{
-    Oid, SqlType, TypeMod, ValueErrorKind,
+    Oid, TypeMod, ValueErrorKind,
     value::enumerated::{at_place, between, in_order, label, place},
 };
 
-use super::{Ddl, Work, rename_value::RenamedValue};
+use super::{Ddl, rename_value::RenamedValue};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::ddl::{
-        AlterType, ColumnDefinition, Drop, NamedType, Neighbour, ObjectKind, QualifiedName,
-        TypeChange,
-    },
+    bind::ddl::{AlterType, ColumnDefinition, NamedType, Neighbour, QualifiedName, TypeChange},
     catalog::{Schema, TypeDefinition, UserType, naming::NAME_BYTES_MAX},
 };
 
@@ -176,107 +173,6 @@ impl Ddl<'_> {
         let old = std::mem::replace(&mut values[at], new.clone());
         self.catalog.put_type(ty);
         self.replace_value(&RenamedValue { ty: sql_type.ty, old: &old, new: &new })
-    }
-
-    /// Live columns of an enum type or of arrays of it: (table, position).
-    fn columns_of_type(&self, ty: SqlType) -> Vec<(Oid, usize)> {
-        let tables = self.catalog.tables.values();
-        let columns = tables.flat_map(|table| {
-            let columns = table.descriptor.live_columns();
-            let of_type = columns
-                .filter(|(_, column)| column.ty.ty == ty || column.ty.ty.element() == Some(ty));
-            of_type.map(|(position, _)| (table.descriptor.oid, position))
-        });
-        columns.collect()
-    }
-
-    /// Columns that are of a user's type.
-    fn columns_with(&self, ty: &UserType) -> Vec<(Oid, usize)> {
-        if ty.domain().is_none() {
-            return self.columns_of_type(ty.sql_type().ty);
-        }
-        let tables = self.catalog.tables.values();
-        let columns = tables.flat_map(|table| {
-            let of_domain = table.columns.iter().enumerate();
-            let of_domain = of_domain.filter(|(_, extra)| extra.domain == Some(ty.oid));
-            of_domain.map(|(position, _)| (table.descriptor.oid, position))
-        });
-        columns.collect()
-    }
-
-    pub(super) fn drop_types(&mut self, command: &Drop) -> Result<(), PlanError> {
-        for name in &command.names {
-            let ty = match self.user_type(name) {
-                Ok(ty) => ty,
-                Err(error) if command.if_exists => {
-                    self.notice("00000", format!("{}, skipping", error.message));
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
-            if command.kind == ObjectKind::Domain && ty.domain().is_none() {
-                let message = format!("\"{}\" is not a domain", name.name);
-                return Err(PlanError::new(PlanErrorKind::WrongObjectType, message));
-            }
-            let columns = self.columns_with(&ty);
-            let described = |ddl: &Ddl<'_>, (table, column): &(Oid, usize)| {
-                let name = ddl.catalog.tables[table].descriptor.columns[*column].name.clone();
-                format!("column {name} of {}", ddl.describe_relation(*table))
-            };
-            if !columns.is_empty() && !command.cascade {
-                let lines = columns.iter().map(|column| {
-                    format!("{} depends on type {}", described(self, column), ty.name)
-                });
-                return Err(PlanError::new(
-                    PlanErrorKind::DependentObjects,
-                    format!("cannot drop type {} because other objects depend on it", ty.name),
-                )
-                .with_detail(lines.collect::<Vec<_>>().join("\n"))
-                .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
-            }
-            for (table, column) in columns {
-                let descriptor = &self.table_by_oid(table)?.descriptor;
-                self.work.push(Work::Lock(descriptor.clone()));
-                let name = descriptor.columns[column].name.clone();
-                let what = described(self, &(table, column));
-                self.notice("00000", format!("drop cascades to {what}"));
-                self.drop_column(table, &name, false, true)?;
-            }
-            self.catalog.remove_type(ty.oid);
-        }
-        Ok(())
-    }
-
-    /// What is left in a schema that is dropped.
-    pub(super) fn drop_types_in(
-        &mut self,
-        schema: &Schema,
-        cascade: bool,
-    ) -> Result<(), PlanError> {
-        let types = self.catalog.types.values().filter(|ty| ty.schema == schema.oid);
-        let names: Vec<QualifiedName> = types
-            .map(|ty| QualifiedName {
-                schema: Some(schema.name.clone()),
-                name: ty.name.clone(),
-                position: None,
-            })
-            .collect();
-        if names.is_empty() {
-            return Ok(());
-        }
-        if !cascade {
-            let lines =
-                names.iter().map(|name| format!("type {name} depends on schema {}", schema.name));
-            return Err(PlanError::new(
-                PlanErrorKind::DependentObjects,
-                format!("cannot drop schema {} because other objects depend on it", schema.name),
-            )
-            .with_detail(lines.collect::<Vec<_>>().join("\n"))
-            .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
-        }
-        let kind = ObjectKind::Type;
-        let (called, if_exists) = (kind.word(), false);
-        self.drop_types(&Drop { kind, called, names, if_exists, cascade })
     }
 
     fn schema_by_oid(&self, oid: Oid) -> Result<Arc<Schema>, PlanError> {

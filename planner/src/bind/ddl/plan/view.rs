@@ -1,13 +1,7 @@
-//! Views, and what changes under them.
-//!
-//! A view is kept as text with qualified names. So a renamed relation is renamed in the text of the views that read it, and
-//! a column that a view uses is found by binding the view without it.
-
-use std::{ops::ControlFlow, sync::Arc};
+//! CREATE VIEW, and the changes that a view prevents. `follow` handles the changes that it allows.
 
 use cortex_functions::collation::Collation;
-use cortex_shard_api::{Oid, SqlType, TypeMod};
-use sqlparser::ast::{Expr, Ident, TableAlias, TableFactor, VisitMut, VisitorMut};
+use cortex_shard_api::{SqlType, TypeMod};
 
 use super::Ddl;
 use crate::{
@@ -15,10 +9,12 @@ use crate::{
     bind::{
         collation::{Collated, not_derived},
         ddl::CreateView,
-        names::fold_ident,
     },
-    catalog::{Table, View, deparse::parse_view},
+    catalog::{Table, View, dependencies::Object},
 };
+
+/// The protocol version from which all processes keep `View::uses`.
+const USES_SINCE: u32 = 11;
 
 impl Ddl<'_> {
     pub(super) fn create_view(&mut self, command: &CreateView) -> Result<(), PlanError> {
@@ -60,7 +56,6 @@ impl Ddl<'_> {
                         format!("infinite recursion detected in rules for relation \"{name}\""),
                     ));
                 }
-                self.spell_out_views(oid);
                 oid
             }
             Some(_) => {
@@ -86,95 +81,33 @@ impl Ddl<'_> {
             columns,
             collations,
             depends_on: bound.relations,
+            uses: self.recorded(bound.uses),
             is_populated: false,
         });
         Ok(())
     }
 
-    /// Views that read a column, found by binding them as if it was gone.
-    pub(super) fn views_using(&self, table: &Table, position: usize) -> Vec<Oid> {
-        let views = self.views_on(table.descriptor.oid);
-        if views.is_empty() {
-            return Vec::new();
-        }
-        let mut without = table.clone();
-        Arc::make_mut(&mut without.descriptor).columns[position].dropped = true;
-        let mut namespace = self.namespace();
-        Arc::make_mut(&mut namespace.catalog).put_table(without);
-        views
-            .into_iter()
-            .filter(|view| {
-                let Some(view) = self.catalog.views.get(view) else { return false };
-                match parse_view(&view.sql) {
-                    // `SELECT *` reads every column: it then has fewer.
-                    Ok(query) => self
-                        .env
-                        .binder
-                        .query(&namespace, &query)
-                        .map_or(true, |bound| bound.columns.len() != view.columns.len()),
-                    Err(_) => true,
-                }
-            })
-            .collect()
+    /// Returns the value of `View::uses`. An earlier release would change the text without it.
+    pub(super) fn recorded(&self, uses: Vec<Object>) -> Option<Vec<Object>> {
+        (self.env.version >= USES_SINCE).then_some(uses)
     }
 
-    /// Before a relation gets more columns. Views of earlier releases may have `*`, and columns
-    /// without their relations.
-    pub(super) fn spell_out_views(&mut self, oid: Oid) {
-        for view in self.views_on(oid) {
-            let Some(view) = self.catalog.views.get(&view) else { continue };
-            let bound =
-                parse_view(&view.sql).and_then(|it| self.env.binder.query(&self.namespace(), &it));
-            // One that cannot be read now is no reason to refuse the change.
-            if let Ok(bound) = bound
-                && bound.sql != view.sql
-            {
-                self.catalog.put_view(View { sql: bound.sql, ..View::clone(view) });
-            }
-        }
-    }
-
-    /// A relation has another name or schema: the views that read it keep reading it.
-    pub(super) fn rename_in_views(
-        &mut self,
-        oid: Oid,
-        from: (&str, &str),
-        to: (&str, &str),
-    ) -> Result<(), PlanError> {
-        for view in self.views_on(oid) {
-            let Some(view) = self.catalog.views.get(&view) else { continue };
-            let mut query = parse_view(&view.sql)?;
-            let mut renamer = Renamer { from, to };
-            let _ = query.visit(&mut renamer);
-            let mut view = View::clone(view);
-            view.sql = cortex_sql_parser::print_query(&query);
-            self.catalog.put_view(view);
-        }
-        Ok(())
-    }
-
-    pub(super) fn describe_views(&self, views: &[Oid], what: &str) -> String {
-        let lines: Vec<String> = views
-            .iter()
-            .map(|view| format!("{} depends on {what}", self.describe_relation(*view)))
-            .collect();
-        lines.join("\n")
-    }
-
-    /// Refuses to change what a view rests on.
+    /// Fails with 0A000 and `message` if a view uses the column.
     pub(super) fn refuse_under_views(
         &self,
         table: &Table,
         position: usize,
         message: &str,
     ) -> Result<(), PlanError> {
-        let views = self.views_using(table, position);
-        if views.is_empty() {
+        let graph = self.dependency_graph();
+        let mut dependents = graph.dependents(Object::Column(table.descriptor.oid, position));
+        let Some(edge) = dependents.find(|edge| matches!(edge.dependent, Object::Rule(_))) else {
             return Ok(());
-        }
-        let what = format!("column \"{}\"", table.descriptor.columns[position].name);
+        };
+        let (rule, name) =
+            (self.describe(edge.dependent), &table.descriptor.columns[position].name);
         Err(PlanError::new(PlanErrorKind::Unsupported, message)
-            .with_detail(self.describe_views(&views, &what))
+            .with_detail(format!("{rule} depends on column \"{name}\""))
             .with_hint("Drop the view, change the column, and create the view again."))
     }
 }
@@ -236,46 +169,4 @@ pub fn derived_collations(
     let declared = declared.collect::<Result<Vec<_>, _>>()?;
     // Most have none.
     Ok(if declared.iter().any(Option::is_some) { declared } else { Vec::new() })
-}
-
-struct Renamer<'a> {
-    from: (&'a str, &'a str),
-    to: (&'a str, &'a str),
-}
-
-impl VisitorMut for Renamer<'_> {
-    type Break = ();
-
-    /// `schema.table.column` is found by the table's name alone, which stays as an alias.
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if let Expr::CompoundIdentifier(parts) = expr
-            && let [.., schema, table, _] = &parts[..]
-            && [fold_ident(schema), fold_ident(table)] == [self.from.0, self.from.1]
-        {
-            parts.drain(..parts.len() - 2);
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
-        let TableFactor::Table { name, alias, .. } = factor else {
-            return ControlFlow::Continue(());
-        };
-        let parts: Vec<String> =
-            name.0.iter().filter_map(|part| part.as_ident()).map(fold_ident).collect();
-        if parts == [self.from.0, self.from.1] {
-            *name =
-                vec![Ident::with_quote('"', self.to.0), Ident::with_quote('"', self.to.1)].into();
-            // Columns may be written with the old name in front.
-            if alias.is_none() && self.from.1 != self.to.1 {
-                *alias = Some(TableAlias {
-                    explicit: true,
-                    name: Ident::with_quote('"', self.from.1),
-                    columns: Vec::new(),
-                    at: None,
-                });
-            }
-        }
-        ControlFlow::Continue(())
-    }
 }

@@ -1,0 +1,116 @@
+//! Updates stored SQL after a command has renamed objects or changed the columns of a relation.
+//!
+//! The step compares the catalog before and after the command, so no command has to know about it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use cortex_shard_api::{Oid, value::ValueSettings};
+
+use super::Ddl;
+use crate::{
+    bind::spelled_out::Change,
+    catalog::{
+        Catalog, Namespace, TypeDefinition, UserType, View, deparse::relation_parts,
+        dependencies::Object,
+    },
+};
+
+impl Ddl<'_> {
+    /// Rewrites the views and domain checks whose text would have another meaning now.
+    pub(super) fn follow_changes(&mut self, before: &Arc<Catalog>) {
+        let changed = changed_objects(before, &self.catalog);
+        let namespace = Namespace {
+            catalog: before.clone(),
+            search_path: self.env.search_path.to_vec(),
+            keyspace: self.env.keyspace.to_owned(),
+            system: self.env.system.clone(),
+        };
+        self.follow_in_domains(&namespace, !changed.is_empty());
+        if changed.is_empty() {
+            return;
+        }
+        let is_affected = |uses: &[Object]| uses.iter().any(|it| changed.contains(&it.owner()));
+        for old in before.views.values() {
+            let Some(view) = self.catalog.views.get(&old.oid).filter(|it| it.sql == old.sql) else {
+                continue;
+            };
+            if view.uses.as_deref().is_some_and(|uses| !is_affected(uses)) {
+                continue;
+            }
+            // A view of an earlier release that is already unreadable does not stop the command.
+            let Ok(new) = old.spelled_out(&namespace, &self.env.eval.settings, &self.catalog)
+            else {
+                continue;
+            };
+            let uses = self.recorded(new.uses.clone());
+            if is_affected(&new.uses) && (new.sql != view.sql || uses != view.uses) {
+                let (sql, depends_on) = (new.sql, new.relations);
+                self.catalog.put_view(View { sql, depends_on, uses, ..View::clone(view) });
+            }
+        }
+    }
+
+    /// Spells out new checks, and the existing ones too if `has_changes`.
+    fn follow_in_domains(&mut self, before: &Namespace, has_changes: bool) {
+        let is_new = |ty: &Arc<UserType>| {
+            !before.catalog.types.get(&ty.oid).is_some_and(|old| Arc::ptr_eq(old, ty))
+        };
+        let domains = self.catalog.types.values().filter(|ty| ty.domain().is_some());
+        let domains: Vec<_> = domains.filter(|ty| has_changes || is_new(ty)).cloned().collect();
+        let enums = before.catalog.enums.clone();
+        let settings = &ValueSettings { enums, ..self.env.eval.settings.clone() };
+        for old in domains {
+            let mut ty = UserType::clone(&old);
+            let TypeDefinition::Domain(domain) = &mut ty.definition else { continue };
+            let change = Change { before, settings, after: &self.catalog };
+            let mut is_changed = false;
+            for check in &mut domain.checks {
+                if let Ok(sql) = change.domain_check(&check.sql, domain.base) {
+                    is_changed |= sql != check.sql;
+                    check.sql = sql;
+                }
+            }
+            if is_changed {
+                self.catalog.put_type(ty);
+            }
+        }
+    }
+}
+
+/// Returns the objects whose name, schema name, column names or labels differ between the versions.
+fn changed_objects(before: &Catalog, after: &Catalog) -> BTreeSet<Oid> {
+    let mut changed = BTreeSet::new();
+    for (oid, old) in &before.schemas {
+        if after.schemas.get(oid).is_some_and(|new| new.name != old.name) {
+            changed.insert(*oid);
+        }
+    }
+    let renamed_schemas = changed.clone();
+    for (oid, old) in &before.types {
+        let Some(new) = after.types.get(oid) else { continue };
+        let has_lost_value = match (&old.definition, &new.definition) {
+            (TypeDefinition::Enum(old), TypeDefinition::Enum(new)) => {
+                old.len() == new.len() && old != new
+            }
+            _ => false,
+        };
+        let is_renamed = (old.schema, &old.name) != (new.schema, &new.name);
+        if has_lost_value || is_renamed || renamed_schemas.contains(&old.schema) {
+            changed.insert(*oid);
+        }
+    }
+    for (name, oid) in &before.names {
+        let is_renamed = after.names.get(name) != Some(oid) || renamed_schemas.contains(&name.0);
+        let is_same = match (before.tables.get(oid), after.tables.get(oid)) {
+            (Some(old), Some(new)) => Arc::ptr_eq(old, new),
+            _ => (before.views.get(oid).zip(after.views.get(oid)))
+                .is_none_or(|(old, new)| Arc::ptr_eq(old, new)),
+        };
+        let has_other_columns =
+            !is_same && before.relation_columns(*oid) != after.relation_columns(*oid);
+        if has_other_columns || (is_renamed && relation_parts(after, *oid).is_some()) {
+            changed.insert(*oid);
+        }
+    }
+    changed
+}

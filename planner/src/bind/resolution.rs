@@ -1,0 +1,331 @@
+//! Record of what the names and constants of a stored query resolved to.
+//!
+//! The binder fills a `Resolution` while it binds the text of a view. `spelled_out` uses it to
+//! rewrite that text and to list its dependencies, and `catalog::deparse` uses it to print casts.
+//! Names are keyed by their source position. Other nodes are keyed by their address, so the record
+//! is valid only for the syntax tree that was bound.
+
+use std::collections::{BTreeSet, HashMap};
+
+use cortex_shard_api::{Oid, TypeMod, value::ValueSettings};
+use sqlparser::{
+    ast::{
+        Expr, Ident, ObjectName, Query, TableAlias, TableFactor, TableWithJoins, Value,
+        ValueWithSpan, WildcardAdditionalOptions,
+    },
+    tokenizer::Span,
+};
+
+use super::{
+    Binder, Clause, Scope, TypedExpr,
+    names::{ScopeColumn, ScopeRelation, fold_ident},
+    typed::Kind,
+};
+use crate::{
+    PlanError,
+    catalog::{Namespace, Relation},
+};
+
+/// A column of one FROM item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ColumnId {
+    /// As in `ColumnRef`.
+    pub instance: usize,
+    pub position: usize,
+}
+
+/// The target of a name in an expression.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Meaning {
+    Column(ColumnId),
+    /// A computed USING column, identified by its first input column.
+    Merged {
+        first: ColumnId,
+        /// The type of the result if it is only a cast of `first`.
+        cast_to: Option<TypeMod>,
+    },
+    /// The whole row of the FROM item with this instance.
+    Row(usize),
+    /// A system column of the FROM item with this instance.
+    System(usize),
+}
+
+/// A resolved name of one to four parts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reference {
+    /// `None` for an output column of a set operation or VALUES.
+    pub meaning: Option<Meaning>,
+    pub n_parts: usize,
+    /// True if the target belongs to an enclosing query.
+    pub is_outer: bool,
+}
+
+/// A table, view, subquery, function or aliased join in FROM.
+#[derive(Debug)]
+pub(crate) struct FromRelation {
+    /// `None` without columns.
+    pub instance: Option<usize>,
+    /// The name that qualifies its columns.
+    pub name: String,
+    /// The user's table, view or sequence that it reads.
+    pub source: Option<Oid>,
+    pub columns: Vec<FromColumn>,
+}
+
+#[derive(Debug)]
+pub(crate) struct FromColumn {
+    pub position: usize,
+    pub name: String,
+    pub ty: TypeMod,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Resolution {
+    /// By the address of the `TableFactor`.
+    pub relations: HashMap<usize, FromRelation>,
+    /// By the position of the name's first part.
+    pub references: HashMap<Span, Reference>,
+    /// Names and meanings of the columns of each `*`.
+    pub stars: HashMap<Span, Vec<(String, Option<Meaning>)>>,
+    /// Tables whose primary key makes an ungrouped column valid.
+    pub grouped_by_key: BTreeSet<Oid>,
+    /// The type of each string constant, by position and text; `None` if it has several.
+    constants: HashMap<(usize, String), Option<TypeMod>>,
+    /// By the address of the `Expr`.
+    types: HashMap<usize, TypeMod>,
+    /// Number of characters before each line of the text.
+    line_starts: Vec<usize>,
+}
+
+/// Returns the key of a node of the syntax tree.
+pub(crate) fn address<T>(node: &T) -> usize {
+    std::ptr::from_ref(node).addr()
+}
+
+/// Returns the text of a string constant that takes its type from the context.
+pub(crate) fn untyped_string(value: &Value) -> Option<&str> {
+    match value {
+        Value::SingleQuotedString(text)
+        | Value::EscapedStringLiteral(text)
+        | Value::UnicodeStringLiteral(text) => Some(text),
+        Value::DollarQuotedString(text) => Some(&text.value),
+        _ => None,
+    }
+}
+
+/// Returns the alias of a FROM item.
+pub(crate) fn alias_of(factor: &TableFactor) -> Option<&TableAlias> {
+    match factor {
+        TableFactor::Table { alias, .. }
+        | TableFactor::Derived { alias, .. }
+        | TableFactor::TableFunction { alias, .. }
+        | TableFactor::Function { alias, .. }
+        | TableFactor::UNNEST { alias, .. }
+        | TableFactor::NestedJoin { alias, .. } => alias.as_ref(),
+        _ => None,
+    }
+}
+
+/// Returns the parts of a name, folded.
+pub(crate) fn name_parts(name: &ObjectName) -> Vec<String> {
+    name.0.iter().filter_map(|part| part.as_ident()).map(fold_ident).collect()
+}
+
+impl Resolution {
+    /// Binds a query or an expression that was parsed from `sql`, and returns the record.
+    pub fn record(
+        namespace: &Namespace,
+        settings: &ValueSettings,
+        sql: &str,
+        bind: impl FnOnce(&mut Binder<'_>) -> Result<(), PlanError>,
+    ) -> Result<Resolution, PlanError> {
+        let lengths = sql.split_inclusive('\n').map(|line| line.chars().count());
+        let starts = lengths.scan(0, |sum, length| Some(std::mem::replace(sum, *sum + length)));
+        let mut binder = Binder::new(namespace, settings, sql.into(), Vec::new());
+        binder.describes_only = true;
+        binder.resolution =
+            Some(Box::new(Resolution { line_starts: starts.collect(), ..Resolution::default() }));
+        bind(&mut binder)?;
+        Ok(*binder.resolution.unwrap_or_default())
+    }
+
+    /// Returns the record of a query that was parsed from `sql`.
+    pub fn of_query(
+        namespace: &Namespace,
+        settings: &ValueSettings,
+        sql: &str,
+        query: &Query,
+    ) -> Result<Resolution, PlanError> {
+        Resolution::record(namespace, settings, sql, |it| it.bind_subselect(query).map(drop))
+    }
+
+    pub fn relation(&self, factor: &TableFactor) -> Option<&FromRelation> {
+        self.relations.get(&address(factor))
+    }
+
+    /// Returns the type of an expression before any implicit cast.
+    pub fn type_of(&self, expr: &Expr) -> Option<TypeMod> {
+        self.types.get(&address(expr)).copied()
+    }
+
+    /// Returns the type that a string constant was read as.
+    pub fn constant_type(&self, value: &ValueWithSpan) -> Option<TypeMod> {
+        let start = value.span.start;
+        let line = usize::try_from(start.line).ok()?.checked_sub(1)?;
+        let position = self.line_starts.get(line)? + usize::try_from(start.column).ok()?;
+        *self.constants.get(&(position, untyped_string(&value.value)?.to_owned()))?
+    }
+}
+
+impl Binder<'_> {
+    /// Returns `None` unless a record is requested, and inside the texts of other views.
+    fn recording(&mut self) -> Option<&mut Resolution> {
+        self.resolution.as_deref_mut().filter(|_| self.view_depth == 0)
+    }
+
+    /// Records the relations of one item of a FROM list. They are the last ones of `scope`.
+    pub(crate) fn note_from(&mut self, item: &TableWithJoins, scope: &Scope) {
+        let namespace = self.namespace;
+        let Some(resolution) = self.recording() else { return };
+        let factors = item.joins.iter().map(|join| &join.relation);
+        for factor in std::iter::once(&item.relation).chain(factors) {
+            if let Some(relation) = from_relation(factor, scope, namespace) {
+                resolution.relations.insert(address(factor), relation);
+            }
+        }
+    }
+
+    /// Records the target of a column reference.
+    pub(super) fn note_column(&mut self, parts: &[Ident], scope: &Scope, clause: Clause) {
+        let Some(first) = parts.first() else { return };
+        // The checks of a domain have a text of their own.
+        if self.recording().is_none() || first.span == Span::empty() || clause == Clause::Check {
+            return;
+        }
+        let names: Vec<String> = parts.iter().map(fold_ident).collect();
+        let scopes = std::iter::once(scope).chain(self.outer.iter().rev().map(|it| &**it));
+        let found = scopes.enumerate().find_map(|(level, scope)| {
+            let meaning = look_up(&names, scope)?;
+            Some(Reference { meaning, n_parts: parts.len(), is_outer: level > 0 })
+        });
+        if let (Some(reference), Some(resolution)) = (found, self.recording()) {
+            resolution.references.insert(first.span, reference);
+        }
+    }
+
+    /// Records the columns of `*` or `t.*`.
+    pub(crate) fn note_star(&mut self, star: &WildcardAdditionalOptions, columns: &[ScopeColumn]) {
+        let Some(resolution) = self.recording() else { return };
+        let columns = columns.iter().map(|it| (it.name.clone(), meaning_of(&it.expr)));
+        resolution.stars.insert(star.wildcard_token.0.span, columns.collect());
+    }
+
+    /// Records the type that a string constant is read as.
+    pub(super) fn note_constant(&mut self, position: Option<usize>, text: &str, ty: TypeMod) {
+        let (Some(position), Some(resolution)) = (position, self.recording()) else { return };
+        let known = resolution.constants.entry((position, text.to_owned())).or_insert(Some(ty));
+        known.take_if(|known| known.ty != ty.ty);
+    }
+
+    pub(super) fn note_type(&mut self, expr: &Expr, ty: TypeMod) {
+        if let Some(resolution) = self.recording() {
+            resolution.types.insert(address(expr), ty);
+        }
+    }
+
+    /// Records ungrouped columns that are valid because the query groups by their primary key.
+    pub(crate) fn note_determined(&mut self, columns: &[TypedExpr]) {
+        let Some(resolution) = self.recording() else { return };
+        for column in columns {
+            if let Kind::Column { column, .. } = &column.kind
+                && let Some(table) = &column.table
+            {
+                resolution.grouped_by_key.insert(table.descriptor.oid);
+            }
+        }
+    }
+}
+
+fn from_relation(
+    factor: &TableFactor,
+    scope: &Scope,
+    namespace: &Namespace,
+) -> Option<FromRelation> {
+    let written = match factor {
+        TableFactor::Table { name, .. } | TableFactor::Function { name, .. } => name_parts(name),
+        TableFactor::UNNEST { .. } => vec!["unnest".to_owned()],
+        _ => Vec::new(),
+    };
+    let stored = match (factor, written.as_slice()) {
+        (TableFactor::Table { args: None, .. }, [.., schema, name]) => Some((schema, name)),
+        _ => None,
+    };
+    let (schema, name) = match alias_of(factor) {
+        Some(alias) => (None, fold_ident(&alias.name)),
+        None => (stored.map(|(schema, _)| schema), written.last()?.clone()),
+    };
+    let is_it = |relation: &&ScopeRelation| {
+        relation.name == name
+            && (schema.is_none() || relation.schema.is_none() || relation.schema.as_ref() == schema)
+    };
+    let relation = scope.relations.iter().rfind(is_it)?;
+    let source =
+        stored.and_then(|(schema, name)| match namespace.relation(Some(schema), name)? {
+            Relation::Table(table) => Some(table.descriptor.oid),
+            Relation::View(view) => Some(view.oid),
+            Relation::Sequence(sequence) => Some(sequence.oid),
+            Relation::System(_) => None,
+        });
+    let columns = relation.columns.iter().map(|column| {
+        let position = first_column(&column.expr)?.position;
+        Some(FromColumn { position, name: column.name.clone(), ty: column.expr.ty })
+    });
+    let columns = columns.collect::<Option<_>>()?;
+    Some(FromRelation { instance: relation.instance(), name, source, columns })
+}
+
+/// Looks a name up in one scope. The outer `None` means that the scope does not have it.
+fn look_up(names: &[String], scope: &Scope) -> Option<Option<Meaning>> {
+    let (name, qualifier) = names.split_last()?;
+    let in_columns = |columns: &[ScopeColumn]| {
+        columns.iter().find(|column| column.name == *name).map(|column| meaning_of(&column.expr))
+    };
+    let Some((table, before)) = qualifier.split_last() else {
+        if let Some(meaning) = in_columns(&scope.visible) {
+            return Some(meaning.filter(|_| !scope.relations.is_empty()));
+        }
+        if let Some(relation) = scope.relations.iter().find(|relation| relation.name == *name) {
+            return Some(relation.instance().map(|instance| match relation.scalar {
+                true => Meaning::Column(ColumnId { instance, position: 0 }),
+                false => Meaning::Row(instance),
+            }));
+        }
+        let table = scope.relations.iter().find(|it| it.oid.is_some() && name == "tableoid")?;
+        return Some(table.instance().map(Meaning::System));
+    };
+    let relation = scope.relations.iter().find(|relation| {
+        relation.name == *table
+            && before.last().is_none_or(|schema| relation.schema.as_ref() == Some(schema))
+    })?;
+    Some(in_columns(&relation.columns).unwrap_or_else(|| relation.instance().map(Meaning::System)))
+}
+
+fn meaning_of(expr: &TypedExpr) -> Option<Meaning> {
+    let first = first_column(expr)?;
+    Some(match &expr.kind {
+        Kind::Column { .. } => Meaning::Column(first),
+        Kind::Cast { arg, .. } if matches!(arg.kind, Kind::Column { .. }) => {
+            Meaning::Merged { first, cast_to: Some(expr.ty) }
+        }
+        _ => Meaning::Merged { first, cast_to: None },
+    })
+}
+
+fn first_column(expr: &TypedExpr) -> Option<ColumnId> {
+    match &expr.kind {
+        Kind::Column { column, .. } => {
+            Some(ColumnId { instance: column.instance, position: column.position })
+        }
+        _ => expr.children().into_iter().find_map(first_column),
+    }
+}

@@ -1,0 +1,137 @@
+//! Rewrites the constants and type names of a stored query so that every session reads them alike.
+
+use std::collections::BTreeSet;
+
+use cortex_functions::registry;
+use cortex_shard_api::{
+    Datum, Oid, SqlType, TypeMod,
+    value::{
+        ValueSettings,
+        enumerated::place,
+        text::{format, parse_for},
+    },
+};
+use sqlparser::ast::{ArrayElemTypeDef, DataType};
+
+use super::{Change, in_front};
+use crate::{
+    PlanError, PlanErrorKind,
+    bind::{types::data_type, write::split_name},
+    catalog::{
+        Catalog,
+        deparse::{identifier, quote, relation_parts},
+        dependencies::Object,
+        naming::split_qualified,
+    },
+};
+
+/// Translates constants and type names from one version of the catalog to another.
+pub(super) struct Constants<'a> {
+    pub change: &'a Change<'a>,
+    /// The objects that they refer to.
+    pub uses: BTreeSet<Object>,
+    /// The error for the first `regclass` constant that names no relation.
+    pub unresolved: Option<PlanError>,
+}
+
+impl Constants<'_> {
+    /// Returns the new text of a string constant of a type; `None` if it stays as it is.
+    pub fn string(&mut self, text: &str, ty: TypeMod) -> Option<String> {
+        let mut value = match ty.ty.element().unwrap_or(ty.ty) {
+            _ if ty.ty.names_object() => return self.object_name(text, ty.ty),
+            SqlType::Enum(known) => {
+                self.uses.insert(Object::Type(Oid(known.oid)));
+                parse_for(ty, text, self.change.settings).ok()?
+            }
+            element if is_read_by_settings(element) => {
+                parse_for(ty, text, self.change.settings).ok()?
+            }
+            _ => return None,
+        };
+        if let SqlType::Enum(known) = ty.ty.element().unwrap_or(ty.ty) {
+            relabel(&mut value, &self.change.after.enums.get(&known.oid)?.values);
+        }
+        let mut printed = String::new();
+        format(&value, ty.ty, &ValueSettings::default(), &mut printed);
+        Some(printed)
+    }
+
+    /// Returns the qualified name of the object that a `regclass` or similar constant names.
+    fn object_name(&mut self, text: &str, ty: SqlType) -> Option<String> {
+        if text == "-" || text.parse::<u32>().is_ok() {
+            return None;
+        }
+        let (before, after) = (self.change.before, self.change.after);
+        let element = text.trim().strip_suffix("[]").filter(|_| ty == SqlType::Regtype);
+        let mut parts = split_qualified(element.unwrap_or(text))?;
+        let (name, schema) = (parts.pop()?, parts.pop());
+        match ty {
+            SqlType::Regclass => {
+                let Some(oid) = before.relation_oid(schema.as_deref(), &name) else {
+                    let name = schema.map_or(name.clone(), |schema| format!("{schema}.{name}"));
+                    let message = format!("relation \"{name}\" does not exist");
+                    self.unresolved
+                        .get_or_insert(PlanError::new(PlanErrorKind::UndefinedTable, message));
+                    return None;
+                };
+                let (schema, name) = relation_parts(after, oid)?;
+                self.uses.insert(Object::Relation(oid));
+                qualified(after, schema, &name)
+            }
+            SqlType::Regtype if registry::type_oid_by_name(text).is_none() => {
+                let ty = after.types.get(&before.user_type(schema.as_deref(), &name)?.oid)?;
+                self.uses.insert(Object::Type(ty.oid));
+                Some(qualified(after, ty.schema, &ty.name)? + element.map_or("", |_| "[]"))
+            }
+            SqlType::Regnamespace => {
+                let schema = after.schemas.get(&before.catalog.schema_by_name(&name)?.oid)?;
+                self.uses.insert(Object::Schema(schema.oid));
+                Some(quote(&schema.name))
+            }
+            _ => None,
+        }
+    }
+
+    /// Replaces the name of a user's type by its current, qualified name.
+    pub fn type_name(&mut self, ty: &mut DataType) {
+        if data_type(ty).is_ok() {
+            return;
+        }
+        let (before, after) = (self.change.before, self.change.after);
+        match ty {
+            DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => self.type_name(element),
+            DataType::Custom(written, _)
+                if let Ok((schema, name)) = split_name(written)
+                    && let Some(found) = before.user_type(schema.as_deref(), &name)
+                    && let Some(found) = after.types.get(&found.oid)
+                    && let Some(schema) = after.schemas.get(&found.schema) =>
+            {
+                self.uses.insert(Object::Type(found.oid));
+                *written = vec![in_front(&schema.name), identifier(&found.name)].into();
+            }
+            _ => {}
+        }
+    }
+}
+
+/// True for types whose input depends on DateStyle, IntervalStyle, TimeZone or the clock.
+fn is_read_by_settings(ty: SqlType) -> bool {
+    ["date", "time", "timetz", "timestamp", "timestamptz", "interval"].contains(&ty.catalog_name())
+}
+
+/// Replaces enum values by those at the same positions of the sort order.
+fn relabel(value: &mut Datum, values: &[String]) {
+    match value {
+        Datum::Enum(stored) => {
+            if let Some(current) = values.iter().find(|other| place(other) == place(stored)) {
+                *stored = current.as_str().into();
+            }
+        }
+        Datum::Array(array) => array.elements.iter_mut().for_each(|it| relabel(it, values)),
+        _ => {}
+    }
+}
+
+fn qualified(catalog: &Catalog, schema: Oid, name: &str) -> Option<String> {
+    Some(format!("{}.{}", quote(&catalog.schemas.get(&schema)?.name), quote(name)))
+}
