@@ -404,6 +404,16 @@ impl Binder<'_> {
             Some(ty) => self.coerce(array, TypeMod::plain(ty), CastContext::Implicit)?,
             None => array,
         };
+        // Definitions print NOT IN as `<> ALL`, so both must match the same partial indexes.
+        if all
+            && name == "<>"
+            && matches!(&array.kind, Kind::Array(items) if items.len() > 1)
+            && let Ok(equality) = registry::resolve_operator("=", Some(to_left.ty), to_element)
+            && equality.arg_types == call.arg_types
+            && comparison_operator(&equality.signature) == Some(Operator::Eq)
+        {
+            return Ok(expand_quantified(left, array, Arc::new(equality), false).negate());
+        }
         Ok(expand_quantified(left, array, Arc::new(call), all))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, cell::Cell, collections::HashMap, sync::LazyLock};
 
-use cortex_functions::{registry, scalar::repeated::spelled_out};
+use cortex_functions::registry;
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
     descriptor::{ForeignKeyDescriptor, ReferentialAction},
@@ -16,8 +16,23 @@ pub use self::index::{
     IndexPart, include_clause, index_column_name, index_columns, index_definition, index_key,
     index_key_list,
 };
-pub use self::view::{identifier, parse_view, view_definition};
+pub use self::view::{ViewFormat, identifier, parse_view, print_view, view_definition};
 use super::{Catalog, Deferral, Table, UserType};
+
+/// Bound expressions.
+mod expr;
+
+/// Parentheses, line breaks and indentation.
+mod layout;
+
+/// The clauses of a view's query.
+mod query;
+
+/// Its function calls and windows.
+mod query_call;
+
+/// Its other expressions.
+mod query_expr;
 
 /// Indexes.
 mod index;
@@ -77,221 +92,6 @@ pub struct Deparser<'a> {
     pub columns: &'a [String],
     /// Fewer parentheses, as `pg_get_constraintdef(oid, true)` prints.
     pub pretty: bool,
-}
-
-impl Deparser<'_> {
-    /// The whole expression: an implicit cast at the top is not shown.
-    pub fn top(&self, expr: &ScalarExpr) -> String {
-        match &spelled_out(expr) {
-            ScalarExpr::Cast { arg, explicit: false, .. } => self.top(arg),
-            _ => self.expr(expr),
-        }
-    }
-
-    fn expr(&self, expr: &ScalarExpr) -> String {
-        match expr {
-            ScalarExpr::Literal { value, ty } => self.literal(value, *ty),
-            ScalarExpr::Column { position, .. } => {
-                self.columns.get(*position).map_or_else(String::new, |name| match name.as_str() {
-                    "" => "VALUE".to_owned(),
-                    name => quote(name),
-                })
-            }
-            ScalarExpr::Parameter { index, .. } => format!("${}", index + 1),
-            ScalarExpr::Call { function, args, .. } => match key_of_string(function, args) {
-                Some((value, None)) => self.expr(value),
-                Some((value, Some(collation))) => {
-                    format!("({} COLLATE {collation})", self.operand(value))
-                }
-                None => self.call(function, args),
-            },
-            ScalarExpr::Cast { arg, to, explicit: true }
-                if let Some(word) = clock_word(arg, *to) =>
-            {
-                word
-            }
-            ScalarExpr::Cast { arg, to, .. } => self.cast(arg, *to),
-            ScalarExpr::And(args) => self.junction(args, " AND "),
-            ScalarExpr::Or(args) => self.junction(args, " OR "),
-            ScalarExpr::Not(arg) => match &**arg {
-                ScalarExpr::IsNull(arg) => self.wrap(format!("{} IS NOT NULL", self.operand(arg))),
-                arg => self.wrap(format!("NOT {}", self.operand(arg))),
-            },
-            ScalarExpr::IsNull(arg) => self.wrap(format!("{} IS NULL", self.operand(arg))),
-            ScalarExpr::Case { branches, otherwise, .. } => {
-                let mut out = "CASE".to_owned();
-                for (condition, value) in branches {
-                    out += &format!(" WHEN {} THEN {}", self.expr(condition), self.expr(value));
-                }
-                let otherwise = otherwise.as_ref().map_or("NULL".to_owned(), |e| self.expr(e));
-                out + &format!(" ELSE {otherwise} END")
-            }
-            ScalarExpr::Coalesce { args, .. } => format!("COALESCE({})", self.list(args)),
-            ScalarExpr::IsDistinct { left, right, negated, .. } => {
-                let not = if *negated { "NOT " } else { "" };
-                self.wrap(format!(
-                    "{} IS {not}DISTINCT FROM {}",
-                    self.operand(left),
-                    self.operand(right)
-                ))
-            }
-            ScalarExpr::Array { elements, .. } if elements.is_empty() => {
-                format!("ARRAY[]::{}", self.type_name(expr.ty()))
-            }
-            ScalarExpr::Array { elements, .. } => format!("ARRAY[{}]", self.list(elements)),
-        }
-    }
-
-    fn wrap(&self, text: String) -> String {
-        if self.pretty { text } else { format!("({text})") }
-    }
-
-    /// An operand of an operator, in parentheses where it is not simple.
-    fn operand(&self, expr: &ScalarExpr) -> String {
-        let text = self.expr(expr);
-        let compound = match expr {
-            ScalarExpr::Call { function, .. } => operator_of(function).is_some(),
-            ScalarExpr::And(_)
-            | ScalarExpr::Or(_)
-            | ScalarExpr::Not(_)
-            | ScalarExpr::IsNull(_)
-            | ScalarExpr::IsDistinct { .. } => true,
-            _ => false,
-        };
-        if self.pretty && compound { format!("({text})") } else { text }
-    }
-
-    fn list(&self, args: &[ScalarExpr]) -> String {
-        args.iter().map(|arg| self.expr(arg)).collect::<Vec<_>>().join(", ")
-    }
-
-    fn junction(&self, args: &[ScalarExpr], word: &str) -> String {
-        let parts: Vec<String> = args
-            .iter()
-            .map(|arg| match arg {
-                ScalarExpr::Not(inner) if matches!(**inner, ScalarExpr::IsNull(_)) => {
-                    self.expr(arg)
-                }
-                ScalarExpr::And(_) | ScalarExpr::Or(_) | ScalarExpr::Not(_) => self.operand(arg),
-                arg => self.expr(arg),
-            })
-            .collect();
-        self.wrap(parts.join(word))
-    }
-
-    fn call(&self, function: &str, args: &[ScalarExpr]) -> String {
-        let function = &*as_written(function);
-        if let Some(array) = function.strip_prefix("any:").or_else(|| function.strip_prefix("all:"))
-            && let (Some(operator), [left, right]) = (operator_of(array), args)
-        {
-            let word = if function.starts_with("any:") { "ANY" } else { "ALL" };
-            let operator = spelled(operator);
-            return self.wrap(format!(
-                "{} {operator} {word} ({})",
-                self.operand(left),
-                self.expr(right)
-            ));
-        }
-        if let (true, [array, subscripts @ ..]) = (is_subscript(function), args) {
-            return self.subscripted(array, subscripts, function.starts_with("array_slice("));
-        }
-        match (operator_of(function), args) {
-            (Some(operator), [left, right]) => {
-                let operator = spelled(operator);
-                self.wrap(format!("{} {operator} {}", self.operand(left), self.operand(right)))
-            }
-            (Some(operator), [arg]) => {
-                self.wrap(format!("{} {}", spelled(operator), self.operand(arg)))
-            }
-            _ => {
-                let name = function.split_once('(').map_or(function, |(name, _)| name);
-                match (name, args.is_empty()) {
-                    ("current_user", true) => "CURRENT_USER".to_owned(),
-                    _ => format!("{}({})", quote_function(name), self.list(args)),
-                }
-            }
-        }
-    }
-
-    /// `a[1][2]`, `a[1:2]`, `(a || b)[1]`
-    fn subscripted(&self, array: &ScalarExpr, subscripts: &[ScalarExpr], slice: bool) -> String {
-        let mut out = self.expr(array);
-        if !matches!(array, ScalarExpr::Column { .. }) {
-            out = format!("({out})");
-        }
-        let bound = |bound: &ScalarExpr| match bound {
-            ScalarExpr::Literal { value: Datum::Null, .. } => String::new(),
-            bound => self.expr(bound),
-        };
-        for subscript in subscripts.chunks(if slice { 2 } else { 1 }) {
-            let bounds: Vec<String> = subscript.iter().map(bound).collect();
-            out += &format!("[{}]", bounds.join(":"));
-        }
-        out
-    }
-
-    fn cast(&self, arg: &ScalarExpr, to: TypeMod) -> String {
-        let name = self.type_name(to);
-        let inner = self.expr(arg);
-        let simple = match arg {
-            ScalarExpr::Literal { value: Datum::Text(_), .. } => true,
-            ScalarExpr::Literal { .. } => self.pretty || inner.starts_with('('),
-            ScalarExpr::Column { .. } => self.pretty,
-            ScalarExpr::Call { function, .. } => self.pretty && operator_of(function).is_none(),
-            _ => false,
-        };
-        if simple { format!("{inner}::{name}") } else { format!("({inner})::{name}") }
-    }
-
-    /// Users' types are called what the catalog calls them now.
-    fn type_name(&self, ty: TypeMod) -> String {
-        let (element, brackets) = match ty.ty {
-            SqlType::Array(element) => (*element, "[]"),
-            element => (element, ""),
-        };
-        let known = match element {
-            SqlType::Enum(known) => self.catalog.types.get(&Oid(known.oid)),
-            _ => None,
-        };
-        match known {
-            Some(known) => user_type_name(self.catalog, known) + brackets,
-            None => text::type_name(ty),
-        }
-    }
-
-    fn literal(&self, value: &Datum, ty: TypeMod) -> String {
-        let name = self.type_name(ty);
-        let mut printed = String::new();
-        match value {
-            Datum::Null => return format!("NULL::{name}"),
-            Datum::Bool(value) => return value.to_string(),
-            Datum::Oid(oid) if ty.ty == SqlType::Regclass => {
-                return format!(
-                    "{}::regclass",
-                    quote_literal(&relation_name(self.catalog, Oid(*oid)))
-                );
-            }
-            _ => text::format(value, ty.ty, &ValueSettings::default(), &mut printed),
-        }
-        match ty.ty {
-            SqlType::Int4 if !printed.starts_with('-') => printed,
-            SqlType::Numeric
-                if ty.typmod < 0 && printed.contains('.') && !printed.starts_with('-') =>
-            {
-                printed
-            }
-            // A number of another type, with a cast.
-            SqlType::Numeric | SqlType::Float4 | SqlType::Float8
-                if printed.chars().all(|c| c.is_ascii_digit() || c == '.') =>
-            {
-                match self.pretty {
-                    true => format!("{printed}::{name}"),
-                    false => format!("({printed})::{name}"),
-                }
-            }
-            _ => format!("{}::{name}", quote_literal(&printed)),
-        }
-    }
 }
 
 /// CURRENT_DATE and its like are bound as casts of `now()`.

@@ -36,6 +36,18 @@ const SCHEMA: &str = "
     CREATE VIEW moods (feeling, spent) AS SELECT * FROM days WHERE mood > CAST('sad' AS mood);
     INSERT INTO days VALUES ('ok', -1, '2020-01-01');
     ALTER TABLE days ADD later int, ADD CHECK (paid > 0) NOT VALID;
+    CREATE VIEW by_key AS SELECT id, name FROM parents GROUP BY id;
+    CREATE MATERIALIZED VIEW other.names AS SELECT name FROM parents;
+    CREATE MATERIALIZED VIEW name_count AS SELECT count(*) FROM other.names;
+    CREATE VIEW counted AS SELECT * FROM name_count;
+    CREATE EXTENSION citext;
+    CREATE EXTENSION hstore;
+    CREATE TABLE mails (address citext CHECK (address IN ('A@b', 'c@D')), facts hstore);
+    INSERT INTO mails VALUES ('a@B', 'k=>v');
+    CREATE VIEW found AS SELECT facts -> 'k' AS k FROM mails
+        WHERE address = 'A@b' AND address LIKE 'A%' AND address IN ('A@b', 'x');
+    CREATE VIEW paired AS SELECT * FROM days FULL JOIN (SELECT 'ok'::mood AS mood) m USING (mood);
+    ALTER TABLE days RENAME mood TO feeling;
     COMMENT ON TABLE parents IS 'who has kids';
     COMMENT ON COLUMN parents.name IS 'as called';
     COMMENT ON VIEW dear IS 'not cheap';
@@ -44,7 +56,11 @@ const SCHEMA: &str = "
     INSERT INTO other.notes (note) VALUES ('tab\there'), ('');";
 
 /// What is asked of the original and of what was restored.
-const QUESTIONS: [&str; 9] = [
+const QUESTIONS: [&str; 13] = [
+    "SELECT * FROM by_key ORDER BY id",
+    "SELECT count(*) FROM counted",
+    "SELECT * FROM found",
+    "SELECT * FROM paired",
     "SELECT feeling, * FROM moods",
     "SELECT * FROM parents ORDER BY id",
     "SELECT * FROM \"Kid s\" ORDER BY id",

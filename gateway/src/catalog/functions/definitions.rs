@@ -1,6 +1,6 @@
 //! `pg_get_indexdef`, `pg_get_constraintdef`, `pg_get_viewdef` and their like.
 
-use cortex_planner::catalog::deparse::{self, IndexPart};
+use cortex_planner::catalog::deparse::{self, IndexPart, ViewFormat};
 use cortex_shard_api::Datum;
 
 use super::{
@@ -8,6 +8,7 @@ use super::{
     names::{relation_by_name, relation_name, split_name},
     text,
 };
+use crate::catalog::relations::views::describing_namespace;
 
 impl Call<'_> {
     pub(super) fn definition(&self, name: &str) -> Result<Datum> {
@@ -37,7 +38,18 @@ impl Call<'_> {
                     None => Some(oid),
                 };
                 let view = oid.and_then(|oid| catalog.views.get(&oid));
-                view.map(|view| deparse::view_definition(view))
+                let namespace = describing_namespace(catalog.clone(), self.session.search_path());
+                let settings = self.session.value_settings();
+                let format = match self.integer(1) {
+                    Some(column) => ViewFormat {
+                        pretty: true,
+                        wrap_column: column.try_into().unwrap_or(usize::MAX),
+                    },
+                    None => ViewFormat { pretty: self.boolean(1), wrap_column: 0 },
+                };
+                let text =
+                    view.map(|view| deparse::print_view(&namespace, &settings, view, format));
+                return Ok(maybe_text(text));
             }
             _ => None,
         };

@@ -221,12 +221,13 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
 }
 
 fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let definition = super::views::view_printer(source.catalog);
     for view in source.catalog.plain_views() {
         rows.push([
             ("table_catalog", rows.database()),
             ("table_schema", schema_name(source.catalog, view.schema)),
             ("table_name", text(&view.name)),
-            ("view_definition", text(deparse::view_definition(view))),
+            ("view_definition", definition(view)),
             ("check_option", text("NONE")),
             ("is_updatable", yes_no(false)),
             ("is_insertable_into", yes_no(false)),

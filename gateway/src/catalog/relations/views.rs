@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use cortex_planner::catalog::{
-    Catalog, Namespace, SystemRelation, SystemRelations,
-    deparse::{self, IndexPart},
+    Catalog, Namespace, SystemRelation, SystemRelations, View,
+    deparse::{self, IndexPart, ViewFormat},
 };
-use cortex_shard_api::{Datum, Oid, ValueError};
+use cortex_shard_api::{Datum, Oid, ValueError, value::ValueSettings};
 use datafusion::datasource::empty::EmptyTable;
 
 use super::{
@@ -52,6 +52,13 @@ pub fn describing_namespace(catalog: Arc<Catalog>, search_path: Vec<String>) -> 
     Namespace { catalog, search_path, keyspace: String::new(), system: Arc::new(SystemColumns) }
 }
 
+/// Returns a function that prints views for the default search path. Sessions share these rows.
+pub fn view_printer(catalog: &Catalog) -> impl Fn(&View) -> Datum + use<> {
+    let namespace = describing_namespace(Arc::new(catalog.clone()), vec!["public".to_owned()]);
+    let settings = ValueSettings::default();
+    move |view| text(deparse::print_view(&namespace, &settings, view, ViewFormat::default()))
+}
+
 pub fn schema_name(catalog: &Catalog, oid: Oid) -> Datum {
     catalog.schemas.get(&oid).map_or(Datum::Null, |schema| text(&schema.name))
 }
@@ -92,6 +99,7 @@ fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_matviews(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let definition = view_printer(source.catalog);
     for table in source.catalog.tables.values() {
         let Some(view) = source.catalog.materialized(table.descriptor.oid) else { continue };
         rows.push([
@@ -100,19 +108,20 @@ fn pg_matviews(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("matviewowner", role_name(source.catalog, view.owner)),
             ("hasindexes", Datum::Bool(table.relation_names().len() > 1)),
             ("ispopulated", Datum::Bool(view.is_populated)),
-            ("definition", text(deparse::view_definition(view))),
+            ("definition", definition(view)),
         ]);
     }
     Ok(())
 }
 
 fn pg_views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let definition = view_printer(source.catalog);
     for view in source.catalog.plain_views() {
         rows.push([
             ("schemaname", schema_name(source.catalog, view.schema)),
             ("viewname", text(&view.name)),
             ("viewowner", role_name(source.catalog, view.owner)),
-            ("definition", text(deparse::view_definition(view))),
+            ("definition", definition(view)),
         ]);
     }
     Ok(())

@@ -1,22 +1,41 @@
 //! The query of a view as tools show it and dumps restore it.
 
-use std::{convert::Infallible, ops::ControlFlow};
+use std::{collections::HashSet, convert::Infallible, ops::ControlFlow};
 
-use cortex_sql_parser::{print_ident, print_query, print_select_item};
+use cortex_functions::registry;
+use cortex_shard_api::value::ValueSettings;
+use cortex_sql_parser::{parse_stored_query, print_ident, print_query, print_select_item};
 use sqlparser::{
-    ast::{Ident, ObjectNamePart, Query, Select, SelectItem, SetExpr, visit_relations_mut},
+    ast::{
+        ArrayElemTypeDef, BinaryOperator, DataType, Expr, Function, Ident, ObjectName,
+        ObjectNamePart, Query, Select, SelectItem, SetExpr, Visit, Visitor, visit_expressions_mut,
+        visit_relations_mut,
+    },
     keywords::{RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_IDENTIFIER, RESERVED_FOR_TABLE_ALIAS},
     tokenizer::Token,
 };
 
-use super::quote;
+use super::{
+    layout::Style,
+    query::{Labels, QueryPrinter},
+    quote,
+};
 use crate::{
-    PlanError, PlanErrorKind, bind::names::fold_ident, catalog::View, lower::output::column_name,
+    PlanError, PlanErrorKind,
+    bind::{
+        Binder,
+        names::fold_ident,
+        operators::operator_name,
+        resolution::{Resolution, name_parts},
+        types::data_type,
+    },
+    catalog::{Namespace, View},
+    lower::output::column_name,
 };
 
 /// Reads the text that a view keeps.
 pub fn parse_view(sql: &str) -> Result<Box<Query>, PlanError> {
-    let parsed = cortex_sql_parser::parse_stored_query(sql);
+    let parsed = parse_stored_query(sql);
     parsed.map_err(|error| {
         PlanError::new(
             PlanErrorKind::Internal,
@@ -35,9 +54,118 @@ pub fn identifier(name: &str) -> Ident {
     if is_reserved || quote(name) != name { Ident::with_quote('"', name) } else { Ident::new(name) }
 }
 
-/// What `pg_get_viewdef` prints. Its columns have the names of the view's: a dump has no others.
+/// The options of `pg_get_viewdef`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ViewFormat {
+    /// Only necessary parentheses.
+    pub pretty: bool,
+    /// Items of lists share a line up to this column; with 0, each item has its own line.
+    pub wrap_column: usize,
+}
+
+/// Returns the text of `pg_get_viewdef` for a session with this search path and these settings.
+pub fn print_view(
+    namespace: &Namespace,
+    settings: &ValueSettings,
+    view: &View,
+    format: ViewFormat,
+) -> String {
+    let settings = &ValueSettings { enums: namespace.catalog.enums.clone(), ..settings.clone() };
+    let migrated =
+        view.uses.is_none().then(|| view.spelled_out(namespace, settings, &namespace.catalog));
+    let sql = migrated.and_then(Result::ok).map_or_else(|| view.sql.clone(), |it| it.sql);
+    let Ok(mut query) = parse_view(&sql) else { return view_definition(view) };
+    let Ok(resolution) = Resolution::of_query(namespace, settings, &sql, &query) else {
+        return view_definition(view);
+    };
+    let mut with_names = WithNames::default();
+    let ControlFlow::Continue(()) = Visit::visit(&query, &mut with_names);
+    let (resolution, style) = (&resolution, Style { pretty: format.pretty });
+    let printer = QueryPrinter { namespace, settings, resolution, style, with_names: with_names.0 };
+    let labels = Labels { columns: Some(&view.columns), is_operand: false, are_visible: true };
+    let text = printer.query(&query, labels);
+    let text = text.map(|text| text.render(format.wrap_column));
+    // A dump must restore, so a text is used only if it defines the same columns.
+    if let Some(text) = text.filter(|text| has_columns(namespace, settings, text, view)) {
+        return text + ";";
+    }
+    if !printer.sees_extensions() {
+        qualify_extensions(&mut query, &printer);
+    }
+    as_stored(view, query)
+}
+
+fn has_columns(namespace: &Namespace, settings: &ValueSettings, sql: &str, view: &View) -> bool {
+    let mut binder = Binder::new(namespace, settings, sql.into(), Vec::new());
+    binder.describes_only = true;
+    parse_view(sql).and_then(|query| binder.bind_query(&query)).is_ok_and(|bound| {
+        let columns = bound.columns.iter().map(|column| (&column.name, column.ty.ty));
+        columns.eq(view.columns.iter().map(|(name, ty)| (name, ty.ty)))
+    })
+}
+
+/// Collects the names of WITH queries.
+#[derive(Default)]
+struct WithNames(HashSet<String>);
+
+impl Visitor for WithNames {
+    type Break = Infallible;
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Infallible> {
+        let tables = query.with.iter().flat_map(|with| &with.cte_tables);
+        self.0.extend(tables.map(|cte| fold_ident(&cte.alias.name)));
+        ControlFlow::Continue(())
+    }
+}
+
+/// Adds the schema to the operators, functions and types of extensions.
+fn qualify_extensions(query: &mut Query, printer: &QueryPrinter<'_>) {
+    let in_public = |name: &mut ObjectName| {
+        if name.0.len() == 1 {
+            name.0.insert(0, ObjectNamePart::Identifier(Ident::new("public")));
+        }
+    };
+    let ControlFlow::Continue(()) = visit_expressions_mut(query, |expr| {
+        match expr {
+            Expr::BinaryOp { left, op, right } => {
+                let name = operator_name(op);
+                if printer.operator(&name, printer.sql_type(left), printer.sql_type(right)).0
+                    != name
+                {
+                    *op = BinaryOperator::PGCustomBinaryOperator(vec!["public".to_owned(), name]);
+                }
+            }
+            Expr::Function(Function { name, .. })
+                if name_parts(name).last().is_some_and(|it| registry::is_of_extension(it)) =>
+            {
+                in_public(name);
+            }
+            Expr::Cast { data_type: ty, .. } => {
+                let is_of_extension = data_type(ty)
+                    .is_ok_and(|it| it.ty.element().unwrap_or(it.ty).is_of_extension());
+                let element = match ty {
+                    DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => &mut **element,
+                    other => other,
+                };
+                if let (DataType::Custom(name, _), true) = (element, is_of_extension) {
+                    in_public(name);
+                }
+            }
+            _ => {}
+        }
+        ControlFlow::<Infallible>::Continue(())
+    });
+}
+
+/// Returns the stored query of a view, with the view's column names: a dump has no others.
 pub fn view_definition(view: &View) -> String {
-    let Ok(mut query) = parse_view(&view.sql) else { return format!(" {};", view.sql) };
+    match parse_view(&view.sql) {
+        Ok(query) => as_stored(view, query),
+        Err(_) => format!(" {};", view.sql),
+    }
+}
+
+fn as_stored(view: &View, mut query: Box<Query>) -> String {
     let ControlFlow::Continue(()) = visit_relations_mut(&mut query, |name| {
         for part in &mut name.0 {
             if let ObjectNamePart::Identifier(part) = part
@@ -71,7 +199,7 @@ fn in_lines(items: &[String], from: &str) -> String {
 }
 
 /// The one that names the columns.
-fn first_select(body: &SetExpr) -> Option<&Select> {
+pub(super) fn first_select(body: &SetExpr) -> Option<&Select> {
     match body {
         SetExpr::Select(select) => Some(select),
         SetExpr::Query(query) => first_select(&query.body),
@@ -81,7 +209,7 @@ fn first_select(body: &SetExpr) -> Option<&Select> {
 }
 
 /// `None` with a star.
-fn output_names(select: &Select) -> Option<Vec<String>> {
+pub(super) fn output_names(select: &Select) -> Option<Vec<String>> {
     let name = |item: &SelectItem| match item {
         SelectItem::UnnamedExpr(expr) => Some(column_name(expr)),
         SelectItem::ExprWithAlias { alias, .. } => Some(fold_ident(alias)),

@@ -1,0 +1,307 @@
+//! Parentheses, line breaks and indentation of printed SQL, by the rules of PostgreSQL 15.
+//!
+//! Tools compare these texts. Printers build a `Text` bottom-up and render it at the end, because
+//! the indentation of a part depends on the parts around it.
+
+/// Indentation of a nested query.
+pub const QUERY_INDENT: i32 = 8;
+
+/// Indentation of the branches of CASE, and of continued lists.
+pub const LIST_INDENT: i32 = 4;
+
+/// Beyond this level, indentation grows more slowly and wraps around.
+const INDENT_MAX: i32 = 40;
+
+/// The outermost construct of an expression, which decides whether it needs parentheses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Shape {
+    /// A name, a constant, or a construct with delimiters of its own.
+    #[default]
+    Atom,
+    Sum,
+    Product,
+    /// Another operator, an IS test or a subquery.
+    Operator,
+    Not,
+    And,
+    Or,
+    /// Needs parentheses as any operand.
+    Other,
+}
+
+#[derive(Clone, Debug)]
+enum Piece {
+    Word(String),
+    Group(Vec<Piece>),
+    /// Changes the level by `before`, starts a line `extra` beyond it, and changes it by `after`.
+    Line {
+        before: i32,
+        after: i32,
+        extra: i32,
+    },
+    Indent(i32),
+    /// A nested query: its changes of the level end with it.
+    Query(Vec<Piece>),
+    /// An item of a select list or FROM list, which starts a line if it does not fit.
+    Item {
+        pieces: Vec<Piece>,
+        is_first: bool,
+    },
+}
+
+/// SQL that is not rendered yet.
+#[derive(Clone, Debug, Default)]
+pub struct Text {
+    pieces: Vec<Piece>,
+    shape: Shape,
+}
+
+impl From<String> for Text {
+    fn from(word: String) -> Text {
+        Text { pieces: vec![Piece::Word(word)], shape: Shape::Atom }
+    }
+}
+
+impl From<&str> for Text {
+    fn from(word: &str) -> Text {
+        word.to_owned().into()
+    }
+}
+
+impl Text {
+    fn with(mut self, piece: Piece) -> Text {
+        self.pieces.push(piece);
+        self
+    }
+
+    pub fn then(self, next: impl Into<Text>) -> Text {
+        self.with(Piece::Group(next.into().pieces))
+    }
+
+    /// Appends `prefix` and `part` if there is a part.
+    pub fn then_some(self, prefix: &str, part: Option<Text>) -> Text {
+        match part {
+            Some(part) => self.then(prefix).then(part),
+            None => self,
+        }
+    }
+
+    pub fn line(self, before: i32, after: i32, extra: i32) -> Text {
+        self.with(Piece::Line { before, after, extra })
+    }
+
+    /// Starts the line of a clause of SELECT.
+    pub fn clause(self, keyword: &str, extra: i32) -> Text {
+        self.line(-QUERY_INDENT, QUERY_INDENT, extra).then(keyword)
+    }
+
+    pub fn indent(self, change: i32) -> Text {
+        self.with(Piece::Indent(change))
+    }
+
+    pub fn query(self, query: Text) -> Text {
+        self.with(Piece::Query(query.pieces))
+    }
+
+    /// Appends a select list or a FROM list.
+    pub fn items(mut self, items: Vec<Text>) -> Text {
+        for (index, item) in items.into_iter().enumerate() {
+            self = self.then(if index == 0 { " " } else { ", " });
+            self = self.with(Piece::Item { pieces: item.pieces, is_first: index == 0 });
+        }
+        self
+    }
+
+    pub fn join(parts: impl IntoIterator<Item = Text>, separator: &str) -> Text {
+        parts.into_iter().enumerate().fold(Text::default(), |all, (index, part)| match index {
+            0 => all.then(part),
+            _ => all.then(separator).then(part),
+        })
+    }
+
+    /// Returns `name(a, b)`.
+    pub fn call(name: &str, args: impl IntoIterator<Item = Text>) -> Text {
+        Text::from(name).then(Text::join(args, ", ").in_parentheses())
+    }
+
+    pub fn array(elements: impl IntoIterator<Item = Text>) -> Text {
+        Text::from("ARRAY[").then(Text::join(elements, ", ")).then("]")
+    }
+
+    pub fn case(operand: Option<Text>, branches: Vec<(Text, Text)>, otherwise: Text) -> Text {
+        let mut text = Text::default().line(0, LIST_INDENT, 0).then("CASE").then_some(" ", operand);
+        for (condition, value) in branches {
+            text = text.line(0, 0, 0).then("WHEN ").then(condition).then(" THEN ").then(value);
+        }
+        text.line(0, 0, 0).then("ELSE ").then(otherwise).line(-LIST_INDENT, 0, 0).then("END")
+    }
+
+    pub fn in_parentheses(self) -> Text {
+        Text::from("(").then(self).then(")")
+    }
+
+    pub fn shaped(self, shape: Shape) -> Text {
+        Text { shape, ..self }
+    }
+
+    /// Renders the text. An item of a list starts a line if it would end after `wrap_column`.
+    pub fn render(&self, wrap_column: usize) -> String {
+        let mut renderer =
+            Renderer { out: String::new(), level: 0, wrap_column, follows_lines: false };
+        renderer.pieces(&self.pieces);
+        renderer.out
+    }
+}
+
+/// Builds the expressions whose parentheses depend on the `pretty` argument of `pg_get_*`.
+#[derive(Clone, Copy, Debug)]
+pub struct Style {
+    /// Only necessary parentheses; otherwise each operator has its own.
+    pub pretty: bool,
+}
+
+impl Style {
+    pub fn enclose(self, text: Text, shape: Shape) -> Text {
+        let text = if self.pretty { text } else { text.in_parentheses() };
+        text.shaped(shape)
+    }
+
+    fn operand_if(self, text: Text, is_simple: bool) -> Text {
+        if self.pretty && !is_simple { text.in_parentheses() } else { text }
+    }
+
+    /// Returns an operand that needs parentheses unless it is an atom.
+    pub fn operand(self, text: Text) -> Text {
+        let is_simple = text.shape == Shape::Atom;
+        self.operand_if(text, is_simple)
+    }
+
+    pub fn binary(self, left: Text, operator: &str, right: Text) -> Text {
+        let shape = match operator {
+            "+" | "-" => Shape::Sum,
+            "*" | "/" | "%" => Shape::Product,
+            _ => Shape::Operator,
+        };
+        let binds = |inner: Shape, is_left: bool| match (inner, shape) {
+            (Shape::Atom, _) | (Shape::Product, Shape::Sum) => true,
+            (Shape::Sum, Shape::Sum) | (Shape::Product, Shape::Product) => is_left,
+            _ => false,
+        };
+        let simple = (binds(left.shape, true), binds(right.shape, false));
+        let text = self.operand_if(left, simple.0).then(format!(" {operator} "));
+        self.enclose(text.then(self.operand_if(right, simple.1)), shape)
+    }
+
+    pub fn prefix(self, operator: &str, arg: Text) -> Text {
+        self.enclose(Text::from(format!("{operator} ")).then(self.operand(arg)), Shape::Operator)
+    }
+
+    /// Returns `arg IS NULL` or a similar test.
+    pub fn test(self, arg: Text, words: &str) -> Text {
+        self.enclose(self.operand(arg).then(" ").then(words), Shape::Operator)
+    }
+
+    pub fn distinct(self, left: Text, right: Text, is_negated: bool) -> Text {
+        let distinct = self.binary(left, "IS DISTINCT FROM", right);
+        if is_negated { self.not(distinct) } else { distinct }
+    }
+
+    /// Returns `left operator ANY (array)`, or the same with ALL.
+    pub fn quantified(self, left: Text, operator: &str, is_all: bool, array: Text) -> Text {
+        let words = format!(" {operator} {} ", if is_all { "ALL" } else { "ANY" });
+        let text = self.operand(left).then(words).then(self.operand(array).in_parentheses());
+        self.enclose(text, Shape::Other)
+    }
+
+    pub fn not(self, arg: Text) -> Text {
+        let is_simple = !matches!(arg.shape, Shape::Not | Shape::And | Shape::Or | Shape::Other);
+        self.enclose(Text::from("NOT ").then(self.operand_if(arg, is_simple)), Shape::Not)
+    }
+
+    /// Joins terms with AND or OR. A single term is returned as it is.
+    pub fn junction(self, mut terms: Vec<Text>, shape: Shape) -> Text {
+        if terms.len() == 1 {
+            return terms.remove(0);
+        }
+        let terms = terms.into_iter().map(|term| {
+            let is_simple =
+                term.shape != Shape::Other && (term.shape != Shape::Or || shape == Shape::Or);
+            self.operand_if(term, is_simple)
+        });
+        self.enclose(Text::join(terms, if shape == Shape::And { " AND " } else { " OR " }), shape)
+    }
+
+    pub fn collate(self, arg: Text, collation: &str) -> Text {
+        self.enclose(self.operand(arg).then(" COLLATE ").then(collation), Shape::Other)
+    }
+
+    /// `is_function`: PostgreSQL implements the cast by a function, not by relabeling or by text.
+    pub fn cast(self, arg: Text, type_name: &str, is_function: bool) -> Text {
+        let shape =
+            if is_function || arg.shape == Shape::Atom { Shape::Atom } else { Shape::Other };
+        let arg = if self.pretty { self.operand(arg) } else { arg.in_parentheses() };
+        arg.then("::").then(type_name).shaped(shape)
+    }
+}
+
+struct Renderer {
+    out: String,
+    level: i32,
+    wrap_column: usize,
+    /// True if the previous item of the list has several lines.
+    follows_lines: bool,
+}
+
+impl Renderer {
+    fn pieces(&mut self, pieces: &[Piece]) {
+        for piece in pieces {
+            match piece {
+                Piece::Word(word) => self.out.push_str(word),
+                Piece::Group(pieces) => deeper(|| self.pieces(pieces)),
+                Piece::Line { before, after, extra } => self.line(*before, *after, *extra),
+                Piece::Indent(change) => self.level += change,
+                Piece::Query(pieces) => {
+                    let level = self.level;
+                    self.pieces(pieces);
+                    self.level = level;
+                }
+                Piece::Item { pieces, is_first } => self.item(pieces, *is_first),
+            }
+        }
+    }
+
+    fn trim(&mut self) {
+        self.out.truncate(self.out.trim_end_matches(' ').len());
+    }
+
+    fn line(&mut self, before: i32, after: i32, extra: i32) {
+        self.level += before;
+        let width = match self.level < INDENT_MAX {
+            true => self.level.max(0),
+            false => (self.level - INDENT_MAX) / (QUERY_INDENT / 2) % INDENT_MAX,
+        };
+        self.trim();
+        self.out.push('\n');
+        self.out.extend((0..width + extra).map(|_| ' '));
+        self.level = (self.level + after).max(0);
+    }
+
+    fn item(&mut self, pieces: &[Piece], is_first: bool) {
+        let (before, follows_lines) = (std::mem::take(&mut self.out), self.follows_lines);
+        self.pieces(pieces);
+        let item = std::mem::replace(&mut self.out, before);
+        let width = self.out.rsplit('\n').next().map_or(0, str::len) + item.len();
+        if item.starts_with('\n') {
+            self.trim();
+        } else if !is_first && (width > self.wrap_column || follows_lines) {
+            self.line(-QUERY_INDENT, QUERY_INDENT, LIST_INDENT);
+        }
+        self.follows_lines = item.trim_start_matches('\n').contains('\n');
+        self.out.push_str(&item);
+    }
+}
+
+/// Runs one level of a recursion over an expression with enough stack.
+pub fn deeper<T>(work: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(256 * 1024, 4 * 1024 * 1024, work)
+}
