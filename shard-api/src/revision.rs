@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Deserializer, Serializer};
 
-use crate::{descriptor::IndexDescriptor, expr::ScalarExpr};
+use crate::{descriptor::IndexDescriptor, expr::ScalarExpr, version::is_spoken_by_all};
 
 /// Changed once: they knew the letters of ASCII alone.
 const CHANGED: [&str; 9] = [
@@ -25,6 +25,31 @@ const CHANGED: [&str; 9] = [
     "nameicnlike",
 ];
 
+/// Changed with protocol version 11: regular expressions got PostgreSQL's matching rules.
+const CHANGED_IN_11: [&str; 21] = [
+    "bpcharicregexeq",
+    "bpcharicregexne",
+    "bpcharregexeq",
+    "bpcharregexne",
+    "nameicregexeq",
+    "nameicregexne",
+    "nameregexeq",
+    "nameregexne",
+    "regexp_count",
+    "regexp_instr",
+    "regexp_like",
+    "regexp_match",
+    "regexp_replace",
+    "regexp_split_to_array",
+    "regexp_substr",
+    "similar_escape",
+    "similar_to_escape",
+    "texticregexeq",
+    "texticregexne",
+    "textregexeq",
+    "textregexne",
+];
+
 /// Behind the name of a function that means what it first did.
 pub const FIRST: &str = "@1";
 /// Behind the name of a changed function in what is stored.
@@ -32,9 +57,38 @@ const SECOND: &str = "@2";
 
 /// `any:`, the name, and the rest from its number or its arguments on, if the function has changed.
 fn split(signature: &str) -> Option<(&str, &str)> {
-    let end = signature.find(['@', '('])?;
-    let name = signature.get(..end)?.rsplit(':').next()?;
-    CHANGED.contains(&name).then(|| signature.split_at(end))
+    let (head, rest) = signature.split_at(signature.find(['@', '('])?);
+    (CHANGED.contains(&name_of(head)) || is_changed_in_11(signature)).then_some((head, rest))
+}
+
+/// Returns the function's name without `any:`, revision and arguments.
+fn name_of(signature: &str) -> &str {
+    let head = signature.split(['@', '(']).next().unwrap_or_default();
+    head.rsplit(':').next().unwrap_or_default()
+}
+
+fn is_changed_in_11(signature: &str) -> bool {
+    match name_of(signature) {
+        // The forms with positions did not change.
+        "substring" => signature.contains("(text,text"),
+        name => CHANGED_IN_11.contains(&name),
+    }
+}
+
+fn first_revision(signature: &str) -> String {
+    match signature.split_once('(') {
+        Some((head, args)) if !head.contains('@') => format!("{head}{FIRST}({args}"),
+        _ => signature.to_owned(),
+    }
+}
+
+/// Returns the signature for an expression that is stored or sent to shards. During a rolling
+/// upgrade this is the revision that the previous release can read.
+pub fn for_cluster(signature: &str) -> String {
+    match !is_spoken_by_all(11) && is_changed_in_11(signature) {
+        true => first_revision(signature),
+        false => signature.to_owned(),
+    }
 }
 
 /// A signature as it is stored.
@@ -129,6 +183,34 @@ impl ScalarExpr {
         expr
     }
 
+    /// Returns the expression with the first revision of each function that `is_wanted` names.
+    pub fn with_first_revisions(&self, is_wanted: impl Fn(&str) -> bool) -> ScalarExpr {
+        let mut expr = self.clone();
+        each_function(&mut expr, &mut |function| {
+            if is_wanted(name_of(function)) {
+                *function = first_revision(function);
+            }
+        });
+        expr
+    }
+
+    /// Returns the expression with each function in the revision that `stored` uses.
+    pub fn in_revisions_of(&self, stored: &ScalarExpr) -> ScalarExpr {
+        let mut old = Vec::new();
+        each_function(&mut stored.clone(), &mut |function| {
+            if function.contains(FIRST) {
+                old.push(name_of(function).to_owned());
+            }
+        });
+        let mut expr = self.in_todays_meaning();
+        each_function(&mut expr, &mut |function| {
+            if split(function).is_some() && old.iter().any(|name| name == name_of(function)) {
+                *function = first_revision(function);
+            }
+        });
+        expr
+    }
+
     /// Whether a function in it has another meaning today.
     pub fn has_first_meaning(&self) -> bool {
         let mut found = false;
@@ -170,6 +252,9 @@ mod tests {
             ("lower@1(text)", "lower(text)"),
             ("any:texticlike(text,text)", "any:texticlike@2(text,text)"),
             ("any:texticlike@1(text,text)", "any:texticlike(text,text)"),
+            ("textregexeq(text,text)", "textregexeq@2(text,text)"),
+            ("substring@1(text,text)", "substring(text,text)"),
+            ("substring(text,int4)", "substring(text,int4)"),
             ("length(text)", "length(text)"),
             ("cast:lower", "cast:lower"),
         ] {

@@ -15,12 +15,8 @@ pub(super) fn find(name: &str) -> Option<SetKernel> {
         // No table is a partition: psql asks this of every table it describes.
         "pg_partition_ancestors" | "pg_partition_tree" => |_, _| Ok(Vec::new()),
         "unnest" => |_, args| Ok(column(array(&args[0])?.elements.clone())),
-        "regexp_split_to_table" => |_, args| {
-            let flags = args.get(2).map_or(Ok(""), text)?;
-            let pieces = regex::split(text(&args[0])?, text(&args[1])?, flags)?;
-            Ok(column(pieces.into_iter().map(make_text).collect()))
-        },
-        "regexp_matches" => |_, args| Ok(column(regex::all_matches(args)?)),
+        "regexp_split_to_table" => |call, args| Ok(column(regex::split_to_rows(call, args)?)),
+        "regexp_matches" => |call, args| Ok(column(regex::all_matches(call, args)?)),
         "string_to_table" => |_, args| {
             if matches!(args[0], Datum::Null) {
                 return Ok(Vec::new());
@@ -36,11 +32,12 @@ pub(super) fn find(name: &str) -> Option<SetKernel> {
             ))
         },
         "json_array_elements_text" | "jsonb_array_elements_text" => |_, args| {
+            json::decodable(&args[0])?;
             let elements = elements(&args[0])?;
             Ok(column(elements.into_iter().map(|slice| json::slice_text(Some(slice))).collect()))
         },
         "json_object_keys" | "jsonb_object_keys" => |call, args| {
-            let members = json::members(text(&args[0])?);
+            let members = json::members(json::decodable(&args[0])?);
             let Some(members) = members else {
                 let kind = if text(&args[0])?.trim_start().starts_with('[') {
                     "an array"
@@ -80,7 +77,7 @@ fn elements(value: &Datum) -> Result<Vec<&str>> {
 }
 
 fn each(call: &Call<'_>, args: &[Datum], value: fn(&str, SqlType) -> Datum) -> Result<Vec<Row>> {
-    match json::members(text(&args[0])?) {
+    match json::members(json::decodable(&args[0])?) {
         Some(members) => Ok(members
             .into_iter()
             .map(|(key, slice)| vec![make_text(key), value(slice, call.args[0])])

@@ -56,11 +56,11 @@ fn turned(ranges: &[Range], c: char) -> char {
     code.and_then(char::from_u32).unwrap_or(c)
 }
 
-fn lower_char(c: char) -> char {
+pub(crate) fn lower_char(c: char) -> char {
     if c.is_ascii() { c.to_ascii_lowercase() } else { turned(&LETTERS.lower, c) }
 }
 
-fn upper_char(c: char) -> char {
+pub(crate) fn upper_char(c: char) -> char {
     if c.is_ascii() { c.to_ascii_uppercase() } else { turned(&LETTERS.upper, c) }
 }
 
