@@ -1,6 +1,7 @@
 //! Functions on text and bytea. Positions count characters from 1; letters have the cases of the
 //! ctype C.UTF-8.
 
+mod citext;
 mod encoding;
 mod format;
 pub(super) mod letters;
@@ -23,6 +24,9 @@ use crate::quoting::{quote_identifier, quote_literal};
 
 pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
     let first = args.first().copied().flatten();
+    if first == Some(SqlType::Citext) {
+        return citext::find(name);
+    }
     let is_bytea = first == Some(SqlType::Bytea);
     Some(match name {
         "length" | "char_length" | "character_length" | "textlen" if !is_bytea => length,
