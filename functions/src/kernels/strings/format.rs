@@ -1,11 +1,11 @@
 //! `format`.
 
-use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
+use cortex_shard_api::{Datum, ValueError, ValueErrorKind, value::text::parse_integer};
 
 use super::invalid_limit;
 use crate::{
     kernels::{
-        Call, Result, STRING_BYTES_MAX, error, int, invalid_parameter, make_text, output, text,
+        Call, Result, STRING_BYTES_MAX, error, invalid_parameter, make_text, output, text,
     },
     quoting::{quote_identifier, quote_literal},
 };
@@ -37,13 +37,7 @@ pub(super) fn format(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         let mut at = None;
         if !digits.is_empty() && chars.peek() == Some(&'$') {
             chars.next();
-            let position = digits.parse::<usize>().map_err(|_| unterminated())?;
-            if position == 0 {
-                return invalid_parameter(
-                    "format specifies argument 0, but arguments are numbered from 1",
-                );
-            }
-            at = Some(position);
+            at = Some(argument_number(&digits)?);
             digits.clear();
         }
         let mut align_left = false;
@@ -54,21 +48,21 @@ pub(super) fn format(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         if digits.is_empty() {
             digits = take_digits(&mut chars);
         }
-        let mut width = digits.parse::<i64>().unwrap_or(0);
-        if chars.peek() == Some(&'*') {
-            chars.next();
-            let mut position = next_arg;
+        let mut width = if digits.is_empty() { 0 } else { number(&digits)? as i64 };
+        if digits.is_empty() && chars.next_if_eq(&'*').is_some() {
             let explicit = take_digits(&mut chars);
-            if !explicit.is_empty() && chars.peek() == Some(&'$') {
-                chars.next();
-                position = explicit.parse().map_err(|_| unterminated())?;
-            } else {
-                next_arg += 1;
+            if !explicit.is_empty() {
+                if chars.next_if_eq(&'$').is_none() {
+                    return invalid_parameter("width argument position must be ended by \"$\"");
+                }
+                next_arg = argument_number(&explicit)?;
             }
-            width = match argument(args, position)? {
+            width = match argument(args, next_arg)? {
                 Datum::Null => 0,
-                value => int(value)?,
+                value => parse_integer::<i32>(&output(value, call.args[next_arg], call)?, "integer")?
+                    .into(),
             };
+            next_arg += 1;
         }
         let kind = chars.next().ok_or_else(unterminated)?;
         let position = match at {
@@ -123,6 +117,20 @@ fn argument(args: &[Datum], position: usize) -> Result<&Datum> {
     match args.get(position) {
         Some(value) if position > 0 => Ok(value),
         _ => invalid_parameter("too few arguments for format()"),
+    }
+}
+
+fn number(digits: &str) -> Result<usize> {
+    match digits.parse::<i32>() {
+        Ok(number) => Ok(number as usize),
+        Err(_) => error(ValueErrorKind::OutOfRange, "number is out of range"),
+    }
+}
+
+fn argument_number(digits: &str) -> Result<usize> {
+    match number(digits)? {
+        0 => invalid_parameter("format specifies argument 0, but arguments are numbered from 1"),
+        number => Ok(number),
     }
 }
 
