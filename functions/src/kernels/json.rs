@@ -18,28 +18,59 @@ use super::{
 };
 
 pub(super) fn find(name: &str) -> Option<Kernel> {
+    accessor::<true>(name).or_else(|| other(name))
+}
+
+/// Returns the first revision of `->`, `->>`, `#>` and `#>>`, which accepted every `\u` escape.
+pub(crate) fn first_meaning(name: &str) -> Option<Kernel> {
+    accessor::<false>(name)
+}
+
+fn accessor<const CHECKS: bool>(name: &str) -> Option<Kernel> {
+    fn source<const CHECKS: bool>(args: &[Datum]) -> Result<&str> {
+        if CHECKS { decodable(&args[0]) } else { text(&args[0]) }
+    }
     Some(match name {
         "json_object_field" | "jsonb_object_field" => {
-            |call, args| Ok(wrap_slice(call, member(text(&args[0])?, text(&args[1])?)))
+            |call, args| Ok(wrap_slice(call, member(source::<CHECKS>(args)?, text(&args[1])?)))
         }
         "json_object_field_text" | "jsonb_object_field_text" => {
-            |_, args| Ok(slice_text(member(text(&args[0])?, text(&args[1])?)))
+            |_, args| Ok(slice_text(member(source::<CHECKS>(args)?, text(&args[1])?)))
         }
         "json_array_element" | "jsonb_array_element" => {
-            |call, args| Ok(wrap_slice(call, element(text(&args[0])?, int4(&args[1])?)))
+            |call, args| Ok(wrap_slice(call, element(source::<CHECKS>(args)?, int4(&args[1])?)))
         }
         "json_array_element_text" | "jsonb_array_element_text" => {
-            |_, args| Ok(slice_text(element(text(&args[0])?, int4(&args[1])?)))
+            |_, args| Ok(slice_text(element(source::<CHECKS>(args)?, int4(&args[1])?)))
         }
         "json_extract_path" | "jsonb_extract_path" => |call, args| {
-            Ok(match extract_path(args)? {
-                Some(found) => wrap_slice(call, Some(found)),
-                None => Datum::Null,
-            })
+            source::<CHECKS>(args)?;
+            Ok(wrap_slice(call, extract_path(args)?))
         },
-        "json_extract_path_text" | "jsonb_extract_path_text" => {
-            |_, args| Ok(slice_text(extract_path(args)?))
+        "json_extract_path_text" | "jsonb_extract_path_text" => |_, args| {
+            source::<CHECKS>(args)?;
+            Ok(slice_text(extract_path(args)?))
+        },
+        _ => return None,
+    })
+}
+
+/// Returns the text of a document whose strings can all be converted to text. The input of json,
+/// unlike that of jsonb, accepts `\u0000` and lone surrogates.
+pub(super) fn decodable(value: &Datum) -> Result<&str> {
+    let document = text(value)?;
+    if matches!(value, Datum::Json(_)) && document.contains("\\u") {
+        let mut scanner = Scanner::new(document);
+        while let Some(offset) = document.get(scanner.at..).and_then(|rest| rest.find('"')) {
+            scanner.at += offset;
+            parse(scanner.value())?;
         }
+    }
+    Ok(document)
+}
+
+fn other(name: &str) -> Option<Kernel> {
+    Some(match name {
         "json_array_length" | "jsonb_array_length" => array_length,
         "json_typeof" | "jsonb_typeof" => |_, args| Ok(make_text(kind(text(&args[0])?))),
         "to_json" | "to_jsonb" => to_json,
@@ -70,14 +101,9 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
         },
         "jsonb_concat" => |_, args| make(concatenated(tree(&args[0])?, tree(&args[1])?)),
         "jsonb_delete" => delete,
-        "jsonb_delete_path" => |_, args| {
-            let value = tree(&args[0])?;
-            if !matches!(value, Json::Array(_) | Json::Object(_)) {
-                return invalid_parameter("cannot delete path in scalar");
-            }
-            make(delete_path(value, &flat_keys(&args[1])?)?)
-        },
+        "jsonb_delete_path" => delete_path,
         "jsonb_set" => set,
+        "jsonb_set_lax" => set_lax,
         "jsonb_insert" => insert,
         "jsonb_pretty" => |_, args| {
             let mut out = String::new();
@@ -86,7 +112,7 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
         },
         "json_strip_nulls" => |_, args| {
             let mut out = String::new();
-            strip_text(text(&args[0])?, &mut out);
+            strip_text(decodable(&args[0])?, &mut out);
             Ok(Datum::Json(out.into()))
         },
         "jsonb_strip_nulls" => |_, args| make(strip(tree(&args[0])?)),
@@ -427,15 +453,24 @@ fn build_object(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         if matches!(pair[0], Datum::Null) {
             return Err(key_null(call, position * 2 + 1));
         }
-        if call.args[position * 2] == SqlType::Hstore {
-            return invalid_parameter("key value must be scalar, not array, composite, or json");
-        }
-        quote(&mut out, &output(&pair[0], call.args[position * 2], call)?);
+        append_key(&pair[0], call.args[position * 2], call, &mut out)?;
         out.push_str(" : ");
         append_json(&pair[1], call.args[position * 2 + 1], call, &mut out)?;
     }
     out.push('}');
     wrap(call, out)
+}
+
+/// Appends an object key: the value's JSON form as a string.
+fn append_key(value: &Datum, ty: SqlType, call: &Call<'_>, out: &mut String) -> Result<()> {
+    use SqlType::{Array, Hstore, Json, Jsonb, Record};
+    if matches!(ty, Array(_) | Hstore | Json | Jsonb | Record) {
+        return invalid_parameter("key value must be scalar, not array, composite, or json");
+    }
+    let mut key = String::new();
+    append_json(value, ty, call, &mut key)?;
+    if key.starts_with('"') { out.push_str(&key) } else { quote(out, &key) }
+    Ok(())
 }
 
 /// Each dimension as an array in the one before; `between` stands between the elements of the first.
@@ -574,7 +609,7 @@ fn keys(value: &Datum) -> Result<Vec<&str>> {
         .collect()
 }
 
-/// The steps of a path, or names of members.
+/// Returns the names in a one-dimensional array, without NULLs.
 fn flat_keys(value: &Datum) -> Result<Vec<&str>> {
     if array(value)?.n_dimensions() > 1 { wrong_subscripts() } else { keys(value) }
 }
@@ -651,13 +686,34 @@ pub(super) fn path_position(step: &str, level: usize) -> Result<i32> {
     })
 }
 
-fn delete_path(value: Json, path: &[&str]) -> Result<Json> {
-    change(value, path, 1, &mut |place| {
+fn delete_path(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let (value, path) = (tree(&args[0])?, path(&args[1])?);
+    if !matches!(value, Json::Array(_) | Json::Object(_)) {
+        return invalid_parameter("cannot delete path in scalar");
+    }
+    if is_empty(&value) {
+        return make(value);
+    }
+    make(change(value, path, 1, &mut |place| {
         Ok(match place {
             Place::Member | Place::Element => Change::Remove,
             Place::Missing => Change::Keep,
         })
-    })
+    })?)
+}
+
+/// True for `[]` and `{}`. PostgreSQL does not read a path that cannot change them.
+fn is_empty(value: &Json) -> bool {
+    match value {
+        Json::Array(elements) => elements.is_empty(),
+        Json::Object(members) => members.is_empty(),
+        _ => false,
+    }
+}
+
+fn path(value: &Datum) -> Result<&[Datum]> {
+    let steps = array(value)?;
+    if steps.n_dimensions() > 1 { wrong_subscripts() } else { Ok(&steps.elements) }
 }
 
 /// What a path ends at.
@@ -680,14 +736,18 @@ enum Change {
 /// Follows a path and applies a change at its end.
 fn change(
     value: Json,
-    path: &[&str],
+    path: &[Datum],
     level: usize,
     decide: &mut dyn FnMut(Place) -> Result<Change>,
 ) -> Result<Json> {
     let Some((step, rest)) = path.split_first() else { return Ok(value) };
+    let Datum::Text(step) = step else {
+        let message = format!("path element at position {level} is null");
+        return error(ValueErrorKind::NullNotAllowed, message);
+    };
     match value {
         Json::Object(mut members) => {
-            let at = members.iter().position(|(name, _)| &**name == *step);
+            let at = members.iter().position(|(name, _)| name == step);
             match (at, rest.is_empty()) {
                 (Some(at), true) => match decide(Place::Member)? {
                     Change::Remove => {
@@ -711,7 +771,7 @@ fn change(
                     if let Change::Put(new) | Change::InsertBefore(new) | Change::InsertAfter(new) =
                         decide(Place::Missing)?
                     {
-                        members.push(((*step).into(), new));
+                        members.push((step.clone(), new));
                         sort_members(&mut members);
                     }
                 }
@@ -763,7 +823,11 @@ fn set(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     require_container(&value)?;
     let new = tree(&args[2])?;
     let create = args.get(3).map_or(Ok(true), boolean)?;
-    make(change(value, &flat_keys(&args[1])?, 1, &mut |place| {
+    let path = path(&args[1])?;
+    if !create && is_empty(&value) {
+        return make(value);
+    }
+    make(change(value, path, 1, &mut |place| {
         Ok(match place {
             Place::Missing if !create => Change::Keep,
             _ => Change::Put(new.clone()),
@@ -771,12 +835,47 @@ fn set(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     })?)
 }
 
+/// `jsonb_set_lax(target, path, value [, create_if_missing [, null_value_treatment]])`
+fn set_lax(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    const TREATMENTS: &str = "null_value_treatment must be \"delete_key\", \"return_target\", \
+                              \"use_json_null\", or \"raise_exception\"";
+    if args[0].is_null() || args[1].is_null() || args.get(3).is_some_and(Datum::is_null) {
+        return Ok(Datum::Null);
+    }
+    let treatment = match args.get(4) {
+        None => "use_json_null",
+        Some(Datum::Null) => return invalid_parameter(TREATMENTS),
+        Some(treatment) => text(treatment)?,
+    };
+    match treatment {
+        _ if !args[2].is_null() => set(call, args),
+        "use_json_null" => {
+            let mut args = args.to_vec();
+            args[2] = make(Json::Null)?;
+            set(call, &args)
+        }
+        "delete_key" => delete_path(call, args),
+        "return_target" => Ok(args[0].clone()),
+        "raise_exception" => {
+            Err(ValueError::new(ValueErrorKind::NullNotAllowed, "JSON value must not be null")
+                .with_detail(
+                    "Exception was raised because null_value_treatment is \"raise_exception\".",
+                )
+                .with_hint(
+                    "To avoid, either change the null_value_treatment argument or ensure that \
+                     an SQL NULL is not passed.",
+                ))
+        }
+        _ => invalid_parameter(TREATMENTS),
+    }
+}
+
 fn insert(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let value = tree(&args[0])?;
     require_container(&value)?;
     let new = tree(&args[2])?;
     let after = args.get(3).map_or(Ok(false), boolean)?;
-    make(change(value, &flat_keys(&args[1])?, 1, &mut |_| {
+    make(change(value, path(&args[1])?, 1, &mut |_| {
         Ok(if after { Change::InsertAfter(new.clone()) } else { Change::InsertBefore(new.clone()) })
     })?)
 }

@@ -13,7 +13,7 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
 
 /// The object, a key, whether the column holds JSON, and whether it is an array.
 fn field(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
-    let (object, is_json) = (text(&args[0])?, boolean(&args[2])?);
+    let (object, is_json) = (json::decodable(&args[0])?, boolean(&args[2])?);
     if json::kind(object) != "object" {
         return invalid_parameter(format!("cannot make a record of a JSON {}", json::kind(object)));
     }

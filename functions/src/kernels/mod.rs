@@ -162,7 +162,8 @@ pub(crate) fn find(
 
 /// What a function did before its meaning changed.
 pub(crate) fn first_meaning(name: &str) -> Option<Implementation> {
-    strings::first_meaning(name).or_else(|| regex::first_meaning(name)).map(Implementation::Scalar)
+    let kernel = strings::first_meaning(name).or_else(|| regex::first_meaning(name));
+    kernel.or_else(|| json::first_meaning(name)).map(Implementation::Scalar)
 }
 
 fn comparison(symbol: &str) -> Option<Comparison> {

@@ -8,7 +8,7 @@ use super::BoundCall;
 use crate::kernels::Implementation;
 
 /// Whatever the arguments.
-const ALWAYS: [&str; 84] = [
+const ALWAYS: [&str; 78] = [
     "abbrev",
     "array_length",
     "array_lower",
@@ -43,12 +43,6 @@ const ALWAYS: [&str; 84] = [
     "inet_same_family",
     "initcap",
     "isfinite",
-    "json_array_element",
-    "json_array_element_text",
-    "json_extract_path",
-    "json_extract_path_text",
-    "json_object_field",
-    "json_object_field_text",
     "json_typeof",
     "jsonb_array_element",
     "jsonb_array_element_text",

@@ -6,7 +6,7 @@ use cortex_shard_api::{
 };
 
 use super::{evaluate, holds};
-use crate::session::EvalContext;
+use crate::{kernels::json, session::EvalContext};
 
 /// The row's entry in an ordered index: key and value. `None` if the index does not have the row.
 ///
@@ -18,13 +18,22 @@ pub fn index_entry(
     row_key: &Bytes,
     context: &EvalContext,
 ) -> Result<Option<(Bytes, Bytes)>, ValueError> {
-    let over_row = |expr: &ScalarExpr| evaluate(expr, row, &[], context);
+    let over_row = |expr: &ScalarExpr| leniently(expr, |expr| evaluate(expr, row, &[], context));
     if let Some(predicate) = &index.predicate
-        && !holds(predicate, row, &[], context)?
+        && !leniently(predicate, |expr| holds(expr, row, &[], context))?
     {
         return Ok(None);
     }
     let computed = index.expressions.iter().map(|it| over_row(&it.expr));
     let computed = computed.collect::<Result<Vec<_>, _>>()?;
     Ok(Some(key::index_entry(table, index, row, &computed, row_key)))
+}
+
+/// Retries a failed expression with the first revision of the json operators. Earlier releases
+/// indexed documents that these operators now reject, and those rows must stay deletable.
+fn leniently<T>(
+    expr: &ScalarExpr,
+    run: impl Fn(&ScalarExpr) -> Result<T, ValueError>,
+) -> Result<T, ValueError> {
+    run(expr).or_else(|_| run(&expr.with_first_revisions(|it| json::first_meaning(it).is_some())))
 }
