@@ -1,11 +1,11 @@
 //! A value with another part: `SET a[2] = 5`, `SET a[1:2] = '{3,4}'`, `SET j['k'] = '1'`.
 
 use cortex_shard_api::{
-    Datum, ValueError, ValueErrorKind,
-    value::{ArrayValue, Dimension, json::Json},
+    Datum, SqlType, ValueError, ValueErrorKind,
+    value::{ArrayValue, Dimension, array::n_elements, json::Json},
 };
 
-use super::{Call, Kernel, Result, array, error, int4, invalid_parameter, json};
+use super::{Call, Kernel, Result, array, error, int4, invalid_parameter, json, make_array};
 
 /// Places that one assignment may fill with NULLs: a mistaken subscript must not take gigabytes.
 const GAP_MAX: i64 = 1 << 20;
@@ -14,6 +14,7 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
     Some(match name {
         "cortex_assign_element" => element,
         "cortex_assign_slice" => slice,
+        "cortex_assign_slices" => slices,
         "cortex_assign_member" => member,
         _ => return None,
     })
@@ -52,7 +53,9 @@ fn slice(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let Datum::Array(values) = &args[3] else { return Ok(args[0].clone()) };
     let whole = whole(call, &args[0])?;
     if whole.n_dimensions() > 1 {
-        return json::wrong_subscripts();
+        let bounds = make_array(SqlType::Int4, args[1..3].to_vec());
+        let written = make_array(SqlType::Bool, vec![Datum::Bool(true); 2]);
+        return slices(call, &[args[0].clone(), bounds, written, args[3].clone()]);
     }
     if last < first {
         return error(
@@ -64,6 +67,80 @@ fn slice(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         Some(values) => overwritten(whole, first, values),
         None => error(ValueErrorKind::ArraySubscript, "source array too small"),
     }
+}
+
+/// Assigns to a slice of any shape. The arguments are the array, the lower and upper bound for
+/// each dimension, whether each of these bounds was written, and the elements.
+fn slices(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let bounds = array(&args[1])?.elements.iter().zip(&array(&args[2])?.elements);
+    let bounds = bounds.map(|(bound, is_written)| match is_written {
+        Datum::Bool(true) => subscript(bound).map(Some),
+        _ => Ok(None),
+    });
+    let bounds = bounds.collect::<Result<Vec<Option<i32>>>>()?;
+    let Datum::Array(values) = &args[3] else { return Ok(args[0].clone()) };
+    let mut whole = whole(call, &args[0])?;
+    let ranges = slice_ranges(&whole, &bounds)?;
+    if let [(first, last)] = ranges[..] {
+        return slice(
+            call,
+            &[args[0].clone(), Datum::Int4(first), Datum::Int4(last), args[3].clone()],
+        );
+    }
+    let lengths = ranges.iter().map(|(first, last)| i64::from(*last) - i64::from(*first) + 1);
+    let Some(values) = values.elements.get(..n_elements(lengths)?) else {
+        return error(ValueErrorKind::ArraySubscript, "source array too small");
+    };
+    if whole.elements.is_empty() {
+        let dimensions = ranges.iter().map(|(first, last)| Dimension {
+            length: last.abs_diff(*first) + 1,
+            lower_bound: *first,
+        });
+        let dimensions: Vec<Dimension> = dimensions.collect();
+        return ArrayValue::shaped(whole.element, &dimensions, values.to_vec()).map(array::made);
+    }
+    // Only one-dimensional arrays grow.
+    let mut offsets = vec![0];
+    for (dimension, (first, last)) in whole.dimensions().zip(ranges) {
+        if first < dimension.lower_bound || last > dimension.upper_bound() {
+            return error(ValueErrorKind::ArraySubscript, "array subscript out of range");
+        }
+        let inner = (first..=last).map(|at| at.abs_diff(dimension.lower_bound) as usize);
+        let of_row = |row: usize| inner.clone().map(move |at| row * dimension.length as usize + at);
+        offsets = offsets.into_iter().flat_map(of_row).collect();
+    }
+    for (offset, value) in offsets.into_iter().zip(values) {
+        whole.elements[offset] = value.clone();
+    }
+    Ok(array::made(whole))
+}
+
+/// Returns the first and last subscript for each dimension. Omitted bounds are the array's own.
+fn slice_ranges(whole: &ArrayValue, bounds: &[Option<i32>]) -> Result<Vec<(i32, i32)>> {
+    let n_written = bounds.len() / 2;
+    if n_written == 0 || !whole.elements.is_empty() && n_written > whole.n_dimensions() {
+        return json::wrong_subscripts();
+    }
+    let range = |index: usize| {
+        let own = whole.dimensions().nth(index);
+        let written = |at: usize| bounds.get(at).copied().flatten();
+        let first = written(2 * index).or(own.map(|it| it.lower_bound));
+        match first.zip(written(2 * index + 1).or(own.map(Dimension::upper_bound))) {
+            Some((first, last)) if first <= last => Ok((first, last)),
+            Some(_) => {
+                error(ValueErrorKind::ArraySubscript, "upper bound cannot be less than lower bound")
+            }
+            None => Err(ValueError::new(
+                ValueErrorKind::ArraySubscript,
+                "array slice subscript must provide both boundaries",
+            )
+            .with_detail(
+                "When assigning to a slice of an empty array value, slice boundaries must be \
+                 fully specified.",
+            )),
+        }
+    };
+    (0..n_written.max(whole.n_dimensions())).map(range).collect()
 }
 
 /// NULL is like an empty one.

@@ -119,18 +119,43 @@ impl Binder<'_> {
             let args = vec![array, first.clone(), last.clone(), self.assign(value, target)?];
             return self.call("cortex_assign_slice", args, None, Clause::Update);
         }
-        let indexes = subscripts.into_iter().map(|subscript| match subscript {
-            ArraySubscript::Index(index) => Ok(index),
-            ArraySubscript::Slice(..) => Err(PlanError::unsupported(
-                "a slice that is assigned to must have one dimension and both bounds",
-                "Assign to its elements, or to the whole array.",
-            )),
+        if subscripts.iter().any(|it| matches!(it, ArraySubscript::Slice(..))) {
+            return self.with_slices(array, subscripts, value, target);
+        }
+        let indexes = subscripts.into_iter().filter_map(|subscript| match subscript {
+            ArraySubscript::Index(index) => Some(index),
+            ArraySubscript::Slice(..) => None,
         });
-        let indexes = Kind::Array(indexes.collect::<Result<_, _>>()?);
+        let indexes = Kind::Array(indexes.collect());
         let indexes = TypedExpr::new(indexes, SqlType::Array(&SqlType::Int4));
         let ty = TypeMod { ty: target.ty.ty.element().unwrap_or(target.ty.ty), ..target.ty };
         let args = vec![array, indexes, self.assign(value, Target { ty, ..target })?];
         self.call("cortex_assign_element", args, None, Clause::Update)
+    }
+
+    /// Assigns to a slice with several dimensions or omitted bounds. There `[n]` means `[1:n]`.
+    fn with_slices(
+        &mut self,
+        array: TypedExpr,
+        subscripts: Vec<ArraySubscript>,
+        value: TypedExpr,
+        target: Target<'_>,
+    ) -> Result<TypedExpr, PlanError> {
+        let one = || TypedExpr::literal(Datum::Int4(1), SqlType::Int4);
+        let bounds = subscripts.into_iter().flat_map(|subscript| match subscript {
+            ArraySubscript::Index(upper) => [Some(one()), Some(upper)],
+            ArraySubscript::Slice(lower, upper) => [lower, upper],
+        });
+        let (written, bounds): (Vec<TypedExpr>, Vec<TypedExpr>) = bounds
+            .map(|bound| {
+                let is_written = TypedExpr::literal(Datum::Bool(bound.is_some()), SqlType::Bool);
+                (is_written, bound.unwrap_or_else(one))
+            })
+            .unzip();
+        let bounds = TypedExpr::new(Kind::Array(bounds), SqlType::Array(&SqlType::Int4));
+        let written = TypedExpr::new(Kind::Array(written), SqlType::Array(&SqlType::Bool));
+        let args = vec![array, bounds, written, self.assign(value, target)?];
+        self.call("cortex_assign_slices", args, None, Clause::Update)
     }
 
     fn with_member(
