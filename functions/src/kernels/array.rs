@@ -47,6 +47,7 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
             |call, args| contains(call, array(&args[1])?, array(&args[0])?).map(Datum::Bool)
         }
         "arrayoverlap" => overlap,
+        "cortex_array_between" => between,
         "trim_array" => trim_array,
         "array_fill" => array_fill,
         _ => return None,
@@ -315,6 +316,20 @@ fn overlap(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         !matches!(wanted, Datum::Null)
             && right.elements.iter().any(|element| same(call, left.element, element, wanted))
     })))
+}
+
+/// Returns the elements between two inclusive bounds, for `enum_range`. A NULL bound is open.
+fn between(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    if args[0].is_null() {
+        return Ok(Datum::Null);
+    }
+    let all = array(&args[0])?;
+    let is_ordered = |low: &Datum, high: &Datum| {
+        low.is_null() || compare(low, all.element, high, all.element, call.context).is_le()
+    };
+    let inside =
+        all.elements.iter().filter(|it| is_ordered(&args[1], it) && is_ordered(it, &args[2]));
+    Ok(make_array(all.element, inside.cloned().collect()))
 }
 
 fn trim_array(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {

@@ -158,7 +158,7 @@ impl Binder<'_> {
 
     /// enum_first, enum_last, enum_range and pg_typeof of enum types: the type says it all.
     pub(super) fn ask_enum(
-        &self,
+        &mut self,
         name: &str,
         args: &[TypedExpr],
     ) -> Result<Option<TypedExpr>, PlanError> {
@@ -166,8 +166,9 @@ impl Binder<'_> {
         else {
             return Ok(None);
         };
+        let settings = self.settings;
         let values = || {
-            let known = self.settings.enums.get(&ty.oid());
+            let known = settings.enums.get(&ty.oid());
             known.ok_or_else(|| {
                 PlanError::new(
                     PlanErrorKind::Internal,
@@ -193,10 +194,8 @@ impl Binder<'_> {
                     range(ty, values, bound(first, values)?, bound(last, values)?)?
                 }
                 _ => {
-                    return Err(PlanError::unsupported(
-                        "enum_range takes constants only",
-                        "Filter the values: SELECT v FROM unnest(enum_range(NULL::type)) v WHERE v >= x.",
-                    ));
+                    let args = vec![range(ty, values()?, None, None)?, first.clone(), last.clone()];
+                    self.call("cortex_array_between", args, None, Clause::Select)?
                 }
             },
             _ => return Ok(None),
