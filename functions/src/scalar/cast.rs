@@ -4,7 +4,7 @@ use cortex_shard_api::{
     Datum, SqlType, TypeMod, ValueError, ValueErrorKind,
     value::{
         ArrayValue, Interval, Numeric, ValueSettings,
-        text::{apply_typmod, parse, parse_for},
+        text::{apply_typmod, parse, parse_for, single_byte},
     },
 };
 
@@ -75,7 +75,7 @@ pub(crate) fn cast_value(
     if from.is_string() || from == SqlType::Unknown {
         let text = kernels::text(&value)?;
         if from == SqlType::Char && to == SqlType::Int4 {
-            return Ok(Datum::Int4(text.bytes().next().map_or(0, |byte| i32::from(byte as i8))));
+            return Ok(Datum::Int4(i32::from(single_byte::to_byte(text) as i8)));
         }
         let text = if from == SqlType::Bpchar { text.trim_end_matches(' ') } else { text };
         return parse_text(text, to, context);
@@ -149,17 +149,14 @@ fn string(text: String, to: SqlType) -> Datum {
             }
             Datum::Text(text[..end].into())
         }
-        SqlType::Char => Datum::Text(text.chars().take(1).collect::<String>().into()),
+        SqlType::Char => single_byte::parse(&text),
         _ => Datum::Text(text.into()),
     }
 }
 
 fn integer_to_char(code: i32) -> Result<Datum> {
-    match u8::try_from(code).ok().filter(u8::is_ascii) {
-        Some(0) => Ok(Datum::Text("".into())),
-        Some(byte) => Ok(Datum::Text(char::from(byte).to_string().into())),
-        None => Err(ValueError::out_of_range("\"char\"")),
-    }
+    let byte = i8::try_from(code).map_err(|_| ValueError::out_of_range("\"char\""))?;
+    Ok(single_byte::from_byte(byte as u8))
 }
 
 fn parse_text(text: &str, to: SqlType, context: &EvalContext) -> Result<Datum> {

@@ -4,9 +4,7 @@ use cortex_shard_api::{Datum, ValueError, ValueErrorKind, value::text::parse_int
 
 use super::invalid_limit;
 use crate::{
-    kernels::{
-        Call, Result, STRING_BYTES_MAX, error, invalid_parameter, make_text, output, text,
-    },
+    kernels::{Call, Result, STRING_BYTES_MAX, error, invalid_parameter, make_text, output, text},
     quoting::{quote_identifier, quote_literal},
 };
 
@@ -59,8 +57,10 @@ pub(super) fn format(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
             }
             width = match argument(args, next_arg)? {
                 Datum::Null => 0,
-                value => parse_integer::<i32>(&output(value, call.args[next_arg], call)?, "integer")?
-                    .into(),
+                value => {
+                    parse_integer::<i32>(&output(value, call.args[next_arg], call)?, "integer")?
+                        .into()
+                }
             };
             next_arg += 1;
         }

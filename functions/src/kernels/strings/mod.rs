@@ -5,6 +5,7 @@ mod citext;
 mod encoding;
 mod format;
 pub(super) mod letters;
+mod unicode;
 
 use cortex_shard_api::{Datum, SqlType, ValueErrorKind};
 
@@ -97,7 +98,9 @@ pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
         "set_byte" => set_byte,
         "get_bit" => get_bit,
         "set_bit" => set_bit,
-        "unistr" => return None,
+        "unistr" => unicode::unistr,
+        "normalize" => unicode::normalize,
+        "is_normalized" => unicode::is_normalized,
         _ => return None,
     })
 }
