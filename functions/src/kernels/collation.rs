@@ -3,14 +3,15 @@
 //! The planner compares these keys where it would compare strings of a language: `cortex_collation_key(a, 'sv-x-icu') <
 //! cortex_collation_key(b, 'sv-x-icu')`. Equality needs none.
 
-use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
+use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
 
-use super::{Call, Kernel, Result, bytes, int, make_text, text};
+use super::{Call, Kernel, Result, array, bytes, int, make_text, text};
 use crate::collation::{Collation, of_key};
 
 pub(super) fn find(name: &str) -> Option<Kernel> {
     match name {
         "cortex_collation_key" => Some(collation_key),
+        "cortex_collation_keys" => Some(collation_keys),
         "cortex_collated_text" => Some(collated_text),
         "pg_collation_actual_version" => Some(actual_version),
         _ => None,
@@ -28,6 +29,16 @@ fn collation_key(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let mut key = Vec::with_capacity(3 * value.len() + 8);
     collation.write_key(value, &mut key)?;
     Ok(Datum::Bytea(key.into()))
+}
+
+/// Returns an array with the key of each string.
+fn collation_keys(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let strings = array(&args[0])?;
+    let keys = strings.elements.iter().map(|value| match value {
+        Datum::Null => Ok(Datum::Null),
+        value => collation_key(call, &[value.clone(), args[1].clone()]),
+    });
+    Ok(Datum::Array(Box::new(strings.with_elements(SqlType::Bytea, keys.collect::<Result<_>>()?))))
 }
 
 /// key → string

@@ -20,6 +20,7 @@ use sqlparser::ast::ObjectName;
 
 use super::{
     Binder,
+    records::Constructor,
     typed::{Kind, SortKey, SubqueryKind, TypedExpr},
 };
 use crate::{PlanError, PlanErrorKind};
@@ -226,11 +227,7 @@ impl TypedExpr {
 
     /// The collation by which orders compare it, where that is not the order by code point.
     pub(crate) fn order(&self) -> Result<Option<Collation>, PlanError> {
-        let order = of(self).order().map_err(|error| error.at(self.position))?;
-        if let Some(collation) = order {
-            check_scalar(self, collation)?;
-        }
-        Ok(order)
+        of(self).order().map_err(|error| error.at(self.position))
     }
 
     /// 42P21 where rows are sorted or grouped by it and nothing says in which collation.
@@ -244,23 +241,17 @@ impl TypedExpr {
     /// What a sort compares instead of the value: itself, or its key.
     pub(crate) fn in_order(self) -> Result<TypedExpr, PlanError> {
         self.check_collation()?;
+        if let Some(mut row) = Constructor::of(&self)
+            && row.fields.iter().any(|field| matches!(field.order(), Ok(Some(_))))
+        {
+            row.fields = row.fields.into_iter().map(Self::in_order).collect::<Result<_, _>>()?;
+            return row.into_record(-1);
+        }
         match self.order()? {
             Some(collation) => key(self, collation),
             None => Ok(self),
         }
     }
-}
-
-/// 0A000 for arrays.
-fn check_scalar(value: &TypedExpr, collation: Collation) -> Result<(), PlanError> {
-    if value.ty.ty.element().is_none() {
-        return Ok(());
-    }
-    Err(PlanError::unsupported(
-        format!("ordering arrays by collation \"{}\" is not supported", collation.name()),
-        "Order them by code point, with COLLATE \"C\", or order their elements.",
-    )
-    .at(value.position))
 }
 
 /// `cortex_collation_key(value, collation)`: what is compared instead of strings in the order of a language.
@@ -269,8 +260,9 @@ pub(crate) fn key(value: TypedExpr, collation: Collation) -> Result<TypedExpr, P
     if !is_spoken_by_all(KNOWN_SINCE) {
         return Err(unknown_to_some(collation).at(position).into());
     }
-    check_scalar(&value, collation)?;
-    let text = TypeMod::plain(SqlType::Text);
+    let is_array = value.ty.ty.element().is_some();
+    let text =
+        TypeMod::plain(if is_array { SqlType::Array(&SqlType::Text) } else { SqlType::Text });
     let is_explicit = matches!(value.collated, Collated::Explicit(_));
     let value = match value.ty.ty {
         // It is the same in either case, so its key must be, too.
@@ -278,13 +270,21 @@ pub(crate) fn key(value: TypedExpr, collation: Collation) -> Result<TypedExpr, P
             let cast = TypedExpr::new(Kind::Cast { arg: Box::new(value), explicit: true }, text);
             call("lower", vec![cast])?
         }
-        SqlType::Text | SqlType::Varchar => value,
+        SqlType::Array(SqlType::Citext) => {
+            return Err(PlanError::unsupported(
+                format!("ordering citext[] by collation \"{}\" is not supported", collation.name()),
+                "Cast the array to text[], or order by code point, with COLLATE \"C\".",
+            )
+            .at(position));
+        }
+        SqlType::Text | SqlType::Varchar | SqlType::Array(SqlType::Text) => value,
         _ => TypedExpr::new(Kind::Cast { arg: Box::new(value), explicit: false }, text),
     };
     let name = collation.name();
     let name = if is_explicit { in_quotes(name) } else { name.to_owned() };
     let name = TypedExpr::literal(Datum::Text(name.into()), SqlType::Text);
-    Ok(call("cortex_collation_key", vec![value, name])?.at(position))
+    let function = if is_array { "cortex_collation_keys" } else { "cortex_collation_key" };
+    Ok(call(function, vec![value, name])?.at(position))
 }
 
 /// A function of one signature over arguments of its types.
@@ -405,36 +405,51 @@ impl Binder<'_> {
             Some(Operator::LtEq) => "<=",
             Some(Operator::Gt) => ">",
             Some(Operator::GtEq) => ">=",
+            _ if matches!(collation.name().split('-').next(), Some("tr" | "az")) => {
+                let args = with_dotted_i(&call.signature, args)?;
+                return Ok((call, args));
+            }
             _ => return Ok((call, args)),
         };
         let args =
             args.into_iter().map(|arg| key(arg, collation)).collect::<Result<Vec<_>, _>>()?;
-        let call = registry::resolve_operator(op, Some(SqlType::Bytea), SqlType::Bytea)?;
+        let call = registry::resolve_operator(op, Some(args[0].ty.ty), args[1].ty.ty)?;
         Ok((call, args))
     }
+}
 
-    /// `left op ANY (array)`: only equality works without a key for each element.
-    pub(super) fn check_quantified(
-        &self,
-        call: &ResolvedCall,
-        left: &TypedExpr,
-        array: &TypedExpr,
-    ) -> Result<(), PlanError> {
-        let collation = of(left).and(of(array)).order()?;
-        let op = comparison_operator(&call.signature);
-        let is_order =
-            matches!(op, Some(Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq));
-        match collation.filter(|_| is_order) {
-            None => Ok(()),
-            Some(collation) => Err(PlanError::unsupported(
-                format!(
-                    "comparing a string with the elements of an array by collation \"{}\" is not supported",
-                    collation.name()
-                ),
-                "Compare with a subquery: < ANY (SELECT unnest(...)), or by code point, with COLLATE \"C\".",
-            )),
+/// Returns the collation whose keys `left op ANY (array)` compares, if it needs keys.
+pub(super) fn quantified_order(
+    call: &ResolvedCall,
+    left: &TypedExpr,
+    array: &TypedExpr,
+) -> Result<Option<Collation>, PlanError> {
+    let collation = of(left).and(of(array)).order()?;
+    let op = comparison_operator(&call.signature);
+    let is_order =
+        matches!(op, Some(Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq));
+    Ok(collation.filter(|_| is_order))
+}
+
+/// Prepares the arguments of a case conversion or of ILIKE in Turkish and Azeri, where `i` pairs
+/// with `İ` and `ı` with `I`.
+fn with_dotted_i(signature: &str, args: Vec<TypedExpr>) -> Result<Vec<TypedExpr>, PlanError> {
+    let apply = |function: &str, value: TypedExpr, constants: &[&str]| {
+        let text = |text: &&str| TypedExpr::literal(Datum::Text((*text).into()), SqlType::Text);
+        call(function, std::iter::once(value).chain(constants.iter().map(text)).collect())
+    };
+    let prepare = |arg: TypedExpr| match signature {
+        "lower(text)" | "texticlike(text,text)" | "texticnlike(text,text)" => {
+            apply("translate", arg, &["I", "ı"])
         }
-    }
+        "upper(text)" => apply("translate", arg, &["i", "İ"]),
+        "initcap(text)" => {
+            let lowered = apply("translate", arg, &["I", "ı"])?;
+            apply("regexp_replace", lowered, &["(?<![[:alnum:]])i", "İ", "g"])
+        }
+        _ => Ok(arg),
+    };
+    args.into_iter().map(prepare).collect()
 }
 
 /// 42804
