@@ -7,7 +7,7 @@ use cortex_shard_api::{
     value::{ArrayValue, Interval, Numeric, text::fold_case},
 };
 
-use super::{Call, Comparison, Kernel, Result, hstore, inet, json, text};
+use super::{Call, Comparison, Kernel, Result, hstore, inet, json, records, text};
 use crate::session::EvalContext;
 
 pub(super) fn find(name: &str) -> Option<Kernel> {
@@ -69,6 +69,9 @@ pub(crate) fn holds(
     args: &[Datum],
     comparison: Comparison,
 ) -> Result<bool, ValueError> {
+    if call.args[0] == SqlType::Record {
+        records::check_comparable(text(&args[0])?, text(&args[1])?)?;
+    }
     let order = compare(&args[0], call.args[0], &args[1], call.args[1], call.context);
     Ok(comparison.accepts(order))
 }
@@ -108,6 +111,8 @@ pub(crate) fn compare(
                 fold_case(l).cmp(&fold_case(r))
             } else if left_type == SqlType::Hstore && right_type == SqlType::Hstore {
                 hstore::compare(l, r)
+            } else if left_type == SqlType::Record {
+                records::order(l, r, context)
             } else if left_type.is_network() && right_type.is_network() {
                 inet::compare(l, r)
             } else {

@@ -9,6 +9,7 @@ use cortex_shard_api::{
     value::{
         ArrayValue,
         json::{Json, parse, sort_members, write_string},
+        record,
     },
 };
 
@@ -83,6 +84,17 @@ fn other(name: &str) -> Option<Kernel> {
         "json_build_object" | "jsonb_build_object" => build_object,
         "json_build_array" | "jsonb_build_array" => build_array,
         "cortex_json_row" => row,
+        "cortex_json_element" => |call, args| {
+            let mut out = String::from("\n ");
+            append_json(&args[0], call.args[0], call, &mut out)?;
+            Ok(Datum::Json(out.into()))
+        },
+        "row_to_json" => |call, args| {
+            let mut out = String::new();
+            let pretty = matches!(args.get(1), Some(Datum::Bool(true)));
+            append_record(text(&args[0])?, if pretty { ",\n " } else { "," }, call, &mut out)?;
+            Ok(Datum::Json(out.into()))
+        },
         "json_object" | "jsonb_object" => object_of_arrays,
         "jsonb_contains" => {
             |_, args| Ok(Datum::Bool(contains(&tree(&args[0])?, &tree(&args[1])?, true)))
@@ -353,6 +365,7 @@ pub(crate) fn append_json(
         Datum::Null => out.push_str("null"),
         Datum::Bool(value) => out.push_str(if *value { "true" } else { "false" }),
         Datum::Json(text) | Datum::Jsonb(text) => out.push_str(text),
+        Datum::Text(record) if ty == SqlType::Record => append_record(record, ",", call, out)?,
         // Its cast to json counts.
         Datum::Text(_) if ty == SqlType::Hstore => {
             out.push_str(text(&hstore::to_json(value, SqlType::Json, false)?)?);
@@ -391,6 +404,20 @@ pub(crate) fn append_json(
         }
         value => quote(out, &output(value, ty, call)?),
     }
+    Ok(())
+}
+
+fn append_record(value: &str, between: &str, call: &Call<'_>, out: &mut String) -> Result<()> {
+    out.push('{');
+    for (index, field) in record::fields(value).enumerate() {
+        if index > 0 {
+            out.push_str(between);
+        }
+        quote(out, field.name);
+        out.push(':');
+        append_json(&field.value(), field.ty, call, out)?;
+    }
+    out.push('}');
     Ok(())
 }
 
@@ -469,7 +496,11 @@ fn append_key(value: &Datum, ty: SqlType, call: &Call<'_>, out: &mut String) -> 
     }
     let mut key = String::new();
     append_json(value, ty, call, &mut key)?;
-    if key.starts_with('"') { out.push_str(&key) } else { quote(out, &key) }
+    if key.starts_with('"') {
+        out.push_str(&key)
+    } else {
+        quote(out, &key)
+    }
     Ok(())
 }
 

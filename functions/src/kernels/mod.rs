@@ -7,7 +7,7 @@
 use cortex_shard_api::{
     Datum, SqlType, ValueError, ValueErrorKind,
     client::Row,
-    value::{ArrayValue, Interval},
+    value::{ArrayValue, Interval, record},
 };
 
 use crate::{registry::ArgType, session::EvalContext};
@@ -35,6 +35,7 @@ mod json_fields;
 pub(crate) mod macaddr;
 pub(crate) mod math;
 pub(crate) mod money;
+mod records;
 pub(crate) mod regex;
 pub(crate) mod sets;
 pub(crate) mod strings;
@@ -103,9 +104,7 @@ pub(crate) fn find(
         let set = sets::find(name).or_else(|| catalogs::find_set(name));
         return set.or_else(|| hstore::find_set(name)).map(Implementation::Set);
     }
-    if let Some(comparison) = operator.and_then(|(symbol, _)| comparison(symbol))
-        && !args.contains(&ArgType::Type(SqlType::Record))
-    {
+    if let Some(comparison) = operator.and_then(|(symbol, _)| comparison(symbol)) {
         return Some(Implementation::Compare(comparison));
     }
     if system::SESSION_FUNCTIONS.contains(&name) {
@@ -145,6 +144,7 @@ pub(crate) fn find(
         .or_else(|| formatting::find(name, &types))
         .or_else(|| json::find(name))
         .or_else(|| json_fields::find(name))
+        .or_else(|| records::find(name))
         .or_else(|| array::find(name))
         .or_else(|| assign::find(name))
         .or_else(|| hashes::find(name))
@@ -324,6 +324,11 @@ fn output_in(value: &Datum, ty: SqlType, context: &EvalContext) -> Result<String
         return output_in(&Datum::Array(Box::new(names)), ty, context);
     }
     let mut out = String::new();
+    if record::is_in(ty) {
+        let name = |ty: SqlType, oid: u32| system::object_name(&Datum::Oid(oid), ty, context).ok();
+        record::format(value, ty, &context.settings, &name, &mut out);
+        return Ok(out);
+    }
     cortex_shard_api::value::text::format(value, ty, &context.settings, &mut out);
     Ok(out)
 }

@@ -130,7 +130,10 @@ impl CastUdf {
         let element = |ty: SqlType| ty.element().unwrap_or(ty);
         // Labels are looked up in the catalog, too; a value knows its own.
         let is_read = matches!(element(self.to.ty), SqlType::Enum(_));
-        !is_read && !element(self.from.ty).names_object() && !element(self.to.ty).names_object()
+        crate::registry::releases::is_read_by_all_releases(self.from.ty)
+            && !is_read
+            && !element(self.from.ty).names_object()
+            && !element(self.to.ty).names_object()
     }
 }
 
@@ -145,6 +148,7 @@ pub(crate) fn depends_on_session(ty: SqlType) -> bool {
         | SqlType::Timestamp
         | SqlType::Timestamptz
         | SqlType::Interval
+        | SqlType::Record
         | SqlType::Enum(_) => true,
         ty => ty.names_object(),
     }

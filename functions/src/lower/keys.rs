@@ -77,6 +77,7 @@ fn needs_key(ty: SqlType) -> bool {
             | SqlType::Vector
             | SqlType::Halfvec
             | SqlType::Sparsevec
+            | SqlType::Record
             | SqlType::Array(_)
     )
 }

@@ -139,8 +139,12 @@ pub fn argument_types(function: &ScalarUDF) -> &[SqlType] {
 /// meaning is the same, so that pushdown and pruning see them.
 /// A set-returning function yields a List of its rows' values, for the binder to unnest.
 pub fn call(call: &ResolvedCall, args: Vec<(Expr, TypeMod)>) -> Expr {
+    // Keys compare records correctly only if their field types are known to be the same.
+    let checks_types = matches!(&args[..], [(_, left), (_, right)]
+        if left.ty == SqlType::Record && (left != right || left.typmod < 0));
     let exprs = args.into_iter().map(|(expr, _)| expr).collect::<Vec<_>>();
     match bound_call(&call.signature) {
+        Some(call) if checks_types => ScalarUDF::from(udf::KernelUdf::new(call)).call(exprs),
         Some(call) => bound(call, exprs),
         // The registry made this signature itself; a missing one shows as an error when it runs.
         None => udf::missing(&call.signature, arrow_type(call.returns)),

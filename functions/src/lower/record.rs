@@ -1,7 +1,5 @@
-//! Rows as values: `ROW (1, 'a b')` is `(1,"a b")`.
-//!
-//! A row is kept as its text. Fields have no names and no types of their own there, so nothing is
-//! read out of it again.
+//! Row values in fragments from gateways before protocol version 11, which represent a record as
+//! its output text. Current plans call the kernel `cortex_record` instead.
 
 use arrow::datatypes::DataType;
 use cortex_shard_api::{
@@ -19,12 +17,12 @@ use datafusion::{
 use super::udf::{Columns, external};
 use crate::session;
 
-/// The row of these fields.
+/// Returns the output text of a row with these fields.
 pub fn record(fields: Vec<(Expr, TypeMod)>) -> Expr {
     call(fields, false)
 }
 
-/// What rows have in common that are equal, whatever they look like: `(1.0)` and `(1.00)`.
+/// Returns a key that is the same for equal rows, such as `(1.0)` and `(1.00)`.
 pub fn record_key(fields: Vec<(Expr, TypeMod)>) -> Expr {
     call(fields, true)
 }

@@ -110,6 +110,7 @@ impl KernelUdf {
     pub fn runs_in_shard(&self) -> bool {
         self.call.volatility != Volatility::Volatile
             && !matches!(self.call.implementation, Implementation::Session)
+            && crate::registry::releases::is_in_all_releases(&self.call)
     }
 
     fn row(&self, args: &[Datum], context: &session::EvalContext) -> Result<Datum> {

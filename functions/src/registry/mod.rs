@@ -15,6 +15,7 @@ mod catalog;
 mod catalog_types;
 pub(crate) mod facts;
 mod records;
+pub(crate) mod releases;
 mod resolve;
 pub(crate) mod total;
 mod types;
@@ -25,7 +26,7 @@ pub(crate) use casts::{Pathway, pathway};
 pub use catalog::{CastInfo, FunctionInfo, OperatorInfo, casts, functions, operators};
 pub use catalog_types::{catalog_type_name, type_name_by_oid, type_oid_by_name};
 use facts::{Kind, Procedure, facts};
-pub use records::record_fields;
+pub use records::{RECORD_CONSTRUCTOR, record_constructor, record_fields};
 pub(crate) use total::is_total;
 pub(crate) use types::ArgType;
 pub use types::{category, is_preferred, type_by_name};
@@ -174,10 +175,11 @@ fn function_style_cast(name: &str, args: &[SqlType]) -> Option<ResolvedCall> {
     let to = type_by_name(name).filter(|to| to.element().is_none())?;
     let from = if *from == SqlType::Unknown { to } else { *from };
     let allowed = from == to
-        || matches!(
-            pathway(from, to, CastContext::Explicit),
-            Some(Pathway::Relabel | Pathway::Text)
-        );
+        || from != SqlType::Record
+            && matches!(
+                pathway(from, to, CastContext::Explicit),
+                Some(Pathway::Relabel | Pathway::Text)
+            );
     allowed.then(|| ResolvedCall {
         signature: format!("{CAST_PREFIX}{}({})", to.catalog_name(), from.catalog_name()),
         arg_types: vec![from],

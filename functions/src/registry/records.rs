@@ -1,10 +1,10 @@
-//! Fields of records. As values records are texts; what their fields are called and how to read
-//! them is told by the modifier of their type, as in PostgreSQL.
+//! The constructor of records, and the fields of the records that functions return. The modifier
+//! of such a record's type identifies its fields.
 
-use cortex_shard_api::SqlType;
+use cortex_shard_api::{Datum, SqlType, ValueError, value::record};
 
 use super::{
-    ResolvedCall,
+    ResolvedCall, Volatility,
     facts::{Procedure, facts},
     types::ArgType,
 };
@@ -12,6 +12,29 @@ use super::{
 /// Set in modifiers that are the OID of an array's element: `information_schema._pg_expandarray`
 /// has fields of that type. Others are the function's own OID.
 const ELEMENT: i32 = 1 << 30;
+
+/// The start of the signature of `cortex_record(template, exists, fields...)`.
+pub const RECORD_CONSTRUCTOR: &str = "cortex_record(";
+
+/// Returns the call that builds a record with these fields, and its argument `template`.
+pub fn record_constructor<'a>(
+    fields: impl Iterator<Item = (&'a str, SqlType)>,
+) -> Result<(ResolvedCall, Datum), ValueError> {
+    let typed = |ty| if ty == SqlType::Unknown { SqlType::Text } else { ty };
+    let fields: Vec<(&str, SqlType)> = fields.map(|(name, ty)| (name, typed(ty))).collect();
+    let null = Datum::Null;
+    let template = record::build(fields.iter().map(|(name, ty)| (*name, *ty, &null)))?;
+    let mut arg_types = vec![SqlType::Record, SqlType::Bool];
+    arg_types.extend(fields.iter().map(|(_, ty)| *ty));
+    let call = ResolvedCall {
+        signature: super::signature("cortex_record", &arg_types),
+        arg_types,
+        returns: SqlType::Record,
+        volatility: Volatility::Immutable,
+        returns_set: false,
+    };
+    Ok((call, template))
+}
 
 /// The procedure of a call that returns records with named fields.
 pub(super) fn record_function(call: &ResolvedCall) -> Option<&'static Procedure> {

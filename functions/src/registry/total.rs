@@ -4,11 +4,13 @@
 //! before another condition); all others may not. A function that is missing here costs some speed,
 //! one that does not belong here a wrong error.
 
+use cortex_shard_api::SqlType;
+
 use super::BoundCall;
 use crate::kernels::Implementation;
 
 /// Whatever the arguments.
-const ALWAYS: [&str; 78] = [
+const ALWAYS: [&str; 80] = [
     "abbrev",
     "array_length",
     "array_lower",
@@ -29,6 +31,8 @@ const ALWAYS: [&str; 78] = [
     "character_length",
     "concat",
     "concat_ws",
+    "cortex_fields_are_null",
+    "cortex_record",
     "defined",
     "exist",
     "exists_all",
@@ -126,7 +130,8 @@ const WITH_CONSTANTS: [(&str, usize); 28] = [
 /// same for all rows, if there is just one.
 pub(crate) fn is_total(call: &BoundCall, only: Option<usize>) -> bool {
     match call.implementation {
-        Implementation::Compare(_) => true,
+        // Records can have fields of different types.
+        Implementation::Compare(_) => call.args[0] != SqlType::Record,
         Implementation::ArrayComparison { .. } => {
             call.inner.as_ref().is_some_and(|inner| is_total(inner, None))
         }

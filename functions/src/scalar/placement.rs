@@ -76,6 +76,7 @@ fn runs(signature: &str) -> bool {
     bound_call(signature).is_some_and(|call| {
         call.volatility == Volatility::Immutable
             && !matches!(call.implementation, Implementation::Session)
+            && crate::registry::releases::is_in_all_releases(&call)
     })
 }
 

@@ -179,7 +179,8 @@ pub(crate) fn row_description(out: &mut Vec<u8>, columns: &[OutputColumn], forma
             i32(out, column.ty.vector_oid().unwrap_or_else(|| ty.oid()) as i32);
             i16(out, ty.wire_len());
             // These modifiers mean something to the planner alone.
-            let is_ours = column.ty.counts_from_zero() || ty == SqlType::Record;
+            let is_ours =
+                column.ty.counts_from_zero() || cortex_shard_api::value::record::is_in(ty);
             i32(out, if is_ours { -1 } else { column.ty.typmod });
             i16(out, i16::from(formats.is_binary(index)));
         }

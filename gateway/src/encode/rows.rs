@@ -278,12 +278,6 @@ impl<'a> Writer<'a> {
                 let bytes = array.value(row).try_into().unwrap_or_default();
                 self.put(out, Datum::Uuid(bytes), context);
             }
-            Values::Other(_) if self.binary && self.ty == SqlType::Record => {
-                return Err(PgError::unsupported(
-                    "rows as values have no binary format yet",
-                    "Ask for text, or select the columns one by one.",
-                ));
-            }
             Values::Other(array) => {
                 let datum = value::arrow::datum_at(*array, row, self.ty)?;
                 let datum = if self.counts_from_zero { from_zero(datum) } else { datum };

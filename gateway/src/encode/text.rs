@@ -122,6 +122,17 @@ pub(crate) fn datum(out: &mut Vec<u8>, ty: SqlType, datum: &Datum, context: &mut
         Datum::Int8(value) => integer(out, *value),
         Datum::Int2(value) => integer(out, *value),
         Datum::Bool(value) => boolean(out, *value),
+        Datum::Text(_) | Datum::Array(_) if value::record::is_in(ty) => {
+            context.scratch.clear();
+            value::record::format(
+                datum,
+                ty,
+                context.settings,
+                context.object_name,
+                context.scratch,
+            );
+            raw(out, context.scratch.as_bytes());
+        }
         Datum::Text(text) | Datum::Json(text) | Datum::Jsonb(text) => raw(out, text.as_bytes()),
         Datum::Bytea(bytes) => bytea(out, bytes, context),
         Datum::Oid(value) => oid(out, ty, *value, context),

@@ -17,6 +17,7 @@ use super::{
     collation::{Collated, by_keys, collation_for, of_key, sort_keys},
     named_arguments::in_place,
     names::{Clause, Scope, fold_ident},
+    records::{Constructor, passed_modifier},
     repeated::Repeated,
     typed::{AggregateCall, Frame, Kind, SortKey, TypedExpr, WindowCall},
     within_group::is_hypothetical,
@@ -53,6 +54,9 @@ impl Binder<'_> {
                     self.call(&name, vec![arg], position, clause)
                 }
             };
+        }
+        if name == "row" {
+            return Ok(self.bind_row_call(function, scope, clause)?.at(position));
         }
         let arguments = self.arguments(function, &name, position)?;
         if registry::is_aggregate(&name) || registry::is_window_function(&name) {
@@ -102,9 +106,13 @@ impl Binder<'_> {
         let args = arguments
             .args
             .iter()
-            .map(|arg| {
+            .enumerate()
+            .map(|(index, arg)| {
+                if let Some(form) = normal_form(&name, index, arg) {
+                    return Ok(form);
+                }
                 let bound = self.bind_expr(arg, scope, clause)?;
-                self.row_argument(&name, arg, bound, scope)
+                self.json_argument(&name, bound)
             })
             .collect::<Result<Vec<_>, _>>()?;
         if let ("pg_typeof", [arg]) = (name.as_str(), &arguments.args[..])
@@ -174,10 +182,9 @@ impl Binder<'_> {
                     found.args.push(Cow::Borrowed(expr));
                 }
                 // `t.*` is the row `t`.
-                FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name))
-                    if let Some(table) = name.0.last().and_then(|part| part.as_ident()) =>
-                {
-                    found.args.push(Cow::Owned(Expr::Identifier(table.clone())));
+                FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => {
+                    let star = sqlparser::ast::helpers::attached_token::AttachedToken::empty();
+                    found.args.push(Cow::Owned(Expr::QualifiedWildcard(name.clone(), star)));
                 }
                 FunctionArg::Unnamed(FunctionArgExpr::Wildcard) => found.star = true,
                 FunctionArg::Unnamed(_) => {
@@ -263,7 +270,8 @@ impl Binder<'_> {
     /// The node of a resolved call.
     pub(crate) fn finish_call(&self, call: ResolvedCall, args: Vec<TypedExpr>) -> TypedExpr {
         let types: Vec<TypeMod> = args.iter().map(|arg| arg.ty).collect();
-        let typmod = registry::result_typmod(&call, &types);
+        let passed = passed_modifier(call.returns, &args);
+        let typmod = passed.unwrap_or_else(|| registry::result_typmod(&call, &types));
         let ty = TypeMod { ty: call.returns, typmod };
         TypedExpr::new(Kind::Call { call: Arc::new(call), args }, ty)
     }
@@ -315,9 +323,9 @@ impl Binder<'_> {
                 TypedExpr::new(Kind::Case { branches, otherwise: Some(Box::new(name)) }, ty)
             }
             ("pg_collation_for", 1) => collation_for(&args[0])?,
-            // Rows are JSON by now.
-            ("row_to_json", 1) if args[0].ty.ty == SqlType::Json => args.remove(0),
-            ("row", _) => TypedExpr::new(Kind::Row(args), SqlType::Record),
+            ("row_to_json", 1) if Constructor::of(&args[0]).is_some() => {
+                self.json_argument("to_json", args.remove(0))?
+            }
             ("current_timestamp", _) => self.now_as(SqlType::Timestamptz, &args)?,
             ("localtimestamp", _) => self.now_as(SqlType::Timestamp, &args)?,
             ("localtime", _) => self.now_as(SqlType::Time, &args)?,
@@ -437,7 +445,7 @@ impl Binder<'_> {
         let mut args = Vec::new();
         for arg in &arguments.args {
             let bound = self.aggregate_arg(arg, windowed, scope, clause, position)?;
-            args.push(self.row_argument(name, arg, bound, scope)?);
+            args.push(self.json_argument(name, bound)?);
         }
         let keys = if ordered_set { &function.within_group[..] } else { arguments.order_by };
         let mut order_by = Vec::new();
@@ -503,7 +511,8 @@ impl Binder<'_> {
             }
         }
         let order_by = sort_keys(order_by)?;
-        let ty = TypeMod::plain(call.returns);
+        let typmod = passed_modifier(call.returns, &args).unwrap_or(-1);
+        let ty = TypeMod { ty: call.returns, typmod };
         let call = Arc::new(call);
         let kind = match &function.over {
             None => Kind::Aggregate(Box::new(AggregateCall {
@@ -612,6 +621,15 @@ impl Binder<'_> {
     }
 }
 
+/// Returns the keyword in `normalize(text, NFC)` as a string.
+fn normal_form(function: &str, index: usize, arg: &Expr) -> Option<TypedExpr> {
+    let ("normalize", 1, Expr::Identifier(ident)) = (function, index, arg) else { return None };
+    let form = ident.value.to_ascii_uppercase();
+    let is_keyword =
+        ident.quote_style.is_none() && matches!(&*form, "NFC" | "NFD" | "NFKC" | "NFKD");
+    is_keyword.then(|| TypedExpr::literal(Datum::Text(form.into()), SqlType::Text))
+}
+
 /// A function that changes the cluster, called inside another statement.
 pub(crate) fn stands_alone(name: &str) -> PlanError {
     PlanError::unsupported(
@@ -626,7 +644,7 @@ pub(crate) fn stands_alone(name: &str) -> PlanError {
 /// json has no order and no equality.
 pub(crate) fn check_orderable(expr: &TypedExpr) -> Result<(), PlanError> {
     let ty = expr.ty.ty.element().unwrap_or(expr.ty.ty);
-    if matches!(ty, SqlType::Json | SqlType::Void | SqlType::Record) {
+    if matches!(ty, SqlType::Json | SqlType::Void) {
         return Err(PlanError::new(
             PlanErrorKind::UndefinedFunction,
             format!("could not identify an ordering operator for type {}", expr.ty.ty.sql_name()),

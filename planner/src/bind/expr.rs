@@ -37,7 +37,7 @@ impl Binder<'_> {
             Collated::Contradictory(left, right) => {
                 Err(contradictory(left, right).at(bound.position))
             }
-            _ => Ok(bound),
+            _ => Ok(self.with_row_type(bound)),
         }
     }
 
@@ -225,13 +225,7 @@ impl Binder<'_> {
                 Ok(if *negated { bound.negate() } else { bound })
             }
             Expr::Array(array) => self.bind_array(&array.elem, expr, scope, clause),
-            Expr::Tuple(items) => {
-                let items = items
-                    .iter()
-                    .map(|item| self.bind_expr(item, scope, clause))
-                    .collect::<Result<Vec<_>, _>>()?;
-                Ok(TypedExpr::new(Kind::Row(items), SqlType::Record).at(self.start(expr)))
-            }
+            Expr::Tuple(items) => Ok(self.bind_tuple(items, scope, clause)?.at(self.start(expr))),
             Expr::CompoundFieldAccess { root, access_chain } => {
                 self.bind_subscripts(root, access_chain, scope, clause)
             }
@@ -286,13 +280,19 @@ impl Binder<'_> {
                 let arg = self.bind_expr(arg, scope, clause)?;
                 self.collate(arg, collation, position)
             }
-            Expr::Prefixed { .. } | Expr::Wildcard(_) | Expr::QualifiedWildcard(..) => {
-                Err(PlanError::new(
-                    PlanErrorKind::Syntax,
-                    format!("syntax error at or near \"{expr}\""),
-                )
-                .at(self.start(expr)))
+            Expr::IsNormalized { expr: arg, form, negated } => {
+                let mut args = vec![self.bind_expr(arg, scope, clause)?];
+                let form = form.as_ref().map(|form| Datum::Text(form.to_string().into()));
+                args.extend(form.map(|form| TypedExpr::literal(form, SqlType::Text)));
+                let test = self.call("is_normalized", args, self.start(expr), clause)?;
+                Ok(if *negated { test.negate() } else { test })
             }
+            Expr::QualifiedWildcard(name, _) => self.bind_whole_row(name, scope),
+            Expr::Prefixed { .. } | Expr::Wildcard(_) => Err(PlanError::new(
+                PlanErrorKind::Syntax,
+                format!("syntax error at or near \"{expr}\""),
+            )
+            .at(self.start(expr))),
             other => Err(PlanError::unsupported(
                 format!("expression {other} is not supported"),
                 "Write it with functions and operators, or compute it in the application.",
@@ -448,19 +448,11 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         let bound = self.bind_typed(arg, scope, clause)?;
         let position = bound.position;
-        // A row is null when all its fields are, and not null when none is.
-        let items = match bound.kind {
-            Kind::Row(items) => items,
-            _ => vec![bound],
-        };
-        let terms = items
-            .into_iter()
-            .map(|item| {
-                let test = TypedExpr::boolean(Kind::IsNull(Box::new(item)));
-                if negated { test.negate() } else { test }
-            })
-            .collect();
-        Ok(TypedExpr::and(terms).at(position))
+        if bound.ty.ty == SqlType::Record {
+            return self.row_is_null(bound, negated);
+        }
+        let test = TypedExpr::boolean(Kind::IsNull(Box::new(bound)));
+        Ok(if negated { test.negate() } else { test }.at(position))
     }
 
     /// `IS [NOT] TRUE`, `IS [NOT] FALSE`: never NULL.
@@ -592,22 +584,25 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
         let position = self.start(root);
-        if let Some(field) = self.bind_field(root, chain, scope, clause)? {
-            return Ok(field);
-        }
-        let (column, chain) = column_in_front(root, chain);
-        let mut value = match column {
-            Some(column) => self.bind_column(&column, scope, clause)?,
-            None => self.bind_typed(root, scope, clause)?,
+        let record = self.bind_record_column(root, chain, scope, clause)?;
+        let (mut value, chain) = match (record, column_in_front(root, chain)) {
+            (Some(record), _) => (record, chain),
+            (None, (Some(column), chain)) => (self.bind_column(&column, scope, clause)?, chain),
+            (None, (None, chain)) => (self.bind_typed(root, scope, clause)?, chain),
         };
         let mut chain = chain.iter().peekable();
         while let Some(access) = chain.next() {
             let subscript = match access {
                 AccessExpr::Subscript(subscript) => subscript,
+                AccessExpr::Dot(Expr::Identifier(name)) => {
+                    let at = self.position(name.span);
+                    value = self.select_field(value, &super::names::fold_ident(name), at)?;
+                    continue;
+                }
                 AccessExpr::Dot(_) => {
                     return Err(PlanError::unsupported(
-                        "composite types are not supported",
-                        "Use separate columns, or jsonb.",
+                        "row expansion via \"*\" is not supported here",
+                        "Name the fields.",
                     )
                     .at(position));
                 }
@@ -813,8 +808,8 @@ pub(crate) fn no_array_type(ty: SqlType) -> PlanError {
     )
 }
 
-/// The parser reads the names of `t.a[1]` as fields of a value `t`. As there are no composite types, they are those of a
-/// column, and so are `(t).a`. None without such a name; behind it, what is done to the column.
+/// Splits `t.a[1]` or `(t).a`, which the parser reads as fields of a value `t`, into the column's
+/// name and the remaining accesses. The name is `None` if the expression starts otherwise.
 fn column_in_front<'e>(
     root: &Expr,
     chain: &'e [AccessExpr],
@@ -833,7 +828,8 @@ fn column_in_front<'e>(
         AccessExpr::Dot(_) | AccessExpr::Subscript(_) => None,
     });
     let before = parts.len();
-    parts.extend(fields);
+    // After `(t).a`, further names are fields of the column.
+    parts.extend(fields.take(if matches!(root, Expr::Nested(_)) { 1 } else { usize::MAX }));
     match parts.len() - before {
         0 => (None, chain),
         fields => (Some(parts), &chain[fields..]),

@@ -1,10 +1,5 @@
-//! Parts of values that are no arrays: `(information_schema._pg_expandarray(indkey)).n`,
-//! `typname[0]`.
-//!
-//! Rows as values are texts here. Fields have names only in what functions return, also behind a
-//! subquery: clients find the columns of keys by them, and who has which rights.
+//! Parts of values that are not arrays: `(record).field` and `typname[0]`.
 
-use cortex_functions::registry;
 use cortex_shard_api::{Datum, SqlType, TypeMod};
 use sqlparser::ast::{AccessExpr, Expr};
 
@@ -13,50 +8,32 @@ use super::{
     names::{Clause, Scope, fold_ident},
     typed::TypedExpr,
 };
-use crate::{PlanError, PlanErrorKind};
+use crate::PlanError;
 
 impl Binder<'_> {
-    /// `(record).field`, if the record is one whose fields are known.
-    pub(super) fn bind_field(
+    /// Binds the `(column)` of `(column).field`. Returns `None` for other expressions, and if the
+    /// parentheses are around the name of a relation.
+    pub(super) fn bind_record_column(
         &mut self,
         root: &Expr,
         chain: &[AccessExpr],
         scope: &Scope,
         clause: Clause,
     ) -> Result<Option<TypedExpr>, PlanError> {
-        let (Expr::Nested(inner), [AccessExpr::Dot(Expr::Identifier(field))]) = (root, chain)
-        else {
+        let (Expr::Nested(inner), [AccessExpr::Dot(_), ..]) = (root, chain) else {
             return Ok(None);
         };
-        let record = match &**inner {
-            Expr::Function(_) => self.bind_expr(inner, scope, clause)?,
-            // The parentheses may also be around a relation.
-            Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
-                match self.bind_expr(inner, scope, clause) {
-                    Ok(record) => record,
-                    Err(_) => return Ok(None),
-                }
+        let is_column = match &**inner {
+            Expr::Identifier(name) => {
+                let name = fold_ident(name);
+                let mut scopes = std::iter::once(scope).chain(self.outer.iter().map(|it| &**it));
+                scopes.any(|scope| scope.visible.iter().any(|column| column.name == name))
             }
-            _ => return Ok(None),
+            // The parentheses may also be around `schema.table`.
+            Expr::CompoundIdentifier(_) => return Ok(self.bind_expr(inner, scope, clause).ok()),
+            _ => false,
         };
-        let fields = match record.ty.ty {
-            SqlType::Record => registry::record_fields(record.ty.typmod),
-            _ => None,
-        };
-        let Some(fields) = fields else { return Ok(None) };
-        let position = self.position(field.span);
-        let name = fold_ident(field);
-        let found = fields.iter().zip(1..).find(|((known, _), _)| *known == name);
-        let Some(((_, ty), place)) = found else {
-            return Err(PlanError::new(
-                PlanErrorKind::UndefinedColumn,
-                format!("could not identify column \"{name}\" in record data type"),
-            )
-            .at(position));
-        };
-        let place = TypedExpr::literal(Datum::Int4(place), SqlType::Int4);
-        let text = self.call("cortex_record_field", vec![record, place], position, clause)?;
-        self.cast(text, TypeMod::plain(*ty)).map(Some)
+        is_column.then(|| self.bind_expr(inner, scope, clause)).transpose()
     }
 
     /// `name[0]`: a letter, counted from 0.

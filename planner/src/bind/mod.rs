@@ -54,6 +54,9 @@ mod whole_row;
 /// Fields of records, letters of names.
 mod fields;
 
+/// Row values and their fields.
+mod records;
+
 /// Arguments that stand more than once in what their construct becomes.
 mod repeated;
 
@@ -137,6 +140,10 @@ pub struct Binder<'a> {
     /// By qualifier: columns in which no two rows of the relation are the same.
     pub(crate) keys: HashMap<String, Vec<Vec<String>>>,
     pub(crate) instances: usize,
+    /// The row types that the modifiers of records refer to.
+    row_types: Vec<records::RowType>,
+    /// Names that may be whole-row references to the nullable side of an outer join.
+    whole_rows: HashSet<String>,
     nodes: usize,
     depth: usize,
     pub(crate) view_depth: usize,
@@ -171,6 +178,8 @@ impl<'a> Binder<'a> {
             qualifiers: HashSet::new(),
             keys: HashMap::new(),
             instances: 0,
+            row_types: Vec::new(),
+            whole_rows: HashSet::new(),
             nodes: 0,
             depth: 0,
             view_depth: 0,

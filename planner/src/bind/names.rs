@@ -135,6 +135,8 @@ pub struct Scope {
     pub(crate) window_names: Vec<(String, sqlparser::ast::WindowSpec)>,
     /// How the relations were joined, inner joins first. Joins with LATERAL items are missing.
     pub(crate) joins: Vec<Joined>,
+    /// The relations on the nullable side of an outer join.
+    pub(crate) nullable: Vec<super::whole_row::NullableRelation>,
 }
 
 /// A join of two groups of relations.
@@ -183,6 +185,7 @@ impl Scope {
         self.relations.extend(right.relations);
         self.visible.extend(right.visible);
         self.joins.extend(right.joins);
+        self.nullable.extend(right.nullable);
         self
     }
 
@@ -191,6 +194,7 @@ impl Scope {
         self.relations.drain(..first.relations.len());
         self.visible.drain(..first.visible.len());
         self.joins.drain(..first.joins.len());
+        self.nullable.drain(..first.nullable.len());
         self
     }
 
@@ -374,7 +378,7 @@ impl Binder<'_> {
     }
 
     /// Moves an expression of a query `level` queries up into this one, and notes what it uses.
-    fn outer_reference(&mut self, mut found: TypedExpr, level: usize) -> TypedExpr {
+    pub(super) fn outer_reference(&mut self, mut found: TypedExpr, level: usize) -> TypedExpr {
         self.raise(&mut found, level);
         found
     }
@@ -427,7 +431,7 @@ fn visible(scope: &Scope, name: &str) -> Result<Option<TypedExpr>, PlanError> {
         }
         return Ok(Some(first.expr.clone()));
     }
-    Ok(system_column(&scope.relations, name)?.or_else(|| scope.whole_row(name)))
+    system_column(&scope.relations, name)?.map_or_else(|| scope.whole_row(name), |it| Ok(Some(it)))
 }
 
 /// `tableoid`, for a single table, and `xmin` of system relations, by which tools see that the

@@ -14,6 +14,7 @@ use sqlparser::ast::{BinaryOperator, Expr, ValueWithSpan};
 
 use super::{
     Binder,
+    collation::{key, quantified_order},
     names::{Clause, Scope, fold_ident},
     repeated::Repeated,
     typed::{Kind, TypedExpr},
@@ -71,8 +72,8 @@ impl Binder<'_> {
         right: TypedExpr,
         position: Option<usize>,
     ) -> Result<TypedExpr, PlanError> {
-        if matches!(left.kind, Kind::Row(_)) || matches!(right.kind, Kind::Row(_)) {
-            return self.compare_rows(op, left, right, position);
+        if let (Kind::Row(left), Kind::Row(right)) = (&left.kind, &right.kind) {
+            return self.compare_rows(op, left.clone(), right.clone(), position);
         }
         let start = left.position;
         let (call, left, right) = self.resolve_binary(op, left, right, position)?;
@@ -108,6 +109,10 @@ impl Binder<'_> {
                 format!("operator {op} resolved to {}", call.signature),
             ));
         };
+        let (left, right) = match comparison_operator(&call.signature) {
+            Some(_) if *to_left == SqlType::Record => self.align_records(left, right)?,
+            _ => (left, right),
+        };
         let left = self.coerce_arg(left, *to_left)?;
         let right = self.coerce_arg(right, *to_right)?;
         Ok((call, left, right))
@@ -117,17 +122,10 @@ impl Binder<'_> {
     fn compare_rows(
         &mut self,
         op: &str,
-        left: TypedExpr,
-        right: TypedExpr,
+        left: Vec<TypedExpr>,
+        right: Vec<TypedExpr>,
         position: Option<usize>,
     ) -> Result<TypedExpr, PlanError> {
-        let (Kind::Row(left), Kind::Row(right)) = (left.kind, right.kind) else {
-            return Err(PlanError::unsupported(
-                "a row can only be compared with a row",
-                "Write both sides as (a, b, ...).",
-            )
-            .at(position));
-        };
         if left.len() != right.len() {
             return Err(PlanError::new(
                 PlanErrorKind::Syntax,
@@ -151,12 +149,19 @@ impl Binder<'_> {
                     .collect::<Result<Vec<_>, _>>()?;
                 Ok(if op == "=" { TypedExpr::and(terms) } else { TypedExpr::or(terms) })
             }
-            "<" | "<=" | ">" | ">=" => self.order_rows(op, pairs, position),
-            _ => Err(PlanError::new(
-                PlanErrorKind::UndefinedFunction,
-                format!("operator does not exist: record {op} record"),
-            )
-            .at(position)),
+            "<" | "<=" | ">" | ">=" | "~<~" | "~<=~" | "~>~" | "~>=~" => {
+                self.order_rows(op, pairs, position)
+            }
+            _ => {
+                for (left, right) in pairs {
+                    self.compare(op, left, right, position)?;
+                }
+                Err(PlanError::unsupported(
+                    format!("could not determine interpretation of row comparison operator {op}"),
+                    "Row comparison operators must be associated with btree operator families.",
+                )
+                .at(position))
+            }
         }
     }
 
@@ -167,7 +172,7 @@ impl Binder<'_> {
         pairs: Vec<(TypedExpr, TypedExpr)>,
         position: Option<usize>,
     ) -> Result<TypedExpr, PlanError> {
-        let strict = &op[..1];
+        let strict = &op.replace('=', "");
         let mut result: Option<TypedExpr> = None;
         for (left, right) in pairs.into_iter().rev() {
             result = Some(match result {
@@ -248,8 +253,7 @@ impl Binder<'_> {
             .iter()
             .map(|item| self.bind_expr(item, scope, clause))
             .collect::<Result<Vec<_>, _>>()?;
-        let is_row = matches!(left.kind, Kind::Row(_))
-            || items.iter().any(|item| matches!(item.kind, Kind::Row(_)));
+        let is_row = left.ty.ty == SqlType::Record;
         // As in PostgreSQL: what names no column has one type together with the left side, a column is compared by itself.
         let (single, together): (Vec<_>, Vec<_>) =
             items.into_iter().partition(|item| is_row || item.has_column());
@@ -396,7 +400,7 @@ impl Binder<'_> {
             )
             .at(position));
         }
-        self.check_quantified(&call, &left, &array).map_err(|error| error.at(position))?;
+        let collation = quantified_order(&call, &left, &array).map_err(|it| it.at(position))?;
         let to_left = TypeMod::plain(call.arg_types.first().copied().unwrap_or(element));
         let to_element = call.arg_types.get(1).copied().unwrap_or(element);
         let left = self.coerce(left, to_left, CastContext::Implicit)?;
@@ -404,6 +408,11 @@ impl Binder<'_> {
             Some(ty) => self.coerce(array, TypeMod::plain(ty), CastContext::Implicit)?,
             None => array,
         };
+        if let Some(collation) = collation {
+            let call = registry::resolve_operator(&name, Some(SqlType::Bytea), SqlType::Bytea)?;
+            let (left, array) = (key(left, collation)?, key(array, collation)?);
+            return Ok(expand_quantified(left, array, Arc::new(call), all));
+        }
         // Definitions print NOT IN as `<> ALL`, so both must match the same partial indexes.
         if all
             && name == "<>"

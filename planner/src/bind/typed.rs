@@ -126,7 +126,7 @@ pub enum Kind {
     },
     /// The value of that name that is nearest around.
     Again(usize),
-    /// `(a, b)`; only compared, never stored.
+    /// `(a, b)`, which compares field by field (`records`).
     Row(Vec<TypedExpr>),
     /// Already computed by a plan node below.
     Plan(Expr),
@@ -424,7 +424,7 @@ impl TypedExpr {
         expr.to_scalar()
     }
 
-    /// The expression for evaluation over one row, if it is one: without subqueries, aggregates, windows and rows.
+    /// The expression for evaluation over one row, if it is one: without subqueries, aggregates and windows.
     pub fn to_scalar(&self) -> Option<ScalarExpr> {
         let all =
             |args: &[TypedExpr]| args.iter().map(TypedExpr::to_scalar).collect::<Option<Vec<_>>>();
@@ -436,7 +436,8 @@ impl TypedExpr {
             }
             Kind::Parameter(index) => ScalarExpr::Parameter { index: *index, ty: self.ty.ty },
             Kind::Call { call, args } if !call.returns_set => {
-                ScalarExpr::Call { function: call.signature.clone(), args: all(args)?, ty: self.ty }
+                let function = cortex_shard_api::revision::for_cluster(&call.signature);
+                ScalarExpr::Call { function, args: all(args)?, ty: self.ty }
             }
             Kind::Cast { arg, explicit } => {
                 ScalarExpr::Cast { arg: boxed(arg)?, to: self.ty, explicit: *explicit }
@@ -487,6 +488,7 @@ impl TypedExpr {
                 once(i32::try_from(*name).ok()?, value.to_scalar()?, body.to_scalar()?)
             }
             Kind::Again(name) => again(i32::try_from(*name).ok()?, self.ty),
+            Kind::Row(_) => self.clone().into_record().ok()?.to_scalar()?,
             Kind::Column { .. }
             | Kind::Call { .. }
             | Kind::Quantified { .. }
@@ -494,7 +496,6 @@ impl TypedExpr {
             | Kind::Window(_)
             | Kind::Grouping(_)
             | Kind::Subquery(_)
-            | Kind::Row(_)
             | Kind::Plan(_) => return None,
         })
     }

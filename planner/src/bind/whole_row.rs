@@ -1,97 +1,191 @@
-//! `t` where a column could stand: the whole row of a relation.
+//! Whole-row references: `t` or `t.*` where a value is expected.
 //!
-//! A row's fields have names in JSON alone: `row_to_json(t)`, `json_agg(t)`, `jsonb_build_object('t', t)`.
+//! The row is NULL where an outer join found no match, which differs from a row of NULL fields.
 
-use std::borrow::Cow;
+use std::{collections::HashSet, ops::ControlFlow, sync::Arc};
 
 use cortex_shard_api::{Datum, SqlType};
-use datafusion::logical_expr::JoinType;
-use sqlparser::ast::Expr;
+use datafusion::{
+    common::Column,
+    logical_expr::{Expr as PlanExpr, lit},
+};
+use sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, JoinOperator, ObjectName, Select,
+    TableFactor, TableWithJoins, visit_expressions,
+};
 
 use super::{
     Binder,
     names::{Clause, Scope, ScopeRelation, fold_ident},
-    typed::{Kind, TypedExpr},
+    records::Constructor,
+    typed::{ColumnRef, Kind, TypedExpr},
 };
-use crate::PlanError;
+use crate::{
+    PlanError, PlanErrorKind,
+    lower::{from::FromItem, project},
+};
 
-/// Builds the JSON of a row: what stands before it, then names and values in turns.
-const JSON_ROW: &str = "cortex_json_row";
-
-/// What PostgreSQL writes between the rows of `json_agg`, behind their comma.
+/// The separator that PostgreSQL writes after the comma between rows or arrays in `json_agg`.
 const BETWEEN_ROWS: &str = "\n ";
 
-impl Scope {
-    /// The row of the relation with this name.
-    pub(super) fn whole_row(&self, name: &str) -> Option<TypedExpr> {
-        let relation = self.relations.iter().find(|relation| relation.name == name)?;
-        let fields = relation.columns.iter().map(|column| column.expr.clone()).collect();
-        Some(TypedExpr::new(Kind::Row(fields), SqlType::Record))
+/// A relation on the nullable side of an outer join.
+#[derive(Clone, Debug)]
+pub(crate) struct NullableRelation {
+    name: String,
+    /// A column that is NULL exactly where the join found no match.
+    marker: Option<TypedExpr>,
+}
+
+fn is_not_null(value: &TypedExpr) -> TypedExpr {
+    TypedExpr::boolean(Kind::IsNull(Box::new(value.clone()))).negate()
+}
+
+impl ScopeRelation {
+    /// Returns a column that is declared NOT NULL.
+    fn not_null_column(&self) -> Option<&TypedExpr> {
+        let columns = self.table.as_ref()?.descriptor.live_columns();
+        let found = columns.zip(&self.columns).find(|((_, column), _)| column.not_null);
+        found.map(|(_, column)| &column.expr)
     }
 
-    /// Whether a join may give rows that have nothing of the relation.
-    fn is_optional(&self, relation: &ScopeRelation) -> bool {
-        let Some(instance) = relation.instance() else { return false };
-        self.joins.iter().any(|join| {
-            let (left, right) = (join.left.contains(&instance), join.right.contains(&instance));
-            match join.kind {
-                JoinType::Left => right,
-                JoinType::Right => left,
-                JoinType::Full => left || right,
-                _ => false,
-            }
-        })
+    /// Returns the names of the row's fields. Column aliases do not rename the fields of a table
+    /// or view, whose row type is fixed.
+    fn field_names(&self) -> Vec<String> {
+        let names = self.columns.iter().map(|column| match &column.expr.kind {
+            Kind::Column { column: own, .. } if self.table_name.is_some() => own.name.clone(),
+            _ => column.name.clone(),
+        });
+        names.collect()
+    }
+}
+
+impl Scope {
+    /// Returns the row of the relation with this name.
+    pub(super) fn whole_row(&self, name: &str) -> Result<Option<TypedExpr>, PlanError> {
+        let Some(relation) = self.relations.iter().find(|relation| relation.name == name) else {
+            return Ok(None);
+        };
+        let fields: Vec<TypedExpr> = relation.columns.iter().map(|it| it.expr.clone()).collect();
+        if let ([only], true) = (fields.as_slice(), relation.scalar) {
+            return Ok(Some(only.clone()));
+        }
+        let exists = self.nullable.iter().find(|it| it.name == name).map(|nullable| match relation
+            .not_null_column()
+            .or(nullable.marker.as_ref())
+        {
+            Some(marker) => is_not_null(marker),
+            None => TypedExpr::or(fields.iter().map(is_not_null).collect()),
+        });
+        Constructor { names: relation.field_names(), fields, exists }.into_record(-1).map(Some)
+    }
+
+    fn is_nullable(&self, relation: &ScopeRelation) -> bool {
+        self.nullable.iter().any(|nullable| nullable.name == relation.name)
+    }
+
+    /// Marks the relations from index `first` on as the nullable side of an outer join.
+    pub(crate) fn set_nullable(&mut self, first: usize, marker: Option<&TypedExpr>) {
+        let relations = self.relations.iter().skip(first).filter(|it| !self.is_nullable(it));
+        let added =
+            relations.map(|it| NullableRelation { name: it.name.clone(), marker: marker.cloned() });
+        let added: Vec<NullableRelation> = added.collect();
+        self.nullable.extend(added);
     }
 }
 
 impl Binder<'_> {
-    /// An argument as its function takes it: rows become JSON for those that make JSON, and are NULL where an outer join has
-    /// none. `written`: the argument before it was bound.
-    pub(super) fn row_argument(
+    /// Binds `t.*` as one value.
+    pub(super) fn bind_whole_row(
         &mut self,
-        function: &str,
-        written: &Expr,
-        bound: TypedExpr,
+        name: &ObjectName,
         scope: &Scope,
     ) -> Result<TypedExpr, PlanError> {
-        let Kind::Row(fields) = &bound.kind else { return Ok(bound) };
-        let relation = relation_of(written, scope);
-        let is_optional = relation.is_some_and(|relation| scope.is_optional(relation));
-        let position = bound.position;
-        let all_null = is_optional.then(|| {
-            let is_null =
-                |field: &TypedExpr| TypedExpr::boolean(Kind::IsNull(Box::new(field.clone())));
-            TypedExpr::and(fields.iter().map(is_null).collect())
-        });
-        let value = if makes_json(function) {
-            let text = |text: &str| TypedExpr::literal(Datum::Text(text.into()), SqlType::Text);
-            let mut args = vec![text(if function == "json_agg" { BETWEEN_ROWS } else { "" })];
-            for (place, field) in fields.iter().enumerate() {
-                let column = relation.and_then(|relation| relation.columns.get(place));
-                let name = column.map_or_else(
-                    || Cow::from(format!("f{}", place + 1)),
-                    |it| it.name.as_str().into(),
-                );
-                args.extend([text(&name), field.clone()]);
+        let ident = name.0.last().and_then(|part| part.as_ident());
+        let position = ident.and_then(|ident| self.position(ident.span));
+        let name = ident.map(fold_ident).unwrap_or_default();
+        if let Some(row) = scope.whole_row(&name)? {
+            return Ok(row.at(position));
+        }
+        for level in 1..=self.outer.len() {
+            if let Some(row) = self.outer[self.outer.len() - level].whole_row(&name)? {
+                return Ok(self.outer_reference(row.at(position), level));
             }
-            self.call(JSON_ROW, args, position, Clause::Select)?
-        } else {
-            bound
+        }
+        let message = format!("missing FROM-clause entry for table \"{name}\"");
+        Err(PlanError::new(PlanErrorKind::UndefinedTable, message).at(position))
+    }
+
+    /// Records the names in a query with outer joins that may be whole-row references.
+    pub(crate) fn note_whole_rows(&mut self, select: &Select) {
+        if select.from.iter().any(has_outer_join) {
+            self.whole_rows.extend(lone_names(select));
+        }
+    }
+
+    /// Prepares the nullable side of an outer join. Adds a marker column if the query may read
+    /// the whole row of a relation that has no NOT NULL column.
+    pub(crate) fn nullable_side(&mut self, item: FromItem) -> Result<FromItem, PlanError> {
+        let FromItem { mut plan, mut scope } = item;
+        let needs_marker = |relation: &ScopeRelation| {
+            self.whole_rows.contains(&relation.name)
+                && !relation.scalar
+                && !scope.is_nullable(relation)
+                && relation.not_null_column().is_none()
         };
-        let Some(all_null) = all_null else { return Ok(value) };
-        let ty = value.ty;
-        let null = TypedExpr::new(Kind::Literal(Datum::Null), ty);
-        let branches = vec![(all_null, null)];
-        Ok(TypedExpr::new(Kind::Case { branches, otherwise: Some(Box::new(value)) }, ty)
-            .at(position))
+        let mut marker = None;
+        if let Some(relation) = scope.relations.iter().find(|relation| needs_marker(relation)) {
+            let name = self.fresh("matched");
+            let columns = plan.schema().columns().into_iter().map(PlanExpr::Column);
+            let columns: Vec<PlanExpr> = columns.chain([lit(true).alias(&name)]).collect();
+            plan = project(plan, columns)?;
+            let column = Arc::new(ColumnRef {
+                instance: self.next_instance(),
+                position: 0,
+                relation: relation.name.clone(),
+                name: "*".to_owned(),
+                column: Column::from_name(name),
+                table: None,
+                system: None,
+            });
+            marker = Some(TypedExpr::new(Kind::Column { column, level: 0 }, SqlType::Bool));
+        }
+        scope.set_nullable(0, marker.as_ref());
+        Ok(FromItem { plan, scope })
+    }
+
+    /// Converts an argument of a JSON function to JSON where that saves building a record, or
+    /// where `json_agg` needs a line break before it.
+    pub(super) fn json_argument(
+        &mut self,
+        function: &str,
+        arg: TypedExpr,
+    ) -> Result<TypedExpr, PlanError> {
+        let position = arg.position;
+        let is_element = function == "json_agg";
+        let Some(row) = Constructor::of(&arg).filter(|_| makes_json(function)) else {
+            return match arg.ty.ty {
+                SqlType::Record | SqlType::Array(_) if is_element => {
+                    self.call("cortex_json_element", vec![arg], position, Clause::Select)
+                }
+                _ => Ok(arg),
+            };
+        };
+        let text = |text: &str| TypedExpr::literal(Datum::Text(text.into()), SqlType::Text);
+        let mut args = vec![text(if is_element { BETWEEN_ROWS } else { "" })];
+        for (name, field) in row.names.iter().zip(row.fields) {
+            args.extend([text(name), field]);
+        }
+        let json = self.call("cortex_json_row", args, position, Clause::Select)?;
+        let Some(exists) = row.exists else { return Ok(json) };
+        let kind = Kind::Case { branches: vec![(exists, json)], otherwise: None };
+        Ok(TypedExpr::new(kind, SqlType::Json).at(position))
     }
 }
 
 fn makes_json(function: &str) -> bool {
     matches!(
         function,
-        "row_to_json"
-            | "to_json"
+        "to_json"
             | "to_jsonb"
             | "json_agg"
             | "jsonb_agg"
@@ -104,14 +198,36 @@ fn makes_json(function: &str) -> bool {
     )
 }
 
-/// The relation that an argument names, if it is the row of one.
-fn relation_of<'s>(written: &Expr, scope: &'s Scope) -> Option<&'s ScopeRelation> {
-    match written {
-        Expr::Nested(inner) => relation_of(inner, scope),
-        Expr::Identifier(name) => {
-            let name = fold_ident(name);
-            scope.relations.iter().find(|relation| relation.name == name)
+fn has_outer_join(from: &TableWithJoins) -> bool {
+    let is_nested_outer = |factor: &TableFactor| match factor {
+        TableFactor::NestedJoin { table_with_joins, .. } => has_outer_join(table_with_joins),
+        _ => false,
+    };
+    is_nested_outer(&from.relation)
+        || from.joins.iter().any(|join| {
+            use JoinOperator::{CrossJoin, Inner, Join};
+            !matches!(join.join_operator, Join(_) | Inner(_) | CrossJoin(_))
+                || is_nested_outer(&join.relation)
+        })
+}
+
+/// Returns the names that stand alone or before `.*` in the expressions of a query.
+fn lone_names(select: &Select) -> HashSet<String> {
+    let mut names = HashSet::new();
+    let last = |name: &ObjectName| name.0.last().and_then(|part| part.as_ident()).map(fold_ident);
+    let _: ControlFlow<()> = visit_expressions(select, |expr| {
+        match expr {
+            Expr::Identifier(ident) => names.extend([fold_ident(ident)]),
+            Expr::QualifiedWildcard(name, _) => names.extend(last(name)),
+            Expr::Function(function) if let FunctionArguments::List(list) = &function.args => {
+                names.extend(list.args.iter().filter_map(|arg| match arg {
+                    FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => last(name),
+                    _ => None,
+                }));
+            }
+            _ => {}
         }
-        _ => None,
-    }
+        ControlFlow::Continue(())
+    });
+    names
 }

@@ -15,7 +15,7 @@ use sqlparser::ast::{Expr as AstExpr, GroupByExpr};
 use super::{
     call_inputs::filtered,
     engine_error,
-    expr::{function_name, key, lower, lower_distinct},
+    expr::{function_name, key, lower},
     finish::{check_groupable, is_representative, minimum},
     grouped, project,
     select::Item,
@@ -358,18 +358,8 @@ impl Binder<'_> {
             .args
             .iter()
             .map(|arg| {
-                let filtered = |arg: &TypedExpr| filtered(arg, call.filter.as_ref());
-                // `count` does not return its rows, so it can compare their keys.
-                let is_count = call.distinct && call.call.signature.starts_with("count(");
-                let value = match &arg.kind {
-                    Kind::Row(fields) if is_count => {
-                        let mut row = arg.clone();
-                        row.kind = Kind::Row(fields.iter().map(filtered).collect());
-                        lower_distinct(&row)?
-                    }
-                    _ => lower(&filtered(arg))?,
-                };
-                Ok((value, arg.ty))
+                let arg = filtered(arg, call.filter.as_ref());
+                Ok((lower(&arg)?, arg.ty))
             })
             .collect::<Result<Vec<_>, PlanError>>()?;
         let filter = match &call.filter {

@@ -42,18 +42,6 @@ pub(crate) fn key(expr: &TypedExpr) -> Result<Expr, PlanError> {
     Ok(functions::comparison_key(lower(expr)?, expr.ty.ty))
 }
 
-/// The value as DISTINCT compares it, where a row is more than its text.
-pub(crate) fn lower_distinct(expr: &TypedExpr) -> Result<Expr, PlanError> {
-    match &expr.kind {
-        Kind::Row(fields) => Ok(functions::record_key(row_fields(fields)?)),
-        _ => lower(expr),
-    }
-}
-
-fn row_fields(fields: &[TypedExpr]) -> Result<Vec<(Expr, TypeMod)>, PlanError> {
-    fields.iter().map(|field| Ok((lower(field)?, field.ty))).collect()
-}
-
 fn lower_form(expr: &TypedExpr) -> Result<Expr, PlanError> {
     if row_by_row::is_needed(expr) {
         return row_by_row::lower_whole(expr);
@@ -115,7 +103,7 @@ fn lower_kind(expr: &TypedExpr) -> Result<Expr, PlanError> {
         )),
         Kind::Subquery(subquery) => lower_subquery(subquery),
         Kind::Plan(expr) => Ok(expr.clone()),
-        Kind::Row(fields) => Ok(functions::record(row_fields(fields)?)),
+        Kind::Row(_) => lower(&expr.clone().into_record()?),
         Kind::Aggregate(_) | Kind::Window(_) | Kind::Grouping(_) => Err(PlanError::new(
             PlanErrorKind::Internal,
             "aggregate or window function was not planned",

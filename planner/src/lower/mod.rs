@@ -219,7 +219,7 @@ pub struct Relational {
 }
 
 /// The plan with these expressions as its columns.
-fn project(
+pub(crate) fn project(
     plan: LogicalPlan,
     exprs: impl IntoIterator<Item = Expr>,
 ) -> Result<LogicalPlan, PlanError> {

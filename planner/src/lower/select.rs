@@ -176,6 +176,7 @@ impl Binder<'_> {
         order_by: Option<&OrderBy>,
         identity: Identity,
     ) -> Result<Clauses, PlanError> {
+        self.note_whole_rows(select);
         let from = self.bind_from(&select.from, identity)?;
         let (mut scope, mut plan) = (from.scope, from.plan);
         let mut rows = only_rows(&scope);
@@ -289,6 +290,11 @@ impl Binder<'_> {
                     let columns = self.star_columns(&parts, scope)?;
                     self.note_star(options, &columns);
                     items.extend(star_items(columns));
+                }
+                SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::Expr(row), _) => {
+                    let row = self.bind_expr(row, scope, clause)?;
+                    let fields = self.all_fields(&row)?.into_iter();
+                    items.extend(fields.map(|(name, expr)| Item { name, expr }));
                 }
                 other => {
                     return Err(PlanError::unsupported(

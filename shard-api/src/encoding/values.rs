@@ -51,10 +51,11 @@ pub fn convert_value(
             out.push(*version);
             conversion.apply(text, out)
         }
-        (SqlType::Array(_) | SqlType::Hstore, _) => {
+        (SqlType::Array(_) | SqlType::Hstore | SqlType::Record, _) => {
             let start = out.len();
             let converted = match ty {
                 SqlType::Array(element) => convert_array(*element, bytes, conversion, out)?,
+                SqlType::Record => convert_record(bytes, conversion, out)?,
                 _ => convert_hstore(bytes, conversion, out)?,
             };
             if converted.is_none() {
@@ -83,6 +84,25 @@ fn convert_array(
     let Some((head, rest)) = bytes.split_at_checked(head) else { return Ok(None) };
     out.extend_from_slice(head);
     convert_values(element, rest, conversion, out)
+}
+
+/// Converts the number of fields, followed by each field's type, length and value.
+fn convert_record(
+    bytes: &[u8],
+    conversion: TextConversion,
+    out: &mut Vec<u8>,
+) -> Result<Option<()>, ValueError> {
+    let Some((count, mut rest)) = bytes.split_at_checked(4) else { return Ok(None) };
+    out.extend_from_slice(count);
+    while let Some((oid, after)) = rest.split_first_chunk::<4>() {
+        let length = number(after).flatten().unwrap_or(0);
+        let Some((field, after)) = after.split_at_checked(4 + length) else { return Ok(None) };
+        let ty = SqlType::from_stored_oid(u32::from_be_bytes(*oid)).unwrap_or(SqlType::Bytea);
+        out.extend_from_slice(oid);
+        convert_values(ty, field, conversion, out)?;
+        rest = after;
+    }
+    Ok(Some(()))
 }
 
 /// The number of pairs; then keys and values, each behind its length.

@@ -84,6 +84,7 @@ fn encode_value(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
         Datum::Text(text) if ty == SqlType::Citext => {
             encode_bytes(out, fold_case(text).as_bytes());
         }
+        Datum::Text(text) if ty == SqlType::Record => crate::value::record::encode_key(text, out),
         Datum::Text(text) if ty == SqlType::Hstore => hstore::encode(out, text),
         Datum::Text(text) if ty.is_network() => inet::encode(out, text),
         Datum::Text(text) if ty.is_macaddr() => out.extend(macaddr::bytes(text)),

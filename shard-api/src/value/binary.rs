@@ -109,10 +109,7 @@ pub fn decode_with(
                 "input of anonymous composite types is not implemented",
             ));
         }
-        SqlType::Char => match fixed::<1>(bytes)? {
-            [0] => Datum::Text("".into()),
-            byte => Datum::Text(text(&byte)?.into()),
-        },
+        SqlType::Char => super::text::single_byte::from_byte(fixed::<1>(bytes)?[0]),
         SqlType::Enum(_) => super::text::parse(ty, text(bytes)?, settings)?,
         SqlType::Name => Datum::Text(super::text::clip_name(text(bytes)?).into()),
         SqlType::Text
@@ -156,8 +153,9 @@ pub fn encode(value: &Datum, ty: SqlType, out: &mut Vec<u8>) {
         Datum::Float8(value) => out.extend_from_slice(&value.to_be_bytes()),
         Datum::Numeric(value) => numeric::to_wire(value, out),
         Datum::Text(text) if ty == SqlType::Char => {
-            out.push(text.as_bytes().first().copied().unwrap_or(0));
+            out.push(super::text::single_byte::to_byte(text));
         }
+        Datum::Text(text) if ty == SqlType::Record => super::record::encode_binary(text, out),
         Datum::Text(text) if ty == SqlType::Hstore => hstore::encode(text, out),
         Datum::Text(text) if ty.is_network() => inet::encode(text, ty, out),
         Datum::Text(text) if ty.is_macaddr() => out.extend(macaddr::bytes(text)),

@@ -95,6 +95,9 @@ pub mod bits;
 /// Arbitrary-precision decimals.
 pub mod numeric;
 
+/// Row values.
+pub mod record;
+
 /// Text input and output of every type.
 pub mod text;
 

@@ -140,7 +140,8 @@ impl Automata {
                 let mut start = None;
                 for branch in branches {
                     let entry = part(self, next, branch)?;
-                    start = Some(start.map_or(entry, |other| self.push(State::Split(entry, other))));
+                    start =
+                        Some(start.map_or(entry, |other| self.push(State::Split(entry, other))));
                 }
                 Ok(start.unwrap_or(next))
             }
@@ -189,7 +190,13 @@ impl Automata {
         if known == UNKNOWN { self.compute_step(from, c, restarts, context) } else { known }
     }
 
-    fn compute_step(&mut self, mut from: SetId, c: char, restarts: bool, context: Context) -> SetId {
+    fn compute_step(
+        &mut self,
+        mut from: SetId,
+        c: char,
+        restarts: bool,
+        context: Context,
+    ) -> SetId {
         let (start, members) = self.cache.sets[from as usize].clone();
         if self.cache.bytes > CACHE_BYTES_MAX {
             self.cache = Cache::default();

@@ -489,7 +489,8 @@ impl<'a> Search<'a> {
                 continue;
             }
             let Some(piece) = pieces.get(next) else { return Ok(true) };
-            let ends = self.ends(piece, end..span.end, can_fail, |at| allowed[next].contains(at))?;
+            let ends =
+                self.ends(piece, end..span.end, can_fail, |at| allowed[next].contains(at))?;
             path.push((end, ends));
         }
         Ok(false)

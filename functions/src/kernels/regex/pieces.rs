@@ -29,7 +29,11 @@ pub(super) enum Shape {
     Sequence(Vec<Piece>),
     Choice(Vec<Piece>),
     /// `rest` is `body*`, which finds the positions from which the loop can be completed.
-    Loop { body: Box<Piece>, count: Count, rest: Box<Piece> },
+    Loop {
+        body: Box<Piece>,
+        count: Count,
+        rest: Box<Piece>,
+    },
 }
 
 #[derive(Clone, Debug, Default)]

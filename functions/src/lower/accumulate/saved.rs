@@ -1,6 +1,9 @@
 //! How states are saved: fields one after another, values in their binary wire form with a length before them.
 
-use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::binary};
+use cortex_shard_api::{
+    Datum, SqlType, ValueError, ValueErrorKind,
+    value::{binary, record},
+};
 
 type Result<T> = std::result::Result<T, ValueError>;
 
@@ -74,17 +77,21 @@ pub(super) fn take_datum(saved: &mut &[u8], ty: SqlType) -> Result<Datum> {
     match take(saved, 1)? {
         [0] => Ok(Datum::Null),
         _ => match has_places(ty) {
-            Some(ty) => Ok(text_as_places(binary::decode(ty, take_bytes(saved)?)?)),
+            Some(saved_as) => {
+                let value = binary::decode(saved_as, take_bytes(saved)?)?;
+                Ok(if record::is_in(ty) { as_records(value) } else { text_as_places(value) })
+            }
             None => binary::decode(ty, take_bytes(saved)?),
         },
     }
 }
 
-/// What values of enum types are saved as: their wire form has no places, and who reads it needs to know the type.
+/// Returns the type as which enum values and records are saved. Their wire form cannot be read
+/// back without a catalog.
 fn has_places(ty: SqlType) -> Option<SqlType> {
     match ty {
-        SqlType::Enum(_) => Some(SqlType::Text),
-        SqlType::Array(SqlType::Enum(_)) => Some(SqlType::Array(&SqlType::Text)),
+        SqlType::Enum(_) | SqlType::Record => Some(SqlType::Text),
+        SqlType::Array(SqlType::Enum(_) | SqlType::Record) => Some(SqlType::Array(&SqlType::Text)),
         _ => None,
     }
 }
@@ -94,11 +101,19 @@ fn places_as_text(value: &Datum) -> Datum {
         Datum::Enum(value) => Datum::Text(value.clone()),
         Datum::Array(array) => {
             let mut array = array.clone();
+            array.element = SqlType::Text;
             array.elements = array.elements.iter().map(places_as_text).collect();
             Datum::Array(array)
         }
         value => value.clone(),
     }
+}
+
+fn as_records(mut value: Datum) -> Datum {
+    if let Datum::Array(array) = &mut value {
+        array.element = SqlType::Record;
+    }
+    value
 }
 
 fn text_as_places(value: Datum) -> Datum {

@@ -32,7 +32,7 @@ use crate::{
 impl Binder<'_> {
     pub(super) fn bind_join(
         &mut self,
-        left: FromItem,
+        mut left: FromItem,
         join: &Join,
         before: &mut Before,
         identity: Identity,
@@ -58,6 +58,7 @@ impl Binder<'_> {
         };
         if matches!(join_type, JoinType::Right | JoinType::Full) {
             before.check_outer_join()?;
+            left = self.nullable_side(left)?;
         }
         self.bind_joined(left, &join.relation, (join_type, constraint), before, identity)
     }
@@ -111,6 +112,7 @@ impl Binder<'_> {
         }
         if !is_lateral(factor) {
             let right = self.bind_factor(factor, identity)?;
+            let right = self.right_side(right, join_type)?;
             self.check_aliases(&left.scope, &right.scope)?;
             return self.join_items(left, right, join_type, constraint);
         }
@@ -128,6 +130,7 @@ impl Binder<'_> {
         let calls = self.bind_table_calls(&function, &visible)?;
         if calls.iter().all(|call| named_columns(call).is_empty()) {
             let right = self.unnest_calls(None, calls, &function, false)?;
+            let right = self.right_side(right, join_type)?;
             self.check_aliases(&left.scope, &right.scope)?;
             return self.join_items(left, right, join_type, constraint);
         }
@@ -160,8 +163,20 @@ impl Binder<'_> {
                     }
                 }
             }
-            JoinType::Left => self.unnest_calls(Some(left), calls, &function, true),
+            JoinType::Left => {
+                let n_left = left.scope.relations.len();
+                let mut joined = self.unnest_calls(Some(left), calls, &function, true)?;
+                joined.scope.set_nullable(n_left, None);
+                Ok(joined)
+            }
             _ => Err(lateral_unsupported()),
+        }
+    }
+
+    fn right_side(&mut self, right: FromItem, join_type: JoinType) -> Result<FromItem, PlanError> {
+        match join_type {
+            JoinType::Left | JoinType::Full => self.nullable_side(right),
+            _ => Ok(right),
         }
     }
 
@@ -179,7 +194,7 @@ impl Binder<'_> {
         let right = self.bind_factor(factor, identity);
         self.outer.pop();
         let used = self.outer_used.pop().unwrap_or_default();
-        let right = right?;
+        let right = self.right_side(right?, join_type)?;
         refuse_outer_aggregates(&used, "FROM clause of their own query level")?;
         self.check_aliases(&left.scope, &right.scope)?;
         let outer = right.plan.all_out_ref_exprs();

@@ -34,6 +34,9 @@ mod integer;
 /// Amounts of currency.
 mod money;
 
+/// The one-byte type `"char"`.
+pub mod single_byte;
+
 /// Type modifiers and type names.
 mod typmod;
 
@@ -74,7 +77,7 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
         | SqlType::Unknown => Datum::Text(text.into()),
         SqlType::Aclitem => acl::Grant::parse(text).map(|_| Datum::Text(text.into()))?,
         SqlType::Name => Datum::Text(clip_name(text).into()),
-        SqlType::Char => Datum::Text(text.chars().take(1).collect::<String>().into()),
+        SqlType::Char => single_byte::parse(text),
         SqlType::Bytea => Datum::Bytea(bytea::parse(text)?),
         SqlType::Uuid => Datum::Uuid(parse_uuid(text)?),
         SqlType::Json => {
@@ -131,8 +134,8 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
 }
 
 /// Appends a value in its text form. `Null` must be handled by the caller (it prints nothing).
-/// The value alone says how it looks; its type is asked for in vain.
-pub fn format(value: &Datum, _ty: SqlType, settings: &ValueSettings, out: &mut String) {
+/// Only records need their type.
+pub fn format(value: &Datum, ty: SqlType, settings: &ValueSettings, out: &mut String) {
     // Writing to a String cannot fail, hence the ignored results.
     match value {
         Datum::Null => {}
@@ -143,6 +146,9 @@ pub fn format(value: &Datum, _ty: SqlType, settings: &ValueSettings, out: &mut S
         Datum::Float4(value) => format_f32(*value, settings.extra_float_digits, out),
         Datum::Float8(value) => format_f64(*value, settings.extra_float_digits, out),
         Datum::Numeric(value) => _ = write!(out, "{value}"),
+        Datum::Text(text) if ty == SqlType::Record => {
+            super::record::format_fields(text, settings, &|_, _| None, out);
+        }
         Datum::Text(text) | Datum::Json(text) | Datum::Jsonb(text) => out.push_str(text),
         Datum::Bytea(bytes) if settings.bytea_escape => bytea::format_escape(bytes, out),
         Datum::Bytea(bytes) => bytea::format_hex(bytes, out),

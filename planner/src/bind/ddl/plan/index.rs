@@ -317,7 +317,7 @@ fn not_immutable(part: &str) -> PlanError {
 
 /// The entries of an index may stay as they are, and then its functions must mean what they did.
 fn like_before(before: &ScalarExpr, bound: ScalarExpr) -> ScalarExpr {
-    if before.has_first_meaning() { bound.in_first_meaning() } else { bound }
+    bound.in_revisions_of(before)
 }
 
 /// 42804 where an operator class for patterns does not take the type.

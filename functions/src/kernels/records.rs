@@ -1,0 +1,101 @@
+//! Construction, field access and comparison of row values.
+
+use std::cmp::Ordering;
+
+use cortex_shard_api::{Datum, SqlType, ValueErrorKind, value::record};
+
+use super::{Call, Kernel, Result, arguments_text, compare::compare, error, int4, text};
+use crate::session::EvalContext;
+
+pub(super) fn find(name: &str) -> Option<Kernel> {
+    Some(match name {
+        "cortex_record" => construct,
+        "cortex_field" => field,
+        "cortex_fields_are_null" => fields_are_null,
+        "record_image_eq" => |_, args| Ok(Datum::Bool(is_identical(args)?)),
+        "record_image_ne" => |_, args| Ok(Datum::Bool(!is_identical(args)?)),
+        _ => return None,
+    })
+}
+
+/// `cortex_record(template, exists, fields...)`. The template is a record with the names and types
+/// of the fields. The result is NULL unless `exists` is true.
+fn construct(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let [Datum::Text(template), Datum::Bool(true), values @ ..] = args else {
+        return Ok(Datum::Null);
+    };
+    let fields: Vec<record::Field<'_>> = record::fields(template).collect();
+    if fields.len() != values.len()
+        || !fields.iter().zip(&call.args[2..]).all(|(field, ty)| is_passed_as(field.ty, *ty))
+    {
+        return error(ValueErrorKind::TypeMismatch, "row values do not match their field types");
+    }
+    record::build(fields.iter().zip(values).map(|(field, value)| (field.name, field.ty, value)))
+}
+
+/// True if a signature has `declared` for values of `ty`. Signatures name enum types as text.
+fn is_passed_as(ty: SqlType, declared: SqlType) -> bool {
+    ty == declared || arguments_text(&[ty]) == arguments_text(&[declared])
+}
+
+/// `cortex_field(record, index, NULL::type)`. The index counts from 0.
+fn field(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    if args[0].is_null() || args[1].is_null() {
+        return Ok(Datum::Null);
+    }
+    let index = usize::try_from(int4(&args[1])?).unwrap_or(usize::MAX);
+    match record::fields(text(&args[0])?).nth(index) {
+        Some(field) if is_passed_as(field.ty, call.returns) => Ok(field.value()),
+        _ => error(ValueErrorKind::TypeMismatch, "row value does not have the expected field"),
+    }
+}
+
+/// `cortex_fields_are_null(record, true)` is IS NULL, and with `false` it is IS NOT NULL.
+fn fields_are_null(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let wanted = matches!(args[1], Datum::Bool(true));
+    Ok(Datum::Bool(match &args[0] {
+        Datum::Null => wanted,
+        value => record::fields(text(value)?).all(|field| field.is_null() == wanted),
+    }))
+}
+
+/// `*=`: true if the fields have the same bytes, so that 1.0 differs from 1.00.
+fn is_identical(args: &[Datum]) -> Result<bool> {
+    let (left, right) = (text(&args[0])?, text(&args[1])?);
+    check_comparable(left, right)?;
+    let mut pairs = record::fields(left).zip(record::fields(right));
+    Ok(pairs.all(|(left, right)| left.value().is_identical(&right.value())))
+}
+
+/// Orders records field by field. NULL fields are equal to each other and sort last.
+pub(super) fn order(left: &str, right: &str, context: &EvalContext) -> Ordering {
+    let pairs = record::fields(left).zip(record::fields(right));
+    let mut orders = pairs.map(|(a, b)| compare(&a.value(), a.ty, &b.value(), b.ty, context));
+    let by_length = || record::fields(left).count().cmp(&record::fields(right).count());
+    orders.find(|order| order.is_ne()).unwrap_or_else(by_length)
+}
+
+/// Fails with 42804 unless both records have the same field types.
+pub(super) fn check_comparable(left: &str, right: &str) -> Result<()> {
+    // An untyped literal in a row has become text, whatever it is compared with.
+    let plain = |ty| if ty == SqlType::Varchar { SqlType::Text } else { ty };
+    for ((a, b), number) in record::fields(left).zip(record::fields(right)).zip(1..) {
+        let (a, b) = (a.ty, b.ty);
+        if plain(a) != plain(b) {
+            let (a, b) = (a.sql_name(), b.sql_name());
+            let message = format!(
+                "cannot compare dissimilar column types {a} and {b} at record column {number}"
+            );
+            return error(ValueErrorKind::TypeMismatch, message);
+        }
+        if a == SqlType::Json {
+            let message = "could not identify a comparison function for type json";
+            return error(ValueErrorKind::UndefinedFunction, message);
+        }
+    }
+    if record::fields(left).count() != record::fields(right).count() {
+        let message = "cannot compare record types with different numbers of columns";
+        return error(ValueErrorKind::TypeMismatch, message);
+    }
+    Ok(())
+}

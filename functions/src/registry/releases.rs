@@ -1,0 +1,47 @@
+//! Functions that shards of the previous release do not have.
+//!
+//! During a rolling upgrade such a function runs in the gateway, and no index can use it.
+
+use cortex_shard_api::{SqlType, value::record, version::is_spoken_by_all};
+
+use super::BoundCall;
+
+/// The protocol version that introduced the functions below.
+const SINCE: u32 = 11;
+
+const NEW_FUNCTIONS: [&str; 8] = [
+    "cortex_array_between",
+    "cortex_assign_slices",
+    "cortex_collation_keys",
+    "cortex_json_element",
+    "is_normalized",
+    "jsonb_set_lax",
+    "normalize",
+    "unistr",
+];
+
+/// Functions with a new form for citext. Older shards would run the form for text instead.
+const NEW_FOR_CITEXT: [&str; 9] = [
+    "regexp_match",
+    "regexp_matches",
+    "regexp_replace",
+    "regexp_split_to_array",
+    "regexp_split_to_table",
+    "replace",
+    "split_part",
+    "strpos",
+    "translate",
+];
+
+/// True if every process of the cluster can evaluate the call.
+pub(crate) fn is_in_all_releases(call: &BoundCall) -> bool {
+    is_spoken_by_all(SINCE)
+        || !(NEW_FUNCTIONS.contains(&call.name)
+            || NEW_FOR_CITEXT.contains(&call.name) && call.args.contains(&SqlType::Citext)
+            || !call.args.iter().chain([&call.returns]).all(|ty| is_read_by_all_releases(*ty)))
+}
+
+/// True if every process of the cluster can read values of the type. Records changed their form.
+pub(crate) fn is_read_by_all_releases(ty: SqlType) -> bool {
+    !record::is_in(ty) || is_spoken_by_all(SINCE)
+}
