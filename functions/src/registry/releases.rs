@@ -1,24 +1,14 @@
-//! Functions that shards of the previous release do not have.
+//! Calls that worked in the previous release, but that its shards would evaluate differently.
 //!
-//! During a rolling upgrade such a function runs in the gateway, and no index can use it.
+//! During a rolling upgrade such a call runs in the gateway, and no index can use it. `versions`
+//! rejects the functions that are entirely new.
 
 use cortex_shard_api::{SqlType, value::record, version::is_spoken_by_all};
 
 use super::BoundCall;
 
-/// The protocol version that introduced the functions below.
+/// The protocol version that changed these calls.
 const SINCE: u32 = 11;
-
-const NEW_FUNCTIONS: [&str; 8] = [
-    "cortex_array_between",
-    "cortex_assign_slices",
-    "cortex_collation_keys",
-    "cortex_json_element",
-    "is_normalized",
-    "jsonb_set_lax",
-    "normalize",
-    "unistr",
-];
 
 /// Functions with a new form for citext. Older shards would run the form for text instead.
 const NEW_FOR_CITEXT: [&str; 9] = [
@@ -36,7 +26,7 @@ const NEW_FOR_CITEXT: [&str; 9] = [
 /// True if every process of the cluster can evaluate the call.
 pub(crate) fn is_in_all_releases(call: &BoundCall) -> bool {
     is_spoken_by_all(SINCE)
-        || !(NEW_FUNCTIONS.contains(&call.name)
+        || !(call.name == "cortex_json_element"
             || NEW_FOR_CITEXT.contains(&call.name) && call.args.contains(&SqlType::Citext)
             || !call.args.iter().chain([&call.returns]).all(|ty| is_read_by_all_releases(*ty)))
 }

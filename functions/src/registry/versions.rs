@@ -12,6 +12,8 @@ fn since(name: &str, call: &ResolvedCall) -> u32 {
     let of_name = match (name, call.arg_types.len()) {
         ("overlaps" | "interval_hash", _)
         | ("float4send" | "float8send" | "int2send" | "int4send" | "int8send", _)
+        | ("is_normalized" | "jsonb_set_lax" | "normalize" | "unistr", _)
+        | ("cortex_array_between" | "cortex_assign_slices" | "cortex_collation_keys", _)
         | ("width_bucket" | "timestamp" | "timestamptz", 2) => 11,
         _ => VERSION_UNSAID,
     };
