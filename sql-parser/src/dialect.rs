@@ -13,12 +13,9 @@
 
 use std::any::TypeId;
 
-use cortex_shard_api::quoting::is_reserved;
 use sqlparser::{
     ast::{
-        BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
-        FunctionArgumentList, FunctionArguments, Ident, IntervalFields, ObjectName, TypedString,
-        UnaryOperator,
+        BinaryOperator, CastKind, DataType, Expr, Ident, IntervalFields, TypedString, UnaryOperator,
     },
     dialect::{Dialect, PostgreSqlDialect, Precedence},
     keywords::Keyword,
@@ -26,7 +23,11 @@ use sqlparser::{
     tokenizer::{Token, TokenWithSpan},
 };
 
-use crate::marks::PART_MARK;
+use crate::grammar::{
+    call_of,
+    operand::{self, is_quantifier, quantified, typed_literal},
+    unexpected,
+};
 
 /// Below every operator.
 const NONE: u8 = 0;
@@ -34,7 +35,7 @@ const NONE: u8 = 0;
 const NOT: u8 = 30;
 const IS: u8 = 40;
 const COMPARISON: u8 = 50;
-const MEMBERSHIP: u8 = 60;
+pub(crate) const MEMBERSHIP: u8 = 60;
 const OPERATOR: u8 = 70;
 
 /// A sign binds tighter than `^`, AT TIME ZONE and COLLATE, looser than a subscript or a cast.
@@ -88,7 +89,6 @@ impl Dialect for CortexDialect {
     // Without two of sqlparser's own: `supports_named_fn_args_with_expr_name` reads every argument twice, which is exponential
     // in the depth of calls, and `..._with_colon_operator` is for json_object of PostgreSQL 16.
     as_postgres! {
-        supports_unicode_string_literal,
         supports_filter_during_aggregation,
         supports_group_by_expr,
         allow_extract_custom,
@@ -181,6 +181,9 @@ impl Dialect for CortexDialect {
                     _ => NONE,
                 },
                 Keyword::NOTNULL => IS,
+                // `substring(text SIMILAR pattern ESCAPE escape)`
+                Keyword::SIMILAR if !is_keyword(parser.peek_nth_token_ref(1), Keyword::TO) => NONE,
+                Keyword::OVERLAPS => SIGN,
                 Keyword::OPERATOR => OPERATOR,
                 // Operators of other dialects, names here.
                 Keyword::XOR
@@ -224,28 +227,19 @@ impl Dialect for CortexDialect {
             Token::Word(word) if word.quote_style.is_none() && word.keyword == Keyword::NOT => {
                 (UnaryOperator::Not, NOT)
             }
-            Token::Word(word) => {
-                let name = match word.quote_style {
-                    None => word.value.to_lowercase(),
-                    Some(_) => word.value.clone(),
+            Token::Word(_) => {
+                let special = if is_word(token, "interval") {
+                    interval_literal(parser)
+                } else if is_word(token, "trim") {
+                    trim_of_blanks(parser)
+                } else if is_word(token, "collation")
+                    && is_keyword(parser.peek_nth_token_ref(1), Keyword::FOR)
+                {
+                    Some(parse_collation_for(parser))
+                } else {
+                    None
                 };
-                let next = &parser.peek_nth_token_ref(1).token;
-                if *next == Token::LParen && parser.get_current_token().token == Token::Period {
-                    return Some(parse_qualified_call(parser));
-                }
-                if word.quote_style.is_none() && word.keyword == Keyword::INTERVAL {
-                    return interval_literal(parser);
-                }
-                if word.quote_style.is_none() && word.keyword == Keyword::TRIM {
-                    return trim_of_blanks(parser);
-                }
-                let is_collation = word.quote_style.is_none() && name == "collation";
-                if is_collation && is_keyword(parser.peek_nth_token_ref(1), Keyword::FOR) {
-                    return Some(parse_collation_for(parser));
-                }
-                let is_literal = matches!(next, Token::SingleQuotedString(_))
-                    && (word.quote_style.is_some() || !is_reserved(&name));
-                return is_literal.then(|| typed_literal(parser));
+                return special.or_else(|| operand::word(parser));
             }
             // Of hstore. There is no node for such an operator, but for the function behind it.
             Token::CustomBinaryOperator(name) if matches!(name.as_str(), "%%" | "%#") => {
@@ -254,12 +248,7 @@ impl Dialect for CortexDialect {
                 let operand = parser.parse_subexpr(OPERATOR);
                 return Some(operand.map(|expr| call(function, [expr])));
             }
-            Token::Placeholder(mark) if mark == PART_MARK => return Some(parse_part(parser)),
-            // sqlparser takes VALUES for a function's name.
-            Token::LParen if is_keyword(parser.peek_nth_token_ref(1), Keyword::VALUES) => {
-                return Some(parse_subquery(parser));
-            }
-            Token::LParen if begins_set_operation(parser) => return Some(parse_subquery(parser)),
+            Token::LParen => return Some(operand::parenthesis(parser)),
             _ => return None,
         };
         parser.advance_token();
@@ -279,6 +268,9 @@ impl Dialect for CortexDialect {
         }
         let token = parser.peek_token_ref();
         match &token.token {
+            other if !matches!(other, Token::Word(_)) && is_quantifier(parser, 1) => {
+                Some(operand::quantified_operator(parser, left))
+            }
             Token::DoubleEq => Some(custom_operator(parser, left, "==")),
             Token::Lt if is_taxicab(parser) => {
                 parser.advance_token();
@@ -286,10 +278,14 @@ impl Dialect for CortexDialect {
                 Some(custom_operator(parser, left, "<+>"))
             }
             Token::Word(word) if word.quote_style.is_none() => match word.keyword {
+                Keyword::AND => operand::long_chain(parser, left, &BinaryOperator::And, precedence),
+                Keyword::OR => operand::long_chain(parser, left, &BinaryOperator::Or, precedence),
+                Keyword::OVERLAPS => Some(operand::overlaps(parser, left)),
                 Keyword::IS => parse_is_distinct(parser, left),
                 Keyword::COLLATE => Some(parse_collate(parser, left)),
                 Keyword::OPERATOR => parse_quantified_operator(parser, left),
                 Keyword::NOT
+                | Keyword::IN
                 | Keyword::BETWEEN
                 | Keyword::LIKE
                 | Keyword::ILIKE
@@ -348,28 +344,6 @@ pub fn is_word(token: &TokenWithSpan, word: &str) -> bool {
     matches!(&token.token, Token::Word(found) if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word))
 }
 
-/// In the words of sqlparser's own errors, so that positions are found the same way.
-fn unexpected(token: &TokenWithSpan) -> ParserError {
-    ParserError::ParserError(format!("Unexpected: {token}{}", token.span.start))
-}
-
-/// `floor(x)` of `pg_catalog.floor(x)`: behind a schema no name has a syntax of its own.
-fn parse_qualified_call(parser: &mut Parser) -> Result<Expr, ParserError> {
-    let name = parser.parse_identifier()?;
-    parser.parse_function(vec![name].into())
-}
-
-/// `MARK a[2] = 5`
-fn parse_part(parser: &mut Parser) -> Result<Expr, ParserError> {
-    parser.advance_token();
-    // Also a name that would begin another kind of expression.
-    let root = Box::new(Expr::Identifier(parser.parse_identifier()?));
-    let mut access_chain = Vec::new();
-    parser.parse_multi_dim_subscript(&mut access_chain)?;
-    parser.expect_token(&Token::Eq)?;
-    Ok(call(PART_MARK, [Expr::CompoundFieldAccess { root, access_chain }, parser.parse_expr()?]))
-}
-
 /// `TRIM([BOTH | LEADING | TRAILING] FROM x)`; with the characters in front it is sqlparser's.
 fn trim_of_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let sides =
@@ -386,43 +360,6 @@ fn trim_of_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         parser.expect_token(&Token::RParen)?;
         Ok(call(function, [text]))
     }))
-}
-
-/// `((SELECT ...) UNION`, which sqlparser takes for a value in parentheses.
-fn begins_set_operation(parser: &Parser) -> bool {
-    if parser.peek_nth_token_ref(1).token != Token::LParen
-        || !is_keyword(parser.peek_nth_token_ref(2), Keyword::SELECT)
-    {
-        return false;
-    }
-    let tokens = (parser.index()..).map(|at| parser.token_at(at));
-    let mut tokens = tokens.filter(|it| !matches!(it.token, Token::Whitespace(_))).skip(2);
-    let mut depth = 1;
-    while depth > 0 {
-        match tokens.next().map(|it| &it.token) {
-            Some(Token::LParen) => depth += 1,
-            Some(Token::RParen) => depth -= 1,
-            Some(Token::EOF) | None => return false,
-            Some(_) => {}
-        }
-    }
-    let operators = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT];
-    tokens.next().is_some_and(|next| operators.iter().any(|it| is_keyword(next, *it)))
-}
-
-/// A query in parentheses as a value.
-fn parse_subquery(parser: &mut Parser) -> Result<Expr, ParserError> {
-    parser.expect_token(&Token::LParen)?;
-    let query = parser.parse_query()?;
-    parser.expect_token(&Token::RParen)?;
-    Ok(Expr::Subquery(query))
-}
-
-/// `type 'literal'`, of types that sqlparser does not know too.
-fn typed_literal(parser: &mut Parser) -> Result<Expr, ParserError> {
-    let data_type = parser.parse_data_type()?;
-    let value = parser.parse_value()?;
-    Ok(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false }))
 }
 
 /// `INTERVAL '1' DAY`, `INTERVAL '1-2' YEAR TO MONTH`, `INTERVAL(3) '1.2345'`. Words that are no fields name the column:
@@ -449,6 +386,10 @@ fn interval_literal(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let token = |n: usize| &parser.peek_nth_token_ref(n).token;
     match (token(1), token(2), token(3), token(4)) {
         (Token::SingleQuotedString(_), ..) => {}
+        (Token::Number(..) | Token::Placeholder(_), ..) => {
+            parser.advance_token();
+            return Some(parser.parse_interval());
+        }
         (Token::LParen, Token::Number(..), Token::RParen, Token::SingleQuotedString(_)) => {
             return Some(typed_literal(parser));
         }
@@ -517,7 +458,7 @@ fn parse_collate(parser: &mut Parser, left: &Expr) -> Result<Expr, ParserError> 
     Ok(Expr::Collate { expr: Box::new(left.clone()), collation })
 }
 
-/// BETWEEN, LIKE, ILIKE and SIMILAR TO; `None` for IN, which sqlparser reads right.
+/// Reads IN, BETWEEN, LIKE, ILIKE and SIMILAR TO.
 fn parse_membership(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
     let word = |n: usize| match &parser.peek_nth_token_ref(n).token {
         Token::Word(word) if word.quote_style.is_none() => word.keyword,
@@ -525,12 +466,13 @@ fn parse_membership(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, Par
     };
     let negated = word(0) == Keyword::NOT;
     let at = usize::from(negated);
-    let (kind, next) = (word(at), word(at + 1));
-    if !is_membership(kind) || kind == Keyword::IN {
+    let kind = word(at);
+    if !is_membership(kind) {
         return None;
     }
     (0..=at).for_each(|_| parser.advance_token());
     let op = match (kind, negated) {
+        (Keyword::IN, _) => return Some(operand::in_list(parser, left, negated)),
         (Keyword::BETWEEN, _) => return Some(parse_between(parser, left, negated)),
         (Keyword::LIKE, false) => BinaryOperator::PGLikeMatch,
         (Keyword::LIKE, true) => BinaryOperator::PGNotLikeMatch,
@@ -538,11 +480,10 @@ fn parse_membership(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, Par
         (Keyword::ILIKE, true) => BinaryOperator::PGNotILikeMatch,
         _ => return Some(parse_like(parser, left, kind, negated)),
     };
-    if !matches!(next, Keyword::ANY | Keyword::SOME | Keyword::ALL) {
+    if !is_quantifier(parser, 0) {
         return Some(parse_like(parser, left, kind, negated));
     }
-    parser.advance_token();
-    Some(parse_quantified(parser, left, op, next))
+    Some(quantified(parser, left, op))
 }
 
 /// After LIKE, ILIKE and SIMILAR: the pattern, and what escapes in it, which may be any expression.
@@ -577,21 +518,7 @@ fn parse_like(
 }
 
 fn call<const N: usize>(name: &str, args: [Expr; N]) -> Expr {
-    let args = args.map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))).into();
-    Expr::Function(Function {
-        name: ObjectName::from(vec![Ident::new(name)]),
-        uses_odbc_syntax: false,
-        parameters: FunctionArguments::None,
-        args: FunctionArguments::List(FunctionArgumentList {
-            duplicate_treatment: None,
-            args,
-            clauses: Vec::new(),
-        }),
-        filter: None,
-        null_treatment: None,
-        over: None,
-        within_group: Vec::new(),
-    })
+    call_of(Ident::new(name), args)
 }
 
 /// `left OPERATOR(pg_catalog.=) ANY (...)`; without a quantifier it is sqlparser's.
@@ -602,32 +529,13 @@ fn parse_quantified_operator(
     // The word, the parentheses, and between them the operator behind its schema.
     let is_end = |place: &usize| parser.peek_nth_token_ref(*place).token == Token::RParen;
     let end = [3, 5].into_iter().find(is_end)?;
-    let quantifiers = [Keyword::ANY, Keyword::ALL, Keyword::SOME];
-    let next = parser.peek_nth_token_ref(end + 1);
-    let quantifier = quantifiers.into_iter().find(|keyword| is_keyword(next, *keyword))?;
-    let name = parser.peek_nth_token_ref(end - 1).token.to_string();
-    (0..end + 2).for_each(|_| parser.advance_token());
-    let operator = BinaryOperator::PGCustomBinaryOperator(vec![name]);
-    Some(parse_quantified(parser, left, operator, quantifier))
-}
-
-/// After `left LIKE ANY`: a subquery or an array in parentheses.
-fn parse_quantified(
-    parser: &mut Parser,
-    left: &Expr,
-    compare_op: BinaryOperator,
-    quantifier: Keyword,
-) -> Result<Expr, ParserError> {
-    let token = parser.peek_token_ref();
-    if token.token != Token::LParen {
-        return Err(unexpected(token));
+    if !is_quantifier(parser, end + 1) {
+        return None;
     }
-    let right = parser.parse_prefix()?;
-    let (left, right) = (Box::new(left.clone()), Box::new(right));
-    Ok(match quantifier {
-        Keyword::ALL => Expr::AllOp { left, compare_op, right },
-        _ => Expr::AnyOp { left, compare_op, right, is_some: quantifier == Keyword::SOME },
-    })
+    let name = parser.peek_nth_token_ref(end - 1).token.to_string();
+    (0..=end).for_each(|_| parser.advance_token());
+    let operator = BinaryOperator::PGCustomBinaryOperator(vec![name]);
+    Some(quantified(parser, left, operator))
 }
 
 /// After BETWEEN. The lower bound ends at AND, so comparisons in it need no parentheses; IS NULL, IN and the like do.

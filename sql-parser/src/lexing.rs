@@ -1,11 +1,8 @@
 //! Tokens as PostgreSQL's lexer makes them, where sqlparser's are others.
 //!
-//! String literals with a line break between them are one literal; a sign after an operator stays a sign, as in `a>=-1`; a
-//! string is no alias.
+//! String literals with a line break between them are one literal; a sign after an operator stays a sign, as in `a>=-1`.
 
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Whitespace};
-
-use crate::dialect::is_word;
 
 /// `'a'` and on a later line `'b'` are one literal, as in the standard; on one line they are a syntax error.
 pub(super) fn join_strings(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
@@ -104,12 +101,44 @@ fn continued(tokens: &[TokenWithSpan]) -> Option<usize> {
     None
 }
 
-/// A string where `AS name` wants a name: sqlparser takes it.
-pub(super) fn quoted_alias(tokens: &[TokenWithSpan]) -> Option<&TokenWithSpan> {
-    tokens.windows(2).find_map(|pair| match pair {
-        [before, string] if is_word(before, "as") => {
-            matches!(string.token, Token::SingleQuotedString(_)).then_some(string)
+/// Returns the first token that PostgreSQL's lexer rejects and sqlparser's accepts, with the message.
+///
+/// Without this check, `123abc` would be 123 with an alias, and `0x10` a bit string.
+pub(super) fn first_invalid(tokens: &[TokenWithSpan]) -> Option<(Span, &'static str)> {
+    const NUMBER: &str = "trailing junk after numeric literal";
+    tokens.iter().enumerate().find_map(|(at, TokenWithSpan { token, span })| match token {
+        Token::Number(digits, has_suffix) => match tokens.get(at + 1) {
+            Some(next) if begins_with_letter(&next.token) => Some((span.union(&next.span), NUMBER)),
+            _ => (*has_suffix || digits.contains('_')).then_some((*span, NUMBER)),
+        },
+        // `X'10'` has three characters besides its digits, `0x10` has two.
+        Token::HexStringLiteral(digits)
+            if span.start.line == span.end.line
+                && span.end.column == span.start.column + digits.chars().count() as u64 + 2 =>
+        {
+            Some((*span, NUMBER))
+        }
+        Token::Placeholder(name) => {
+            let number = name.strip_prefix('$')?;
+            let is_junk = number.starts_with(|c: char| c.is_ascii_digit())
+                && !number.bytes().all(|byte| byte.is_ascii_digit());
+            is_junk.then_some((*span, "trailing junk after parameter"))
+        }
+        Token::Word(word) if word.value.is_empty() => {
+            Some((*span, "zero-length delimited identifier"))
         }
         _ => None,
     })
+}
+
+fn begins_with_letter(token: &Token) -> bool {
+    match token {
+        Token::Word(word) => word.quote_style.is_none(),
+        Token::EscapedStringLiteral(_)
+        | Token::NationalStringLiteral(_)
+        | Token::UnicodeStringLiteral(_)
+        | Token::SingleQuotedByteStringLiteral(_)
+        | Token::HexStringLiteral(_) => true,
+        _ => false,
+    }
 }

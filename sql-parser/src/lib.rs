@@ -9,6 +9,12 @@ mod error;
 /// Operator precedence and the expressions that sqlparser reads differently from PostgreSQL.
 pub mod dialect;
 
+/// Queries and writes.
+mod grammar;
+
+/// Limits on the depth of statements.
+mod bounds;
+
 /// Syntax that sqlparser has no node for.
 pub mod marks;
 
@@ -48,8 +54,11 @@ mod constants;
 /// Tokens, one after the other.
 mod cursor;
 
-/// What sqlparser does not take as it is.
-mod shim;
+/// Strings and identifiers with Unicode escapes.
+mod unicode_escapes;
+
+/// SELECT INTO.
+mod select_into;
 
 /// COPY.
 mod copy;

@@ -6,8 +6,9 @@
 use std::borrow::Cow;
 
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, GroupByWithModifier, Ident,
-    Insert, ObjectName, ObjectNamePart, Setting, TableSample, Value, WindowSpec,
+    AccessExpr, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
+    GroupByWithModifier, Ident, Insert, ObjectName, ObjectNamePart, Setting, TableSample, Value,
+    WindowSpec,
 };
 
 /// Name of the call that stands for `SET a[2] = 5`. No SQL string produces this name.
@@ -153,4 +154,35 @@ pub fn is_distinct_grouping(group_by: &GroupByExpr) -> bool {
 pub fn sample_seed(sample: &TableSample) -> Option<Cow<'_, Expr>> {
     let constant = sample.seed.as_ref().map(|seed| Cow::Owned(Expr::Value(seed.value.clone())));
     constant.or(sample.offset.as_ref().map(Cow::Borrowed))
+}
+
+/// Returns the fields of `ROW(a, b)`.
+pub(crate) fn row_fields(expr: &Expr) -> Option<Vec<Expr>> {
+    let Expr::Function(function) = expr else { return None };
+    let ([name], FunctionArguments::List(list)) = (&function.name.0[..], &function.args) else {
+        return None;
+    };
+    name.as_ident().filter(|name| name.value.eq_ignore_ascii_case("row"))?;
+    list.args.iter().map(|arg| positional(arg).cloned()).collect()
+}
+
+fn subscripts_key(column: usize) -> String {
+    format!("subscripts {column}")
+}
+
+/// Stores the subscripts of a target column, as in `INSERT INTO t (a[1])`.
+pub(crate) fn attach_subscripts(insert: &mut Insert, column: usize, access_chain: Vec<AccessExpr>) {
+    let root = Box::new(Expr::value(Value::Null));
+    let value = Expr::CompoundFieldAccess { root, access_chain };
+    let setting = Setting { key: Ident::new(subscripts_key(column)), value };
+    insert.settings.get_or_insert_default().push(setting);
+}
+
+/// Returns the subscripts of the target column at an index of `Insert::columns`.
+pub fn target_subscripts(insert: &Insert, column: usize) -> Option<&[AccessExpr]> {
+    let (settings, key) = (insert.settings.as_deref()?, subscripts_key(column));
+    match &settings.iter().find(|setting| setting.key.value == key)?.value {
+        Expr::CompoundFieldAccess { access_chain, .. } => Some(access_chain),
+        _ => None,
+    }
 }

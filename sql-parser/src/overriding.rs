@@ -1,6 +1,6 @@
 //! `OVERRIDING SYSTEM VALUE` and `OVERRIDING USER VALUE` of INSERT.
 //!
-//! sqlparser has no place for the clause. The parser takes it out of the text and puts it where the AST keeps settings of
+//! sqlparser has no place for the clause. The parser puts it where the AST keeps settings of
 //! another dialect's INSERT, which never come out of a Postgres text; the binder finds it there.
 
 use sqlparser::ast::{Expr, Ident, Insert, Setting, Value};

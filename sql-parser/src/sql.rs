@@ -1,9 +1,7 @@
 //! One text of SQL → its statements.
 //!
-//! sqlparser reads what it can; in front of it stand the statements that it cannot (`utility`,
-//! `copy`) or that need a few tokens rewritten first (`shim`), and the bounds: nesting by
-//! `NESTING_MAX`, flat operator chains by `CHAIN_MAX`. Both are checked on tokens, before any
-//! recursive code sees the statement.
+//! The first word selects the grammar: `utility`, `copy`, `ddl` or `grammar`. `bounds` checks the
+//! tokens before any recursive code reads them.
 
 use std::sync::Arc;
 
@@ -16,21 +14,12 @@ use sqlparser::{
 
 use super::{
     ast::{Ast, Parsed},
-    copy, lexing, shim, sql_cursor, utility,
+    bounds, copy, grammar, lexing, select_into, unicode_escapes, utility,
 };
 use crate::{
     CortexDialect, ParseError, ParseErrorKind,
     ddl::{DdlCommand, cursor::Cursor, is_ddl, parse_ddl},
-    marks::IndexTarget,
 };
-
-/// Parentheses and brackets inside each other. Postgres stops at its stack depth, at some
-/// thousands.
-const NESTING_MAX: usize = 250;
-
-/// Operators, casts and keywords like AND in one list element: a left-deep tree of that depth must
-/// fit the stack of every recursive pass behind the parser.
-const CHAIN_MAX: usize = 4_000;
 
 /// sqlparser's own depth counter; two to three levels go with each parenthesis.
 const RECURSION_MAX: usize = 1_000;
@@ -82,14 +71,26 @@ fn is_significant(token: &Token) -> bool {
 
 /// Splits an SQL string into tokens, whitespace included.
 pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
-    Tokenizer::new(&CortexDialect, sql)
+    let tokens = lenient_tokens(sql)?;
+    let Some((span, message)) = lexing::first_invalid(&tokens) else { return Ok(tokens) };
+    let text = sql.get(byte_offset(sql, span.start)..byte_offset(sql, span.end));
+    let message = format!("{message} at or near \"{}\"", text.unwrap_or_default());
+    Err(ParseError::new(ParseErrorKind::Syntax, message).at(char_position(sql, span.start)))
+}
+
+/// Returns the tokens without rejecting those that earlier releases accepted.
+fn lenient_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
+    let tokens = Tokenizer::new(&CortexDialect, sql)
         .with_unescape(true)
         .tokenize_with_location()
         .map(|tokens| lexing::join_strings(lexing::split_signs(tokens)))
         .map_err(|error| {
             ParseError::new(ParseErrorKind::Syntax, lexer_message(&error.message))
                 .at(char_position(sql, error.location))
-        })
+        })?;
+    unicode_escapes::decode_all(tokens).map_err(|(location, message)| {
+        ParseError::new(ParseErrorKind::Syntax, message).at(char_position(sql, location))
+    })
 }
 
 /// Postgres's words for what the lexer found.
@@ -109,7 +110,7 @@ fn lexer_message(message: &str) -> String {
 
 /// Parses the tokens of exactly one statement.
 pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast, ParseError> {
-    check_bounds(sql, &tokens)?;
+    bounds::check(sql, &tokens)?;
     if let Some(ast) = utility::parse(sql, &tokens)? {
         return Ok(ast);
     }
@@ -123,34 +124,16 @@ pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast,
     if first.is_some_and(is_ddl) {
         return Ok(Ast::Ddl(Box::new(ddl_from_tokens(sql, tokens)?)));
     }
-    let mut tokens = shim::mark_parts(shim::rewrite(tokens));
-    if let Some(tokens) = shim::select_into(&tokens) {
+    let tokens: Vec<_> = tokens.into_iter().filter(|token| is_significant(&token.token)).collect();
+    if let Some(tokens) = select_into::as_create_table(&tokens) {
         return Ok(Ast::Ddl(Box::new(ddl_from_tokens(sql, tokens)?)));
     }
-    let overriding = shim::take_overriding(&mut tokens);
-    let target = shim::take_conflict_target(&mut tokens);
-    if let Some(token) = lexing::quoted_alias(&tokens) {
-        return Err(near(sql, token));
-    }
-    let mut statement = parse_all(sql, tokens, |parser| parser.parse_statement())
-        .map_err(|error| sql_cursor::about_current_of(sql, error))?;
-    if let Some(overriding) = overriding
-        && !overriding.attach(&mut statement)
-    {
-        return Err(near(sql, &overriding.token));
-    }
-    if let Some(target) = target
-        && let Some(insert) = shim::insert_of(&mut statement)
-    {
-        let keys = parse_expression(sql, target.keys)?;
-        let predicate = target.predicate.map(|it| parse_expression(sql, it)).transpose()?;
-        IndexTarget { keys, predicate }.attach(insert);
-    }
-    Ok(Ast::Sql(Box::new(statement)))
+    Ok(Ast::Sql(Box::new(statement_from_tokens(sql, tokens)?)))
 }
 
 #[expect(clippy::disallowed_methods, reason = "the only place that creates a parser")]
-fn parser(tokens: Vec<TokenWithSpan>) -> Parser<'static> {
+pub(crate) fn parser(mut tokens: Vec<TokenWithSpan>) -> Parser<'static> {
+    tokens.retain(|token| is_significant(&token.token));
     Parser::new(&CortexDialect)
         .with_recursion_limit(RECURSION_MAX)
         .with_tokens_with_locations(tokens)
@@ -173,7 +156,7 @@ fn parse_all<T>(
 
 /// Parses a schema change from tokens whose spans refer to `sql`.
 pub fn ddl_from_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<DdlCommand, ParseError> {
-    parse_ddl(&mut parser(shim::rewrite(tokens)), sql)
+    parse_ddl(&mut parser(tokens), sql)
 }
 
 /// Parses a query or a write from generated tokens whose spans refer to `sql`.
@@ -181,38 +164,39 @@ pub fn statement_from_tokens(
     sql: &str,
     tokens: Vec<TokenWithSpan>,
 ) -> Result<Statement, ParseError> {
-    parse_all(sql, shim::rewrite(tokens), |parser| parser.parse_statement())
+    parse_all(sql, tokens, grammar::statement)
 }
 
 /// Parses one scalar expression from tokens, such as an argument of EXECUTE.
 pub(super) fn parse_expression(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Expr, ParseError> {
-    parse_all(sql, shim::rewrite(tokens), |parser| parser.parse_expr())
+    parse_all(sql, tokens, |parser| parser.parse_expr())
 }
 
 /// Parses an SQL string that holds one expression.
 pub fn parse_expr(sql: &str) -> Result<Expr, ParseError> {
     let tokens = tokenize(sql)?;
-    check_bounds(sql, &tokens)?;
+    bounds::check(sql, &tokens)?;
     parse_expression(sql, tokens)
 }
 
 /// Parses an SQL string that holds one query.
 pub fn parse_query(sql: &str) -> Result<Box<Query>, ParseError> {
     let tokens = tokenize(sql)?;
-    check_bounds(sql, &tokens)?;
-    parse_all(sql, shim::rewrite(tokens), |parser| parser.parse_query())
+    bounds::check(sql, &tokens)?;
+    parse_all(sql, tokens, grammar::query)
 }
 
 /// Parses the stored text of a view, which an earlier release may have written.
 pub fn parse_stored_query(sql: &str) -> Result<Box<Query>, ParseError> {
-    let mut parser = parser(shim::rewrite(tokenize(sql)?));
-    parser.parse_query().map_err(|error| syntax_error(sql, &error))
+    // Earlier releases accepted syntax of other dialects, such as JOIN without ON.
+    parse_all(sql, lenient_tokens(sql)?, grammar::query).or_else(|error| {
+        parse_all(sql, lenient_tokens(sql)?, |parser| parser.parse_query()).map_err(|_| error)
+    })
 }
 
 /// Parses a stored expression, which an earlier release may have written.
 pub fn parse_stored_expr(sql: &str) -> Result<Expr, ParseError> {
-    let mut parser = parser(shim::rewrite(tokenize(sql)?));
-    parser.parse_expr().map_err(|error| syntax_error(sql, &error))
+    parser(lenient_tokens(sql)?).parse_expr().map_err(|error| syntax_error(sql, &error))
 }
 
 /// Parses a type name, such as that of a parameter of PREPARE.
@@ -232,84 +216,8 @@ pub fn parse_fragment<T>(
     Ok(value)
 }
 
-/// Refuses what would overflow a stack later: deep nesting and long operator chains.
-fn check_bounds(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseError> {
-    // Operators for each open parenthesis, of the present element of its list and of the longest
-    // one. Those in parentheses count outside of them as well: the optimizer takes most away, and
-    // the chain is as long as all of them.
-    let mut chains = vec![(0usize, 0usize)];
-    for token in tokens {
-        match &token.token {
-            Token::LParen | Token::LBracket => chains.push((0, 0)),
-            Token::RParen | Token::RBracket => {
-                if chains.len() > 1
-                    && let Some((present, longest)) = chains.pop()
-                    && let Some((outer, _)) = chains.last_mut()
-                {
-                    *outer += present.max(longest);
-                }
-            }
-            Token::Comma => {
-                if let Some((present, longest)) = chains.last_mut() {
-                    *longest = (*longest).max(*present);
-                    *present = 0;
-                }
-            }
-            Token::Word(word) if word.quote_style.is_some() || !is_operator_word(&word.value) => {}
-            Token::Whitespace(_)
-            | Token::Number(..)
-            | Token::SingleQuotedString(_)
-            | Token::Period
-            | Token::Placeholder(_) => {}
-            _ => {
-                if let Some((present, _)) = chains.last_mut() {
-                    *present += 1;
-                }
-            }
-        }
-        if chains.len() > NESTING_MAX
-            || chains.last().is_some_and(|(present, _)| *present > CHAIN_MAX)
-        {
-            return Err(ParseError::new(
-                ParseErrorKind::TooComplex,
-                "statement is too complex",
-            )
-            .at(char_position(sql, token.span.start))
-            .with_hint(format!(
-                "At most {NESTING_MAX} nested parentheses and {CHAIN_MAX} operators in one expression \
-                 are planned; use IN (...), ANY (...) or a join against VALUES for long lists."
-            )));
-        }
-    }
-    Ok(())
-}
-
-fn is_operator_word(word: &str) -> bool {
-    const WORDS: [&str; 18] = [
-        "and",
-        "or",
-        "not",
-        "is",
-        "like",
-        "ilike",
-        "similar",
-        "isnull",
-        "notnull",
-        "collate",
-        "zone",
-        "between",
-        "in",
-        "when",
-        "union",
-        "intersect",
-        "except",
-        "join",
-    ];
-    WORDS.iter().any(|operator| word.eq_ignore_ascii_case(operator))
-}
-
 /// sqlparser says where in its text: `... found: FOO at Line: 1, Column: 8`.
-fn syntax_error(sql: &str, error: &ParserError) -> ParseError {
+pub(crate) fn syntax_error(sql: &str, error: &ParserError) -> ParseError {
     let message = match error {
         ParserError::TokenizerError(message) | ParserError::ParserError(message) => message,
         ParserError::RecursionLimitExceeded => {
@@ -320,6 +228,9 @@ fn syntax_error(sql: &str, error: &ParserError) -> ParseError {
         let (line, column) = place.split_once(", Column: ")?;
         Some(Location { line: line.trim().parse().ok()?, column: column.trim().parse().ok()? })
     });
+    if let Some(error) = grammar::refused(message) {
+        return error.at(location.and_then(|location| char_position(sql, location)));
+    }
     match location {
         Some(location) => near_text(sql, location),
         None if message.ends_with("found: EOF") || message.contains("found: EOF") => {
@@ -381,7 +292,7 @@ pub(super) fn byte_offset(sql: &str, location: Location) -> usize {
 }
 
 /// Character position from 1, as ErrorResponse has it.
-fn char_position(sql: &str, location: Location) -> Option<usize> {
+pub(crate) fn char_position(sql: &str, location: Location) -> Option<usize> {
     if location.line == 0 {
         return None;
     }
@@ -421,7 +332,7 @@ mod tests {
     #[test]
     fn tokens_are_postgresqls() {
         let select = |sql: &str| match &*parse(sql).expect(sql)[0].ast {
-            Ast::Sql(statement) => statement.to_string(),
+            Ast::Sql(statement) => crate::print_statement(statement),
             other => panic!("{other:?}"),
         };
         assert_eq!(select("select a>=-1, b<>-c, 2*-3"), "SELECT a >= -1, b <> -c, 2 * -3");
@@ -446,7 +357,7 @@ mod tests {
     fn hostile_depth_is_refused_before_recursion() {
         let nested = format!("select {}1{}", "(".repeat(5_000), ")".repeat(5_000));
         assert_eq!(error(&nested).0, "statement is too complex");
-        let chain = format!("select 1{}", " or 1".repeat(20_000));
+        let chain = format!("select 1{}", " or 1".repeat(50_000));
         assert_eq!(error(&chain).0, "statement is too complex");
         for link in [" collate \"C\"", " at time zone 'UTC'", " notnull"] {
             let chain = format!("select a{}", link.repeat(20_000));

@@ -2,7 +2,7 @@
 
 use sqlparser::tokenizer::Token;
 
-use super::{ast::Ast, cursor::Cursor, sql::tokenize, utility::parse_rest};
+use super::{ast::Ast, cursor::Cursor, utility::parse_rest};
 use crate::error::{ParseError, ParseErrorKind};
 
 /// What DECLARE says besides the query.
@@ -133,20 +133,4 @@ pub(super) fn close(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let name = if cursor.take_word("all") { None } else { Some(cursor.identifier()?) };
     cursor.expect_end()?;
     Ok(Ast::CloseCursor { name })
-}
-
-/// Says why a statement does not parse if it is because of WHERE CURRENT OF.
-pub(super) fn about_current_of(sql: &str, error: ParseError) -> ParseError {
-    let tokens = tokenize(sql).unwrap_or_default();
-    let mut cursor = Cursor::new(sql, &tokens);
-    while !cursor.at_end() {
-        if cursor.take_words(&["where", "current", "of"]) {
-            return ParseError::unsupported(
-                "WHERE CURRENT OF is not supported",
-                "Name the row that the cursor is on by its primary key.",
-            );
-        }
-        cursor.advance();
-    }
-    error
 }

@@ -7,7 +7,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::{
     ast::{Ast, ParsedText},
     cursor::Cursor,
-    sql::{byte_offset, parse_expression, parse_statements, parse_tokens, tokenize},
+    sql::{byte_offset, parse_expression, parse_statements, parse_tokens},
     sql_cursor,
 };
 use crate::error::{ParseError, ParseErrorKind};
@@ -143,7 +143,6 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
             "move" => |cursor| sql_cursor::fetch(cursor, true),
             "close" => sql_cursor::close,
             "unlisten" => unlisten,
-            "table" => return table(sql, &mut cursor).map(Some),
             _ => {
                 return match refused(&first.value.to_ascii_lowercase()) {
                     Some(error) => Err(error),
@@ -179,14 +178,6 @@ fn refused(word: &str) -> Option<ParseError> {
         )
         .with_hint(hint),
     )
-}
-
-/// `TABLE t` is `SELECT * FROM t`.
-fn table(sql: &str, cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
-    cursor.advance();
-    let mut tokens = tokenize("SELECT * FROM")?;
-    tokens.extend(cursor.rest().1);
-    parse_tokens(sql, tokens)
 }
 
 fn begin(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {

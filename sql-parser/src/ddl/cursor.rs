@@ -329,7 +329,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
     /// A query with its text, up to where it ends.
     pub fn query(&mut self) -> Parsed<(Box<Query>, String)> {
         let start = self.parser.peek_token_ref().span.start;
-        let mut query = self.parser.parse_query().map_err(|error| self.parser_error(error))?;
+        let mut query = crate::grammar::query(self.parser).map_err(|error| self.parser_error(error))?;
         let sql =
             self.source_without_databases(start, &mut query).unwrap_or_else(|| print_query(&query));
         Ok((query, sql))
@@ -340,7 +340,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
             ParserError::RecursionLimitExceeded => {
                 ParseError::new(ParseErrorKind::TooComplex, "stack depth limit exceeded")
             }
-            ParserError::ParserError(_) | ParserError::TokenizerError(_) => self.unexpected(),
+            _ => crate::sql::syntax_error(self.sql, &error),
         }
     }
 

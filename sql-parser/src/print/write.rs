@@ -1,7 +1,7 @@
 //! Prints INSERT, UPDATE and DELETE.
 
 use sqlparser::ast::{
-    Assignment, AssignmentTarget, ConflictTarget, Delete, Expr, FromTable, Insert, OnConflict,
+    Assignment, AssignmentTarget, ConflictTarget, Delete, FromTable, Insert, OnConflict,
     OnConflictAction, OnInsert, SelectItem, Statement, TableObject, Update, UpdateTableFromKind,
 };
 
@@ -31,7 +31,11 @@ impl Printer {
         if let Some(alias) = &insert.table_alias {
             self.text(" AS ").ident(&alias.alias);
         }
-        self.list_clause(" (", &insert.columns, Self::name);
+        for (index, column) in insert.columns.iter().enumerate() {
+            let subscripts = marks::target_subscripts(insert, index).unwrap_or_default();
+            self.text(if index == 0 { " (" } else { ", " }).name(column);
+            self.separated(subscripts, "", Self::access);
+        }
         self.text_if(!insert.columns.is_empty(), ")").text(match Overriding::of(insert) {
             None => " ",
             Some(Overriding::SystemValue) => " OVERRIDING SYSTEM VALUE ",
@@ -94,12 +98,11 @@ impl Printer {
         if let Some((target, value)) = marks::assigned_part(&assignment.value) {
             return self.expr(target).text(" = ").expr(value);
         }
-        let value: &Expr = &assignment.value;
         match &assignment.target {
             AssignmentTarget::ColumnName(name) => self.name(name),
             AssignmentTarget::Tuple(names) => self.text("(").list(names, Self::name).text(")"),
         };
-        self.text(" = ").expr(value)
+        self.text(" = ").expr(&assignment.value)
     }
 
     fn delete(&mut self, delete: &Delete) -> &mut Self {

@@ -1,0 +1,350 @@
+//! The FROM clause.
+
+use sqlparser::{
+    ast::{
+        Expr, FunctionArg, FunctionArgExpr, Ident, Join, JoinConstraint, JoinOperator, ObjectName,
+        TableAlias, TableAliasColumnDef, TableFactor, TableFunctionArgs, TableSample,
+        TableSampleKind, TableSampleMethod, TableSampleModifier, TableSampleQuantity,
+        TableSampleSeed, TableSampleSeedModifier, TableWithJoins,
+    },
+    parser::Parser,
+    tokenizer::Token,
+};
+
+use super::{
+    Parsing, Words, call,
+    query::{is_query, query},
+    refusal, syntax, unsupported,
+};
+use crate::{ParseErrorKind, dialect::is_word, fold_ident, marks, with_stack};
+
+/// Joins that wait for their conditions at the same time, as in `a JOIN b JOIN c ON x ON y`.
+const PENDING_JOINS_MAX: usize = 250;
+
+/// Words that are an alias of a relation only after AS.
+const NO_ALIAS: &[&str] = &[
+    "and",
+    "create",
+    "cross",
+    "except",
+    "fetch",
+    "for",
+    "from",
+    "full",
+    "grant",
+    "group",
+    "having",
+    "inner",
+    "intersect",
+    "into",
+    "join",
+    "lateral",
+    "left",
+    "limit",
+    "natural",
+    "offset",
+    "on",
+    "or",
+    "order",
+    "outer",
+    "returning",
+    "right",
+    "select",
+    "table",
+    "tablesample",
+    "union",
+    "using",
+    "where",
+    "window",
+    "with",
+];
+
+type JoinKind = fn(JoinConstraint) -> JoinOperator;
+
+const JOINS: [(&str, JoinKind); 8] = [
+    ("join", JoinOperator::Join),
+    ("inner join", JoinOperator::Inner),
+    ("left join", JoinOperator::Left),
+    ("left outer join", JoinOperator::LeftOuter),
+    ("right join", JoinOperator::Right),
+    ("right outer join", JoinOperator::RightOuter),
+    ("full join", JoinOperator::FullOuter),
+    ("full outer join", JoinOperator::FullOuter),
+];
+
+/// Reads one item of the FROM list with its joins.
+pub(super) fn joined_table(parser: &mut Parser) -> Parsing<TableWithJoins> {
+    joins(parser, 0)
+}
+
+fn joins(parser: &mut Parser, pending: usize) -> Parsing<TableWithJoins> {
+    if pending > PENDING_JOINS_MAX {
+        let hint = "Write the condition of each join directly after its right side.";
+        let kind = ParseErrorKind::TooComplex;
+        return Err(refusal(kind, "statement is too complex", hint, parser.ahead(0)));
+    }
+    with_stack(|| {
+        let mut table = TableWithJoins { relation: factor(parser)?, joins: Vec::new() };
+        loop {
+            let (relation, join_operator) = if parser.eat("cross join") {
+                (factor(parser)?, JoinOperator::CrossJoin(JoinConstraint::None))
+            } else if parser.eat("natural") {
+                let Some(kind) = parser.choose(&JOINS) else { return parser.fail() };
+                (factor(parser)?, kind(JoinConstraint::Natural))
+            } else if let Some(kind) = parser.choose(&JOINS) {
+                // All joins before this join's condition belong to its right side.
+                let right = joins(parser, pending + 1)?;
+                let relation = match right.joins.is_empty() {
+                    true => right.relation,
+                    false => {
+                        TableFactor::NestedJoin { table_with_joins: Box::new(right), alias: None }
+                    }
+                };
+                (relation, kind(constraint(parser)?))
+            } else {
+                return Ok(table);
+            };
+            table.joins.push(Join { relation, global: false, join_operator });
+        }
+    })
+}
+
+fn constraint(parser: &mut Parser) -> Parsing<JoinConstraint> {
+    if parser.eat("on") {
+        return parser.parse_expr().map(JoinConstraint::On);
+    }
+    parser.require("using")?;
+    let columns = parser.parenthesized(|parser| parser.list(Words::ident))?;
+    let mut names: Vec<ObjectName> = columns.into_iter().map(|it| vec![it].into()).collect();
+    if let Some(alias) = parser.after("as", Words::ident)? {
+        names.push(vec![Ident::new(marks::USING_ALIAS), alias].into());
+    }
+    Ok(JoinConstraint::Using(names))
+}
+
+fn factor(parser: &mut Parser) -> Parsing<TableFactor> {
+    let lateral = parser.eat("lateral");
+    if parser.is(0, &Token::LParen) {
+        if lateral || is_query(parser, 1) {
+            let subquery = parser.parenthesized(query)?;
+            let alias = alias(parser)?;
+            return Ok(TableFactor::Derived { lateral, subquery, alias, sample: None });
+        }
+        let table_with_joins = Box::new(parser.parenthesized(|parser| {
+            let inner = joined_table(parser)?;
+            let is_nested = matches!(inner.relation, TableFactor::NestedJoin { .. });
+            if inner.joins.is_empty() && !is_nested { parser.fail() } else { Ok(inner) }
+        })?);
+        return Ok(TableFactor::NestedJoin { table_with_joins, alias: alias(parser)? });
+    }
+    if parser.is(2, &Token::LParen) && parser.eat("rows from") {
+        return rows_from(parser, lateral);
+    }
+    let name = relation_name(parser)?;
+    if lateral || parser.is(0, &Token::LParen) {
+        let args = parser.parenthesized(call::arguments)?;
+        let with_ordinality = parser.eat("with ordinality");
+        let alias = match definitions(parser, &name)? {
+            None => alias(parser)?,
+            named_after_function => named_after_function,
+        };
+        return Ok(function(lateral, name, args, with_ordinality, alias));
+    }
+    let mut table = table(name, alias(parser)?);
+    if let TableFactor::Table { sample: clause, .. } = &mut table {
+        *clause = parser.after("tablesample", sample)?;
+    }
+    Ok(table)
+}
+
+/// Reads `t`, `t *`, `ONLY t` or `ONLY (t)`, which are equal because tables have no children.
+pub(super) fn relation_name(parser: &mut Parser) -> Parsing<ObjectName> {
+    if matches!(parser.ahead(1).token, Token::Word(_) | Token::LParen) && parser.eat("only") {
+        let is_enclosed = parser.is(0, &Token::LParen);
+        return if is_enclosed { parser.parenthesized(Words::name) } else { parser.name() };
+    }
+    if parser.at_any(&["select", "from", "where"]) {
+        return parser.fail();
+    }
+    let name = parser.name()?;
+    let _ = parser.consume_token(&Token::Mul);
+    Ok(name)
+}
+
+pub(super) fn table(name: ObjectName, alias: Option<TableAlias>) -> TableFactor {
+    named(name, alias, None, false)
+}
+
+fn named(
+    name: ObjectName,
+    alias: Option<TableAlias>,
+    args: Option<TableFunctionArgs>,
+    with_ordinality: bool,
+) -> TableFactor {
+    TableFactor::Table {
+        name,
+        alias,
+        args,
+        with_hints: Vec::new(),
+        version: None,
+        with_ordinality,
+        partitions: Vec::new(),
+        json_path: None,
+        sample: None,
+        index_hints: Vec::new(),
+    }
+}
+
+/// Returns the node that sqlparser has for a function in FROM; there are three.
+fn function(
+    lateral: bool,
+    name: ObjectName,
+    args: Vec<FunctionArg>,
+    with_ordinality: bool,
+    alias: Option<TableAlias>,
+) -> TableFactor {
+    if lateral {
+        return TableFactor::Function { lateral, name, args, with_ordinality, alias };
+    }
+    let is_unnest = matches!(&name.0[..], [name] if name.as_ident().is_some_and(|name| {
+        name.quote_style.is_none() && name.value.eq_ignore_ascii_case("unnest")
+    }));
+    let array = |arg: &FunctionArg| match arg {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(array)) => {
+            marks::variadic_array(array).is_none().then(|| array.clone())
+        }
+        _ => None,
+    };
+    if is_unnest && let Some(array_exprs) = args.iter().map(array).collect() {
+        let (with_offset, with_offset_alias) = (false, None);
+        return TableFactor::UNNEST {
+            alias,
+            array_exprs,
+            with_offset,
+            with_offset_alias,
+            with_ordinality,
+        };
+    }
+    named(name, alias, Some(TableFunctionArgs { args, settings: None }), with_ordinality)
+}
+
+/// Reads `AS (a int)`. The relation has the name of the function.
+fn definitions(parser: &mut Parser, function: &ObjectName) -> Parsing<Option<TableAlias>> {
+    let name = function.0.last().and_then(|part| part.as_ident());
+    let Some(name) = name.filter(|_| parser.is(1, &Token::LParen) && parser.eat("as")) else {
+        return Ok(None);
+    };
+    if !matches!(parser.ahead(2).token, Token::Word(_)) {
+        parser.skip(2);
+        return parser.fail();
+    }
+    Ok(Some(TableAlias { explicit: true, name: name.clone(), columns: columns(parser)?, at: None }))
+}
+
+/// Reads the rest of `ROWS FROM (f(), g())`. One function alone is an ordinary function in FROM.
+fn rows_from(parser: &mut Parser, lateral: bool) -> Parsing<TableFactor> {
+    let start = parser.ahead(0).clone();
+    let mut calls = parser.parenthesized(|parser| {
+        parser.list(|parser| {
+            let name = parser.name()?;
+            let args = parser.parenthesized(call::arguments)?;
+            let definitions = definitions(parser, &name)?;
+            Ok((name, args, definitions))
+        })
+    })?;
+    let with_ordinality = parser.eat("with ordinality");
+    let alias = alias(parser)?;
+    if calls.len() == 1
+        && let Some((name, args, definitions)) = calls.pop()
+    {
+        let alias = match (definitions, alias) {
+            (Some(mut defined), Some(alias)) => {
+                if alias.columns.iter().any(|column| column.data_type.is_some()) {
+                    let message =
+                        "multiple column definition lists are not allowed for the same function";
+                    return Err(syntax(message, &start));
+                }
+                for (index, renamed) in alias.columns.into_iter().enumerate() {
+                    match defined.columns.get_mut(index) {
+                        Some(column) => column.name = renamed.name,
+                        None => defined.columns.push(renamed),
+                    }
+                }
+                Some(TableAlias { name: alias.name, ..defined })
+            }
+            (definitions, alias) => definitions.or(alias),
+        };
+        return Ok(function(lateral, name, args, with_ordinality, alias));
+    }
+    if alias.iter().flat_map(|alias| &alias.columns).any(|column| column.data_type.is_some()) {
+        let message = "ROWS FROM() with multiple functions cannot have a column definition list";
+        return Err(syntax(message, &start));
+    }
+    if calls.iter().any(|(_, _, definitions)| definitions.is_some()) {
+        return Err(unsupported(
+            "column definition lists in ROWS FROM() with multiple functions are not supported",
+            "Call each function WITH ORDINALITY, and join the results on the ordinality.",
+            &start,
+        ));
+    }
+    let calls = calls.into_iter().map(|(name, args, _)| call::plain(name, args));
+    let args = calls.map(|call| FunctionArg::Unnamed(FunctionArgExpr::Expr(call))).collect();
+    let name = vec![Ident::with_span(start.span, marks::ROWS_FROM)].into();
+    Ok(TableFactor::Function { lateral, name, args, with_ordinality, alias })
+}
+
+pub(super) fn alias(parser: &mut Parser) -> Parsing<Option<TableAlias>> {
+    let explicit = parser.eat("as");
+    let is_bare = matches!(parser.ahead(0).token, Token::Word(_)) && !parser.at_any(NO_ALIAS);
+    if !explicit && !is_bare {
+        return Ok(None);
+    }
+    Ok(Some(TableAlias { explicit, name: parser.ident()?, columns: columns(parser)?, at: None }))
+}
+
+/// Reads `(a, b)` or `(a int, b text)`, if a parenthesis comes next.
+pub(super) fn columns(parser: &mut Parser) -> Parsing<Vec<TableAliasColumnDef>> {
+    if !parser.is(0, &Token::LParen) {
+        return Ok(Vec::new());
+    }
+    parser.parenthesized(|parser| {
+        parser.list(|parser| {
+            let name = parser.ident()?;
+            let has_type = matches!(parser.ahead(0).token, Token::Word(_));
+            let data_type = has_type.then(|| parser.parse_data_type()).transpose()?;
+            Ok(TableAliasColumnDef { name, data_type })
+        })
+    })
+}
+
+fn sample(parser: &mut Parser) -> Parsing<TableSampleKind> {
+    let start = parser.ahead(0).clone();
+    let parts: Vec<String> = parser.dotted()?.iter().map(fold_ident).collect();
+    let parts = &parts[usize::from(parts.len() > 1 && is_word(&start, "pg_catalog"))..];
+    let method = match parts.join(".").as_str() {
+        "bernoulli" => TableSampleMethod::Bernoulli,
+        "system" => TableSampleMethod::System,
+        other => {
+            let message = format!("tablesample method {other} does not exist");
+            return Err(refusal(ParseErrorKind::UndefinedObject, &message, "", &start));
+        }
+    };
+    let value = parser.parenthesized(Parser::parse_expr)?;
+    let (seed, offset) = match parser
+        .after("repeatable", |it| it.parenthesized(Parser::parse_expr))?
+    {
+        Some(Expr::Value(value)) => {
+            (Some(TableSampleSeed { modifier: TableSampleSeedModifier::Repeatable, value }), None)
+        }
+        // See `marks::sample_seed`.
+        other => (None, other),
+    };
+    Ok(TableSampleKind::AfterTableAlias(Box::new(TableSample {
+        modifier: TableSampleModifier::TableSample,
+        name: Some(method),
+        quantity: Some(TableSampleQuantity { parenthesized: true, value, unit: None }),
+        seed,
+        bucket: None,
+        offset,
+    })))
+}
