@@ -142,3 +142,19 @@ fn begins_with_letter(token: &Token) -> bool {
         _ => false,
     }
 }
+
+/// Turns `N'text'` into `bpchar 'text'`: such a constant is of type character.
+pub(super) fn type_national_strings(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    if !tokens.iter().any(|token| matches!(token.token, Token::NationalStringLiteral(_))) {
+        return tokens;
+    }
+    let mut typed = Vec::with_capacity(tokens.len() + 1);
+    for TokenWithSpan { mut token, span } in tokens {
+        if let Token::NationalStringLiteral(text) = token {
+            typed.push(TokenWithSpan::new(Token::make_word("bpchar", None), span));
+            token = Token::SingleQuotedString(text);
+        }
+        typed.push(TokenWithSpan::new(token, span));
+    }
+    typed
+}

@@ -72,7 +72,9 @@ fn is_significant(token: &Token) -> bool {
 /// Splits an SQL string into tokens, whitespace included.
 pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
     let tokens = lenient_tokens(sql)?;
-    let Some((span, message)) = lexing::first_invalid(&tokens) else { return Ok(tokens) };
+    let Some((span, message)) = lexing::first_invalid(&tokens) else {
+        return Ok(lexing::type_national_strings(tokens));
+    };
     let text = sql.get(byte_offset(sql, span.start)..byte_offset(sql, span.end));
     let message = format!("{message} at or near \"{}\"", text.unwrap_or_default());
     Err(ParseError::new(ParseErrorKind::Syntax, message).at(char_position(sql, span.start)))

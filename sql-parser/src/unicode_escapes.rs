@@ -56,12 +56,17 @@ fn escape_character(tokens: &[TokenWithSpan], text: usize) -> Result<(char, usiz
     let Some((_, keyword)) = rest.next().filter(|(_, token)| is_word(token, "uescape")) else {
         return Ok(('\\', text));
     };
-    let Some((last, TokenWithSpan { token: Token::SingleQuotedString(escape), span })) = rest.next()
+    let Some((last, TokenWithSpan { token: Token::SingleQuotedString(escape), span })) =
+        rest.next()
     else {
         return Err((keyword.span.end, "UESCAPE must be followed by a simple string literal"));
     };
     match escape.as_bytes() {
-        [byte] if !byte.is_ascii_hexdigit() && !byte.is_ascii_whitespace() && !b"+'\"".contains(byte) => {
+        [byte]
+            if !byte.is_ascii_hexdigit()
+                && !byte.is_ascii_whitespace()
+                && !b"+'\"".contains(byte) =>
+        {
             Ok((char::from(*byte), last))
         }
         _ => Err((span.start, "invalid Unicode escape character")),

@@ -68,7 +68,6 @@ proptest! {
             Value::SingleQuotedString,
             Value::EscapedStringLiteral,
             Value::UnicodeStringLiteral,
-            Value::NationalStringLiteral,
             Value::SingleQuotedByteStringLiteral,
             Value::HexStringLiteral,
         ];

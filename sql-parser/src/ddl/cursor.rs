@@ -329,7 +329,8 @@ impl<'p, 'd> Cursor<'p, 'd> {
     /// A query with its text, up to where it ends.
     pub fn query(&mut self) -> Parsed<(Box<Query>, String)> {
         let start = self.parser.peek_token_ref().span.start;
-        let mut query = crate::grammar::query(self.parser).map_err(|error| self.parser_error(error))?;
+        let mut query =
+            crate::grammar::query(self.parser).map_err(|error| self.parser_error(error))?;
         let sql =
             self.source_without_databases(start, &mut query).unwrap_or_else(|| print_query(&query));
         Ok((query, sql))

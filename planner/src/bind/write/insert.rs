@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cortex_functions::scalar::runs_in_shard;
 use cortex_shard_api::{ScalarExpr, TypeMod};
+use cortex_sql_parser::marks::target_subscripts;
 use sqlparser::ast::{
     Expr, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject, Values,
 };
@@ -47,6 +48,12 @@ impl Binder<'_> {
         let table = self.write_target(name)?;
         let alias = insert.table_alias.as_ref().map(|it| fold_ident(&it.alias));
         let targets = self.insert_targets(&table, insert)?;
+        if (0..insert.columns.len()).any(|column| target_subscripts(insert, column).is_some()) {
+            return Err(PlanError::unsupported(
+                "subscripts in the column list of INSERT are not supported",
+                "Insert the whole value, such as ARRAY[1, 2].",
+            ));
+        }
         let into = Destination {
             table: &table,
             targets: &targets,

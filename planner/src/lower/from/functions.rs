@@ -1,8 +1,10 @@
 //! Functions in FROM.
 
+use cortex_sql_parser::marks;
 use datafusion::logical_expr::LogicalPlanBuilder;
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Spanned, TableAlias, TableFactor,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned,
+    TableAlias, TableFactor,
 };
 
 use super::FromItem;
@@ -21,6 +23,8 @@ use crate::{
 pub(super) struct TableFunction<'f> {
     name: String,
     args: Vec<&'f Expr>,
+    /// The functions of `ROWS FROM (f(), g())`; empty for one function.
+    rows_from: Vec<TableFunction<'f>>,
     alias: Option<&'f TableAlias>,
     ordinality: bool,
     position: Option<usize>,
@@ -68,6 +72,15 @@ fn function_name(name: &ObjectName) -> String {
 fn unnamed(args: &[FunctionArg], position: Option<usize>) -> Result<Vec<&Expr>, PlanError> {
     args.iter()
         .map(|arg| match arg {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))
+                if marks::variadic_array(expr).is_some() =>
+            {
+                Err(PlanError::unsupported(
+                    "VARIADIC is not supported for functions in FROM",
+                    "Call the function in a subquery: FROM (SELECT f(VARIADIC ...)) AS name.",
+                )
+                .at(position))
+            }
             FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr),
             _ => Err(PlanError::unsupported(
                 "named and whole-row arguments are not supported",
@@ -76,6 +89,21 @@ fn unnamed(args: &[FunctionArg], position: Option<usize>) -> Result<Vec<&Expr>, 
             .at(position)),
         })
         .collect()
+}
+
+/// Returns one function of `ROWS FROM`.
+fn listed_function(call: &Expr, position: Option<usize>) -> Result<TableFunction<'_>, PlanError> {
+    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = call else {
+        return Err(PlanError::new(PlanErrorKind::Internal, "ROWS FROM holds no function call"));
+    };
+    Ok(TableFunction {
+        name: function_name(name),
+        args: unnamed(&list.args, position)?,
+        rows_from: Vec::new(),
+        alias: None,
+        ordinality: false,
+        position,
+    })
 }
 
 impl Binder<'_> {
@@ -100,6 +128,22 @@ impl Binder<'_> {
                     args: unnamed(&args.args, position)?,
                     alias: alias.as_ref(),
                     ordinality: *with_ordinality,
+                    rows_from: Vec::new(),
+                    position,
+                })
+            }
+            TableFactor::Function { name, args, alias, with_ordinality, .. }
+                if marks::is_rows_from(name) =>
+            {
+                let calls = unnamed(args, position)?.into_iter();
+                let rows_from: Vec<_> =
+                    calls.map(|call| listed_function(call, position)).collect::<Result<_, _>>()?;
+                Ok(TableFunction {
+                    name: rows_from.first().map(|first| first.name.clone()).unwrap_or_default(),
+                    args: Vec::new(),
+                    alias: alias.as_ref(),
+                    ordinality: *with_ordinality,
+                    rows_from,
                     position,
                 })
             }
@@ -108,6 +152,7 @@ impl Binder<'_> {
                 args: unnamed(args, position)?,
                 alias: alias.as_ref(),
                 ordinality: *with_ordinality,
+                rows_from: Vec::new(),
                 position,
             }),
             TableFactor::UNNEST {
@@ -117,6 +162,7 @@ impl Binder<'_> {
                 args: array_exprs.iter().collect(),
                 alias: alias.as_ref(),
                 ordinality: *with_ordinality,
+                rows_from: Vec::new(),
                 position,
             }),
             other => Err(PlanError::unsupported(
@@ -133,6 +179,13 @@ impl Binder<'_> {
         function: &TableFunction<'_>,
         scope: &Scope,
     ) -> Result<Vec<TypedExpr>, PlanError> {
+        if !function.rows_from.is_empty() {
+            let mut calls = Vec::new();
+            for listed in &function.rows_from {
+                calls.extend(self.bind_table_calls(listed, scope)?);
+            }
+            return Ok(calls);
+        }
         if let Some(records) = self.json_records(&function.name, &function.args, function.alias)? {
             return Ok(vec![self.bind_json_objects(&records, scope)?]);
         }

@@ -98,9 +98,9 @@ fn arguments(sample: &TableSampleKind) -> Result<(&AstExpr, Option<AstExpr>), Pl
             quantity: Some(TableSampleQuantity { parenthesized: true, value, unit: None }),
             seed,
             bucket: None,
-            offset: None,
+            offset: _,
         } if seed.iter().all(|seed| seed.modifier == TableSampleSeedModifier::Repeatable) => {
-            Ok((value, seed.as_ref().map(|seed| AstExpr::Value(seed.value.clone()))))
+            Ok((value, cortex_sql_parser::marks::sample_seed(sample).map(|seed| seed.into_owned())))
         }
         _ => Err(PlanError::new(PlanErrorKind::Syntax, "syntax error in TABLESAMPLE clause")
             .with_hint("Write TABLESAMPLE SYSTEM (percent) or TABLESAMPLE BERNOULLI (percent).")),
