@@ -108,7 +108,9 @@ pub(super) fn first_invalid(tokens: &[TokenWithSpan]) -> Option<(Span, &'static 
     const NUMBER: &str = "trailing junk after numeric literal";
     tokens.iter().enumerate().find_map(|(at, TokenWithSpan { token, span })| match token {
         Token::Number(digits, has_suffix) => match tokens.get(at + 1) {
-            Some(next) if begins_with_letter(&next.token) => Some((span.union(&next.span), NUMBER)),
+            Some(next) if next.span.start == span.end && begins_with_letter(&next.token) => {
+                Some((span.union(&next.span), NUMBER))
+            }
             _ => (*has_suffix || digits.contains('_')).then_some((*span, NUMBER)),
         },
         // `X'10'` has three characters besides its digits, `0x10` has two.
@@ -135,7 +137,6 @@ fn begins_with_letter(token: &Token) -> bool {
     match token {
         Token::Word(word) => word.quote_style.is_none(),
         Token::EscapedStringLiteral(_)
-        | Token::NationalStringLiteral(_)
         | Token::UnicodeStringLiteral(_)
         | Token::SingleQuotedByteStringLiteral(_)
         | Token::HexStringLiteral(_) => true,

@@ -71,16 +71,18 @@ fn is_significant(token: &Token) -> bool {
 
 /// Splits an SQL string into tokens, whitespace included.
 pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
-    let tokens = lenient_tokens(sql)?;
-    let Some((span, message)) = lexing::first_invalid(&tokens) else {
-        return Ok(lexing::type_national_strings(tokens));
-    };
+    lenient_tokens(sql).map(lexing::type_national_strings)
+}
+
+/// Rejects invalid tokens. `tokenize` cannot do that, because PREPARE may hold CortexQL.
+fn check_tokens(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseError> {
+    let Some((span, message)) = lexing::first_invalid(tokens) else { return Ok(()) };
     let text = sql.get(byte_offset(sql, span.start)..byte_offset(sql, span.end));
     let message = format!("{message} at or near \"{}\"", text.unwrap_or_default());
     Err(ParseError::new(ParseErrorKind::Syntax, message).at(char_position(sql, span.start)))
 }
 
-/// Returns the tokens without rejecting those that earlier releases accepted.
+/// Returns the tokens as earlier releases read them: `N'text'` has no type.
 fn lenient_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
     let tokens = Tokenizer::new(&CortexDialect, sql)
         .with_unescape(true)
@@ -119,6 +121,7 @@ pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast,
     if let Some(copy) = copy::parse(sql, &tokens)? {
         return Ok(Ast::Copy(Box::new(copy)));
     }
+    check_tokens(sql, &tokens)?;
     let first = tokens.iter().find_map(|token| match &token.token {
         Token::Word(word) => Some(word.value.as_str()),
         _ => None,
@@ -171,6 +174,7 @@ pub fn statement_from_tokens(
 
 /// Parses one scalar expression from tokens, such as an argument of EXECUTE.
 pub(super) fn parse_expression(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Expr, ParseError> {
+    check_tokens(sql, &tokens)?;
     parse_all(sql, tokens, |parser| parser.parse_expr())
 }
 
@@ -185,6 +189,7 @@ pub fn parse_expr(sql: &str) -> Result<Expr, ParseError> {
 pub fn parse_query(sql: &str) -> Result<Box<Query>, ParseError> {
     let tokens = tokenize(sql)?;
     bounds::check(sql, &tokens)?;
+    check_tokens(sql, &tokens)?;
     parse_all(sql, tokens, grammar::query)
 }
 
