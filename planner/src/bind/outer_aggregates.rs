@@ -46,7 +46,10 @@ impl Binder<'_> {
             return Ok(value);
         };
         let (scopes, used) = (self.outer.split_off(owner), self.outer_used.split_off(owner));
+        let ctes = self.ctes.clone();
+        self.ctes.iter_mut().for_each(|cte| cte.is_out_of_reach |= cte.level > owner);
         let value = bind(self, &scopes[0], Clause::Select);
+        self.ctes = ctes;
         let level = scopes.len();
         self.outer.extend(scopes);
         self.outer_used.extend(used);

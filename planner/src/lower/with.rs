@@ -35,6 +35,10 @@ use crate::{
 pub struct Cte {
     pub(crate) name: String,
     pub(crate) relational: Arc<Relational>,
+    /// Number of queries around the one that defines it.
+    pub(crate) level: usize,
+    /// True while an aggregate of one of those queries is bound, which cannot read it.
+    pub(crate) is_out_of_reach: bool,
 }
 
 impl Binder<'_> {
@@ -67,9 +71,14 @@ impl Binder<'_> {
             };
             let plan = self.steady(relational.plan)?;
             let relational = Relational { plan, ..relational };
-            self.ctes.push(Cte { name, relational: Arc::new(relational) });
+            self.add_cte(name, relational);
         }
         Ok(())
+    }
+
+    fn add_cte(&mut self, name: String, relational: Relational) {
+        let (relational, level) = (Arc::new(relational), self.outer.len());
+        self.ctes.push(Cte { name, relational, level, is_out_of_reach: false });
     }
 
     fn rename(
@@ -135,7 +144,7 @@ impl Binder<'_> {
             .map(|(column, plan)| PlanColumn { column: plan, source: (0, 0), ..column.clone() })
             .collect();
         let own = Relational { plan: scan, columns, rows: None, constants: None };
-        self.ctes.push(Cte { name: name.to_owned(), relational: Arc::new(own) });
+        self.add_cte(name.to_owned(), own);
         let step = self.bind_step(name, recursion.step, &start.columns)?;
         let all = recursion.all;
         if !all && !self.is_in_view() {
@@ -203,6 +212,16 @@ impl Binder<'_> {
 
     /// A relation over a WITH query, under a new qualifier.
     pub(super) fn cte_plan(&mut self, cte: &Cte, alias: &str) -> Result<Relational, PlanError> {
+        if cte.is_out_of_reach {
+            return Err(PlanError::new(
+                PlanErrorKind::Unsupported,
+                "outer-level aggregate cannot use a nested CTE",
+            )
+            .with_detail(format!(
+                "CTE \"{}\" is below the aggregate's semantic level.",
+                cte.name
+            )));
+        }
         plan_alias(self, cte.relational.as_ref().clone(), alias)
     }
 }
