@@ -47,6 +47,42 @@ impl Binder<'_> {
         bound
     }
 
+    /// Joins the target with the items of FROM or USING, whose LATERAL items must not read it.
+    fn join_target(
+        &mut self,
+        target: FromItem,
+        from: &[TableWithJoins],
+    ) -> Result<FromItem, PlanError> {
+        let join = |binder: &mut Self, target: FromItem| {
+            from.iter().try_fold(target, |item, from| {
+                binder.bind_joins(Some(item), from, Identity::Without)
+            })
+        };
+        let mut hidden = target.clone();
+        hidden.scope.relations.iter_mut().for_each(|relation| relation.blocked = true);
+        let columns = std::mem::take(&mut hidden.scope.visible);
+        match join(self, hidden) {
+            Ok(mut joined) => {
+                joined.scope.relations.iter_mut().for_each(|relation| relation.blocked = false);
+                joined.scope.visible.splice(0..0, columns);
+                Ok(joined)
+            }
+            // The unknown column is one of the target's if the join works with the target visible.
+            Err(error)
+                if error.kind == PlanErrorKind::UndefinedColumn
+                    && let [relation] = target.scope.relations.as_slice()
+                    && join(self, target.clone()).is_ok() =>
+            {
+                let name = &relation.name;
+                let message =
+                    format!("invalid reference to FROM-clause entry for table \"{name}\"");
+                Err(PlanError::new(PlanErrorKind::InvalidColumnReference, message)
+                    .at(error.position))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     fn bind_target_parts(
         &mut self,
         target: TargetQuery<'_>,
@@ -60,11 +96,7 @@ impl Binder<'_> {
         let Some((key, version)) = identity else {
             return Err(PlanError::new(PlanErrorKind::Internal, "target without identity"));
         };
-        let mut item: FromItem = own;
-        for from in target.from {
-            item = self.bind_joins(Some(item), from, Identity::Without)?;
-        }
-        let FromItem { mut plan, scope } = item;
+        let FromItem { mut plan, scope } = self.join_target(own, target.from)?;
         if let Some(selection) = target.selection {
             let predicate = self.bind_predicate(selection, &scope, Clause::Where)?;
             plan = self.filter(plan, predicate)?;
