@@ -4,7 +4,9 @@ use std::collections::HashMap;
 
 use cortex_functions::{
     lower::{self as functions, WindowSpec as LoweredSpec},
-    registry::CastContext,
+    registry::{CastContext, Volatility},
+    scalar::evaluate,
+    session::EvalContext,
 };
 use cortex_shard_api::{
     Datum, SqlType, TypeMod, ValueErrorKind,
@@ -231,14 +233,14 @@ impl Binder<'_> {
             },
         };
         let bound = self.coerce(bound, TypeMod::plain(ty), CastContext::Implicit)?;
-        match bound.kind {
-            Kind::Literal(Datum::Null) => Err(PlanError::new(
+        match constant(&bound)? {
+            Some(Datum::Null) => Err(PlanError::new(
                 PlanErrorKind::Value(ValueErrorKind::NullNotAllowed),
                 "frame starting offset must not be null",
             )
             .at(position)),
-            Kind::Literal(value) => Ok(value),
-            _ => Err(PlanError::unsupported(
+            Some(value) => Ok(value),
+            None => Err(PlanError::unsupported(
                 "frame offsets that are not constants are not supported",
                 "Write the number into the statement.",
             )
@@ -393,6 +395,17 @@ impl WindowParts {
         }
         Ok(plan)
     }
+}
+
+/// Returns the value of an expression of literals and immutable functions.
+fn constant(expr: &TypedExpr) -> Result<Option<Datum>, PlanError> {
+    let varies = expr.any(&mut |part| match &part.kind {
+        Kind::Call { call, .. } => call.volatility != Volatility::Immutable,
+        Kind::Cast { arg, .. } => !arg.ty.ty.is_number() && arg.ty.ty != SqlType::Bool,
+        kind => matches!(kind, Kind::Parameter(_) | Kind::Column { .. }),
+    });
+    let Some(scalar) = expr.to_scalar().filter(|_| !varies) else { return Ok(None) };
+    Ok(Some(evaluate(&scalar, &[], &[], &EvalContext::default())?))
 }
 
 /// The type that the offset of a RANGE frame is read as, for a key of a type.
