@@ -65,8 +65,11 @@ impl Binder<'_> {
         items: &[Item],
         scope: &Scope,
     ) -> Result<Option<Groups>, PlanError> {
+        let is_distinct = cortex_sql_parser::marks::is_distinct_grouping(group_by);
         let list = match group_by {
-            GroupByExpr::Expressions(list, modifiers) if modifiers.is_empty() => list,
+            GroupByExpr::Expressions(list, modifiers) if is_distinct || modifiers.is_empty() => {
+                list
+            }
             _ => {
                 return Err(PlanError::new(
                     PlanErrorKind::Syntax,
@@ -98,6 +101,14 @@ impl Binder<'_> {
                     format!("too many grouping sets present (maximum {GROUPING_SETS_MAX})"),
                 ));
             }
+        }
+        if is_distinct {
+            let mut seen = std::collections::HashSet::new();
+            groups.sets.retain(|set| {
+                let mut members = set.clone();
+                members.sort_unstable();
+                seen.insert(members)
+            });
         }
         Ok(Some(groups))
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cortex_sql_parser::marks::using_columns;
 use datafusion::{
     common::{Column, DFSchema, JoinType},
     logical_expr::{Expr as PlanExpr, LogicalPlan, LogicalPlanBuilder},
@@ -17,7 +18,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope,
-        names::{ScopeColumn, fold_ident},
+        names::{ScopeColumn, ScopeRelation, fold_ident},
         outer_aggregates::refuse_outer_aggregates,
         search::conjuncts,
         typed::{Kind, TypedExpr},
@@ -296,14 +297,47 @@ impl Binder<'_> {
                 let plan = self.join_plans(left.plan, right.plan, join_type, Some(predicate))?;
                 return Ok(FromItem { plan, scope });
             }
-            JoinConstraint::Using(names) => names
+            JoinConstraint::Using(names) => using_columns(names)
+                .0
                 .iter()
                 .filter_map(|name| name.0.last().and_then(|part| part.as_ident()))
                 .map(fold_ident)
                 .collect::<Vec<_>>(),
             JoinConstraint::Natural => common_columns(&left.scope, &right.scope),
         };
-        self.join_using(left, right, join_type, &names)
+        let mut joined = self.join_using(left, right, join_type, &names)?;
+        if let JoinConstraint::Using(written) = constraint
+            && let (_, Some(alias)) = using_columns(written)
+        {
+            self.name_merged_columns(&mut joined.scope, names.len(), fold_ident(alias))?;
+        }
+        Ok(joined)
+    }
+
+    /// Adds the relation of `USING (a) AS name`, which has only the merged columns.
+    fn name_merged_columns(
+        &self,
+        scope: &mut Scope,
+        count: usize,
+        name: String,
+    ) -> Result<(), PlanError> {
+        let relation = ScopeRelation {
+            name,
+            schema: None,
+            table_name: None,
+            oid: None,
+            columns: scope.visible.iter().take(count).cloned().collect(),
+            identity: None,
+            table: None,
+            blocked: false,
+            scalar: false,
+            rows: None,
+            constants: None,
+        };
+        let named = Scope { relations: vec![relation], ..Scope::default() };
+        self.check_aliases(scope, &named)?;
+        scope.relations.extend(named.relations);
+        Ok(())
     }
 
     /// USING and NATURAL: merged columns come first, then the rest of the left side, then of the right.
