@@ -41,6 +41,7 @@ pub(crate) mod sets;
 pub(crate) mod strings;
 pub(crate) mod system;
 mod uuids;
+mod variadic;
 pub(crate) mod vector;
 
 /// What a kernel knows besides its arguments.
@@ -157,6 +158,7 @@ pub(crate) fn find(
         .or_else(|| crypto::find(name, &types))
         .or_else(|| system::find(name, &types))
         .or_else(|| hstore::find(name))
+        .or_else(|| variadic::find(name))
         .map(Implementation::Scalar)
 }
 

@@ -40,6 +40,9 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
         let name = self.function_name(function)?;
+        if let Some(call) = self.bind_variadic(&name, function, scope, clause)? {
+            return Ok(call);
+        }
         let position = function
             .name
             .0

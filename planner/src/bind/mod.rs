@@ -105,6 +105,9 @@ pub mod ddl;
 /// Expressions and queries inside schema changes.
 pub mod ddl_binder;
 
+/// Calls with VARIADIC.
+mod variadic;
+
 /// What the names of a stored query resolved to.
 pub(crate) mod resolution;
 
