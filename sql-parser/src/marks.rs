@@ -7,8 +7,8 @@ use std::borrow::Cow;
 
 use sqlparser::ast::{
     AccessExpr, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
-    GroupByWithModifier, Ident, Insert, ObjectName, ObjectNamePart, Setting, TableSample, Value,
-    WindowSpec,
+    GroupByWithModifier, Ident, Insert, ObjectName, ObjectNamePart, Query, SetExpr, Setting,
+    TableSample, Value, WindowSpec,
 };
 
 /// Name of the call that stands for `SET a[2] = 5`. No SQL string produces this name.
@@ -185,4 +185,17 @@ pub fn target_subscripts(insert: &Insert, column: usize) -> Option<&[AccessExpr]
         Expr::CompoundFieldAccess { access_chain, .. } => Some(access_chain),
         _ => None,
     }
+}
+
+/// Name of the call in `VALUES (mark('name', arguments))`, which stands for `EXECUTE name (...)`.
+pub(crate) const EXECUTE: &str = "$ execute";
+
+/// Returns the statement name and the arguments if the query of CREATE TABLE AS is an EXECUTE.
+pub fn executed(query: &Query) -> Option<(String, Vec<Expr>)> {
+    let SetExpr::Values(values) = &*query.body else { return None };
+    let (name, arguments) =
+        marked(values.rows.first()?.content.first()?, EXECUTE)?.split_first()?;
+    let Expr::Value(name) = positional(name)? else { return None };
+    let arguments = arguments.iter().filter_map(positional).cloned().collect();
+    Some((name.value.clone().into_string()?, arguments))
 }

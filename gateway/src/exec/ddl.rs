@@ -84,6 +84,8 @@ impl Session {
             }
             command => command,
         };
+        let executed = self.with_prepared_query(command)?;
+        let command = executed.as_ref().unwrap_or(command);
         self.refuse_before_upgrade(command)?;
         if let DdlCommand::Database(change) = command {
             self.change_databases(change, command.tag()).await?;

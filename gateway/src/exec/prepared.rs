@@ -1,15 +1,17 @@
 //! PREPARE, DEALLOCATE, and what EXECUTE says. Not here: running it (`run`), the names themselves
 //! (`crate::names`).
 
-use std::sync::Arc;
+use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 
 use cortex_functions::scalar;
 use cortex_planner::bind::{
     Binder, Clause, Scope,
+    ddl::DdlCommand,
     types::{Target, data_type},
 };
-use cortex_shard_api::{Datum, SqlType, TypeMod};
-use sqlparser::ast::Expr;
+use cortex_shard_api::{Datum, SqlType, TypeMod, value::text};
+use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal};
+use sqlparser::ast::{self, Expr, Value, visit_expressions_mut};
 
 use super::{plan::PreparedPlan, session::Session};
 use crate::{
@@ -73,6 +75,52 @@ impl Session {
         }
         let values = self.argument_values(&prepared, arguments)?;
         Ok((prepared, values))
+    }
+
+    /// Returns `CREATE TABLE ... AS EXECUTE` with the prepared query in the place of EXECUTE, or
+    /// `None` for other commands. The arguments become constants in the query.
+    pub(super) fn with_prepared_query(
+        &self,
+        command: &DdlCommand,
+    ) -> Result<Option<DdlCommand>, PgError> {
+        let DdlCommand::CreateTable(table) = command else { return Ok(None) };
+        let execute = table.as_query.as_ref().and_then(|source| marks::executed(&source.query));
+        let Some((name, arguments)) = execute else { return Ok(None) };
+        let (prepared, values) = self.executed(&name, &arguments)?;
+        let query = match &*PreparedPlan::of(&prepared)?.parsed.ast {
+            Ast::Sql(statement) => match &**statement {
+                ast::Statement::Query(query) => Some(query.clone()),
+                _ => None,
+            },
+            _ => None,
+        };
+        let mut query = query.ok_or_else(|| {
+            PgError::new(SqlState::WRONG_OBJECT_TYPE, "prepared statement is not a SELECT")
+        })?;
+        let eval = self.eval_context();
+        let mut constants = Vec::with_capacity(values.len());
+        for (value, ty) in values.iter().zip(&prepared.parameters) {
+            let mut written = String::new();
+            text::format(value, *ty, &eval.settings, &mut written);
+            let is_null = matches!(value, Datum::Null);
+            let literal = if is_null { "NULL".to_owned() } else { quote_literal(&written) };
+            constants.push(parse_expr(&format!("{literal}::{}", in_quotes(ty.catalog_name())))?);
+        }
+        let ControlFlow::Continue(()) = visit_expressions_mut(&mut query, |expr| {
+            if let Expr::Value(value) = expr
+                && let Value::Placeholder(name) = &value.value
+                && let Some(Ok(number)) = name.strip_prefix('$').map(str::parse::<usize>)
+                && let Some(constant) = constants.get(number.wrapping_sub(1))
+            {
+                *expr = constant.clone();
+            }
+            ControlFlow::<Infallible>::Continue(())
+        });
+        let mut table = table.clone();
+        if let Some(source) = &mut table.as_query {
+            source.query = query;
+        }
+        Ok(Some(DdlCommand::CreateTable(table)))
     }
 
     /// EXECUTE's arguments: constants, cast to the parameters' types.

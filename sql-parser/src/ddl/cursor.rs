@@ -336,6 +336,14 @@ impl<'p, 'd> Cursor<'p, 'd> {
         Ok((query, sql))
     }
 
+    /// Reads the query of CREATE TABLE AS, which may be `EXECUTE name (arguments)`.
+    pub fn query_or_execute(&mut self) -> Parsed<Box<Query>> {
+        match self.at("execute") {
+            true => crate::grammar::execute(self.parser).map_err(|error| self.parser_error(error)),
+            false => Ok(self.query()?.0),
+        }
+    }
+
     fn parser_error(&self, error: ParserError) -> ParseError {
         match error {
             ParserError::RecursionLimitExceeded => {

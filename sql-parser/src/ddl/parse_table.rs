@@ -87,7 +87,7 @@ impl Cursor<'_, '_> {
         }
         self.table_tail(&mut table)?;
         if self.eat("as") {
-            let (query, _) = self.query()?;
+            let query = self.query_or_execute()?;
             table.as_query = Some(AsQuery { query, names, with_data: self.with_data() });
         } else if !names.is_empty() || !has_elements {
             return Err(self.unexpected());

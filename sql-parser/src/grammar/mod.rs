@@ -28,7 +28,11 @@ use sqlparser::{
     tokenizer::{Token, TokenWithSpan},
 };
 
-pub(crate) use self::{call::call_of, query::query, write::statement};
+pub(crate) use self::{
+    call::call_of,
+    query::{execute, query},
+    write::statement,
+};
 use crate::{ParseError, ParseErrorKind, dialect::is_word};
 
 type Parsing<T> = Result<T, ParserError>;

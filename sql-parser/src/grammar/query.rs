@@ -3,11 +3,11 @@
 use cortex_shard_api::ValueErrorKind;
 use sqlparser::{
     ast::{
-        AccessExpr, Cte, CteAsMaterialized, Distinct, Expr, Fetch, GroupByExpr, LimitClause,
+        AccessExpr, Cte, CteAsMaterialized, Distinct, Expr, Fetch, GroupByExpr, Ident, LimitClause,
         LockClause, LockType, NamedWindowDefinition, NamedWindowExpr, NonBlock, Offset, OffsetRows,
         OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Parens, Query, Select, SelectFlavor,
         SelectItem, SelectItemQualifiedWildcardKind, SetExpr, SetOperator, SetQuantifier,
-        TableAlias, TableWithJoins, Values, WildcardAdditionalOptions, With,
+        TableAlias, TableWithJoins, Value, Values, WildcardAdditionalOptions, With,
         helpers::attached_token::AttachedToken,
     },
     dialect::Dialect,
@@ -19,7 +19,7 @@ use super::{
     Parsing, Words, call, from, is_any_word, refusal, search_cycle, syntax, unexpected,
     unsupported, write,
 };
-use crate::{CortexDialect, ParseErrorKind, marks, with_stack};
+use crate::{CortexDialect, ParseErrorKind, fold_ident, marks, with_stack};
 
 /// Words that continue a query after its first operand.
 const AFTER_OPERAND: [&str; 8] =
@@ -81,6 +81,20 @@ pub(crate) fn query(parser: &mut Parser) -> Parsing<Box<Query>> {
         }
         Ok(query)
     })
+}
+
+/// Reads `EXECUTE name (arguments)` in the place of a query; see `marks::executed`.
+pub(crate) fn execute(parser: &mut Parser) -> Parsing<Box<Query>> {
+    parser.require("execute")?;
+    let mut args = vec![Expr::value(Value::SingleQuotedString(fold_ident(&parser.ident()?)))];
+    if parser.is(0, &Token::LParen) {
+        args.extend(parser.parenthesized(|parser| parser.list(Parser::parse_expr))?);
+    }
+    let content = vec![call::call_of(Ident::new(marks::EXECUTE), args)];
+    let (opening_token, closing_token) = (AttachedToken::empty(), AttachedToken::empty());
+    let rows = vec![Parens { opening_token, content, closing_token }];
+    let values = Values { explicit_row: false, value_keyword: false, rows };
+    Ok(Box::new(of_body(Box::new(SetExpr::Values(values)))))
 }
 
 pub(super) fn of_body(body: Box<SetExpr>) -> Query {
