@@ -557,11 +557,13 @@ fn aggregate_set(
     grouped(plan.clone(), keys, values)
 }
 
-/// A volatile argument is computed for the rows that FILTER leaves.
+/// Makes FILTER apply before an argument that is volatile or has a subquery is computed.
 fn filter_volatile(expr: &mut TypedExpr) {
     let Kind::Aggregate(call) = &mut expr.kind else { return };
     let Some(filter) = &call.filter else { return };
-    for arg in call.args.iter_mut().filter(|arg| !is_stable(arg)) {
+    let can_fail =
+        |arg: &TypedExpr| arg.has_subquery() && !filter.has_subquery() && is_stable(filter);
+    for arg in call.args.iter_mut().filter(|arg| !is_stable(arg) || can_fail(arg)) {
         let branches = vec![(filter.clone(), arg.clone())];
         *arg = TypedExpr::new(Kind::Case { branches, otherwise: None }, arg.ty);
     }

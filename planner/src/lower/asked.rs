@@ -8,7 +8,10 @@
 
 use cortex_functions::lower::can_refuse;
 use cortex_shard_api::{Datum, SqlType};
-use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan};
+use datafusion::{
+    common::tree_node::TreeNodeRecursion,
+    logical_expr::{Expr, LogicalPlan},
+};
 
 use super::{expr::lower_all, filtered, volatile::any_node};
 use crate::{
@@ -32,9 +35,32 @@ pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
     !subquery.outer.is_empty() && any_node(&subquery.plan, &mut refuses).unwrap_or(true)
 }
 
-/// Whether one inside needs care.
+/// Returns how many scalar subqueries in a correlated subquery, itself included, can fail with
+/// more than one row.
+pub(super) fn row_count_checks(subquery: &SubqueryExpr) -> usize {
+    let is_check = |expr: &&Expr| {
+        let call = (*expr).clone().unalias();
+        matches!(call, Expr::AggregateFunction(call) if call.func.name() == "single_value")
+    };
+    let mut n_checks = 0;
+    let is_value = matches!(subquery.kind, SubqueryKind::Scalar | SubqueryKind::Array);
+    if is_value && !subquery.outer.is_empty() {
+        let walked = any_node(&subquery.plan, &mut |plan| {
+            if let LogicalPlan::Aggregate(aggregate) = plan {
+                n_checks += aggregate.aggr_expr.iter().filter(is_check).count();
+            }
+            Ok(false)
+        });
+        debug_assert!(walked.is_ok(), "counting cannot fail");
+    }
+    n_checks
+}
+
+/// Returns true if a subquery in the expression can fail for a row that does not reach it.
 pub(super) fn any_needs_care(expr: &TypedExpr) -> bool {
-    expr.any(&mut |expr| matches!(&expr.kind, Kind::Subquery(subquery) if needs_care(subquery)))
+    expr.any(&mut |expr| {
+        matches!(&expr.kind, Kind::Subquery(it) if needs_care(it) || row_count_checks(it) > 0)
+    })
 }
 
 /// Whether a term of WHERE is such a subquery, other than EXISTS: PostgreSQL makes a join of that,
@@ -54,6 +80,11 @@ pub(super) fn is_careful_term(term: &TypedExpr) -> bool {
 pub(super) struct Asked(Vec<TypedExpr>);
 
 impl Asked {
+    /// Returns true if some rows may not reach the expression.
+    pub fn is_conditional(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     /// Where the condition is true.
     pub fn if_true(&mut self, condition: &TypedExpr) {
         self.add(condition.clone());

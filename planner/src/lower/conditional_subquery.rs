@@ -11,7 +11,7 @@ use datafusion::{
 };
 
 use super::{
-    asked::{Asked, needs_care},
+    asked::{Asked, needs_care, row_count_checks},
     by_key::argument_of_single_value,
     correlated::take_aggregate,
     engine_error, project,
@@ -54,7 +54,10 @@ impl Binder<'_> {
         plan: &LogicalPlan,
         subquery: &SubqueryExpr,
     ) -> Result<Option<(LogicalPlan, Expr)>, PlanError> {
-        if !matches!(subquery.kind, SubqueryKind::Scalar) || needs_care(subquery) {
+        if !matches!(subquery.kind, SubqueryKind::Scalar)
+            || needs_care(subquery)
+            || row_count_checks(subquery) > 1
+        {
             return Ok(None);
         }
         let Some((_, aggregate)) = take_aggregate(&subquery.plan)? else { return Ok(None) };

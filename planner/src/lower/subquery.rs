@@ -26,7 +26,7 @@ use sqlparser::ast::{Expr as AstExpr, Query, Spanned};
 
 use super::{
     PlanColumn, Relational,
-    asked::{Asked, any_needs_care, is_careful_term, needs_care},
+    asked::{Asked, any_needs_care, is_careful_term, needs_care, row_count_checks},
     correlated::{is_native, is_native_predicate, predicate_rows},
     dependent::{join_on_domain, looks_further},
     distinct_rows, engine_error,
@@ -339,6 +339,7 @@ impl Binder<'_> {
             plan = self.project_subqueries(plan, &mut left.iter_mut().collect::<Vec<_>>())?;
         }
         let Kind::Subquery(subquery) = &expr.kind else { return Ok(plan) };
+        let reached = asked.filter(|asked| asked.is_conditional());
         let asked = asked.filter(|_| needs_care(subquery));
         match &subquery.kind {
             SubqueryKind::Scalar | SubqueryKind::Array => {
@@ -350,6 +351,14 @@ impl Binder<'_> {
                 if !subquery.outer.is_empty()
                     && let Some((joined, value)) = self.join_by_key(&plan, &subquery.plan)?
                 {
+                    expr.kind = Kind::Plan(value);
+                    return Ok(joined);
+                }
+                if let Some(reached) = reached
+                    && row_count_checks(subquery) > 0
+                    && !has_no_rows(&plan)
+                {
+                    let (joined, value) = self.join_dependent(plan, &subquery.plan, reached)?;
                     expr.kind = Kind::Plan(value);
                     return Ok(joined);
                 }
