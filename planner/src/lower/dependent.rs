@@ -434,11 +434,13 @@ impl Push<'_, '_> {
             return self.push_projection(&moved);
         }
         let (input, keys) = match &*limit.input {
-            LogicalPlan::Sort(sort) if sort.fetch.is_none() => (&sort.input, sort.expr.clone()),
-            _ => (&limit.input, Vec::new()),
+            LogicalPlan::Sort(sort) if sort.fetch.is_none() => {
+                (sort.input.as_ref().clone(), sort.expr.clone())
+            }
+            rows => self.binder.input_order(rows)?.unwrap_or_else(|| (rows.clone(), Vec::new())),
         };
-        let columns = input.schema().columns();
-        let Some(input) = self.push(input)? else { return Ok(None) };
+        let columns = limit.input.schema().columns();
+        let Some(input) = self.push(&input)? else { return Ok(None) };
         let mut order_by = keys;
         for key in &mut order_by {
             key.expr = self.replace(key.expr.clone(), &input.domain)?;

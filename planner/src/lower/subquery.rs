@@ -100,7 +100,7 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         let nested = self.bind_nested(query, scope, clause)?;
         let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
-        let plan = one_row(nested.relational.plan, &column, !nested.outer.is_empty())?;
+        let plan = one_row(self, nested.relational.plan, &column, !nested.outer.is_empty())?;
         let subquery =
             SubqueryExpr { kind: SubqueryKind::Scalar, plan: Arc::new(plan), outer: nested.outer };
         let value = TypedExpr::new(Kind::Subquery(Box::new(subquery)), ty);
@@ -149,10 +149,7 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         let nested = self.bind_nested(query, scope, clause)?;
         let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
-        let (plan, order_by) = match split_order(nested.relational.plan) {
-            (plan, keys) if keys.is_empty() => self.input_order(&plan)?.unwrap_or((plan, keys)),
-            sorted => sorted,
-        };
+        let (plan, order_by) = ordered_rows(self, nested.relational.plan)?;
         let collected = Expr::Column(Column::from_name("elements"));
         // Of arrays there is an array of their own type, with a dimension more.
         let (array, aggregate, collected) = match ty.ty.element() {
@@ -688,6 +685,17 @@ fn bare_rows(mut plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
     }
 }
 
+/// Returns the rows of a subquery and their order, which a nested subquery may define.
+fn ordered_rows(
+    binder: &mut Binder<'_>,
+    plan: LogicalPlan,
+) -> Result<(LogicalPlan, Vec<SortExpr>), PlanError> {
+    Ok(match split_order(plan) {
+        (plan, keys) if keys.is_empty() => binder.input_order(&plan)?.unwrap_or((plan, keys)),
+        sorted => sorted,
+    })
+}
+
 /// The subquery's rows without their order, and the order.
 fn split_order(plan: LogicalPlan) -> (LogicalPlan, Vec<SortExpr>) {
     match plan {
@@ -724,6 +732,7 @@ fn array_of_arrays(
 
 /// A scalar subquery as a plan of at most one row, or the error that there are more.
 fn one_row(
+    binder: &mut Binder<'_>,
     mut plan: LogicalPlan,
     column: &Column,
     correlated: bool,
@@ -744,7 +753,7 @@ fn one_row(
         if !correlated {
             return Ok(plan);
         }
-        let (rows, order_by) = split_order(limit.input.as_ref().clone());
+        let (rows, order_by) = ordered_rows(binder, limit.input.as_ref().clone())?;
         let first = Expr::AggregateFunction(AggregateFunction::new_udf(
             datafusion::functions_aggregate::first_last::first_value_udaf(),
             vec![Expr::Column(column.clone())],
