@@ -99,6 +99,10 @@ impl Binder<'_> {
                 keys.push(key);
             }
         }
+        if let Some(number) = &stage.set_order {
+            projection.push(Expr::Column(number.clone()));
+            keys.push(SortExpr::new(Expr::Column(number.clone()), true, false));
+        }
         let mut on = Vec::new();
         if let StageDistinct::On(targets) = &stage.distinct {
             for target in targets {
@@ -238,6 +242,18 @@ impl Binder<'_> {
         let on = on.collect::<Result<_, _>>()?;
         *distinct = StageDistinct::No;
         distinct_on(plan, on, &keys)
+    }
+
+    /// Adds a column that numbers the rows in the order in which they arrive.
+    pub(super) fn number_rows(
+        &mut self,
+        plan: LogicalPlan,
+    ) -> Result<(LogicalPlan, Column), PlanError> {
+        let name = self.fresh("number");
+        let numbered = LogicalPlanBuilder::from(plan)
+            .window([row_number(Vec::new(), Vec::new()).alias(&name)])
+            .and_then(|builder| builder.build());
+        Ok((numbered.map_err(engine_error)?, Column::from_name(name)))
     }
 
     /// One row of each group of equal rows.

@@ -50,6 +50,8 @@ pub(crate) struct Stage {
     pub rows: Option<TableRows>,
     /// Where the first rows come from the first ones of a part of the plan.
     pub below: Option<Below>,
+    /// Numbers the rows of set-returning calls, which keep their order among the ties of ORDER BY.
+    pub set_order: Option<Column>,
 }
 
 /// One column of a select list.
@@ -146,10 +148,14 @@ impl Binder<'_> {
             plan = self.windows(plan, &mut exprs)?;
         }
         let has_sets = exprs.iter().any(|expr| expr.has_set());
+        let mut set_order = None;
         if has_sets {
             plan = self.distinct_before_sets(plan, &mut items, &mut order_by, &mut distinct)?;
             let mut exprs = stage_exprs(&mut items, &mut order_by, &mut distinct);
             plan = self.expand_sets(plan, &mut exprs)?;
+            if !order_by.is_empty() && matches!(distinct, StageDistinct::No) {
+                (plan, set_order) = self.number_rows(plan).map(|(plan, it)| (plan, Some(it)))?;
+            }
         }
         let unlockable = if is_grouped {
             Some(grouped_by(select))
@@ -165,7 +171,17 @@ impl Binder<'_> {
         let rows = rows.filter(|_| unlockable.is_none());
         let below = below.filter(|_| !has_sets);
         let identities = identities(&scope);
-        Ok(Stage { plan, items, order_by, distinct, identities, unlockable, rows, below })
+        Ok(Stage {
+            plan,
+            items,
+            order_by,
+            distinct,
+            identities,
+            unlockable,
+            rows,
+            below,
+            set_order,
+        })
     }
 
     /// FROM and WHERE as a plan, the other clauses as expressions. The select list comes before

@@ -342,6 +342,7 @@ pub(super) fn plain_stage(
         unlockable,
         rows: None,
         below: None,
+        set_order: None,
     }
 }
 
