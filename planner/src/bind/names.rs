@@ -401,7 +401,7 @@ impl Binder<'_> {
 
     /// The columns of `t.*`.
     pub(crate) fn star_columns(
-        &self,
+        &mut self,
         parts: &[Ident],
         scope: &Scope,
     ) -> Result<Vec<ScopeColumn>, PlanError> {
@@ -412,14 +412,22 @@ impl Binder<'_> {
             [] => return Ok(scope.visible.clone()),
         };
         let position = parts.first().and_then(|first| self.position(first.span));
-        match find_relation(scope, schema, table)? {
-            Some(relation) => Ok(relation.columns.clone()),
-            None => Err(PlanError::new(
-                PlanErrorKind::UndefinedTable,
-                format!("missing FROM-clause entry for table \"{table}\""),
-            )
-            .at(position)),
+        if let Some(relation) = find_relation(scope, schema, table)? {
+            return Ok(relation.columns.clone());
         }
+        for level in 1..=self.outer.len() {
+            let outer = self.outer[self.outer.len() - level].clone();
+            if let Some(relation) = find_relation(&outer, schema, table)? {
+                let mut columns = relation.columns.clone();
+                columns.iter_mut().for_each(|column| self.raise(&mut column.expr, level));
+                return Ok(columns);
+            }
+        }
+        Err(PlanError::new(
+            PlanErrorKind::UndefinedTable,
+            format!("missing FROM-clause entry for table \"{table}\""),
+        )
+        .at(position))
     }
 }
 
