@@ -108,6 +108,7 @@ states! {
     RESERVED_NAME = "42939";
     DUPLICATE_TABLE = "42P07";
     AMBIGUOUS_PARAMETER = "42P08";
+    AMBIGUOUS_ALIAS = "42P09";
     INVALID_COLUMN_REFERENCE = "42P10";
     DUPLICATE_DATABASE = "42P04";
     INVALID_CURSOR_DEFINITION = "42P11";
@@ -422,6 +423,7 @@ pub const fn plan_state(kind: PlanErrorKind) -> SqlState {
         PlanErrorKind::DuplicateColumn => SqlState::DUPLICATE_COLUMN,
         PlanErrorKind::DuplicateSchema => SqlState::DUPLICATE_SCHEMA,
         PlanErrorKind::DuplicateObject => SqlState::DUPLICATE_OBJECT,
+        PlanErrorKind::AmbiguousAlias => SqlState::AMBIGUOUS_ALIAS,
         PlanErrorKind::DuplicateAlias => SqlState::DUPLICATE_ALIAS,
         PlanErrorKind::Grouping => SqlState::GROUPING_ERROR,
         PlanErrorKind::Windowing => SqlState::WINDOWING_ERROR,

@@ -44,6 +44,8 @@ pub enum PlanErrorKind {
     DuplicateObject,
     /// 42712
     DuplicateAlias,
+    /// 42P09
+    AmbiguousAlias,
     /// 42803
     Grouping,
     /// 42P20

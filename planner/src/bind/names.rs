@@ -493,7 +493,7 @@ fn find_relation<'s>(
     let first = found.next();
     if found.next().is_some() {
         return Err(PlanError::new(
-            PlanErrorKind::DuplicateAlias,
+            PlanErrorKind::AmbiguousAlias,
             format!("table reference \"{table}\" is ambiguous"),
         ));
     }

@@ -386,7 +386,7 @@ pub(super) fn ranked(
 /// json has no equality.
 pub(super) fn check_groupable(expr: &TypedExpr) -> Result<(), PlanError> {
     let ty = expr.ty.ty.element().unwrap_or(expr.ty.ty);
-    if ty == cortex_shard_api::SqlType::Json {
+    if ty == SqlType::Json {
         return Err(PlanError::new(
             PlanErrorKind::UndefinedFunction,
             format!("could not identify an equality operator for type {}", expr.ty.ty.sql_name()),

@@ -145,7 +145,7 @@ impl Binder<'_> {
         let counts = self.bind_counts(query)?;
         let n_keys = stage.order_by.len();
         if counts.with_ties {
-            check_ties(n_keys, locks)?;
+            check_ties(n_keys, &query.locks)?;
         } else if locks && counts.has_subquery() {
             return Err(PlanError::unsupported(
                 "FOR UPDATE and FOR SHARE are not supported with a subquery in LIMIT or OFFSET",
@@ -330,14 +330,20 @@ impl Binder<'_> {
     }
 }
 
-fn check_ties(n_keys: usize, locks: bool) -> Result<(), PlanError> {
+fn check_ties(n_keys: usize, locks: &[LockClause]) -> Result<(), PlanError> {
     if n_keys == 0 {
         return Err(PlanError::new(
             PlanErrorKind::Syntax,
             "WITH TIES cannot be specified without ORDER BY clause",
         ));
     }
-    if locks {
+    if locks.iter().any(|lock| lock.nonblock == Some(NonBlock::SkipLocked)) {
+        return Err(PlanError::new(
+            PlanErrorKind::Syntax,
+            "SKIP LOCKED and WITH TIES options cannot be used together",
+        ));
+    }
+    if !locks.is_empty() {
         return Err(PlanError::unsupported(
             "FOR UPDATE and FOR SHARE are not supported with WITH TIES",
             "Choose the rows in a subquery: WHERE id IN (SELECT id ... WITH TIES).",
