@@ -20,7 +20,7 @@ use super::{
     records::{Constructor, passed_modifier},
     repeated::Repeated,
     typed::{AggregateCall, Frame, Kind, SortKey, TypedExpr, WindowCall},
-    within_group::is_hypothetical,
+    within_group::{check_direct_level, is_hypothetical},
 };
 use crate::{PlanError, PlanErrorKind, lower::frame_exclusion::take_exclusion};
 
@@ -459,6 +459,9 @@ impl Binder<'_> {
             Some(filter) => Some(self.bind_predicate(filter, scope, Clause::Filter)?),
             None => None,
         };
+        if ordered_set && !self.is_in_view() {
+            check_direct_level(&args, &order_by, filter.as_ref())?;
+        }
         if ordered_set && is_hypothetical(name) {
             let value = self.hypothetical(name, args, order_by, filter);
             return Ok(value.map_err(|error| error.at(position))?.at(position));

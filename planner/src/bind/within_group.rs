@@ -106,6 +106,27 @@ impl Binder<'_> {
     }
 }
 
+/// Fails if the aggregated arguments put the call into an outer query, where the columns of its
+/// direct arguments do not exist.
+pub(super) fn check_direct_level(
+    direct: &[TypedExpr],
+    keys: &[SortKey],
+    filter: Option<&TypedExpr>,
+) -> Result<(), PlanError> {
+    let aggregated = || keys.iter().map(|key| &key.expr).chain(filter);
+    let mut is_outer = |expr: &TypedExpr| matches!(expr.kind, Kind::Column { level: 1.., .. });
+    let is_of_outer_query = aggregated().any(|expr| expr.any(&mut is_outer))
+        && !aggregated().any(|expr| expr.has_column() || expr.has_subquery());
+    match direct.iter().find(|arg| is_of_outer_query && arg.has_column()) {
+        None => Ok(()),
+        Some(arg) => Err(PlanError::new(
+            PlanErrorKind::Grouping,
+            "outer-level aggregate cannot contain a lower-level variable in its direct arguments",
+        )
+        .at(arg.position)),
+    }
+}
+
 /// Returns `count(*)`, or `count(DISTINCT value)`.
 fn count(
     value: Option<TypedExpr>,
