@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cortex_shard_api::{SqlType, value::text::type_name};
+use cortex_shard_api::{SqlType, collation::Collation, value::text::type_name};
 use datafusion::{
     catalog::cte_worktable::CteWorkTable,
     datasource::provider_as_source,
@@ -199,6 +199,26 @@ impl Binder<'_> {
                     ),
                 )
                 .with_hint("Cast the output of the non-recursive term to the correct type."));
+            }
+            let overall = column.collated.and(item.expr.collation());
+            if let (Some(first), Some(overall)) = (column.collated.known(), overall.known())
+                && first != overall
+                && first != Collation::DEFAULT
+                && !self.is_in_view()
+            {
+                return Err(PlanError::new(
+                    PlanErrorKind::CollationMismatch,
+                    format!(
+                        "recursive query \"{name}\" column {} has collation \"{}\" in \
+                         non-recursive term but collation \"{}\" overall",
+                        index + 1,
+                        first.name(),
+                        overall.name()
+                    ),
+                )
+                .with_hint(
+                    "Use the COLLATE clause to set the collation of the non-recursive term.",
+                ));
             }
             item.expr = pair.swap_remove(1);
         }
