@@ -144,6 +144,7 @@ pub enum DdlCommand {
     Refresh {
         name: QualifiedName,
         with_data: bool,
+        concurrently: bool,
     },
     AlterTable(AlterTable),
     RenameSchema {

@@ -234,13 +234,7 @@ impl Cursor<'_, '_> {
         let concurrently = self.eat("concurrently");
         let name = self.qualified_name()?;
         let with_data = self.with_data();
-        if concurrently && !with_data {
-            return Err(ParseError::new(
-                ParseErrorKind::Unsupported,
-                "CONCURRENTLY and WITH NO DATA options cannot be used together",
-            ));
-        }
-        Ok(DdlCommand::Refresh { name, with_data })
+        Ok(DdlCommand::Refresh { name, with_data, concurrently })
     }
 
     /// `[COLLATE name]`

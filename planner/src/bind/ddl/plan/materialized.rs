@@ -41,6 +41,7 @@ impl Ddl<'_> {
         &mut self,
         name: &QualifiedName,
         with_data: bool,
+        concurrently: bool,
     ) -> Result<(), PlanError> {
         let Some(oid) = self.lookup(name)? else { return Err(super::undefined_relation(name)) };
         let name = &name.name;
@@ -56,6 +57,9 @@ impl Ddl<'_> {
             }
         }
         let mut table = Table::clone(&*self.table_by_oid(oid)?);
+        if concurrently {
+            self.check_concurrent_refresh(&table, with_data)?;
+        }
         self.work.push(Work::Lock(table.descriptor.clone()));
         self.move_storage(&mut table)?;
         self.catalog.put_table(table);
@@ -65,5 +69,27 @@ impl Ddl<'_> {
         }
         self.created = Some(oid);
         Ok(())
+    }
+
+    /// Applies PostgreSQL's conditions for CONCURRENTLY, so that a statement works on both systems.
+    fn check_concurrent_refresh(&self, table: &Table, with_data: bool) -> Result<(), PlanError> {
+        let descriptor = &table.descriptor;
+        if self.catalog.views.get(&descriptor.oid).is_some_and(|view| !view.is_populated) {
+            let message = "CONCURRENTLY cannot be used when the materialized view is not populated";
+            return Err(PlanError::new(PlanErrorKind::Unsupported, message));
+        }
+        if !with_data {
+            let message = "CONCURRENTLY and WITH NO DATA options cannot be used together";
+            return Err(PlanError::new(PlanErrorKind::Syntax, message));
+        }
+        if descriptor.indexes.iter().any(|index| index.unique && index.plain_columns().is_some()) {
+            return Ok(());
+        }
+        let name = descriptor.qualified_name();
+        let message = format!("cannot refresh materialized view \"{name}\" concurrently");
+        Err(PlanError::new(PlanErrorKind::WrongState, message).with_hint(
+            "Create a unique index with no WHERE clause on one or more columns of the \
+             materialized view.",
+        ))
     }
 }

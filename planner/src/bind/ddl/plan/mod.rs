@@ -323,7 +323,9 @@ impl Ddl<'_> {
             DdlCommand::CreateTable(table) => self.create_table(table),
             DdlCommand::CreateIndex(index) => self.create_index(index),
             DdlCommand::Drop(drop) => self.drop_objects(drop),
-            DdlCommand::Refresh { name, with_data } => self.refresh(name, *with_data),
+            DdlCommand::Refresh { name, with_data, concurrently } => {
+                self.refresh(name, *with_data, *concurrently)
+            }
             DdlCommand::CreateView(view) => self.create_view(view),
             DdlCommand::CreateSequence { name, if_not_exists, options } => {
                 self.create_sequence(name, *if_not_exists, options)
