@@ -268,6 +268,12 @@ impl Table {
         oids
     }
 
+    /// Returns the name of the constraint with this OID.
+    pub fn constraint_name(&self, oid: Oid) -> Option<&str> {
+        let mut constraints = self.constraint_oids().into_iter().zip(self.constraint_names());
+        constraints.find(|(other, _)| *other == oid).map(|(_, name)| name)
+    }
+
     /// Names of all constraints: unique within the table.
     pub fn constraint_names(&self) -> Vec<&str> {
         let mut names: Vec<&str> =

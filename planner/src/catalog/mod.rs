@@ -19,6 +19,9 @@ use serde::{Deserialize, Serialize};
 /// Which objects need which others.
 pub mod dependencies;
 
+/// Descriptions of objects in messages.
+pub mod describe;
+
 /// Typed expressions and definitions as SQL text.
 pub mod deparse;
 

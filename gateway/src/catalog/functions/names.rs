@@ -1,7 +1,10 @@
 //! Objects by name, and names of objects: regclass and its like, visibility.
 
 use cortex_functions::registry;
-use cortex_planner::catalog::{Catalog, deparse, edit::class, naming::split_qualified};
+use cortex_planner::catalog::{
+    Catalog, deparse, dependencies::Object, describe::Describer, edit::class,
+    naming::split_qualified,
+};
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind};
 
 use super::{Call, Result, maybe_text, procedures, text};
@@ -276,38 +279,57 @@ impl Call<'_> {
     pub(super) fn describe_object(&self) -> Result<Datum> {
         let (object, column) = (self.oid(1).unwrap_or_default(), self.integer(2).unwrap_or(0));
         let catalog = self.session.catalog();
-        Ok(match self.oid(0).unwrap_or_default() {
-            class::SCHEMA => {
-                maybe_text(catalog.schemas.get(&object).map(|s| format!("schema {}", s.name)))
-            }
-            class::ROLE => {
-                maybe_text(catalog.roles.get(&object).map(|role| format!("role {}", role.name)))
-            }
-            class::REWRITE => maybe_text(
-                relation_name(self.session, &catalog, object)
-                    .map(|view| format!("rule _RETURN on view {view}")),
-            ),
-            class::RELATION => match relation_name(self.session, &catalog, object) {
-                None => Datum::Null,
-                Some(name) => {
-                    let word = match catalog.relation_by_oid(object) {
-                        Some(cortex_planner::catalog::Relation::View(_)) => "view",
-                        Some(cortex_planner::catalog::Relation::Sequence(_)) => "sequence",
-                        None if catalog.index_tables.contains_key(&object) => "index",
-                        _ => "table",
-                    };
-                    let table = catalog.tables.get(&object);
-                    let column = table.and_then(|table| {
-                        table.descriptor.columns.get(usize::try_from(column).ok()?.checked_sub(1)?)
-                    });
-                    match column {
-                        Some(column) => text(format!("column {} of {word} {name}", column.name)),
-                        None => text(format!("{word} {name}")),
-                    }
-                }
-            },
-            _ => Datum::Null,
-        })
+        let class = self.oid(0).unwrap_or_default();
+        if let Some(object) = user_object(&catalog, class, object, column) {
+            let search_path = &self.session.search_path();
+            return Ok(text(Describer { catalog: &catalog, search_path }.describe(object)));
+        }
+        let system = relations::facts::relation_by_oid(object).zip(relation_name(
+            self.session,
+            &catalog,
+            object,
+        ));
+        Ok(maybe_text(match class {
+            class::ROLE => catalog.roles.get(&object).map(|role| format!("role {}", role.name)),
+            class::TYPE => SqlType::from_oid(object.0).map(|ty| format!("type {}", ty.sql_name())),
+            class::REWRITE => system.map(|(_, name)| format!("rule _RETURN on view {name}")),
+            class::RELATION => system.map(|(facts, name)| {
+                format!("{} {name}", if facts.kind == 'v' { "view" } else { "table" })
+            }),
+            _ => None,
+        }))
+    }
+}
+
+/// Finds an object of the catalog by its address in `pg_depend`.
+fn user_object(catalog: &Catalog, class: Oid, oid: Oid, column: i64) -> Option<Object> {
+    let mut tables = catalog.tables.values();
+    match class {
+        class::SCHEMA => catalog.schemas.get(&oid).map(|_| Object::Schema(oid)),
+        class::TYPE => catalog.types.get(&oid).map(|_| Object::Type(oid)),
+        class::REWRITE => catalog.views.get(&oid).map(|_| Object::Rule(oid)),
+        class::RELATION if column == 0 => {
+            deparse::relation_parts(catalog, oid).map(|_| Object::Relation(oid))
+        }
+        class::RELATION => {
+            let position = usize::try_from(column).ok()?.checked_sub(1)?;
+            let columns = catalog.relation_columns(oid)?;
+            columns.iter().any(|(at, _)| *at == position).then_some(Object::Column(oid, position))
+        }
+        class::DEFAULT => tables.find_map(|table| {
+            let mut defaults = table.columns.iter().map(|column| column.default.as_ref());
+            let position = defaults.position(|default| default.is_some_and(|it| it.oid == oid))?;
+            Some(Object::Default(table.descriptor.oid, position))
+        }),
+        class::CONSTRAINT => {
+            let table = tables.find(|table| table.constraint_name(oid).is_some());
+            let domain = catalog.types.values().find(|ty| {
+                ty.domain().is_some_and(|domain| domain.checks.iter().any(|it| it.oid == oid))
+            });
+            let owner = table.map(|table| table.descriptor.oid).or(domain.map(|ty| ty.oid))?;
+            Some(Object::Constraint(owner, oid))
+        }
+        _ => None,
     }
 }
 

@@ -9,8 +9,8 @@ use crate::{
     PlanError, PlanErrorKind,
     catalog::{
         Table, TypeDefinition, UserType,
-        deparse::quote,
         dependencies::{Dependent, Graph, Object},
+        describe::Describer,
     },
 };
 
@@ -163,7 +163,7 @@ impl Ddl<'_> {
                 return self.drop_column(owner, name, true, true);
             }
             Object::Constraint(_, oid) => {
-                let Some(name) = constraint_name(&table, oid) else { return Ok(()) };
+                let Some(name) = table.constraint_name(oid) else { return Ok(()) };
                 return self.drop_constraint(owner, name, true, true);
             }
             Object::Default(_, position) => table.columns[position].default = None,
@@ -200,53 +200,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Returns the description of an object in messages: `column a of table t`.
     pub(super) fn describe(&self, object: Object) -> String {
-        let (oid, catalog) = (object.owner(), &self.catalog);
-        let column = |position: usize| {
-            let columns = catalog.relation_columns(oid).unwrap_or_default();
-            let name = columns.into_iter().find(|(at, _)| *at == position).map_or("", |it| it.1);
-            format!("column {name} of {}", self.describe_relation(oid))
-        };
-        match object {
-            Object::Schema(_) => {
-                format!("schema {}", catalog.schemas.get(&oid).map_or("", |it| &it.name))
-            }
-            Object::Relation(_) => self.describe_relation(oid),
-            Object::Column(_, position) => column(position),
-            Object::Default(_, position) => format!("default value for {}", column(position)),
-            Object::Rule(_) => format!("rule _RETURN on {}", self.describe_relation(oid)),
-            Object::Type(_) => format!("type {}", self.visible_type_name(oid).unwrap_or_default()),
-            Object::Constraint(_, constraint) => match catalog.tables.get(&oid) {
-                Some(table) => {
-                    let name = constraint_name(table, constraint).unwrap_or_default();
-                    format!("constraint {name} on {}", self.describe_relation(oid))
-                }
-                None => {
-                    let domain = catalog.types.get(&oid).and_then(|ty| ty.domain());
-                    let mut checks = domain.into_iter().flat_map(|domain| &domain.checks);
-                    let check = checks.find(|check| check.oid == constraint);
-                    format!("constraint {}", check.map_or("", |check| &check.name))
-                }
-            },
-        }
+        Describer { catalog: &self.catalog, search_path: self.env.search_path }.describe(object)
     }
-
-    /// Returns the name of a type, qualified unless the search path finds it.
-    fn visible_type_name(&self, oid: Oid) -> Option<String> {
-        let (catalog, ty) = (&self.catalog, self.catalog.types.get(&oid)?);
-        let mut path = self.env.search_path.iter().filter_map(|it| catalog.schema_by_name(it));
-        let found = path.find_map(|schema| catalog.type_by_name(schema.oid, &ty.name));
-        Some(match found.is_some_and(|found| found.oid == oid) {
-            true => quote(&ty.name),
-            false => {
-                format!("{}.{}", quote(&catalog.schemas.get(&ty.schema)?.name), quote(&ty.name))
-            }
-        })
-    }
-}
-
-fn constraint_name(table: &Table, oid: Oid) -> Option<&str> {
-    let mut constraints = table.constraint_oids().into_iter().zip(table.constraint_names());
-    constraints.find(|(other, _)| *other == oid).map(|(_, name)| name)
 }

@@ -8,7 +8,7 @@ use super::{Ddl, Work};
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{Drop, ObjectKind, QualifiedName},
-    catalog::{Relation, Table, dependencies::Object, edit::SUPERUSER},
+    catalog::{Table, dependencies::Object, edit::SUPERUSER},
 };
 
 impl Ddl<'_> {
@@ -85,29 +85,7 @@ impl Ddl<'_> {
 
     /// `table t`, `view s.v`: qualified where the search path does not find it.
     pub(super) fn describe_relation(&self, oid: Oid) -> String {
-        let (schema, name) = match self.catalog.relation_by_oid(oid) {
-            Some(Relation::Table(table)) => (table.schema, table.descriptor.name.clone()),
-            Some(Relation::View(view)) => (view.schema, view.name.clone()),
-            Some(Relation::Sequence(sequence)) => (sequence.schema, sequence.name.clone()),
-            Some(Relation::System(_)) | None => match self.catalog.index(oid) {
-                Some((table, _)) => {
-                    let names = table.relation_names();
-                    let name = names.into_iter().find(|(index, _)| *index == oid);
-                    (table.schema, name.map_or(String::new(), |(_, name)| name))
-                }
-                None => return format!("relation {oid}"),
-            },
-        };
-        let word = self.kind_of(oid).word();
-        let visible = self.env.search_path.iter().find_map(|path| {
-            let schema = self.catalog.schema_by_name(path)?;
-            self.catalog.names.get(&(schema.oid, name.clone()))
-        });
-        let schema = self.catalog.schemas.get(&schema);
-        match schema {
-            Some(schema) if visible != Some(&oid) => format!("{word} {}.{name}", schema.name),
-            _ => format!("{word} {name}"),
-        }
+        self.describe(Object::Relation(oid))
     }
 
     pub(super) fn remove_foreign_key(&mut self, table: Oid, key: Oid) -> Result<(), PlanError> {
