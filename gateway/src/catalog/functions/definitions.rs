@@ -1,7 +1,7 @@
 //! `pg_get_indexdef`, `pg_get_constraintdef`, `pg_get_viewdef` and their like.
 
 use cortex_planner::catalog::deparse::{self, IndexPart, ViewFormat};
-use cortex_shard_api::Datum;
+use cortex_shard_api::{Datum, Oid};
 
 use super::{
     Call, Result, maybe_text,
@@ -37,9 +37,6 @@ impl Call<'_> {
                     Some(name) => relation_by_name(self.session, &split_name(name)?)?,
                     None => Some(oid),
                 };
-                let view = oid.and_then(|oid| catalog.views.get(&oid));
-                let namespace = describing_namespace(catalog.clone(), self.session.search_path());
-                let settings = self.session.value_settings();
                 let format = match self.integer(1) {
                     Some(column) => ViewFormat {
                         pretty: true,
@@ -47,13 +44,32 @@ impl Call<'_> {
                     },
                     None => ViewFormat { pretty: self.boolean(1), wrap_column: 0 },
                 };
-                let text =
-                    view.map(|view| deparse::print_view(&namespace, &settings, view, format));
-                return Ok(maybe_text(text));
+                return Ok(maybe_text(oid.and_then(|oid| self.view_text(oid, format))));
             }
+            "pg_get_ruledef" => return Ok(maybe_text(self.rule_text(oid, self.boolean(1)))),
             _ => None,
         };
         Ok(maybe_text(definition.map(|text| self.with_types_in_sight(&text))))
+    }
+
+    fn view_text(&self, oid: Oid, format: ViewFormat) -> Option<String> {
+        let namespace = describing_namespace(self.session.catalog(), self.session.search_path());
+        let view = namespace.catalog.views.get(&oid)?;
+        Some(deparse::print_view(&namespace, &self.session.value_settings(), view, format))
+    }
+
+    /// Returns the rule that implements a view. It has the OID of the view.
+    fn rule_text(&self, oid: Oid, pretty: bool) -> Option<String> {
+        let query = self.view_text(oid, ViewFormat { pretty, wrap_column: 0 })?;
+        let catalog = self.session.catalog();
+        let name = if pretty {
+            relation_name(self.session, &catalog, oid)?
+        } else {
+            let (schema, name) = deparse::relation_parts(&catalog, oid)?;
+            let schema = &catalog.schemas.get(&schema)?.name;
+            format!("{}.{}", deparse::quote(schema), deparse::quote(&name))
+        };
+        Some(format!("CREATE RULE \"_RETURN\" AS\n    ON SELECT TO {name} DO INSTEAD {query}"))
     }
 
     /// `pg_get_serial_sequence(table, column)`

@@ -89,9 +89,11 @@ impl Call<'_> {
             "pg_sequence_last_value" => self.sequence_last_value(),
             "cortex_sequence_state" => self.sequence_state(),
             "pg_get_serial_sequence" => self.serial_sequence(),
-            "pg_get_indexdef" | "pg_get_constraintdef" | "pg_get_expr" | "pg_get_viewdef" => {
-                self.definition(name)
-            }
+            "pg_get_indexdef"
+            | "pg_get_constraintdef"
+            | "pg_get_expr"
+            | "pg_get_viewdef"
+            | "pg_get_ruledef" => self.definition(name),
             "pg_get_function_arguments" | "pg_get_function_identity_arguments" => {
                 let oid = self.oid(0).unwrap_or_default();
                 Ok(maybe_text(procedures::arguments(oid, name.contains("identity"))))
@@ -103,8 +105,7 @@ impl Call<'_> {
                 procedures::definition(self.oid(0).unwrap_or_default()).map(maybe_text)
             }
             // Nothing of the kind exists, so there is nothing to print.
-            "pg_get_ruledef"
-            | "pg_get_triggerdef"
+            "pg_get_triggerdef"
             | "pg_get_function_sqlbody"
             | "pg_get_function_arg_default"
             | "pg_get_partkeydef"
