@@ -50,7 +50,7 @@ impl DdlBinder for StatementBinder<'_> {
     ) -> Result<ScalarExpr, PlanError> {
         self.over_row(namespace, table, "check constraint", |binder, scope| {
             let mut condition = binder.bind_predicate(expr, scope, Clause::Check)?;
-            mark_disjunctions(&mut condition);
+            mark_syntax(&mut condition);
             Ok(condition)
         })
     }
@@ -189,15 +189,27 @@ fn resolve_relations(namespace: &Namespace, expr: &mut ScalarExpr) {
     children_mut(expr).into_iter().for_each(|child| resolve_relations(namespace, child));
 }
 
-/// Wraps the first term of `a = 1 OR a = 2`, which is otherwise stored like `a IN (1, 2)` and
-/// printed as `a = ANY (...)`.
-fn mark_disjunctions(expr: &mut TypedExpr) {
-    expr.children_mut().into_iter().for_each(mark_disjunctions);
-    if let Kind::Or(terms) = &mut expr.kind
-        && terms.iter().all(|term| matches!(term.kind, Kind::Call { .. }))
-        && let Some(first) = terms.first_mut()
-    {
-        *first = TypedExpr::boolean(Kind::Or(vec![first.clone()]));
+/// Marks syntax that is stored like other syntax, so that it prints as it was written. The mark is
+/// an AND or OR with a single term, which does not change the value.
+fn mark_syntax(expr: &mut TypedExpr) {
+    expr.children_mut().into_iter().for_each(mark_syntax);
+    match &mut expr.kind {
+        // `a = 1 OR a = 2` is not `a IN (1, 2)`.
+        Kind::Or(terms) if terms.iter().all(|term| matches!(term.kind, Kind::Call { .. })) => {
+            if let Some(first) = terms.first_mut() {
+                *first = TypedExpr::boolean(Kind::Or(vec![first.clone()]));
+            }
+        }
+        // `a IS TRUE` is not `COALESCE(a, false)`, whose constant has a source position.
+        Kind::Coalesce(args) => {
+            if let [_, last] = args.as_mut_slice()
+                && matches!(last.kind, Kind::Literal(Datum::Bool(false)))
+                && last.position.is_none()
+            {
+                *last = TypedExpr::boolean(Kind::And(vec![last.clone()]));
+            }
+        }
+        _ => {}
     }
 }
 

@@ -63,13 +63,15 @@ impl Deparser<'_> {
             ScalarExpr::Not(arg) => match &**arg {
                 ScalarExpr::IsNull(arg) => style.test(self.expr(arg), "IS NOT NULL"),
                 ScalarExpr::Or(terms) if let Some(text) = self.in_list(terms, true) => text,
-                arg => style.not(self.expr(arg)),
+                arg => self.truth_test(arg, "IS NOT").unwrap_or_else(|| style.not(self.expr(arg))),
             },
             ScalarExpr::IsNull(arg) => style.test(self.expr(arg), "IS NULL"),
             ScalarExpr::Case { branches, otherwise, ty } => {
                 self.case(branches, otherwise.as_deref(), *ty)
             }
-            ScalarExpr::Coalesce { args, .. } => Text::call("COALESCE", self.all(args)),
+            ScalarExpr::Coalesce { args, .. } => self
+                .truth_test(expr, "IS")
+                .unwrap_or_else(|| Text::call("COALESCE", self.all(args))),
             ScalarExpr::IsDistinct { left, right, negated, .. } => {
                 style.distinct(self.expr(left), self.expr(right), *negated)
             }
@@ -78,6 +80,17 @@ impl Deparser<'_> {
             }
             ScalarExpr::Array { elements, .. } => Text::array(self.all(elements)),
         }
+    }
+
+    /// Prints IS TRUE and IS FALSE of a check, which the binder stores as a marked COALESCE.
+    fn truth_test(&self, expr: &ScalarExpr, words: &str) -> Option<Text> {
+        let ScalarExpr::Coalesce { args, .. } = expr else { return None };
+        let (arg, value) = match args.as_slice() {
+            [ScalarExpr::Not(arg), ScalarExpr::And(mark)] if mark.len() == 1 => (&**arg, "FALSE"),
+            [arg, ScalarExpr::And(mark)] if mark.len() == 1 => (arg, "TRUE"),
+            _ => return None,
+        };
+        Some(self.style().test(self.expr(arg), &format!("{words} {value}")))
     }
 
     /// Prints equalities of one value with several constants as `= ANY`, or negated as `<> ALL`.
