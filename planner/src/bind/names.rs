@@ -394,6 +394,16 @@ impl Binder<'_> {
                 used.push(OuterColumn { column, ty, position, aggregate: None });
             }
         }
+        // A computed column of a written view can hold a subquery that reads the view's table.
+        if let Kind::Subquery(subquery) = &mut expr.kind {
+            let owner = self.outer_used.len() - levels;
+            let used = &mut self.outer_used[owner];
+            for read in std::mem::take(&mut subquery.outer) {
+                if !used.iter().any(|seen| seen.column.same(&read.column)) {
+                    used.push(read);
+                }
+            }
+        }
         for child in expr.children_mut() {
             self.raise(child, levels);
         }

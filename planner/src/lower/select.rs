@@ -117,7 +117,7 @@ impl Clauses {
 
 impl Binder<'_> {
     /// Binds all clauses, and computes what is below the select list.
-    pub(super) fn bind_select(
+    pub(crate) fn bind_select(
         &mut self,
         select: &Select,
         order_by: Option<&OrderBy>,

@@ -14,7 +14,12 @@ use super::{
 };
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, OutputColumn, Scope, typed::TypedExpr},
+    bind::{
+        Binder, OutputColumn, Scope,
+        names::ScopeRelation,
+        typed::TypedExpr,
+        write::{TargetRow, updatable::SimpleView},
+    },
     catalog::Table,
     operators::table::{IDENTITY_KEY, IDENTITY_VERSION},
 };
@@ -41,8 +46,19 @@ impl Binder<'_> {
         target: TargetQuery<'_>,
         outputs: impl FnOnce(&mut Self, &Scope) -> Result<Outputs, PlanError>,
     ) -> Result<BoundQuery, PlanError> {
+        self.bind_target_rows(target, &[], |binder, scope, _| outputs(binder, scope))
+    }
+
+    /// Binds the rows of a target that the statement names through `views`. `outputs` also
+    /// receives the columns of the table, which the views can hide.
+    pub(crate) fn bind_target_rows(
+        &mut self,
+        target: TargetQuery<'_>,
+        views: &[SimpleView],
+        outputs: impl FnOnce(&mut Self, &Scope, &ScopeRelation) -> Result<Outputs, PlanError>,
+    ) -> Result<BoundQuery, PlanError> {
         let in_sight = self.ctes.len();
-        let bound = self.bind_target_parts(target, outputs);
+        let bound = self.bind_target_parts(target, views, outputs);
         self.ctes.truncate(in_sight);
         bound
     }
@@ -86,22 +102,27 @@ impl Binder<'_> {
     fn bind_target_parts(
         &mut self,
         target: TargetQuery<'_>,
-        outputs: impl FnOnce(&mut Self, &Scope) -> Result<Outputs, PlanError>,
+        views: &[SimpleView],
+        outputs: impl FnOnce(&mut Self, &Scope, &ScopeRelation) -> Result<Outputs, PlanError>,
     ) -> Result<BoundQuery, PlanError> {
         if let Some(with) = target.with {
             self.bind_with(with)?;
         }
-        let own = self.scan_table(target.table, target.alias, None, Identity::With)?;
-        let identity = own.scope.relations.first().and_then(|relation| relation.identity.clone());
-        let Some((key, version)) = identity else {
+        let own_alias = target.alias.filter(|_| views.is_empty());
+        let mut own = self.scan_table(target.table, own_alias, None, Identity::With)?;
+        let stored = own.scope.relations.pop();
+        let Some(((key, version), stored)) = stored.and_then(|it| Some((it.identity.clone()?, it)))
+        else {
             return Err(PlanError::new(PlanErrorKind::Internal, "target without identity"));
         };
-        let FromItem { mut plan, scope } = self.join_target(own, target.from)?;
-        if let Some(selection) = target.selection {
-            let predicate = self.bind_predicate(selection, &scope, Clause::Where)?;
+        let TargetRow { scope, conditions } =
+            self.through_views(stored.clone(), views, target.alias)?;
+        let FromItem { mut plan, scope } =
+            self.join_target(FromItem { scope, ..own }, target.from)?;
+        if let Some(predicate) = self.target_predicate(target.selection, &scope, &conditions)? {
             plan = self.filter(plan, predicate)?;
         }
-        let mut outputs = outputs(self, &scope)?;
+        let mut outputs = outputs(self, &scope, &stored)?;
         for (_, expr) in &mut outputs {
             *expr = self.default_to_text(expr.clone())?;
         }

@@ -3,8 +3,6 @@
 //! sqlparser knows columns alone. The parser takes other targets out of the text and puts them where `overriding` is, too; the
 //! binder finds them there.
 
-use std::sync::Arc;
-
 use cortex_shard_api::{
     ScalarExpr, ValueErrorKind,
     client::Arbiter,
@@ -12,10 +10,10 @@ use cortex_shard_api::{
 };
 use sqlparser::ast::{ConflictTarget, Ident, OnConflict};
 
-use super::target::last_ident;
+use super::{WriteTarget, target::last_ident};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, Scope, names::fold_ident},
+    bind::{Binder, Clause, names::fold_ident},
     catalog::Table,
     route::has_all_rows,
 };
@@ -26,12 +24,12 @@ impl Binder<'_> {
     /// The unique constraint that a conflict target names. 42P10 if there is none, 42704 for an unknown name.
     pub(super) fn arbiter(
         &mut self,
-        table: &Arc<Table>,
+        written: &WriteTarget,
         conflict: &OnConflict,
         target: Option<IndexTarget>,
     ) -> Result<Option<Arbiter>, PlanError> {
-        let arbiter = self.named_arbiter(table, conflict, target)?;
-        let indexes = &table.descriptor.indexes;
+        let arbiter = self.named_arbiter(written, conflict, target)?;
+        let indexes = &written.table.descriptor.indexes;
         let is_deferrable = match arbiter {
             Some(Arbiter::PrimaryKey) => false,
             Some(Arbiter::Index(position)) => {
@@ -51,12 +49,13 @@ impl Binder<'_> {
 
     fn named_arbiter(
         &mut self,
-        table: &Arc<Table>,
+        written: &WriteTarget,
         conflict: &OnConflict,
         target: Option<IndexTarget>,
     ) -> Result<Option<Arbiter>, PlanError> {
+        let table = &written.table;
         if let Some(target) = target {
-            let scope = Scope::of_table(table, None);
+            let scope = self.row_at(written, None, 0, !written.views.is_empty())?.scope;
             let mut keys = Vec::with_capacity(target.keys().len());
             for key in target.keys() {
                 let bound = self.bind_expr(key, &scope, Clause::IndexExpression)?;
@@ -74,11 +73,21 @@ impl Binder<'_> {
         match &conflict.conflict_target {
             None => Ok(None),
             Some(ConflictTarget::OnConstraint(name)) => {
-                named(table, &fold_ident(last_ident(name)?)).map(Some)
+                named(written, &fold_ident(last_ident(name)?)).map(Some)
+            }
+            // A computed column of a view can match an index on its expression.
+            Some(ConflictTarget::Columns(columns)) if written.view().is_some() => {
+                let scope = self.target_row(written)?.scope;
+                let keys = columns.iter().map(|ident| {
+                    let name = std::slice::from_ref(ident);
+                    let key = self.bind_column(name, &scope, Clause::IndexExpression)?;
+                    key.to_row_scalar().ok_or_else(no_arbiter)
+                });
+                find(table, &keys.collect::<Result<Vec<_>, _>>()?, None).map(Some)
             }
             Some(ConflictTarget::Columns(columns)) => {
                 let key = |ident: &Ident| {
-                    let position = self.target_column(table, ident)?;
+                    let position = self.target_column(written, ident)?;
                     let ty = table.descriptor.columns[position].ty;
                     Ok(ScalarExpr::Column { position, ty })
                 };
@@ -89,18 +98,22 @@ impl Binder<'_> {
     }
 }
 
-fn named(table: &Table, name: &str) -> Result<Arbiter, PlanError> {
-    let descriptor = &table.descriptor;
+fn named(target: &WriteTarget, name: &str) -> Result<Arbiter, PlanError> {
+    let missing = |relation: &str| {
+        PlanError::new(
+            PlanErrorKind::UndefinedObject,
+            format!("constraint \"{name}\" for table \"{relation}\" does not exist"),
+        )
+    };
+    if let Some(view) = target.view() {
+        return Err(missing(&view.name));
+    }
+    let descriptor = &target.table.descriptor;
     if descriptor.primary_key_name.as_deref() == Some(name) {
         return Ok(Arbiter::PrimaryKey);
     }
     let index = descriptor.indexes.iter().position(|it| it.constraint && it.name == name);
-    index.map(Arbiter::Index).ok_or_else(|| {
-        PlanError::new(
-            PlanErrorKind::UndefinedObject,
-            format!("constraint \"{name}\" for table \"{}\" does not exist", descriptor.name),
-        )
-    })
+    index.map(Arbiter::Index).ok_or_else(|| missing(&descriptor.name))
 }
 
 /// The unique index over just these keys that has all rows of which the target speaks. One over all rows goes before a partial one: what

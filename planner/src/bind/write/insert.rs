@@ -10,10 +10,10 @@ use sqlparser::ast::{
 };
 
 use super::{
-    BoundConflict, BoundInsert, InsertSource,
+    BoundConflict, BoundInsert, InsertSource, WriteTarget,
     conflict_target::IndexTarget,
     overriding::Overriding,
-    target::{last_ident, refuse_shard_key},
+    target::{Verb, assigned_twice, last_ident, refuse_shard_key},
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -30,6 +30,8 @@ struct Destination<'t> {
     targets: &'t [usize],
     /// There is no column list: values may be fewer than columns.
     is_implicit: bool,
+    /// The error for a value after `targets`, if the view's next column cannot take one.
+    excess: Option<&'t PlanError>,
     overriding: Option<Overriding>,
 }
 
@@ -45,9 +47,13 @@ impl Binder<'_> {
         let TableObject::TableName(name) = &insert.table else {
             return Err(PlanError::new(PlanErrorKind::Syntax, "INSERT INTO wants a table name"));
         };
-        let table = self.write_target(name)?;
         let alias = insert.table_alias.as_ref().map(|it| fold_ident(&it.alias));
-        let targets = self.insert_targets(&table, insert)?;
+        let target = self.write_target(name, alias, Verb::Insert)?;
+        let table = target.table.clone();
+        let (targets, excess) = match insert.columns.is_empty() {
+            true => implicit_targets(&target),
+            false => (self.insert_targets(&target, insert)?, None),
+        };
         if (0..insert.columns.len()).any(|column| target_subscripts(insert, column).is_some()) {
             return Err(PlanError::unsupported(
                 "subscripts in the column list of INSERT are not supported",
@@ -58,6 +64,7 @@ impl Binder<'_> {
             table: &table,
             targets: &targets,
             is_implicit: insert.columns.is_empty(),
+            excess: excess.as_ref(),
             overriding: Overriding::of(insert),
         };
         let source = match &insert.source {
@@ -70,22 +77,26 @@ impl Binder<'_> {
                 None => self.bind_insert_query(into, query)?,
             },
         };
-        let on_conflict = self.bind_on_conflict(&table, alias.as_deref(), insert)?;
-        let scope = Scope::of_table(&table, alias.as_deref());
-        let returning = self.bind_returning(insert.returning.as_deref(), &scope)?;
+        let on_conflict = self.bind_on_conflict(&target, insert)?;
+        let returning = self.bind_returning(insert.returning.as_deref(), &target)?;
         Ok(BoundInsert { table, source, on_conflict, returning })
     }
 
-    /// Positions of the columns that get values, in the order of the list (all live columns without one).
-    fn insert_targets(&self, table: &Table, insert: &Insert) -> Result<Vec<usize>, PlanError> {
-        if insert.columns.is_empty() {
-            return Ok(table.descriptor.live_columns().map(|(position, _)| position).collect());
-        }
+    /// Returns the positions of the columns in the column list.
+    fn insert_targets(
+        &self,
+        target: &WriteTarget,
+        insert: &Insert,
+    ) -> Result<Vec<usize>, PlanError> {
         let mut targets = Vec::with_capacity(insert.columns.len());
         for name in &insert.columns {
             let ident = last_ident(name)?;
-            let position = self.target_column(table, ident)?;
-            if targets.contains(&position) {
+            let position = self.target_column(target, ident)?;
+            if let Some(first) = targets.iter().position(|it| *it == position) {
+                // Two columns of a view can be one column of the table.
+                if fold_ident(last_ident(&insert.columns[first])?) != fold_ident(ident) {
+                    return Err(assigned_twice(&target.table, position));
+                }
                 return Err(PlanError::new(
                     PlanErrorKind::DuplicateColumn,
                     format!("column \"{}\" specified more than once", fold_ident(ident)),
@@ -103,7 +114,7 @@ impl Binder<'_> {
         into: Destination<'_>,
         values: &Values,
     ) -> Result<Option<InsertSource>, PlanError> {
-        let Destination { table, targets, is_implicit, overriding } = into;
+        let Destination { table, targets, overriding, .. } = into;
         let width = values.rows.first().map_or(0, |row| row.len());
         let mut rows = Vec::with_capacity(values.rows.len());
         if values.rows.iter().any(|row| row.len() != width) {
@@ -113,7 +124,7 @@ impl Binder<'_> {
             ));
         }
         for row in &values.rows {
-            check_width(targets.len(), row.len(), is_implicit)?;
+            check_width(into, row.len())?;
             let mut bound = default_row(table);
             for (position, expr) in targets.iter().zip(row.iter()) {
                 if is_default(expr) {
@@ -188,8 +199,8 @@ impl Binder<'_> {
         into: Destination<'_>,
         query: BoundQuery,
     ) -> Result<InsertSource, PlanError> {
-        let Destination { table, targets, is_implicit, overriding } = into;
-        check_width(targets.len(), query.columns.len(), is_implicit)?;
+        let Destination { table, targets, overriding, .. } = into;
+        check_width(into, query.columns.len())?;
         let mut row = default_row(table);
         for (index, (position, output)) in targets.iter().zip(query.columns.iter()).enumerate() {
             let is_taken = takes_value(table, *position, overriding)?;
@@ -226,8 +237,7 @@ impl Binder<'_> {
 
     fn bind_on_conflict(
         &mut self,
-        table: &Arc<Table>,
-        alias: Option<&str>,
+        target: &WriteTarget,
         insert: &Insert,
     ) -> Result<BoundConflict, PlanError> {
         let conflict = match &insert.on {
@@ -240,7 +250,7 @@ impl Binder<'_> {
                 ));
             }
         };
-        let arbiter = self.arbiter(table, conflict, IndexTarget::of(insert))?;
+        let arbiter = self.arbiter(target, conflict, IndexTarget::of(insert))?;
         let update = match &conflict.action {
             OnConflictAction::DoNothing => return Ok(BoundConflict::DoNothing { arbiter }),
             OnConflictAction::DoUpdate(update) => update,
@@ -252,13 +262,13 @@ impl Binder<'_> {
             )
             .with_hint("For example, ON CONFLICT (column_name)."));
         };
-        self.assigned_positions(table, &update.assignments)?;
-        let scope = Scope::with_excluded(table, alias);
+        self.assigned_positions(target, &update.assignments)?;
+        let scope = self.conflict_scope(target)?;
         let mut assignments = Vec::new();
         for (position, value) in
-            self.bind_assignments(table, &update.assignments, &scope, Clause::OnConflict)?
+            self.bind_assignments(target, &update.assignments, &scope, Clause::OnConflict)?
         {
-            refuse_shard_key(table, position)?;
+            refuse_shard_key(&target.table, position)?;
             assignments.push((position, shard_scalar(&value)?));
         }
         let predicate = match &update.selection {
@@ -328,14 +338,38 @@ fn takes_value(
     .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
 }
 
-fn check_width(targets: usize, values: usize, implicit: bool) -> Result<(), PlanError> {
+/// Returns the positions for an INSERT without a column list. For a view they end before the
+/// first column that cannot take a value, whose error is returned too.
+fn implicit_targets(target: &WriteTarget) -> (Vec<usize>, Option<PlanError>) {
+    let Some(view) = target.view() else {
+        let columns = target.table.descriptor.live_columns();
+        return (columns.map(|(position, _)| position).collect(), None);
+    };
+    let mut targets = Vec::new();
+    for column in 0..view.columns.len() {
+        match target.assignable(column) {
+            Ok(position) if targets.contains(&position) => {
+                return (targets, Some(assigned_twice(&target.table, position)));
+            }
+            Ok(position) => targets.push(position),
+            Err(error) => return (targets, Some(error)),
+        }
+    }
+    (targets, None)
+}
+
+fn check_width(into: Destination<'_>, values: usize) -> Result<(), PlanError> {
+    let targets = into.targets.len();
     if values > targets {
+        if let Some(error) = into.excess {
+            return Err(error.clone());
+        }
         return Err(PlanError::new(
             PlanErrorKind::Syntax,
             "INSERT has more expressions than target columns",
         ));
     }
-    if values < targets && !implicit {
+    if values < targets && !into.is_implicit {
         return Err(PlanError::new(
             PlanErrorKind::Syntax,
             "INSERT has more target columns than expressions",

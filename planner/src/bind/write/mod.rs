@@ -12,6 +12,8 @@ pub use cortex_sql_parser::overriding;
 pub mod parts;
 mod returning;
 mod target;
+mod through_view;
+pub(crate) mod updatable;
 mod update;
 
 use std::sync::Arc;
@@ -19,8 +21,11 @@ use std::sync::Arc;
 use cortex_shard_api::{ScalarExpr, client::Arbiter};
 use sqlparser::ast::{Query, SetExpr, Statement};
 
-pub(crate) use self::target::{is_stable, split_name};
-pub use self::{insert::column_default, target::key_of};
+pub use self::{insert::column_default, target::key_of, updatable::updatable_columns};
+pub(crate) use self::{
+    target::{WriteTarget, is_stable, split_name},
+    through_view::TargetRow,
+};
 use super::{Binder, OutputColumn};
 use crate::{
     PlanError, PlanErrorKind,

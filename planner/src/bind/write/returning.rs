@@ -1,18 +1,18 @@
 //! RETURNING over the written table's row, and over the rows joined with it.
 
-use std::{borrow::Cow, ops::ControlFlow, sync::Arc};
+use std::{ops::ControlFlow, sync::Arc};
 
 use cortex_shard_api::ScalarExpr;
 use sqlparser::ast::{
     Query, SelectItem, SelectItemQualifiedWildcardKind, Visit, Visitor, WildcardAdditionalOptions,
 };
 
-use super::Returning;
+use super::{Returning, WriteTarget};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, OutputColumn, Scope, TypedExpr,
-        names::{ScopeColumn, fold_ident, table_relation},
+        names::{ScopeColumn, fold_ident},
         typed::{ColumnRef, Kind},
     },
     lower::{output::column_name, select::Item},
@@ -23,22 +23,13 @@ impl Binder<'_> {
     pub(super) fn bind_returning(
         &mut self,
         items: Option<&[SelectItem]>,
-        scope: &Scope,
+        target: &WriteTarget,
     ) -> Result<Option<Returning>, PlanError> {
-        let width = usize::MAX;
-        let mut scope = Cow::Borrowed(scope);
-        if items.is_some_and(|items| items.iter().any(has_subquery))
-            && let [relation] = scope.relations.as_slice()
-            && let Some(table) = &relation.table
-        {
-            // The columns need a qualifier, or a subquery's columns of the same name hide them.
-            let alias = relation.table_name.as_ref().map(|_| relation.name.as_str());
-            let qualifier = self.qualifier(&relation.name);
-            let relation = table_relation(table, alias, 0, 0, Some(&qualifier));
-            let visible = relation.columns.clone();
-            scope = Cow::Owned(Scope { visible, relations: vec![relation], ..Scope::default() });
-        }
-        Ok(self.bind_joined_returning(items, &scope, width)?.map(|(returning, _)| returning))
+        let Some(list) = items else { return Ok(None) };
+        let is_qualified = !target.views.is_empty() || list.iter().any(has_subquery);
+        let scope = self.row_at(target, target.alias.as_deref(), 0, is_qualified)?.scope;
+        let bound = self.bind_joined_returning(items, &scope, Some(0), usize::MAX)?;
+        Ok(bound.map(|(returning, _)| returning))
     }
 
     /// The RETURNING list over the scope of a write's query: the written table first (`width` columns, dropped ones
@@ -47,14 +38,10 @@ impl Binder<'_> {
         &mut self,
         items: Option<&[SelectItem]>,
         scope: &Scope,
+        written: Option<usize>,
         width: usize,
     ) -> Result<Option<(Returning, Vec<TypedExpr>)>, PlanError> {
         let Some(items) = items else { return Ok(None) };
-        let written = scope.relations.first().and_then(|relation| relation.columns.first());
-        let written = written.and_then(|column| match &column.expr.kind {
-            Kind::Column { column, .. } => Some(column.instance),
-            _ => None,
-        });
         let mut joined = Joined { written, width, found: Vec::new() };
         let mut exprs: Vec<ScalarExpr> = Vec::new();
         let mut columns = Vec::new();

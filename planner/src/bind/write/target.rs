@@ -6,23 +6,101 @@ use cortex_functions::registry;
 use cortex_shard_api::{ScalarExpr, SqlType, TypeMod, descriptor::Placement};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
+use super::updatable::{SimpleView, ViewChain, table_position};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{Binder, TypedExpr, names::fold_ident, typed::Kind},
-    catalog::{Relation, Table},
+    catalog::{Relation, Table, View},
 };
 
+/// The kind of a statement that writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Insert,
+    Update,
+    Delete,
+}
+
+impl Verb {
+    /// Returns the words for "cannot ...", for "to enable ...", and the keyword.
+    fn words(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Verb::Insert => ("insert into", "inserting into", "INSERT"),
+            Verb::Update => ("update", "updating", "UPDATE"),
+            Verb::Delete => ("delete from", "deleting from", "DELETE"),
+        }
+    }
+
+    /// Returns 55000 for a view that is not automatically updatable.
+    fn not_updatable(self, view: &View, reason: &str) -> PlanError {
+        let (action, enabled, keyword) = self.words();
+        let message = format!("cannot {action} view \"{}\"", view.name);
+        PlanError::new(PlanErrorKind::WrongState, message).with_detail(reason).with_hint(format!(
+            "To enable {enabled} the view, provide an INSTEAD OF {keyword} trigger or an \
+             unconditional ON {keyword} DO INSTEAD rule."
+        ))
+    }
+}
+
+/// The relation that a statement names as its target, and the table that stores the rows.
+#[derive(Debug)]
+pub(crate) struct WriteTarget {
+    pub table: Arc<Table>,
+    pub alias: Option<String>,
+    /// The views above the table, outermost first. Empty if the statement names the table.
+    pub views: Vec<SimpleView>,
+    verb: Verb,
+}
+
+impl WriteTarget {
+    /// Returns the view that the statement names.
+    pub fn view(&self) -> Option<&View> {
+        self.views.first().map(|simple| &*simple.view)
+    }
+
+    /// Returns the position in the table of a column of the view. 0A000 for a computed column.
+    pub fn assignable(&self, column: usize) -> Result<usize, PlanError> {
+        table_position(&self.views, column).map_err(|(view, column)| {
+            let (action, name) = (self.verb.words().0, &view.columns[column].0);
+            let message = format!("cannot {action} column \"{name}\" of view \"{}\"", view.name);
+            PlanError::new(PlanErrorKind::Unsupported, message).with_detail(
+                "View columns that are not columns of their base relation are not updatable.",
+            )
+        })
+    }
+}
+
 impl Binder<'_> {
-    /// The table to write, by name. 42P01 if there is none, 42809 for other relations.
-    pub(crate) fn write_target(&self, name: &ObjectName) -> Result<Arc<Table>, PlanError> {
+    /// Resolves the target of a write. 42P01 if there is none, 55000 for a view that is not
+    /// automatically updatable, 42809 for other relations.
+    pub(crate) fn write_target(
+        &mut self,
+        name: &ObjectName,
+        alias: Option<String>,
+        verb: Verb,
+    ) -> Result<WriteTarget, PlanError> {
         let (schema, relation) = split_name(name)?;
         let position = name_position(self, name);
-        let shown = match &schema {
-            Some(schema) => format!("{schema}.{relation}"),
-            None => relation.clone(),
+        let Some(named) = self.namespace.relation(schema.as_deref(), &relation) else {
+            let shown = match &schema {
+                Some(schema) => format!("{schema}.{relation}"),
+                None => relation,
+            };
+            return Err(PlanError::new(
+                PlanErrorKind::UndefinedTable,
+                format!("relation \"{shown}\" does not exist"),
+            )
+            .at(position));
         };
-        match self.namespace.relation(schema.as_deref(), &relation) {
-            Some(Relation::Table(table))
+        let ViewChain { views, base, reason } = self.view_chain(named)?;
+        if verb != Verb::Delete
+            && let Some(computed) = views.iter().find(|it| it.sources.iter().all(Option::is_none))
+        {
+            let reason = "Views that have no updatable columns are not automatically updatable.";
+            return Err(verb.not_updatable(&computed.view, reason));
+        }
+        match base {
+            Relation::Table(table)
                 if self.namespace.catalog.materialized(table.descriptor.oid).is_some() =>
             {
                 Err(PlanError::new(
@@ -32,44 +110,47 @@ impl Binder<'_> {
                 .with_hint("Use REFRESH MATERIALIZED VIEW.")
                 .at(position))
             }
-            Some(Relation::Table(table)) => Ok(table),
-            Some(Relation::View(_)) => Err(PlanError::unsupported(
-                format!("cannot change view \"{relation}\""),
-                "Views are read-only: write to the tables behind it.",
-            )
-            .at(position)),
-            Some(Relation::Sequence(_)) => Err(PlanError::new(
+            Relation::Table(table) => Ok(WriteTarget { table, alias, views, verb }),
+            Relation::View(view) => Err(verb.not_updatable(&view, reason.unwrap_or_default())),
+            Relation::Sequence(_) => Err(PlanError::new(
                 PlanErrorKind::WrongObjectType,
                 format!("cannot change sequence \"{relation}\""),
             )
             .at(position)),
-            Some(Relation::System(_)) => Err(PlanError::new(
+            Relation::System(system) => Err(PlanError::new(
                 PlanErrorKind::InsufficientPrivilege,
-                format!("permission denied: \"{relation}\" is a system catalog"),
-            )
-            .at(position)),
-            None => Err(PlanError::new(
-                PlanErrorKind::UndefinedTable,
-                format!("relation \"{shown}\" does not exist"),
+                format!("permission denied: \"{}\" is a system catalog", system.name),
             )
             .at(position)),
         }
     }
 
-    /// Position of a target column in the table. 42703.
-    pub(crate) fn target_column(&self, table: &Table, ident: &Ident) -> Result<usize, PlanError> {
+    /// Returns the position in the table of a column that the statement assigns. 42703.
+    pub(crate) fn target_column(
+        &self,
+        target: &WriteTarget,
+        ident: &Ident,
+    ) -> Result<usize, PlanError> {
         let name = fold_ident(ident);
-        table.descriptor.column(&name).ok_or_else(|| {
+        let descriptor = &target.table.descriptor;
+        let (found, relation) = match target.view() {
+            Some(view) => (view.columns.iter().position(|(own, _)| *own == name), &view.name),
+            None => (descriptor.column(&name), &descriptor.name),
+        };
+        target.assignable(found.ok_or_else(|| {
             PlanError::new(
                 PlanErrorKind::UndefinedColumn,
-                format!(
-                    "column \"{name}\" of relation \"{}\" does not exist",
-                    table.descriptor.name
-                ),
+                format!("column \"{name}\" of relation \"{relation}\" does not exist"),
             )
             .at(self.position(ident.span))
-        })
+        })?)
     }
+}
+
+/// Returns 42601 for a column of the table that a statement assigns twice.
+pub(super) fn assigned_twice(table: &Table, position: usize) -> PlanError {
+    let name = &table.descriptor.columns[position].name;
+    PlanError::new(PlanErrorKind::Syntax, format!("multiple assignments to same column \"{name}\""))
 }
 
 /// (schema, name); a database name in front must be dropped by the caller.

@@ -11,15 +11,19 @@ use sqlparser::ast::{
 
 use super::{
     BoundDelete, BoundDeleteByKey, BoundUpdate, BoundUpdateByKey, BoundWrite, Direct, Returning,
+    TargetRow, WriteTarget,
     insert::is_default,
     key_of,
     parts::{Part, check_parts},
-    target::{last_ident, refuse_shard_key},
+    target::{Verb, assigned_twice, last_ident, refuse_shard_key},
 };
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
-        Binder, Clause, Scope, TypedExpr, names::fold_ident, typed::Kind, types::Target,
+        Binder, Clause, Scope, TypedExpr,
+        names::{ScopeRelation, fold_ident},
+        typed::Kind,
+        types::Target,
         user_types::parsed,
     },
     catalog::{Identity, Namespace, Table, deparse::Deparser},
@@ -28,7 +32,8 @@ use crate::{
 
 impl Binder<'_> {
     pub fn bind_update(&mut self, update: &Update, by_key: bool) -> Result<BoundWrite, PlanError> {
-        let (table, alias) = self.target_of(&update.table)?;
+        let target = self.target_of(&update.table, Verb::Update)?;
+        let table = target.table.clone();
         if !update.order_by.is_empty() || update.limit.is_some() {
             return Err(no_limit("UPDATE"));
         }
@@ -38,13 +43,13 @@ impl Binder<'_> {
                 from
             }
         };
-        let scope = Scope::of_table(&table, alias.as_deref());
+        let row = self.target_row(&target)?;
         // What is no UPDATE anywhere comes before what this one may not do.
-        let assigned = self.assigned_positions(&table, &update.assignments)?;
+        let assigned = self.assigned_positions(&target, &update.assignments)?;
         for assignment in &update.assignments {
             let is_value = !is_default(&assignment.value)
                 && !matches!(assignment.value, Expr::Tuple(_) | Expr::Subquery(_));
-            for position in self.assigned_positions(&table, std::slice::from_ref(assignment))? {
+            for position in self.assigned_positions(&target, std::slice::from_ref(assignment))? {
                 if is_value {
                     refuse_generated(&table, position)?;
                 }
@@ -53,28 +58,28 @@ impl Binder<'_> {
         }
         if by_key
             && from.is_empty()
-            && let Some(write) = self.update_by_key(&table, &scope, update)?
+            && let Some(write) = self.update_by_key(&target, &row, update)?
         {
             return Ok(write);
         }
         let direct = match by_key && from.is_empty() {
-            true => self.direct(&table, &scope, update.selection.as_ref(), &update.assignments)?,
+            true => self.direct(&target, &row, update.selection.as_ref(), &update.assignments)?,
             false => None,
         };
-        let target = TargetQuery {
+        let rows = TargetQuery {
             table: &table,
-            alias: alias.as_deref(),
+            alias: target.alias.as_deref(),
             with: None,
             from,
             selection: update.selection.as_ref(),
         };
         let mut returning = None;
-        let query = self.bind_target_query(target, |binder, scope| {
+        let query = self.bind_target_rows(rows, &target.views, |binder, scope, stored| {
             let values =
-                binder.bind_assignments(&table, &update.assignments, scope, Clause::Update)?;
-            let mut outputs = new_row(&table, scope, &values);
+                binder.bind_assignments(&target, &update.assignments, scope, Clause::Update)?;
+            let mut outputs = new_row(&table, stored, &values);
             let items = update.returning.as_deref();
-            returning = binder.returning_of_query(items, scope, &table, &mut outputs)?;
+            returning = binder.returning_of_query(items, scope, stored, &table, &mut outputs)?;
             Ok(outputs)
         })?;
         let query = Box::new(query);
@@ -84,16 +89,17 @@ impl Binder<'_> {
     /// The fast form, if the predicate fixes the primary key and nothing needs a query.
     fn update_by_key(
         &mut self,
-        table: &Arc<Table>,
-        scope: &Scope,
+        target: &WriteTarget,
+        row: &TargetRow,
         update: &Update,
     ) -> Result<Option<BoundWrite>, PlanError> {
-        let Some(selection) = &update.selection else { return Ok(None) };
-        let predicate = self.bind_predicate(selection, scope, Clause::Where)?;
+        let (table, scope) = (&target.table, &row.scope);
+        let predicate = self.target_predicate(update.selection.as_ref(), scope, &row.conditions)?;
+        let Some(predicate) = predicate else { return Ok(None) };
         let Some((key, predicate)) = key_of(table, &predicate) else { return Ok(None) };
         let mut assignments = Vec::new();
         for (position, value) in
-            self.bind_assignments(table, &update.assignments, scope, Clause::Update)?
+            self.bind_assignments(target, &update.assignments, scope, Clause::Update)?
         {
             match value.to_scalar() {
                 Some(value) if is_pushable(&value) => assignments.push((position, value)),
@@ -103,7 +109,7 @@ impl Binder<'_> {
         if !predicate.as_ref().is_none_or(is_pushable) {
             return Ok(None);
         }
-        let returning = self.bind_returning(update.returning.as_deref(), scope)?;
+        let returning = self.bind_returning(update.returning.as_deref(), target)?;
         Ok(Some(BoundWrite::UpdateByKey(BoundUpdateByKey {
             table: table.clone(),
             key,
@@ -116,23 +122,23 @@ impl Binder<'_> {
     /// The form without a query, if WHERE and SET are scalar expressions over the row.
     fn direct(
         &mut self,
-        table: &Arc<Table>,
-        scope: &Scope,
+        target: &WriteTarget,
+        row: &TargetRow,
         selection: Option<&Expr>,
         assignments: &[Assignment],
     ) -> Result<Option<Direct>, PlanError> {
-        let predicate = match selection {
-            Some(selection) => {
-                let predicate = self.bind_predicate(selection, scope, Clause::Where)?;
-                match predicate.to_scalar() {
-                    Some(predicate) => Some(predicate),
-                    None => return Ok(None),
-                }
-            }
+        let scope = &row.scope;
+        let predicate = match self.target_predicate(selection, scope, &row.conditions)? {
+            Some(predicate) => match predicate.to_scalar() {
+                Some(predicate) => Some(predicate),
+                None => return Ok(None),
+            },
             None => None,
         };
         let mut values = Vec::new();
-        for (position, value) in self.bind_assignments(table, assignments, scope, Clause::Update)? {
+        for (position, value) in
+            self.bind_assignments(target, assignments, scope, Clause::Update)?
+        {
             match value.to_scalar() {
                 Some(value) => values.push((position, value)),
                 None => return Ok(None),
@@ -149,42 +155,41 @@ impl Binder<'_> {
         if !delete.order_by.is_empty() || delete.limit.is_some() {
             return Err(no_limit("DELETE"));
         }
-        let (table, alias) = self.target_of(target)?;
-        let scope = Scope::of_table(&table, alias.as_deref());
+        let target = self.target_of(target, Verb::Delete)?;
+        let table = target.table.clone();
+        let row = self.target_row(&target)?;
         let using = delete.using.as_deref().unwrap_or_default();
         if by_key
             && using.is_empty()
-            && let Some(selection) = &delete.selection
+            && let Some(predicate) =
+                self.target_predicate(delete.selection.as_ref(), &row.scope, &row.conditions)?
+            && let Some((key, predicate)) = key_of(&table, &predicate)
+            && predicate.as_ref().is_none_or(is_pushable)
         {
-            let predicate = self.bind_predicate(selection, &scope, Clause::Where)?;
-            if let Some((key, predicate)) = key_of(&table, &predicate)
-                && predicate.as_ref().is_none_or(is_pushable)
-            {
-                let returning = self.bind_returning(delete.returning.as_deref(), &scope)?;
-                return Ok(BoundWrite::DeleteByKey(BoundDeleteByKey {
-                    table,
-                    key,
-                    predicate,
-                    returning,
-                }));
-            }
+            let returning = self.bind_returning(delete.returning.as_deref(), &target)?;
+            return Ok(BoundWrite::DeleteByKey(BoundDeleteByKey {
+                table,
+                key,
+                predicate,
+                returning,
+            }));
         }
         let direct = match by_key && using.is_empty() {
-            true => self.direct(&table, &scope, delete.selection.as_ref(), &[])?,
+            true => self.direct(&target, &row, delete.selection.as_ref(), &[])?,
             false => None,
         };
-        let target = TargetQuery {
+        let rows = TargetQuery {
             table: &table,
-            alias: alias.as_deref(),
+            alias: target.alias.as_deref(),
             with: None,
             from: using,
             selection: delete.selection.as_ref(),
         };
         let mut returning = None;
-        let query = self.bind_target_query(target, |binder, scope| {
+        let query = self.bind_target_rows(rows, &target.views, |binder, scope, stored| {
             let mut outputs = Vec::new();
             let items = delete.returning.as_deref();
-            returning = binder.returning_of_query(items, scope, &table, &mut outputs)?;
+            returning = binder.returning_of_query(items, scope, stored, &table, &mut outputs)?;
             Ok(outputs)
         })?;
         let query = Box::new(query);
@@ -196,26 +201,26 @@ impl Binder<'_> {
         &mut self,
         items: Option<&[SelectItem]>,
         scope: &Scope,
+        stored: &ScopeRelation,
         table: &Table,
         outputs: &mut Outputs,
     ) -> Result<Option<Returning>, PlanError> {
         let width = table.descriptor.columns.len();
-        let Some((returning, joined)) = self.bind_joined_returning(items, scope, width)? else {
+        let Some((returning, joined)) =
+            self.bind_joined_returning(items, scope, stored.instance(), width)?
+        else {
             return Ok(None);
         };
         outputs.extend(joined.into_iter().map(|expr| ("returned".to_owned(), expr)));
         Ok(Some(returning))
     }
 
-    /// The table and alias of UPDATE and DELETE.
-    fn target_of(
-        &mut self,
-        target: &TableWithJoins,
-    ) -> Result<(Arc<Table>, Option<String>), PlanError> {
+    /// Resolves the target of UPDATE and DELETE.
+    fn target_of(&mut self, target: &TableWithJoins, verb: Verb) -> Result<WriteTarget, PlanError> {
         match &target.relation {
             TableFactor::Table { name, alias, .. } if target.joins.is_empty() => {
                 let alias = alias.as_ref().map(|alias| fold_ident(&alias.name));
-                Ok((self.write_target(name)?, alias))
+                self.write_target(name, alias, verb)
             }
             _ => Err(PlanError::new(PlanErrorKind::Syntax, "a table name is expected here")
                 .with_hint("Join other tables with UPDATE ... FROM or DELETE ... USING.")),
@@ -225,37 +230,38 @@ impl Binder<'_> {
     /// SET's values by position, in order.
     pub(super) fn bind_assignments(
         &mut self,
-        table: &Arc<Table>,
+        target: &WriteTarget,
         assignments: &[Assignment],
         scope: &Scope,
         clause: Clause,
     ) -> Result<Vec<(usize, TypedExpr)>, PlanError> {
+        let table = &target.table;
         let mut bound: Vec<(usize, TypedExpr)> = Vec::new();
         for assignment in assignments {
             match &assignment.target {
                 AssignmentTarget::ColumnName(name)
                     if let Some(part) = Part::of(&assignment.value) =>
                 {
-                    let position = self.target_column(table, last_ident(name)?)?;
+                    let position = self.target_column(target, last_ident(name)?)?;
                     refuse_generated(table, position)?;
                     // Another part of it may have been assigned before.
                     let whole = match bound.iter().position(|(other, _)| *other == position) {
                         Some(before) => bound.remove(before).1,
-                        None => old_value(table, scope, position)?,
+                        None => old_value(scope, &fold_ident(last_ident(name)?))?,
                     };
                     let column = &table.descriptor.columns[position];
                     let target = Target { column: &column.name, ty: column.ty };
                     bound.push((position, self.bind_part(whole, &part, target, scope, clause)?));
                 }
                 AssignmentTarget::ColumnName(name) => {
-                    let position = self.target_column(table, last_ident(name)?)?;
+                    let position = self.target_column(target, last_ident(name)?)?;
                     bound.push((
                         position,
                         self.assigned_value(table, position, &assignment.value, scope, clause)?,
                     ));
                 }
                 AssignmentTarget::Tuple(names) => {
-                    bound.extend(self.bind_row(table, names, &assignment.value, scope, clause)?);
+                    bound.extend(self.bind_row(target, names, &assignment.value, scope, clause)?);
                 }
             }
         }
@@ -265,13 +271,14 @@ impl Binder<'_> {
     /// `(a, b) = (1, 2)`, `(a, b) = ROW (1, 2)`, `(a, b) = (SELECT ...)`
     fn bind_row(
         &mut self,
-        table: &Arc<Table>,
+        target: &WriteTarget,
         names: &[ObjectName],
         value: &Expr,
         scope: &Scope,
         clause: Clause,
     ) -> Result<Vec<(usize, TypedExpr)>, PlanError> {
-        let positions = names.iter().map(|name| self.target_column(table, last_ident(name)?));
+        let table = &target.table;
+        let positions = names.iter().map(|name| self.target_column(target, last_ident(name)?));
         let positions = positions.collect::<Result<Vec<usize>, _>>()?;
         let check = |n_values: usize| match n_values == positions.len() {
             true => Ok(()),
@@ -344,7 +351,7 @@ impl Binder<'_> {
     /// Positions that SET names. 42601 when one is named twice, unless for parts of it.
     pub(super) fn assigned_positions(
         &self,
-        table: &Table,
+        target: &WriteTarget,
         assignments: &[Assignment],
     ) -> Result<Vec<usize>, PlanError> {
         let (mut positions, mut parts) = (Vec::new(), Vec::new());
@@ -354,7 +361,7 @@ impl Binder<'_> {
                 AssignmentTarget::Tuple(names) => names,
             };
             for name in names {
-                let position = self.target_column(table, last_ident(name)?)?;
+                let position = self.target_column(target, last_ident(name)?)?;
                 if Part::of(&assignment.value).is_some() {
                     let is_known = parts.contains(&position);
                     parts.push(position);
@@ -364,13 +371,7 @@ impl Binder<'_> {
                     }
                 }
                 if positions.contains(&position) {
-                    return Err(PlanError::new(
-                        PlanErrorKind::Syntax,
-                        format!(
-                            "multiple assignments to same column \"{}\"",
-                            table.descriptor.columns[position].name
-                        ),
-                    ));
+                    return Err(assigned_twice(&target.table, position));
                 }
                 positions.push(position);
             }
@@ -380,10 +381,9 @@ impl Binder<'_> {
 }
 
 /// A column of the target as it is before the statement.
-fn old_value(table: &Table, scope: &Scope, position: usize) -> Result<TypedExpr, PlanError> {
-    let name = &table.descriptor.columns[position].name;
+fn old_value(scope: &Scope, name: &str) -> Result<TypedExpr, PlanError> {
     let mut columns = scope.relations.iter().take(1).flat_map(|target| &target.columns);
-    let found = columns.find(|column| column.name == *name).map(|column| column.expr.clone());
+    let found = columns.find(|column| column.name == name).map(|column| column.expr.clone());
     found.ok_or_else(|| PlanError::new(PlanErrorKind::Internal, "a target without its column"))
 }
 
@@ -402,14 +402,13 @@ pub(super) fn arguments_of<'a>(value: &'a Expr, function: &str) -> Option<Vec<&'
 /// The new value of each live column in order: assigned, or as it is.
 fn new_row(
     table: &Table,
-    scope: &Scope,
+    stored: &ScopeRelation,
     values: &[(usize, TypedExpr)],
 ) -> Vec<(String, TypedExpr)> {
-    let Some(target) = scope.relations.first() else { return Vec::new() };
     table
         .descriptor
         .live_columns()
-        .zip(&target.columns)
+        .zip(&stored.columns)
         .map(|((position, _), column)| {
             let assigned = values.iter().find(|(assigned, _)| *assigned == position);
             let value = assigned.map_or_else(|| column.expr.clone(), |(_, value)| value.clone());

@@ -454,8 +454,8 @@ impl Binder<'_> {
         })
     }
 
-    /// A view is its query.
-    fn bind_view(&mut self, view: &View) -> Result<Relational, PlanError> {
+    /// Fails if the session may not use views, or if views nest too deeply.
+    pub(crate) fn check_view_access(&self, view: &View) -> Result<(), PlanError> {
         if !self.allows_views {
             return Err(PlanError::new(
                 PlanErrorKind::WrongState,
@@ -469,6 +469,12 @@ impl Binder<'_> {
                 format!("views nest more than {VIEW_DEPTH_MAX} levels deep"),
             ));
         }
+        Ok(())
+    }
+
+    /// A view is its query.
+    fn bind_view(&mut self, view: &View) -> Result<Relational, PlanError> {
+        self.check_view_access(view)?;
         let mut relational = self.bind_apart(&view.sql, &view.name)?;
         for (column, (name, _)) in relational.columns.iter_mut().zip(&view.columns) {
             column.name.clone_from(name);
@@ -485,11 +491,16 @@ impl Binder<'_> {
                 format!("the query of relation \"{relation}\" cannot be read: {error}"),
             )
         })?;
+        self.apart(|binder| binder.bind_subselect(&query))
+    }
+
+    /// Runs `work` on the text of a view, which sees no name of the statement.
+    pub(crate) fn apart<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let outer = std::mem::take(&mut self.outer);
         let outer_used = std::mem::take(&mut self.outer_used);
         let ctes = std::mem::take(&mut self.ctes);
         self.view_depth += 1;
-        let bound = self.bind_subselect(&query);
+        let bound = work(self);
         self.view_depth -= 1;
         self.outer = outer;
         self.outer_used = outer_used;

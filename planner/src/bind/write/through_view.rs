@@ -1,0 +1,162 @@
+//! Binds the target of a write as the statement sees it: a table, or a view over the table.
+//!
+//! The view's select list is bound over the table's row, and the statement's names resolve to the
+//! results. No text is substituted, so the statement and the view cannot capture each other's names.
+
+use cortex_shard_api::Oid;
+
+use super::{WriteTarget, updatable::SimpleView};
+use crate::{
+    PlanError, PlanErrorKind,
+    bind::{
+        Binder, Clause, DEPTH_MAX, Scope, TypedExpr,
+        names::{ScopeColumn, ScopeRelation, fold_ident, table_relation},
+        search::conjuncts,
+    },
+};
+
+/// Limit for the expression nodes of a view's columns. Each level of views can multiply them.
+const VIEW_NODES_MAX: usize = 20_000;
+
+/// The row of a write's target.
+#[derive(Debug)]
+pub(crate) struct TargetRow {
+    /// Holds one relation, with the columns that the statement can name.
+    pub scope: Scope,
+    /// The WHERE conditions of the views.
+    pub conditions: Vec<TypedExpr>,
+}
+
+impl Binder<'_> {
+    /// Returns the target's row for expressions that run without a query.
+    pub(super) fn target_row(&mut self, target: &WriteTarget) -> Result<TargetRow, PlanError> {
+        self.row_at(target, target.alias.as_deref(), 0, !target.views.is_empty())
+    }
+
+    /// Returns the scope of ON CONFLICT DO UPDATE: the existing row, then `excluded`.
+    pub(super) fn conflict_scope(&mut self, target: &WriteTarget) -> Result<Scope, PlanError> {
+        if target.views.is_empty() {
+            return Ok(Scope::with_excluded(&target.table, target.alias.as_deref()));
+        }
+        let mut scope = self.target_row(target)?.scope;
+        scope.relations.extend(self.row_at(target, Some("excluded"), 1, true)?.scope.relations);
+        Ok(scope)
+    }
+
+    /// Returns row number `index` of consecutive rows of the table. Subqueries need `is_qualified`,
+    /// or their own columns of the same name hide the row's columns in the plan.
+    pub(super) fn row_at(
+        &mut self,
+        target: &WriteTarget,
+        alias: Option<&str>,
+        index: usize,
+        is_qualified: bool,
+    ) -> Result<TargetRow, PlanError> {
+        let descriptor = &target.table.descriptor;
+        let qualifier = is_qualified.then(|| self.qualifier(alias.unwrap_or(&descriptor.name)));
+        let offset = index * descriptor.columns.len();
+        let own_alias = alias.filter(|_| target.views.is_empty());
+        let table = table_relation(&target.table, own_alias, index, offset, qualifier.as_deref());
+        self.through_views(table, &target.views, alias)
+    }
+
+    /// Returns the row of the outermost of `views`, computed from the row of their table.
+    pub(crate) fn through_views(
+        &mut self,
+        table: ScopeRelation,
+        views: &[SimpleView],
+        alias: Option<&str>,
+    ) -> Result<TargetRow, PlanError> {
+        let (mut relation, mut conditions) = (table, Vec::new());
+        for simple in views.iter().rev() {
+            relation = self.apart(|binder| binder.view_row(simple, relation, &mut conditions))?;
+        }
+        if let Some(alias) = alias {
+            set_alias(&mut relation, alias);
+        }
+        Ok(TargetRow { scope: scope_of(relation), conditions })
+    }
+
+    fn view_row(
+        &mut self,
+        simple: &SimpleView,
+        mut base: ScopeRelation,
+        conditions: &mut Vec<TypedExpr>,
+    ) -> Result<ScopeRelation, PlanError> {
+        let SimpleView { view, select, alias, .. } = simple;
+        if let Some(alias) = alias {
+            set_alias(&mut base, &fold_ident(&alias.name));
+            for (column, renamed) in base.columns.iter_mut().zip(&alias.columns) {
+                column.name = fold_ident(&renamed.name);
+            }
+        }
+        let scope = scope_of(base);
+        if let Some(selection) = &select.selection {
+            conditions.extend(conjuncts(self.bind_predicate(selection, &scope, Clause::Where)?));
+        }
+        let items = self.bind_items(&select.projection, &scope)?;
+        let mut columns = Vec::with_capacity(items.len());
+        for (item, (name, _)) in items.into_iter().zip(&view.columns) {
+            let expr = self.default_to_text(item.expr)?;
+            let collation = expr.collation().as_column();
+            columns.push(ScopeColumn { name: name.clone(), expr: expr.with_collation(collation) });
+        }
+        check_size(&view.name, &columns)?;
+        Ok(ScopeRelation {
+            name: view.name.clone(),
+            schema: self.schema_name(view.schema),
+            table_name: None,
+            oid: None,
+            columns,
+            identity: None,
+            table: None,
+            blocked: false,
+            scalar: false,
+            rows: None,
+            constants: None,
+        })
+    }
+
+    fn schema_name(&self, schema: Oid) -> Option<String> {
+        self.namespace.catalog.schemas.get(&schema).map(|schema| schema.name.clone())
+    }
+
+    /// Binds WHERE and adds the conditions of the target's views. `None` selects every row.
+    pub(crate) fn target_predicate(
+        &mut self,
+        selection: Option<&sqlparser::ast::Expr>,
+        scope: &Scope,
+        conditions: &[TypedExpr],
+    ) -> Result<Option<TypedExpr>, PlanError> {
+        let own = selection.map(|it| self.bind_predicate(it, scope, Clause::Where)).transpose()?;
+        if conditions.is_empty() {
+            return Ok(own);
+        }
+        let terms = conditions.iter().cloned().chain(own.into_iter().flat_map(conjuncts));
+        Ok(Some(TypedExpr::and(terms.collect())))
+    }
+}
+
+fn set_alias(relation: &mut ScopeRelation, alias: &str) {
+    alias.clone_into(&mut relation.name);
+    relation.schema = None;
+}
+
+fn scope_of(relation: ScopeRelation) -> Scope {
+    Scope { visible: relation.columns.clone(), relations: vec![relation], ..Scope::default() }
+}
+
+fn check_size(view: &str, columns: &[ScopeColumn]) -> Result<(), PlanError> {
+    let mut pending: Vec<(&TypedExpr, usize)> = columns.iter().map(|it| (&it.expr, 0)).collect();
+    let mut n_nodes = 0;
+    while let Some((expr, depth)) = pending.pop() {
+        n_nodes += 1;
+        if n_nodes > VIEW_NODES_MAX || depth > DEPTH_MAX {
+            let message = format!("cannot change view \"{view}\": its columns are too complex");
+            return Err(PlanError::new(PlanErrorKind::TooComplex, message)
+                .with_hint("Write to the table of the view."));
+        }
+        pending.extend(expr.children().into_iter().map(|child| (child, depth + 1)));
+    }
+    Ok(())
+}
