@@ -37,6 +37,9 @@ mod sequences;
 /// Bytes of relations.
 mod sizes;
 
+/// `pg_relation_is_updatable` and `pg_column_is_updatable`.
+mod updatable;
+
 /// Waiting inside of a function.
 mod waiting;
 
@@ -152,6 +155,8 @@ impl Call<'_> {
             "pg_relation_filenode" => self.relation_filenode(),
             "pg_tablespace_location" => Ok(text("")),
             "pg_relation_is_publishable" | "row_security_active" => Ok(Datum::Bool(false)),
+            "pg_relation_is_updatable" => Ok(self.relation_is_updatable()),
+            "pg_column_is_updatable" => Ok(self.column_is_updatable()),
             "pg_is_other_temp_schema" => Ok(Datum::Bool(false)),
             "pg_my_temp_schema" => {
                 let catalog = self.session.catalog();

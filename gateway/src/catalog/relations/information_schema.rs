@@ -1,9 +1,11 @@
 //! information_schema, as far as there is something to say.
 
+use std::sync::Arc;
+
 use cortex_functions::collation::Collation;
 use cortex_planner::{
-    bind::collation::Collated,
-    catalog::{Catalog, Deferral, Identity, Table},
+    bind::{collation::Collated, write::updatable_columns},
+    catalog::{Catalog, Deferral, Identity, Table, View},
 };
 use cortex_shard_api::{Datum, Oid, ShardId, TypeMod, ValueError, descriptor::ReferentialAction};
 
@@ -14,7 +16,7 @@ use super::{
     facts,
     rows::{Rows, maybe_text, text, yes_no},
     standard_types::{column_name, described, domain_name, domain_of},
-    views::schema_name,
+    views::{describing_namespace, schema_name},
 };
 use cortex_planner::catalog::deparse;
 
@@ -57,6 +59,13 @@ fn schemata(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
+/// Returns the views, each with a flag per column that is true if the column can be assigned.
+fn views_with_updatable(catalog: &Catalog) -> Vec<(&View, Vec<bool>)> {
+    let namespace = describing_namespace(Arc::new(catalog.clone()), vec!["public".to_owned()]);
+    let updatable = |view: &View| updatable_columns(&namespace, view.oid).unwrap_or_default();
+    catalog.plain_views().map(|view| (&**view, updatable(view))).collect()
+}
+
 fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let mut push = |schema: Datum, name: &str, kind: &str, insertable: bool| {
         rows.push([
@@ -77,8 +86,9 @@ fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         let kind = if is_temporary { "LOCAL TEMPORARY" } else { "BASE TABLE" };
         push(schema, &table.descriptor.name, kind, true);
     }
-    for view in source.catalog.plain_views() {
-        push(schema_name(source.catalog, view.schema), &view.name, "VIEW", false);
+    for (view, updatable) in views_with_updatable(source.catalog) {
+        let schema = schema_name(source.catalog, view.schema);
+        push(schema, &view.name, "VIEW", updatable.contains(&true));
     }
     for facts in facts::listed() {
         let kind = if facts.kind == 'r' { "BASE TABLE" } else { "VIEW" };
@@ -91,18 +101,21 @@ fn columns(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for (table, position) in live_columns(source.catalog) {
         table_column(source.catalog, table, position, rows);
     }
-    for view in source.catalog.plain_views() {
+    for (view, updatable) in views_with_updatable(source.catalog) {
         let schema = schema_name(source.catalog, view.schema);
         for (position, (name, ty)) in view.columns.iter().enumerate() {
             let collation = view.collations.get(position).copied().flatten();
-            let column = ShownColumn { position, name, ty: *ty, not_null: false, collation };
+            let is_updatable = updatable.get(position) == Some(&true);
+            let column =
+                ShownColumn { position, name, ty: *ty, not_null: false, collation, is_updatable };
             plain_column(source.catalog, rows, schema.clone(), &view.name, column);
         }
     }
     for facts in facts::listed() {
         for (position, column) in facts.columns.iter().enumerate() {
             let (name, ty, not_null) = (column.name, column.ty, column.not_null);
-            let column = ShownColumn { position, name, ty, not_null, collation: None };
+            let column =
+                ShownColumn { position, name, ty, not_null, collation: None, is_updatable: false };
             plain_column(source.catalog, rows, text(facts.schema), facts.name, column);
         }
     }
@@ -116,6 +129,7 @@ struct ShownColumn<'a> {
     ty: TypeMod,
     not_null: bool,
     collation: Option<Collation>,
+    is_updatable: bool,
 }
 
 /// The collation of a column as the standard has it: the database's own is not shown.
@@ -141,7 +155,7 @@ fn plain_column(
     table: &str,
     column: ShownColumn<'_>,
 ) {
-    let ShownColumn { position, name, ty, not_null, collation } = column;
+    let ShownColumn { position, name, ty, not_null, collation, is_updatable } = column;
     let types = described(catalog, rows, ty);
     let [collation_catalog, collation_schema, collation] =
         collation_columns(rows, shown_collation(ty, collation));
@@ -160,7 +174,7 @@ fn plain_column(
         ("is_identity", yes_no(false)),
         ("identity_cycle", yes_no(false)),
         ("is_generated", text("NEVER")),
-        ("is_updatable", yes_no(false)),
+        ("is_updatable", yes_no(is_updatable)),
     ]));
 }
 
@@ -222,15 +236,15 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
 
 fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let definition = super::views::view_printer(source.catalog);
-    for view in source.catalog.plain_views() {
+    for (view, updatable) in views_with_updatable(source.catalog) {
         rows.push([
             ("table_catalog", rows.database()),
             ("table_schema", schema_name(source.catalog, view.schema)),
             ("table_name", text(&view.name)),
             ("view_definition", definition(view)),
             ("check_option", text("NONE")),
-            ("is_updatable", yes_no(false)),
-            ("is_insertable_into", yes_no(false)),
+            ("is_updatable", yes_no(updatable.contains(&true))),
+            ("is_insertable_into", yes_no(updatable.contains(&true))),
             ("is_trigger_updatable", yes_no(false)),
             ("is_trigger_deletable", yes_no(false)),
             ("is_trigger_insertable_into", yes_no(false)),
