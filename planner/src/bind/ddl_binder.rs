@@ -3,7 +3,10 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use cortex_functions::scalar::{DEPTH_MAX, children_mut};
-use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod, value::ValueSettings};
+use cortex_shard_api::{
+    Datum, Oid, ScalarExpr, SqlType, TypeMod,
+    value::{ValueSettings, record},
+};
 use sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart, Query, VisitMut, VisitorMut, With};
 
 use super::{
@@ -125,7 +128,9 @@ impl DdlBinder for StatementBinder<'_> {
                 "views cannot have parameters",
             ));
         }
-        let columns = bound.columns.into_iter().map(|column| (column.name, column.ty)).collect();
+        // The modifier of a record is valid only within one statement.
+        let stored = |ty: TypeMod| if record::is_in(ty.ty) { TypeMod::plain(ty.ty) } else { ty };
+        let columns = bound.columns.into_iter().map(|it| (it.name, stored(it.ty))).collect();
         let mut query = query.clone();
         let keyspace = &namespace.keyspace;
         expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
