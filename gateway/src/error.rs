@@ -53,6 +53,7 @@ states! {
     UNTRANSLATABLE_CHARACTER = "22P05";
     INVALID_PARAMETER_VALUE = "22023";
     INVALID_ESCAPE_SEQUENCE = "22025";
+    INVALID_USE_OF_ESCAPE_CHARACTER = "2200C";
     STRING_DATA_LENGTH_MISMATCH = "22026";
     ARRAY_SUBSCRIPT_ERROR = "2202E";
     INVALID_TABLESAMPLE_REPEAT = "2202G";
@@ -364,6 +365,7 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::InvalidParameter => SqlState::INVALID_PARAMETER_VALUE,
         ValueErrorKind::InvalidCharacter => SqlState::CHARACTER_NOT_IN_REPERTOIRE,
         ValueErrorKind::InvalidEscape => SqlState::INVALID_ESCAPE_SEQUENCE,
+        ValueErrorKind::InvalidEscapeUse => SqlState::INVALID_USE_OF_ESCAPE_CHARACTER,
         ValueErrorKind::InvalidRegex => SqlState::INVALID_REGULAR_EXPRESSION,
         ValueErrorKind::SubstringLength => SqlState::SUBSTRING_ERROR,
         ValueErrorKind::ArraySubscript => SqlState::ARRAY_SUBSCRIPT_ERROR,

@@ -118,12 +118,14 @@ pub enum ValueErrorKind {
     DomainNull,
     /// 22009. Since protocol version 11.
     InvalidZoneDisplacement,
-    /// 42601: a malformed template of `to_char`. Since protocol version 11.
+    /// 42601: a malformed template of `to_char` or escape of `unistr`. Since protocol version 11.
     InvalidTemplate,
     /// 55P04. Only gateways read enum labels, so it never travels.
     UnsafeEnumValue,
     /// 25006. Only gateways call sequence functions, so it never travels.
     ReadOnlyTransaction,
+    /// 2200C. Since protocol version 11.
+    InvalidEscapeUse,
 }
 
 impl ValueErrorKind {

@@ -55,7 +55,7 @@ fn separator(n_before: usize) -> Result<&'static str> {
         0 => Ok("){1,1}?("),
         1 => Ok("){1,1}(?:"),
         _ => error(
-            ValueErrorKind::InvalidEscape,
+            ValueErrorKind::InvalidEscapeUse.or_before(11, ValueErrorKind::InvalidEscape),
             "SQL regular expression may not contain more than two escape-double-quote separators",
         ),
     }

@@ -29,7 +29,7 @@ fn normalized(args: &[Datum]) -> Result<String> {
 
 /// `unistr(text)`: replaces `\XXXX`, `\+XXXXXX`, `\uXXXX` and `\UXXXXXXXX` with their characters.
 pub(super) fn unistr(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
-    let bad_pair = || error(ValueErrorKind::InvalidEscape, "invalid Unicode surrogate pair");
+    let bad_pair = || error(ValueErrorKind::InvalidTemplate, "invalid Unicode surrogate pair");
     let mut rest = text(&args[0])?;
     let mut out = String::with_capacity(rest.len());
     while let Some((plain, escape)) = rest.split_once('\\') {
@@ -68,7 +68,7 @@ fn escaped_code(escape: &str) -> Result<(u32, &str)> {
     match parts.and_then(|(digits, rest)| Some((u32::from_str_radix(digits, 16).ok()?, rest))) {
         Some(found @ (1..=0x10_ffff, _)) => Ok(found),
         Some((code, _)) => invalid_parameter(format!("invalid Unicode code point: {code:04X}")),
-        None => Err(ValueError::new(ValueErrorKind::InvalidEscape, "invalid Unicode escape")
+        None => Err(ValueError::new(ValueErrorKind::InvalidTemplate, "invalid Unicode escape")
             .with_hint(r"Unicode escapes must be \XXXX, \+XXXXXX, \uXXXX, or \UXXXXXXXX.")),
     }
 }
