@@ -10,6 +10,7 @@ use cortex_shard_api::{
 
 use super::{
     Ddl, Work,
+    alter_column::TypeChanges,
     constraint::columns_of,
     placement::{check_keys, check_options, is_same_kind, same_columns, shard_key},
     remove::remove_index,
@@ -57,10 +58,13 @@ impl Ddl<'_> {
             self.work.push(Work::Lock(table.descriptor.clone()));
         }
         // Both ends of a foreign key may change in one statement, so it is checked at the end.
-        let mut converted = Vec::new();
+        let (mut converted, mut type_changes) = (Vec::new(), None);
         for action in in_passes(&command.actions) {
             let before = self.catalog.tables.get(&oid).cloned();
-            self.alter_action(oid, kind, action)?;
+            if !matches!(action, AlterAction::SetType { .. }) {
+                type_changes = None;
+            }
+            self.alter_action(oid, kind, action, &mut type_changes)?;
             if let (AlterAction::SetType { column, .. }, Some(before)) = (action, before)
                 && self.table_by_oid(oid)?.descriptor.storage != before.descriptor.storage
             {
@@ -75,6 +79,7 @@ impl Ddl<'_> {
         oid: Oid,
         kind: ObjectKind,
         action: &AlterAction,
+        type_changes: &mut Option<TypeChanges>,
     ) -> Result<(), PlanError> {
         match action {
             AlterAction::RenameTo(to) => return self.rename(oid, to),
@@ -136,7 +141,7 @@ impl Ddl<'_> {
                     None => (*ty, None),
                 };
                 let collation = self.column_collation(ty.ty, domain, *collation)?;
-                self.set_type(oid, column, (ty, domain, collation), using.as_ref())
+                self.set_type(oid, column, (ty, domain, collation), using.as_ref(), type_changes)
             }
             AlterAction::SetStorage { column } => {
                 super::table::column_position(&*self.table_by_oid(oid)?, column)?;

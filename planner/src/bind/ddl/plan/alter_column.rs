@@ -25,6 +25,15 @@ use crate::{
     },
 };
 
+/// Consecutive type changes of one statement. They read the same old row and share one rewrite.
+pub(super) struct TypeChanges {
+    /// The table before the first change.
+    original: Arc<Table>,
+    columns: Vec<usize>,
+    /// Position of the rewrite in `Ddl::work`, once a change needs one.
+    rewrite: Option<usize>,
+}
+
 impl Ddl<'_> {
     pub(super) fn set_default(
         &mut self,
@@ -91,9 +100,15 @@ impl Ddl<'_> {
         column: &str,
         (ty, domain, collation): (TypeMod, Option<Oid>, Option<Collation>),
         using: Option<&SourceExpr>,
+        changes: &mut Option<TypeChanges>,
     ) -> Result<(), PlanError> {
         let mut table = self.next_version(oid)?;
         let position = column_position(&table, column)?;
+        let original = self.table_by_oid(oid)?;
+        changes.take_if(|changes| changes.columns.contains(&position));
+        let changes =
+            changes.get_or_insert(TypeChanges { original, columns: Vec::new(), rewrite: None });
+        changes.columns.push(position);
         let old = table.descriptor.columns[position].ty;
         let extra = &table.columns[position];
         let has_same_order = collation == extra.collation;
@@ -135,7 +150,7 @@ impl Ddl<'_> {
             check_type(column, ty)?;
         }
         let from = table.descriptor.clone();
-        let conversion = self.type_conversion(&table, position, ty, using)?;
+        let conversion = self.type_conversion(&changes.original, position, ty, using)?;
         Arc::make_mut(&mut table.descriptor).columns[position].ty = ty;
         match table.columns[position].own_default() {
             Some(_) => self.convert_default(&mut table, position, ty)?,
@@ -146,6 +161,15 @@ impl Ddl<'_> {
         let before = table.descriptor.checks.clone();
         self.rebind_checks(&mut table)?;
         self.rebind_indexes(&mut table, position)?;
+        if let Some(at) = changes.rewrite {
+            self.move_storage(&mut table)?;
+            if let Work::Convert { to, columns, .. } = &mut self.work[at] {
+                *to = table.descriptor.clone();
+                Arc::make_mut(columns)[position] = conversion;
+            }
+            self.catalog.put_table(table);
+            return Ok(());
+        }
         if using.is_none() && domain.is_none() && is_same_stored(old, ty) {
             self.verify_length(&table, position, old, ty);
             self.catalog.put_table(table.clone());
@@ -161,6 +185,7 @@ impl Ddl<'_> {
         self.move_storage(&mut table)?;
         let mut columns = same_columns(&from).to_vec();
         columns[position] = conversion;
+        changes.rewrite = Some(self.work.len());
         self.work.push(Work::Convert {
             from,
             to: table.descriptor.clone(),
