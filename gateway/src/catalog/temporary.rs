@@ -468,7 +468,9 @@ pub(super) fn is_temporary_work(work: &Work) -> bool {
         | Work::BuildIndex { table, .. }
         | Work::Rewrite { to: table, .. }
         | Work::Convert { to: table, .. } => table.shards() == [ShardId::TEMPORARY],
-        Work::SetSequence { shard, .. } => *shard == ShardId::TEMPORARY,
+        Work::SetSequence { shard, .. } | Work::CheckSequence { shard, .. } => {
+            *shard == ShardId::TEMPORARY
+        }
         Work::Verify { .. } => false,
     }
 }

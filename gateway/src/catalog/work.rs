@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use cortex_functions::scalar;
 use cortex_planner::{
-    bind::ddl::plan::{Violation, Work, columns_of, nextval_sequence},
+    bind::ddl::plan::{Violation, Work, check_counter, columns_of, nextval_sequence},
     catalog::Catalog,
 };
 use cortex_shard_api::{
@@ -110,6 +110,10 @@ pub async fn run(
                 None => Ok(()),
                 Some(row) => Err(violation_error(violation, &row)),
             }
+        }
+        Work::CheckSequence { shard, spec } => {
+            let state = store.shard(*shard)?.sequence_get(spec).await?;
+            Ok(check_counter(spec, state.map_or(spec.start, |state| state.last_value))?)
         }
         Work::SetSequence { shard, spec, state } => {
             Ok(store.shard(*shard)?.sequence_set(spec, *state).await?)

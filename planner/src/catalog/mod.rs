@@ -298,6 +298,24 @@ pub struct Sequence {
     pub home: ShardId,
     /// The column whose drop drops it: (table, position).
     pub owned_by: Option<(Oid, usize)>,
+    /// START WITH as changed by ALTER SEQUENCE. It takes effect at the next restart: until then
+    /// `spec.start` stays the first value of an unused counter.
+    #[serde(default)]
+    pub restart_at: Option<i64>,
+}
+
+impl Sequence {
+    /// Returns the value of START WITH.
+    pub fn start(&self) -> i64 {
+        self.restart_at.unwrap_or(self.spec.start)
+    }
+
+    /// Replaces the counter with a new one, so that a rollback keeps the old one.
+    pub fn restart(&mut self, ids: &IdSource) -> Result<(), crate::PlanError> {
+        self.spec.storage = ids.storage()?;
+        self.spec.start = self.restart_at.take().unwrap_or(self.spec.start);
+        Ok(())
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -365,7 +365,7 @@ fn pg_sequence(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         rows.push([
             ("seqrelid", oid(sequence.oid)),
             ("seqtypid", Datum::Oid(sequence.ty.oid())),
-            ("seqstart", Datum::Int8(sequence.spec.start)),
+            ("seqstart", Datum::Int8(sequence.start())),
             ("seqincrement", Datum::Int8(sequence.spec.increment)),
             ("seqmax", Datum::Int8(sequence.spec.max)),
             ("seqmin", Datum::Int8(sequence.spec.min)),

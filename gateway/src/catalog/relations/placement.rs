@@ -134,7 +134,7 @@ pub async fn sequences(
             ("sequencename", text(&sequence.name)),
             ("sequenceowner", role_name(catalog, sequence.owner)),
             ("data_type", Datum::Oid(sequence.ty.oid())),
-            ("start_value", Datum::Int8(sequence.spec.start)),
+            ("start_value", Datum::Int8(sequence.start())),
             ("min_value", Datum::Int8(sequence.spec.min)),
             ("max_value", Datum::Int8(sequence.spec.max)),
             ("increment_by", Datum::Int8(sequence.spec.increment)),

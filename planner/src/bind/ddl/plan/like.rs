@@ -92,7 +92,7 @@ impl Ddl<'_> {
             increment: Some(sequence.spec.increment),
             min: Some(Some(sequence.spec.min)),
             max: Some(Some(sequence.spec.max)),
-            start: Some(sequence.spec.start),
+            start: Some(sequence.start()),
             cache: Some(sequence.cache),
             cycle: Some(sequence.spec.cycle),
             ..SequenceOptions::default()

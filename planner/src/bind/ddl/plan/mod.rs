@@ -103,7 +103,7 @@ mod generated;
 
 pub use constraint::columns_of;
 pub use create_table::table_for_query;
-pub use sequence::nextval_sequence;
+pub use sequence::{check_counter, nextval_sequence};
 pub use vector_index::columns_of_index;
 pub use view::derived_collations;
 
@@ -247,6 +247,8 @@ pub enum Work {
     Verify { catalog: Arc<Catalog>, sql: String, violation: Violation },
     /// ALTER SEQUENCE ... RESTART.
     SetSequence { shard: ShardId, spec: SequenceSpec, state: SequenceState },
+    /// Fails if the counter of the sequence is outside of the new limits.
+    CheckSequence { shard: ShardId, spec: SequenceSpec },
 }
 
 /// What a row found by `Work::Verify` means.

@@ -9,7 +9,7 @@ use super::{Ddl, Work, table::column_position};
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{ObjectKind, QualifiedName, SequenceOptions},
-    catalog::{ColumnDefault, Schema, Sequence, Table},
+    catalog::{ColumnDefault, Schema, Sequence, Table, require_upgrade},
 };
 
 impl Ddl<'_> {
@@ -28,6 +28,9 @@ impl Ddl<'_> {
             Some(None) | None => None,
         };
         let sequence = self.new_sequence(&schema, &name.name, options, owned_by)?;
+        if let Some(Some(value)) = options.restart {
+            self.set_counter(&sequence, value)?;
+        }
         self.catalog.put_sequence(sequence);
         Ok(())
     }
@@ -97,6 +100,12 @@ impl Ddl<'_> {
         let (old_low, old_high) = type_bounds(sequence.ty);
         sequence.ty = options.ty.unwrap_or(sequence.ty);
         let (low, high) = type_bounds(sequence.ty);
+        // A process of the earlier release would drop `restart_at`.
+        match options.start {
+            Some(start) if require_upgrade("START WITH").is_err() => sequence.spec.start = start,
+            start => sequence.restart_at = start.or(sequence.restart_at),
+        }
+        let (start, bounds) = (sequence.start(), (sequence.spec.min, sequence.spec.max));
         let spec = &mut sequence.spec;
         spec.increment = options.increment.unwrap_or(spec.increment);
         let (min, max) = default_bounds(sequence.ty, spec.increment);
@@ -111,9 +120,8 @@ impl Ddl<'_> {
             None if spec.max == old_high => high,
             None => spec.max,
         };
-        spec.start = options.start.unwrap_or(spec.start);
         spec.cycle = options.cycle.unwrap_or(spec.cycle);
-        check_spec(spec, sequence.ty)?;
+        check_spec(&SequenceSpec { start, ..spec.clone() }, sequence.ty)?;
         sequence.cache = check_cache(options.cache.unwrap_or(sequence.cache))?;
         if let Some(owned_by) = &options.owned_by {
             self.refuse_identity_sequence(&sequence)?;
@@ -123,23 +131,25 @@ impl Ddl<'_> {
             };
         }
         if let Some(restart) = options.restart {
-            sequence.spec.storage = self.catalog.ids.storage()?;
-            let spec = sequence.spec.clone();
-            let value = restart.unwrap_or(spec.start);
-            if !(spec.min..=spec.max).contains(&value) {
-                return Err(bad(format!(
-                    "RESTART value ({value}) cannot be {}",
-                    if value < spec.min {
-                        format!("less than MINVALUE ({})", spec.min)
-                    } else {
-                        format!("greater than MAXVALUE ({})", spec.max)
-                    }
-                )));
-            }
-            let state = SequenceState { last_value: value, ..SequenceState::default() };
-            self.work.push(Work::SetSequence { shard: sequence.home, spec, state });
+            sequence.restart(&self.catalog.ids)?;
+            self.set_counter(&sequence, restart.unwrap_or(start))?;
+        } else if sequence.spec.min > bounds.0 || sequence.spec.max < bounds.1 {
+            self.work
+                .push(Work::CheckSequence { shard: sequence.home, spec: sequence.spec.clone() });
         }
         self.catalog.put_sequence(sequence);
+        Ok(())
+    }
+
+    /// Makes `value` the next value of a sequence with a new counter.
+    fn set_counter(&mut self, sequence: &Sequence, value: i64) -> Result<(), PlanError> {
+        check_counter(&sequence.spec, value)?;
+        let state = SequenceState { last_value: value, ..SequenceState::default() };
+        self.work.push(Work::SetSequence {
+            shard: sequence.home,
+            spec: sequence.spec.clone(),
+            state,
+        });
         Ok(())
     }
 
@@ -208,6 +218,7 @@ impl Ddl<'_> {
             cache: check_cache(options.cache.unwrap_or(1))?,
             home: schema.home,
             owned_by,
+            restart_at: None,
         })
     }
 }
@@ -260,6 +271,16 @@ fn type_bounds(ty: SqlType) -> (i64, i64) {
         SqlType::Int4 => (i32::MIN.into(), i32::MAX.into()),
         _ => (i64::MIN, i64::MAX),
     }
+}
+
+/// Fails with 22023 if the counter of a sequence would be outside of its limits.
+pub fn check_counter(spec: &SequenceSpec, value: i64) -> Result<(), PlanError> {
+    let limit = match value {
+        _ if value < spec.min => format!("less than MINVALUE ({})", spec.min),
+        _ if value > spec.max => format!("greater than MAXVALUE ({})", spec.max),
+        _ => return Ok(()),
+    };
+    Err(bad(format!("RESTART value ({value}) cannot be {limit}")))
 }
 
 pub(super) fn check_cache(cache: i64) -> Result<i64, PlanError> {

@@ -70,7 +70,7 @@ impl Ddl<'_> {
         for oid in self.owned_sequences(table) {
             if let Some(sequence) = self.catalog.sequences.get(&oid) {
                 let mut sequence = Sequence::clone(sequence);
-                sequence.spec.storage = self.catalog.ids.storage()?;
+                sequence.restart(&self.catalog.ids)?;
                 self.catalog.put_sequence(sequence);
             }
         }
