@@ -27,6 +27,9 @@ mod request;
 /// What it answers.
 mod returning;
 
+/// Checks that read the session.
+mod session_checks;
+
 /// The lock on its table.
 mod table_lock;
 
@@ -108,11 +111,12 @@ impl Session {
     /// What shards are told of a table that this session writes. Who loads or empties tables in any
     /// order turns PostgreSQL's triggers off, and foreign keys with them.
     pub(super) fn written_as(&self, table: &Table) -> Arc<TableDescriptor> {
-        if self.settings.is_replica_role() {
+        let table = if self.settings.is_replica_role() {
             table.without_foreign_keys()
         } else {
             table.written_as()
-        }
+        };
+        session_checks::with_session_values(table, || self.eval_context())
     }
 
     /// Runs the statement until no row changes under it.
