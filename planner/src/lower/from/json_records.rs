@@ -20,6 +20,9 @@ use crate::{
     lower::{PlanColumn, expr::lower, project, set_returning::plan_column},
 };
 
+/// The name and type of a column, and its domain if it has one.
+type Field = (String, TypeMod, Option<cortex_shard_api::Oid>);
+
 /// A call of such a function.
 pub(super) struct JsonRecords<'f> {
     document: &'f Expr,
@@ -27,7 +30,7 @@ pub(super) struct JsonRecords<'f> {
     ty: SqlType,
     /// The document is an array of objects, not one.
     is_set: bool,
-    columns: Vec<(String, TypeMod)>,
+    columns: Vec<Field>,
 }
 
 impl Binder<'_> {
@@ -54,24 +57,21 @@ impl Binder<'_> {
     }
 
     /// Of `r(a int, b text)`.
-    fn defined_columns(
-        &self,
-        alias: Option<&TableAlias>,
-    ) -> Result<Vec<(String, TypeMod)>, PlanError> {
+    fn defined_columns(&self, alias: Option<&TableAlias>) -> Result<Vec<Field>, PlanError> {
         let missing = || {
             let message = "a column definition list is required for functions returning \"record\"";
             PlanError::new(PlanErrorKind::Syntax, message)
         };
         let alias = alias.filter(|alias| !alias.columns.is_empty()).ok_or_else(missing)?;
         let columns = alias.columns.iter().map(|column| {
-            let (ty, _) = self.named_type(column.data_type.as_ref().ok_or_else(missing)?)?;
-            Ok((fold_ident(&column.name), ty))
+            let (ty, domain) = self.named_type(column.data_type.as_ref().ok_or_else(missing)?)?;
+            Ok((fold_ident(&column.name), ty, domain))
         });
         columns.collect()
     }
 
     /// Of `NULL::table`.
-    fn columns_of_row(&self, row: &Expr) -> Result<Vec<(String, TypeMod)>, PlanError> {
+    fn columns_of_row(&self, row: &Expr) -> Result<Vec<Field>, PlanError> {
         if let Expr::Cast { expr, data_type: DataType::Custom(name, _), .. } = row
             && matches!(&**expr, Expr::Value(it) if it.value == Value::Null)
             && let (schema, name) = split_name(name)?
@@ -80,7 +80,7 @@ impl Binder<'_> {
             return Ok(table
                 .descriptor
                 .live_columns()
-                .map(|(_, it)| (it.name.clone(), it.ty))
+                .map(|(at, it)| (it.name.clone(), it.ty, table.columns[at].domain))
                 .collect());
         }
         Err(PlanError::unsupported(
@@ -113,7 +113,7 @@ impl Binder<'_> {
             TypedExpr::new(Kind::Plan(PlanExpr::Column(columns[0].column.clone())), records.ty);
         let mut exprs: Vec<_> = plan.schema().columns().into_iter().map(PlanExpr::Column).collect();
         let mut members = Vec::new();
-        for (name, ty) in &records.columns {
+        for (name, ty, domain) in &records.columns {
             let flag = |is_so| TypedExpr::literal(Datum::Bool(is_so), SqlType::Bool);
             let is_json =
                 matches!(ty.ty.element().unwrap_or(ty.ty), SqlType::Json | SqlType::Jsonb);
@@ -123,6 +123,7 @@ impl Binder<'_> {
             // A cast would cut off what is too long.
             let value = self.cast(text, ty.ty.into())?;
             let value = self.assign(value, Target { column: name, ty: *ty })?;
+            let value = self.as_domain(value, *domain)?;
             let own = self.fresh(name);
             exprs.push(lower(&value)?.alias(&own));
             members.push(plan_column(name, *ty, Column::from_name(own)));
