@@ -398,6 +398,7 @@ mod tests {
             included: BTreeMap::from([(Oid(20_001), vec![4])]),
             triggers_disabled: true,
             not_valid: [Oid(20_004)].into(),
+            no_inherit: Default::default(),
             index_collations: BTreeMap::new(),
         }
     }

@@ -265,7 +265,8 @@ pub fn constraint_definition(
     let validity = if table.not_valid.contains(&oid) { " NOT VALID" } else { "" };
     if let Some(check) = descriptor.checks.iter().find(|check| check.oid == oid) {
         let expr = Deparser { catalog, columns: &names, pretty }.top(&check.expr);
-        return Some(format!("CHECK ({expr}){validity}"));
+        let inheritance = if table.no_inherit.contains(&oid) { " NO INHERIT" } else { "" };
+        return Some(format!("CHECK ({expr}){inheritance}{validity}"));
     }
     let key = descriptor.foreign_keys.iter().find(|key| key.oid == oid)?;
     let columns = list(&mut key.columns.iter().copied());

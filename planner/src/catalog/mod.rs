@@ -54,7 +54,7 @@ pub use ids::IdSource;
 pub use user_types::{Domain, DomainCheck, DomainLevel, TypeDefinition, UserType};
 
 /// The protocol version that added nested domains, arrays of domains, NOT VALID on domains,
-/// NULLS NOT DISTINCT, MATCH FULL and column lists of referential actions.
+/// NO INHERIT, NULLS NOT DISTINCT, MATCH FULL and column lists of referential actions.
 const CONSTRAINT_OPTIONS_SINCE: u32 = 11;
 
 /// Fails with 55000 while a process of the cluster would ignore the feature.
@@ -164,6 +164,9 @@ pub struct Table {
     /// Checks and foreign keys that were added NOT VALID: rows from before may violate them.
     #[serde(default)]
     pub not_valid: BTreeSet<Oid>,
+    /// Checks that are NO INHERIT. They hold like any other, because no table has children.
+    #[serde(default)]
+    pub no_inherit: BTreeSet<Oid>,
     /// By the index, of an ordered one: the collations of its keys, by place. Its entries are ordered by code point whatever
     /// they are, and serve equality in every collation.
     #[serde(default)]

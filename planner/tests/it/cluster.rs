@@ -442,6 +442,7 @@ impl TableBuilder {
             included: Default::default(),
             triggers_disabled: false,
             not_valid: Default::default(),
+            no_inherit: Default::default(),
             index_collations: Default::default(),
         })
     }

@@ -434,7 +434,10 @@ pub enum ConstraintKind {
         /// `None`: NOT DEFERRABLE.
         deferral: Option<Deferral>,
     },
-    Check(SourceExpr),
+    Check {
+        expr: SourceExpr,
+        no_inherit: bool,
+    },
     ForeignKey {
         columns: Vec<String>,
         parent: QualifiedName,

@@ -439,7 +439,7 @@ impl Cursor<'_, '_> {
     pub fn not_valid(&mut self, constraint: &ConstraintDefinition) -> Parsed<bool> {
         let position = self.position();
         match (self.eat("not valid"), &constraint.kind) {
-            (is_said, ConstraintKind::Check(_) | ConstraintKind::ForeignKey { .. })
+            (is_said, ConstraintKind::Check { .. } | ConstraintKind::ForeignKey { .. })
             | (is_said @ false, _) => Ok(is_said),
             (true, _) => Err(ParseError::unsupported(
                 "only checks and foreign keys can be marked NOT VALID",
@@ -466,18 +466,12 @@ impl Cursor<'_, '_> {
         self.expect_token(&Token::LParen)?;
         let expr = self.expr()?;
         self.expect_token(&Token::RParen)?;
-        if self.at("no") && self.at_nth(1, "inherit") {
-            return Err(ParseError::unsupported(
-                "NO INHERIT is not supported",
-                "Leave it out: there is no inheritance.",
-            )
-            .at(self.position()));
-        }
+        let no_inherit = self.eat("no inherit");
         self.not_deferrable(
             "CHECK constraints cannot be marked DEFERRABLE",
             "Leave DEFERRABLE out: only UNIQUE and foreign keys can wait.",
         )?;
-        Ok(ConstraintKind::Check(expr))
+        Ok(ConstraintKind::Check { expr, no_inherit })
     }
 
     /// Behind REFERENCES.

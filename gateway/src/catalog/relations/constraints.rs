@@ -172,7 +172,10 @@ fn push(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, rows: &mu
         ("confmatchtype", letter(key.map_or(' ', |key| if key.match_full { 'f' } else { 's' }))),
         ("confdelsetcols", delete_sets.map_or(Datum::Null, |columns| numbers(columns))),
         ("conislocal", Datum::Bool(true)),
-        ("connoinherit", Datum::Bool(constraint.kind != 'c')),
+        (
+            "connoinherit",
+            Datum::Bool(constraint.kind != 'c' || table.no_inherit.contains(&constraint.oid)),
+        ),
         ("conkey", numbers(&constraint.columns)),
         ("confkey", key.map_or(Datum::Null, |key| numbers(&key.parent_columns))),
         ("conpfeqop", key.map_or(Datum::Null, |key| equality(&key.columns))),

@@ -704,7 +704,7 @@ fn in_passes(actions: &[AlterAction]) -> Vec<&AlterAction> {
             AlterAction::AddConstraint { constraint }
                 if !matches!(
                     constraint.kind,
-                    ConstraintKind::Check(_) | ConstraintKind::ForeignKey { .. }
+                    ConstraintKind::Check { .. } | ConstraintKind::ForeignKey { .. }
                 ) =>
             {
                 4

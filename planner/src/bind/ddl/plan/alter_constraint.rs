@@ -27,7 +27,9 @@ impl Ddl<'_> {
             ConstraintKind::Unique { key, deferral } => {
                 self.add_unique_to(oid, name, key, *deferral)
             }
-            ConstraintKind::Check(check) => self.add_check_to(oid, name, check),
+            ConstraintKind::Check { expr, no_inherit } => {
+                self.add_check_to(oid, name, expr, *no_inherit)
+            }
             ConstraintKind::ForeignKey { .. } => self.add_foreign_key_to(oid, definition, true),
             ConstraintKind::UsingIndex { index, primary, deferral } => {
                 self.add_using_index(oid, name, index, *primary, *deferral)
@@ -41,11 +43,11 @@ impl Ddl<'_> {
         oid: Oid,
         definition: &ConstraintDefinition,
     ) -> Result<(), PlanError> {
-        let ConstraintKind::Check(check) = &definition.kind else {
+        let ConstraintKind::Check { expr, no_inherit } = &definition.kind else {
             return self.add_foreign_key_to(oid, definition, false);
         };
         let mut table = self.next_version(oid)?;
-        let position = self.add_check(&mut table, definition.name.as_deref(), check)?;
+        let position = self.add_check(&mut table, definition.name.as_deref(), expr, *no_inherit)?;
         table.not_valid.insert(table.descriptor.checks[position].oid);
         self.catalog.put_table(table);
         Ok(())
@@ -108,9 +110,10 @@ impl Ddl<'_> {
         oid: Oid,
         name: Option<&str>,
         check: &SourceExpr,
+        no_inherit: bool,
     ) -> Result<(), PlanError> {
         let mut table = self.next_version(oid)?;
-        let position = self.add_check(&mut table, name, check)?;
+        let position = self.add_check(&mut table, name, check, no_inherit)?;
         self.verify_check(&table, position);
         self.catalog.put_table(table);
         Ok(())
@@ -234,6 +237,7 @@ impl Ddl<'_> {
             let mut table = self.next_version(oid)?;
             let check = Arc::make_mut(&mut table.descriptor).checks.remove(position);
             table.not_valid.remove(&check.oid);
+            table.no_inherit.remove(&check.oid);
             table.check_sql.remove(position);
             self.catalog.put_table(table);
             return Ok(());

@@ -134,6 +134,7 @@ impl Ddl<'_> {
         table: &mut Table,
         name: Option<&str>,
         check: &SourceExpr,
+        no_inherit: bool,
     ) -> Result<usize, PlanError> {
         let expr = self.env.binder.check(&self.namespace(), table, &check.expr)?;
         let descriptor = &table.descriptor;
@@ -154,6 +155,10 @@ impl Ddl<'_> {
             }
         };
         let oid = self.catalog.ids.oid()?;
+        if no_inherit {
+            require_upgrade("NO INHERIT")?;
+            table.no_inherit.insert(oid);
+        }
         Arc::make_mut(&mut table.descriptor).checks.push(CheckDescriptor { oid, name, expr });
         table.check_sql.push(check.sql.clone());
         Ok(table.check_sql.len() - 1)

@@ -111,8 +111,8 @@ impl Ddl<'_> {
             }
         }
         for constraint in constraints {
-            if let ConstraintKind::Check(check) = &constraint.kind {
-                self.add_check(table, constraint.name.as_deref(), check)?;
+            if let ConstraintKind::Check { expr, no_inherit } = &constraint.kind {
+                self.add_check(table, constraint.name.as_deref(), expr, *no_inherit)?;
             }
         }
         for like in likes {

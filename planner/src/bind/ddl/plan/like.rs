@@ -158,6 +158,7 @@ impl Ddl<'_> {
             let copy = CheckDescriptor { oid, expr, ..check.clone() };
             Arc::make_mut(&mut table.descriptor).checks.push(copy);
             table.check_sql.push(sql.clone());
+            table.no_inherit.extend(from.no_inherit.contains(&check.oid).then_some(oid));
             self.copy_comment(like, key(class::CONSTRAINT, check.oid), key(class::CONSTRAINT, oid));
         }
         if !like.indexes {

@@ -443,6 +443,7 @@ pub(super) fn empty_table(
         included: BTreeMap::new(),
         triggers_disabled: false,
         not_valid: Default::default(),
+        no_inherit: Default::default(),
         index_collations: BTreeMap::new(),
     }
 }
