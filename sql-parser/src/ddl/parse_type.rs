@@ -7,7 +7,7 @@ use super::{
     QualifiedName, SourceExpr, TypeChange,
     cursor::{Cursor, Parsed},
 };
-use crate::ParseError;
+use crate::{ParseError, ParseErrorKind};
 
 impl Cursor<'_, '_> {
     /// Behind CREATE TYPE.
@@ -69,6 +69,14 @@ impl Cursor<'_, '_> {
         let name = self.qualified_name()?;
         self.eat("as");
         let ty = self.type_name()?;
+        if ty.serial {
+            return Err(ParseError::new(
+                ParseErrorKind::UndefinedObject,
+                "type \"serial\" does not exist",
+            ));
+        }
+        let syntax = |message: &str| ParseError::new(ParseErrorKind::Syntax, message);
+        let mut allows_null = false;
         let mut domain = CreateDomain {
             name,
             ty: ty.ty,
@@ -85,17 +93,22 @@ impl Cursor<'_, '_> {
                 self.name()?;
             }
             if self.eat("default") {
-                domain.default = Some(self.default_expr()?);
+                if domain.default.replace(self.default_expr()?).is_some() {
+                    return Err(syntax("multiple default expressions"));
+                }
             } else if self.eat("not null") {
                 domain.not_null = true;
             } else if self.eat("null") {
-                domain.not_null = false;
+                allows_null = true;
             } else if self.at("collate") {
                 domain.collation = self.collation()?;
             } else {
                 let check = self.domain_check()?;
                 domain.checks.push(check);
             }
+        }
+        if allows_null && domain.not_null {
+            return Err(syntax("conflicting NULL/NOT NULL constraints"));
         }
         Ok(DdlCommand::CreateDomain(Box::new(domain)))
     }

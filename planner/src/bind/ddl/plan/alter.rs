@@ -368,6 +368,10 @@ impl Ddl<'_> {
                 format!("column \"{to}\" of relation \"{}\" already exists", table.descriptor.name),
             ));
         }
+        if super::table::SYSTEM_COLUMNS.contains(&to) {
+            let message = format!("column name \"{to}\" conflicts with a system column name");
+            return Err(PlanError::new(PlanErrorKind::DuplicateColumn, message));
+        }
         if let Some(view) = self.catalog.views.get(&oid) {
             let mut view = View::clone(view);
             view.columns[position].0 = to.to_owned();
@@ -489,7 +493,16 @@ impl Ddl<'_> {
                 "Move the table.",
             ));
         }
+        if self.catalog.sequences.get(&oid).is_some_and(|sequence| sequence.owned_by.is_some()) {
+            return Err(PlanError::unsupported(
+                "cannot move an owned sequence into another schema",
+                "Move its table, or use OWNED BY NONE first.",
+            ));
+        }
         self.check_free(oid, &schema)?;
+        for sequence in self.owned_sequences(oid) {
+            self.check_free(sequence, &schema)?;
+        }
         self.check_home(oid, &schema)?;
         self.move_to_schema(oid, &schema)
     }

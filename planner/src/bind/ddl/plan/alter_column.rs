@@ -13,7 +13,7 @@ use super::{
     generated::generated_from,
     placement::{same_columns, shard_key},
     sequence::{identity_sequence, nextval, nextval_sequence},
-    table::{check_identity_type, column_position, qualified},
+    table::{check_identity_type, check_ordered, column_position, qualified},
     ttl::check_type,
 };
 use crate::{
@@ -116,6 +116,11 @@ impl Ddl<'_> {
             return Ok(());
         }
         self.check_known(ty.ty)?;
+        let is_indexed = (table.descriptor.ordered_indexes())
+            .any(|(_, index)| index.columns.iter().any(|key| key.column == Some(position)));
+        if table.descriptor.primary_key.contains(&position) || is_indexed {
+            check_ordered(ty.ty)?;
+        }
         if using.is_some() && table.descriptor.generation(position).is_some() {
             return Err(PlanError::new(
                 PlanErrorKind::InvalidColumnDefinition,
