@@ -185,6 +185,7 @@ fn resolve_relations(namespace: &Namespace, expr: &mut ScalarExpr) {
         && to.ty == SqlType::Regclass
         && let ScalarExpr::Literal { value: Datum::Text(name), .. } = &**arg
         && let Some(mut parts) = split_qualified(name)
+        && namespace.catalog.check_database_of(&parts).is_ok()
         && let Some(name) = parts.pop()
         && let Some(oid) = namespace.relation_oid(parts.pop().as_deref(), &name)
         && oid >= Oid::FIRST_USER

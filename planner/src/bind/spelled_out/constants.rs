@@ -64,6 +64,10 @@ impl Constants<'_> {
         let (before, after) = (self.change.before, self.change.after);
         let element = text.trim().strip_suffix("[]").filter(|_| ty == SqlType::Regtype);
         let mut parts = split_qualified(element.unwrap_or(text))?;
+        if let Err(error) = before.catalog.check_database_of(&parts) {
+            self.unresolved.get_or_insert(error);
+            return None;
+        }
         let (name, schema) = (parts.pop()?, parts.pop());
         match ty {
             SqlType::Regclass => {
