@@ -139,7 +139,8 @@ impl Cursor<'_, '_> {
             "bpchar" => self.char_type(SqlType::Bpchar, -1),
             "timestamp" => self.time_type(SqlType::Timestamp, SqlType::Timestamptz),
             "timestamptz" => self.precision(SqlType::Timestamptz),
-            "time" => self.time_type_without_zone(position),
+            "time" => self.time_type(SqlType::Time, SqlType::Timetz),
+            "timetz" => self.precision(SqlType::Timetz),
             "interval" => self.interval_type(),
             "bit" if !self.eat("varying") => self.bit_type(SqlType::Bit, 1),
             "bit" | "varbit" => self.bit_type(SqlType::Varbit, -1),
@@ -233,12 +234,12 @@ impl Cursor<'_, '_> {
                 "NUMERIC precision {precision} must be between 1 and {NUMERIC_PRECISION_MAX}"
             )));
         }
-        if !(0..=NUMERIC_PRECISION_MAX).contains(&scale) {
+        if !(-NUMERIC_PRECISION_MAX..=NUMERIC_PRECISION_MAX).contains(&scale) {
             return Err(bad_modifier(format!(
-                "NUMERIC scale {scale} must be between 0 and {NUMERIC_PRECISION_MAX}"
+                "NUMERIC scale {scale} must be between -{NUMERIC_PRECISION_MAX} and {NUMERIC_PRECISION_MAX}"
             )));
         }
-        let typmod = ((precision as i32) << 16 | scale as i32) + 4;
+        let typmod = ((precision as i32) << 16 | (scale as i32 & 0x7ff)) + 4;
         Ok(ParsedType { ty: TypeMod { ty: SqlType::Numeric, typmod }, serial: false, named: None })
     }
 
@@ -290,19 +291,6 @@ impl Cursor<'_, '_> {
         Ok(parsed)
     }
 
-    fn time_type_without_zone(&mut self, position: Option<usize>) -> Parsed<ParsedType> {
-        let parsed = self.precision(SqlType::Time)?;
-        if self.eat("with time zone") {
-            return Err(ParseError::unsupported(
-                "type \"time with time zone\" is not supported",
-                "Use time, or timestamp with time zone.",
-            )
-            .at(position));
-        }
-        self.eat("without time zone");
-        Ok(parsed)
-    }
-
     /// `interval`, `interval(3)`, `interval day to second(3)`.
     fn interval_type(&mut self) -> Parsed<ParsedType> {
         const FIELDS: &[&str] = &["year", "month", "day", "hour", "minute", "second"];
@@ -347,6 +335,7 @@ fn short(ty: SqlType) -> &'static str {
         SqlType::Timestamp => "TIMESTAMP",
         SqlType::Timestamptz => "TIMESTAMP WITH TIME ZONE",
         SqlType::Time => "TIME",
+        SqlType::Timetz => "TIME WITH TIME ZONE",
         other => other.catalog_name(),
     }
 }
