@@ -154,8 +154,10 @@ fn numeric_series(args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
     let mut current = start.clone();
     while rows.len() < rows_max && if *step > zero { current <= *stop } else { current >= *stop } {
         bounded(&rows)?;
-        let next = current.add(step)?;
+        let next = current.add(step);
         rows.push(vec![Datum::Numeric(current)]);
+        // A number that overflows lies beyond the end.
+        let Ok(next) = next else { break };
         current = next;
     }
     Ok(rows)
