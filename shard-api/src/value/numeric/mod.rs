@@ -8,6 +8,7 @@ use std::{
     cmp::Ordering,
     fmt,
     hash::{Hash, Hasher},
+    sync::OnceLock,
 };
 
 use num_bigint::{BigInt, Sign};
@@ -81,9 +82,16 @@ fn pow10_i128(exponent: usize) -> Option<i128> {
 }
 
 fn pow10(exponent: usize) -> BigInt {
-    match pow10_i128(exponent) {
-        Some(power) => BigInt::from(power),
-        None => BigInt::from(10).pow(exponent as u32),
+    const STEP: usize = 1024;
+    /// Cache of 10^(STEP * index) for the range of a numeric: at most 5 MB.
+    static POWERS: [OnceLock<BigInt>; 146] = [const { OnceLock::new() }; 146];
+    let computed = |exponent: usize| BigInt::from(10).pow(exponent as u32);
+    match (pow10_i128(exponent), POWERS.get(exponent / STEP)) {
+        (Some(power), _) => BigInt::from(power),
+        (None, Some(cached)) if exponent >= STEP => {
+            cached.get_or_init(|| computed(exponent / STEP * STEP)) * computed(exponent % STEP)
+        }
+        (None, _) => computed(exponent),
     }
 }
 
@@ -97,16 +105,15 @@ fn digits_big(value: &BigInt) -> usize {
     if value.is_zero() {
         return 0;
     }
-    // An estimate from the bits is at most one off, so one comparison settles it.
-    let estimate = ((value.bits() - 1) as f64 * std::f64::consts::LOG10_2) as usize;
-    let mut digits = estimate.max(1);
-    while value.abs() >= pow10(digits) {
-        digits += 1;
+    // The leading bits give the logarithm. Only a number near a power of ten needs a comparison.
+    let shift = value.bits().saturating_sub(64);
+    let leading = (value.magnitude() >> shift).to_f64().unwrap_or(1.0);
+    let logarithm = leading.log10() + shift as f64 * std::f64::consts::LOG10_2;
+    let nearest = logarithm.round();
+    if (logarithm - nearest).abs() > 1e-6 {
+        return logarithm as usize + 1;
     }
-    while digits > 1 && value.abs() < pow10(digits - 1) {
-        digits -= 1;
-    }
-    digits
+    nearest as usize + usize::from(value.magnitude() >= pow10(nearest as usize).magnitude())
 }
 
 /// 22003 as Postgres words it when a result has too many digits.

@@ -299,7 +299,7 @@ fn read_key(bytes: &[u8], scale: Option<u16>) -> Result<(Numeric, usize), ValueE
     for byte in pairs {
         digits.push(pair(*byte, flip)?);
     }
-    let mut magnitude = BigInt::from_radix_be(Sign::Plus, &digits, 100).ok_or_else(corrupt)?;
+    let mut magnitude = from_pairs(&digits).ok_or_else(corrupt)?;
     match shift {
         0.. => magnitude *= pow10(shift as usize),
         -1 => magnitude /= 10,
@@ -307,6 +307,16 @@ fn read_key(bytes: &[u8], scale: Option<u16>) -> Result<(Numeric, usize), ValueE
     }
     let unscaled = if negative { -magnitude } else { magnitude };
     Ok((Numeric::from_bigint(unscaled, scale), n_bytes))
+}
+
+/// Converts base-100 digits. Halving avoids the quadratic time of digit-by-digit conversion.
+fn from_pairs(pairs: &[u8]) -> Option<BigInt> {
+    if pairs.len() <= 2048 {
+        return BigInt::from_radix_be(Sign::Plus, pairs, 100);
+    }
+    let (high, low) = pairs.split_at(pairs.len() / 2);
+    let (high, low_len, low) = (from_pairs(high)?, low.len(), from_pairs(low)?);
+    Some(if high.sign() == Sign::NoSign { low } else { high * pow10(2 * low_len) + low })
 }
 
 fn pair(byte: u8, flip: u8) -> Result<u8, ValueError> {
