@@ -90,7 +90,7 @@ fn in_words(amount: i64) -> String {
             out += &format!("{} {name} ", below_thousand(group));
         }
     }
-    if !dollars.is_multiple_of(1000) || amount >= 0 && dollars == 0 {
+    if !dollars.is_multiple_of(1000) || dollars == 0 {
         out += &below_thousand(dollars % 1000);
     }
     out += if dollars == 1 { " dollar and " } else { " dollars and " };
