@@ -137,7 +137,11 @@ pub(super) fn parse_time(text: &str, settings: &ValueSettings) -> Result<Datum, 
 
 pub(super) fn parse_timetz(text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
     decode::time_of_day(text, settings)
-        .and_then(|(micros, offset)| TimeTz::new(micros, offset).ok_or(Failure::Displacement))
+        .and_then(|(micros, offset)| {
+            // A POSIX zone can have an offset that could not be read back.
+            let value = TimeTz::new(micros, offset).filter(|_| offset.abs() < 16 * 3600);
+            value.ok_or(Failure::Displacement)
+        })
         .map(Datum::Timetz)
         .map_err(|failure| failure.into_error("time with time zone", text))
 }
