@@ -16,6 +16,8 @@ pub enum Kind {
     Real(f64, f64),
     /// Milliseconds, with Postgres's units (`5s`, `1min`); inclusive range.
     Milliseconds(i64, i64),
+    /// Milliseconds with a fraction (`900us`), from 0 to this maximum.
+    FractionalMilliseconds(f64),
     /// Bytes with Postgres's units (`64MB`); a bare number counts these: `B`, `kB`, `8kB`. So many at least.
     Bytes(&'static str, usize),
     Text,
@@ -204,7 +206,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("transaction_read_only", "off", Kind::Mode(Mode::ReadOnly), "Sets the current transaction's read-only status."),
     setting("transaction_timeout", "0", Kind::Only(&["0"], "Use statement_timeout."), "Sets the maximum allowed duration of a transaction."),
     setting("transform_null_equals", "off", Kind::Only(&["off", "false", "0"], "Write IS NULL."), "Treats \"expr=NULL\" as \"expr IS NULL\"."),
-    setting("vacuum_cost_delay", "0", Kind::Milliseconds(0, 100), "VACUUM has no work to slow down, whatever is set."),
+    setting("vacuum_cost_delay", "0", Kind::FractionalMilliseconds(100.0), "VACUUM has no work to slow down, whatever is set."),
     setting("work_mem", "4MB", Kind::Bytes("kB", 1), "cortex.query_memory bounds a whole query; there is no bound for each sort."),
     setting("xmloption", "content", Kind::Enum(&["content", "document"]), "Sets whether XML data is to be considered documents or content fragments."),
 ];

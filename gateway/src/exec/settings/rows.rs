@@ -2,7 +2,7 @@
 
 use super::{
     DEFINITIONS, Definition, Kind, Mode, Settings,
-    values::{in_units, parse_bytes, parse_milliseconds},
+    values::{in_units, parse_bytes, parse_fractional_milliseconds, parse_milliseconds},
 };
 use crate::catalog::SettingRow;
 
@@ -33,6 +33,7 @@ impl Settings {
                 range(min as i64, if unit == "B" { i64::MAX } else { i32::MAX.into() })
             }
             Kind::Real(min, max) => (Some(min.to_string()), Some(max.to_string())),
+            Kind::FractionalMilliseconds(max) => (Some("0".to_owned()), Some(max.to_string())),
             _ => (None, None),
         };
         SettingRow {
@@ -59,6 +60,8 @@ fn bare(definition: &Definition, value: &str) -> String {
         Kind::Milliseconds(..) => {
             parse_milliseconds(value).map_or_else(|| value.to_owned(), |it| it.to_string())
         }
+        Kind::FractionalMilliseconds(_) => parse_fractional_milliseconds(value)
+            .map_or_else(|| value.to_owned(), |it| it.to_string()),
         Kind::Bytes(unit, _) => {
             let bytes = parse_bytes(value, unit);
             bytes.map_or_else(|| value.to_owned(), |it| in_units(it, unit).to_string())
@@ -69,7 +72,7 @@ fn bare(definition: &Definition, value: &str) -> String {
 
 fn unit(definition: &Definition) -> Option<&'static str> {
     match definition.kind {
-        Kind::Milliseconds(..) => Some("ms"),
+        Kind::Milliseconds(..) | Kind::FractionalMilliseconds(_) => Some("ms"),
         Kind::Bytes(unit, _) => Some(unit),
         _ => None,
     }
@@ -80,7 +83,7 @@ fn type_name(definition: &Definition) -> &'static str {
     match definition.kind {
         Kind::Bool | Kind::Mode(Mode::ReadOnly | Mode::Deferrable) => "bool",
         Kind::Integer(..) | Kind::Milliseconds(..) | Kind::Bytes(..) => "integer",
-        Kind::Real(..) => "real",
+        Kind::Real(..) | Kind::FractionalMilliseconds(_) => "real",
         Kind::Enum(_) | Kind::Isolation | Kind::Mode(Mode::Isolation) => "enum",
         Kind::Only(words, _) => match words.first() {
             Some(&("on" | "off")) => "bool",

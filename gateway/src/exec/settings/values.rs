@@ -51,6 +51,15 @@ pub(super) fn accept(
             in_range(definition, number, min, max)?;
             Ok(print_milliseconds(number))
         }
+        Kind::FractionalMilliseconds(max) => {
+            let number = parse_fractional_milliseconds(value).ok_or_else(invalid)?;
+            in_range(definition, number, 0.0, max)?;
+            let micros = (number * 1_000.0).round() as i64;
+            Ok(match micros % 1_000 {
+                0 => print_milliseconds(micros / 1_000),
+                _ => format!("{micros}us"),
+            })
+        }
         Kind::Bytes(unit, min) => {
             let bytes = parse_bytes(value, unit).filter(|bytes| *bytes >= min);
             bytes.map(print_bytes).ok_or_else(invalid)
@@ -138,6 +147,11 @@ fn in_range<T: PartialOrd + Display + Copy>(
 
 /// `250`, `5s`, `1 min`, `2h`, `1d`; a bare number is milliseconds.
 pub(super) fn parse_milliseconds(text: &str) -> Option<i64> {
+    parse_fractional_milliseconds(text).map(|number| number.round() as i64)
+}
+
+/// Parses a duration as `parse_milliseconds` does, without rounding.
+pub(super) fn parse_fractional_milliseconds(text: &str) -> Option<f64> {
     let (number, unit) = split_unit(text);
     let factor = match unit {
         "" | "ms" => 1.0,
@@ -149,7 +163,7 @@ pub(super) fn parse_milliseconds(text: &str) -> Option<i64> {
         _ => return None,
     };
     let value: f64 = number.parse().ok()?;
-    Some((value * factor).round() as i64)
+    Some(value * factor)
 }
 
 /// In the largest unit that divides it, as Postgres prints.
