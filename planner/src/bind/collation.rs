@@ -227,6 +227,9 @@ impl TypedExpr {
 
     /// The collation by which orders compare it, where that is not the order by code point.
     pub(crate) fn order(&self) -> Result<Option<Collation>, PlanError> {
+        if let Some(row) = Constructor::of(self) {
+            return Ok(row.fields.iter().find_map(|field| field.order().ok().flatten()));
+        }
         of(self).order().map_err(|error| error.at(self.position))
     }
 
@@ -241,12 +244,6 @@ impl TypedExpr {
     /// What a sort compares instead of the value: itself, or its key.
     pub(crate) fn in_order(self) -> Result<TypedExpr, PlanError> {
         self.check_collation()?;
-        if let Some(mut row) = Constructor::of(&self)
-            && row.fields.iter().any(|field| matches!(field.order(), Ok(Some(_))))
-        {
-            row.fields = row.fields.into_iter().map(Self::in_order).collect::<Result<_, _>>()?;
-            return row.into_record(-1);
-        }
         match self.order()? {
             Some(collation) => key(self, collation),
             None => Ok(self),
@@ -259,6 +256,11 @@ pub(crate) fn key(value: TypedExpr, collation: Collation) -> Result<TypedExpr, P
     let position = value.position;
     if !is_spoken_by_all(KNOWN_SINCE) {
         return Err(unknown_to_some(collation).at(position).into());
+    }
+    // Each field of a row has its own collation.
+    if let Some(mut row) = Constructor::of(&value) {
+        row.fields = row.fields.into_iter().map(TypedExpr::in_order).collect::<Result<_, _>>()?;
+        return row.into_record(-1);
     }
     let is_array = value.ty.ty.element().is_some();
     let text =
@@ -383,6 +385,12 @@ impl Binder<'_> {
         call: ResolvedCall,
         args: Vec<TypedExpr>,
     ) -> Result<(ResolvedCall, Vec<TypedExpr>), PlanError> {
+        if let [left, right] = args.as_slice()
+            && is_order(&call)
+            && let Some(keys) = row_keys(left, right)?
+        {
+            return Ok((call, keys));
+        }
         let collated = args.iter().fold(Collated::Not, |all, arg| all.and(of(arg)));
         let collation = match collated {
             Collated::Contradictory(left, right) => return Err(contradictory(left, right)),
@@ -425,10 +433,27 @@ pub(super) fn quantified_order(
     array: &TypedExpr,
 ) -> Result<Option<Collation>, PlanError> {
     let collation = of(left).and(of(array)).order()?;
+    Ok(collation.filter(|_| is_order(call)))
+}
+
+/// True for `<`, `<=`, `>` and `>=`.
+fn is_order(call: &ResolvedCall) -> bool {
     let op = comparison_operator(&call.signature);
-    let is_order =
-        matches!(op, Some(Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq));
-    Ok(collation.filter(|_| is_order))
+    matches!(op, Some(Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq))
+}
+
+/// Returns two constructed records with collation keys in place of the strings that need them.
+fn row_keys(left: &TypedExpr, right: &TypedExpr) -> Result<Option<Vec<TypedExpr>>, PlanError> {
+    let (Some(mut first), Some(mut second)) = (Constructor::of(left), Constructor::of(right))
+    else {
+        return Ok(None);
+    };
+    for (a, b) in first.fields.iter_mut().zip(&mut second.fields) {
+        if let Some(collation) = of(a).and(of(b)).order()?.filter(|_| a.ty.ty == b.ty.ty) {
+            (*a, *b) = (key(a.clone(), collation)?, key(b.clone(), collation)?);
+        }
+    }
+    Ok(Some(vec![first.into_record(left.ty.typmod)?, second.into_record(right.ty.typmod)?]))
 }
 
 /// Prepares the arguments of a case conversion or of ILIKE in Turkish and Azeri, where `i` pairs
