@@ -246,6 +246,8 @@ impl Binder<'_> {
             Err(error) => {
                 if let [arg] = args.as_slice()
                     && let Some(to) = registry::type_by_name(name)
+                    // Views of earlier releases may contain `text(row)`.
+                    && (arg.ty.ty != SqlType::Record || self.is_in_view())
                     && (arg.ty.ty == SqlType::Unknown
                         || registry::can_cast(arg.ty.ty, to, CastContext::Explicit))
                 {
@@ -448,6 +450,9 @@ impl Binder<'_> {
         let mut args = Vec::new();
         for arg in &arguments.args {
             let bound = self.aggregate_arg(arg, windowed, scope, clause, position)?;
+            if args.is_empty() && name.ends_with("object_agg") && !self.is_in_view() {
+                check_json_key(&bound)?;
+            }
             args.push(self.json_argument(name, bound)?);
         }
         let keys = if ordered_set { &function.within_group[..] } else { arguments.order_by };
@@ -625,6 +630,16 @@ impl Binder<'_> {
         check_orderable(&expr)?;
         Ok(SortKey { expr, ascending, nulls_first })
     }
+}
+
+/// Rejects an object key that is not a JSON scalar.
+fn check_json_key(key: &TypedExpr) -> Result<(), PlanError> {
+    use SqlType::{Array, Hstore, Json, Jsonb, Record};
+    if !matches!(key.ty.ty, Array(_) | Hstore | Json | Jsonb | Record) {
+        return Ok(());
+    }
+    let message = "key value must be scalar, not array, composite, or json";
+    Err(PlanError::new(PlanErrorKind::InvalidParameterValue, message).at(key.position))
 }
 
 /// Returns the keyword in `normalize(text, NFC)` as a string.
