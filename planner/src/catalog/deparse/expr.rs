@@ -165,6 +165,9 @@ impl Deparser<'_> {
                 style.binary(self.expr(left), &spelled(operator), self.expr(right))
             }
             (Some(operator), [arg]) => style.prefix(&spelled(operator), self.expr(arg)),
+            (_, [_, _, fields @ ..]) if name == "cortex_record" => {
+                Text::call("ROW", self.all(fields))
+            }
             (_, []) if name == "current_user" => "CURRENT_USER".into(),
             (_, [ScalarExpr::Literal { value: Datum::Text(field), .. }, arg])
                 if name == "extract" && field.bytes().all(|it| it.is_ascii_lowercase()) =>
