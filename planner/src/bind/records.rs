@@ -236,7 +236,8 @@ impl Binder<'_> {
         fields.map(|(at, (name, ty))| Ok((name, self.field_at(value.clone(), at, ty)?))).collect()
     }
 
-    fn field_at(
+    /// Returns the field with this index and type.
+    pub(crate) fn field_at(
         &mut self,
         value: TypedExpr,
         index: usize,

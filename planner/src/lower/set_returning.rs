@@ -180,10 +180,10 @@ fn call_list(expr: &TypedExpr) -> Result<(Expr, Vec<(String, TypeMod)>), PlanErr
             .iter()
             .map(|arg| Ok((lower(arg)?, arg.ty)))
             .collect::<Result<Vec<_>, PlanError>>()?;
-        let columns: Vec<(String, TypeMod)> = registry::set_columns(call)
-            .into_iter()
-            .map(|(name, ty)| (name, TypeMod::plain(ty)))
-            .collect();
+        // The modifier of a record identifies its fields.
+        let typed = |ty| if ty == SqlType::Record { expr.ty } else { TypeMod::plain(ty) };
+        let columns: Vec<(String, TypeMod)> =
+            registry::set_columns(call).into_iter().map(|(name, ty)| (name, typed(ty))).collect();
         let list = match columns.len() {
             1 => functions::call(call, args),
             _ => functions::record_set(&call.signature, args, &columns),

@@ -245,8 +245,14 @@ impl Binder<'_> {
         // A function that returns one column names it after the alias.
         let scalar_columns = columns.len() - usize::from(function.ordinality);
         let records = self.json_records(&function.name, &function.args, function.alias)?;
+        let fields = match single && scalar_columns == 1 {
+            true => self.result_fields(&columns[0], function.alias)?,
+            false => None,
+        };
         if let Some(records) = &records {
             plan = self.json_members(plan, &mut columns, records)?;
+        } else if let Some(fields) = &fields {
+            plan = self.project_fields(plan, &mut columns, fields)?;
         } else if single && scalar_columns == 1 && columns[0].name == called {
             columns[0].name = alias_name.unwrap_or_else(|| function.name.clone());
         }
@@ -257,7 +263,7 @@ impl Binder<'_> {
             None,
         )?;
         for relation in &mut right.scope.relations {
-            relation.scalar = relation.columns.len() == 1 && records.is_none();
+            relation.scalar = relation.columns.len() == 1 && records.is_none() && fields.is_none();
         }
         if !scope.relations.is_empty() {
             self.check_aliases(&scope, &right.scope)?;

@@ -10,6 +10,7 @@ mod joins;
 /// JSON objects as rows.
 mod json_records;
 pub(crate) mod mentioned;
+mod record_columns;
 mod sample;
 mod sequences;
 
