@@ -2,7 +2,7 @@
 
 use cortex_functions::registry;
 use cortex_shard_api::SqlType;
-use cortex_sql_parser::marks::{Exclusion, exclusion_of};
+use cortex_sql_parser::marks::{Exclusion, exclusion_of, variadic_array};
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
     FunctionArguments, Ident, TrimWhereField, WindowFrame, WindowFrameBound, WindowSpec,
@@ -32,7 +32,7 @@ const VALUE_KEYWORDS: [&str; 11] = [
 ];
 
 impl QueryPrinter<'_> {
-    /// Prints a call, in function syntax or in SQL's keyword syntax.
+    /// Prints a call. In SQL's keyword syntax, arguments are printed without implicit casts.
     pub fn call(&self, expr: &Expr) -> Option<Text> {
         match expr {
             Expr::Function(function) => self.function(function, expr),
@@ -41,7 +41,7 @@ impl QueryPrinter<'_> {
                 is_keyword.then(|| name.value.to_uppercase().into())
             }
             Expr::AtTimeZone { timestamp, time_zone } => {
-                let mut args = self.arguments("timezone", &[time_zone, timestamp])?;
+                let mut args = self.all_as([&**time_zone, &**timestamp], None)?;
                 let [value, zone] = [args.pop()?, args.pop()?].map(|it| self.style.operand(it));
                 Some(value.then(" AT TIME ZONE ").then(zone).in_parentheses())
             }
@@ -54,10 +54,16 @@ impl QueryPrinter<'_> {
                     .all(|it| it.is_ascii_lowercase() || it == b'_')
                     .then(|| text.then(")"))
             }
+            Expr::IsNormalized { expr: arg, form, negated } => {
+                let form = form.as_ref().map_or(String::new(), |form| format!("{form} "));
+                let arg = self.style.operand(self.expr(arg)?);
+                let text = arg.then(format!(" IS {form}NORMALIZED")).in_parentheses();
+                Some(if *negated { self.style.not(text) } else { text })
+            }
             Expr::Ceil { expr: arg, .. } => self.plain_call("ceil", &[arg]),
             Expr::Floor { expr: arg, .. } => self.plain_call("floor", &[arg]),
             Expr::Position { expr: needle, r#in } => {
-                let args = self.arguments("position", &[r#in, needle])?;
+                let args = self.all_as([&**r#in, &**needle], None)?;
                 let args = args.into_iter().rev().map(Text::in_parentheses);
                 Some(keyword_call("POSITION(", args, &[" IN "]))
             }
@@ -67,25 +73,25 @@ impl QueryPrinter<'_> {
                 if *special || *shorthand {
                     return self.plain_call(if *shorthand { "substr" } else { "substring" }, &args);
                 }
-                let args = self.arguments("substring", &args)?;
+                let args = self.all_as(args, None)?;
                 Some(keyword_call("SUBSTRING(", args, &[" FROM ", " FOR "]))
             }
             Expr::Overlay { expr: arg, overlay_what, overlay_from, overlay_for } => {
                 let mut args: Vec<&Expr> = vec![&**arg, overlay_what, overlay_from];
                 args.extend(overlay_for.as_deref());
-                let args = self.arguments("overlay", &args)?;
+                let args = self.all_as(args, None)?;
                 Some(keyword_call("OVERLAY(", args, &[" PLACING ", " FROM ", " FOR "]))
             }
             Expr::Trim { trim_where, trim_what, expr: arg, trim_characters } => {
-                let (name, start) = match trim_where {
-                    None | Some(TrimWhereField::Both) => ("btrim", "TRIM(BOTH"),
-                    Some(TrimWhereField::Leading) => ("ltrim", "TRIM(LEADING"),
-                    Some(TrimWhereField::Trailing) => ("rtrim", "TRIM(TRAILING"),
+                let start = match trim_where {
+                    None | Some(TrimWhereField::Both) => "TRIM(BOTH",
+                    Some(TrimWhereField::Leading) => "TRIM(LEADING",
+                    Some(TrimWhereField::Trailing) => "TRIM(TRAILING",
                 };
                 let mut args: Vec<&Expr> = vec![&**arg];
                 args.extend(trim_what.as_deref());
                 args.extend(trim_characters.iter().flatten());
-                let mut args = self.arguments(name, &args)?.into_iter();
+                let mut args = self.all_as(args, None)?.into_iter();
                 let (value, characters) = (args.next()?, args.next());
                 Some(
                     Text::from(start)
@@ -110,6 +116,9 @@ impl QueryPrinter<'_> {
         });
         let wanted = wanted.unwrap_or_default();
         let args = args.iter().enumerate().map(|(index, arg)| match without_parentheses(arg) {
+            arg if let Some(array) = variadic_array(arg) => {
+                Some(Text::from("VARIADIC ").then(self.expr(array)?))
+            }
             Expr::Identifier(name) if self.is_whole_row(name) => {
                 Some(format!("{}.*", name_of(name)).into())
             }
@@ -156,6 +165,21 @@ impl QueryPrinter<'_> {
             [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] => vec!["*".into()],
             args => {
                 let args = positional(args)?;
+                match (name.as_str(), args.as_slice()) {
+                    ("normalize", [arg]) => {
+                        return Some(Text::call("NORMALIZE", [self.expr(arg)?]));
+                    }
+                    ("normalize", [arg, Expr::Identifier(form)]) => {
+                        let form = Text::from(form.value.to_uppercase());
+                        return Some(Text::call("NORMALIZE", [self.expr(arg)?, form]));
+                    }
+                    ("overlaps", [a, b, c, d]) => {
+                        let first = Text::call("", self.all_as([*a, *b], None)?);
+                        let second = Text::call("", self.all_as([*c, *d], None)?);
+                        return Some(first.then(" OVERLAPS ").then(second).in_parentheses());
+                    }
+                    _ => {}
+                }
                 let wanted = match name.as_str() {
                     "coalesce" | "greatest" | "least" => Some(self.sql_type(whole)),
                     "nullif" | "row" | "grouping" => Some(None),
