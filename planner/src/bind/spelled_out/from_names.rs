@@ -246,10 +246,15 @@ impl<'a> FromClause<'a> {
         self.slots.extend(slots);
         let source_name = resolved.source.and_then(|source| relation_parts(self.catalog, source));
         let own_name = source_name.map_or_else(|| resolved.name.clone(), |(_, name)| name);
+        // An alias that repeats the relation's name only carries the column list.
+        let is_own_name = alias.is_none_or(|alias| {
+            matches!(factor, TableFactor::Table { name, args: None, .. }
+                if name_parts(name).last() == Some(&resolved.name) && !alias.columns.is_empty())
+        });
         self.items.push(Item {
             factor: address(factor),
             resolved,
-            own_name: alias.is_none().then_some(own_name),
+            own_name: is_own_name.then_some(own_name),
             has_list: alias.is_some_and(|alias| !alias.columns.is_empty()),
             slots: range.clone(),
             reserved: HashSet::new(),
@@ -335,7 +340,7 @@ impl<'a> FromClause<'a> {
                 is_renamed || follows_alias || (item.has_list && item.resolved.source.is_none());
             let list = slots.iter().filter_map(|slot| slot.name.clone());
             let list = needs_list.then(|| list.collect());
-            if list.is_some() || item.own_name.as_ref() != Some(&name) {
+            if list.is_some() || item.has_list || item.own_name.as_ref() != Some(&name) {
                 renaming.aliases.insert(item.factor, (name.clone(), list));
             }
             for slot in slots {
