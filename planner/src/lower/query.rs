@@ -309,6 +309,11 @@ impl Binder<'_> {
                 if name.as_ref().is_some_and(|name| name != relation) {
                     continue;
                 }
+                if self.namespace.catalog.materialized(table.descriptor.oid).is_some() {
+                    let name = &table.descriptor.name;
+                    let message = format!("cannot lock rows in materialized view \"{name}\"");
+                    return Err(PlanError::new(PlanErrorKind::WrongObjectType, message));
+                }
                 let key_column = stage.items.len() + 2 * index;
                 // The stronger clause wins where two name one table.
                 if let Some(known) = found.iter_mut().find(|known| known.key_column == key_column) {
