@@ -53,12 +53,14 @@ const SCHEMA: &str = "
     COMMENT ON VIEW dear IS 'not cheap';
     INSERT INTO parents (name, made) VALUES ('ann', '2020-01-01 00:00+00'), ('b\\b', NULL);
     INSERT INTO \"Kid s\" (parent, tags, price) VALUES (1, '{a,\"b c\"}', 7.5), (2, NULL, 3);
-    INSERT INTO other.notes (note) VALUES ('tab\there'), ('');";
+    INSERT INTO other.notes (note) VALUES ('tab\there'), ('');
+    REFRESH MATERIALIZED VIEW other.names;
+    REFRESH MATERIALIZED VIEW name_count;";
 
 /// What is asked of the original and of what was restored.
 const QUESTIONS: [&str; 13] = [
     "SELECT * FROM by_key ORDER BY id",
-    "SELECT count(*) FROM counted",
+    "SELECT * FROM counted",
     "SELECT * FROM found",
     "SELECT * FROM paired",
     "SELECT feeling, * FROM moods",
