@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cortex_functions::scalar::runs_in_shard;
-use cortex_shard_api::{ScalarExpr, TypeMod};
+use cortex_shard_api::{Datum, ScalarExpr, TypeMod};
 use cortex_sql_parser::marks::target_subscripts;
 use sqlparser::ast::{
     Expr, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject, Values,
@@ -13,6 +13,7 @@ use super::{
     BoundConflict, BoundInsert, InsertSource, WriteTarget,
     conflict_target::IndexTarget,
     overriding::Overriding,
+    parts::{Part, check_parts},
     target::{Verb, assigned_twice, last_ident, refuse_shard_key},
 };
 use crate::{
@@ -54,12 +55,6 @@ impl Binder<'_> {
             true => implicit_targets(&target),
             false => (self.insert_targets(&target, insert)?, None),
         };
-        if (0..insert.columns.len()).any(|column| target_subscripts(insert, column).is_some()) {
-            return Err(PlanError::unsupported(
-                "subscripts in the column list of INSERT are not supported",
-                "Insert the whole value, such as ARRAY[1, 2].",
-            ));
-        }
         let into = Destination {
             table: &table,
             targets: &targets,
@@ -69,6 +64,9 @@ impl Binder<'_> {
         };
         let source = match &insert.source {
             None => InsertSource::Values(vec![default_row(&table)]),
+            Some(query) if (0..targets.len()).any(|it| target_subscripts(insert, it).is_some()) => {
+                self.bind_insert_parts(into, insert, query)?
+            }
             Some(query) => match plain_values(query) {
                 Some(values) => match self.bind_insert_values(into, values)? {
                     Some(source) => source,
@@ -92,7 +90,11 @@ impl Binder<'_> {
         for name in &insert.columns {
             let ident = last_ident(name)?;
             let position = self.target_column(target, ident)?;
-            if let Some(first) = targets.iter().position(|it| *it == position) {
+            // Several parts of one column may be given, but not beside its whole value.
+            let is_whole = |index| target_subscripts(insert, index).is_none();
+            if let Some(first) = targets.iter().position(|it| *it == position)
+                && (is_whole(first) || is_whole(targets.len()))
+            {
                 // Two columns of a view can be one column of the table.
                 if fold_ident(last_ident(&insert.columns[first])?) != fold_ident(ident) {
                     return Err(assigned_twice(&target.table, position));
@@ -142,6 +144,53 @@ impl Binder<'_> {
             rows.push(bound);
         }
         Ok(Some(InsertSource::Values(rows)))
+    }
+
+    /// Binds `INSERT INTO t (a[1], a[2]) VALUES ...`. The parts are assigned to a NULL value.
+    fn bind_insert_parts(
+        &mut self,
+        into: Destination<'_>,
+        insert: &Insert,
+        query: &Query,
+    ) -> Result<InsertSource, PlanError> {
+        let unsupported = || {
+            PlanError::unsupported(
+                "INSERT with subscripts in the column list is not supported with a query",
+                "Build the whole value in the query, such as ARRAY[a, b].",
+            )
+        };
+        let Destination { table, targets, overriding, .. } = into;
+        check_parts((0..targets.len()).filter_map(|it| target_subscripts(insert, it)).count())?;
+        let (wanted, scope) = (into.wanted(), Scope::empty());
+        let mut rows = Vec::new();
+        for row in &plain_values(query).ok_or_else(unsupported)?.rows {
+            check_width(into, row.len())?;
+            let mut values: Vec<Option<TypedExpr>> = vec![None; table.descriptor.columns.len()];
+            for (index, (position, expr)) in targets.iter().zip(row.iter()).enumerate() {
+                let target = wanted[index];
+                let part = target_subscripts(insert, index).and_then(|it| Part::new(it, expr));
+                if part.is_none() && is_default(expr) || !takes_value(table, *position, overriding)?
+                {
+                    continue;
+                }
+                values[*position] = Some(match part {
+                    Some(part) => {
+                        let null = TypedExpr::new(Kind::Literal(Datum::Null), target.ty);
+                        let whole = values[*position].take().unwrap_or(null);
+                        self.bind_part(whole, &part, target, &scope, Clause::Values)?
+                    }
+                    None => self.bind_value_for(table, *position, expr, &scope, Clause::Values)?,
+                });
+            }
+            let mut bound = default_row(table);
+            for (column, value) in bound.iter_mut().zip(values) {
+                if let Some(value) = value {
+                    *column = value.to_scalar().ok_or_else(unsupported)?;
+                }
+            }
+            rows.push(bound);
+        }
+        Ok(InsertSource::Values(rows))
     }
 
     /// VALUES lists with subqueries, as the query that they are. DEFAULT has no place in one: a

@@ -1,7 +1,7 @@
 //! Assignments to parts of a column: `SET a[2] = 5`, `SET a[1:2] = '{3,4}'`, `SET j['k'] = '1'`.
 //!
-//! sqlparser takes names alone on the left. So it gets `a = MARK a[2] = 5`, and our dialect reads
-//! all behind the mark as one call. Bound, that is the column's whole new value.
+//! sqlparser takes names alone on the left. So the parser returns `a = MARK(a[2], 5)`.
+//! Bound, that is the column's whole new value.
 
 use cortex_shard_api::{Datum, SqlType, TypeMod};
 use sqlparser::ast::{AccessExpr, Expr, Subscript};
@@ -47,6 +47,11 @@ impl<'a> Part<'a> {
         else {
             return None;
         };
+        Part::new(access_chain, value)
+    }
+
+    /// Returns `None` if the chain has the name of a field.
+    pub(super) fn new(access_chain: &'a [AccessExpr], value: &'a Expr) -> Option<Part<'a>> {
         let subscripts = access_chain.iter().map(|access| match access {
             AccessExpr::Subscript(subscript) => Some(subscript),
             AccessExpr::Dot(_) => None,
