@@ -132,6 +132,8 @@ pub struct Binder<'a> {
     pub parameters: Vec<Option<SqlType>>,
     /// The statement's text, for positions in errors.
     pub sql: Arc<str>,
+    /// Index of `sql`, built when the first position is computed.
+    text_index: std::sync::OnceLock<position::TextIndex>,
     /// Scopes of the queries around the one being bound, outermost first.
     pub(crate) outer: Vec<Arc<Scope>>,
     /// For each query around: the columns of it that inner queries used.
@@ -175,6 +177,7 @@ impl<'a> Binder<'a> {
             settings,
             parameters,
             sql,
+            text_index: std::sync::OnceLock::new(),
             outer: Vec::new(),
             outer_used: Vec::new(),
             ctes: Vec::new(),
