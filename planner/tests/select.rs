@@ -185,7 +185,7 @@ fn run_failure(error: &DataFusionError) -> String {
 async fn answer(sql: &str, tables: &Arc<Tables>, state: &SessionState) -> Answer {
     let settings = settings();
     let namespace = namespace(tables.clone());
-    let query = match cortex_sql_parser::parse_query(sql) {
+    let query = match cortex_sql_parser::parse_stored_query(sql) {
         Ok(query) => query,
         Err(error) => return Answer { lines: vec![format!("error: {error}")], ordered: true },
     };
