@@ -258,17 +258,19 @@ fn rows_from(parser: &mut Parser, lateral: bool) -> Parsing<TableFactor> {
         && let Some((name, args, definitions)) = calls.pop()
     {
         let alias = match (definitions, alias) {
-            (Some(mut defined), Some(alias)) => {
+            (Some(defined), Some(alias)) => {
                 if alias.columns.iter().any(|column| column.data_type.is_some()) {
                     let message =
                         "multiple column definition lists are not allowed for the same function";
                     return Err(syntax(message, &start));
                 }
-                for (index, renamed) in alias.columns.into_iter().enumerate() {
-                    match defined.columns.get_mut(index) {
-                        Some(column) => column.name = renamed.name,
-                        None => defined.columns.push(renamed),
-                    }
+                // The defined names select the fields of the record, so they must stay.
+                if !alias.columns.is_empty() {
+                    return Err(unsupported(
+                        "column aliases after a column definition list are not supported",
+                        "Rename the columns in the select list.",
+                        &start,
+                    ));
                 }
                 Some(TableAlias { name: alias.name, ..defined })
             }
