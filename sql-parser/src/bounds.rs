@@ -14,12 +14,13 @@ const NESTING_MAX: usize = 250;
 /// fit the stack of every recursive pass after the parser.
 const CHAIN_MAX: usize = 4_000;
 
-/// AND, OR and WHEN in one expression. The parser does not nest their terms deeply.
-const TERMS_MAX: usize = 25_000;
+/// OR and WHEN in one expression. AND counts as an operator, because the optimizer nests its terms
+/// to the left again and compares each pair.
+const TERMS_MAX: usize = 10_000;
 
-const OPERATORS: [&str; 12] = [
-    "not", "is", "like", "ilike", "similar", "isnull", "notnull", "collate", "zone", "between",
-    "in", "overlaps",
+const OPERATORS: [&str; 13] = [
+    "and", "not", "is", "like", "ilike", "similar", "isnull", "notnull", "collate", "zone",
+    "between", "in", "overlaps",
 ];
 
 /// The counts for one pair of parentheses or one CASE.
@@ -32,7 +33,7 @@ struct Level {
     longest_term: usize,
     /// Joins and set operations in the current list element.
     relations: usize,
-    /// AND, OR and WHEN in the current list element, with those in its parentheses.
+    /// OR and WHEN in the current list element, with those in its parentheses.
     terms: usize,
     /// Depth and terms of the largest finished list element.
     largest: (usize, usize),
@@ -95,7 +96,7 @@ impl Levels {
             Token::Word(_) if is_name => {}
             Token::Word(_) if is_any(&["case"]) => self.open(true),
             Token::Word(_) if self.current.is_case && is_any(&["end"]) => self.close(),
-            Token::Word(_) if is_any(&["and", "or", "when"]) => {
+            Token::Word(_) if is_any(&["or", "when"]) => {
                 self.current.end_term();
                 self.current.terms += 1;
             }
@@ -127,7 +128,7 @@ pub(crate) fn check(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseErro
             let error = ParseError::new(ParseErrorKind::TooComplex, "statement is too complex");
             return Err(error.at(char_position(sql, token.span.start)).with_hint(format!(
                 "An expression may have {NESTING_MAX} nested parentheses, {CHAIN_MAX} chained \
-                 operators and {TERMS_MAX} terms of AND, OR and WHEN. For long lists, use \
+                 operators and {TERMS_MAX} terms of OR and WHEN. For long lists, use \
                  IN (...), ANY (...) or a join with VALUES."
             )));
         }

@@ -174,3 +174,10 @@ fn error_in_nested_special_calls_is_found_in_linear_time() {
         assert!(parse_expr(&sql).is_err());
     }
 }
+
+#[test]
+fn five_thousand_case_branches_are_within_the_limits() {
+    let branches = " WHEN (t.id = 1) THEN 'a'".repeat(5_000);
+    let sql = format!("UPDATE t SET a = (CASE{branches} END)::text, b = CASE{branches} END");
+    assert_round_trip(&statement(&sql), "a bulk update");
+}
