@@ -254,7 +254,18 @@ fn under_names(term: LogicalPlan, start: Option<&LogicalPlan>) -> Result<Logical
         .columns()
         .into_iter()
         .zip(names)
-        .map(|(from, to)| datafusion::logical_expr::Expr::Column(from).alias(to.name))
+        .zip(term.schema().fields().iter())
+        .map(|((from, to), field)| {
+            let value = datafusion::logical_expr::Expr::Column(from);
+            // The optimizer turns a Boolean CASE without NULLs into an expression that counts as
+            // nullable, which the recursive operator rejects. `kept` is nullable from the start.
+            let may_become_nullable = start.is_some()
+                && !field.is_nullable()
+                && *field.data_type() == arrow::datatypes::DataType::Boolean;
+            let value =
+                if may_become_nullable { cortex_functions::lower::kept(value) } else { value };
+            value.alias(to.name)
+        })
         .collect();
     project(term, exprs)
 }
