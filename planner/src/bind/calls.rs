@@ -428,8 +428,12 @@ impl Binder<'_> {
             )
             .at(position));
         }
-        self.check_within_group(name, function, arguments.distinct, !arguments.order_by.is_empty())
-            .map_err(|error| error.at(position))?;
+        let check_within_group = |binder: &Self| {
+            let has_order_by = !arguments.order_by.is_empty();
+            let checked =
+                binder.check_within_group(name, function, arguments.distinct, has_order_by);
+            checked.map_err(|error| error.at(position))
+        };
         let ordered_set = !function.within_group.is_empty();
         if !registry::is_aggregate(name) && !windowed && !ordered_set {
             return Err(PlanError::new(
@@ -468,6 +472,7 @@ impl Binder<'_> {
             check_direct_level(&args, &order_by, filter.as_ref())?;
         }
         if ordered_set && is_hypothetical(name) {
+            check_within_group(self)?;
             let value = self.hypothetical(name, args, order_by, filter);
             return Ok(value.map_err(|error| error.at(position))?.at(position));
         }
@@ -492,6 +497,7 @@ impl Binder<'_> {
         let types: Vec<SqlType> = args.iter().map(|arg| arg.ty.ty).collect();
         let mut call = registry::resolve_aggregate(name, &types)
             .map_err(|error| PlanError::from(error).at(position))?;
+        check_within_group(self)?;
         let mut args = self.coerce_args(args, &call.arg_types)?;
         let collated = args.last().map_or(Collated::Not, TypedExpr::collation);
         let mut key_of = None;
