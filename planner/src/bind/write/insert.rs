@@ -23,6 +23,8 @@ use crate::{
     lower::BoundQuery,
 };
 
+const TOO_MANY_VALUES: &str = "INSERT has more expressions than target columns";
+
 /// Where the values of an INSERT go.
 #[derive(Clone, Copy)]
 struct Destination<'t> {
@@ -239,7 +241,11 @@ impl Binder<'_> {
         into: Destination<'_>,
         query: &Query,
     ) -> Result<InsertSource, PlanError> {
-        let query = self.bind_query_into(query, &into.wanted())?;
+        let query =
+            self.bind_query_into(query, &into.wanted()).map_err(|error| match into.excess {
+                Some(excess) if error.message == TOO_MANY_VALUES => excess.clone(),
+                _ => error,
+            })?;
         self.insert_rows_of(into, query)
     }
 
@@ -413,10 +419,7 @@ fn check_width(into: Destination<'_>, values: usize) -> Result<(), PlanError> {
         if let Some(error) = into.excess {
             return Err(error.clone());
         }
-        return Err(PlanError::new(
-            PlanErrorKind::Syntax,
-            "INSERT has more expressions than target columns",
-        ));
+        return Err(PlanError::new(PlanErrorKind::Syntax, TOO_MANY_VALUES));
     }
     if values < targets && !into.is_implicit {
         return Err(PlanError::new(

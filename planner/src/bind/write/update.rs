@@ -1,8 +1,6 @@
 //! UPDATE and DELETE: by primary key where the predicate gives it, through a query otherwise.
 
-use std::sync::Arc;
-
-use cortex_shard_api::ScalarExpr;
+use cortex_shard_api::{Datum, ScalarExpr};
 use sqlparser::ast::{
     Assignment, AssignmentTarget, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr,
     FunctionArguments, ObjectName, SelectItem, TableFactor, TableWithJoins, Update,
@@ -257,7 +255,7 @@ impl Binder<'_> {
                     let position = self.target_column(target, last_ident(name)?)?;
                     bound.push((
                         position,
-                        self.assigned_value(table, position, &assignment.value, scope, clause)?,
+                        self.assigned_value(target, position, &assignment.value, scope, clause)?,
                     ));
                 }
                 AssignmentTarget::Tuple(names) => {
@@ -309,19 +307,29 @@ impl Binder<'_> {
         };
         check(values.len())?;
         let assigned = positions.iter().zip(values).map(|(position, value)| {
-            Ok((*position, self.assigned_value(table, *position, value, scope, clause)?))
+            Ok((*position, self.assigned_value(target, *position, value, scope, clause)?))
         });
         assigned.collect()
     }
 
     fn assigned_value(
         &mut self,
-        table: &Arc<Table>,
+        target: &WriteTarget,
         position: usize,
         value: &Expr,
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
+        let table = &target.table;
+        // In PostgreSQL, DEFAULT is the default of the view's column: NULL, except for a domain.
+        if is_default(value)
+            && target.view().is_some()
+            && table.columns.get(position).is_none_or(|extra| extra.domain.is_none())
+            && refuse_generated(table, position).is_ok()
+        {
+            let ty = table.descriptor.columns[position].ty;
+            return Ok(TypedExpr::new(Kind::Literal(Datum::Null), ty));
+        }
         if is_default(value) {
             return match table.default_of(position) {
                 ScalarExpr::Literal { value, ty } => Ok(TypedExpr::new(Kind::Literal(value), ty)),
