@@ -170,6 +170,7 @@ mod tests {
             depends_on: depends_on.iter().map(|oid| Oid(*oid)).collect(),
             uses: None,
             is_populated: false,
+            check_option: None,
         }
     }
 

@@ -257,9 +257,7 @@ impl Session {
             Plan::FastSearch(search) => Some(search.fast.columns.clone()),
             Plan::FastScan(scan) => Some(scan.fast.columns.clone()),
             Plan::Query(query) => Some(query.bound.columns.clone().into()),
-            Plan::Write(write) => {
-                write.bound.returning().map(|returning| returning.columns.clone())
-            }
+            Plan::Write(write) => write.bound.result_columns().cloned(),
             Plan::Administration(plan) => Some(plan.query.bound.columns.clone().into()),
             Plan::Ddl(_) | Plan::Use(_) | Plan::Declare(_) => None,
             Plan::Explain(_) => match &*plan.parsed.ast {

@@ -286,6 +286,28 @@ pub struct View {
     /// Of a materialized view: whether its table has been filled.
     #[serde(default)]
     pub is_populated: bool,
+    /// Set only from protocol version 11 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check_option: Option<CheckOption>,
+}
+
+/// Selects the conditions that rows written through a view must satisfy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckOption {
+    /// The condition of the view itself.
+    Local,
+    /// The conditions of the view and of all views below it.
+    Cascaded,
+}
+
+impl CheckOption {
+    /// Returns the value of the view option `check_option`.
+    pub fn name(self) -> &'static str {
+        match self {
+            CheckOption::Local => "local",
+            CheckOption::Cascaded => "cascaded",
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, OutputColumn, Scope,
-        names::ScopeRelation,
+        names::{ScopeColumn, ScopeRelation},
         typed::TypedExpr,
         write::{TargetRow, updatable::SimpleView},
     },
@@ -38,6 +38,14 @@ pub struct TargetQuery<'q> {
 /// What is computed for each row: a name and an expression over the target's scope.
 pub type Outputs = Vec<(String, TypedExpr)>;
 
+/// The row of a target's table, including the columns that views hide.
+#[derive(Debug)]
+pub(crate) struct TableRow {
+    pub relation: ScopeRelation,
+    /// See `TargetRow::checks`.
+    pub checks: Vec<ScopeColumn>,
+}
+
 impl Binder<'_> {
     /// Binds the rows of a target: columns `cortex_key` and `cortex_version`, then what `outputs` makes of the scope (the target
     /// first, then the relations of FROM). A row that FROM meets several times comes several times.
@@ -55,7 +63,7 @@ impl Binder<'_> {
         &mut self,
         target: TargetQuery<'_>,
         views: &[SimpleView],
-        outputs: impl FnOnce(&mut Self, &Scope, &ScopeRelation) -> Result<Outputs, PlanError>,
+        outputs: impl FnOnce(&mut Self, &Scope, &TableRow) -> Result<Outputs, PlanError>,
     ) -> Result<BoundQuery, PlanError> {
         let in_sight = self.ctes.len();
         let bound = self.bind_target_parts(target, views, outputs);
@@ -103,7 +111,7 @@ impl Binder<'_> {
         &mut self,
         target: TargetQuery<'_>,
         views: &[SimpleView],
-        outputs: impl FnOnce(&mut Self, &Scope, &ScopeRelation) -> Result<Outputs, PlanError>,
+        outputs: impl FnOnce(&mut Self, &Scope, &TableRow) -> Result<Outputs, PlanError>,
     ) -> Result<BoundQuery, PlanError> {
         if let Some(with) = target.with {
             self.bind_with(with)?;
@@ -115,14 +123,14 @@ impl Binder<'_> {
         else {
             return Err(PlanError::new(PlanErrorKind::Internal, "target without identity"));
         };
-        let TargetRow { scope, conditions } =
+        let TargetRow { scope, conditions, checks } =
             self.through_views(stored.clone(), views, target.alias)?;
         let FromItem { mut plan, scope } =
             self.join_target(FromItem { scope, ..own }, target.from)?;
         if let Some(predicate) = self.target_predicate(target.selection, &scope, &conditions)? {
             plan = self.filter(plan, predicate)?;
         }
-        let mut outputs = outputs(self, &scope, &stored)?;
+        let mut outputs = outputs(self, &scope, &TableRow { relation: stored, checks })?;
         for (_, expr) in &mut outputs {
             *expr = self.default_to_text(expr.clone())?;
         }

@@ -508,6 +508,8 @@ pub struct IndexColumnDefinition {
 
 #[derive(Clone, Debug)]
 pub struct CreateView {
+    /// `local` or `cascaded` after WITH CHECK OPTION, or the value of `check_option`.
+    pub check_option: Option<String>,
     pub name: QualifiedName,
     pub or_replace: bool,
     pub columns: Vec<String>,

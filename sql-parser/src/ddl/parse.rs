@@ -211,23 +211,32 @@ impl Cursor<'_, '_> {
         let name = self.qualified_name()?;
         let columns =
             if self.at_token(&Token::LParen) { self.names_in_parentheses()? } else { Vec::new() };
-        if self.at("with") {
+        let position = self.position();
+        let mut options = if self.eat("with") { self.options()? } else { Vec::new() };
+        if let Some((other, _)) = options.iter().find(|(name, _)| name != "check_option") {
             return Err(ParseError::unsupported(
-                "options of views are not supported",
-                "Leave WITH (...) out.",
+                format!("option \"{other}\" of views is not supported"),
+                "Leave the option out. Only check_option is supported.",
             )
-            .at(self.position()));
+            .at(position));
         }
         self.expect("as")?;
         let (query, sql) = self.query()?;
-        if self.at("with") {
-            return Err(ParseError::unsupported(
-                "WITH CHECK OPTION is not supported",
-                "Views cannot be written to; write to the table.",
-            )
-            .at(self.position()));
+        if self.eat("with") {
+            let is_local = !self.eat("cascaded") && self.eat("local");
+            self.expect("check option")?;
+            let level = if is_local { "local" } else { "cascaded" };
+            options.push(("check_option".to_owned(), level.to_owned()));
         }
-        Ok(DdlCommand::CreateView(Box::new(CreateView { name, or_replace, columns, query, sql })))
+        if options.len() > 1 {
+            return Err(ParseError::new(
+                ParseErrorKind::InvalidParameterValue,
+                "parameter \"check_option\" specified more than once",
+            ));
+        }
+        let check_option = options.pop().map(|(_, level)| level);
+        let view = CreateView { check_option, name, or_replace, columns, query, sql };
+        Ok(DdlCommand::CreateView(Box::new(view)))
     }
 
     fn refresh(&mut self) -> Parsed<DdlCommand> {

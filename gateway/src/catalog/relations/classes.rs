@@ -89,6 +89,12 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relowner", oid(view.owner)),
             ("reltuples", Datum::Float4(-1.0)),
             ("relkind", letter('v')),
+            (
+                "reloptions",
+                view.check_option.map_or(Datum::Null, |level| {
+                    text_array([format!("check_option={}", level.name())])
+                }),
+            ),
             ("relpersistence", persistence(source.catalog, view.schema)),
             ("relnatts", Datum::Int2(view.columns.len() as i16)),
             ("relhasrules", Datum::Bool(true)),

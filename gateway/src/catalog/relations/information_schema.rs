@@ -242,7 +242,7 @@ fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("table_schema", schema_name(source.catalog, view.schema)),
             ("table_name", text(&view.name)),
             ("view_definition", definition(view)),
-            ("check_option", text("NONE")),
+            ("check_option", text(view.check_option.map_or("none", |it| it.name()).to_uppercase())),
             ("is_updatable", yes_no(updatable.contains(&true))),
             ("is_insertable_into", yes_no(updatable.contains(&true))),
             ("is_trigger_updatable", yes_no(false)),

@@ -144,7 +144,7 @@ impl Session {
             Plan::FastScan(scan) => self.run_fast_scan(&scan, &[], &[]).await,
             Plan::Query(query) if !query.locks_rows() => self.run_query(&query, &[], &[]).await,
             Plan::Query(query) => self.run_locking_query(&query, &[], &[]).await,
-            Plan::Write(write) if write.bound.returning().is_some() => {
+            Plan::Write(write) if write.bound.result_columns().is_some() => {
                 self.run_write(&write, &[], Arc::from(Vec::new()), autocommit).await
             }
             _ => Err(PgError::new(

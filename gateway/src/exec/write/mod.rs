@@ -6,6 +6,9 @@
 //! its locks, and runs again on a fresh snapshot (READ COMMITTED). Not here: binding
 //! (`planner::bind::write`), what a shard checks (the shard).
 
+/// WITH CHECK OPTION of views.
+mod check_option;
+
 /// Few rows, found without their query.
 mod direct;
 

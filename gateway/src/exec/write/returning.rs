@@ -10,7 +10,10 @@ use cortex_planner::{
 use cortex_shard_api::{ScalarExpr, ShardId, client::Row};
 use futures::future::try_join_all;
 
-use super::request::{WriteRun, Written};
+use super::{
+    check_option::CheckedRows,
+    request::{WriteRun, Written},
+};
 use crate::{
     error::PgError,
     exec::{
@@ -26,7 +29,9 @@ use crate::{
 pub(super) fn can_fail(returning: &Returning) -> bool {
     let is_plain =
         |expr: &ScalarExpr| matches!(expr, ScalarExpr::Column { .. } | ScalarExpr::Literal { .. });
-    returning.query.is_some() || !returning.exprs.iter().all(is_plain)
+    returning.query.is_some()
+        || !returning.checked_views.is_empty()
+        || !returning.exprs.iter().all(is_plain)
 }
 
 impl Session {
@@ -62,9 +67,9 @@ pub(super) async fn answer(
     subqueries: Option<QueryRun>,
 ) -> Result<Execution, PgError> {
     let prefix = if verb == "INSERT" { "INSERT 0" } else { verb };
-    let Some(returning) = returning else {
-        return Ok(Execution::Command(format!("{prefix} {}", written.affected)));
-    };
+    let tag_only = || Ok(Execution::Command(format!("{prefix} {}", written.affected)));
+    let Some(returning) = returning else { return tag_only() };
+    let checked = CheckedRows { returning, run, written: &written.rows };
     let mut rows = Vec::with_capacity(written.rows.len());
     for row in &written.rows {
         let values =
@@ -72,14 +77,17 @@ pub(super) async fn answer(
         rows.push(values.collect::<Result<Row, _>>()?);
     }
     let rows = match returning.query.as_ref().zip(subqueries) {
-        None => RowSource::Rows(rows.into_iter()),
+        None => RowSource::Rows(checked.rows(rows)?.into_iter()),
         Some((query, subqueries)) => {
             let (n_rows, query) = (rows.len(), QueryPlan::new(query.over(rows)?));
             let physical = physical_plan(&subqueries, &query, &run.types, &run.parameters).await?;
-            let batches = collect(subqueries.stream(physical), n_rows).await?;
+            let batches = checked.batches(collect(subqueries.stream(physical), n_rows).await?)?;
             RowSource::Batches(Box::pin(futures::stream::iter(batches.into_iter().map(Ok))))
         }
     };
+    if !returning.is_requested {
+        return tag_only();
+    }
     Ok(Execution::Rows {
         columns: returning.columns.clone(),
         rows,

@@ -104,6 +104,11 @@ impl BoundWrite {
         }
     }
 
+    /// Returns the columns that the client receives, or `None` without a RETURNING clause.
+    pub fn result_columns(&self) -> Option<&Arc<[OutputColumn]>> {
+        self.returning().filter(|it| it.is_requested).map(|it| &it.columns)
+    }
+
     /// The query that finds the rows, or gives them; `None` for what is computed by key or from values.
     pub fn query(&self) -> Option<&BoundQuery> {
         match self {
@@ -136,6 +141,11 @@ pub struct Returning {
     /// Computes the list from the values of `exprs`, if the list has subqueries.
     pub query: Option<Arc<ReturningQuery>>,
     pub columns: Arc<[OutputColumn]>,
+    /// The views whose conditions a CHECK OPTION enforces. The list has a value for each view
+    /// after `columns`, which must be true and is not sent to the client.
+    pub checked_views: Vec<String>,
+    /// False if the statement has no RETURNING, and the list exists only for `checked_views`.
+    pub is_requested: bool,
 }
 
 #[derive(Clone, Debug)]

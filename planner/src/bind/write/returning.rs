@@ -25,10 +25,14 @@ impl Binder<'_> {
         items: Option<&[SelectItem]>,
         target: &WriteTarget,
     ) -> Result<Option<Returning>, PlanError> {
-        let Some(list) = items else { return Ok(None) };
-        let is_qualified = !target.views.is_empty() || list.iter().any(has_subquery);
-        let scope = self.row_at(target, target.alias.as_deref(), 0, is_qualified)?.scope;
-        let bound = self.bind_joined_returning(items, &scope, Some(0), usize::MAX)?;
+        if items.is_none() && !target.is_checked() {
+            return Ok(None);
+        }
+        let is_qualified =
+            !target.views.is_empty() || items.into_iter().flatten().any(has_subquery);
+        let row = self.row_at(target, target.alias.as_deref(), 0, is_qualified)?;
+        let checks = if target.is_checked() { &row.checks[..] } else { &[] };
+        let bound = self.bind_joined_returning(items, checks, &row.scope, Some(0), usize::MAX)?;
         Ok(bound.map(|(returning, _)| returning))
     }
 
@@ -37,16 +41,19 @@ impl Binder<'_> {
     pub(super) fn bind_joined_returning(
         &mut self,
         items: Option<&[SelectItem]>,
+        checks: &[ScopeColumn],
         scope: &Scope,
         written: Option<usize>,
         width: usize,
     ) -> Result<Option<(Returning, Vec<TypedExpr>)>, PlanError> {
-        let Some(items) = items else { return Ok(None) };
+        if items.is_none() && checks.is_empty() {
+            return Ok(None);
+        }
         let mut joined = Joined { written, width, found: Vec::new() };
         let mut exprs: Vec<ScalarExpr> = Vec::new();
         let mut columns = Vec::new();
         let mut items_bound = Vec::new();
-        for ScopeColumn { name, expr } in self.returned(items, scope)? {
+        for ScopeColumn { name, expr } in self.returned(items.unwrap_or_default(), scope)? {
             let source = match &expr.kind {
                 Kind::Column { column, level: 0 } => column.source(),
                 _ => (0, 0),
@@ -54,6 +61,8 @@ impl Binder<'_> {
             columns.push(OutputColumn { name: name.clone(), ty: expr.ty, source });
             items_bound.push(Item { name, expr });
         }
+        let check = |it: &ScopeColumn| Item { name: it.name.clone(), expr: it.expr.clone() };
+        items_bound.extend(checks.iter().map(check));
         let (query, values) = if items_bound.iter().any(|item| item.expr.has_subquery()) {
             let (query, inputs) = self.returning_query(items_bound)?;
             (Some(Arc::new(query)), inputs)
@@ -64,8 +73,14 @@ impl Binder<'_> {
             joined.move_behind(&mut expr);
             exprs.push(expr.to_row_scalar().ok_or_else(unsupported)?);
         }
-        let returning =
-            Returning { exprs, joined: joined.found.len(), query, columns: columns.into() };
+        let returning = Returning {
+            exprs,
+            joined: joined.found.len(),
+            query,
+            columns: columns.into(),
+            checked_views: checks.iter().map(|it| it.name.clone()).collect(),
+            is_requested: items.is_some(),
+        };
         Ok(Some((returning, joined.found)))
     }
 

@@ -6,7 +6,7 @@ use cortex_functions::registry;
 use cortex_shard_api::{ScalarExpr, SqlType, TypeMod, descriptor::Placement};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-use super::updatable::{SimpleView, ViewChain, table_position};
+use super::updatable::{NO_COLUMNS, SimpleView, ViewChain, table_position};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{Binder, TypedExpr, names::fold_ident, typed::Kind},
@@ -58,6 +58,11 @@ impl WriteTarget {
         self.views.first().map(|simple| &*simple.view)
     }
 
+    /// Returns true if a CHECK OPTION applies to the rows that the statement writes.
+    pub fn is_checked(&self) -> bool {
+        self.verb != Verb::Delete && self.views.iter().any(|it| it.view.check_option.is_some())
+    }
+
     /// Returns the position in the table of a column of the view. 0A000 for a computed column.
     pub fn assignable(&self, column: usize) -> Result<usize, PlanError> {
         table_position(&self.views, column).map_err(|(view, column)| {
@@ -94,10 +99,9 @@ impl Binder<'_> {
         };
         let ViewChain { views, base, reason } = self.view_chain(named)?;
         if verb != Verb::Delete
-            && let Some(computed) = views.iter().find(|it| it.sources.iter().all(Option::is_none))
+            && let Some(computed) = views.iter().find(|it| it.is_all_computed())
         {
-            let reason = "Views that have no updatable columns are not automatically updatable.";
-            return Err(verb.not_updatable(&computed.view, reason));
+            return Err(verb.not_updatable(&computed.view, NO_COLUMNS));
         }
         match base {
             Relation::Table(table)

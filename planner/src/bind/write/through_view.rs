@@ -13,6 +13,7 @@ use crate::{
         names::{ScopeColumn, ScopeRelation, fold_ident, table_relation},
         search::conjuncts,
     },
+    catalog::CheckOption,
 };
 
 /// Limit for the expression nodes of a view's columns. Each level of views can multiply them.
@@ -25,6 +26,8 @@ pub(crate) struct TargetRow {
     pub scope: Scope,
     /// The WHERE conditions of the views.
     pub conditions: Vec<TypedExpr>,
+    /// The conditions that a CHECK OPTION enforces, named by their views, innermost first.
+    pub checks: Vec<ScopeColumn>,
 }
 
 impl Binder<'_> {
@@ -68,13 +71,22 @@ impl Binder<'_> {
         alias: Option<&str>,
     ) -> Result<TargetRow, PlanError> {
         let (mut relation, mut conditions) = (table, Vec::new());
-        for simple in views.iter().rev() {
+        let mut checks = Vec::new();
+        for (level, simple) in views.iter().enumerate().rev() {
+            let first = conditions.len();
             relation = self.apart(|binder| binder.view_row(simple, relation, &mut conditions))?;
+            let mut above = views[..level].iter().map(|it| it.view.check_option);
+            let is_checked = simple.view.check_option.is_some()
+                || above.any(|option| option == Some(CheckOption::Cascaded));
+            if is_checked && conditions.len() > first {
+                let expr = TypedExpr::and(conditions[first..].to_vec());
+                checks.push(ScopeColumn { name: simple.view.name.clone(), expr });
+            }
         }
         if let Some(alias) = alias {
             set_alias(&mut relation, alias);
         }
-        Ok(TargetRow { scope: scope_of(relation), conditions })
+        Ok(TargetRow { scope: scope_of(relation), conditions, checks })
     }
 
     fn view_row(

@@ -22,6 +22,9 @@ type Reason = &'static str;
 const NOT_SINGLE: Reason =
     "Views that do not select from a single table or view are not automatically updatable.";
 
+pub(super) const NO_COLUMNS: Reason =
+    "Views that have no updatable columns are not automatically updatable.";
+
 /// A view whose rows are rows of one other relation.
 #[derive(Debug)]
 pub(crate) struct SimpleView {
@@ -31,6 +34,12 @@ pub(crate) struct SimpleView {
     pub alias: Option<TableAlias>,
     /// For each column: its position in the base relation, or `None` if it is computed.
     pub sources: Vec<Option<usize>>,
+}
+
+impl SimpleView {
+    pub fn is_all_computed(&self) -> bool {
+        self.sources.iter().all(Option::is_none)
+    }
 }
 
 /// The simple views between a relation and the relation that stores its rows.
@@ -57,12 +66,29 @@ pub(super) fn table_position(views: &[SimpleView], column: usize) -> Result<usiz
 pub fn updatable_columns(namespace: &Namespace, view: Oid) -> Option<Vec<bool>> {
     let catalog = &namespace.catalog;
     let view = catalog.views.get(&view).filter(|_| catalog.materialized(view).is_none())?;
-    let settings = ValueSettings { enums: catalog.enums.clone(), ..ValueSettings::default() };
-    let mut binder = Binder::new(namespace, &settings, "".into(), Vec::new());
-    binder.describes_only = true;
-    let chain = binder.view_chain(Relation::View(view.clone())).ok()?;
+    let chain = describe(namespace, |it| it.view_chain(Relation::View(view.clone()))).ok()?;
     let columns = (0..view.columns.len()).map(|it| table_position(&chain.views, it).is_ok());
     matches!(chain.base, Relation::Table(_)).then(|| columns.collect())
+}
+
+/// Returns the reason why the query of a view rules out UPDATE, whatever the views below it are.
+pub(crate) fn update_obstacle(
+    namespace: &Namespace,
+    view: Oid,
+) -> Result<Option<Reason>, PlanError> {
+    let Some(view) = namespace.catalog.views.get(&view) else { return Ok(None) };
+    Ok(match describe(namespace, |binder| binder.simple_view(view))? {
+        Ok((simple, _)) => simple.is_all_computed().then_some(NO_COLUMNS),
+        Err(reason) => Some(reason),
+    })
+}
+
+/// Runs `work` with a binder whose plans will not run.
+fn describe<T>(namespace: &Namespace, work: impl FnOnce(&mut Binder<'_>) -> T) -> T {
+    let settings = ValueSettings { enums: namespace.catalog.enums.clone(), ..Default::default() };
+    let mut binder = Binder::new(namespace, &settings, "".into(), Vec::new());
+    binder.describes_only = true;
+    work(&mut binder)
 }
 
 impl Binder<'_> {

@@ -25,7 +25,10 @@ use crate::{
         user_types::parsed,
     },
     catalog::{Identity, Namespace, Table, deparse::Deparser},
-    lower::{TargetQuery, target::Outputs},
+    lower::{
+        TargetQuery,
+        target::{Outputs, TableRow},
+    },
 };
 
 impl Binder<'_> {
@@ -75,9 +78,9 @@ impl Binder<'_> {
         let query = self.bind_target_rows(rows, &target.views, |binder, scope, stored| {
             let values =
                 binder.bind_assignments(&target, &update.assignments, scope, Clause::Update)?;
-            let mut outputs = new_row(&table, stored, &values);
+            let mut outputs = new_row(&table, &stored.relation, &values);
             let items = update.returning.as_deref();
-            returning = binder.returning_of_query(items, scope, stored, &table, &mut outputs)?;
+            returning = binder.returning_of_query(items, scope, stored, &target, &mut outputs)?;
             Ok(outputs)
         })?;
         let query = Box::new(query);
@@ -187,7 +190,7 @@ impl Binder<'_> {
         let query = self.bind_target_rows(rows, &target.views, |binder, scope, stored| {
             let mut outputs = Vec::new();
             let items = delete.returning.as_deref();
-            returning = binder.returning_of_query(items, scope, stored, &table, &mut outputs)?;
+            returning = binder.returning_of_query(items, scope, stored, &target, &mut outputs)?;
             Ok(outputs)
         })?;
         let query = Box::new(query);
@@ -199,13 +202,14 @@ impl Binder<'_> {
         &mut self,
         items: Option<&[SelectItem]>,
         scope: &Scope,
-        stored: &ScopeRelation,
-        table: &Table,
+        stored: &TableRow,
+        target: &WriteTarget,
         outputs: &mut Outputs,
     ) -> Result<Option<Returning>, PlanError> {
-        let width = table.descriptor.columns.len();
+        let width = target.table.descriptor.columns.len();
+        let checks = if target.is_checked() { &stored.checks[..] } else { &[] };
         let Some((returning, joined)) =
-            self.bind_joined_returning(items, scope, stored.instance(), width)?
+            self.bind_joined_returning(items, checks, scope, stored.relation.instance(), width)?
         else {
             return Ok(None);
         };

@@ -31,6 +31,7 @@ impl Ddl<'_> {
             depends_on: bound.relations,
             uses: self.recorded(bound.uses),
             is_populated: definition.with_data,
+            check_option: None,
         });
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! CREATE VIEW, and the changes that a view prevents. `follow` handles the changes that it allows.
 
 use cortex_functions::collation::Collation;
-use cortex_shard_api::{SqlType, TypeMod};
+use cortex_shard_api::{SqlType, TypeMod, ValueErrorKind};
 
 use super::Ddl;
 use crate::{
@@ -9,12 +9,16 @@ use crate::{
     bind::{
         collation::{Collated, not_derived},
         ddl::CreateView,
+        write::updatable::update_obstacle,
     },
-    catalog::{Table, View, dependencies::Object},
+    catalog::{CheckOption, Table, View, dependencies::Object},
 };
 
 /// The protocol version from which all processes keep `View::uses`.
 const USES_SINCE: u32 = 11;
+
+/// The protocol version from which all processes keep `View::check_option`.
+const CHECK_OPTION_SINCE: u32 = 11;
 
 impl Ddl<'_> {
     pub(super) fn create_view(&mut self, command: &CreateView) -> Result<(), PlanError> {
@@ -72,6 +76,8 @@ impl Ddl<'_> {
         if !self.keeps_collations() {
             collations.clear();
         }
+        let check_option = command.check_option.as_deref().map(|it| self.check_option(it));
+        let check_option = check_option.transpose()?;
         self.catalog.put_view(View {
             oid,
             schema: schema.oid,
@@ -83,8 +89,34 @@ impl Ddl<'_> {
             depends_on: bound.relations,
             uses: self.recorded(bound.uses),
             is_populated: false,
+            check_option,
         });
+        if check_option.is_some()
+            && let Some(reason) = update_obstacle(&self.namespace(), oid)?
+        {
+            return Err(PlanError::unsupported(
+                "WITH CHECK OPTION is supported only on automatically updatable views",
+                reason,
+            ));
+        }
         Ok(())
+    }
+
+    fn check_option(&self, value: &str) -> Result<CheckOption, PlanError> {
+        if self.env.version < CHECK_OPTION_SINCE {
+            return Err(PlanError::unsupported(
+                "WITH CHECK OPTION is not supported while the cluster runs an earlier release",
+                "Finish the upgrade of all processes first.",
+            ));
+        }
+        let mut levels = [CheckOption::Local, CheckOption::Cascaded].into_iter();
+        levels.find(|level| level.name().eq_ignore_ascii_case(value)).ok_or_else(|| {
+            PlanError::new(
+                PlanErrorKind::Value(ValueErrorKind::InvalidParameter),
+                format!("invalid value for enum option \"check_option\": {value}"),
+            )
+            .with_detail("Valid values are \"local\" and \"cascaded\".")
+        })
     }
 
     /// Returns the value of `View::uses`. An earlier release would change the text without it.
