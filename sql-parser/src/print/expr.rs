@@ -232,7 +232,9 @@ impl Printer {
             [nested @ (Expr::GroupingSets(_) | Expr::Cube(_) | Expr::Rollup(_))] => {
                 printer.expr(nested)
             }
-            [column @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_))] => printer.expr(column),
+            [only @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_))] => {
+                printer.expr(only)
+            }
             _ => printer.text("(").exprs(set).text(")"),
         });
         self.text(")")
