@@ -73,13 +73,15 @@ pub enum ScalarExpr {
 // The derived forms, level by level: see `nesting`.
 impl Serialize for ScalarExpr {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        nesting::write(|| ScalarExpr::serialize(self, serializer))
+        let stored = self.with_needless_revision();
+        nesting::write(|| ScalarExpr::serialize(stored.as_ref().unwrap_or(self), serializer))
     }
 }
 
 impl<'de> Deserialize<'de> for ScalarExpr {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ScalarExpr, D::Error> {
         nesting::read(|| ScalarExpr::deserialize(deserializer))
+            .map(ScalarExpr::without_needless_revision)
     }
 }
 

@@ -10,7 +10,15 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Deserializer, Serializer};
 
-use crate::{descriptor::IndexDescriptor, expr::ScalarExpr, version::is_spoken_by_all};
+use crate::{
+    descriptor::IndexDescriptor,
+    expr::ScalarExpr,
+    value::{
+        Datum,
+        zone::{self, Zone},
+    },
+    version::is_spoken_by_all,
+};
 
 /// Changed once: they knew the letters of ASCII alone.
 const CHANGED: [&str; 9] = [
@@ -71,8 +79,32 @@ fn is_changed_in_11(signature: &str) -> bool {
     match name_of(signature) {
         // The forms with positions did not change.
         "substring" => signature.contains("(text,text"),
+        "timezone" => signature.contains("(text,timestamp"),
+        "date_part" => signature.contains(",date)") || signature.contains(",timestamp)"),
+        "round" | "trunc" => signature.contains("(numeric,int4)"),
+        "width_bucket" => signature.contains(",int4)"),
+        "div" => true,
         name => CHANGED_IN_11.contains(&name),
     }
+}
+
+/// True for a changed function whose constant argument makes both revisions return the same.
+///
+/// Such a call is stored without a revision, so an index over `at AT TIME ZONE 'UTC'` stays usable.
+fn is_unaffected(signature: &str, args: &[ScalarExpr]) -> bool {
+    let constant = |at: usize| match args.get(at) {
+        Some(ScalarExpr::Literal { value, .. }) => Some(value),
+        _ => None,
+    };
+    let is_same = match (name_of(signature), constant(0), constant(1)) {
+        ("timezone", Some(Datum::Text(name)), _) => {
+            matches!(zone::by_abbreviation(&name.to_ascii_lowercase()), None | Some(Zone::Fixed(_)))
+        }
+        ("date_part", Some(Datum::Text(unit)), _) => !unit.trim().starts_with(['j', 'J']),
+        ("round" | "trunc", _, Some(Datum::Int4(scale))) => scale.unsigned_abs() <= 2000,
+        _ => false,
+    };
+    is_same && is_changed_in_11(signature)
 }
 
 fn first_revision(signature: &str) -> String {
@@ -163,6 +195,27 @@ fn each_function(expr: &mut ScalarExpr, visit: &mut impl FnMut(&mut String)) {
 }
 
 impl ScalarExpr {
+    /// Removes the revision from this call if its arguments make the revisions agree.
+    pub fn without_needless_revision(mut self) -> ScalarExpr {
+        if let ScalarExpr::Call { function, args, .. } = &mut self
+            && is_unaffected(function, args)
+        {
+            *function = as_written(function).into_owned();
+        }
+        self
+    }
+
+    /// Reverses `without_needless_revision` for storing. Returns `None` for other expressions.
+    pub(crate) fn with_needless_revision(&self) -> Option<ScalarExpr> {
+        match self {
+            ScalarExpr::Call { function, args, ty } if is_unaffected(function, args) => {
+                let function = first_revision(function);
+                Some(ScalarExpr::Call { function, args: args.clone(), ty: *ty })
+            }
+            _ => None,
+        }
+    }
+
     /// The expression as somebody would write it today.
     pub fn in_todays_meaning(&self) -> ScalarExpr {
         let mut expr = self.clone();
@@ -244,6 +297,20 @@ impl IndexDescriptor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stored_call_keeps_its_revision_only_if_its_constant_is_affected() {
+        let call = |function: &str, zone: &str| ScalarExpr::Call {
+            function: function.to_owned(),
+            args: vec![ScalarExpr::literal(Datum::Text(zone.into()), crate::SqlType::Text)],
+            ty: crate::SqlType::Timestamp.into(),
+        };
+        let (old, new) = ("timezone@1(text,timestamptz)", "timezone(text,timestamptz)");
+        assert!(call(old, "MSK").without_needless_revision().has_first_meaning());
+        assert!(call(old, "UTC").without_needless_revision().is_same(&call(new, "UTC")));
+        assert!(call(new, "MSK").with_needless_revision().is_none());
+        assert!(call(new, "UTC").with_needless_revision().is_some_and(|it| it.has_first_meaning()));
+    }
 
     #[test]
     fn what_was_stored_keeps_its_meaning() {

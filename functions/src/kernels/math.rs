@@ -309,7 +309,7 @@ fn factorial(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Numeric::parse(&product.to_string()).map(Datum::Numeric)
 }
 
-fn width_bucket(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+pub(super) fn width_bucket(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let invalid = |message| error(ValueErrorKind::InvalidBucket, message);
     let count = int(&args[3])?;
     if count <= 0 {

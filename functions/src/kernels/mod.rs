@@ -26,6 +26,7 @@ pub(crate) mod cursor;
 pub(crate) mod datetime;
 mod degrees;
 mod domain;
+mod first_revision;
 pub(crate) mod formatting;
 mod hashes;
 pub(crate) mod hstore;
@@ -165,7 +166,10 @@ pub(crate) fn find(
 /// What a function did before its meaning changed.
 pub(crate) fn first_meaning(name: &str) -> Option<Implementation> {
     let kernel = strings::first_meaning(name).or_else(|| regex::first_meaning(name));
-    kernel.or_else(|| json::first_meaning(name)).map(Implementation::Scalar)
+    kernel
+        .or_else(|| json::first_meaning(name))
+        .or_else(|| first_revision::find(name))
+        .map(Implementation::Scalar)
 }
 
 fn comparison(symbol: &str) -> Option<Comparison> {

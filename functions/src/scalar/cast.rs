@@ -237,8 +237,7 @@ fn from_numeric(value: &Numeric, from: SqlType, to: SqlType) -> Result<Datum> {
             }
             float => Ok(Datum::Float8(float)),
         },
-        // Going through a double would round twice.
-        SqlType::Float4 => parse(to, &value.to_string(), &ValueSettings::default()),
+        SqlType::Float4 => from_float(value.to_f64(), SqlType::Float8, SqlType::Float4),
         to if to.is_integer() => {
             let special = value.to_string();
             match special.as_str() {

@@ -438,6 +438,7 @@ impl TypedExpr {
             Kind::Call { call, args } if !call.returns_set => {
                 let function = cortex_shard_api::revision::for_cluster(&call.signature);
                 ScalarExpr::Call { function, args: all(args)?, ty: self.ty }
+                    .without_needless_revision()
             }
             Kind::Cast { arg, explicit } => {
                 ScalarExpr::Cast { arg: boxed(arg)?, to: self.ty, explicit: *explicit }

@@ -156,7 +156,7 @@ impl Field {
     }
 }
 
-pub(super) fn extract(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+pub(crate) fn extract(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(match field(call, &args[0], &args[1])? {
         Field::Number(value, scale) => Datum::Numeric(Numeric::from_i128(value, scale)),
         Field::Julian(local) => {
@@ -172,7 +172,7 @@ pub(super) fn extract(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 /// The older form, in floats. Dates count as timestamps at midnight.
-pub(super) fn date_part(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+pub(crate) fn date_part(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if let Datum::Date(days) = &args[1] {
         let call = Call { args: &[SqlType::Text, SqlType::Timestamp], ..*call };
         let midnight = Datum::Timestamp(crate::scalar::midnight(*days)?);
@@ -186,11 +186,6 @@ pub(super) fn date_part(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Float8(seconds));
     }
     Ok(match field(call, &args[0], &args[1])? {
-        // Whole seconds and their fraction are converted separately, which rounds as PostgreSQL does.
-        Field::Number(value, scale) if unit(&args[0])? != "epoch" => {
-            let (fraction, divisor) = (value % 1_000_000, 10f64.powi(i32::from(scale)));
-            Datum::Float8((value - fraction) as f64 / divisor + fraction as f64 / divisor)
-        }
         Field::Number(value, scale) => Datum::Float8(value as f64 / 10f64.powi(i32::from(scale))),
         Field::Julian(local) => {
             let day = (local.div_euclid(DAY_MICROS) + JULIAN_EPOCH) as f64;

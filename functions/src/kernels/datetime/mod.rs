@@ -11,9 +11,10 @@ use cortex_shard_api::{
     value::{Interval, calendar::DATE_MAX, zone::Zone},
 };
 
+pub(super) use self::fields::{date_part, extract};
 pub(crate) use self::intervals::{add_intervals, divide_interval, multiply_interval};
 use self::{
-    fields::{date_part, date_trunc, extract},
+    fields::date_trunc,
     intervals::{justify_days, justify_hours, justify_interval, negated},
 };
 use super::{
@@ -297,7 +298,7 @@ pub(super) fn shift_local(local: i64, by: Interval) -> Result<i64> {
 }
 
 /// `timezone(zone, x)`: AT TIME ZONE.
-fn timezone(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+pub(super) fn timezone(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let zone = match &args[0] {
         Datum::Interval(offset) => {
             if offset.months != 0 || offset.days != 0 {
