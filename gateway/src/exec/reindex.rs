@@ -1,6 +1,5 @@
-//! REINDEX: shards keep their indexes in order themselves. What it makes anew are indexes over
-//! functions that have another meaning today than when these were made
-//! (`cortex_shard_api::revision`).
+//! REINDEX rebuilds expression indexes and partial indexes, whose functions or time zone rules may
+//! have changed (`cortex_shard_api::revision`). Other indexes cannot become outdated.
 
 use cortex_planner::catalog::{
     Catalog, CommentKey, Relation, Table,
@@ -33,9 +32,19 @@ impl Session {
         let named: Vec<Oid> = names.iter().filter_map(object).collect();
         let is_meant = |(table, position): &(&Table, usize)| {
             let oids = [table.descriptor.oid, table.descriptor.indexes[*position].oid];
-            names.is_empty() || oids.iter().any(|oid| named.contains(oid))
+            // The catalog also has the tables of other databases.
+            let index_name = &table.descriptor.indexes[*position].name;
+            let found = namespace.index(Some(&*table.descriptor.schema), index_name);
+            found == Some(oids[1])
+                && (names.is_empty() || oids.iter().any(|oid| named.contains(oid)))
         };
-        let meant = catalog.outdated_indexes().filter(is_meant);
+        let computed = catalog.tables.values().flat_map(|table| {
+            let indexes = table.descriptor.indexes.iter().enumerate();
+            indexes
+                .filter(|(_, index)| !index.expressions.is_empty() || index.predicate.is_some())
+                .map(|(position, _)| (&**table, position))
+        });
+        let meant = computed.filter(is_meant);
         let texts: Vec<String> =
             meant.map(|(table, position)| renewal(&catalog, table, position)).collect();
         for text in &texts {
