@@ -416,7 +416,11 @@ impl Zone {
         match self {
             Zone::Fixed(offset) => return offset,
             Zone::Posix(zone) if zone.is_fixed() => return zone.at(0).0,
-            Zone::Named(_) | Zone::Posix(_) | Zone::MoscowStandard => {}
+            // A skipped time takes the meaning that the abbreviation had after the jump.
+            Zone::MoscowStandard => {
+                return self.offset_at(Zone::Named(Tz::Europe__Moscow).to_utc(local_micros));
+            }
+            Zone::Named(_) | Zone::Posix(_) => {}
         }
         let day = |shift: i64| {
             self.offset_at(local_micros.saturating_add(shift.saturating_mul(MICROS_PER_DAY)))
