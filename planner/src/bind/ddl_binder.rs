@@ -136,7 +136,7 @@ impl DdlBinder for StatementBinder<'_> {
         expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
         let change =
             Change { before: namespace, settings: self.settings, after: &namespace.catalog };
-        let SpelledOut { sql, relations, uses, unresolved } = change.query(query)?;
+        let SpelledOut { sql, relations, uses, unresolved, .. } = change.query(query)?;
         let bound = BoundQuery { columns, collated: bound.collated, relations, uses, sql };
         unresolved.map_or(Ok(bound), Err)
     }

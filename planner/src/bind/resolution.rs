@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use cortex_shard_api::{Oid, TypeMod, value::ValueSettings};
+use cortex_shard_api::{Oid, SqlType, TypeMod, value::ValueSettings};
 use sqlparser::{
     ast::{
         Expr, Ident, ObjectName, Query, TableAlias, TableFactor, TableWithJoins, Value,
@@ -89,6 +89,7 @@ pub(crate) struct Resolution {
     pub stars: HashMap<Span, Vec<(String, Option<Meaning>)>>,
     /// Tables whose primary key makes an ungrouped column valid.
     pub grouped_by_key: BTreeSet<Oid>,
+    pub output_types: Vec<SqlType>,
     /// The type of each string constant, by position and text; `None` if it has several.
     constants: HashMap<(usize, String), Option<TypeMod>>,
     /// By the address of the `Expr`.
@@ -156,7 +157,13 @@ impl Resolution {
         sql: &str,
         query: &Query,
     ) -> Result<Resolution, PlanError> {
-        Resolution::record(namespace, settings, sql, |it| it.bind_subselect(query).map(drop))
+        let mut output_types = Vec::new();
+        let resolution = Resolution::record(namespace, settings, sql, |binder| {
+            let bound = binder.bind_subselect(query)?;
+            output_types.extend(bound.columns.iter().map(|column| column.ty.ty));
+            Ok(())
+        })?;
+        Ok(Resolution { output_types, ..resolution })
     }
 
     pub fn relation(&self, factor: &TableFactor) -> Option<&FromRelation> {

@@ -79,6 +79,7 @@ pub(crate) struct SpelledOut {
     /// The relations that it reads, ascending.
     pub relations: Vec<Oid>,
     pub uses: Vec<Object>,
+    pub output_types: Vec<SqlType>,
     /// The error for a `regclass` constant that names no relation.
     pub unresolved: Option<PlanError>,
 }
@@ -100,7 +101,7 @@ impl Change<'_> {
             uses.extend(key.map(|(constraint, _)| Object::Constraint(*table, constraint)));
         }
         let (sql, uses) = (print_query(&query), uses.into_iter().collect());
-        Ok(SpelledOut { sql, relations, uses, unresolved })
+        Ok(SpelledOut { sql, relations, uses, output_types: resolution.output_types, unresolved })
     }
 
     /// Rewrites a check of a domain whose values have type `base`.
@@ -189,6 +190,10 @@ impl<'a> Speller<'a> {
             items.filter_map(|(at, name)| Some((relations.get(&at)?, name))).collect();
         self.levels.push(level);
         let outputs = self.fix_outputs(&mut select.projection);
+        // A star that is not expanded leaves the ordinals unknown.
+        if outputs.len() < select.projection.len() {
+            return;
+        }
         let mut keys: Vec<&mut Expr> = Vec::new();
         if let GroupByExpr::Expressions(list, _) = &mut select.group_by {
             keys.extend(list);
@@ -216,6 +221,20 @@ impl<'a> Speller<'a> {
                     continue;
                 }
                 SelectItem::ExprWithAlias { ref alias, .. } => names.push(fold_ident(alias)),
+                SelectItem::QualifiedWildcard(
+                    SelectItemQualifiedWildcardKind::Expr(ref row),
+                    _,
+                ) => {
+                    if let Some(relation) = self.row_of(row)
+                        && let Some(fields) = self.columns_of(relation)
+                    {
+                        for (field, column) in fields.into_iter().zip(&relation.columns) {
+                            projection.push(aliased(field, &column.name));
+                            names.push(column.name.clone());
+                        }
+                        continue;
+                    }
+                }
                 SelectItem::Wildcard(ref star) | SelectItem::QualifiedWildcard(_, ref star) => {
                     let columns = self.resolution.stars.get(&star.wildcard_token.0.span);
                     names.extend(columns.into_iter().flatten().map(|(name, _)| name.clone()));
@@ -291,6 +310,15 @@ impl<'a> Speller<'a> {
 
     /// Rewrites the column of `t.a[1]` or `(t).a`, which the parser reads as a field of `t`.
     fn column_with_fields(&mut self, root: &mut Expr, chain: &mut Vec<AccessExpr>) -> Option<()> {
+        if let (Some(relation), Some(AccessExpr::Dot(Expr::Identifier(field)))) =
+            (self.row_of(root), chain.first())
+        {
+            let column = relation.columns.iter().find(|it| it.name == fold_ident(field))?;
+            let id = ColumnId { instance: relation.instance?, position: column.position };
+            *root = self.reference(Meaning::Column(id), &column.name)?;
+            chain.remove(0);
+            return Some(());
+        }
         let mut inner = &*root;
         while let Expr::Nested(next) = inner {
             inner = next;
@@ -327,6 +355,21 @@ impl<'a> Speller<'a> {
     /// Returns the columns of `t.*` in a row constructor.
     fn fields(&mut self, name: &ObjectName) -> Option<Vec<Expr>> {
         let relation = self.relation(name)?.0;
+        self.columns_of(relation)
+    }
+
+    /// Returns the FROM item if an expression is its whole row.
+    fn row_of(&self, mut expr: &Expr) -> Option<&'a FromRelation> {
+        while let Expr::Nested(inner) = expr {
+            expr = inner;
+        }
+        let Expr::Identifier(name) = expr else { return None };
+        let reference = self.resolution.references.get(&name.span)?;
+        let Some(Meaning::Row(instance)) = reference.meaning else { return None };
+        self.resolution.relations.values().find(|relation| relation.instance == Some(instance))
+    }
+
+    fn columns_of(&mut self, relation: &FromRelation) -> Option<Vec<Expr>> {
         let instance = relation.instance?;
         let fields = relation.columns.iter().map(|column| {
             let id = ColumnId { instance, position: column.position };

@@ -4,10 +4,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use cortex_shard_api::{Oid, value::ValueSettings};
+use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
 
 use super::Ddl;
 use crate::{
+    PlanError,
     bind::spelled_out::Change,
     catalog::{
         Catalog, Namespace, TypeDefinition, UserType, View, deparse::relation_parts,
@@ -17,7 +18,7 @@ use crate::{
 
 impl Ddl<'_> {
     /// Rewrites the views and domain checks whose text would have another meaning now.
-    pub(super) fn follow_changes(&mut self, before: &Arc<Catalog>) {
+    pub(super) fn follow_changes(&mut self, before: &Arc<Catalog>) -> Result<(), PlanError> {
         let changed = changed_objects(before, &self.catalog);
         let namespace = Namespace {
             catalog: before.clone(),
@@ -27,9 +28,10 @@ impl Ddl<'_> {
         };
         self.follow_in_domains(&namespace, !changed.is_empty());
         if changed.is_empty() {
-            return;
+            return Ok(());
         }
         let is_affected = |uses: &[Object]| uses.iter().any(|it| changed.contains(&it.owner()));
+        let mut affected = Vec::new();
         for old in before.views.values() {
             let Some(view) = self.catalog.views.get(&old.oid).filter(|it| it.sql == old.sql) else {
                 continue;
@@ -42,12 +44,34 @@ impl Ddl<'_> {
             else {
                 continue;
             };
-            let uses = self.recorded(new.uses.clone());
-            if is_affected(&new.uses) && (new.sql != view.sql || uses != view.uses) {
+            if !is_affected(&new.uses) {
+                continue;
+            }
+            affected.push((old.oid, new.output_types));
+            let uses = self.recorded(new.uses);
+            if new.sql != view.sql || uses != view.uses {
                 let (sql, depends_on) = (new.sql, new.relations);
                 self.catalog.put_view(View { sql, depends_on, uses, ..View::clone(view) });
             }
         }
+        self.verify_views(&affected)
+    }
+
+    /// Fails with 0A000 unless each view still has its column types. The fields of a row that
+    /// passes through a subquery are selected by name, and cannot follow a change.
+    fn verify_views(&self, views: &[(Oid, Vec<SqlType>)]) -> Result<(), PlanError> {
+        let after = self.namespace();
+        for (oid, types) in views {
+            let Some(view) = self.catalog.views.get(oid) else { continue };
+            let bound = view.spelled_out(&after, &self.env.eval.settings, &self.catalog);
+            if !bound.is_ok_and(|bound| bound.output_types == *types) {
+                return Err(PlanError::unsupported(
+                    format!("this change would invalidate {}", self.describe_relation(*oid)),
+                    "Drop the view, make the change, and create the view again.",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Spells out new checks, and the existing ones too if `has_changes`.

@@ -309,7 +309,7 @@ pub fn plan(
         created: None,
     };
     ddl.command(command)?;
-    ddl.follow_changes(catalog);
+    ddl.follow_changes(catalog)?;
     Ok(DdlPlan {
         catalog: Arc::new(ddl.catalog),
         work: ddl.work,
