@@ -235,7 +235,7 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
 }
 
 fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    let definition = super::views::view_printer(source.catalog);
+    let definition = super::views::view_printer(source);
     for (view, updatable) in views_with_updatable(source.catalog) {
         rows.push([
             ("table_catalog", rows.database()),

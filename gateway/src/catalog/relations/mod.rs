@@ -330,6 +330,9 @@ impl SystemTable {
                 placement::sequences(&self.catalog, self.session.store(), &mut rows).await?;
             }
             Content::Session(fill) => fill(&source, &mut rows)?,
+            Content::Catalog(fill) if views::depends_on_search_path(self.facts.name, &source) => {
+                fill(&source, &mut rows)?;
+            }
             Content::Catalog(fill) => {
                 if let Some(batch) = self.made.0.lock().get(&key) {
                     return Ok(batch.clone());

@@ -52,9 +52,20 @@ pub fn describing_namespace(catalog: Arc<Catalog>, search_path: Vec<String>) -> 
     Namespace { catalog, search_path, keyspace: String::new(), system: Arc::new(SystemColumns) }
 }
 
-/// Returns a function that prints views for the default search path. Sessions share these rows.
-pub fn view_printer(catalog: &Catalog) -> impl Fn(&View) -> Datum + use<> {
-    let namespace = describing_namespace(Arc::new(catalog.clone()), vec!["public".to_owned()]);
+/// True if a relation has definitions of views that other sessions would see differently.
+pub(super) fn depends_on_search_path(relation: &str, source: &Source<'_>) -> bool {
+    if !matches!(relation, "pg_views" | "pg_matviews" | "views") {
+        return false;
+    }
+    let mut path = source.session.search_path();
+    path.retain(|schema| source.catalog.schema_by_name(schema).is_some());
+    path != ["public"]
+}
+
+/// Returns a function that prints views for the session's search path.
+pub fn view_printer(source: &Source<'_>) -> impl Fn(&View) -> Datum + use<> {
+    let catalog = Arc::new(source.catalog.clone());
+    let namespace = describing_namespace(catalog, source.session.search_path());
     let settings = ValueSettings::default();
     move |view| text(deparse::print_view(&namespace, &settings, view, ViewFormat::default()))
 }
@@ -99,7 +110,7 @@ fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_matviews(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    let definition = view_printer(source.catalog);
+    let definition = view_printer(source);
     for table in source.catalog.tables.values() {
         let Some(view) = source.catalog.materialized(table.descriptor.oid) else { continue };
         rows.push([
@@ -115,7 +126,7 @@ fn pg_matviews(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    let definition = view_printer(source.catalog);
+    let definition = view_printer(source);
     for view in source.catalog.plain_views() {
         rows.push([
             ("schemaname", schema_name(source.catalog, view.schema)),
