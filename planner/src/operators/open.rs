@@ -53,7 +53,8 @@ pub async fn open_shards(
     }
     let mut read = Read::default();
     read.collect(plan);
-    let asked = match read.only() {
+    // Subqueries of RETURNING must use the snapshots that were opened before the write.
+    let asked = match read.only().filter(|_| !statement.has_snapshots()) {
         Some(fragment) => fragment.start(context, &statement).await,
         None => {
             join_all(read.tables.iter().map(|(shard, tables)| {

@@ -241,6 +241,11 @@ impl StatementContext {
         self.counts_rows.load(Ordering::Relaxed)
     }
 
+    /// Returns true if the statement has opened a snapshot on any shard.
+    pub(super) fn has_snapshots(&self) -> bool {
+        !self.snapshots.lock().is_empty()
+    }
+
     /// Whether this is the first call.
     pub(super) fn open_once(&self) -> bool {
         !self.is_opened.swap(true, Ordering::Relaxed)
