@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use cortex_functions::{
     collation::{Collation, KNOWN_SINCE},
     quoting::in_quotes,
+    scalar::evaluate,
 };
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
@@ -14,6 +15,7 @@ use cortex_shard_api::{
 };
 
 use cortex_sql_parser::parse_fragment;
+use sqlparser::ast::Expr;
 
 use super::{Ddl, generated::refuse_other_values, undefined_column};
 use crate::{
@@ -108,6 +110,16 @@ impl Ddl<'_> {
         let Some(default) = default else { return self.inherit_default(extra) };
         extra.default = self.bind_default(column, ty, default)?;
         extra.inherits_default = extra.domain.map(|_| false);
+        // The column checks its domain, so `'1'::domain` is stored and printed as the constant.
+        if let Expr::Cast { expr: written, .. } = &default.expr
+            && matches!(**written, Expr::Value(_))
+            && let Some(bound) = extra.default.as_mut().filter(|_| extra.domain.is_some())
+            && let ScalarExpr::Case { branches, otherwise: None, .. } = &bound.expr
+            && let [(checks, constant)] = &branches[..]
+            && matches!(evaluate(checks, &[], &[], self.env.eval), Ok(Datum::Bool(true)))
+        {
+            bound.expr = constant.clone();
+        }
         if extra.default.is_none() && extra.domain.is_some() {
             // DEFAULT NULL overrides the default of the domain.
             let expr = ScalarExpr::Literal { value: Datum::Null, ty };
