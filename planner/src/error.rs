@@ -160,7 +160,7 @@ impl From<ParseError> for PlanError {
             ParseErrorKind::InvalidCursorDefinition => PlanErrorKind::InvalidCursorDefinition,
             ParseErrorKind::InvalidTableDefinition => PlanErrorKind::InvalidTableDefinition,
             ParseErrorKind::InvalidObjectDefinition => PlanErrorKind::InvalidObjectDefinition,
-            ParseErrorKind::Windowing => PlanErrorKind::Windowing,
+            ParseErrorKind::DuplicateColumn => PlanErrorKind::DuplicateColumn,
             ParseErrorKind::Internal => PlanErrorKind::Internal,
             ParseErrorKind::Value(kind) => PlanErrorKind::Value(kind),
         };

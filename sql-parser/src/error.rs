@@ -37,8 +37,8 @@ pub enum ParseErrorKind {
     InvalidTableDefinition,
     /// SQLSTATE 42P17.
     InvalidObjectDefinition,
-    /// SQLSTATE 42P20.
-    Windowing,
+    /// SQLSTATE 42701.
+    DuplicateColumn,
     /// SQLSTATE XX000.
     Internal,
     /// An invalid constant, with the class of the value error.

@@ -46,7 +46,7 @@ const KINDS: [ParseErrorKind; 6] = [
     ParseErrorKind::Unsupported,
     ParseErrorKind::TooComplex,
     ParseErrorKind::UndefinedObject,
-    ParseErrorKind::Windowing,
+    ParseErrorKind::DuplicateColumn,
     ParseErrorKind::Value(cortex_shard_api::ValueErrorKind::WrongObjectType),
 ];
 

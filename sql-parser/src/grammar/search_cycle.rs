@@ -18,9 +18,9 @@ use sqlparser::{
 use super::{
     Parsing, Words,
     query::{of_body, query},
-    syntax, unsupported,
+    refusal, syntax, unsupported,
 };
-use crate::{fold_ident, in_quotes, print_expr, sql};
+use crate::{ParseErrorKind, fold_ident, in_quotes, print_expr, sql};
 
 /// A column that a clause adds.
 struct Added {
@@ -131,12 +131,12 @@ fn keys(parser: &mut Parser, columns: &[Ident], clause: &str) -> Parsing<String>
     let keys = parser.list(Words::ident)?;
     for (index, key) in keys.iter().map(fold_ident).enumerate() {
         let is_in = |list: &[Ident]| list.iter().any(|other| fold_ident(other) == key);
-        let problem = match (is_in(columns), is_in(&keys[..index])) {
-            (false, _) => "not in WITH query column list",
-            (true, true) => "specified more than once",
+        let (kind, problem) = match (is_in(columns), is_in(&keys[..index])) {
+            (false, _) => (ParseErrorKind::Syntax, "not in WITH query column list"),
+            (true, true) => (ParseErrorKind::DuplicateColumn, "specified more than once"),
             (true, false) => continue,
         };
-        return Err(syntax(&format!("{clause} column \"{key}\" {problem}"), &start));
+        return Err(refusal(kind, &format!("{clause} column \"{key}\" {problem}"), "", &start));
     }
     Ok(names(&keys))
 }
@@ -195,7 +195,11 @@ fn pass_parent_values(
     added: &[Ident],
     start: &TokenWithSpan,
 ) -> Parsing<()> {
+    // A WITH query inside of the branch may have the same name.
+    let mut is_hidden = false;
     while let SetExpr::Query(inner) = branch {
+        let mut nested = inner.with.iter().flat_map(|with| &with.cte_tables);
+        is_hidden |= nested.any(|cte| fold_ident(&cte.alias.name) == name);
         branch = &mut inner.body;
     }
     let SetExpr::Select(select) = branch else {
@@ -205,7 +209,7 @@ fn pass_parent_values(
     let Select { from, projection, .. } = &mut **select;
     let mut relations = Relations::default();
     from.iter().for_each(|table| relations.add(table, name));
-    let Some((parent, renamed)) = relations.parent else {
+    let Some((parent, renamed)) = relations.parent.filter(|_| !is_hidden) else {
         let message = format!(
             "with a SEARCH or CYCLE clause, the recursive reference to WITH query \"{name}\" must \
              be at the top level of its right-hand SELECT"
