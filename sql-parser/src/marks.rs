@@ -199,3 +199,6 @@ pub fn executed(query: &Query) -> Option<(String, Vec<Expr>)> {
     let arguments = arguments.iter().filter_map(positional).cloned().collect();
     Some((name.value.clone().into_string()?, arguments))
 }
+
+/// A first token that selects sqlparser's grammar for the query and all of its subqueries.
+pub(crate) const LEGACY: &str = "$ legacy";

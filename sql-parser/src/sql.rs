@@ -197,7 +197,13 @@ pub fn parse_query(sql: &str) -> Result<Box<Query>, ParseError> {
 pub fn parse_stored_query(sql: &str) -> Result<Box<Query>, ParseError> {
     // Earlier releases accepted syntax of other dialects, such as JOIN without ON.
     parse_all(sql, lenient_tokens(sql)?, grammar::query).or_else(|error| {
-        parse_all(sql, lenient_tokens(sql)?, |parser| parser.parse_query()).map_err(|_| error)
+        let mut tokens = lenient_tokens(sql)?;
+        tokens.insert(0, TokenWithSpan::wrap(Token::Placeholder(crate::marks::LEGACY.to_owned())));
+        let query = parse_all(sql, tokens, |parser| {
+            parser.advance_token();
+            grammar::query(parser)
+        });
+        query.map_err(|_| error)
     })
 }
 

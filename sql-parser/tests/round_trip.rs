@@ -146,6 +146,7 @@ fn printer_keeps_every_statement_of_the_slt_files() {
 fn stored_view_of_an_earlier_release_keeps_its_meaning() {
     for (stored, meaning) in [
         ("SELECT * FROM a JOIN b", "SELECT * FROM a JOIN b ON true"),
+        ("SELECT (SELECT 1 FROM a JOIN b)", "SELECT (SELECT 1 FROM a JOIN b ON true)"),
         ("SELECT TRY_CAST(a AS INT), X'10' FROM t", "SELECT CAST(a AS INT), X'10' FROM t"),
         ("SELECT 'a\\' AS x, E'b\\'c' AS y", "SELECT 'a\\' AS x, E'b''c' AS y"),
     ] {

@@ -63,6 +63,9 @@ pub(super) fn is_query(parser: &Parser, n: usize) -> bool {
 
 /// Reads a query. After WITH, the body may be a write.
 pub(crate) fn query(parser: &mut Parser) -> Parsing<Box<Query>> {
+    if matches!(&parser.token_at(0).token, Token::Placeholder(mark) if mark == marks::LEGACY) {
+        return parser.parse_query();
+    }
     with_stack(|| {
         let with = parser.at("with").then(|| with(parser)).transpose()?;
         if with.is_some()
