@@ -46,6 +46,8 @@ pub enum Ast {
     Maintenance {
         command: &'static str,
         tables: Vec<Vec<String>>,
+        /// The schema of REINDEX SCHEMA and REINDEX SYSTEM.
+        schema: Option<String>,
     },
     Checkpoint,
     LockTable(LockTable),

@@ -575,7 +575,7 @@ fn vacuum(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
         {}
     }
     let tables = table_list(cursor)?;
-    Ok(Ast::Maintenance { command: "VACUUM", tables })
+    Ok(Ast::Maintenance { command: "VACUUM", tables, schema: None })
 }
 
 fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
@@ -586,7 +586,7 @@ fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
         cursor.take_word("verbose");
     }
     let tables = table_list(cursor)?;
-    Ok(Ast::Maintenance { command: "ANALYZE", tables })
+    Ok(Ast::Maintenance { command: "ANALYZE", tables, schema: None })
 }
 
 /// `REINDEX [(options)] INDEX|TABLE [CONCURRENTLY] name`, and of all in a schema or database.
@@ -594,14 +594,21 @@ fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     if cursor.take(&Token::LParen) {
         cursor.parenthesized()?;
     }
-    let one = cursor.take_word("index") || cursor.take_word("table");
-    if !one && !["schema", "database", "system"].iter().any(|word| cursor.take_word(word)) {
+    let kinds = ["index", "table", "schema", "database", "system"];
+    let Some(kind) = kinds.into_iter().find(|word| cursor.take_word(word)) else {
         return Err(cursor.unexpected());
-    }
+    };
     cursor.take_word("concurrently");
-    let name = if one || !cursor.at_end() { Some(cursor.qualified_name()?) } else { None };
+    let is_named = !matches!(kind, "database" | "system") || !cursor.at_end();
+    let mut name = if is_named { cursor.qualified_name()? } else { Vec::new() };
     cursor.expect_end()?;
-    Ok(Ast::Maintenance { command: "REINDEX", tables: name.filter(|_| one).into_iter().collect() })
+    let (tables, schema) = match kind {
+        "index" | "table" => (vec![name], None),
+        "schema" => (Vec::new(), name.pop()),
+        "system" => (Vec::new(), Some("pg_catalog".to_owned())),
+        _ => (Vec::new(), None),
+    };
+    Ok(Ast::Maintenance { command: "REINDEX", tables, schema })
 }
 
 /// `t [(columns)], ...`, possibly empty.

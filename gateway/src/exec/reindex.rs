@@ -16,9 +16,13 @@ use crate::{
 };
 
 impl Session {
-    /// Makes the named indexes anew, or those of the named tables, or all. How many there were to
-    /// make.
-    pub(super) async fn renew_indexes(&mut self, names: &[Vec<String>]) -> Result<usize, PgError> {
+    /// Rebuilds the named indexes, the indexes of the named tables or of the schema, or all indexes.
+    /// Returns how many were rebuilt.
+    pub(super) async fn renew_indexes(
+        &mut self,
+        names: &[Vec<String>],
+        only_schema: Option<&str>,
+    ) -> Result<usize, PgError> {
         let catalog = self.catalog();
         let namespace = self.namespace_of(&catalog);
         let object = |parts: &Vec<String>| -> Option<Oid> {
@@ -36,6 +40,7 @@ impl Session {
             let index_name = &table.descriptor.indexes[*position].name;
             let found = namespace.index(Some(&*table.descriptor.schema), index_name);
             found == Some(oids[1])
+                && only_schema.is_none_or(|schema| *table.descriptor.schema == *schema)
                 && (names.is_empty() || oids.iter().any(|oid| named.contains(oid)))
         };
         let computed = catalog.tables.values().flat_map(|table| {

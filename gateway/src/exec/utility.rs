@@ -26,7 +26,9 @@ impl Session {
             Ast::Show { name } => self.run_show(name.as_deref(), prepared),
             Ast::Reset { name } => self.run_reset(name.as_deref()),
             Ast::Discard(target) => self.run_discard(*target).await,
-            Ast::Maintenance { command: word, tables } => self.run_maintenance(word, tables).await,
+            Ast::Maintenance { command: word, tables, schema } => {
+                self.run_maintenance(word, tables, schema.as_deref()).await
+            }
             Ast::Checkpoint => Ok(Execution::command("CHECKPOINT")),
             Ast::LockTable(lock) => self.run_lock_table(lock).await,
             Ast::Prepare { name, types, statement } => {
@@ -90,6 +92,7 @@ impl Session {
         &mut self,
         word: &'static str,
         tables: &[Vec<String>],
+        schema: Option<&str>,
     ) -> Result<Execution, PgError> {
         if word == "VACUUM" && self.in_block() {
             return Err(PgError::new(
@@ -113,7 +116,11 @@ impl Session {
                 ));
             }
         }
-        if word == "REINDEX" && self.renew_indexes(tables).await? == 0 {
+        if let Some(name) = schema.filter(|name| namespace.catalog.schema_by_name(name).is_none()) {
+            let message = format!("schema \"{name}\" does not exist");
+            return Err(PgError::new(SqlState::INVALID_SCHEMA_NAME, message));
+        }
+        if word == "REINDEX" && self.renew_indexes(tables, schema).await? == 0 {
             self.notice(
                 "REINDEX has nothing to do".to_owned(),
                 "Shards keep their indexes in order themselves.",
