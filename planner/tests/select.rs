@@ -15,6 +15,7 @@ use cortex_planner::{
     bind::{Binder, Clause, Scope, types::Target},
     catalog::{Catalog, Namespace, SystemRelation, SystemRelations},
     lower::optimizer,
+    operators::vector_top_k::query_planner,
 };
 use cortex_shard_api::{
     Datum, Oid, TypeMod,
@@ -140,6 +141,7 @@ fn state() -> SessionState {
     SessionStateBuilder::new()
         .with_config(config)
         .with_default_features()
+        .with_query_planner(query_planner())
         .with_analyzer_rules(optimizer::analyzer_rules())
         .with_optimizer_rules(optimizer::optimizer_rules())
         .build()

@@ -7,8 +7,8 @@ use std::{
 };
 
 use cortex_sql_parser::{
-    Ast, ddl::DdlCommand, in_quotes, parse_expr, parse_query, parse_statements, parse_stored_query,
-    print_expr, print_query, print_statement, quote_literal,
+    Ast, ddl::DdlCommand, in_quotes, marks, parse_expr, parse_query, parse_statements,
+    parse_stored_query, print_expr, print_query, print_statement, quote_literal,
 };
 use proptest::prelude::*;
 use sqlparser::ast::{DollarQuotedString, Expr, Ident, Statement, Value, visit_expressions};
@@ -116,7 +116,10 @@ fn tree(ast: &Ast) -> Option<Statement> {
         Ast::Ddl(command) => match &**command {
             DdlCommand::CreateView(view) => Some(Statement::Query(view.query.clone())),
             DdlCommand::CreateTable(table) => {
-                table.as_query.as_ref().map(|it| Statement::Query(it.query.clone()))
+                // AS EXECUTE names a prepared statement, so there is no query to print.
+                let query =
+                    table.as_query.as_ref().filter(|it| marks::executed(&it.query).is_none());
+                query.map(|it| Statement::Query(it.query.clone()))
             }
             _ => None,
         },

@@ -32,7 +32,7 @@ use datafusion::{
 };
 
 pub(crate) use self::exec::{Planned, VectorTopKExec};
-pub(super) use self::planner::query_planner;
+pub use self::planner::query_planner;
 use crate::catalog::Table;
 
 /// What a search is, however often it runs.
