@@ -474,8 +474,8 @@ impl VisitorMut for Speller<'_> {
             Expr::Identifier(ident) => replacement = self.column(std::slice::from_ref(ident)),
             Expr::CompoundIdentifier(parts) => replacement = self.column(parts),
             Expr::CompoundFieldAccess { root, access_chain } => {
-                if self.column_with_fields(root, access_chain).is_some() && access_chain.is_empty()
-                {
+                let is_column = self.column_with_fields(root, access_chain).is_some();
+                if is_column && access_chain.is_empty() {
                     replacement = Some(Expr::clone(root));
                 }
             }

@@ -275,9 +275,12 @@ pub(super) fn select_item(parser: &mut Parser) -> Parsing<SelectItem> {
     })
 }
 
+/// The constructor of GROUPING SETS, CUBE or ROLLUP.
+type GroupingForm = fn(Vec<Vec<Expr>>) -> Expr;
+
 fn group_item(parser: &mut Parser) -> Parsing<Expr> {
     let is_call = parser.is(1, &Token::LParen);
-    let (form, may_nest): (fn(Vec<Vec<Expr>>) -> Expr, bool) = if parser.eat("grouping sets") {
+    let (form, may_nest): (GroupingForm, bool) = if parser.eat("grouping sets") {
         (Expr::GroupingSets, true)
     } else if is_call && parser.eat("cube") {
         (Expr::Cube, false)
