@@ -31,7 +31,7 @@ async fn serve(meta: &Arc<dyn ShardClient>) -> Result<Arc<MetaService>> {
 
 /// Makes a cluster that the release before has made.
 async fn make_before(meta: &Arc<dyn ShardClient>) -> Result<()> {
-    const VERSION: &[u8] = b"version\x0a";
+    const VERSION: &[u8] = b"version\x0b";
     MetaService::open(meta.clone()).await.map_err(|error| anyhow!("{error}"))?;
     let entries = meta.meta_scan(&HEAD).await?;
     let (_, head) = entries.first().context("there is no head")?;
