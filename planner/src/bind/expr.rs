@@ -119,6 +119,8 @@ impl Binder<'_> {
             return Ok(value);
         }
         let constant = match written.ty.ty {
+            // The fields of the type decide how the string is read: '5' can be 5 minutes.
+            SqlType::Unknown if value.ty.ty == SqlType::Interval => return Ok(value),
             SqlType::Unknown => {
                 self.coerce(written, TypeMod::plain(value.ty.ty), CastContext::Implicit)?
             }
