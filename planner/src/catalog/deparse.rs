@@ -17,7 +17,7 @@ pub use self::index::{
     index_key_list,
 };
 pub use self::view::{ViewFormat, identifier, parse_view, print_view, view_definition};
-use super::{Catalog, Deferral, Table, UserType};
+use super::{Catalog, ColumnDefault, Deferral, Table, UserType};
 
 /// Bound expressions.
 mod expr;
@@ -198,7 +198,11 @@ pub fn column_default(catalog: &Catalog, table: &Table, position: usize) -> Opti
         let columns = &column_names(table);
         return Some(Deparser { catalog, columns, pretty: false }.top(expr));
     }
-    let default = table.columns.get(position)?.own_default()?;
+    Some(default_text(catalog, table.columns.get(position)?.own_default()?))
+}
+
+/// Returns the default of a column or domain as `pg_get_expr` prints it.
+pub fn default_text(catalog: &Catalog, default: &ColumnDefault) -> String {
     let mut written = &default.expr;
     while let ScalarExpr::Cast { arg, explicit: false, .. } = written {
         written = arg;
@@ -216,7 +220,7 @@ pub fn column_default(catalog: &Catalog, table: &Table, position: usize) -> Opti
         _ => None,
     };
     if let Some((name, value)) = quoted {
-        return Some(format!("'{value}'::{name}"));
+        return format!("'{value}'::{name}");
     }
     // A constant that has been made to fit the column is shown without the column's modifier.
     let expr = match &default.expr {
@@ -225,7 +229,7 @@ pub fn column_default(catalog: &Catalog, table: &Table, position: usize) -> Opti
         }
         other => other,
     };
-    Some(Deparser { catalog, columns: &[], pretty: false }.top(expr))
+    Deparser { catalog, columns: &[], pretty: false }.top(expr)
 }
 
 /// What `pg_get_constraintdef` prints. `name_of`: a relation's name, qualified where that is

@@ -1,6 +1,6 @@
 //! pg_type, pg_enum: types that are built in, and those that users made.
 
-use cortex_planner::catalog::{TypeDefinition, UserType};
+use cortex_planner::catalog::{Catalog, TypeDefinition, UserType, deparse::default_text};
 use cortex_shard_api::{Datum, Oid, ValueError, value::enumerated::label};
 
 use super::{
@@ -30,11 +30,13 @@ fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         let domain = ty.domain();
         let array = Oid(ty.oid.0 + 1);
         let functions = if domain.is_some() { DOMAIN_IN } else { ENUM_IN };
-        push(ty, rows, Shape { oid: ty.oid, name: ty.name.clone(), kind, category, functions });
+        let shape = Shape { oid: ty.oid, name: ty.name.clone(), kind, category, functions };
+        push(source.catalog, ty, rows, shape);
         if ty.sql_type().ty.element().is_none() {
             let name = format!("_{}", ty.name);
             let functions = ARRAY_IN;
-            push(ty, rows, Shape { oid: array, name, kind: 'b', category: 'A', functions });
+            let shape = Shape { oid: array, name, kind: 'b', category: 'A', functions };
+            push(source.catalog, ty, rows, shape);
         }
     }
     Ok(())
@@ -49,7 +51,7 @@ struct Shape {
     functions: (&'static str, &'static str),
 }
 
-fn push(ty: &UserType, rows: &mut Rows, shape: Shape) {
+fn push(catalog: &Catalog, ty: &UserType, rows: &mut Rows, shape: Shape) {
     let domain = ty.domain().filter(|_| shape.kind == 'd');
     let is_array = shape.category == 'A' && shape.kind == 'b';
     let own = ty.sql_type();
@@ -58,7 +60,8 @@ fn push(ty: &UserType, rows: &mut Rows, shape: Shape) {
     let base = domain.map_or(0, |domain| domain.over.map_or(domain.base.ty.oid(), |over| over.0));
     let modified = domain.filter(|domain| domain.over.is_none());
     let default = domain.and_then(|domain| domain.default.as_ref());
-    let collation = domain.map_or(0, |domain| collation_of(domain.base.ty, domain.collation));
+    let default = default.map_or(Datum::Null, |default| text(default_text(catalog, default)));
+    let collation = ty.domain().map_or(0, |domain| collation_of(domain.base.ty, domain.collation));
     rows.push([
         ("oid", oid(shape.oid)),
         ("typname", text(shape.name)),
@@ -80,7 +83,9 @@ fn push(ty: &UserType, rows: &mut Rows, shape: Shape) {
         ("typbasetype", Datum::Oid(base)),
         ("typtypmod", Datum::Int4(modified.map_or(-1, |domain| domain.base.typmod))),
         ("typcollation", Datum::Oid(collation)),
-        ("typdefault", default.map_or(Datum::Null, |default| text(&default.sql))),
+        // Without typdefaultbin, pg_dump takes typdefault for a value and quotes it.
+        ("typdefaultbin", default.clone()),
+        ("typdefault", default),
     ]);
 }
 
