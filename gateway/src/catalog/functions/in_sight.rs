@@ -12,29 +12,28 @@ use super::{
 impl Call<'_> {
     /// The text of an expression, in which relations are named as the search path finds them.
     pub(super) fn with_names_in_sight(&self, expression: &str) -> String {
-        const END: &str = "'::regclass";
         let catalog = self.session.catalog();
+        let in_sight = |literal: &str| {
+            let name = literal.strip_prefix('\'')?.strip_suffix('\'')?.replace("''", "'");
+            let mut name = split_name(&name).ok()?;
+            // A name without a schema is of `public`, whatever the search path is.
+            if name.len() == 1 {
+                name.insert(0, "public".to_owned());
+            }
+            let oid = relation_by_name(self.session, &name).ok()??;
+            let shown = relation_name(self.session, &catalog, oid)?;
+            Some(format!("'{}'", shown.replace('\'', "''")))
+        };
         let mut out = String::with_capacity(expression.len());
         let mut rest = expression;
-        while let Some((before, after)) = rest.split_once(END) {
-            let start = before.rfind('\'').map_or(0, |quote| quote + 1);
-            let (text, name) = before.split_at(start);
-            // A name without a schema is of `public`, whatever the search path is.
-            let found = split_name(name).and_then(|mut name| {
-                if name.len() == 1 {
-                    name.insert(0, "public".to_owned());
-                }
-                relation_by_name(self.session, &name)
-            });
-            let shown = found.ok().flatten().and_then(|oid| {
-                relation_name(self.session, &catalog, oid).filter(|name| !name.contains('\''))
-            });
-            out += text;
-            out += shown.as_deref().unwrap_or(name);
-            out += END;
+        while !rest.is_empty() {
+            let (before, literal, after) = split_at_literal(rest);
+            let shown = if after.starts_with("::regclass") { in_sight(literal) } else { None };
+            out += before;
+            out += shown.as_deref().unwrap_or(literal);
             rest = after;
         }
-        out + rest
+        out
     }
 
     /// Whether the session finds what extensions have.
@@ -69,11 +68,35 @@ impl Call<'_> {
             let part = if sees_public { part.to_owned() } else { with_called_schemas(part) };
             names.iter().fold(part, |text, (name, whole)| replace_name(&text, name, whole))
         };
-        let parts = definition.split('\'').enumerate();
-        let parts =
-            parts.map(|(n, part)| if n % 2 == 0 { qualified(part) } else { part.to_owned() });
-        parts.collect::<Vec<_>>().join("'")
+        let mut out = String::with_capacity(definition.len());
+        let mut rest = definition;
+        while !rest.is_empty() {
+            let (before, literal, after) = split_at_literal(rest);
+            out += &qualified(before);
+            out += literal;
+            rest = after;
+        }
+        out
     }
+}
+
+/// Returns the text before the first string literal, the literal with its quotes, and the rest.
+/// An apostrophe in a quoted identifier starts no literal.
+fn split_at_literal(text: &str) -> (&str, &str, &str) {
+    let mut in_identifier = false;
+    let start = text.bytes().position(|byte| {
+        in_identifier ^= byte == b'"';
+        byte == b'\'' && !in_identifier
+    });
+    let (before, rest) = text.split_at(start.unwrap_or(text.len()));
+    // A doubled apostrophe closes the literal and opens it again.
+    let mut in_literal = false;
+    let end = rest.bytes().position(|byte| {
+        in_literal ^= byte == b'\'';
+        byte != b'\'' && !in_literal
+    });
+    let (literal, after) = rest.split_at(end.unwrap_or(rest.len()));
+    (before, literal, after)
 }
 
 /// Replaces a name where it is not the beginning of a longer one.
