@@ -47,6 +47,9 @@ mod where_needed;
 /// The arms of UNION ALL come out in the order in which they are written.
 mod keep_union_order;
 
+/// A merge gets inputs whose order DataFusion can prove.
+mod sort_merge_inputs;
+
 pub use ask_closely::AskClosely;
 pub use broadcast_join::BroadcastJoin;
 pub use gather_probe_side::GatherProbeSide;
@@ -57,6 +60,7 @@ pub use limit_groups::LimitGroups;
 pub use push_groups_to_shards::PushGroupsToShards;
 pub use push_join_to_shards::PushJoinToShards;
 pub use push_to_shards::PushToShards;
+pub use sort_merge_inputs::SortMergeInputs;
 pub use where_needed::WhereNeeded;
 
 /// DataFusion's rules with ours among them. Joins are pushed before DataFusion decides how to bring their sides together; all
@@ -88,6 +92,7 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules.insert(end + 1, Arc::new(PushToShards));
     rules.insert(end + 2, Arc::new(PushGroupsToShards));
     rules.insert(end + 3, Arc::new(KeepUnionOrder));
+    rules.insert(end + 4, Arc::new(SortMergeInputs));
     rules
 }
 
