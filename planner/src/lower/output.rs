@@ -17,6 +17,7 @@ fn figure(expr: &Expr) -> Option<(String, u8)> {
     match expr {
         Expr::Identifier(ident) => Some((fold_ident(ident), 2)),
         Expr::CompoundIdentifier(parts) => parts.last().map(|ident| (fold_ident(ident), 2)),
+        Expr::QualifiedWildcard(name, _) => Some((fold_ident(name.0.last()?.as_ident()?), 2)),
         Expr::Nested(inner) | Expr::Collate { expr: inner, .. } => figure(inner),
         Expr::Function(function) => {
             if matches!(function.args, FunctionArguments::Subquery(_)) {
