@@ -471,6 +471,8 @@ impl ShardClient for Shard {
             }
             state.put_off.rollback_to(mark);
             state.fences.retain(|(raised_by, _, _)| *raised_by < mark);
+            // The version of an undone schema change would make the committed version stale.
+            state.versions.retain(|_, written_by| *written_by < mark);
             drop(state);
             // A statement that is retried keeps its locks: they carry `mark` itself. A savepoint
             // has a mark that no statement shares.

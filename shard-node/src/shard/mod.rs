@@ -490,8 +490,7 @@ impl Shard {
         if state.exclusive.contains(&table.oid) {
             // It may be changing the schema: others are bound by this version once it has committed.
             let key = FenceKey::Shape(table.oid);
-            let version = state.versions.entry(key).or_default();
-            *version = u64::from(table.version).max(*version);
+            state.versions.entry((key, u64::from(table.version))).or_insert(context.mark);
         }
         Ok(())
     }
@@ -546,7 +545,7 @@ impl Shard {
             return Err(error);
         }
         if !is_writing {
-            let versions = std::mem::take(&mut txn.state.lock().versions);
+            let versions = txn.state.lock().take_versions();
             let applied = self.core.published.load().applied;
             for (key, version) in versions {
                 self.core.fences.raise(Raised { key, version, index: applied, excused: None });

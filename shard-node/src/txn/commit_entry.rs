@@ -41,7 +41,7 @@ impl Left {
         Left {
             used: state.used.clone(),
             fences,
-            versions: std::mem::take(&mut state.versions),
+            versions: state.take_versions(),
             copied: std::mem::take(&mut state.copied),
             follows: state.follows,
             moving: state.moving.take(),

@@ -65,8 +65,8 @@ pub(crate) struct TxnState {
     /// Fences that it raises, each with the mark of its statement.
     pub fences: Vec<(u32, FenceKey, u64)>,
     /// Versions of tables that it wrote while it held them exclusively. They bind others once it
-    /// commits, until a restart.
-    pub versions: BTreeMap<FenceKey, u64>,
+    /// commits, until a restart. Each has the mark of the first statement that wrote with it.
+    pub versions: BTreeMap<(FenceKey, u64), u32>,
     /// What the running statement still owes to foreign keys of a table that refers to itself.
     pub deferred: Option<crate::write::Deferred>,
     /// What must be checked before the commit.
@@ -104,6 +104,15 @@ pub(crate) struct Follows {
 }
 
 impl TxnState {
+    /// Removes `versions` and returns the highest version of each table.
+    pub(crate) fn take_versions(&mut self) -> BTreeMap<FenceKey, u64> {
+        let mut highest = BTreeMap::new();
+        for (key, version) in std::mem::take(&mut self.versions).into_keys() {
+            highest.insert(key, version);
+        }
+        highest
+    }
+
     /// Notes with which versions it writes a table.
     pub(crate) fn note_used(&mut self, table: &TableDescriptor) {
         for (key, version) in FenceKey::of_table(table) {
