@@ -105,7 +105,7 @@ impl Session {
             && let Some(query) = &table.as_query
             && query.with_data
         {
-            return self.fill_table(created, &query.query, sql).await;
+            return self.fill_table(created, &query.query, sql, false).await;
         }
         if let (DdlCommand::Refresh { with_data: true, .. }, Some(view)) =
             (command, outcome.created)
@@ -113,8 +113,8 @@ impl Session {
             let Some(view) = self.catalog().materialized(view).cloned() else {
                 return Err(PgError::internal("the materialized view is not in the catalog"));
             };
-            let query = parsed_query(&view.sql)?;
-            self.fill_table(view.oid, &query, &Arc::from(view.sql.as_str())).await?;
+            let query = parse::parse_stored_query(&view.sql)?;
+            self.fill_table(view.oid, &query, &Arc::from(view.sql.as_str()), true).await?;
         }
         if matches!(command, DdlCommand::CreateIndex(_)) {
             self.ensure_transaction().created_index = outcome.created;
@@ -295,12 +295,13 @@ impl Session {
         outcome
     }
 
-    /// CREATE TABLE ... AS and its like: the rows of the query into the new table.
+    /// Inserts the rows of the query into the table of CREATE TABLE AS or of a materialized view.
     async fn fill_table(
         &mut self,
         created: Oid,
         query: &Query,
         sql: &Arc<str>,
+        is_stored_query: bool,
     ) -> Result<Execution, PgError> {
         let mut catalog = Catalog::clone(&self.catalog());
         let Some(mut table) = catalog.tables.get(&created).cloned() else {
@@ -313,6 +314,7 @@ impl Session {
         let namespace = self.namespace_of(&Arc::new(catalog));
         let settings = self.eval_context().settings;
         let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
+        binder.is_stored_query = is_stored_query;
         let bound = binder.bind_query(query)?;
         let row = bound.columns.iter().enumerate();
         let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });

@@ -158,6 +158,9 @@ pub struct Binder<'a> {
     resolution: Option<Box<resolution::Resolution>>,
     /// True if the plan will not run, so it may name materialized views without data.
     pub describes_only: bool,
+    /// True if the statement is the stored query of a view, which an earlier release may have
+    /// accepted under other rules.
+    pub is_stored_query: bool,
     /// Whether rows are searched by vector indexes. Without, ORDER BY distance LIMIT k sorts all that match.
     pub uses_vector_indexes: bool,
     /// Whether views may be read, but for those of the system.
@@ -192,6 +195,7 @@ impl<'a> Binder<'a> {
             mentioned: None,
             resolution: None,
             describes_only: false,
+            is_stored_query: false,
             uses_vector_indexes: true,
             allows_views: true,
         }

@@ -150,7 +150,8 @@ impl Resolution {
         Ok(*binder.resolution.unwrap_or_default())
     }
 
-    /// Returns the record of a query that was parsed from `sql`.
+    /// Returns the record of a view's query that was parsed from `sql`. The query is stored
+    /// already, or has been bound under the rules for new statements.
     pub fn of_query(
         namespace: &Namespace,
         settings: &ValueSettings,
@@ -159,6 +160,7 @@ impl Resolution {
     ) -> Result<Resolution, PlanError> {
         let mut output_types = Vec::new();
         let resolution = Resolution::record(namespace, settings, sql, |binder| {
+            binder.is_stored_query = true;
             let bound = binder.bind_subselect(query)?;
             output_types.extend(bound.columns.iter().map(|column| column.ty.ty));
             Ok(())

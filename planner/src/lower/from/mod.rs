@@ -99,7 +99,7 @@ impl Binder<'_> {
     /// Returns true while the stored query of a view is bound. Earlier releases accepted some
     /// queries that are rejected now, and their views must stay readable.
     pub(crate) fn is_in_view(&self) -> bool {
-        self.view_depth > 0
+        self.view_depth > 0 || self.is_stored_query
     }
 
     /// The whole FROM clause. Without one: a single row without columns.

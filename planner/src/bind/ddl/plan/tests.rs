@@ -238,6 +238,23 @@ fn types_that_the_release_before_does_not_know_wait_for_it() {
 }
 
 #[test]
+fn released_view_with_a_query_that_is_now_rejected_follows_a_rename() {
+    let mut f = Fixture::new();
+    f.binds = true;
+    f.ok("CREATE TABLE t (id int PRIMARY KEY)");
+    f.ok("CREATE VIEW v AS SELECT id FROM t");
+    let sql = "SELECT CASE WHEN id = 1 THEN generate_series(1, 2) END AS id FROM public.t";
+    assert_eq!(f.error(&format!("CREATE VIEW w AS {sql}")).kind, PlanErrorKind::Unsupported);
+    let oid = f.catalog.names[&(PUBLIC, "v".to_owned())];
+    let mut view = crate::catalog::View::clone(&f.catalog.views[&oid]);
+    (view.sql, view.uses) = (sql.to_owned(), None);
+    Arc::make_mut(&mut f.catalog).put_view(view);
+    f.ok("ALTER TABLE t RENAME TO renamed");
+    let sql = &f.catalog.views[&oid].sql;
+    assert!(sql.contains("renamed"), "{sql}");
+}
+
+#[test]
 fn foreign_keys_are_resolved_and_dropped() {
     let mut f = Fixture::new();
     f.ok("CREATE TABLE p (id int PRIMARY KEY)");
