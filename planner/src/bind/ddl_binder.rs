@@ -134,8 +134,12 @@ impl DdlBinder for StatementBinder<'_> {
         let mut query = query.clone();
         let keyspace = &namespace.keyspace;
         expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
-        let change =
-            Change { before: namespace, settings: self.settings, after: &namespace.catalog };
+        let change = Change {
+            before: namespace,
+            settings: self.settings,
+            after: &namespace.catalog,
+            is_stored: false,
+        };
         let SpelledOut { sql, relations, uses, unresolved, .. } = change.query(query)?;
         let bound = BoundQuery { columns, collated: bound.collated, relations, uses, sql };
         unresolved.map_or(Ok(bound), Err)

@@ -59,7 +59,7 @@ mod constants;
 /// Names of relations and columns.
 mod from_names;
 
-pub(crate) use from_names::constraint_of;
+pub(crate) use self::{constants::reads_clock, from_names::constraint_of};
 
 /// Two versions of the catalog.
 #[derive(Debug)]
@@ -70,6 +70,9 @@ pub(crate) struct Change<'a> {
     pub settings: &'a ValueSettings,
     /// The version that the new text is written for.
     pub after: &'a Catalog,
+    /// True if the text is stored already. Constants such as `'today'` then stay as they are:
+    /// an earlier release stored them, and reads the clock at each use.
+    pub is_stored: bool,
 }
 
 /// Stored SQL and the objects that it uses.

@@ -103,7 +103,7 @@ impl View {
             .search_path
             .extend(before.catalog.schemas.get(&self.schema).map(|it| it.name.clone()));
         before.search_path.push("public".to_owned());
-        Change { before: &before, settings, after }.query(*parse_view(&self.sql)?)
+        Change { before: &before, settings, after, is_stored: true }.query(*parse_view(&self.sql)?)
     }
 
     /// Returns the objects that the query uses. The query of an earlier release is bound for this.

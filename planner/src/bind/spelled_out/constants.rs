@@ -39,6 +39,7 @@ impl Constants<'_> {
     pub fn string(&mut self, text: &str, ty: TypeMod) -> Option<String> {
         let mut value = match ty.ty.element().unwrap_or(ty.ty) {
             _ if ty.ty.names_object() => return self.object_name(text, ty.ty),
+            _ if self.change.is_stored && reads_clock(text, ty.ty) => return None,
             SqlType::Enum(known) => {
                 self.uses.insert(Object::Type(Oid(known.oid)));
                 parse_for(ty, text, self.change.settings).ok()?
@@ -121,6 +122,15 @@ impl Constants<'_> {
 /// True for types whose input depends on DateStyle, IntervalStyle, TimeZone or the clock.
 fn is_read_by_settings(ty: SqlType) -> bool {
     ["date", "time", "timetz", "timestamp", "timestamptz", "interval"].contains(&ty.catalog_name())
+}
+
+/// True for a date or time constant whose value depends on the time at which it is read.
+pub(crate) fn reads_clock(text: &str, ty: SqlType) -> bool {
+    let is_clock = |word: &str| {
+        ["now", "today", "tomorrow", "yesterday"].iter().any(|it| word.eq_ignore_ascii_case(it))
+    };
+    is_read_by_settings(ty.element().unwrap_or(ty))
+        && text.split(|c: char| !c.is_ascii_alphabetic()).any(is_clock)
 }
 
 /// Replaces enum values by those at the same positions of the sort order.

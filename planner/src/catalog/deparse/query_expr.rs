@@ -23,6 +23,7 @@ use crate::{
     bind::{
         operators::operator_name,
         resolution::{name_parts, untyped_string},
+        spelled_out::reads_clock,
         types::{data_type, number_literal},
     },
     catalog::{UserType, naming::split_qualified},
@@ -231,7 +232,7 @@ impl QueryPrinter<'_> {
         // Fewer digits would change a floating-point constant.
         let settings = ValueSettings { extra_float_digits: 1, ..self.settings.clone() };
         match text::parse_for(ty, text, &settings) {
-            Ok(value) if !is_name => {
+            Ok(value) if !is_name && !reads_clock(text, ty.ty) => {
                 let mut printed = String::new();
                 text::format(&value, ty.ty, &settings, &mut printed);
                 printed

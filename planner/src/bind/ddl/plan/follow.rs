@@ -86,7 +86,8 @@ impl Ddl<'_> {
         for old in domains {
             let mut ty = UserType::clone(&old);
             let TypeDefinition::Domain(domain) = &mut ty.definition else { continue };
-            let change = Change { before, settings, after: &self.catalog };
+            let change =
+                Change { before, settings, after: &self.catalog, is_stored: !is_new(&old) };
             let mut is_changed = false;
             for check in &mut domain.checks {
                 if let Ok(sql) = change.domain_check(&check.sql, domain.base) {

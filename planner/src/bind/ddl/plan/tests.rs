@@ -255,6 +255,22 @@ fn released_view_with_a_query_that_is_now_rejected_follows_a_rename() {
 }
 
 #[test]
+fn released_view_keeps_a_constant_that_reads_the_clock() {
+    let mut f = Fixture::new();
+    f.binds = true;
+    f.ok("CREATE TABLE t (d date PRIMARY KEY)");
+    f.ok("CREATE VIEW v AS SELECT d FROM t WHERE d >= 'today'");
+    let oid = f.catalog.names[&(PUBLIC, "v".to_owned())];
+    let mut view = crate::catalog::View::clone(&f.catalog.views[&oid]);
+    assert!(!view.sql.contains("today"), "{}", view.sql);
+    (view.sql, view.uses) = ("SELECT d FROM public.t WHERE d >= 'today'".to_owned(), None);
+    Arc::make_mut(&mut f.catalog).put_view(view);
+    f.ok("ALTER TABLE t RENAME TO renamed");
+    let sql = &f.catalog.views[&oid].sql;
+    assert!(sql.contains("renamed") && sql.contains("'today'"), "{sql}");
+}
+
+#[test]
 fn foreign_keys_are_resolved_and_dropped() {
     let mut f = Fixture::new();
     f.ok("CREATE TABLE p (id int PRIMARY KEY)");
