@@ -226,9 +226,19 @@ impl CatalogTransaction {
     }
 
     /// Runs one command. After an error nothing of it is left in the catalog; the caller undoes its
-    /// mark on the shards. The command also sees and changes the session's temporary objects,
-    /// because they can depend on permanent objects.
+    /// mark on the shards.
     pub async fn execute(
+        &mut self,
+        command: &DdlCommand,
+        context: DdlContext<'_>,
+    ) -> Result<DdlOutcome, PgError> {
+        let mut none = TemporaryObjects::new(self.store.clone());
+        self.execute_with_temporary(command, &mut none, context).await
+    }
+
+    /// Runs one command like `execute`. The command also sees and changes the session's temporary
+    /// objects, because they can depend on permanent objects.
+    pub async fn execute_with_temporary(
         &mut self,
         command: &DdlCommand,
         temporary: &mut TemporaryObjects,

@@ -237,7 +237,7 @@ impl Session {
     /// One command inside the session's transaction.
     pub async fn change_schema(&mut self, command: &DdlCommand) -> Result<DdlOutcome, PgError> {
         let waiting = self.check_deferred(Some(&[])).await?;
-        let is_temporary = self.temporary.concerns(command);
+        let is_temporary = self.temporary.owns(command);
         let transaction = self.ensure_transaction();
         transaction.next_mark();
         let (txn, mark) = (transaction.id, transaction.mark);
@@ -285,7 +285,7 @@ impl Session {
         let below = self.shared_catalog();
         let outcome = match &mut self.ddl {
             _ if is_temporary => self.temporary.execute(command, below, context).await,
-            Some(ddl) => ddl.execute(command, &mut self.temporary, context).await,
+            Some(ddl) => ddl.execute_with_temporary(command, &mut self.temporary, context).await,
             None => Err(PgError::internal("a schema change without its transaction")),
         };
         self.note_changed_shards();
