@@ -120,8 +120,10 @@ impl Binder<'_> {
             let key = TypedExpr::literal(Datum::Text(name.as_str().into()), SqlType::Text);
             let args = vec![object.clone(), key, flag(is_json), flag(ty.ty.element().is_some())];
             let text = self.call("cortex_json_field", args, None, Clause::FromFunction)?;
-            // A cast would cut off what is too long.
-            let value = self.cast(text, ty.ty.into())?;
+            // A cast with the modifier would cut off a long string, but the fields of an interval
+            // decide what a bare number counts.
+            let read_as = if ty.ty == SqlType::Interval { *ty } else { ty.ty.into() };
+            let value = self.cast(text, read_as)?;
             let value = self.assign(value, Target { column: name, ty: *ty })?;
             let value = self.as_domain(value, *domain)?;
             let own = self.fresh(name);

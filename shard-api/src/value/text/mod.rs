@@ -259,7 +259,20 @@ pub fn parse_with_typmod(
     text: &str,
     settings: &ValueSettings,
 ) -> Result<Datum, ValueError> {
-    let value = parse_for(ty, text, settings)?;
+    let value = match ty.ty {
+        // As in PostgreSQL, the fields apply to the elements here, but not in an array literal.
+        SqlType::Array(SqlType::Interval) if ty.typmod >= 0 => {
+            let mut array = array::parse(SqlType::Text, text, settings)?;
+            array.element = SqlType::Interval;
+            for element in &mut array.elements {
+                if let Datum::Text(written) = element {
+                    *element = datetime::parse_interval(written, ty.typmod, settings)?;
+                }
+            }
+            Datum::Array(Box::new(array))
+        }
+        _ => parse_for(ty, text, settings)?,
+    };
     if ty.typmod < 0 { Ok(value) } else { apply_typmod(value, ty, false) }
 }
 

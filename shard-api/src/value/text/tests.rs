@@ -169,3 +169,13 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn copy_reads_array_elements_with_the_fields_of_the_interval() {
+    let settings = ValueSettings::default();
+    // The modifier of `interval hour`.
+    let ty = TypeMod { ty: SqlType::Array(&SqlType::Interval), typmod: 0x0400_ffff };
+    let read = super::parse_with_typmod(ty, "{2,NULL}", &settings).expect("bare numbers");
+    let expected = super::parse(ty.ty, "{02:00:00,NULL}", &settings).expect("times");
+    assert_eq!(format!("{read:?}"), format!("{expected:?}"));
+}
