@@ -53,10 +53,9 @@ fn files_answer_alike_in_every_configuration() -> Result<()> {
     let runs = thread::scope(|scope| {
         let sharded = scope.spawn(|| run_cortex(&files, 4, &tables));
         let encoded = scope.spawn(|| run_encoded(&files));
-        let home = run_cortex(&files, 1, &Arc::default());
-        let processes = run_processes(&files);
-        let mut runs = home?;
-        runs.extend(processes?);
+        let processes = scope.spawn(|| run_processes(&files));
+        let mut runs = run_cortex(&files, 1, &Arc::default())?;
+        runs.extend(processes.join().map_err(|_| anyhow::anyhow!("the cluster run panicked"))??);
         runs.extend(sharded.join().map_err(|_| anyhow::anyhow!("the sharded run panicked"))??);
         runs.extend(encoded.join().map_err(|_| anyhow::anyhow!("the encoded run panicked"))??);
         anyhow::Ok(runs)
