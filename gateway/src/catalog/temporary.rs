@@ -126,7 +126,7 @@ impl TemporaryObjects {
             Some(schema) => schema == TEMPORARY_SCHEMA,
             None => !makes && self.current.has(&name.name),
         };
-        !names.is_empty() && names.iter().all(|name| is_temporary(name))
+        !names.is_empty() && names.iter().all(is_temporary)
     }
 
     /// Whether the object is one of the session's temporary relations.

@@ -40,6 +40,8 @@ async fn family(action: ReferentialAction, indexed: bool) -> Family {
             value: Datum::Int4(2),
             ty: TypeMod::plain(SqlType::Int4),
         }],
+        match_full: false,
+        delete_sets: Vec::new(),
     }];
     let (parent, child) = (Arc::new(parent), Arc::new(child));
     let family = Family { shard, parent, child, _directory: directory };
