@@ -81,9 +81,14 @@ impl Ddl<'_> {
     ) -> Result<(), PlanError> {
         let line = |dependent: &&Dependent| {
             let object = self.describe(dependent.object);
+            // A foreign key also needs an index of the dropped table; PostgreSQL names the table.
+            let table = self.catalog.index_tables.get(&dependent.on.owner());
+            let table = table.map(|oid| Object::Relation(*oid)).filter(|it| targets.contains(it));
             match cascade {
                 true => format!("drop cascades to {object}"),
-                false => format!("{object} depends on {}", self.describe(dependent.on)),
+                false => {
+                    format!("{object} depends on {}", self.describe(table.unwrap_or(dependent.on)))
+                }
             }
         };
         let mut lines: Vec<String> =
