@@ -19,7 +19,8 @@ pub fn named(name: &ObjectName) -> Result<Collation, ParseError> {
     }
 }
 
-/// A collation by name. Those that other servers have for their operating system's locales: 0A000; what nobody has: 42704.
+/// A collation by name. Those that other servers have for their operating system's locales: 0A000;
+/// what nobody has: 42704.
 pub fn find(schema: Option<&str>, name: &str) -> Result<Collation, ParseError> {
     let is_here = schema.is_none_or(|schema| schema == "pg_catalog");
     if let Some(found) = Collation::by_name(name).filter(|_| is_here) {

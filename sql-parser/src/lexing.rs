@@ -1,6 +1,7 @@
 //! Tokens as PostgreSQL's lexer makes them, where sqlparser's are others.
 //!
-//! String literals with a line break between them are one literal; a sign after an operator stays a sign, as in `a>=-1`.
+//! String literals with a line break between them are one literal; a sign after an operator stays a
+//! sign, as in `a>=-1`.
 
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Whitespace};
 
@@ -101,7 +102,8 @@ fn continued(tokens: &[TokenWithSpan]) -> Option<usize> {
     None
 }
 
-/// Returns the first token that PostgreSQL's lexer rejects and sqlparser's accepts, with the message.
+/// Returns the first token that PostgreSQL's lexer rejects and sqlparser's accepts, with the
+/// message.
 ///
 /// Without this check, `123abc` would be 123 with an alias, and `0x10` a bit string.
 pub(super) fn first_invalid(tokens: &[TokenWithSpan]) -> Option<(Span, &'static str)> {

@@ -354,7 +354,8 @@ pub(super) fn width_bucket(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     make_int(bucket, SqlType::Int4)
 }
 
-/// `width_bucket(operand, thresholds)`: counts the sorted thresholds that are not above the operand.
+/// `width_bucket(operand, thresholds)`: counts the sorted thresholds that are not above the
+/// operand.
 fn threshold_bucket(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let thresholds = array(&args[1])?;
     if thresholds.n_dimensions() > 1 {

@@ -16,7 +16,8 @@ const CODE_POINT_LOCALES: [&str; 4] = ["C", "POSIX", "C.UTF-8", "C.utf8"];
 
 const ORDER: &str = "Text is ordered by code point unless a column or query names a collation.";
 
-/// Options that change nothing here: the name, the values that ask for nothing else, and the reason.
+/// Options that change nothing here: the name, the values that ask for nothing else, and the
+/// reason.
 const WITHOUT_EFFECT: [(&str, &[&str], &str); 6] = [
     ("connection", &["-1"], "Connections are limited for each gateway, not for each database."),
     ("allow_connections", &["true", "on", "1"], "Every database accepts connections."),

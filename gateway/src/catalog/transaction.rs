@@ -275,8 +275,8 @@ impl CatalogTransaction {
     }
 
     /// Plans a command and locks what it changes. Where others were waited for, or have published
-    /// meanwhile, it is planned again. Returns the plan with the permanent and the temporary part of
-    /// its catalog.
+    /// meanwhile, it is planned again. Returns the plan with the permanent and the temporary part
+    /// of its catalog.
     async fn plan(
         &mut self,
         command: &DdlCommand,

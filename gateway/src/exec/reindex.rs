@@ -16,7 +16,8 @@ use crate::{
 };
 
 impl Session {
-    /// Rebuilds the named indexes, the indexes of the named tables or of the schema, or all indexes.
+    /// Rebuilds the named indexes, the indexes of the named tables or of the schema, or all
+    /// indexes.
     /// Returns how many were rebuilt.
     pub(super) async fn renew_indexes(
         &mut self,

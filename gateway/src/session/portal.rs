@@ -52,7 +52,8 @@ impl Cursor {
                     TextContext { settings: &settings, object_name: &object_name, scratch };
                 self.encode_some(&mut wire.out, formats, left, &mut context)
             };
-            // Also after an error: the rows before it are sent, and must be in the client's encoding.
+            // Also after an error: the rows before it are sent, and must be in the client's
+            // encoding.
             wire.translate(Some(Columns { columns: &self.columns, formats }))?;
             match step? {
                 Some(n) => sent += n,

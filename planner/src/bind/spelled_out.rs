@@ -1,7 +1,8 @@
 //! Rewrites stored SQL so that it keeps its meaning, and lists the objects that it uses.
 //!
-//! A view is stored as text and bound whenever it is read. By then its tables may have more columns,
-//! and the reader may have another search path or DateStyle. So the stored text leaves nothing open:
+//! A view is stored as text and bound whenever it is read. By then its tables may have more
+//! columns, and the reader may have another search path or DateStyle. So the stored text leaves
+//! nothing open:
 //!
 //! ```text
 //!   SELECT * FROM a NATURAL JOIN b WHERE v = 'ok'::mood AND d > '1/2/26'

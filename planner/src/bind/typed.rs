@@ -424,7 +424,8 @@ impl TypedExpr {
         expr.to_scalar()
     }
 
-    /// The expression for evaluation over one row, if it is one: without subqueries, aggregates and windows.
+    /// The expression for evaluation over one row, if it is one: without subqueries, aggregates and
+    /// windows.
     pub fn to_scalar(&self) -> Option<ScalarExpr> {
         let all =
             |args: &[TypedExpr]| args.iter().map(TypedExpr::to_scalar).collect::<Option<Vec<_>>>();

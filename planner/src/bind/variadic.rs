@@ -13,7 +13,8 @@ const SPREAD_SINCE: u32 = 11;
 /// Prefix of the function that calls another function with the elements of an array.
 const SPREAD_PREFIX: &str = "cortex_variadic_";
 
-/// Functions that are declared `VARIADIC "any"`. All other variadic functions take the array itself.
+/// Functions that are declared `VARIADIC "any"`. All other variadic functions take the array
+/// itself.
 const OF_ANY_TYPE: [&str; 9] = [
     "concat",
     "concat_ws",

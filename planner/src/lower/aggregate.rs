@@ -487,7 +487,8 @@ fn collect_lifted(expr: &TypedExpr, lifted: &mut Vec<(Column, TypedExpr)>) {
     expr.children().into_iter().for_each(|child| collect_lifted(child, lifted));
 }
 
-/// Rejects a direct argument that is NULL in some grouping sets: it is computed from the input rows.
+/// Rejects a direct argument that is NULL in some grouping sets: it is computed from the input
+/// rows.
 fn check_direct_arguments(expr: &TypedExpr, groups: &Groups) -> Result<(), PlanError> {
     let Kind::Aggregate(call) = &expr.kind else {
         return expr.children().into_iter().try_for_each(|it| check_direct_arguments(it, groups));

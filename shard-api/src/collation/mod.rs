@@ -16,7 +16,8 @@ use icu_collator::{Collator, CollatorBorrowed, options::CollatorOptions};
 use icu_locale_core::Locale;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// The rows of pg_collation as `COPY` prints them, made by `functions/src/registry/facts/generate.sh`.
+/// The rows of pg_collation as `COPY` prints them, made by
+/// `functions/src/registry/facts/generate.sh`.
 pub const PG_COLLATION: &str = include_str!("pg_collation.tsv");
 
 /// The version of the shard protocol since which every process knows the functions that collations need.

@@ -54,7 +54,8 @@ pub(super) fn first_meaning(name: &str) -> Option<Kernel> {
     })
 }
 
-/// LIKE with backslash as the escape. A trailing escape is an error once matching gets there, as in Postgres.
+/// LIKE with backslash as the escape. A trailing escape is an error once matching gets there, as in
+/// Postgres.
 fn like(value: &[char], pattern: &[char]) -> Result<bool> {
     let (mut v, mut p) = (0, 0);
     // Where to go on after the last %, with one more character swallowed.

@@ -1,8 +1,8 @@
 //! Chooses unambiguous names for the relations and columns of one FROM clause.
 //!
 //! A table can gain, lose or rename columns under a view. `JOIN ... USING (c)` still needs the name
-//! `c` on both sides, exactly once. Where the catalog's names do not fit, the relation gets an alias
-//! with a column list. The generated names (`t_1`, `c_1`) are those that PostgreSQL prints.
+//! `c` on both sides, exactly once. Where the catalog's names do not fit, the relation gets an
+//! alias with a column list. The generated names (`t_1`, `c_1`) are those that PostgreSQL prints.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},

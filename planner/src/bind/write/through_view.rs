@@ -1,7 +1,8 @@
 //! Binds the target of a write as the statement sees it: a table, or a view over the table.
 //!
 //! The view's select list is bound over the table's row, and the statement's names resolve to the
-//! results. No text is substituted, so the statement and the view cannot capture each other's names.
+//! results. No text is substituted, so the statement and the view cannot capture each other's
+//! names.
 
 use cortex_shard_api::Oid;
 
