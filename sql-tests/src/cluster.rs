@@ -4,12 +4,14 @@
 //! it. Not here: the embedded database (`server`). A process keeps its port and its directory over restarts, as on a host.
 
 use std::{
+    collections::BTreeSet,
     fmt,
     fs::File,
     net::TcpListener,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
@@ -452,12 +454,16 @@ pub fn terminate(process_id: u32) -> Result<()> {
     Ok(())
 }
 
-/// A port that nobody listens on.
+/// Returns a port that is not in use and that this process has not returned before.
+///
+/// A cluster chooses all of its ports before it binds any, so a bind alone cannot detect a repeat.
 pub fn free_port() -> Result<u16> {
+    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut returned = RETURNED.lock().unwrap_or_else(PoisonError::into_inner);
     let mut random = rand::rng();
     for _ in 0..PORT_TRIES {
         let port = random.random_range(PORTS);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        if TcpListener::bind(("127.0.0.1", port)).is_ok() && returned.insert(port) {
             return Ok(port);
         }
     }
