@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use cortex_planner::catalog::{
     Catalog,
     edit::{PG_CATALOG, SUPERUSER},
+    naming::NAME_BYTES_MAX,
 };
 use cortex_shard_api::{Datum, Oid};
 
@@ -13,9 +14,6 @@ use super::{
     rows::{Rows, letter, oid, text},
 };
 use crate::catalog::row_types;
-
-/// PostgreSQL's limit on the length of a name.
-const NAME_BYTES_MAX: usize = 63;
 
 /// OIDs of the input, output, receive and send functions.
 const RECORD_FUNCTIONS: [u32; 4] = [2290, 2291, 2402, 2403];
