@@ -19,8 +19,8 @@ pub fn named(name: &ObjectName) -> Result<Collation, ParseError> {
     }
 }
 
-/// A collation by name. Those that other servers have for their operating system's locales: 0A000;
-/// what nobody has: 42704.
+/// Returns the collation with this name. Fails with 0A000 for a locale of an operating system, and
+/// with 42704 for an unknown name.
 pub fn find(schema: Option<&str>, name: &str) -> Result<Collation, ParseError> {
     let is_here = schema.is_none_or(|schema| schema == "pg_catalog");
     if let Some(found) = Collation::by_name(name).filter(|_| is_here) {

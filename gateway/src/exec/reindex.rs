@@ -17,8 +17,7 @@ use crate::{
 
 impl Session {
     /// Rebuilds the named indexes, the indexes of the named tables or of the schema, or all
-    /// indexes.
-    /// Returns how many were rebuilt.
+    /// indexes. Returns how many were rebuilt.
     pub(super) async fn renew_indexes(
         &mut self,
         names: &[Vec<String>],
