@@ -80,6 +80,9 @@ mod storage;
 /// Exact counts by storage id.
 mod stats;
 
+/// Shards without threads, for deterministic simulations.
+pub mod simulation;
+
 #[cfg(test)]
 mod tests;
 
@@ -96,6 +99,7 @@ pub use replica::{
 };
 pub use replication::follow::Follower;
 pub use shard::{OpenWork, Shard};
+pub use simulation::blocking;
 
 /// Microseconds since 1970-01-01 UTC.
 fn now_micros() -> i64 {

@@ -32,7 +32,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
 }
 
 /// Joins the cluster and opens its catalog.
-async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened> {
+pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened> {
     let address = advertised(config.advertise.as_deref(), listening);
     let request = new_gateway(address.unwrap_or_else(|_| listening.to_string()));
     let (meta, joined) = join(&config.join, config.node_tls.as_ref(), request).await?;

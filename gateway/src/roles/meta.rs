@@ -111,7 +111,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         directory.joined(cluster, None, false)?;
     }
     let to_open = shard_config.clone();
-    let (shard, _) = tokio::task::spawn_blocking(move || Shard::open_follower(to_open))
+    let (shard, _) = cortex_shard_node::blocking(move || Shard::open_follower(to_open))
         .await
         .context("opening the meta shard")?
         .context("cannot open the meta shard")?;
@@ -220,7 +220,7 @@ impl MetaProcess {
             put_in_place(&config.directory)?;
             anyhow::Ok(Shard::open_follower(config)?)
         };
-        let opened = tokio::task::spawn_blocking(open).await?;
+        let opened = cortex_shard_node::blocking(open).await?;
         let (shard, _) = opened.context("cannot open the meta shard")?;
         self.server.add(shard.clone());
         *self.shard.lock() = Some(shard.clone());

@@ -140,7 +140,7 @@ impl Host {
             put_in_place(&config.directory)?;
             anyhow::Ok(Shard::open_follower(config)?)
         };
-        let opened = tokio::task::spawn_blocking(open).await.context("opening a shard")?;
+        let opened = cortex_shard_node::blocking(open).await.context("opening a shard")?;
         let (opened, report) = opened.with_context(|| format!("cannot open shard {shard}"))?;
         self.open.lock().insert(shard, opened.clone());
         self.server.add(opened.clone());

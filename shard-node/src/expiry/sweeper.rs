@@ -128,7 +128,7 @@ impl Shard {
         self.check_version(&view, table)?;
         let (table, shard) = (table.clone(), self.core.id);
         let find = move || due::find(&view, &table, &index, shard, at_micros, (from, BATCH_ROWS));
-        tokio::task::spawn_blocking(find).await.map_err(|_| self.stopped())?
+        crate::blocking(find).await.map_err(|_| self.stopped())?
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) async fn checksum(
         };
         tables.into_iter().map(of).collect()
     };
-    tokio::task::spawn_blocking(check).await.map_err(|_| shard.stopped())?
+    crate::blocking(check).await.map_err(|_| shard.stopped())?
 }
 
 fn of_table(

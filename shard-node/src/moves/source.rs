@@ -44,7 +44,7 @@ pub(crate) async fn read(shard: &Shard, request: MovingRequest) -> Result<Moving
                 let page = page(&view, &ranges, start, &core.openings);
                 page.map_err(|error| storage_error(core.id, error))
             };
-            tokio::task::spawn_blocking(read).await
+            crate::blocking(read).await
         }
         MovingFrom::Log { cursor, wait } => {
             let needed = cursor.part.map_or(cursor.after, |part| LogIndex(part.first.0 - 1));
@@ -55,7 +55,7 @@ pub(crate) async fn read(shard: &Shard, request: MovingRequest) -> Result<Moving
                 // Time is up: the answer says that there is nothing.
                 let _ = tokio::time::timeout(wait, newer).await;
             }
-            tokio::task::spawn_blocking(move || of_log(&core, &ranges, cursor)).await
+            crate::blocking(move || of_log(&core, &ranges, cursor)).await
         }
     };
     answer.map_err(|_| shard.stopped())?

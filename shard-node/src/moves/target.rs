@@ -61,7 +61,7 @@ pub(crate) async fn apply(shard: &Shard, request: ApplyMoving) -> Result<(), Sha
     let tables: Vec<_> = request.tables.iter().map(|part| part.table.clone()).collect();
     let (built, to_build) = (txn.clone(), core.clone());
     let build = move || build(&to_build, &built, &ranges, request);
-    tokio::task::spawn_blocking(build).await.map_err(|_| shard.stopped())??;
+    crate::blocking(build).await.map_err(|_| shard.stopped())??;
     let (reply, answer) = oneshot::channel();
     let request = Request::Commit { txn, reply };
     shard.requests.send(request).await.map_err(|_closed| shard.stopped())?;

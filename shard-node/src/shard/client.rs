@@ -180,7 +180,7 @@ impl ShardClient for Shard {
         self.check_open()?;
         let core = self.core.clone();
         let read = move || source::read_page(&core, &request);
-        tokio::task::spawn_blocking(read).await.map_err(|_| self.stopped())?
+        crate::blocking(read).await.map_err(|_| self.stopped())?
     }
 
     async fn replica_status(&self) -> Result<ReplicaStatus, ShardError> {
@@ -562,7 +562,7 @@ impl ShardClient for Shard {
                 }
                 let core = self.core.clone();
                 let read = move || replication::changes::of_log(&core, cursor);
-                tokio::task::spawn_blocking(read).await.map_err(|_| self.stopped())?
+                crate::blocking(read).await.map_err(|_| self.stopped())?
             }
             ChangesRequest::Snapshot { snapshot, start } => {
                 let context =

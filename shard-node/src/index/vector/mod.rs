@@ -120,8 +120,8 @@ pub(crate) async fn nearest(
     };
     let answer = match indexed {
         Some(indexed) if indexed.is_quick(&search) => return indexed.nearest(&search, &view),
-        Some(indexed) => tokio::task::spawn_blocking(move || indexed.nearest(&search, &view)).await,
-        None => tokio::task::spawn_blocking(move || compare_all(&search, &view)).await,
+        Some(indexed) => crate::blocking(move || indexed.nearest(&search, &view)).await,
+        None => crate::blocking(move || compare_all(&search, &view)).await,
     };
     answer.map_err(|_| shard.stopped())?
 }
