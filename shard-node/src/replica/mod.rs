@@ -25,17 +25,20 @@ pub(crate) mod followers;
 
 pub(crate) mod install;
 
+pub(crate) mod logged_meta;
+
 pub(crate) mod quorum;
 
 pub(crate) mod source;
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
-    time::Instant,
+    time::Duration,
 };
 
 use cortex_shard_api::{ids::Term, replica::ReplicaRole};
 use parking_lot::Mutex;
+use tokio::{sync::watch, time::Instant};
 
 /// The term of a shard that never had another leader.
 pub(crate) const FIRST_TERM: Term = Term(1);
@@ -48,6 +51,8 @@ pub(crate) struct Standing {
     /// A leader that nobody replaces goes on then.
     paused_until: Mutex<Option<Instant>>,
     term: AtomicU64,
+    tenure: AtomicU64,
+    tenures: watch::Sender<u64>,
     /// Held while one begins to lead or to follow: nobody leads who knows of a later term.
     changing: Mutex<()>,
 }
@@ -59,6 +64,8 @@ impl Standing {
             is_paused: AtomicBool::new(false),
             paused_until: Mutex::default(),
             term: AtomicU64::new(term.0.max(FIRST_TERM.0)),
+            tenure: AtomicU64::new(0),
+            tenures: watch::Sender::new(0),
             changing: Mutex::default(),
         }
     }
@@ -79,9 +86,9 @@ impl Standing {
         ReplicaRole::Leader
     }
 
-    /// Takes no writes until then.
-    pub(crate) fn pause(&self, until: Instant) {
-        *self.paused_until.lock() = Some(until);
+    /// Rejects writes for this long.
+    pub(crate) fn pause(&self, limit: Duration) {
+        *self.paused_until.lock() = Some(Instant::now() + limit);
         self.is_paused.store(true, Ordering::Release);
     }
 
@@ -90,6 +97,9 @@ impl Standing {
         let _changing = self.changing.lock();
         if term < self.term() {
             return false;
+        }
+        if self.is_following.load(Ordering::Acquire) || term > self.term() {
+            self.next_tenure();
         }
         self.term.store(term.0, Ordering::Release);
         // What it paused for is over: it may have led, followed, and been chosen again since.
@@ -101,8 +111,25 @@ impl Standing {
     /// Another one leads, wherever it is.
     pub(crate) fn follow(&self, term: Term) {
         let _changing = self.changing.lock();
-        self.is_following.store(true, Ordering::Release);
+        if !self.is_following.swap(true, Ordering::AcqRel) {
+            self.next_tenure();
+        }
         self.term.fetch_max(term.0, Ordering::AcqRel);
+    }
+
+    /// Returns a counter that changes whenever this replica starts or stops leading. State that a
+    /// leader holds in memory is valid for one tenure.
+    pub(crate) fn tenure(&self) -> u64 {
+        self.tenure.load(Ordering::Acquire)
+    }
+
+    /// Subscribes to changes of `tenure`.
+    pub(crate) fn tenures(&self) -> watch::Receiver<u64> {
+        self.tenures.subscribe()
+    }
+
+    fn next_tenure(&self) {
+        self.tenures.send_replace(self.tenure.fetch_add(1, Ordering::AcqRel) + 1);
     }
 
     pub(crate) fn term(&self) -> Term {

@@ -332,6 +332,16 @@ impl Shard {
         Ok(())
     }
 
+    /// Rejects entries of earlier terms from now on, durably.
+    pub(crate) async fn promise_term(&self, term: Term) -> Result<(), ShardError> {
+        self.core.quorum.wanted.fetch_max(term.0, Ordering::AcqRel);
+        self.core.followers.wake();
+        let (reply, answer) = oneshot::channel();
+        let request = Request::Pledge { term, reply };
+        self.requests.send(request).await.map_err(|_closed| self.stopped())?;
+        answer.await.map_err(|_closed| self.stopped())?
+    }
+
     /// Whether a leader may still count on this replica, which has answered it.
     fn hears_leader(&self) -> bool {
         self.leader_silence() < SILENCE_MIN

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -32,8 +32,6 @@ use cortex_shard_api::{
     },
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
-
-use tokio::sync::oneshot;
 
 use super::{FENCES_MAX, SNAPSHOTS_MAX, Shard};
 use crate::{
@@ -194,13 +192,7 @@ impl ShardClient for Shard {
 
     async fn pledge(&self, term: Term) -> Result<ReplicaStatus, ShardError> {
         self.check_open()?;
-        // A leader that waits for followers need not wait any more.
-        self.core.quorum.wanted.fetch_max(term.0, Ordering::AcqRel);
-        self.core.followers.wake();
-        let (reply, answer) = oneshot::channel();
-        let request = Request::Pledge { term, reply };
-        self.requests.send(request).await.map_err(|_closed| self.stopped())?;
-        answer.await.map_err(|_closed| self.stopped())??;
+        self.promise_term(term).await?;
         Ok(source::status(&self.core))
     }
 
@@ -209,7 +201,7 @@ impl ShardClient for Shard {
         if self.core.standing.role() == ReplicaRole::Follower {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }
-        self.core.standing.pause(Instant::now() + limit.min(PAUSE_MAX));
+        self.core.standing.pause(limit.min(PAUSE_MAX));
         self.ask(|reply| Request::Barrier { reply }).await?;
         Ok(source::status(&self.core))
     }
