@@ -4,7 +4,7 @@ use cortex_shard_api::{
     Datum, SqlType, TypeMod, ValueError, ValueErrorKind,
     value::{
         ArrayValue, Interval, Numeric, ValueSettings,
-        text::{apply_typmod, parse, parse_for, single_byte},
+        text::{NAME_LEN_MAX, apply_typmod, parse, parse_for, single_byte},
     },
 };
 
@@ -15,8 +15,6 @@ use crate::{
 
 /// Microseconds in a day.
 const DAY_MICROS: i64 = 86_400_000_000;
-/// `name` holds so many bytes.
-const NAME_BYTES_MAX: usize = 63;
 
 type Result<T, E = ValueError> = std::result::Result<T, E>;
 
@@ -142,8 +140,8 @@ fn cast_elements(
 /// Text as one of the string types.
 fn string(text: String, to: SqlType) -> Datum {
     match to {
-        SqlType::Name if text.len() > NAME_BYTES_MAX => {
-            let mut end = NAME_BYTES_MAX;
+        SqlType::Name if text.len() > NAME_LEN_MAX => {
+            let mut end = NAME_LEN_MAX;
             while !text.is_char_boundary(end) {
                 end -= 1;
             }

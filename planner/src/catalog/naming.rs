@@ -3,8 +3,7 @@
 use super::Catalog;
 use cortex_shard_api::Oid;
 
-/// Bytes of a name at most.
-pub const NAME_BYTES_MAX: usize = 63;
+pub use cortex_shard_api::value::text::NAME_LEN_MAX as NAME_BYTES_MAX;
 
 /// Splits a name in a string, such as `"a".b`, into its folded parts; `None` if it is no name.
 pub fn split_qualified(name: &str) -> Option<Vec<String>> {

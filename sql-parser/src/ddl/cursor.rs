@@ -12,8 +12,10 @@ use super::{QualifiedName, SourceExpr};
 use crate::database_names::{DatabaseName, take_database_names};
 use crate::{CortexDialect, ParseError, ParseErrorKind, print_expr, print_query};
 
-/// Bytes of a name at most; longer ones are cut, as Postgres does.
-pub const NAME_BYTES_MAX: usize = 63;
+pub use cortex_shard_api::value::text::NAME_LEN_MAX as NAME_BYTES_MAX;
+
+// `cortexql` depends on no other crate of the workspace, so it has a copy of the limit.
+const _: () = assert!(NAME_BYTES_MAX == ::cortexql::limits::NAME_BYTES_MAX);
 
 /// Cuts a name to what fits, at a character boundary.
 pub fn truncate_name(mut name: String) -> String {
