@@ -48,6 +48,8 @@ pub enum Ast {
         tables: Vec<Vec<String>>,
         /// The schema of REINDEX SCHEMA and REINDEX SYSTEM.
         schema: Option<String>,
+        /// True for REINDEX CONCURRENTLY.
+        concurrently: bool,
     },
     Checkpoint,
     LockTable(LockTable),

@@ -575,7 +575,7 @@ fn vacuum(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
         {}
     }
     let tables = table_list(cursor)?;
-    Ok(Ast::Maintenance { command: "VACUUM", tables, schema: None })
+    Ok(Ast::Maintenance { command: "VACUUM", tables, schema: None, concurrently: false })
 }
 
 fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
@@ -586,19 +586,31 @@ fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
         cursor.take_word("verbose");
     }
     let tables = table_list(cursor)?;
-    Ok(Ast::Maintenance { command: "ANALYZE", tables, schema: None })
+    Ok(Ast::Maintenance { command: "ANALYZE", tables, schema: None, concurrently: false })
 }
 
 /// `REINDEX [(options)] INDEX|TABLE [CONCURRENTLY] name`, and of all in a schema or database.
 fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
+    let mut concurrently = false;
     if cursor.take(&Token::LParen) {
-        cursor.parenthesized()?;
+        for option in cursor.parenthesized()?.split(|it| it.token == Token::Comma) {
+            let mut option = Cursor::new(cursor.sql, option);
+            if option.take_word("concurrently") {
+                concurrently = boolean_option(&mut option)?;
+            }
+        }
     }
     let kinds = ["index", "table", "schema", "database", "system"];
     let Some(kind) = kinds.into_iter().find(|word| cursor.take_word(word)) else {
         return Err(cursor.unexpected());
     };
-    cursor.take_word("concurrently");
+    concurrently |= cursor.take_word("concurrently");
+    if concurrently && kind == "system" {
+        return Err(ParseError::unsupported(
+            "cannot reindex system catalogs concurrently",
+            "Leave CONCURRENTLY out.",
+        ));
+    }
     let is_named = !matches!(kind, "database" | "system") || !cursor.at_end();
     let mut name = if is_named { cursor.qualified_name()? } else { Vec::new() };
     cursor.expect_end()?;
@@ -608,7 +620,7 @@ fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
         "system" => (Vec::new(), Some("pg_catalog".to_owned())),
         _ => (Vec::new(), None),
     };
-    Ok(Ast::Maintenance { command: "REINDEX", tables, schema })
+    Ok(Ast::Maintenance { command: "REINDEX", tables, schema, concurrently })
 }
 
 /// `t [(columns)], ...`, possibly empty.

@@ -189,6 +189,16 @@ impl Session {
         self.transaction.as_ref().is_some_and(|it| it.block == Block::Explicit)
     }
 
+    /// Fails with 25001 after BEGIN, and in a simple query with several statements.
+    pub(super) fn refuse_in_block(&self, statement: &str) -> Result<(), PgError> {
+        if !self.in_any_block() {
+            return Ok(());
+        }
+        let message = format!("{statement} cannot run inside a transaction block");
+        Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message)
+            .with_hint("Send it as a statement of its own, outside of BEGIN and COMMIT."))
+    }
+
     /// 25P01 outside of a transaction block.
     pub(super) fn require_block(&self, statement: &str) -> Result<(), PgError> {
         if self.in_block() {

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use cortex_planner::catalog::Relation;
+
 use super::session::Session;
 use crate::{
     error::{PgError, SqlState},
@@ -26,8 +28,8 @@ impl Session {
             Ast::Show { name } => self.run_show(name.as_deref(), prepared),
             Ast::Reset { name } => self.run_reset(name.as_deref()),
             Ast::Discard(target) => self.run_discard(*target).await,
-            Ast::Maintenance { command: word, tables, schema } => {
-                self.run_maintenance(word, tables, schema.as_deref()).await
+            Ast::Maintenance { command: word, tables, schema, concurrently } => {
+                self.run_maintenance(word, tables, schema.as_deref(), *concurrently).await
             }
             Ast::Checkpoint => Ok(Execution::command("CHECKPOINT")),
             Ast::LockTable(lock) => self.run_lock_table(lock).await,
@@ -93,12 +95,15 @@ impl Session {
         word: &'static str,
         tables: &[Vec<String>],
         schema: Option<&str>,
+        concurrently: bool,
     ) -> Result<Execution, PgError> {
-        if word == "VACUUM" && self.in_block() {
-            return Err(PgError::new(
-                SqlState::ACTIVE_SQL_TRANSACTION,
-                "VACUUM cannot run inside a transaction block",
-            ));
+        match (word, tables, schema) {
+            ("VACUUM", ..) => self.refuse_in_block(word)?,
+            _ if concurrently => self.refuse_in_block("REINDEX CONCURRENTLY")?,
+            ("REINDEX", [], Some("pg_catalog")) => self.refuse_in_block("REINDEX SYSTEM")?,
+            ("REINDEX", [], Some(_)) => self.refuse_in_block("REINDEX SCHEMA")?,
+            ("REINDEX", [], None) => self.refuse_in_block("REINDEX DATABASE")?,
+            _ => {}
         }
         let namespace = self.namespace();
         for parts in tables {
@@ -109,11 +114,18 @@ impl Session {
                 _ => continue,
             };
             let is_index = word == "REINDEX" && namespace.index(schema, name).is_some();
-            if !is_index && namespace.relation(schema, name).is_none() {
-                return Err(PgError::new(
-                    SqlState::UNDEFINED_TABLE,
-                    format!("relation \"{}\" does not exist", parts.join(".")),
-                ));
+            match namespace.relation(schema, name) {
+                None if !is_index => {
+                    let message = format!("relation \"{}\" does not exist", parts.join("."));
+                    return Err(PgError::new(SqlState::UNDEFINED_TABLE, message));
+                }
+                Some(Relation::System(_)) if concurrently => {
+                    return Err(PgError::unsupported(
+                        "cannot reindex system catalogs concurrently",
+                        "Leave CONCURRENTLY out.",
+                    ));
+                }
+                _ => {}
             }
         }
         if let Some(name) = schema.filter(|name| namespace.catalog.schema_by_name(name).is_none()) {

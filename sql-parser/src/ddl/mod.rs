@@ -597,6 +597,8 @@ pub struct Drop {
     pub names: Vec<QualifiedName>,
     pub if_exists: bool,
     pub cascade: bool,
+    /// True for DROP INDEX CONCURRENTLY.
+    pub concurrently: bool,
 }
 
 #[derive(Clone, Debug)]

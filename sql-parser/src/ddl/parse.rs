@@ -315,10 +315,7 @@ impl Cursor<'_, '_> {
             Some(kind) => kind,
             None => return self.drop_absent(),
         };
-        if kind == ObjectKind::Index {
-            // The catalog change is short either way.
-            self.eat("concurrently");
-        }
+        let concurrently = kind == ObjectKind::Index && self.eat("concurrently");
         let if_exists = self.if_exists();
         let names = self.list(|cursor| match kind {
             ObjectKind::Role => Ok(QualifiedName {
@@ -329,7 +326,8 @@ impl Cursor<'_, '_> {
             _ => cursor.qualified_name(),
         })?;
         let cascade = self.cascade();
-        Ok(DdlCommand::Drop(Drop { kind, called: kind.word(), names, if_exists, cascade }))
+        let called = kind.word();
+        Ok(DdlCommand::Drop(Drop { kind, called, names, if_exists, cascade, concurrently }))
     }
 
     /// Scripts begin by dropping what an earlier run may have left.
