@@ -397,6 +397,8 @@ mod tests {
             deferrable: BTreeMap::from([(Oid(20_004), Deferral::InitiallyDeferred)]),
             included: BTreeMap::from([(Oid(20_001), vec![4])]),
             triggers_disabled: true,
+            unlogged: false,
+            statistics_targets: Default::default(),
             not_valid: [Oid(20_004)].into(),
             no_inherit: Default::default(),
             index_collations: BTreeMap::new(),
@@ -429,6 +431,8 @@ mod tests {
             "deferrable",
             "included",
             "triggers_disabled",
+            "unlogged",
+            "statistics_targets",
             "not_valid",
             "index_collations",
         ];

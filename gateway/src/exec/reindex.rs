@@ -64,7 +64,7 @@ impl Session {
     }
 }
 
-/// The statements that make an index anew, with its comment.
+/// Returns the statements that rebuild an index with its comment and statistics targets.
 fn renewal(catalog: &Catalog, table: &Table, position: usize) -> String {
     let index = &table.descriptor.indexes[position];
     let name = format!("{}.{}", quote(&table.descriptor.schema), quote(&index.name));
@@ -74,5 +74,10 @@ fn renewal(catalog: &Catalog, table: &Table, position: usize) -> String {
     let comment = catalog.comments.get(&comment).map_or(String::new(), |comment| {
         format!("; COMMENT ON INDEX {name} IS {}", quote_literal(comment))
     });
-    format!("DROP INDEX {name}; {definition}{comment}")
+    let mut sql = format!("DROP INDEX {name}; {definition}{comment}");
+    let targets = table.statistics_targets.range((index.oid, 0)..=(index.oid, usize::MAX));
+    for ((_, position), target) in targets {
+        sql += &format!("; ALTER INDEX {name} ALTER {} SET STATISTICS {target}", position + 1);
+    }
+    sql
 }

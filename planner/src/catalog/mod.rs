@@ -161,6 +161,12 @@ pub struct Table {
     /// DISABLE TRIGGER ALL: what is written need not fulfil the table's foreign keys.
     #[serde(default)]
     pub triggers_disabled: bool,
+    /// Declared UNLOGGED. Only the catalogs and dumps show it: every table is logged.
+    #[serde(default)]
+    pub unlogged: bool,
+    /// Values of SET STATISTICS, by the table or index and the position of its column.
+    #[serde(default)]
+    pub statistics_targets: BTreeMap<(Oid, usize), i32>,
     /// Checks and foreign keys that were added NOT VALID: rows from before may violate them.
     #[serde(default)]
     pub not_valid: BTreeSet<Oid>,
@@ -327,6 +333,9 @@ pub struct Sequence {
     /// `spec.start` stays the first value of an unused counter.
     #[serde(default)]
     pub restart_at: Option<i64>,
+    /// See `Table::unlogged`.
+    #[serde(default)]
+    pub unlogged: bool,
 }
 
 impl Sequence {

@@ -441,6 +441,8 @@ impl TableBuilder {
             deferrable: Default::default(),
             included: Default::default(),
             triggers_disabled: false,
+            unlogged: false,
+            statistics_targets: Default::default(),
             not_valid: Default::default(),
             no_inherit: Default::default(),
             index_collations: Default::default(),

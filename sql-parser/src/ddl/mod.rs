@@ -533,6 +533,8 @@ pub struct SequenceOptions {
     /// `Some(None)`: OWNED BY NONE.
     pub owned_by: Option<Option<(QualifiedName, String)>>,
     pub name: Option<QualifiedName>,
+    /// CREATE UNLOGGED SEQUENCE, or LOGGED or UNLOGGED among the options of an identity column.
+    pub unlogged: Option<bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -646,10 +648,16 @@ pub enum AlterAction {
         collation: Option<Collation>,
         using: Option<SourceExpr>,
     },
-    /// STORAGE, COMPRESSION and STATISTICS, which are how PostgreSQL keeps rows: a notice.
+    /// SET STORAGE and SET COMPRESSION, which only raise a notice.
     SetStorage {
         column: String,
     },
+    SetStatistics {
+        column: ColumnReference,
+        target: i64,
+    },
+    /// SET LOGGED, or SET UNLOGGED for `false`.
+    SetLogged(bool),
     AddIdentity {
         column: String,
         identity: Identity,
@@ -677,7 +685,7 @@ pub enum AlterAction {
     AddNotValid {
         constraint: ConstraintDefinition,
     },
-    /// What is true of every table: SET LOGGED, DISABLE ROW LEVEL SECURITY.
+    /// An action that changes no table, such as DISABLE ROW LEVEL SECURITY.
     AlreadySo,
     DropConstraint {
         name: String,
@@ -703,6 +711,14 @@ pub enum AlterAction {
     /// SET (shard_by = 'none') for the table and all that foreign keys connect with it: `undistribute_table`.
     BringFamilyHome,
     ResetOptions(Vec<String>),
+}
+
+/// A column of a table or an index.
+#[derive(Clone, Debug)]
+pub enum ColumnReference {
+    Name(String),
+    /// Counted from 1.
+    Number(i64),
 }
 
 #[derive(Clone, Debug)]

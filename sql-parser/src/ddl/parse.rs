@@ -4,7 +4,7 @@ use cortex_shard_api::collation::Collation;
 use sqlparser::{parser::Parser, tokenizer::Token};
 
 use super::{
-    CreateSchema, CreateView, DdlCommand, Drop, ObjectKind, QualifiedName,
+    CreateSchema, CreateView, DdlCommand, Drop, ObjectKind, QualifiedName, SequenceOptions,
     cursor::{Cursor, Parsed},
 };
 use crate::{ParseError, ParseErrorKind, collation, ddl::TEMPORARY_SCHEMA};
@@ -74,10 +74,11 @@ impl Cursor<'_, '_> {
         if self.at("unique") || self.at("index") {
             return self.create_index();
         }
-        if self.eat("sequence") {
+        let unlogged = self.eat("unlogged sequence").then_some(true);
+        if unlogged.is_some() || self.eat("sequence") {
             let if_not_exists = self.if_not_exists();
             let name = self.qualified_name()?;
-            let options = self.sequence_options()?;
+            let options = SequenceOptions { unlogged, ..self.sequence_options()? };
             return Ok(DdlCommand::CreateSequence { name, if_not_exists, options });
         }
         if self.eat("database") {

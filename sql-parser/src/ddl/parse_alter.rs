@@ -3,7 +3,8 @@
 use sqlparser::tokenizer::Token;
 
 use super::{
-    AlterAction, AlterTable, DdlCommand, DefaultsOf, ObjectKind, SequenceOptions, Triggers,
+    AlterAction, AlterTable, ColumnReference, DdlCommand, DefaultsOf, ObjectKind, SequenceOptions,
+    Triggers,
     cursor::{Cursor, Parsed},
 };
 use crate::{ParseError, ddl::Identity};
@@ -100,6 +101,11 @@ impl Cursor<'_, '_> {
         }
         if self.eat("alter") {
             self.eat("column");
+            if matches!(self.peek_nth(0), Token::Number(..)) {
+                let column = ColumnReference::Number(self.integer()?);
+                self.expect("set statistics")?;
+                return Ok(AlterAction::SetStatistics { column, target: self.integer()? });
+            }
             let column = self.name()?;
             return self.alter_column(column);
         }
@@ -144,8 +150,12 @@ impl Cursor<'_, '_> {
                 return Ok(AlterAction::SetTriggers { which, enabled });
             }
         }
-        const ALREADY_SO: [&str; 7] = [
-            "set logged",
+        for (words, is_logged) in [("set logged", true), ("set unlogged", false)] {
+            if self.eat(words) {
+                return Ok(AlterAction::SetLogged(is_logged));
+            }
+        }
+        const ALREADY_SO: [&str; 6] = [
             "set without cluster",
             "set without oids",
             "set tablespace pg_default",
@@ -238,7 +248,14 @@ impl Cursor<'_, '_> {
         {
             return self.set_identity(column);
         }
-        if self.eat("set storage") || self.eat("set compression") || self.eat("set statistics") {
+        if self.eat("set statistics") {
+            let target = if self.eat("default") { -1 } else { self.integer()? };
+            return Ok(AlterAction::SetStatistics {
+                column: ColumnReference::Name(column),
+                target,
+            });
+        }
+        if self.eat("set storage") || self.eat("set compression") {
             self.option_value()?;
             return Ok(AlterAction::SetStorage { column });
         }

@@ -378,7 +378,14 @@ impl Cursor<'_, '_> {
         self.expect("as identity")?;
         let mut options = super::SequenceOptions::default();
         if self.eat_token(&Token::LParen) {
-            options = self.sequence_options()?;
+            loop {
+                if self.at("logged") || self.at("unlogged") {
+                    options.unlogged = Some(self.at("unlogged"));
+                    self.skip();
+                } else if !self.sequence_option(&mut options)? {
+                    break;
+                }
+            }
             self.expect_token(&Token::RParen)?;
         }
         Ok((identity, options))

@@ -8,7 +8,10 @@ use cortex_planner::catalog::{
     edit::{PG_CATALOG, SUPERUSER, TEMPORARY_SCHEMA},
     vector_classes::VectorMethod,
 };
-use cortex_shard_api::{Datum, Oid, SqlType, TypeMod, ValueError};
+use cortex_shard_api::{
+    Datum, Oid, SqlType, TypeMod, ValueError,
+    value::{ValueSettings, text::format},
+};
 
 use super::{
     Fill, Source,
@@ -95,7 +98,7 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                     text_array([format!("check_option={}", level.name())])
                 }),
             ),
-            ("relpersistence", persistence(source.catalog, view.schema)),
+            ("relpersistence", persistence(source.catalog, view.schema, false)),
             ("relnatts", Datum::Int2(view.columns.len() as i16)),
             ("relhasrules", Datum::Bool(true)),
             ("relispopulated", Datum::Bool(true)),
@@ -112,7 +115,7 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relpages", Datum::Int4(1)),
             ("reltuples", Datum::Float4(1.0)),
             ("relkind", letter('S')),
-            ("relpersistence", persistence(source.catalog, sequence.schema)),
+            ("relpersistence", persistence(source.catalog, sequence.schema, sequence.unlogged)),
             ("relnatts", Datum::Int2(3)),
             ("relispopulated", Datum::Bool(true)),
             ("relreplident", letter('n')),
@@ -146,16 +149,20 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// Returns `relpersistence` of the relations in a schema.
-fn persistence(catalog: &Catalog, schema: Oid) -> Datum {
+/// Returns `relpersistence` of a relation in a schema.
+fn persistence(catalog: &Catalog, schema: Oid, unlogged: bool) -> Datum {
     let is_temporary = catalog.schemas.get(&schema).is_some_and(|it| it.name == TEMPORARY_SCHEMA);
-    letter(if is_temporary { 't' } else { 'p' })
+    letter(match (is_temporary, unlogged) {
+        (true, _) => 't',
+        (false, true) => 'u',
+        (false, false) => 'p',
+    })
 }
 
 fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
     let descriptor = &table.descriptor;
     let definition = catalog.materialized(descriptor.oid);
-    let persistence = persistence(catalog, table.schema);
+    let persistence = persistence(catalog, table.schema, table.unlogged);
     let names = table.relation_names();
     let refers = !descriptor.foreign_keys.is_empty() || !descriptor.referenced_by.is_empty();
     rows.push([
@@ -219,7 +226,9 @@ struct Attribute<'a> {
     ty: TypeMod,
     not_null: bool,
     has_default: bool,
-    has_missing: bool,
+    /// The value of the column in rows that were stored before ADD COLUMN.
+    missing: Option<&'a Datum>,
+    statistics_target: Option<i32>,
     identity: Option<Identity>,
     is_generated: bool,
     /// Its type, if that is one.
@@ -237,7 +246,8 @@ impl<'a> Attribute<'a> {
             ty,
             not_null: false,
             has_default: false,
-            has_missing: false,
+            missing: None,
+            statistics_target: None,
             identity: None,
             is_generated: false,
             domain: None,
@@ -254,11 +264,13 @@ impl<'a> Attribute<'a> {
         let type_oid = self.domain.map_or(type_oid, |domain| domain.0);
         let type_oid = if self.dropped { 0 } else { type_oid };
         let array = matches!(self.ty.ty, SqlType::Array(_));
+        let statistics_target = if self.dropped { 0 } else { self.statistics_target.unwrap_or(-1) };
+        let missing = self.missing.map_or(Datum::Null, |value| as_array_text(value, self.ty.ty));
         rows.push([
             ("attrelid", oid(self.relation)),
             ("attname", text(self.name)),
             ("atttypid", Datum::Oid(type_oid)),
-            ("attstattarget", Datum::Int4(if self.dropped { 0 } else { -1 })),
+            ("attstattarget", Datum::Int4(statistics_target)),
             ("attlen", Datum::Int2(facts.len)),
             ("attnum", Datum::Int2(self.number as i16)),
             ("attndims", Datum::Int4(array.into())),
@@ -269,7 +281,8 @@ impl<'a> Attribute<'a> {
             ("attstorage", letter(facts.storage)),
             ("attnotnull", Datum::Bool(self.not_null && !self.dropped)),
             ("atthasdef", Datum::Bool(self.has_default)),
-            ("atthasmissing", Datum::Bool(self.has_missing)),
+            ("atthasmissing", Datum::Bool(self.missing.is_some())),
+            ("attmissingval", missing),
             (
                 "attidentity",
                 match self.identity {
@@ -284,6 +297,16 @@ impl<'a> Attribute<'a> {
             ("attcollation", Datum::Oid(self.collation)),
         ]);
     }
+}
+
+/// Returns the text of an array whose only element is the value.
+fn as_array_text(value: &Datum, ty: SqlType) -> Datum {
+    let print = |value: &Datum, ty: SqlType| {
+        let mut printed = String::new();
+        format(value, ty, &ValueSettings::default(), &mut printed);
+        printed
+    };
+    text(print(&text_array([print(value, ty)]), SqlType::Array(&SqlType::Text)))
 }
 
 fn pg_attribute(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
@@ -330,7 +353,10 @@ fn table_attributes(table: &Table, rows: &mut Rows) {
             not_null: column.not_null,
             has_default: identity.is_none()
                 && extra.is_some_and(|extra| extra.own_default().is_some()),
-            has_missing: column.added_in > 1 && !matches!(column.missing, Datum::Null),
+            missing: Some(&column.missing).filter(|value| {
+                column.added_in > 1 && !column.dropped && !matches!(value, Datum::Null)
+            }),
+            statistics_target: table.statistics_targets.get(&(descriptor.oid, position)).copied(),
             identity,
             is_generated: descriptor.generation(position).is_some(),
             domain: extra.and_then(|extra| extra.domain),
@@ -345,7 +371,8 @@ fn table_attributes(table: &Table, rows: &mut Rows) {
             // Columns that it INCLUDEs have none.
             let collation = collations.get(position).copied().unwrap_or(0);
             let attribute = Attribute::plain(index, position + 1, name, *ty);
-            Attribute { collation, ..attribute }.push(rows);
+            let statistics_target = table.statistics_targets.get(&(index, position)).copied();
+            Attribute { collation, statistics_target, ..attribute }.push(rows);
         }
     }
 }

@@ -111,6 +111,11 @@ impl Ddl<'_> {
             AlterAction::RenameColumn { name, to } if kind == ObjectKind::MaterializedView => {
                 return self.rename_column(oid, name, to);
             }
+            AlterAction::SetLogged(is_logged) if kind == ObjectKind::Sequence => {
+                return self.set_logged(oid, *is_logged);
+            }
+            AlterAction::SetStatistics { .. }
+                if matches!(kind, ObjectKind::Index | ObjectKind::MaterializedView) => {}
             _ if kind != ObjectKind::Table => {
                 let article = if kind == ObjectKind::Index { "an" } else { "a" };
                 return Err(PlanError::unsupported(
@@ -160,6 +165,10 @@ impl Ddl<'_> {
             AlterAction::DropExpression { column, if_exists } => {
                 self.drop_expression(oid, column, *if_exists)
             }
+            AlterAction::SetStatistics { column, target } => {
+                self.set_statistics(oid, column, *target)
+            }
+            AlterAction::SetLogged(is_logged) => self.set_logged(oid, *is_logged),
             AlterAction::AlreadySo => Ok(()),
             AlterAction::AddNotValid { constraint } => self.add_not_valid(oid, constraint),
             AlterAction::AddConstraint { constraint } => self.add_constraint(oid, constraint),

@@ -22,17 +22,11 @@ impl Ddl<'_> {
             let message = "tables declared WITH OIDS are not supported";
             return Err(PlanError::new(PlanErrorKind::Unsupported, message));
         }
-        if command.unlogged && self.is_temporary(schema.oid) {
-            let message = "only temporary relations may be created in temporary schemas";
-            return Err(PlanError::new(PlanErrorKind::InvalidTableDefinition, message));
-        }
-        if command.unlogged {
-            self.notice("00000", format!("table \"{name}\" is logged: every table is"));
-        }
         let ids = self.catalog.ids.clone();
         let oid = ids.oid()?;
         let mut table = empty_table(oid, &schema, name, ids.storage()?, self.env.current_role);
         table.options = command.options.clone();
+        table.unlogged = command.unlogged && self.declare_unlogged(schema.oid, name)?;
         let columns = self.create_columns(command)?;
         for (position, column) in columns.iter().enumerate() {
             if columns[..position].iter().any(|other| other.name == column.name) {

@@ -65,6 +65,9 @@ mod alter_column;
 /// ADD and DROP CONSTRAINT.
 mod alter_constraint;
 
+/// UNLOGGED and SET STATISTICS.
+mod storage_hints;
+
 /// TRUNCATE.
 mod truncate;
 

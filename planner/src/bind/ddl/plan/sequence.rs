@@ -27,7 +27,9 @@ impl Ddl<'_> {
             Some(Some((table, column))) => Some(self.owner_column(schema.oid, table, column)?),
             Some(None) | None => None,
         };
-        let sequence = self.new_sequence(&schema, &name.name, options, owned_by)?;
+        let mut sequence = self.new_sequence(&schema, &name.name, options, owned_by)?;
+        sequence.unlogged =
+            options.unlogged == Some(true) && self.declare_unlogged(schema.oid, &name.name)?;
         if let Some(Some(value)) = options.restart {
             self.set_counter(&sequence, value)?;
         }
@@ -176,7 +178,11 @@ impl Ddl<'_> {
         let mut options = options.clone();
         options.ty = options.ty.or(Some(column_type.ty));
         let owned_by = Some((table.descriptor.oid, position));
-        let sequence = self.new_sequence(&schema, &name, &options, owned_by)?;
+        let mut sequence = self.new_sequence(&schema, &name, &options, owned_by)?;
+        sequence.unlogged = match options.unlogged {
+            Some(unlogged) => unlogged && self.declare_unlogged(schema.oid, &name)?,
+            None => table.unlogged,
+        };
         let oid = sequence.oid;
         self.catalog.put_sequence(sequence);
         Ok(ColumnDefault {
@@ -219,6 +225,7 @@ impl Ddl<'_> {
             home: schema.home,
             owned_by,
             restart_at: None,
+            unlogged: false,
         })
     }
 }

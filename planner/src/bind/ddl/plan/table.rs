@@ -454,6 +454,8 @@ pub(super) fn empty_table(
         deferrable: BTreeMap::new(),
         included: BTreeMap::new(),
         triggers_disabled: false,
+        unlogged: false,
+        statistics_targets: Default::default(),
         not_valid: Default::default(),
         no_inherit: Default::default(),
         index_collations: BTreeMap::new(),
