@@ -23,6 +23,9 @@ pub struct UserType {
     pub owner: Oid,
     pub name: String,
     pub definition: TypeDefinition,
+    /// `pg_enum.enumsortorder` of each value. Empty while the values are numbered from 1.
+    #[serde(default)]
+    pub sort_orders: Vec<f32>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,6 +75,11 @@ pub struct DomainCheck {
 }
 
 impl UserType {
+    /// Returns `pg_enum.enumsortorder` of the value at a position.
+    pub fn sort_order(&self, position: usize) -> f32 {
+        self.sort_orders.get(position).copied().unwrap_or(position as f32 + 1.0)
+    }
+
     /// What columns and expressions of the type have.
     pub fn sql_type(&self) -> TypeMod {
         match &self.definition {

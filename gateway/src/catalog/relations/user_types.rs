@@ -106,7 +106,7 @@ fn pg_enum(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             rows.push([
                 ("oid", Datum::Oid(value_oid(ty.oid, value))),
                 ("enumtypid", oid(ty.oid)),
-                ("enumsortorder", Datum::Float4(position as f32 + 1.0)),
+                ("enumsortorder", Datum::Float4(ty.sort_order(position))),
                 ("enumlabel", text(label(value))),
             ]);
         }

@@ -11,7 +11,7 @@ use super::{Ddl, rename_value::RenamedValue};
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{AlterType, ColumnDefinition, NamedType, Neighbour, QualifiedName, TypeChange},
-    catalog::{Schema, TypeDefinition, UserType, naming::NAME_BYTES_MAX},
+    catalog::{Schema, TypeDefinition, UserType, naming::NAME_BYTES_MAX, require_upgrade},
 };
 
 /// Values of an enum type at most: each statement that reads one has them all at hand.
@@ -51,7 +51,8 @@ impl Ddl<'_> {
         let owner = self.env.current_role;
         let oid = self.catalog.ids.type_oid()?;
         let (schema, name) = (schema.oid, name.name.clone());
-        self.catalog.put_type(UserType { oid, schema, owner, name, definition });
+        let sort_orders = Vec::new();
+        self.catalog.put_type(UserType { oid, schema, owner, name, definition, sort_orders });
         Ok(())
     }
 
@@ -154,7 +155,13 @@ impl Ddl<'_> {
         };
         let before = at.checked_sub(1).map_or("", |before| place(&values[before]));
         let new = between(before, values.get(at).map(|after| place(after)));
+        let n_before = values.len();
         values.insert(at, at_place(&new, added));
+        // A process of the earlier release would drop the numbers.
+        if require_upgrade("ADD VALUE").is_ok() {
+            ty.sort_orders =
+                with_sort_order((0..n_before).map(|it| ty.sort_order(it)).collect(), at);
+        }
         self.catalog.put_type(ty);
         Ok(())
     }
@@ -190,6 +197,25 @@ fn enum_values(ty: &mut UserType) -> Result<&mut Vec<String>, PlanError> {
             format!("\"{}\" is not an enum", ty.name),
         )),
     }
+}
+
+/// Inserts the sort order of a new value. As in PostgreSQL, the other values keep theirs until
+/// no `real` is left between two neighbours.
+fn with_sort_order(mut orders: Vec<f32>, at: usize) -> Vec<f32> {
+    let new = match (at.checked_sub(1).map(|before| orders[before]), orders.get(at).copied()) {
+        (None, None) => 1.0,
+        (Some(before), None) => before + 1.0,
+        (None, Some(after)) => after - 1.0,
+        (Some(before), Some(after)) => {
+            let middle = (before + after) / 2.0;
+            if middle <= before || middle >= after {
+                return with_sort_order((1..=orders.len()).map(|it| it as f32).collect(), at);
+            }
+            middle
+        }
+    };
+    orders.insert(at, new);
+    orders
 }
 
 fn position_of(values: &[String], wanted: &str) -> Result<usize, PlanError> {
