@@ -238,6 +238,10 @@ impl Graph {
             let this = Object::Relation(index.oid);
             let mut columns: Vec<usize> = index.columns.iter().filter_map(|it| it.column).collect();
             columns.extend(table.included_in(index.oid));
+            // As in PostgreSQL, only a plain column stands in for the edge to the table.
+            if columns.is_empty() && index.vector().is_none() {
+                self.add(this, Kind::Automatic, [Object::Relation(oid)]);
+            }
             for expr in index_expressions(index) {
                 columns.extend(columns_of(expr));
                 self.add_expression(this, expr);

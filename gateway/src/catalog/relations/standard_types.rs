@@ -1,5 +1,8 @@
 //! What information_schema says of the types of columns, domains and elements of arrays.
 
+use std::collections::BTreeSet;
+
+use cortex_functions::scalar::columns_of;
 use cortex_planner::catalog::{Catalog, Table, UserType, deparse::Deparser};
 use cortex_shard_api::{Datum, Oid, SqlType, TypeMod, ValueError};
 
@@ -13,6 +16,7 @@ use super::{
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("domains", domains),
     ("domain_constraints", domain_constraints),
+    ("column_column_usage", column_column_usage),
     ("column_domain_usage", column_domain_usage),
     ("column_udt_usage", column_udt_usage),
     ("element_types", element_types),
@@ -133,6 +137,22 @@ fn domain_constraints(
                 ("is_deferrable", yes_no(false)),
                 ("initially_deferred", yes_no(false)),
             ]));
+        }
+    }
+    Ok(())
+}
+
+/// Lists the columns that each generated column reads.
+fn column_column_usage(
+    &Source { catalog, .. }: &Source<'_>,
+    rows: &mut Rows,
+) -> Result<(), ValueError> {
+    for (table, position) in live_columns(catalog) {
+        let Some(expr) = table.descriptor.generation(position) else { continue };
+        let dependent = ("dependent_column", text(&table.descriptor.columns[position].name));
+        for input in columns_of(expr).into_iter().collect::<BTreeSet<_>>() {
+            let column = column_name(catalog, rows, table, input);
+            rows.push(column.into_iter().chain([dependent.clone()]));
         }
     }
     Ok(())
