@@ -158,7 +158,7 @@ pub struct Table {
     /// need not know.
     #[serde(default)]
     pub included: BTreeMap<Oid, Vec<usize>>,
-    /// DISABLE TRIGGER ALL: what is written need not fulfil the table's foreign keys.
+    /// DISABLE TRIGGER ALL: writes to the table check no foreign key and run no referential action.
     #[serde(default)]
     pub triggers_disabled: bool,
     /// Declared UNLOGGED. Only the catalogs and dumps show it: every table is logged.
@@ -191,11 +191,7 @@ pub struct IndexCollation {
 impl Table {
     /// What shards are told of the table when they write it.
     pub fn written_as(&self) -> Arc<TableDescriptor> {
-        if !self.triggers_disabled {
-            return self.descriptor.clone();
-        }
-        let foreign_keys = Vec::new();
-        Arc::new(TableDescriptor { foreign_keys, ..TableDescriptor::clone(&self.descriptor) })
+        if self.triggers_disabled { self.without_foreign_keys() } else { self.descriptor.clone() }
     }
 
     /// The same where no foreign key is checked or acts, those of other tables neither.
