@@ -24,6 +24,11 @@ pub trait SessionInfo: Send + Sync + fmt::Debug {
     /// Schemas in search order, as `Namespace::search_path`.
     fn search_path(&self) -> Vec<String>;
 
+    /// Returns the position of `pg_temp` in the setting `search_path`; `None` if it is implied.
+    fn temporary_schema_position(&self) -> Option<usize> {
+        None
+    }
+
     fn process_id(&self) -> i32;
 
     fn value_settings(&self) -> ValueSettings;

@@ -130,9 +130,7 @@ impl Session {
     /// Moves a new relation to `pg_temp` if that schema is first in `search_path`, or if it is a
     /// view over a temporary relation. Returns `None` for other commands.
     fn as_temporary(&mut self, command: &DdlCommand) -> Result<Option<DdlCommand>, PgError> {
-        let path = self.settings.get("search_path").unwrap_or_default();
-        let first = path.split(',').next().unwrap_or_default();
-        let mut is_temporary = first.trim().trim_matches('"') == TEMPORARY_SCHEMA;
+        let mut is_temporary = self.settings.temporary_schema_position() == Some(0);
         if let DdlCommand::CreateView(view) = command
             && !is_temporary
             && view.name.schema.is_none()

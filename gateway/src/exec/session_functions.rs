@@ -255,6 +255,10 @@ impl SessionInfo for SessionHandle {
         self.state().settings.search_path().to_vec()
     }
 
+    fn temporary_schema_position(&self) -> Option<usize> {
+        self.state().settings.temporary_schema_position()
+    }
+
     fn process_id(&self) -> i32 {
         self.process_id
     }

@@ -220,7 +220,15 @@ impl Call<'_> {
             schemas.push("pg_catalog".to_owned());
         }
         let is_shown = |name: &String| {
-            catalog.schema_by_name(name).is_some() && (implicit || name != TEMPORARY_SCHEMA)
+            let exists = catalog.schema_by_name(name).is_some();
+            if name != TEMPORARY_SCHEMA {
+                return exists;
+            }
+            match self.session.temporary_schema_position() {
+                // New relations go there, and the first one creates the schema.
+                Some(0) => true,
+                listed => exists && (implicit || listed.is_some()),
+            }
         };
         schemas.extend(path.into_iter().filter(is_shown));
         schemas

@@ -538,6 +538,12 @@ impl Settings {
         &self.cached.search_path
     }
 
+    /// Returns the position of `pg_temp` in the setting `search_path`; `None` if it is implied.
+    pub fn temporary_schema_position(&self) -> Option<usize> {
+        let listed = split_list(&self.get("search_path").unwrap_or_default());
+        listed.iter().position(|schema| schema == TEMPORARY_SCHEMA)
+    }
+
     fn read_search_path(&self) -> Arc<[String]> {
         let user = self.get("session_authorization").unwrap_or_default();
         let listed = split_list(&self.get("search_path").unwrap_or_default());
