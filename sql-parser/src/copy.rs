@@ -117,6 +117,12 @@ pub(super) fn parse(
     } else {
         legacy_options(&mut cursor, &mut options, &mut given)?;
     }
+    if options.header_match && direction == CopyDirection::ToStdout {
+        return Err(ParseError::unsupported(
+            "cannot use \"match\" with HEADER in COPY TO",
+            "Use HEADER true.",
+        ));
+    }
     let filter = filter(&mut cursor, direction)?;
     if let CopySource::Query(_) = source
         && direction == CopyDirection::FromStdin
