@@ -281,6 +281,7 @@ pub fn load(entries: &[(Bytes, Bytes)]) -> Result<Option<Catalog>, PgError> {
     catalog.version = version;
     share_maps(&mut catalog)?;
     catalog.ids = Arc::new(IdSource::new(ids_limit, ids_limit));
+    catalog.adapt_earlier_definitions();
     catalog.rebuild_names();
     Ok(Some(catalog))
 }

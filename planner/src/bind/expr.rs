@@ -156,7 +156,7 @@ impl Binder<'_> {
                 let (to, domain) = self.named_type(&literal.data_type)?;
                 let value = self.bind_value(&literal.value.value, position)?;
                 let value = self.coerce(value, to, CastContext::Explicit)?;
-                self.as_domain(value, domain)
+                self.as_domain(value, domain, clause)
             }
             Expr::Interval(interval) => self.bind_interval(interval),
             Expr::Cast { expr: arg, data_type: ty, .. } => {
@@ -164,7 +164,7 @@ impl Binder<'_> {
                 let (to, domain) = named?;
                 let arg = self.bind_cast_arg(arg, to, scope, clause)?;
                 let value = self.cast(arg, to)?;
-                self.as_domain(value, domain)
+                self.as_domain(value, domain, clause)
             }
             Expr::BinaryOp { left, op: op @ (BinaryOperator::And | BinaryOperator::Or), right } => {
                 self.bind_chain(left, op, right, scope, clause)

@@ -19,7 +19,10 @@ use super::{
     types::data_type,
     write::split_name,
 };
-use crate::{PlanError, PlanErrorKind, catalog::DomainLevel};
+use crate::{
+    PlanError, PlanErrorKind,
+    catalog::{DomainLevel, domain_casts::marker_arguments},
+};
 
 impl Binder<'_> {
     /// A type as a statement names it, and its OID if it is a domain or an array of one.
@@ -48,6 +51,7 @@ impl Binder<'_> {
         &mut self,
         value: TypedExpr,
         domain: Option<Oid>,
+        clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
         let Some(domain) = domain else { return Ok(value) };
         let namespace = self.namespace;
@@ -71,9 +75,14 @@ impl Binder<'_> {
             Some(collation) => value.with_collation(Collated::Implicit(collation)),
             None => value,
         };
-        if conditions.is_empty() {
+        // A query is not slowed down for a domain without constraints, and an index expression must
+        // equal the expression of the query.
+        let is_stored = matches!(clause, Clause::Check | Clause::Default | Clause::Generated);
+        if conditions.is_empty() && !is_stored {
             return Ok(repeated.around(value));
         }
+        let marker = marker_arguments(domain).map(|(value, ty)| TypedExpr::literal(value, ty));
+        conditions.insert(0, self.call("domain_check", marker.into(), None, Clause::Select)?);
         let (kind, position) = (value.ty, value.position);
         let branches = vec![(TypedExpr::and(conditions), value)];
         let checked = TypedExpr::new(Kind::Case { branches, otherwise: None }, kind);

@@ -13,7 +13,8 @@ use cortex_shard_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Catalog, Namespace, Table, UserType, View, deparse::parse_view, expressions::index_expressions,
+    Catalog, Namespace, Table, UserType, View, deparse::parse_view, domain_casts::DomainCast,
+    expressions::index_expressions,
 };
 use crate::{
     PlanError,
@@ -161,6 +162,11 @@ impl Graph {
 
     /// Adds the edges to the types and relations that an expression names.
     fn add_expression(&mut self, dependent: Object, expr: &ScalarExpr) {
+        if let Some(DomainCast { domain, value }) = DomainCast::of(expr) {
+            // The constraints inside the cast have their edges from the domain.
+            self.add(dependent, Kind::Normal, [Object::Type(Oid(domain.0 & !1))]);
+            return self.add_expression(dependent, value);
+        }
         match expr {
             ScalarExpr::Literal { value: Datum::Oid(oid), ty }
                 if ty.ty == SqlType::Regclass && *oid >= Oid::FIRST_USER.0 =>

@@ -25,6 +25,12 @@ pub mod describe;
 /// Typed expressions and definitions as SQL text.
 pub mod deparse;
 
+/// Casts to domains in bound expressions.
+pub(crate) mod domain_casts;
+
+/// Definitions that earlier releases stored.
+pub(crate) mod earlier_releases;
+
 /// The next version of a catalog.
 pub mod edit;
 

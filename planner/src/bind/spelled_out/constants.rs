@@ -11,7 +11,7 @@ use cortex_shard_api::{
         text::{format, parse_for},
     },
 };
-use sqlparser::ast::{ArrayElemTypeDef, DataType};
+use sqlparser::ast::{ArrayElemTypeDef, DataType, ObjectNamePart};
 
 use super::{Change, in_front};
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
         Catalog,
         deparse::{identifier, quote, relation_parts},
         dependencies::Object,
+        earlier_releases::new_builtin_name,
         naming::split_qualified,
     },
 };
@@ -99,6 +100,10 @@ impl Constants<'_> {
 
     /// Replaces the name of a user's type by its current, qualified name.
     pub fn type_name(&mut self, ty: &mut DataType) {
+        // Without its schema, the name would be taken for one that an earlier release stored.
+        if let Some(name) = new_builtin_name(ty) {
+            name.0.insert(0, ObjectNamePart::Identifier(identifier("pg_catalog")));
+        }
         if data_type(ty).is_ok() {
             return;
         }

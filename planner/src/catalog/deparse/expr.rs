@@ -3,7 +3,7 @@
 //! The binder expands IN, NULLIF, GREATEST and LEAST into comparisons. They are recognized here by
 //! their structure, because tools compare the printed text with the SQL that they generated.
 
-use cortex_functions::scalar::repeated::spelled_out;
+use cortex_functions::{registry, scalar::repeated::spelled_out};
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
     revision::as_written,
@@ -11,17 +11,23 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Deparser, OperatorName, clock_word, is_subscript, key_of_string,
+    Deparser, NAMES_SCHEMAS, OperatorName, clock_word, is_subscript, key_of_string,
     layout::{Shape, Style, Text, deeper},
     operator_of,
     query_expr::string,
-    quote, quote_function, relation_name, spelled, user_type_name,
+    quote, quote_function, relation_name, spelled, user_type_name, with_schemas,
 };
+use crate::catalog::{UserType, domain_casts::DomainCast};
 
 impl Deparser<'_> {
     /// Prints a whole expression. An implicit cast at the top is not shown.
     pub fn top(&self, expr: &ScalarExpr) -> String {
         self.expr(uncast(&spelled_out(expr))).render(0)
+    }
+
+    /// Prints an expression for the binder. The text has the same meaning in every search path.
+    pub fn rebindable(&self, expr: &ScalarExpr) -> String {
+        with_schemas(true, || self.top(expr))
     }
 
     fn style(&self) -> Style {
@@ -66,9 +72,9 @@ impl Deparser<'_> {
                 arg => self.truth_test(arg, "IS NOT").unwrap_or_else(|| style.not(self.expr(arg))),
             },
             ScalarExpr::IsNull(arg) => style.test(self.expr(arg), "IS NULL"),
-            ScalarExpr::Case { branches, otherwise, ty } => {
-                self.case(branches, otherwise.as_deref(), *ty)
-            }
+            ScalarExpr::Case { branches, otherwise, ty } => self
+                .domain_cast(expr)
+                .unwrap_or_else(|| self.case(branches, otherwise.as_deref(), *ty)),
             ScalarExpr::Coalesce { args, .. } => self
                 .truth_test(expr, "IS")
                 .unwrap_or_else(|| Text::call("COALESCE", self.all(args))),
@@ -203,12 +209,35 @@ impl Deparser<'_> {
         self.style().cast(self.expr(arg), &name, is_function)
     }
 
+    fn domain_cast(&self, expr: &ScalarExpr) -> Option<Text> {
+        let DomainCast { domain, value } = DomainCast::of(expr)?;
+        let ty = self.catalog.type_by_oid(domain)?;
+        let name = self.user_type(ty) + if ty.oid == domain { "" } else { "[]" };
+        // The cast to the domain implies the cast to its base type.
+        let operand = match value {
+            ScalarExpr::Cast { arg, to, .. }
+                if *to == ty.sql_type() && clock_word(arg, *to).is_none() =>
+            {
+                &**arg
+            }
+            value => value,
+        };
+        Some(self.style().cast(self.expr(operand), &name, true))
+    }
+
+    /// Returns the name of a user's type, with `public` if the name alone could mean another type.
+    fn user_type(&self, ty: &UserType) -> String {
+        let name = user_type_name(self.catalog, ty);
+        let is_hidden = NAMES_SCHEMAS.get() || registry::type_by_name(&ty.name).is_some();
+        if is_hidden && name == quote(&ty.name) { format!("public.{name}") } else { name }
+    }
+
     /// Returns the name of a type. A user's type has its current name.
     fn type_name(&self, ty: TypeMod) -> String {
         let element = ty.ty.element().unwrap_or(ty.ty);
         match element {
             SqlType::Enum(known) if let Some(known) = self.catalog.types.get(&Oid(known.oid)) => {
-                user_type_name(self.catalog, known) + if element == ty.ty { "" } else { "[]" }
+                self.user_type(known) + if element == ty.ty { "" } else { "[]" }
             }
             _ => text::type_name(ty),
         }

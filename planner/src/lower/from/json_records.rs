@@ -125,7 +125,7 @@ impl Binder<'_> {
             let read_as = if ty.ty == SqlType::Interval { *ty } else { ty.ty.into() };
             let value = self.cast(text, read_as)?;
             let value = self.assign(value, Target { column: name, ty: *ty })?;
-            let value = self.as_domain(value, *domain)?;
+            let value = self.as_domain(value, *domain, Clause::FromFunction)?;
             let own = self.fresh(name);
             exprs.push(lower(&value)?.alias(&own));
             members.push(plan_column(name, *ty, Column::from_name(own)));

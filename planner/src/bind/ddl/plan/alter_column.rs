@@ -322,7 +322,7 @@ impl Ddl<'_> {
     pub(super) fn reread(&self, table: &Table, expr: &ScalarExpr) -> Result<Expr, PlanError> {
         let names = deparse::column_names(table);
         let deparser = Deparser { catalog: &self.catalog, columns: &names, pretty: false };
-        let text = deparser.top(expr);
+        let text = deparser.rebindable(expr);
         cortex_sql_parser::parse_stored_expr(&text).map_err(|error| {
             PlanError::new(
                 PlanErrorKind::Internal,

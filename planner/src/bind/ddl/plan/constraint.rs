@@ -303,7 +303,7 @@ impl Ddl<'_> {
                 columns: &deparse::column_names(table),
                 pretty: false
             }
-            .top(&check.expr)
+            .rebindable(&check.expr)
         );
         let violation = Violation::Check {
             table: table.descriptor.name.clone(),

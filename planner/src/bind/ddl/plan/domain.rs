@@ -278,8 +278,8 @@ impl Ddl<'_> {
                 ),
                 Unverified::Check(expr) => {
                     let columns = std::slice::from_ref(&column);
-                    let holds =
-                        Deparser { catalog: &self.catalog, columns, pretty: false }.top(expr);
+                    let holds = Deparser { catalog: &self.catalog, columns, pretty: false }
+                        .rebindable(expr);
                     (format!("NOT ({holds})"), Violation::Domain { table, column })
                 }
             };

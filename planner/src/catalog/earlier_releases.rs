@@ -1,0 +1,153 @@
+//! Adapts the definitions that release 8fe4873 stored, so that they keep their meaning.
+//!
+//! The steps run in memory whenever the catalog is loaded, and leave newer definitions unchanged.
+
+use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
+
+use cortex_functions::scalar::children_mut;
+use cortex_shard_api::{Oid, ScalarExpr, SqlType};
+use cortex_sql_parser::{
+    fold_ident, parse_stored_expr, parse_stored_query, print_expr, print_query,
+};
+use sqlparser::ast::{
+    ArrayElemTypeDef, DataType, Expr, Ident, ObjectName, TableFactor, VisitMut, VisitorMut,
+};
+
+use super::{Catalog, TypeDefinition, UserType, domain_casts::add_marker};
+use crate::bind::types::data_type;
+
+/// The protocol version that added the built-in type `money`.
+const NEW_TYPES_SINCE: u32 = 11;
+
+impl Catalog {
+    /// Marks casts to domains, and qualifies the names of user-defined types that a new built-in
+    /// type would hide.
+    pub fn adapt_earlier_definitions(&mut self) {
+        if self.types.is_empty() {
+            return;
+        }
+        let types = TypeNames::of(self);
+        for table in self.tables.values_mut() {
+            let schema = table.schema;
+            for expr in Arc::make_mut(table).expressions_mut() {
+                types.mark_casts(schema, expr);
+            }
+        }
+        for ty in self.types.values_mut() {
+            let UserType { schema, definition, .. } = Arc::make_mut(ty);
+            let TypeDefinition::Domain(domain) = definition else { continue };
+            domain.expressions_mut().into_iter().for_each(|expr| types.mark_casts(*schema, expr));
+            for check in domain.checks.iter_mut().filter(|_| types.has_hidden) {
+                if let Ok(mut expr) = parse_stored_expr(&check.sql)
+                    && types.qualify(*schema, &mut expr)
+                {
+                    check.sql = print_expr(&expr);
+                }
+            }
+        }
+        for view in self.views.values_mut().filter(|view| types.has_hidden && view.uses.is_none()) {
+            if let Ok(mut query) = parse_stored_query(&view.sql)
+                && types.qualify(view.schema, &mut *query)
+            {
+                Arc::make_mut(view).sql = print_query(&query);
+            }
+        }
+    }
+}
+
+/// Returns the name of a type or of its elements, if it is an unqualified name that is built in
+/// now and meant a user-defined type in the earlier release.
+pub(crate) fn new_builtin_name(ty: &mut DataType) -> Option<&mut ObjectName> {
+    let is_new = data_type(ty).is_ok_and(|it| it.ty.since() >= NEW_TYPES_SINCE);
+    match ty {
+        DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => new_builtin_name(element),
+        DataType::Custom(name, _) if is_new && name.0.len() == 1 => Some(name),
+        _ => None,
+    }
+}
+
+/// Lookup of user-defined types by their unqualified names.
+struct TypeNames {
+    /// Has only the schemas and the types.
+    catalog: Catalog,
+    /// True if a new built-in type has the name of a user-defined type.
+    has_hidden: bool,
+}
+
+impl TypeNames {
+    fn of(catalog: &Catalog) -> TypeNames {
+        let has_hidden = catalog.types.values().any(|ty| {
+            let builtin = cortex_functions::registry::type_by_name(&ty.name);
+            builtin.is_some_and(|builtin| builtin.since() >= NEW_TYPES_SINCE)
+        });
+        let (schemas, types) = (catalog.schemas.clone(), catalog.types.clone());
+        TypeNames { catalog: Catalog { schemas, types, ..Catalog::default() }, has_hidden }
+    }
+
+    /// Returns the type that a definition in schema `from` names, and the name of its schema. The
+    /// search path of the definition was not stored, so `from` is preferred, and then `public`.
+    fn find(&self, from: Oid, name: &str) -> Option<(&UserType, &str)> {
+        let Catalog { schemas, types, .. } = &self.catalog;
+        let database = schemas.get(&from)?.database;
+        let named = types.values().filter(|ty| ty.name == name);
+        named
+            .filter_map(|ty| Some((&**ty, schemas.get(&ty.schema)?)))
+            .filter(|(_, schema)| schema.database == database)
+            .min_by_key(|(_, schema)| (schema.oid != from, schema.name != "public"))
+            .map(|(ty, schema)| (ty, schema.name.as_str()))
+    }
+
+    fn mark_casts(&self, schema: Oid, expr: &mut ScalarExpr) {
+        children_mut(expr).into_iter().for_each(|child| self.mark_casts(schema, child));
+        add_marker(expr, &|name: &str, base: SqlType| {
+            let (ty, _) = self.find(schema, name)?;
+            (ty.domain()?.base.ty == base).then_some(ty.oid)
+        });
+    }
+
+    /// Qualifies the hidden type names in a syntax tree. Returns true if there were any.
+    fn qualify(&self, schema: Oid, tree: &mut impl VisitMut) -> bool {
+        let mut qualifier = Qualifier { types: self, schema, is_changed: false };
+        let ControlFlow::Continue(()) = VisitMut::visit(tree, &mut qualifier);
+        qualifier.is_changed
+    }
+}
+
+struct Qualifier<'a> {
+    types: &'a TypeNames,
+    schema: Oid,
+    is_changed: bool,
+}
+
+impl Qualifier<'_> {
+    fn type_name(&mut self, ty: &mut DataType) {
+        if let Some(name) = new_builtin_name(ty)
+            && let Some(written) = name.0.last().and_then(|part| part.as_ident()).cloned()
+            && let Some((_, schema)) = self.types.find(self.schema, &fold_ident(&written))
+        {
+            *name = vec![Ident::with_quote('"', schema), written].into();
+            self.is_changed = true;
+        }
+    }
+}
+
+impl VisitorMut for Qualifier<'_> {
+    type Break = Infallible;
+
+    fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Infallible> {
+        if let TableFactor::Table { alias: Some(alias), .. }
+        | TableFactor::Function { alias: Some(alias), .. } = factor
+        {
+            let types = alias.columns.iter_mut().filter_map(|it| it.data_type.as_mut());
+            types.for_each(|ty| self.type_name(ty));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+        if let Expr::Cast { data_type, .. } = expr {
+            self.type_name(data_type);
+        }
+        ControlFlow::Continue(())
+    }
+}
