@@ -185,16 +185,7 @@ impl Session {
         let settings = self.eval_context().settings;
         let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
         binder.describes_only = true;
-        let bound = binder.bind_query(&query.query)?;
-        // The table of a materialized view must not block changes of the domain.
-        let domains: Vec<Option<Oid>> = (bound.columns.iter())
-            .map(|column| {
-                let (source, number) = column.source;
-                let source = namespace.catalog.tables.get(&Oid(source))?;
-                let extra = source.columns.get(usize::try_from(number - 1).ok()?)?;
-                extra.domain.filter(|_| !table.materialized)
-            })
-            .collect();
+        let (bound, domains) = binder.bind_query_with_domains(&query.query)?;
         let columns = bound.columns.into_iter().map(|column| (column.name, column.ty));
         let columns: Vec<_> = columns.collect();
         let collations = derived_collations(&columns, &bound.collated, |name, ty| {
@@ -205,7 +196,8 @@ impl Session {
             let collation = collations.get(position).copied().flatten();
             ColumnDefinition {
                 collation,
-                domain: domains[position],
+                // The table of a materialized view must not block changes of the domain.
+                domain: domains[position].filter(|_| !table.materialized),
                 ..ColumnDefinition::plain(name, ty)
             }
         });

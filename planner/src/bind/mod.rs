@@ -42,6 +42,9 @@ mod calls;
 /// Aggregates that belong to an outer query.
 pub(crate) mod outer_aggregates;
 
+/// The domains of output columns.
+mod output_domains;
+
 /// Ordered-set and hypothetical-set aggregates.
 mod within_group;
 
@@ -156,6 +159,9 @@ pub struct Binder<'a> {
     pub(crate) mentioned: Option<Names>,
     /// Filled while the text of a view is resolved.
     resolution: Option<Box<resolution::Resolution>>,
+    /// Filled for CREATE TABLE AS: the domains of select items, by the address of their select
+    /// list and their output position.
+    pub(crate) item_domains: Option<HashMap<(usize, usize), cortex_shard_api::Oid>>,
     /// True if the plan will not run, so it may name materialized views without data.
     pub describes_only: bool,
     /// True if the statement is the stored query of a view, which an earlier release may have
@@ -194,6 +200,7 @@ impl<'a> Binder<'a> {
             view_depth: 0,
             mentioned: None,
             resolution: None,
+            item_domains: None,
             describes_only: false,
             is_stored_query: false,
             uses_vector_indexes: true,
