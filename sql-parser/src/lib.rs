@@ -87,8 +87,9 @@ pub use self::{
     lock::LockTable,
     print::{print_expr, print_ident, print_query, print_select_item, print_statement, print_type},
     sql::{
-        ddl_from_tokens, parse_expr, parse_fragment, parse_query, parse_statements,
-        parse_stored_expr, parse_stored_query, parse_type, statement_from_tokens, tokenize,
+        ddl_from_tokens, parse_dumped_view, parse_expr, parse_fragment, parse_query,
+        parse_statements, parse_stored_expr, parse_stored_query, parse_type, statement_from_tokens,
+        tokenize,
     },
     sql_cursor::{ALL_ROWS, CursorOptions, FetchDirection},
     utility::{

@@ -207,6 +207,24 @@ pub fn parse_stored_query(sql: &str) -> Result<Box<Query>, ParseError> {
     })
 }
 
+/// Parses one CREATE VIEW or CREATE MATERIALIZED VIEW with the grammar of earlier releases, whose
+/// dumps have the text of a view as it was written. Returns `None` for any other SQL string.
+pub fn parse_dumped_view(sql: &str) -> Option<Parsed> {
+    let mut tokens = lenient_tokens(sql).ok()?;
+    bounds::check(sql, &tokens).ok()?;
+    tokens.insert(0, TokenWithSpan::wrap(Token::Placeholder(crate::marks::LEGACY.to_owned())));
+    let mut parser = parser(tokens);
+    parser.advance_token();
+    let command = parse_ddl(&mut parser, sql).ok()?;
+    while parser.consume_token(&Token::SemiColon) {}
+    let is_view = matches!(command.tag(), "CREATE VIEW" | "CREATE MATERIALIZED VIEW");
+    (is_view && parser.peek_token_ref().token == Token::EOF).then(|| Parsed {
+        sql: sql.into(),
+        offset: 0,
+        ast: Arc::new(Ast::Ddl(Box::new(command))),
+    })
+}
+
 /// Parses a stored expression, which an earlier release may have written.
 pub fn parse_stored_expr(sql: &str) -> Result<Expr, ParseError> {
     parser(lenient_tokens(sql)?).parse_expr().map_err(|error| syntax_error(sql, &error))

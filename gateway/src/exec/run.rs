@@ -22,7 +22,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use cortex_planner::catalog::Catalog;
+use cortex_planner::catalog::{Catalog, is_restore_path};
 use cortex_shard_api::{Datum, Oid, SqlType, value::ValueSettings};
 use futures::future::BoxFuture;
 
@@ -55,8 +55,13 @@ impl SqlSession for Session {
         if let Some(known) = self.recent.parsed(sql, ground) {
             return Ok(vec![known]);
         }
-        let parsed = parse::parse(sql, self.settings.language())?.into_iter();
+        let parsed = parse::parse(sql, self.settings.language()).or_else(|error| {
+            let is_restore = is_restore_path(self.settings.search_path());
+            let view = is_restore.then(|| parse::parse_dumped_view(sql)).flatten();
+            view.map(|view| vec![view]).ok_or(error)
+        })?;
         let statements: Vec<ParsedStatement> = parsed
+            .into_iter()
             .map(|it| ParsedStatement { sql: it.sql.clone(), offset: it.offset, ast: Arc::new(it) })
             .collect();
         if let [one] = &statements[..] {

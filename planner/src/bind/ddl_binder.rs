@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     PlanError,
-    catalog::{Namespace, Relation, Table, naming::split_qualified},
+    catalog::{Namespace, Relation, Table, is_restore_path, naming::split_qualified},
     cortexql::{Context, in_from::expand},
 };
 
@@ -121,6 +121,8 @@ impl DdlBinder for StatementBinder<'_> {
         let sql: Arc<str> = cortex_sql_parser::print_query(query).into();
         let mut binder = Binder::new(namespace, self.settings, sql, Vec::new());
         binder.describes_only = true;
+        let is_restore = is_restore_path(&namespace.search_path);
+        binder.is_stored_query = is_restore;
         let bound = binder.bind_query(query)?;
         if !binder.parameters.is_empty() {
             return Err(PlanError::new(
@@ -141,8 +143,10 @@ impl DdlBinder for StatementBinder<'_> {
             is_stored: false,
         };
         let SpelledOut { sql, relations, uses, unresolved, .. } = change.query(query)?;
-        let bound = BoundQuery { columns, collated: bound.collated, relations, uses, sql };
-        unresolved.map_or(Ok(bound), Err)
+        let has_unresolved_names = unresolved.is_some();
+        let collated = bound.collated;
+        let bound = BoundQuery { columns, collated, relations, uses, sql, has_unresolved_names };
+        unresolved.filter(|_| !is_restore).map_or(Ok(bound), Err)
     }
 }
 

@@ -13,7 +13,7 @@ use sqlparser::ast::{
     ArrayElemTypeDef, DataType, Expr, Ident, ObjectName, TableFactor, VisitMut, VisitorMut,
 };
 
-use super::{Catalog, TypeDefinition, UserType, domain_casts::add_marker};
+use super::{Catalog, TypeDefinition, UserType, domain_casts::add_marker, edit::TEMPORARY_SCHEMA};
 use crate::bind::types::data_type;
 
 /// The protocol version that added the built-in type `money`.
@@ -53,6 +53,12 @@ impl Catalog {
             }
         }
     }
+}
+
+/// True for the empty search path that every dump sets. CREATE VIEW then accepts what the earlier
+/// release accepted, because its dumps have each view as it was written.
+pub fn is_restore_path(search_path: &[String]) -> bool {
+    search_path.iter().all(|schema| schema == TEMPORARY_SCHEMA)
 }
 
 /// Returns the name of a type or of its elements, if it is an unqualified name that is built in

@@ -56,6 +56,7 @@ pub use cortex_shard_api::vector_classes;
 pub use cortex_sql_parser::ddl::{Deferral, Identity};
 
 pub use databases::Database;
+pub use earlier_releases::is_restore_path;
 pub use ids::IdSource;
 pub use user_types::{Domain, DomainCheck, DomainLevel, TypeDefinition, UserType};
 
@@ -288,7 +289,7 @@ pub struct View {
     /// Relations it reads.
     pub depends_on: Vec<Oid>,
     /// The objects that the query resolved to. `None` if the view was stored before protocol
-    /// version 11: see `View::used_objects`.
+    /// version 11, or restored from a dump of that time: see `View::used_objects`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uses: Option<Vec<dependencies::Object>>,
     /// Of a materialized view: whether its table has been filled.

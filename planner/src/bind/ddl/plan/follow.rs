@@ -48,7 +48,7 @@ impl Ddl<'_> {
                 continue;
             }
             affected.push((old.oid, new.output_types));
-            let uses = self.recorded(new.uses);
+            let uses = self.recorded(new.uses).filter(|_| new.unresolved.is_none());
             if new.sql != view.sql || uses != view.uses {
                 let (sql, depends_on) = (new.sql, new.relations);
                 self.catalog.put_view(View { sql, depends_on, uses, ..View::clone(view) });

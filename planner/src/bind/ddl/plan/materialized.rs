@@ -29,7 +29,7 @@ impl Ddl<'_> {
             // Those of its table.
             collations: Vec::new(),
             depends_on: bound.relations,
-            uses: self.recorded(bound.uses),
+            uses: self.recorded(bound.uses).filter(|_| !bound.has_unresolved_names),
             is_populated: definition.with_data,
             check_option: None,
         });

@@ -192,6 +192,9 @@ pub struct BoundQuery {
     pub uses: Vec<crate::catalog::dependencies::Object>,
     /// The query's text with every relation qualified.
     pub sql: String,
+    /// True if `regclass` constants are left to the reader, as in a dump of an earlier release.
+    /// `uses` is incomplete then.
+    pub has_unresolved_names: bool,
 }
 
 /// What a command may see besides the catalog.

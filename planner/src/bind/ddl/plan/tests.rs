@@ -109,6 +109,7 @@ impl DdlBinder for TestBinder {
             relations: Vec::new(),
             uses: Vec::new(),
             sql: query.to_string(),
+            has_unresolved_names: false,
         })
     }
 }

@@ -87,7 +87,7 @@ impl Ddl<'_> {
             columns,
             collations,
             depends_on: bound.relations,
-            uses: self.recorded(bound.uses),
+            uses: self.recorded(bound.uses).filter(|_| !bound.has_unresolved_names),
             is_populated: false,
             check_option,
         });
