@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     client::StorageStats,
     ids::{LogIndex, Lsn, NodeId, StorageId, Term},
+    version::Since,
 };
 
 /// Who wrote a part of a log: each start of a leader draws a mark.
@@ -53,6 +54,16 @@ pub struct LogRequest {
     pub heard: u64,
     /// Without anything new, how long to wait for it.
     pub wait: Duration,
+    /// The follower's commit index; the leader answers early when its own is higher. `None`: the
+    /// follower applies entries as they arrive.
+    #[serde(with = "Since::<11>")]
+    pub committed: Option<LogIndex>,
+    /// The term of the last entry of the follower's log; 0 if unknown.
+    #[serde(with = "Since::<11>")]
+    pub last_term: Term,
+    /// Renews the leader's lease and asks for no entries: the follower is still storing some.
+    #[serde(with = "Since::<11>")]
+    pub is_heartbeat: bool,
 }
 
 /// An entry as the log has it.
@@ -73,6 +84,12 @@ pub enum LogAnswer {
         leader: Place,
         /// Drawn for this answer. A leader knows by it what has arrived.
         number: u64,
+        /// The leader's commit index; `None`: the index of `leader`.
+        #[serde(with = "Since::<11>")]
+        committed: Option<LogIndex>,
+        /// Some replica may still need the log after this position, so followers retain it too.
+        #[serde(with = "Since::<11>")]
+        retained: Option<Place>,
     },
     /// The leader does not have the follower's place: it has given up that part of its log, or has
     /// other entries there.
@@ -187,6 +204,9 @@ pub struct VoteRequest {
     pub rank: (Term, LogIndex),
     /// Whether it would: nothing is promised.
     pub is_trial: bool,
+    /// The voter that is meant. Another process at its address must not vote in its name.
+    #[serde(with = "Since::<11>")]
+    pub voter: Option<NodeId>,
 }
 
 /// Whose word counts.
@@ -232,6 +252,12 @@ pub struct ReplicaStatus {
     /// The others of which more than half, with a leader, must have what it shows; `None`: nobody
     /// must.
     pub voters: Option<BTreeSet<NodeId>>,
+    /// The other voters, also while `voters` is `None` after an election or a change.
+    #[serde(with = "Since::<11>")]
+    pub electors: Option<BTreeSet<NodeId>>,
+    /// The node that holds this replica, if its process has set it.
+    #[serde(with = "Since::<11>")]
+    pub node: Option<NodeId>,
 }
 
 impl ReplicaStatus {

@@ -7,7 +7,7 @@ use std::sync::{
 
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId,
-    replica::{LeaderSeen, Place, Progress, ReplicaRole},
+    replica::{LeaderSeen, Progress, ReplicaRole},
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -20,7 +20,10 @@ use crate::{
     log::ShardLog,
     moves::Moves,
     openings::Openings,
-    replica::{Standing, barrier::Barrier, followers::Followers, quorum::Quorum},
+    replica::{
+        Standing, barrier::Barrier, election::Election, followers::Followers, quorum::Quorum,
+        tail::Tail,
+    },
     replication::Positions,
     scan::DroppedStorages,
     space::{Need, Space},
@@ -42,12 +45,10 @@ pub(crate) struct Core {
     pub openings: Openings,
     pub standing: Standing,
     pub quorum: Quorum,
+    pub election: Election,
     pub barrier: Barrier,
     pub followers: Followers,
-    /// Where the log ends, durably.
-    pub flushed: Mutex<Place>,
-    /// The last entry there, for those who wait for one.
-    pub logged: watch::Sender<LogIndex>,
+    pub tail: Tail,
     /// What a follower last heard of its leader.
     pub leader: Mutex<Option<LeaderSeen>>,
     pub moves: Moves,
@@ -87,7 +88,27 @@ impl Core {
     }
 
     pub(crate) fn progress(&self) -> Progress {
-        Progress { flushed: *self.flushed.lock(), applied: self.published.load().place() }
+        let applied = self.published.load().place();
+        Progress { flushed: self.tail.flushed().place, applied }
+    }
+
+    /// Rejects all writes until a restart. Under Raft another replica takes over.
+    pub(crate) fn stop_writes(&self, reason: &str) {
+        tracing::error!(shard = %self.id, reason, "the shard refuses writes until it is restarted");
+        // The first reason is the cause; later ones follow from it.
+        let _ = self.poison.set(reason.to_owned());
+        if self.quorum.request().is_some() {
+            self.standing.follow(self.standing.term());
+        }
+    }
+
+    /// Rejects follower reads until recovery has been completed with the leader's commit index.
+    pub(crate) fn check_consistent(&self) -> Result<(), ShardError> {
+        if self.tail.is_consistent() {
+            return Ok(());
+        }
+        let reason = "this replica was restarted and waits for its leader's commit index";
+        Err(ShardError::Unavailable { shard: self.id, reason: reason.to_owned() })
     }
 
     /// Whether users may write.

@@ -10,8 +10,8 @@ use cortex_shard_api::{LogIndex, copies::CopyCursor, replica::Opening};
 use parking_lot::RwLock;
 
 use crate::{
-    entry::OpWriter,
-    log::LogId,
+    entry::{Entry, OpWriter},
+    log::{self, LogId},
     storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot},
 };
 
@@ -25,6 +25,15 @@ const OPENINGS_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct Openings(RwLock<Vec<Opening>>);
 
+/// Returns the incarnation that a log entry begins, if it begins one.
+pub(crate) fn begun_by(entry: &log::Entry) -> Option<Opening> {
+    let Ok(Entry::Batch { deltas, ops }) = Entry::decode(&entry.payload) else { return None };
+    let op = deltas.is_empty().then(|| ops.at(entry.index).next())??.ok()?;
+    let mark = op.key.strip_prefix(PREFIX)?.first_chunk::<8>()?;
+    let is_opening = op.keyspace == Keyspace::Meta && op.value.is_some();
+    is_opening.then(|| Opening { first: entry.index, mark: u64::from_be_bytes(*mark) })
+}
+
 impl Openings {
     pub(crate) fn load(snapshot: &dyn StorageSnapshot) -> Result<Openings, StorageError> {
         let openings = Openings::default();
@@ -35,8 +44,8 @@ impl Openings {
         Ok(openings)
     }
 
-    /// What is logged in front of a new opening's first entry; its mark.
-    pub(crate) fn write(&self, writer: &mut OpWriter) -> u64 {
+    /// Writes the first entry of a new incarnation.
+    pub(crate) fn write(&self, writer: &mut OpWriter) {
         let key = |mark: u64| [PREFIX, &mark.to_be_bytes()].concat();
         let new = (LogId::random().0 as u64).max(1);
         writer.push_placed(Keyspace::Meta, &key(new), &[]);
@@ -45,25 +54,30 @@ impl Openings {
         for opening in openings.iter().take(n_forgotten) {
             writer.push_stored(Keyspace::Meta, &key(opening.mark), None);
         }
-        new
     }
 
-    /// An opening writes from there on: followers may have its entries before they are applied
-    /// here.
+    /// Registers an incarnation when its first entry is appended, before it is committed.
     pub(crate) fn begin(&self, opening: Opening) {
-        self.0.write().push(opening);
+        let mut openings = self.0.write();
+        openings.retain(|known| known.mark != opening.mark);
+        let behind = openings.partition_point(|known| known.first <= opening.first);
+        openings.insert(behind, opening);
+    }
+
+    /// Forgets the incarnations that begin after `last`.
+    pub(crate) fn truncate(&self, last: LogIndex) {
+        self.0.write().retain(|opening| opening.first <= last);
     }
 
     /// Takes note of an operation, if it is about openings.
     pub(crate) fn see(&self, op: &Op) {
         let mark = op.key.strip_prefix(PREFIX).and_then(|mark| mark.first_chunk::<8>());
         let Some(mark) = mark.map(|mark| u64::from_be_bytes(*mark)) else { return };
-        let mut openings = self.0.write();
-        openings.retain(|opening| opening.mark != mark);
-        if let Some(first) = op.value.as_ref().and_then(|value| value.first_chunk::<8>()) {
-            let first = LogIndex(u64::from_be_bytes(*first));
-            let behind = openings.partition_point(|opening| opening.first <= first);
-            openings.insert(behind, Opening { first, mark });
+        match op.value.as_ref().and_then(|value| value.first_chunk::<8>()) {
+            Some(first) => {
+                self.begin(Opening { first: LogIndex(u64::from_be_bytes(*first)), mark })
+            }
+            None => self.0.write().retain(|opening| opening.mark != mark),
         }
     }
 
@@ -93,7 +107,6 @@ impl Openings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::Entry;
 
     /// Logs an opening there.
     fn open(openings: &Openings, index: u64) {

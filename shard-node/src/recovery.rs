@@ -7,6 +7,7 @@
 //!   dir/FORMAT       version of the layout, the shard's id
 //!   dir/CHECKPOINT   index C: everything up to C is in SSTables; the counts at C
 //!   dir/VERSIONS     how new each part of the state was then
+//!   dir/COMMIT       under Raft: a lower bound of the commit index, where replay stops
 //!   dir/log/         the shard log: the truth behind C
 //!   dir/state/       fjall
 //!   dir/spill/       write sets of transactions that are under way; emptied here
@@ -23,7 +24,11 @@ use std::{
     time::Instant,
 };
 
-use cortex_shard_api::{LogIndex, ShardId, StorageId, ids::Lsn};
+use cortex_shard_api::{
+    LogIndex, ShardId, StorageId,
+    ids::Lsn,
+    replica::{Opening, Place, ReplicaRole},
+};
 
 use crate::{
     apply::{APPLIED_KEY, Applier, dropping},
@@ -31,8 +36,8 @@ use crate::{
     columns::ColumnConfig,
     entry::{Begun, Entry, EntryError},
     log::{DiskFiles, LogError, LogFiles, LogOptions, SegmentedLog, ShardLog},
-    machine,
-    replica::clock::Clock,
+    machine, openings,
+    replica::{clock::Clock, commit_file::CommitFile},
     stats::Counters,
     storage::{
         Keyspace, Storage, StorageError,
@@ -226,6 +231,10 @@ pub(crate) struct Recovered {
     /// See `Checkpoint`.
     pub linked: LogIndex,
     pub end: End,
+    pub suffix: Suffix,
+    pub commit_file: CommitFile,
+    /// The start of the log. Its byte position is estimated from the size of the files.
+    pub start: Place,
     /// Of the log behind the checkpoint.
     pub replayed_bytes: u64,
     pub dropping: Vec<StorageId>,
@@ -239,14 +248,26 @@ pub(crate) struct End {
     pub applied: LogIndex,
     /// Where the log is there.
     pub applied_lsn: Lsn,
-    /// Where it ends.
-    pub lsn: Lsn,
+    /// The last entry that was replayed.
+    pub replayed: Place,
     /// That transaction.
     pub begun: Option<Begun>,
 }
 
-/// Opens everything and replays the log from the checkpoint.
-pub(crate) fn recover(config: &ShardConfig, parts: Parts) -> Result<Recovered, OpenError> {
+/// The part of the log that is not known to be committed.
+pub(crate) struct Suffix {
+    /// The end of the log.
+    pub end: Place,
+    pub openings: Vec<Opening>,
+}
+
+/// Opens everything and replays the log from the checkpoint. A follower stops at the commit index.
+/// A shard that opens as the leader has no quorum to ask, so its whole log counts.
+pub(crate) fn recover(
+    config: &ShardConfig,
+    parts: Parts,
+    role: ReplicaRole,
+) -> Result<Recovered, OpenError> {
     let started = Instant::now();
     let shard = config.id;
     let io_error = |context: &str, error: io::Error| OpenError::Io {
@@ -267,8 +288,8 @@ pub(crate) fn recover(config: &ShardConfig, parts: Parts) -> Result<Recovered, O
         Some(None) => return Err(corrupt("the checkpoint file is damaged".to_owned())),
         None => Checkpoint::default(),
     };
-    let (log, log_report) =
-        SegmentedLog::open(parts.log_files, LogOptions { create: is_new, ..parts.log_options })?;
+    let log_options = LogOptions { create: is_new, ..parts.log_options };
+    let (log, log_report) = SegmentedLog::open(parts.log_files.clone(), log_options)?;
     let log: Arc<dyn ShardLog> = Arc::new(log);
     if is_new {
         if has_checkpoint || log.last_index().0 > 0 {
@@ -323,9 +344,24 @@ pub(crate) fn recover(config: &ShardConfig, parts: Parts) -> Result<Recovered, O
         let applied = applied.map_or("without any".to_owned(), |applied| format!("at {applied}"));
         return Err(lost(&format!("the state is older than its checkpoint, {applied}")));
     }
-    let n_replayed = last.0 - checkpoint.index.0;
-    let (lsn, linked) = (checkpoint.lsn, checkpoint.linked);
-    let (end, counters) = replay(shard, &*log, &*storage, checkpoint)?;
+    let (commit_file, committed) = CommitFile::open(parts.files.clone())
+        .map_err(|error| io_error("reading the commit index", error))?;
+    let committed = match committed {
+        Some(committed) if committed > last => {
+            return Err(corrupt(format!(
+                "entry {committed} is committed, but the log ends at {last}"
+            )));
+        }
+        Some(committed) if role == ReplicaRole::Follower => {
+            committed.max(LogIndex(applied.unwrap_or(0)))
+        }
+        Some(_) | None => last,
+    };
+    let Checkpoint { index: checkpoint_index, lsn, linked, .. } = checkpoint;
+    let (end, counters) = replay(shard, &*log, &*storage, checkpoint, committed)?;
+    let suffix = scan_suffix(&*log, end.replayed)?;
+    let start_lsn = Lsn(suffix.end.lsn.0.saturating_sub(size_of_files(&*parts.log_files)));
+    let start = Place { index: LogIndex(first.0 - 1), lsn: start_lsn };
     let dropping = dropping(&*storage.snapshot()).map_err(storage_error)?;
     if format.is_some_and(|format| format < FORMAT_VERSION) {
         // All is there. What is written from now on is of this format.
@@ -333,8 +369,8 @@ pub(crate) fn recover(config: &ShardConfig, parts: Parts) -> Result<Recovered, O
     }
     let report = OpenReport {
         log: log_report,
-        checkpoint: LogIndex(last.0 - n_replayed),
-        n_replayed,
+        checkpoint: checkpoint_index,
+        n_replayed: committed.0 - checkpoint_index.0,
         n_dropping: dropping.len(),
         seconds: started.elapsed().as_secs_f64(),
     };
@@ -345,7 +381,10 @@ pub(crate) fn recover(config: &ShardConfig, parts: Parts) -> Result<Recovered, O
         counters,
         linked,
         end,
-        replayed_bytes: end.lsn.0 - lsn.0,
+        replayed_bytes: suffix.end.lsn.0 - lsn.0,
+        suffix,
+        commit_file,
+        start,
         dropping,
         report,
     })
@@ -390,15 +429,34 @@ pub(crate) fn write_format(shard: ShardId, files: &dyn LogFiles) -> io::Result<(
     write_file(files, FORMAT_FILE, text.as_bytes())
 }
 
-/// Applies what the log has behind the checkpoint.
+/// Reads the entries after `replayed` without applying them.
+fn scan_suffix(log: &dyn ShardLog, replayed: Place) -> Result<Suffix, LogError> {
+    let mut suffix = Suffix { end: replayed, openings: Vec::new() };
+    for entry in log.replay(LogIndex(replayed.index.0 + 1)..LogIndex(log.last_index().0 + 1)) {
+        let entry = entry?;
+        let lsn = Lsn(suffix.end.lsn.0 + entry.payload.len() as u64);
+        suffix.end = Place { index: entry.index, lsn };
+        suffix.openings.extend(openings::begun_by(&entry));
+    }
+    Ok(suffix)
+}
+
+/// Returns the total size of a directory's files, without those that cannot be read.
+fn size_of_files(files: &dyn LogFiles) -> u64 {
+    let names = files.list().unwrap_or_default();
+    names.iter().filter_map(|name| files.open(name).and_then(|file| file.len()).ok()).sum()
+}
+
+/// Applies the entries after the checkpoint, up to `last`.
 fn replay(
     shard: ShardId,
     log: &dyn ShardLog,
     storage: &dyn Storage,
     checkpoint: Checkpoint,
+    last: LogIndex,
 ) -> Result<(End, Counters), OpenError> {
     let Checkpoint { index: mut applied, lsn, mut counters, .. } = checkpoint;
-    let (mut applied_lsn, mut lsn, last) = (lsn, lsn, log.last_index());
+    let (mut applied_lsn, mut lsn) = (lsn, lsn);
     let storage_error = |error: StorageError| match error {
         StorageError::Corrupt(what) => OpenError::Corrupt { shard, what },
         StorageError::Io(error) | StorageError::Full(error) => {
@@ -441,5 +499,5 @@ fn replay(
         let changes = applier.finish(applied).map_err(storage_error)?;
         changes.iter().for_each(|change| counters.change(change));
     }
-    Ok((End { applied, applied_lsn, lsn, begun }, counters))
+    Ok((End { applied, applied_lsn, replayed: Place { index: last, lsn }, begun }, counters))
 }

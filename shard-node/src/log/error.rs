@@ -63,7 +63,7 @@ pub enum LogError {
 }
 
 impl LogError {
-    pub(super) fn io(context: impl Into<String>, source: io::Error) -> LogError {
+    pub(crate) fn io(context: impl Into<String>, source: io::Error) -> LogError {
         LogError::Io { context: context.into(), source: Arc::new(source) }
     }
 

@@ -1,6 +1,10 @@
-//! Following a leader: its log, entry by entry, and the indexes that it has besides.
+//! The follower's side of replication: fetches and stores the leader's log, and sends heartbeats.
+//!
+//! The next request acknowledges the stored entries. It does not wait until they are applied,
+//! which the sequencer does once the commit index covers them.
 
 use std::{
+    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -9,12 +13,25 @@ use cortex_shard_api::{
     LogIndex, ShardError,
     client::ShardClient,
     ids::{NodeId, Term},
-    replica::{LeaderSeen, LogAnswer, LogRequest, ReplicaRole},
+    replica::{LeaderSeen, LogAnswer, LogRecord, LogRequest, ReplicaRole, SILENCE_MIN},
 };
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{log::Entry, now_micros, shard::Shard, txn::request::Request};
+use crate::{
+    core::Core,
+    log::Entry,
+    now_micros,
+    replica::{diverged, quorum::HEARTBEAT, tail::LogEnd},
+    shard::Shard,
+};
+
+/// A follower without an answer for this long sends a separate heartbeat. Storing or receiving
+/// entries can take longer than the leader's lease.
+const HEARTBEAT_LATE: Duration = HEARTBEAT.saturating_add(Duration::from_millis(50));
+
+/// How long a follower with nothing to acknowledge waits for its apply before the next request.
+const APPLY_WAIT: Duration = Duration::from_millis(100);
 
 /// How long the leader holds a question that it has nothing new for.
 const QUESTION_WAIT: Duration = Duration::from_secs(5);
@@ -35,7 +52,8 @@ pub struct Replication {
 }
 
 impl Replication {
-    /// Waits until the leader does not have this replica's place any more: it must be copied anew.
+    /// Waits until the replica needs a full copy: the leader has purged the entries that it
+    /// needs, or lacks entries that it has applied.
     pub async fn apart(&self) {
         let mut is_apart = self.is_apart.clone();
         if is_apart.wait_for(|is_apart| *is_apart).await.is_err() {
@@ -72,22 +90,33 @@ impl Shard {
         let (apart, is_apart) = watch::channel(false);
         let replica = self.clone();
         let task = tokio::spawn(async move {
-            if follow(&replica, node, &*leader).await {
-                apart.send_replace(true);
-            }
+            let is_apart = tokio::select! {
+                biased;
+                is_apart = follow(&replica, node, &*leader) => is_apart,
+                never = send_heartbeats(&replica, node, &*leader) => match never {},
+            };
+            apart.send_replace(is_apart);
         });
         Replication { _task: AbortOnDropHandle::new(task), is_apart }
     }
 }
 
-/// Ends with the shard, or with true when the logs have parted.
+/// Runs until the shard closes. Returns true earlier if the replica needs a full copy.
 async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool {
     let mut pause = PAUSE_MIN;
     let mut is_told = false;
     let mut indexes_known: Option<Instant> = None;
     while !replica.is_closed() {
-        let error = match step(replica, node, leader, QUESTION_WAIT).await {
+        let tail = &replica.core.tail;
+        // The leader must not hold the request for long while there is progress to report.
+        let wait = if tail.is_applying() { APPLY_WAIT } else { QUESTION_WAIT };
+        let before = tail.flushed();
+        let error = match fetch(replica, node, leader, wait).await {
             Ok(true) => {
+                let end = tail.flushed();
+                if end == before || tail.commit_index() >= end.place.index {
+                    let _ = tokio::time::timeout(APPLY_WAIT, tail.applied()).await;
+                }
                 (pause, is_told) = (PAUSE_MIN, false);
                 if indexes_known.is_none_or(|known| known.elapsed() > INDEXES_PAUSE) {
                     indexes_known = Some(Instant::now());
@@ -109,43 +138,126 @@ async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool
     false
 }
 
-/// Asks once and applies the answer; false if the logs have parted.
+/// Keeps the leader's lease and this replica's election timer alive while `follow` is busy.
+async fn send_heartbeats(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> Infallible {
+    let core = &replica.core;
+    loop {
+        let mut pause = HEARTBEAT_LATE.saturating_sub(replica.leader_silence());
+        if pause.is_zero() {
+            pause = HEARTBEAT_LATE;
+            if core.quorum.is_on() && core.check_healthy().is_ok() && !replica.is_closed() {
+                let (request, _) = request(core, node, Duration::ZERO);
+                let answer = leader.read_log(LogRequest { is_heartbeat: true, ..request });
+                if let Ok(Ok(LogAnswer::Entries { number, .. })) =
+                    tokio::time::timeout(SILENCE_MIN, answer).await
+                {
+                    core.quorum.hear_answer(number);
+                }
+            }
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Returns the next request, and the end of the log that it reports.
+pub(crate) fn request(core: &Core, node: NodeId, wait: Duration) -> (LogRequest, LogEnd) {
+    // The term is read last: a promise or an acknowledgement must not carry an older one.
+    let heard = core.quorum.last_answer();
+    let (mut progress, end) = (core.progress(), core.tail.flushed());
+    progress.flushed = end.place;
+    let request = LogRequest {
+        follower: node,
+        progress,
+        opening: end.opening,
+        heard,
+        wait,
+        committed: Some(core.tail.commit_index()),
+        last_term: end.term,
+        is_heartbeat: false,
+        term: core.standing.term(),
+    };
+    (request, end)
+}
+
+/// Sends one request and stores the answer. Returns false if the replica needs a full copy.
+pub(crate) async fn fetch(
+    replica: &Shard,
+    node: NodeId,
+    leader: &dyn ShardClient,
+    wait: Duration,
+) -> Result<bool, ShardError> {
+    let core = replica.core.clone();
+    let (request, end) = request(&core, node, wait);
+    let LogAnswer::Entries { term, entries, leader: place, number, committed, retained } =
+        leader.read_log(request).await?
+    else {
+        let status = leader.replica_status().await?;
+        let truncate = move || diverged::truncate(&core, node, &status);
+        return crate::blocking(truncate).await.map_err(|_| replica.stopped())?;
+    };
+    *core.leader.lock() = Some(LeaderSeen { place, seen_micros: now_micros() });
+    core.quorum.hear_answer(number);
+    if let Some(retained) = retained.filter(|_| replica.role() == ReplicaRole::Follower) {
+        core.followers.retain_after(retained);
+    }
+    // The leader's commit index says nothing about entries that were not compared with its log.
+    let matched = LogIndex(end.place.index.0 + entries.len() as u64);
+    let committed = committed.unwrap_or(place.index).min(matched);
+    if !entries.is_empty() || committed > core.tail.commit_index() || term > replica.term() {
+        let store = move || store(&core, term, end, entries, committed);
+        crate::blocking(store).await.map_err(|_| replica.stopped())??;
+    }
+    Ok(true)
+}
+
+/// Appends a leader's entries after `end`, durably, and raises the commit index.
+fn store(
+    core: &Core,
+    term: Term,
+    end: LogEnd,
+    records: Vec<LogRecord>,
+    committed: LogIndex,
+) -> Result<(), ShardError> {
+    let mut log = core.log_writer()?;
+    if term < core.standing.term() {
+        return Err(ShardError::NotLeader { shard: core.id });
+    }
+    if term > core.standing.term() {
+        log.enter_term(term, false)?;
+    }
+    // A deposed leader may have appended entries without a sync.
+    log.sync()?;
+    if core.standing.role() != ReplicaRole::Follower || core.tail.flushed() != end {
+        let reason = format!("the log of this replica being at entry {}", log.end().index);
+        return Err(ShardError::Conflict { reason });
+    }
+    let entry = |(record, index): (LogRecord, u64)| Entry {
+        term: record.term,
+        index: LogIndex(index),
+        payload: record.payload,
+    };
+    let entries: Vec<Entry> = records.into_iter().zip(end.place.index.0 + 1..).map(entry).collect();
+    if entries.last().is_some_and(|last| last.index > committed) {
+        log.limit_recovery()?;
+    }
+    log.append(entries, true)?;
+    log.sync()?;
+    log.commit(committed);
+    Ok(())
+}
+
+/// Fetches once and waits until the committed entries are applied.
+#[cfg(test)]
 pub(crate) async fn step(
     replica: &Shard,
     node: NodeId,
     leader: &dyn ShardClient,
     wait: Duration,
 ) -> Result<bool, ShardError> {
-    let core = &replica.core;
-    let progress = core.progress();
-    let after = progress.flushed.index;
-    let (opening, term) = (core.openings.of(after), core.standing.term());
-    let heard = core.quorum.last_answer();
-    let request = LogRequest { follower: node, progress, opening, term, heard, wait };
-    let (term, entries) = match leader.read_log(request).await? {
-        LogAnswer::Entries { term, entries, leader, number } => {
-            let seen = LeaderSeen { place: leader, seen_micros: now_micros() };
-            *core.leader.lock() = Some(seen);
-            core.quorum.hear_answer(number);
-            (term, entries)
-        }
-        LogAnswer::Apart => return Ok(false),
-    };
-    if entries.is_empty() {
-        return Ok(true);
-    }
-    let entries = entries.into_iter().zip(after.0 + 1..);
-    let entries = entries.map(|(record, index)| Entry {
-        term: record.term,
-        index: LogIndex(index),
-        payload: record.payload,
-    });
-    let entries = entries.collect();
-    let (reply, answer) = oneshot::channel();
-    let request = Request::Follow { term, entries, reply };
-    replica.requests.send(request).await.map_err(|_closed| replica.stopped())?;
-    answer.await.map_err(|_closed| replica.stopped())??;
-    Ok(true)
+    let is_following = fetch(replica, node, leader, wait).await?;
+    let applied = tokio::time::timeout(Duration::from_secs(30), replica.core.tail.applied()).await;
+    applied.map_err(|_| replica.stopped())?;
+    Ok(is_following)
 }
 
 /// Has the vector indexes made that the leader has: they are no part of the log, and must be ready

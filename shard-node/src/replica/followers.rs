@@ -10,10 +10,11 @@ use cortex_shard_api::{
     LogIndex,
     ids::{Lsn, NodeId},
     replica::{
-        BACKUP, COPY_PAUSE_MAX, ConfirmRequest, Confirmers, FollowerStatus, Place, Progress,
+        BACKUP, COPY_PAUSE_MAX, ConfirmRequest, Confirmers, FollowerStatus, LogRequest, Place,
+        Progress,
     },
 };
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{now_micros, replica::clock::Clock, txn::snapshot::Published};
@@ -34,7 +35,10 @@ const TICKS_MAX: usize = 4096;
 /// A follower that has not asked for so long is away: it asks anew every few seconds.
 const AWAY_AFTER: Duration = Duration::from_secs(12);
 
-/// See the module.
+/// Answers to one follower that can be in flight: entries and heartbeats overlap.
+const ANSWERS_MAX: usize = 4;
+
+/// Progress of the other replicas.
 #[derive(Default)]
 pub(crate) struct Followers {
     /// Of promises and of how long they are waited for.
@@ -42,14 +46,18 @@ pub(crate) struct Followers {
     known: Mutex<Known>,
     /// Counts what followers say.
     heard: watch::Sender<u64>,
-    /// The same for a thread.
-    told: Condvar,
 }
 
 #[derive(Default)]
 struct Known {
     followers: BTreeMap<NodeId, Follower>,
     copies: HashMap<u64, Copying>,
+    /// The other replicas, including those that this leader has not heard from.
+    replicas: Vec<NodeId>,
+    voters: Vec<NodeId>,
+    /// A replica whose progress is unknown here may need the log after this position. A follower
+    /// learns it from its leader, and relies on it once it is elected.
+    retained: Place,
     /// Until when the log ended there, oldest first.
     ends: VecDeque<(Instant, Lsn)>,
 }
@@ -63,8 +71,8 @@ struct Follower {
     seen_micros: i64,
     /// It has not caught up since it was copied.
     is_new: bool,
-    /// The last answer that was sent to it, and since when.
-    answered: Option<(u64, Instant)>,
+    /// The last answers that were sent to it, with their times.
+    answered: VecDeque<(u64, Instant)>,
     /// When the last one was sent of which it said that it has arrived.
     promised: Option<Instant>,
 }
@@ -103,6 +111,17 @@ impl Known {
         self.ends.get(passed).map_or(Duration::ZERO, |(since, _)| since.elapsed())
     }
 
+    /// Returns the oldest position after which another replica may need the log, within the limit.
+    fn needed(&self, end: Lsn, leads: bool) -> Option<Place> {
+        let is_near = |place: &Place| end.0.saturating_sub(place.lsn.0) <= LOG_KEPT_BYTES;
+        let is_copying = |it: &Follower| it.is_new && it.seen.elapsed() < COPY_PAUSE_MAX;
+        let heard = self.followers.values().filter(|it| is_copying(it) || is_near(&it.needs));
+        let mut others = self.replicas.iter().chain(&self.voters);
+        let has_unheard = !leads || others.any(|node| !self.followers.contains_key(node));
+        let unheard = Some(self.retained).filter(|place| has_unheard && is_near(place));
+        heard.map(|it| it.needs).chain(unheard).min_by_key(|place| place.index)
+    }
+
     fn forget(&mut self) {
         self.copies.retain(|_, copy| copy.used.elapsed() < COPY_PAUSE_MAX);
         self.followers.retain(|_, follower| follower.seen.elapsed() < GONE_AFTER);
@@ -110,27 +129,50 @@ impl Known {
 }
 
 impl Followers {
-    pub(crate) fn new(clock: Clock) -> Followers {
-        Followers { clock, ..Followers::default() }
+    /// `start`: the start of the log, which is retained until the other replicas are known.
+    pub(crate) fn new(clock: Clock, start: Place) -> Followers {
+        let known = Mutex::new(Known { retained: start, ..Known::default() });
+        Followers { clock, known, ..Followers::default() }
     }
 
-    /// A follower says how far it is.
-    /// `heard`: the last answer that it got.
-    pub(crate) fn hear(&self, node: NodeId, progress: Progress, heard: u64, end: Lsn) {
+    /// Records a follower's progress. `is_valid` is checked under the lock: progress that was
+    /// compared with the log of an earlier tenure must not survive `reset`.
+    pub(crate) fn hear(&self, request: &LogRequest, end: Lsn, is_valid: impl FnOnce() -> bool) {
         let mut known = self.known.lock();
-        let is_near = end.0.saturating_sub(progress.flushed.lsn.0) < NEAR_BYTES;
-        let before = known.followers.get(&node);
-        let is_new = before.is_some_and(|it| it.is_new) && !is_near;
-        let (seen, seen_micros) = (Instant::now(), now_micros());
-        let needs = progress.flushed;
-        let answered = before.and_then(|it| it.answered);
-        let arrived = answered.filter(|(number, _)| *number == heard).map(|(_, since)| since);
-        let promised = arrived.or(before.and_then(|it| it.promised));
-        let follower = Follower { progress, needs, seen, seen_micros, is_new, answered, promised };
-        known.followers.insert(node, follower);
+        if !is_valid() {
+            return;
+        }
+        let (seen, seen_micros, progress) = (Instant::now(), now_micros(), request.progress);
+        let follower = known.followers.entry(request.follower).or_insert_with(|| Follower {
+            progress,
+            needs: progress.flushed,
+            seen,
+            seen_micros,
+            is_new: false,
+            answered: VecDeque::new(),
+            promised: None,
+        });
+        (follower.seen, follower.seen_micros) = (seen, seen_micros);
+        // A heartbeat can arrive after the acknowledgement that followed it.
+        if !request.is_heartbeat {
+            (follower.progress, follower.needs) = (progress, progress.flushed);
+            follower.is_new &= end.0.saturating_sub(progress.flushed.lsn.0) >= NEAR_BYTES;
+        }
+        let arrived = follower.answered.iter().find(|(number, _)| *number == request.heard);
+        follower.promised = follower.promised.max(arrived.map(|(_, sent)| *sent));
         drop(known);
-        self.told.notify_all();
-        self.heard.send_modify(|heard| *heard += 1);
+        self.wake();
+    }
+
+    /// Forgets all progress at the start of a tenure: the log may have been truncated since.
+    pub(crate) fn reset(&self) {
+        self.known.lock().followers.clear();
+    }
+
+    /// Returns the last entry that a follower has stored.
+    pub(crate) fn flushed(&self, node: NodeId) -> LogIndex {
+        let known = self.known.lock();
+        known.followers.get(&node).map_or(LogIndex(0), |it| it.progress.flushed.index)
     }
 
     /// Changes with everything that a follower says.
@@ -143,39 +185,34 @@ impl Followers {
         self.known.lock().have(index, request)
     }
 
-    /// The same for a thread, which waits for it. False if `request.wait` is over, or `is_over`
-    /// says so.
-    pub(crate) fn wait_for(
-        &self,
-        index: LogIndex,
-        request: &ConfirmRequest,
-        is_over: impl Fn() -> bool,
-    ) -> bool {
-        let until = self.clock.now() + request.wait;
-        let mut known = self.known.lock();
-        loop {
-            if known.have(index, request) {
-                return true;
-            }
-            if is_over() || self.clock.now() >= until {
-                return false;
-            }
-            self.told.wait_for(&mut known, request.wait.min(TICK));
-        }
-    }
-
-    /// Whoever waits looks again whether that is over.
+    /// Makes waiters check their condition again.
     pub(crate) fn wake(&self) {
-        // Nobody is between looking and waiting.
-        drop(self.known.lock());
-        self.told.notify_all();
+        self.heard.send_modify(|heard| *heard += 1);
     }
 
-    /// A follower gets an answer.
-    pub(crate) fn answered(&self, node: NodeId, number: u64) {
-        if let Some(follower) = self.known.lock().followers.get_mut(&node) {
-            follower.answered = Some((number, self.clock.now()));
+    /// Records an answer to a follower, and returns the position after which it must retain its
+    /// log. `applied`: the leader's position.
+    pub(crate) fn answered(&self, node: NodeId, number: u64, applied: Place) -> Place {
+        let mut known = self.known.lock();
+        if let Some(follower) = known.followers.get_mut(&node) {
+            follower.answered.truncate(ANSWERS_MAX - 1);
+            follower.answered.push_front((number, self.clock.now()));
         }
+        // An uncommitted entry can be truncated, so a later leader needs the log before it.
+        let needed = known.needed(applied.lsn, true).filter(|it| it.index < applied.index);
+        known.retained = needed.unwrap_or(applied);
+        known.retained
+    }
+
+    /// Follower: retains the log after the position that the leader has sent.
+    pub(crate) fn retain_after(&self, place: Place) {
+        let mut known = self.known.lock();
+        known.retained = place;
+        known.followers.clear();
+    }
+
+    pub(crate) fn set_voters(&self, others: &[NodeId]) {
+        others.clone_into(&mut self.known.lock().voters);
     }
 
     /// Since when a follower follows nobody else for a while, as far as is known.
@@ -207,7 +244,7 @@ impl Followers {
         known.copies.retain(|_, copy| copy.node != node);
         let (progress, needs) = (Progress::default(), state.place());
         let seen_micros = now_micros();
-        let (answered, promised) = (None, None);
+        let (answered, promised) = (VecDeque::new(), None);
         let follower =
             Follower { progress, needs, seen, seen_micros, is_new: true, answered, promised };
         known.followers.insert(node, follower);
@@ -256,20 +293,19 @@ impl Followers {
         }
     }
 
-    /// How far the log may be purged, which is complete up to `index`. Where there is no room,
-    /// nobody is waited for.
-    pub(crate) fn purge_limit(&self, index: LogIndex, end: Lsn, has_room: bool) -> LogIndex {
+    /// Returns how far the log may be purged after a checkpoint at `index`. Without free space no
+    /// log is retained for other replicas.
+    pub(crate) fn purge_limit(
+        &self,
+        index: LogIndex,
+        end: Lsn,
+        leads: bool,
+        has_room: bool,
+    ) -> LogIndex {
         let mut known = self.known.lock();
         known.forget();
-        if !has_room {
-            return index;
-        }
-        let needs_log = |it: &&Follower| {
-            let is_copying = it.is_new && it.seen.elapsed() < COPY_PAUSE_MAX;
-            is_copying || end.0.saturating_sub(it.needs.lsn.0) <= LOG_KEPT_BYTES
-        };
-        let places = known.followers.values().filter(needs_log);
-        places.map(|it| it.needs.index).min().map_or(index, |least| least.min(index))
+        let needed = known.needed(end, leads).filter(|_| has_room);
+        needed.map_or(index, |needed| needed.index.min(index))
     }
 
     pub(crate) fn status(&self) -> Vec<FollowerStatus> {
@@ -287,6 +323,8 @@ impl Followers {
     /// Those that are no followers any more need nothing.
     pub(crate) fn keep(&self, nodes: &[NodeId]) {
         let mut known = self.known.lock();
+        nodes.clone_into(&mut known.replicas);
+        known.voters.retain(|node| nodes.contains(node));
         known.followers.retain(|node, _| nodes.contains(node));
         known.copies.retain(|_, copy| copy.node == BACKUP || nodes.contains(&copy.node));
     }
@@ -294,30 +332,62 @@ impl Followers {
 
 #[cfg(test)]
 mod tests {
+    use cortex_shard_api::ids::Term;
+
     use super::*;
+
+    fn place(index: u64, lsn: u64) -> Place {
+        Place { index: LogIndex(index), lsn: Lsn(lsn) }
+    }
+
+    fn hear(followers: &Followers, node: u32, place: Place) {
+        let request = LogRequest {
+            follower: NodeId(node),
+            progress: Progress { flushed: place, applied: place },
+            opening: 0,
+            term: Term(1),
+            heard: 0,
+            wait: Duration::ZERO,
+            committed: None,
+            last_term: Term(1),
+            is_heartbeat: false,
+        };
+        followers.hear(&request, place.lsn, || true);
+    }
 
     #[test]
     fn the_log_is_kept_for_those_who_are_near_or_new() {
         let followers = Followers::default();
-        let at = |index, lsn| {
-            let place = Place { index: LogIndex(index), lsn: Lsn(lsn) };
-            Progress { flushed: place, applied: place }
-        };
         let end = Lsn(10 * LOG_KEPT_BYTES);
-        let limit = |has_room| followers.purge_limit(LogIndex(100), end, has_room).0;
-        followers.hear(NodeId(1), at(80, end.0 - 5), 0, end);
+        let limit = |has_room| followers.purge_limit(LogIndex(100), end, true, has_room).0;
+        hear(&followers, 1, place(80, end.0 - 5));
         assert_eq!((limit(true), limit(false)), (80, 100));
         // It has been away for too long, and copies anew.
-        followers.hear(NodeId(2), at(10, 5), 0, end);
+        hear(&followers, 2, place(10, 5));
         assert_eq!(limit(true), 80);
         followers.keep(&[NodeId(2)]);
         assert_eq!(limit(true), 100);
     }
 
     #[test]
+    fn a_follower_and_a_new_leader_retain_the_log_for_unheard_voters() {
+        let followers = Followers::default();
+        let limit = |end, leads| followers.purge_limit(LogIndex(100), Lsn(end), leads, true).0;
+        followers.set_voters(&[NodeId(1), NodeId(3)]);
+        followers.retain_after(place(40, 400));
+        assert_eq!(limit(1000, false), 40);
+        assert_eq!(limit(401 + LOG_KEPT_BYTES, false), 100, "retention has a limit");
+        hear(&followers, 1, place(90, 900));
+        assert_eq!(limit(1000, true), 40);
+        assert_eq!(followers.answered(NodeId(1), 7, place(100, 1000)), place(40, 400));
+        hear(&followers, 3, place(60, 600));
+        assert_eq!(limit(1000, true), 60);
+    }
+
+    #[test]
     fn lag_is_the_time_since_the_leader_had_more() {
         let followers = Followers::default();
-        followers.hear(NodeId(1), Progress::default(), 0, Lsn(0));
+        hear(&followers, 1, Place::default());
         followers.published(Lsn(10));
         std::thread::sleep(Duration::from_millis(120));
         followers.published(Lsn(20));

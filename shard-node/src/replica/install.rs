@@ -19,7 +19,7 @@ use cortex_shard_api::{
     LogIndex, ShardError, ShardId,
     client::ShardClient,
     ids::NodeId,
-    replica::{CopyStart, PageRequest, common_end},
+    replica::{CopyStart, PageRequest},
 };
 use tokio::sync::mpsc;
 
@@ -28,6 +28,7 @@ use crate::{
     log::{DirLock, DiskFiles, LogFiles, LogOptions, LogPoint, SegmentedLog, ShardLog, carry_vote},
     openings,
     recovery::{Parts, ShardConfig, write_format},
+    replica::diverged::last_shared,
     shard::Shard,
     stats::Counters,
     storage::{Keyspace, Op, Storage, StorageError},
@@ -176,10 +177,14 @@ pub async fn replace_shard(
     let_go: impl FnOnce(),
 ) -> Result<Option<PathBuf>, ShardError> {
     let theirs = leader.replica_status().await?;
-    let ours = shard.core.openings.all();
     let last = shard.core.log.last_index();
-    let common =
-        common_end((&ours, last), (&theirs.openings, theirs.progress.flushed.index)).min(last);
+    let common = last_shared(&shard.core, &theirs)?;
+    if theirs.electors.is_some() && theirs.progress.applied.index < common {
+        // The copy would lack entries that this replica has acknowledged, and it could then vote
+        // for a log without them.
+        let reason = "its leader has not yet applied the entries of earlier terms".to_owned();
+        return Err(ShardError::Unavailable { shard: config.id, reason });
+    }
     // It goes on serving readers meanwhile.
     copy_shard(config, node, leader).await?;
     let failed = |error: io::Error| failed(config.id, &error);

@@ -1,23 +1,29 @@
-//! Replicas: several copies of a shard, of which one leads.
+//! Replicas of a shard, of which one leads.
 //!
-//! Lives here: what this copy does and since when (`Standing`). The leader's side is in `followers`
-//! (who they are, how far, which log they need) and `source` (what they ask for), the follower's in
-//! `follow`, a new copy in `install`, elections in `quorum`, reads that ask them all in `barrier`.
-//! Not here: who leads, which the meta shard says and the process carries out.
+//! This file has the replica's role and term (`Standing`). The leader's side is in `followers`
+//! (progress, log retention) and `source` (answers to followers). The follower's side is in
+//! `follow`, `diverged` and `install`. Both write the log through `tail`. Raft is in `election`,
+//! `quorum` and `barrier`. The meta shard records which replica leads.
 //!
 //! ```text
-//!   leader:   commit ─► log ─► state        read_log: entries behind the follower's place
-//!                        │
-//!   follower: Request::Follow ─► the same log ─► the same state, fences, moves, openings
+//!   leader:   commit ─► log ─► quorum ─► commit index ─► state
+//!                        │ read_log          │ in every answer
+//!   follower:           log ─► ack      commit index ─► state
 //! ```
 //!
-//! - A follower asks only for what the leader has applied, so it is never ahead of it.
-//! - Two logs that agree on who wrote an entry agree on all before it (`openings`).
-//! - What a deposed leader has and nobody else is never applied anywhere: its copy is made anew.
+//! - Only committed entries are applied. Without Raft, an entry is committed once it is durable
+//!   on the leader, and it is shipped after it is applied.
+//! - Two logs that agree on the incarnation of an entry agree on all earlier entries (`openings`).
 
 pub(crate) mod barrier;
 
 pub(crate) mod clock;
+
+pub(crate) mod commit_file;
+
+pub(crate) mod diverged;
+
+pub(crate) mod election;
 
 pub(crate) mod follow;
 
@@ -30,6 +36,8 @@ pub(crate) mod logged_meta;
 pub(crate) mod quorum;
 
 pub(crate) mod source;
+
+pub(crate) mod tail;
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -92,11 +100,11 @@ impl Standing {
         self.is_paused.store(true, Ordering::Release);
     }
 
-    /// False if there is a later term by now.
-    pub(crate) fn lead(&self, term: Term) -> bool {
+    /// Returns the tenure, or `None` if there is a later term by now.
+    pub(crate) fn lead(&self, term: Term) -> Option<u64> {
         let _changing = self.changing.lock();
         if term < self.term() {
-            return false;
+            return None;
         }
         if self.is_following.load(Ordering::Acquire) || term > self.term() {
             self.next_tenure();
@@ -105,7 +113,7 @@ impl Standing {
         // What it paused for is over: it may have led, followed, and been chosen again since.
         self.is_paused.store(false, Ordering::Release);
         self.is_following.store(false, Ordering::Release);
-        true
+        Some(self.tenure())
     }
 
     /// Another one leads, wherever it is.

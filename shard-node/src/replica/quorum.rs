@@ -1,37 +1,27 @@
-//! Shards whose replicas elect their leader: Raft's rules over the shard's own log.
+//! Raft's quorum commit and the leader's lease. The meta shard records the voters.
 //!
-//! - A leader shows and answers a commit when more than half of the replicas have it on their
-//!   disks.
-//! - A replica votes once in a term, and not for one whose log lacks something of its own. So
-//!   whoever is elected has all that was answered.
-//! - It does not vote while it hears of a leader. So that leader, as long as it hears of more than
-//!   half of them, knows that there is no other one, and answers reads by itself: it has a lease.
-//!
-//! Lives here: what a leader asks of its followers, its lease, and how one is elected. Not here:
-//! who the replicas are, which the meta shard says.
+//! - An entry is committed when a majority of the voters has it on disk, and it or a later
+//!   committed entry is of the leader's own term.
+//! - A replica does not vote while it hears from a leader (`election`). A leader that hears from a
+//!   majority thus holds a lease, and serves reads locally.
 
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
 use cortex_shard_api::{
     LogIndex, ShardError,
-    client::ShardClient,
-    ids::{NodeId, Term},
-    replica::{ConfirmRequest, ReplicaRole, SILENCE_MIN, VoteRequest, followers_needed},
+    ids::NodeId,
+    replica::{ConfirmRequest, ReplicaRole, followers_needed},
 };
-use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::{
     core::Core,
-    replica::{clock::Clock, source},
+    replica::{clock::Clock, followers::Followers, source},
     shard::Shard,
     txn::request::Request,
 };
@@ -43,18 +33,22 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_millis(200);
 /// speed.
 const LEASE: Duration = Duration::from_millis(700);
 
-/// A leader that more than half of the replicas do not follow for so long steps down.
+/// A leader that waits for a commit steps down when no majority has answered for this long.
 pub(crate) const CONFIRM_WAIT: Duration = Duration::from_millis(2000);
+
+/// The same limit while a majority answers heartbeats but stores no further entry. The limit on an
+/// apply that makes no progress, too. Neither limits the total time of a commit.
+const STALL_MAX: Duration = Duration::from_secs(10);
+
+/// How often a waiting leader checks these limits.
+const TICK: Duration = Duration::from_millis(100);
 
 /// How long a follower may take to show that it has all.
 const ADMIT_WAIT: Duration = Duration::from_millis(100);
 
-/// A replica that does not vote within it does not vote.
-const VOTE_WAIT: Duration = Duration::from_millis(500);
-
-/// A leader whose disk takes longer for one write says nothing to its followers until it is done.
-/// After `SILENCE_MIN` more another one is elected.
-const DISK_WAIT_MAX: Duration = Duration::from_millis(300);
+/// A leader stops answering followers while one log write takes longer than this. They elect
+/// another leader after `SILENCE_MIN` more. A sync can take a second behind a large compaction.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// On whom a leader counts.
 struct Voters {
@@ -70,8 +64,6 @@ pub(crate) struct Quorum {
     /// `None`: replicas do not vote.
     voters: Mutex<Option<Voters>>,
     is_on: AtomicBool,
-    /// Nobody has said yet whether they vote. If so, this one may have been replaced.
-    is_untold: AtomicBool,
     /// Tells those who wait by the other rules.
     switched: watch::Sender<bool>,
     begun: Instant,
@@ -79,15 +71,15 @@ pub(crate) struct Quorum {
     lease_until: AtomicU64,
     /// Everything that the log had when this replica was elected is on more than half of them.
     is_settled: AtomicBool,
-    /// The latest term for which somebody wants a pledge: whoever waits for followers stops.
-    pub wanted: AtomicU64,
-    /// The latest term that another replica knew when this one was not elected.
-    later: AtomicU64,
+    /// The leader has applied all entries that earlier leaders left in its log.
+    is_current: AtomicBool,
     /// When this replica last heard of a leader, and the number of its last answer.
     heard: Mutex<Instant>,
     answer: AtomicU64,
     /// Since when a write to the disk goes on.
     writing: Mutex<Option<Instant>>,
+    /// When the running apply last made progress.
+    applying: Mutex<Option<Instant>>,
 }
 
 impl Quorum {
@@ -98,16 +90,15 @@ impl Quorum {
             clock,
             voters: Mutex::default(),
             is_on: AtomicBool::new(false),
-            is_untold: AtomicBool::new(!leads),
             switched: watch::Sender::new(false),
             begun: now,
             lease_until: AtomicU64::new(0),
             is_settled: AtomicBool::new(false),
-            wanted: AtomicU64::new(0),
-            later: AtomicU64::new(0),
+            is_current: AtomicBool::new(leads),
             heard: Mutex::new(now),
             answer: AtomicU64::new(0),
             writing: Mutex::default(),
+            applying: Mutex::default(),
         }
     }
 
@@ -133,7 +124,6 @@ impl Quorum {
         }
         drop(voters);
         self.is_on.store(is_on, Ordering::Release);
-        self.is_untold.store(false, Ordering::Release);
         let has_switched =
             self.switched.send_if_modified(|before| std::mem::replace(before, is_on) != is_on);
         if is_on && has_switched {
@@ -145,9 +135,34 @@ impl Quorum {
         }
     }
 
-    /// A replica that begins to lead knows only of itself what it has.
+    /// Resets what a leader must establish in each term before it serves.
     pub(crate) fn unsettle(&self) {
         self.is_settled.store(false, Ordering::Release);
+        self.is_current.store(false, Ordering::Release);
+    }
+
+    pub(crate) fn is_current(&self) -> bool {
+        self.is_current.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_current(&self) {
+        self.is_current.store(true, Ordering::Release);
+    }
+
+    /// Returns the other voters, or `None` without Raft.
+    pub(crate) fn electors(&self) -> Option<BTreeSet<NodeId>> {
+        Some(self.voters.lock().as_ref()?.others.iter().copied().collect())
+    }
+
+    /// Returns the last entry that a majority has stored, and when a majority last answered.
+    /// `None`: the leader commits alone.
+    fn majority(&self, followers: &Followers) -> Option<(LogIndex, Option<Instant>)> {
+        let voters = self.voters.lock();
+        let voters = voters.as_ref().filter(|voters| !voters.others.is_empty())?;
+        let mut stored: Vec<_> = voters.others.iter().map(|it| followers.flushed(*it)).collect();
+        stored.sort_by(|one, other| other.cmp(one));
+        let answered = self.followed(voters, |node| followers.promised(node));
+        Some((stored[followers_needed(stored.len()) - 1], answered))
     }
 
     /// Returns when replicas begin to vote, or vote no more.
@@ -206,8 +221,9 @@ impl Quorum {
 
     /// A follower got an answer from its leader.
     pub(crate) fn hear_answer(&self, number: u64) {
-        self.answer.store(number, Ordering::Release);
+        // In this order: the number promises the leader that this replica does not vote.
         self.hear();
+        self.answer.store(number, Ordering::Release);
     }
 
     /// The last answer that a follower got.
@@ -223,27 +239,33 @@ impl Quorum {
         *self.writing.lock() = None;
     }
 
-    /// Whether the disk answers.
+    /// Records that an apply has begun or advanced.
+    pub(crate) fn advance_apply(&self) {
+        *self.applying.lock() = Some(self.clock.now());
+    }
+
+    pub(crate) fn end_apply(&self) {
+        *self.applying.lock() = None;
+    }
+
+    /// False while a log write or an apply is stalled.
     pub(crate) fn can_write(&self) -> bool {
+        let is_within = |since: &Mutex<Option<Instant>>, limit| {
+            since.lock().is_none_or(|since| self.clock.since(since) < limit)
+        };
         !self.is_on()
-            || self.writing.lock().is_none_or(|since| self.clock.since(since) < DISK_WAIT_MAX)
+            || is_within(&self.writing, DISK_WAIT_MAX) && is_within(&self.applying, STALL_MAX)
     }
 }
 
 impl Core {
-    /// Whether reads that want the newest state may be answered here.
+    /// Fails unless this replica leads, has every committed entry in its state and, under Raft,
+    /// holds the lease.
     pub(crate) fn check_readable(&self) -> Result<(), ShardError> {
         let quorum = &self.quorum;
-        let is_led = || {
-            self.standing.role() != ReplicaRole::Follower
-                && quorum.is_settled.load(Ordering::Acquire)
-                && quorum.has_lease()
-        };
-        let is_free = || match quorum.is_untold.load(Ordering::Acquire) {
-            true => self.standing.role() != ReplicaRole::Follower,
-            false => !quorum.is_on(),
-        };
-        match is_free() || is_led() {
+        let is_leader = self.standing.role() != ReplicaRole::Follower && quorum.is_current();
+        let has_lease = || quorum.is_settled.load(Ordering::Acquire) && quorum.has_lease();
+        match is_leader && (!quorum.is_on() || has_lease()) {
             true => Ok(()),
             false => Err(ShardError::NotLeader { shard: self.id }),
         }
@@ -265,28 +287,50 @@ impl Core {
         is_complete.then(|| others.into_iter().collect())
     }
 
-    /// Waits until more than half of the replicas have an entry, where they vote. False: nobody
-    /// knows whether they will, and this replica leads no more.
-    pub(crate) fn await_quorum(&self, index: LogIndex) -> bool {
-        let Some(request) = self.quorum.request() else { return true };
-        let is_deposed = || {
-            self.quorum.wanted.load(Ordering::Acquire) > self.standing.term().0
-                || self.standing.role() == ReplicaRole::Follower
-        };
-        let is_confirmed = self.followers.wait_for(index, &request, is_deposed);
-        if !is_confirmed {
-            tracing::warn!(shard = %self.id, "more than half of the replicas do not follow: this one leads no more");
-            self.standing.follow(self.standing.term());
+    /// Waits until a majority has stored an entry of this leader. Returns false if the tenure ends
+    /// first: the entry may or may not be committed later.
+    pub(crate) async fn await_quorum(&self, index: LogIndex, tenure: u64) -> bool {
+        if !self.quorum.is_on() {
+            return true;
         }
-        is_confirmed
+        let (mut heard, mut tenures) = (self.followers.subscribe(), self.standing.tenures());
+        let clock = &self.quorum.clock;
+        let begun = clock.now();
+        let (mut best, mut advanced) = (LogIndex(0), begun);
+        while self.standing.tenure() == tenure {
+            let Some((stored, answered)) = self.quorum.majority(&self.followers) else {
+                return true;
+            };
+            if stored >= index {
+                return true;
+            }
+            if stored > best {
+                (best, advanced) = (stored, clock.now());
+            }
+            let silence = clock.since(answered.map_or(advanced, |it| it.max(advanced)));
+            if silence >= CONFIRM_WAIT || clock.since(advanced) >= STALL_MAX {
+                tracing::warn!(shard = %self.id, %index, %stored, "no quorum stores the log; this replica steps down");
+                self.standing.follow(self.standing.term());
+                break;
+            }
+            tokio::select! {
+                biased;
+                _ = heard.changed() => {}
+                _ = tenures.changed() => {}
+                () = tokio::time::sleep(TICK) => {}
+            }
+        }
+        false
     }
 }
 
 impl Shard {
-    /// Says who the other replicas are, if they all vote; `None`: they do not.
+    /// Sets the other voters; `None` switches Raft off.
     pub fn set_voters(&self, others: Option<&[NodeId]>) {
         let core = &self.core;
-        core.quorum.set(others, || core.flushed.lock().index, |node| core.followers.promised(node));
+        let end = || core.tail.flushed().place.index;
+        core.quorum.set(others, end, |node| core.followers.promised(node));
+        core.followers.set_voters(others.unwrap_or_default());
     }
 
     /// Whether a follower may vote from now on: this replica leads, counts on those that vote now,
@@ -323,97 +367,18 @@ impl Shard {
     /// elected.
     pub async fn settle(&self) -> Result<(), ShardError> {
         let quorum = &self.core.quorum;
+        let tenure = self.core.standing.tenure();
         quorum.is_settled.store(false, Ordering::Release);
         let (reply, answer) = oneshot::channel();
         let request = Request::Open { reply };
         self.requests.send(request).await.map_err(|_closed| self.stopped())?;
         answer.await.map_err(|_closed| self.stopped())??;
+        self.reload_counters().await?;
+        if self.core.standing.tenure() != tenure {
+            return Err(ShardError::NotLeader { shard: self.core.id });
+        }
         quorum.is_settled.store(true, Ordering::Release);
         Ok(())
-    }
-
-    /// Rejects entries of earlier terms from now on, durably.
-    pub(crate) async fn promise_term(&self, term: Term) -> Result<(), ShardError> {
-        self.core.quorum.wanted.fetch_max(term.0, Ordering::AcqRel);
-        self.core.followers.wake();
-        let (reply, answer) = oneshot::channel();
-        let request = Request::Pledge { term, reply };
-        self.requests.send(request).await.map_err(|_closed| self.stopped())?;
-        answer.await.map_err(|_closed| self.stopped())?
-    }
-
-    /// Whether a leader may still count on this replica, which has answered it.
-    fn hears_leader(&self) -> bool {
-        self.leader_silence() < SILENCE_MIN
-    }
-
-    /// Whether this replica would vote for a candidate now.
-    fn would_vote(&self, request: &VoteRequest) -> bool {
-        let core = &self.core;
-        let leads = core.standing.role() != ReplicaRole::Follower && core.check_readable().is_ok();
-        let rank = (core.log.last_point().term, core.progress().flushed.index);
-        !leads
-            && !self.hears_leader()
-            && request.term > core.standing.term()
-            && request.rank >= rank
-    }
-
-    /// Answers `vote`.
-    pub(crate) async fn vote_for(&self, request: VoteRequest) -> Result<bool, ShardError> {
-        if request.is_trial || !self.would_vote(&request) {
-            return Ok(self.would_vote(&request));
-        }
-        let Ok(status) = self.pledge(request.term).await else { return Ok(false) };
-        // Something may have come before the pledge, and the leader may count on that. Behind it
-        // nothing of an earlier leader does, and a question to it says so.
-        let is_granted = status.rank() <= request.rank && !self.hears_leader();
-        if is_granted {
-            // Whoever is elected gets time to be heard of.
-            self.core.quorum.hear();
-        }
-        Ok(is_granted)
-    }
-
-    /// Tries to be elected by the other replicas; the term in which it leads then.
-    pub async fn campaign(
-        &self,
-        others: &[Arc<dyn ShardClient>],
-    ) -> Result<Option<Term>, ShardError> {
-        let known = self.core.standing.term().0.max(self.core.quorum.later.load(Ordering::Acquire));
-        let term = Term(known + 1);
-        let poll = async |is_trial: bool| -> Result<bool, ShardError> {
-            let request = VoteRequest { term, rank: self.replica_status().await?.rank(), is_trial };
-            let votes = others.iter().map(|other| other.vote(request));
-            let votes = votes.map(|vote| tokio::time::timeout(VOTE_WAIT, vote));
-            let votes = join_all(votes).await;
-            let n_votes = votes.iter().filter(|vote| matches!(vote, Ok(Ok(true)))).count();
-            Ok(n_votes >= followers_needed(others.len()))
-        };
-        if self.hears_leader() {
-            return Ok(None);
-        }
-        // A replica that is cut off does not raise the term for the others.
-        if !poll(true).await? {
-            self.learn_terms(others).await;
-            return Ok(None);
-        }
-        self.pledge(term).await?;
-        // Its own vote is one like those of others.
-        let is_elected = !self.hears_leader() && poll(false).await?;
-        if is_elected {
-            // Until it leads it votes for nobody else.
-            self.core.quorum.hear();
-        }
-        Ok(is_elected.then_some(term))
-    }
-
-    /// Others may have voted in later terms, and refuse all earlier ones.
-    async fn learn_terms(&self, others: &[Arc<dyn ShardClient>]) {
-        let asked = others.iter().map(|other| other.replica_status());
-        let asked = join_all(asked.map(|status| tokio::time::timeout(VOTE_WAIT, status))).await;
-        for status in asked.into_iter().flatten().flatten() {
-            self.core.quorum.later.fetch_max(status.term.0, Ordering::AcqRel);
-        }
     }
 }
 

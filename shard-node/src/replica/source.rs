@@ -8,7 +8,7 @@ use cortex_shard_api::{
     ids::{NodeId, Term},
     replica::{
         ConfirmRequest, CopyStart, LOG_BYTES, LogAnswer, LogRecord, LogRequest, Page, PageRequest,
-        ReplicaRole, ReplicaStatus, StateChecksum,
+        Progress, ReplicaRole, ReplicaStatus, StateChecksum,
     },
 };
 use tokio::sync::oneshot;
@@ -26,46 +26,108 @@ use crate::{
 /// How often a leader looks whether its disk answers again.
 const DISK_POLL: Duration = Duration::from_millis(10);
 
+/// How long a new commit index waits for entries to travel with. Under load the next group follows
+/// sooner, which saves a round trip for each commit.
+const COMMIT_DELAY: Duration = Duration::from_millis(2);
+
 /// Answers `read_log`.
 pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAnswer, ShardError> {
-    let core = shard.core.clone();
+    let core = &shard.core;
     if request.term > core.standing.term() {
         tracing::warn!(shard = %core.id, term = %request.term, "another replica leads the shard by now");
         core.standing.follow(request.term);
     }
-    if core.standing.role() == ReplicaRole::Follower {
-        return Err(ShardError::NotLeader { shard: core.id });
-    }
+    // The log can be truncated between two tenures, so all that is read from it is checked again.
+    let (tenure, term) = (core.standing.tenure(), core.standing.term());
+    let check_leading = || match core.standing.role() != ReplicaRole::Follower
+        && core.standing.tenure() == tenure
+    {
+        true => Ok(()),
+        false => Err(ShardError::NotLeader { shard: core.id }),
+    };
     let after = request.progress.flushed.index;
-    let is_known = after <= core.log.last_index() && core.openings.of(after) == request.opening;
-    if !is_known || core.log.first_index().0 > after.0 + 1 {
+    let opening = (after <= core.tail.flushed().place.index).then(|| core.openings.of(after));
+    check_leading()?;
+    if opening != Some(request.opening) {
+        // An incarnation that is too old to be remembered has the mark 0, and proves nothing.
+        if request.last_term == term && opening != Some(0) {
+            return Err(stop_outdated(core, &request));
+        }
         return Ok(LogAnswer::Apart);
     }
-    let end = core.published.load().lsn;
-    core.followers.hear(request.follower, request.progress, request.heard, end);
+    if core.log.first_index().0 > after.0 + 1 {
+        return Ok(LogAnswer::Apart);
+    }
+    core.followers.hear(&request, core.published.load().lsn, || check_leading().is_ok());
     if let Some(followed) = core.quorum.renew(|node| core.followers.promised(node)) {
         core.barrier.follow(followed);
     }
-    let answered = core.followers.promised(request.follower);
-    let (mut newest, wait) = match core.quorum.is_on() {
-        // More than half of the replicas must have it before anybody sees it.
-        true => (core.logged.subscribe(), request.wait.min(HEARTBEAT)),
-        false => (core.applied.subscribe(), request.wait),
+    let wait = if core.quorum.is_on() { request.wait.min(HEARTBEAT) } else { request.wait };
+    if !request.is_heartbeat {
+        // After a timeout the answer is a heartbeat.
+        let _ = tokio::time::timeout(wait, await_news(core, &request)).await;
+    }
+    await_disk(core, wait).await?;
+    let leader = core.published.load().place();
+    let (end, committed) = match core.quorum.is_on() {
+        true => (core.tail.flushed().place.index, Some(core.tail.commit_index())),
+        false => (leader.index, None),
     };
-    // Time is up: the answer says that there is nothing.
+    let end = if request.is_heartbeat { after } else { end };
+    let range = LogIndex(after.0 + 1)..LogIndex(end.0 + 1);
+    let entries = match core.tail.cached(range.clone()) {
+        Some(entries) => Ok(entries),
+        None => {
+            let log = core.log.clone();
+            let read = crate::blocking(move || log.read(range, LOG_BYTES));
+            read.await.map_err(|_| shard.stopped())?
+        }
+    };
+    check_leading()?;
+    let entries = match entries {
+        Ok(entries) => entries,
+        Err(LogError::Purged { .. }) => return Ok(LogAnswer::Apart),
+        Err(error) => return Err(error.into_shard_error(core.id)),
+    };
+    let record = |it: crate::log::Entry| LogRecord { term: it.term, payload: it.payload };
+    let entries = entries.into_iter().map(record).collect();
+    let number = LogId::random().0 as u64;
+    let retained = Some(core.followers.answered(request.follower, number, leader));
+    Ok(LogAnswer::Entries { term, entries, leader, number, committed, retained })
+}
+
+/// Waits until there is something to send to a follower.
+async fn await_news(core: &Core, request: &LogRequest) {
+    let after = request.progress.flushed.index;
+    let is_raft = core.quorum.is_on();
+    let mut newest = if is_raft { core.tail.logged.subscribe() } else { core.applied.subscribe() };
+    let commit = async {
+        let Some(known) = request.committed.filter(|known| is_raft && *known < after) else {
+            return std::future::pending().await;
+        };
+        // The sender lives as long as the shard.
+        let _ = core.tail.committed.subscribe().wait_for(|committed| *committed > known).await;
+        tokio::time::sleep(COMMIT_DELAY).await;
+    };
+    let answered = core.followers.promised(request.follower);
     tokio::select! {
-        _ = tokio::time::timeout(wait, newest.wait_for(|newest| *newest > after)) => {}
+        biased;
+        _ = newest.wait_for(|newest| *newest > after) => {}
+        () = commit => {}
         () = core.quorum.switched() => {}
         () = core.barrier.wanted_since(answered) => {}
     }
-    await_disk(&core, wait).await?;
-    let reading = core.clone();
-    let read = move || read_behind(&reading, after);
-    let answer = tokio::task::spawn_blocking(read).await.map_err(|_| shard.stopped())?;
-    if let Ok(LogAnswer::Entries { number, .. }) = &answer {
-        core.followers.answered(request.follower, *number);
-    }
-    answer
+}
+
+/// Stops a leader that lacks entries of its own term. It wrote them, so it has lost data since.
+fn stop_outdated(core: &Core, request: &LogRequest) -> ShardError {
+    let reason = format!(
+        "node {} has log entry {} of term {}, which this replica wrote and no longer has: its data          directory is outdated or was replaced. Put the current directory back, or promote          another replica",
+        request.follower, request.progress.flushed.index, request.last_term
+    );
+    core.stop_writes(&reason);
+    core.standing.follow(core.standing.term());
+    ShardError::Poisoned { shard: core.id, reason }
 }
 
 /// A leader whose disk does not answer says nothing, so that another one is elected.
@@ -79,26 +141,6 @@ async fn await_disk(core: &Core, wait: Duration) -> Result<(), ShardError> {
         tokio::time::sleep(DISK_POLL).await;
     }
     Ok(())
-}
-
-fn read_behind(core: &Core, after: LogIndex) -> Result<LogAnswer, ShardError> {
-    let (leader, term) = (core.published.load().place(), core.standing.term());
-    let end = if core.quorum.is_on() { core.flushed.lock().index } else { leader.index };
-    let behind = LogIndex(after.0 + 1)..LogIndex(end.0 + 1);
-    let entries = if behind.is_empty() { Ok(Vec::new()) } else { core.log.read(behind, LOG_BYTES) };
-    if core.standing.role() == ReplicaRole::Follower {
-        // The term may be another one's by now, who never wrote these.
-        return Err(ShardError::NotLeader { shard: core.id });
-    }
-    match entries {
-        Ok(entries) => {
-            let record = |it: crate::log::Entry| LogRecord { term: it.term, payload: it.payload };
-            let entries = entries.into_iter().map(record).collect();
-            Ok(LogAnswer::Entries { term, entries, leader, number: LogId::random().0 as u64 })
-        }
-        Err(LogError::Purged { .. }) => Ok(LogAnswer::Apart),
-        Err(error) => Err(error.into_shard_error(core.id)),
-    }
 }
 
 /// Answers `begin_copy`.
@@ -199,14 +241,27 @@ pub(crate) async fn checksum_state(
 
 /// Answers `replica_status`.
 pub(crate) fn status(core: &Core) -> ReplicaStatus {
-    ReplicaStatus {
-        role: core.standing.role(),
-        term: core.standing.term(),
-        last_term: core.log.last_point().term,
-        progress: core.progress(),
-        leader: core.leader.lock().filter(|_| core.standing.role() == ReplicaRole::Follower),
-        openings: core.openings.all(),
-        followers: core.followers.status(),
-        voters: core.voters(),
+    loop {
+        // A follower truncates by this status, so its role, term and log must be of one tenure.
+        let tenure = core.standing.tenure();
+        let (term, applied) = (core.standing.term(), core.published.load().place());
+        let end = core.tail.flushed();
+        let openings = core.openings.all();
+        let role = core.standing.role();
+        let status = ReplicaStatus {
+            role,
+            term,
+            last_term: end.term,
+            progress: Progress { flushed: end.place, applied },
+            leader: core.leader.lock().filter(|_| role == ReplicaRole::Follower),
+            openings,
+            followers: core.followers.status(),
+            voters: core.voters(),
+            electors: core.quorum.electors(),
+            node: *core.election.node.lock(),
+        };
+        if core.standing.tenure() == tenure {
+            return status;
+        }
     }
 }

@@ -21,14 +21,13 @@ use cortex_shard_api::{
     LogIndex, Oid, ShardError, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{RequestContext, WaitPolicy},
     ids::{NodeId, Term},
-    replica::{Place, ReplicaRole},
+    replica::ReplicaRole,
 };
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    apply::dropping,
     columns::ColumnCopies,
     core::Core,
     exec::FragmentRunner,
@@ -39,7 +38,14 @@ use crate::{
     moves::Moves,
     openings::Openings,
     recovery::{self, OpenError, OpenReport, Parts, ShardConfig, recover},
-    replica::{Standing, barrier::Barrier, followers::Followers, quorum::Quorum},
+    replica::{
+        Standing,
+        barrier::Barrier,
+        election::Election,
+        followers::Followers,
+        quorum::Quorum,
+        tail::{LogEnd, Tail},
+    },
     replication::{self, Linked},
     scan::DroppedStorages,
     sequences::{RowIds, Sequences, log},
@@ -122,7 +128,7 @@ impl Shard {
         role: ReplicaRole,
     ) -> Result<(Arc<Shard>, OpenReport), OpenError> {
         let (id, clock) = (config.id, parts.clock.clone());
-        let recovered = recover(&config, parts)?;
+        let recovered = recover(&config, parts, role)?;
         let snapshot = recovered.storage.snapshot();
         let row_ids = RowIds::new(id, &*snapshot)
             .map_err(|error| OpenError::Corrupt { shard: id, what: error.to_string() })?;
@@ -132,6 +138,7 @@ impl Shard {
         };
         let linked = Linked::load(&*snapshot).map_err(corrupt)?;
         let openings = Openings::load(&*snapshot).map_err(corrupt)?;
+        recovered.suffix.openings.iter().for_each(|opening| openings.begin(*opening));
         let fences = Fences::load(&*snapshot).map_err(corrupt)?;
         let moves = Moves::load(&*snapshot).map_err(corrupt)?;
         let copies = replication::positions(id, &*snapshot).map_err(corrupt)?;
@@ -144,18 +151,21 @@ impl Shard {
         let applied = recovered.end.applied;
         let published = Published { snapshot, applied, lsn: recovered.end.applied_lsn };
         let vote = recovered.log.vote().unwrap_or_default().term;
-        let term = vote.max(recovered.log.last_point().term);
+        let last = recovered.log.last_point();
+        let term = vote.max(last.term);
+        let end = LogEnd {
+            place: recovered.suffix.end,
+            term: last.term,
+            opening: openings.of(last.index),
+        };
         let core = Arc::new(Core {
             id,
             standing: Standing::new(role == ReplicaRole::Follower, term),
             quorum: Quorum::new(clock.clone(), role == ReplicaRole::Leader),
+            election: Election::default(),
             barrier: Barrier::new(clock.clone()),
-            followers: Followers::new(clock),
-            logged: watch::Sender::new(recovered.log.last_index()),
-            flushed: Mutex::new(Place {
-                index: recovered.log.last_index(),
-                lsn: recovered.end.lsn,
-            }),
+            followers: Followers::new(clock, recovered.start),
+            tail: Tail::new(end, recovered.end.replayed.index, recovered.commit_file),
             storage: recovered.storage,
             log: recovered.log,
             published: Readers::new(published),
@@ -200,7 +210,7 @@ impl Shard {
         };
         let threads = vec![
             spawn("maintenance", Box::new(move || maintenance.run()))?,
-            spawn("sequencer", Box::new(move || sequencer.run()))?,
+            spawn("sequencer", Box::new(move || sequencer.run_on_thread()))?,
         ];
         // Before anything is cleaned, which ends those that are dropped.
         core.vectors.open(&core);
@@ -234,34 +244,27 @@ impl Shard {
         Ok((Arc::new(shard), recovered.report))
     }
 
-    /// Takes writes from now on, in a term that no other leader has had. Nothing, for the leader of
+    /// Becomes the leader in a term that no other leader has had. Does nothing for the leader of
     /// that term.
+    ///
+    /// Under Raft, call `set_voters` first: without voters the whole log counts as committed.
     pub async fn lead(&self, term: Term) -> Result<(), ShardError> {
-        let core = &self.core;
-        if term < core.standing.term() {
-            return Err(ShardError::NotLeader { shard: core.id });
+        if term < self.core.standing.term() {
+            return Err(ShardError::NotLeader { shard: self.core.id });
         }
         let (reply, answer) = oneshot::channel();
+        let was_following = self.core.standing.role() == ReplicaRole::Follower;
         let request = Request::Lead { term, reply };
         self.requests.send(request).await.map_err(|_closed| self.stopped())?;
         answer.await.map_err(|_closed| self.stopped())??;
-        if core.standing.role() == ReplicaRole::Follower {
-            core.quorum.unsettle();
-            // The log does not change now. What only a leader has in memory goes on from there.
-            let snapshot = core.published.load().snapshot.clone();
-            self.sequences.clear();
-            self.row_ids.load(core.id, &*snapshot).await?;
-            for storage in dropping(&*snapshot).map_err(|error| core.storage_error(error))? {
-                let _ = self.tasks.try_send(Task::Clean(storage));
-            }
-            for id in core.moves.dropping() {
-                let _ = self.tasks.try_send(Task::CleanRanges(id));
-            }
-        }
-        match core.standing.lead(term) {
-            true => Ok(()),
-            false => Err(ShardError::NotLeader { shard: core.id }),
-        }
+        if was_following { self.reload_counters().await } else { Ok(()) }
+    }
+
+    /// Continues sequences and row IDs after the previous leader's reservations.
+    pub(crate) async fn reload_counters(&self) -> Result<(), ShardError> {
+        let snapshot = self.core.published.load().snapshot.clone();
+        self.sequences.clear();
+        self.row_ids.load(self.core.id, &*snapshot).await
     }
 
     /// Nodes that have the shard's other replicas: for nobody else is the log kept.
@@ -399,8 +402,9 @@ impl Shard {
     /// What the request reads.
     pub(crate) fn view(&self, context: &RequestContext) -> Result<ReadView, ShardError> {
         self.check_open()?;
-        if !context.any_replica {
-            self.core.check_readable()?;
+        match context.any_replica {
+            true => self.core.check_consistent()?,
+            false => self.core.check_readable()?,
         }
         self.core.expiring.hear(context.statement_micros);
         if let Some(id) = context.snapshot {
@@ -419,10 +423,6 @@ impl Shard {
             None => None,
         };
         let (published, at_micros) = (self.core.published.load_full(), context.statement_micros);
-        if !context.any_replica {
-            // A leader that is deposed shows what nobody has confirmed.
-            self.core.check_readable()?;
-        }
         Ok(ReadView::pin(published, txn.as_deref(), at_micros))
     }
 

@@ -29,10 +29,9 @@ async fn read(shard: &Shard, start: &CopyStart) -> Pages {
 
 /// What a follower would ask that has all of a shard's log up to now.
 fn question(follower: &Shard, term: Term) -> LogRequest {
-    let progress = follower.core.progress();
-    let opening = follower.core.openings.of(progress.flushed.index);
-    let (follower, wait) = (NodeId(9), Duration::ZERO);
-    LogRequest { follower, progress, opening, term, heard: 0, wait }
+    let (request, _) = crate::replica::follow::request(&follower.core, NodeId(9), Duration::ZERO);
+    // Unrelated shards share term numbers, so the term of the last entry is left out.
+    LogRequest { term, last_term: Term(0), ..request }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,12 +1,12 @@
 //! A replica whose disks forget what was not synced, for simulations of several.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, sync::atomic::Ordering};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use cortex_shard_api::{
     ShardError, ShardId,
     client::ShardClient,
-    ids::NodeId,
+    ids::{NodeId, Term},
     replica::{ReplicaRole, ReplicaStatus},
 };
 
@@ -82,9 +82,8 @@ impl CrashReplica {
     /// Whoever waits in the process need not wait any more.
     fn release(&self) {
         self.disks.log.go_on();
-        let core = &self.shard.core;
-        core.quorum.wanted.store(u64::MAX, Ordering::Release);
-        core.followers.wake();
+        // In a term that it can never lead in.
+        self.shard.core.standing.follow(Term(u64::MAX / 2));
     }
 
     /// Begins anew with a copy, bound by what it has promised before.

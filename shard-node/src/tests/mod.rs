@@ -6,6 +6,8 @@ mod basics;
 
 mod cancelled;
 
+mod commit_index;
+
 mod concurrency;
 
 mod copies;

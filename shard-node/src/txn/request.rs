@@ -14,7 +14,6 @@ use super::{Txn, write_set::FinalWrite};
 use crate::{
     checkpoint::Checkpoint,
     fences::FenceKey,
-    log::Entry,
     storage::{FlushToken, Op},
 };
 
@@ -84,17 +83,6 @@ pub(crate) enum Request {
     Purge {
         index: LogIndex,
         linked: LogIndex,
-        reply: Reply<()>,
-    },
-    /// Follower: entries of the log of the leader of that term.
-    Follow {
-        term: Term,
-        entries: Vec<Entry>,
-        reply: Reply<()>,
-    },
-    /// Takes nothing any more from leaders of earlier terms.
-    Pledge {
-        term: Term,
         reply: Reply<()>,
     },
     /// Leader: says in the log that it writes from here on, if it has not.

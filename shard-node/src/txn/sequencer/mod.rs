@@ -1,8 +1,9 @@
-//! The sequencer: one thread per shard through which everything durable passes.
+//! The sequencer: one thread per shard that orders commits and changes the state.
 //!
-//! Lives here: the order of commits, their entries in the log, one fdatasync per group, applying, publishing, and the
-//! answers. Not here: the bytes of entries (`entry`) and of the log (`log`). Nothing is applied before it is durable, and
-//! locks are let go only once the new state is published, so whoever gets a lock sees what its last holder did.
+//! This file turns requests into groups of log entries. `commit` makes a group durable and waits
+//! for the quorum, `publish` applies committed entries, and `replicas` starts a leader's tenure.
+//! Locks are released only after the new state is published, so the next holder of a lock sees
+//! what the previous one wrote.
 
 use std::{
     collections::BTreeMap,
@@ -14,10 +15,14 @@ use cortex_shard_api::{
     LogIndex, MoveId, ShardError,
     ids::{Lsn, Term},
     moves::TableRanges,
-    replica::{Opening, Place, ReplicaRole},
+    replica::{Place, ReplicaRole},
 };
 use crossbeam_channel::Sender;
 use tokio::sync::mpsc;
+
+mod commit;
+
+mod publish;
 
 mod replicas;
 
@@ -29,20 +34,18 @@ use super::{
     write_set::{FinalWrite, WriteSet},
 };
 use crate::{
-    apply::Applier,
     checkpoint::Checkpoint,
     core::Core,
-    effects::Effects,
-    entry::{self, Begun, CHUNK_BYTES, ChunksId, Entry, OpWriter},
+    entry::{self, Begun, CHUNK_BYTES, ChunksId, OpWriter},
     fences::{self, FenceKey, Raised, Used},
-    log::{Entry as LogEntry, LogError, LogId},
+    log::{Entry as LogEntry, LogId},
     maintenance::Task,
     moves::{self, MoveChange, Step},
     recovery::End,
     replication::Linked,
     space::Need,
     stats::DeltaSum,
-    storage::{Keyspace, Op, StorageError},
+    storage::{Keyspace, Op},
 };
 
 /// Requests of one group: what arrives during one fdatasync.
@@ -59,17 +62,17 @@ pub(crate) struct Sequencer {
     core: Arc<Core>,
     requests: mpsc::Receiver<Request>,
     tasks: Sender<Task>,
-    /// The index of the next entry.
+    /// Leader: the index of the next entry.
     next: LogIndex,
-    /// Where the log ends.
+    /// Leader: the end of the log, including the group that is being built.
     end: Lsn,
-    /// A transaction at the end of the log whose commit record has not come, and the bytes since it
-    /// began.
+    /// The last entry that was passed to the state.
+    replayed: Place,
+    /// A transaction there whose commit record has not come.
     begun: Option<Begun>,
-    n_begun_bytes: u64,
-    /// Whether this replica writes the log, and its term then.
-    leads: bool,
+    /// The term and tenure in which this replica last began to lead.
     term: Term,
+    tenure: u64,
     /// Whether it has said so in the log.
     has_opened: bool,
     /// The next transaction of many entries gets it.
@@ -82,8 +85,10 @@ pub(crate) struct Sequencer {
 struct Group {
     /// Not yet in the log.
     unwritten: Vec<LogEntry>,
-    /// What to apply once all is durable.
-    to_apply: Vec<(LogIndex, Bytes)>,
+    /// Some of its commits may be in the log already.
+    has_written: bool,
+    /// Entries to apply once the group is committed.
+    to_apply: Vec<(Place, Bytes)>,
     answers: Vec<Answer>,
     /// Changes of `Kv` in this group, for the guards of later requests in it.
     kv: Vec<(Bytes, Option<Bytes>)>,
@@ -105,12 +110,12 @@ impl Sequencer {
         Sequencer {
             requests,
             tasks,
-            next: LogIndex(core.log.last_index().0 + 1),
-            end: end.lsn,
+            next: LogIndex(end.replayed.index.0 + 1),
+            end: end.replayed.lsn,
+            replayed: end.replayed,
             begun: end.begun,
-            n_begun_bytes: end.lsn.0 - end.applied_lsn.0,
-            leads: core.standing.role() == ReplicaRole::Leader,
             term: core.standing.term(),
+            tenure: core.standing.tenure(),
             has_opened: false,
             // Two openings draw other numbers, whatever one of them has left in the log.
             next_chunks: LogId::random().0 as ChunksId,
@@ -119,23 +124,48 @@ impl Sequencer {
         }
     }
 
-    /// Serves until `Stop`, or until nobody can ask any more.
-    pub(crate) fn run(mut self) {
-        while let Some(first) = self.requests.blocking_recv() {
+    /// Runs the sequencer on the calling thread.
+    pub(crate) fn run_on_thread(self) {
+        match tokio::runtime::Builder::new_current_thread().enable_time().build() {
+            Ok(runtime) => runtime.block_on(self.run()),
+            Err(error) => self.core.stop_writes(&format!("could not start its timer: {error}")),
+        }
+    }
+
+    /// Serves until `Stop`, or until all senders are dropped. Blocks on the disk, and waits
+    /// asynchronously for everything else, so that a simulation can run it as a task.
+    pub(crate) async fn run(mut self) {
+        let mut committed = self.core.tail.committed.subscribe();
+        loop {
+            let standing = &self.core.standing;
+            if standing.role() != ReplicaRole::Follower && !self.core.quorum.is_current() {
+                self.commit_earlier_terms().await;
+            }
+            committed.mark_unchanged();
+            // One batch at a time, so that checkpoints go on during a long catch-up.
+            if matches!(self.apply_committed(), Ok(true)) {
+                committed.mark_changed();
+            }
+            let first = tokio::select! {
+                biased;
+                request = self.requests.recv() => request,
+                _ = committed.changed() => continue,
+            };
+            let Some(first) = first else { return };
             let mut requests = vec![first];
             while requests.len() < GROUP_REQUESTS_MAX
                 && let Ok(request) = self.requests.try_recv()
             {
                 requests.push(request);
             }
-            if !self.serve(requests) {
+            if !self.serve(requests).await {
                 return;
             }
         }
     }
 
     /// Runs one group; false ends the thread.
-    fn serve(&mut self, requests: Vec<Request>) -> bool {
+    async fn serve(&mut self, requests: Vec<Request>) -> bool {
         let mut group = Group::default();
         let mut goes_on = true;
         let mut afterwards = Vec::new();
@@ -149,8 +179,6 @@ impl Sequencer {
                 Request::Barrier { reply } => self.take_barrier(&mut group, reply),
                 Request::Open { reply } => {
                     if self.core.standing.role() == ReplicaRole::Follower {
-                        // Nobody would take the entry, and this replica would have to be copied
-                        // anew.
                         let _ = reply.send(Err(ShardError::NotLeader { shard: self.core.id }));
                         continue;
                     }
@@ -184,13 +212,11 @@ impl Sequencer {
                 other @ (Request::Clean { .. }
                 | Request::BeginCheckpoint { .. }
                 | Request::Purge { .. }
-                | Request::Follow { .. }
-                | Request::Pledge { .. }
                 | Request::Lead { .. }
                 | Request::BeginCopy { .. }) => afterwards.push(other),
             }
         }
-        self.finish(group);
+        self.finish(group).await;
         for request in afterwards {
             self.serve_alone(request);
         }
@@ -285,7 +311,8 @@ impl Sequencer {
         let id = self.next_chunks;
         self.next_chunks = id.wrapping_add(1);
         // Stands for all of them: what is in them is read from the log.
-        group.to_apply.push((self.next, OpWriter::chunk(id).finish()));
+        let first = Place { index: self.next, lsn: self.end };
+        group.to_apply.push((first, OpWriter::chunk(id).finish()));
         let mut n_chunks = 0;
         let mut writer = OpWriter::chunk(id);
         entry.begin(&mut writer);
@@ -423,15 +450,6 @@ impl Sequencer {
         group.answers.push(Answer::Write { index, reply: Some(reply) });
     }
 
-    fn append_chunk(&mut self, writer: OpWriter) -> Result<(), ShardError> {
-        let index = self.next;
-        let payload = writer.finish();
-        self.end.0 += payload.len() as u64;
-        self.append(vec![LogEntry { term: self.term, index, payload }])?;
-        self.next.0 += 1;
-        Ok(())
-    }
-
     /// A copy goes on from where it is, or somebody else has moved it.
     fn check_position(&self, follows: &Follows) -> Result<(), ShardError> {
         let position = self.core.copies.borrow().get(&follows.source).copied().unwrap_or_default();
@@ -501,9 +519,8 @@ impl Sequencer {
         if !self.has_opened {
             self.has_opened = true;
             let mut writer = OpWriter::batch(&[]);
-            let mark = self.core.openings.write(&mut writer);
-            let first = self.push(group, writer.finish());
-            self.core.openings.begin(Opening { first, mark });
+            self.core.openings.write(&mut writer);
+            self.push(group, writer.finish());
         }
     }
 
@@ -512,191 +529,9 @@ impl Sequencer {
         let index = self.next;
         self.next.0 += 1;
         self.end.0 += payload.len() as u64;
-        group.to_apply.push((index, payload.clone()));
+        group.to_apply.push((Place { index, lsn: self.end }, payload.clone()));
         group.unwritten.push(LogEntry { term: self.term, index, payload });
         index
-    }
-
-    fn write_out(&mut self, group: &mut Group) -> Result<(), ShardError> {
-        let entries = std::mem::take(&mut group.unwritten);
-        if entries.is_empty() { Ok(()) } else { self.append(entries) }
-    }
-
-    fn append(&mut self, entries: Vec<LogEntry>) -> Result<(), ShardError> {
-        let n_bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
-        self.core.log_bytes.fetch_add(n_bytes as u64, Ordering::Relaxed);
-        // A disk that fails has not answered: somebody else leads then, too.
-        self.core.quorum.begin_write();
-        self.core.log.append(entries).map_err(|error| self.fail(error))?;
-        self.core.quorum.end_write();
-        Ok(())
-    }
-
-    /// After a failed write nobody knows what the disk has: no more writes until a restart.
-    fn fail(&self, error: LogError) -> ShardError {
-        self.poison(&error.to_string());
-        error.into_shard_error(self.core.id)
-    }
-
-    fn poison(&self, reason: &str) {
-        tracing::error!(shard = %self.core.id, reason, "the shard refuses writes until it is restarted");
-        // The first reason is the one to look at.
-        let _ = self.core.poison.set(reason.to_owned());
-        if self.core.quorum.request().is_some() {
-            // Others can take writes.
-            self.core.standing.follow(self.core.standing.term());
-        }
-    }
-
-    /// Makes the group durable and visible, then answers.
-    fn finish(&mut self, mut group: Group) {
-        if group.to_apply.is_empty() {
-            return;
-        }
-        let entries = std::mem::take(&mut group.unwritten);
-        let written = if self.core.poison.get().is_some() {
-            self.core.check_writable()
-        } else if entries.is_empty() {
-            Ok(())
-        } else {
-            self.append(entries)
-        };
-        let fences = std::mem::take(&mut group.fences);
-        let has_excused = fences.iter().any(|raised| raised.excused.is_some());
-        let done = written.and_then(|()| self.store(&group.to_apply, fences));
-        if has_excused {
-            self.core.moves.holds.unseal();
-        }
-        let Ok(effects) = done else {
-            // Whatever failed, some of it may have reached the disk, and a restart would find it there.
-            self.refuse(group, &ShardError::OutcomeUnknown { shard: self.core.id });
-            return;
-        };
-        self.tell(effects);
-        for answer in group.answers {
-            match answer {
-                Answer::Commit { txn, index, reply } => {
-                    self.core.locks.release_all(txn.id, true);
-                    let _ = reply.send(Ok(index));
-                }
-                Answer::Write { index, reply } => {
-                    if let Some(reply) = reply {
-                        let _ = reply.send(Ok(index));
-                    }
-                }
-            }
-        }
-    }
-
-    /// Makes what was appended durable, and brings it into the state.
-    fn store(
-        &mut self,
-        entries: &[(LogIndex, Bytes)],
-        fences: Vec<Raised>,
-    ) -> Result<Effects, ShardError> {
-        let core = self.core.clone();
-        core.quorum.begin_write();
-        core.log.sync().map_err(|error| self.fail(error))?;
-        core.quorum.end_write();
-        let last = LogIndex(self.next.0 - 1);
-        *core.flushed.lock() = Place { index: last, lsn: self.end };
-        core.logged.send_replace(last);
-        let is_confirmed = !self.leads || core.await_quorum(last);
-        core.quorum.begin_write();
-        let effects = self.apply(entries, fences).map_err(|error| {
-            self.poison(&error.to_string());
-            core.storage_error(error)
-        })?;
-        core.quorum.end_write();
-        if !is_confirmed {
-            // It may be committed yet, if this replica is elected again.
-            self.tell(effects);
-            return Err(ShardError::OutcomeUnknown { shard: core.id });
-        }
-        Ok(effects)
-    }
-
-    /// Applies entries and publishes the new state. `fences`: with what only a leader knows of
-    /// them.
-    fn apply(
-        &mut self,
-        entries: &[(LogIndex, Bytes)],
-        fences: Vec<Raised>,
-    ) -> Result<Effects, StorageError> {
-        let mut feed = self.core.vectors.feed();
-        let is_followed = feed.has_followers();
-        let mut columns = self.core.columns.feed();
-        let is_copied = columns.has_followers();
-        let mut effects = Effects::default();
-        let mut on_change = |index: LogIndex, op: &Op| {
-            effects.see(index, op);
-            if is_followed {
-                feed.change(index, op);
-            }
-            if is_copied {
-                columns.change(index, op);
-            }
-        };
-        let (storage, log) = (&*self.core.storage, &*self.core.log);
-        let mut applier = Applier::new(storage, log, self.begun, Some(&mut on_change));
-        let mut applied = None;
-        for (index, payload) in entries {
-            let entry = Entry::decode(payload)?;
-            if !self.leads
-                && let Entry::Dropped { storage } = &entry
-            {
-                applier.delete_storage(*storage)?;
-            }
-            applier.apply(*index, entry)?;
-            self.begun = applier.begun();
-            self.n_begun_bytes += payload.len() as u64;
-            if self.begun.is_none() {
-                applied = Some(*index);
-                self.n_begun_bytes = 0;
-            }
-        }
-        // A follower may have a part of a transaction, and nothing to show of it.
-        let Some(applied) = applied else { return Ok(Effects::default()) };
-        let changes = applier.finish(applied)?;
-        effects.check()?;
-        let mut counters = self.core.counters.lock();
-        changes.iter().for_each(|change| counters.change(change));
-        drop(counters);
-        fences.into_iter().for_each(|raised| self.core.fences.raise(raised));
-        effects.fence(&self.core);
-        feed.hand_over();
-        columns.hand_over();
-        let snapshot = storage.snapshot();
-        let lsn = Lsn(self.end.0 - self.n_begun_bytes);
-        self.core.published.store(Arc::new(Published { snapshot, applied, lsn }));
-        feed.published();
-        self.core.followers.published(lsn);
-        Ok(effects)
-    }
-
-    /// What was published has effects on others.
-    fn tell(&self, effects: Effects) {
-        for (storage, _) in &effects.dropped {
-            // When the queue is full the next open continues: the list is durable.
-            let _ = self.tasks.try_send(Task::Clean(*storage));
-        }
-        effects.tell(&self.core);
-    }
-
-    fn refuse(&self, group: Group, error: &ShardError) {
-        for answer in group.answers {
-            match answer {
-                Answer::Commit { txn, reply, .. } => {
-                    self.core.locks.release_all(txn.id, false);
-                    let _ = reply.send(Err(error.clone()));
-                }
-                Answer::Write { reply, .. } => {
-                    if let Some(reply) = reply {
-                        let _ = reply.send(Err(error.clone()));
-                    }
-                }
-            }
-        }
     }
 
     /// What a checkpoint would say now.
@@ -737,15 +572,14 @@ impl Sequencer {
                 // Not what a move or a follower still reads.
                 let has_room = core.space.has_room(&*core.storage, Need::Rows);
                 let end = core.published.load().lsn;
-                let index = core.followers.purge_limit(index, end, has_room);
-                let purged = core.log.purge_to(core.moves.purge_limit(index));
-                let _ = reply.send(purged.map_err(|error| error.into_shard_error(core.id)));
-            }
-            Request::Follow { term, entries, reply } => {
-                let _ = reply.send(self.follow(term, entries));
-            }
-            Request::Pledge { term, reply } => {
-                let _ = reply.send(self.pledge(term));
+                let leads = core.standing.role() != ReplicaRole::Follower;
+                let index = core.followers.purge_limit(index, end, leads, has_room);
+                // The lock keeps a truncation from reading an entry that is being purged.
+                let purged = core.log_writer().and_then(|_lock| {
+                    let purged = core.log.purge_to(core.moves.purge_limit(index));
+                    purged.map_err(|error| error.into_shard_error(core.id))
+                });
+                let _ = reply.send(purged);
             }
             Request::Lead { term, reply } => {
                 let _ = reply.send(self.lead(term));

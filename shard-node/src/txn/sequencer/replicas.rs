@@ -1,17 +1,14 @@
-//! The sequencer's part in replicas: taking over a leader's log, changing who leads, and pinning a
-//! state for a copy.
+//! The sequencer's part in replication: starting to lead, and pinning a state for a copy.
 
 use cortex_shard_api::{
-    ShardError,
+    LogIndex, ShardError,
     ids::{NodeId, Term},
     replica::{CopyStart, Place, ReplicaRole},
 };
 
-use super::Sequencer;
+use super::{Group, Sequencer};
 use crate::{
-    checkpoint::Checkpoint,
-    log::{Entry as LogEntry, Vote},
-    replica::source::term_of,
+    apply::dropping, checkpoint::Checkpoint, maintenance::Task, replica::source::term_of,
     replication::Linked,
 };
 
@@ -25,63 +22,58 @@ impl Sequencer {
         Ok(CopyStart { copy, place: Place { index, lsn }, term, linked, counts })
     }
 
-    /// Takes over entries of the leader's log, at the places that they have there.
-    pub(super) fn follow(&mut self, term: Term, entries: Vec<LogEntry>) -> Result<(), ShardError> {
-        self.core.check_healthy()?;
-        let standing = &self.core.standing;
-        if term < standing.term() {
-            return Err(ShardError::NotLeader { shard: self.core.id });
+    /// Starts a tenure as leader, unless this replica already leads in that term.
+    pub(super) fn lead(&mut self, term: Term) -> Result<(), ShardError> {
+        let core = self.core.clone();
+        let not_leader = ShardError::NotLeader { shard: core.id };
+        // Held to the end: no entry of the previous leader may arrive meanwhile.
+        let mut log = core.log_writer()?;
+        if term < core.standing.term() {
+            return Err(not_leader);
         }
-        if term > standing.term() {
-            // Whatever this replica did: somebody else leads by now.
-            standing.follow(term);
+        if term > self.term || core.standing.role() == ReplicaRole::Follower {
+            log.enter_term(term, true)?;
+            core.quorum.unsettle();
+            core.followers.reset();
+            let end = log.end();
+            (self.next, self.end) = (LogIndex(end.index.0 + 1), end.lsn);
+            (self.term, self.has_opened) = (term, false);
+            if core.quorum.request().is_none() {
+                log.commit(end.index);
+                self.catch_up()?;
+            }
         }
-        let is_next = entries.first().is_some_and(|entry| entry.index == self.next);
-        if standing.role() != ReplicaRole::Follower || !is_next {
-            let reason = format!("the log of this replica being at entry {}", self.next);
-            return Err(ShardError::Conflict { reason });
-        }
-        self.leads = false;
-        let to_apply: Vec<_> =
-            entries.iter().map(|entry| (entry.index, entry.payload.clone())).collect();
-        for entry in &entries {
-            self.next.0 += 1;
-            self.end.0 += entry.payload.len() as u64;
-        }
-        self.append(entries)?;
-        let effects = self.store(&to_apply, Vec::new())?;
-        self.tell(effects);
+        self.tenure = core.standing.lead(term).ok_or(not_leader)?;
         Ok(())
     }
 
-    /// Remembers a term that is later than all it knows. A leader of an earlier one ends with it.
-    pub(super) fn pledge(&self, term: Term) -> Result<(), ShardError> {
-        let core = &self.core;
-        core.check_healthy()?;
-        if term <= core.standing.term() {
-            return Err(ShardError::NotLeader { shard: core.id });
+    /// Commits the entries of earlier terms, and applies them.
+    ///
+    /// A majority that stores such an entry does not commit it: a candidate with a later term can
+    /// still replace it. It is committed together with the first entry of this leader.
+    pub(super) async fn commit_earlier_terms(&mut self) {
+        let mut group = Group::default();
+        self.open(&mut group);
+        let committed = self.commit(&mut group).await;
+        if let Err(error) = committed.and_then(|_| self.catch_up()) {
+            tracing::info!(shard = %self.core.id, term = %self.term, %error, "could not commit the first entry of the term");
+            self.core.standing.follow(self.term);
         }
-        core.standing.follow(term);
-        let vote = Vote { term, node: None, is_committed: false };
-        core.log.set_vote(vote).map_err(|error| self.fail(error))
     }
 
-    /// Writes the log from now on. What users may do is the caller's to say.
-    pub(super) fn lead(&mut self, term: Term) -> Result<(), ShardError> {
+    /// Applies the whole log, which is committed, and resumes the previous leader's cleanup.
+    fn catch_up(&mut self) -> Result<(), ShardError> {
+        while self.apply_committed()? {}
         let core = &self.core;
-        core.check_healthy()?;
-        if term < core.standing.term() {
-            return Err(ShardError::NotLeader { shard: core.id });
+        let snapshot = core.published.load().snapshot.clone();
+        let failed = |error| core.storage_error(error);
+        self.linked = Linked::load(&*snapshot).map_err(failed)?;
+        let storages = dropping(&*snapshot).map_err(failed)?.into_iter().map(Task::Clean);
+        for task in storages.chain(core.moves.dropping().into_iter().map(Task::CleanRanges)) {
+            // When the queue is full the next leader continues: the lists are durable.
+            let _ = self.tasks.try_send(task);
         }
-        let vote = Vote { term, node: None, is_committed: true };
-        core.log.set_vote(vote).map_err(|error| self.fail(error))?;
-        if !self.leads {
-            let linked = Linked::load(&*core.published.load().snapshot);
-            self.linked = linked.map_err(|error| core.storage_error(error))?;
-            self.leads = true;
-        }
-        self.has_opened &= self.term == term;
-        self.term = term;
+        core.quorum.set_current();
         Ok(())
     }
 }
