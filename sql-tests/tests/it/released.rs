@@ -223,3 +223,52 @@ fn released_views_follow_renames_and_prevent_drops() -> Result<()> {
     ensure!((client.simple(rows)?.text(), client.simple(uses)?.text()) == before);
     Ok(())
 }
+
+/// Returns the first row of a query with `|` between its values.
+fn first_row(client: &mut Client, sql: &str) -> Result<String> {
+    let rows = client.simple(sql).context(sql.to_owned())?.text();
+    let row = rows.into_iter().next().context("the query returned no row")?;
+    Ok(row.into_iter().map(Option::unwrap_or_default).collect::<Vec<_>>().join("|"))
+}
+
+#[test]
+fn released_domain_named_money_keeps_its_meaning() -> Result<()> {
+    let format = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(WITH_ROLES);
+    let directory = TempDir::new()?;
+    unpack(&format.join("late_names.tar.gz"), &directory.path().join("data"))?;
+    let server = CortexServer::open(directory, 1)?;
+    let mut client = server.connect()?;
+    let check = "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname = 't_id_check'";
+    client.simple("CREATE VIEW built_in AS SELECT 1.555::money")?;
+    for (sql, expected) in [
+        ("SELECT * FROM v1", "1.56|1.56"),
+        ("SELECT * FROM built_in", "$1.56"),
+        ("SELECT 5::price", "5"),
+        (check, "CHECK (((id)::public.money > (0)::numeric))"),
+    ] {
+        assert_eq!(first_row(&mut client, sql)?, expected);
+    }
+    let error = client.simple("SELECT (-1)::price").err().context("the domain accepted -1")?;
+    ensure!(error.to_string().contains("money_check"), "{error}");
+    Ok(())
+}
+
+#[test]
+fn released_dump_restores_views_as_they_were_written() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    let dump = include_str!("../../released/format2-8fe4873/late_names.dump.sql");
+    for statement in dump.split_inclusive(";\n") {
+        client.simple(statement).context(statement)?;
+    }
+    let mut client = server.connect()?;
+    client.simple("INSERT INTO t VALUES (1); INSERT INTO u VALUES (2), (3)")?;
+    client.simple("ALTER TABLE t RENAME TO renamed; REFRESH MATERIALIZED VIEW m1")?;
+    let all = "SELECT m1.r, v2.r, (SELECT count(*) FROM v3), (SELECT count(*) FROM v4), v5.*
+        FROM m1, v2, v5";
+    assert_eq!(first_row(&mut client, all)?, "renamed|renamed|2|2|1");
+    // Other sessions keep PostgreSQL's rules.
+    ensure!(client.simple("CREATE VIEW bad AS SELECT 'missing'::regclass").is_err());
+    ensure!(client.simple("CREATE VIEW bad AS SELECT 1 FROM u JOIN renamed").is_err());
+    Ok(())
+}
