@@ -126,7 +126,7 @@ fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec
 /// The runtime of analytic queries.
 pub(crate) struct Queries {
     pub handle: Handle,
-    /// `None` once it was taken to be ended.
+    /// `None` once it was taken to be ended, and in a simulation.
     runtime: Option<Runtime>,
 }
 
@@ -148,6 +148,9 @@ impl Drop for Queries {
 }
 
 pub(crate) fn query_runtime() -> Result<Queries> {
+    if crate::simulation::system().is_some() {
+        return Ok(Queries { handle: Handle::current(), runtime: None });
+    }
     let runtime = Builder::new_multi_thread()
         .enable_all()
         .thread_name("cortexdb-query")

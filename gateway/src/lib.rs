@@ -71,6 +71,9 @@ pub mod embedded;
 /// The processes of a cluster, and the commands that go with them.
 pub mod roles;
 
+/// The processes of a cluster without an operating system.
+pub mod simulation;
+
 /// A cluster copied into a folder, and made again of it.
 pub mod backup;
 

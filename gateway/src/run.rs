@@ -15,7 +15,10 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use cortex_functions::version;
 use futures::future::BoxFuture;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    sync::Notify,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -23,6 +26,7 @@ use crate::{
     data_dir::DataDir,
     listener::Server,
     session::auth::scram_verifier,
+    simulation,
     statement::SqlService,
     tls,
 };
@@ -48,7 +52,10 @@ pub struct Opened {
 
 /// Tells whoever started the process what it is doing. A closed terminal is no reason to stop.
 pub fn say(line: impl Display) {
-    let _ = writeln!(io::stderr(), "{line}");
+    match simulation::system() {
+        Some(system) => system.say(&line.to_string()),
+        None => drop(writeln!(io::stderr(), "{line}")),
+    }
 }
 
 /// The port that Postgres's clients connect to.
@@ -160,24 +167,30 @@ fn cannot_listen(listen: &str, error: io::Error) -> anyhow::Error {
 }
 
 /// Ctrl-C and SIGTERM.
-pub(crate) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
+pub(crate) enum Signals {
+    Real { interrupt: Signal, terminate: Signal },
+    Simulated(Arc<Notify>),
 }
 
 impl Signals {
     pub(crate) fn new() -> Result<Signals> {
+        if let Some(system) = simulation::system() {
+            return Ok(Signals::Simulated(system.terminate_signal()));
+        }
         let listen = |kind| signal(kind).context("cannot listen to signals");
-        Ok(Signals {
+        Ok(Signals::Real {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
         })
     }
 
     pub(crate) async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+        match self {
+            Signals::Real { interrupt, terminate } => tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            },
+            Signals::Simulated(terminate) => terminate.notified().await,
         }
     }
 }

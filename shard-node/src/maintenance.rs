@@ -11,7 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{MoveId, ShardError, StorageId, replica::ReplicaRole};
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
+use futures::executor::block_on;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
@@ -26,6 +27,9 @@ use crate::{
 
 /// How often the thread looks whether a checkpoint is due.
 const TICK: Duration = Duration::from_millis(500);
+
+/// How often the task of a simulation looks for work.
+const TASK_POLL: Duration = Duration::from_millis(100);
 
 /// A flush that takes longer is given up; the next checkpoint tries again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
@@ -74,38 +78,57 @@ impl Maintenance {
         let mut columns = Upkeep::default();
         loop {
             match self.tasks.recv_timeout(TICK) {
-                Ok(Task::Clean(storage)) => {
-                    if let Err(error) = self.clean(storage) {
-                        tracing::warn!(shard = %self.core.id, %storage, %error, "keys of a dropped storage were not deleted; the next open continues");
-                    }
-                }
-                Ok(Task::CleanRanges(id)) => {
-                    if let Err(error) = self.clean_ranges(id) {
-                        tracing::error!(shard = %self.core.id, %id, %error, "what a move left behind was not deleted; the next open continues");
-                    }
-                }
-                Ok(Task::Checkpoint(reply)) => {
-                    let _ = reply.send(self.checkpoint());
-                }
                 Ok(Task::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                Ok(task) => block_on(self.perform(task)),
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            self.checkpoint_if_due();
-            self.make_room(&mut tried);
+            block_on(self.checkpoint_if_due());
+            block_on(self.make_room(&mut tried));
             self.warn_of_snapshots(&mut warned);
             columns.round(&self.core, || {
-                self.checkpoint_if_due();
+                block_on(self.checkpoint_if_due());
                 !self.core.is_stopping.load(Ordering::Acquire)
             });
         }
     }
 
+    /// Does the work of `run` that changes the log or the state, as a task of a simulation.
+    pub(crate) async fn run_as_task(self) {
+        loop {
+            match self.tasks.try_recv() {
+                Ok(Task::Stop) | Err(TryRecvError::Disconnected) => return,
+                Ok(task) => self.perform(task).await,
+                Err(TryRecvError::Empty) => tokio::time::sleep(TASK_POLL).await,
+            }
+            self.checkpoint_if_due().await;
+        }
+    }
+
+    async fn perform(&self, task: Task) {
+        match task {
+            Task::Clean(storage) => {
+                if let Err(error) = self.clean(storage).await {
+                    tracing::warn!(shard = %self.core.id, %storage, %error, "keys of a dropped storage were not deleted; the next open continues");
+                }
+            }
+            Task::CleanRanges(id) => {
+                if let Err(error) = self.clean_ranges(id).await {
+                    tracing::error!(shard = %self.core.id, %id, %error, "what a move left behind was not deleted; the next open continues");
+                }
+            }
+            Task::Checkpoint(reply) => {
+                let _ = reply.send(self.checkpoint().await);
+            }
+            Task::Stop => {}
+        }
+    }
+
     /// Looked at also between the pieces of long work: nothing else keeps the log short.
-    pub(crate) fn checkpoint_if_due(&self) {
+    pub(crate) async fn checkpoint_if_due(&self) {
         let is_due = self.core.log_bytes.load(Ordering::Relaxed) >= self.checkpoint_log_bytes;
         if is_due
             && self.core.storage.is_persistent()
-            && let Err(error) = self.checkpoint()
+            && let Err(error) = self.checkpoint().await
         {
             tracing::warn!(shard = %self.core.id, %error, "no checkpoint was taken");
         }
@@ -123,7 +146,7 @@ impl Maintenance {
     }
 
     /// On a disk that is nearly full, gives back what the log and deleted rows still take.
-    fn make_room(&self, tried: &mut Tried) {
+    async fn make_room(&self, tried: &mut Tried) {
         let core = &self.core;
         if !core.storage.is_persistent()
             || tried.last.is_some_and(|last| last.elapsed() < ROOM_PAUSE)
@@ -137,25 +160,25 @@ impl Maintenance {
         if tried.n_in_vain >= ROOM_TRIES {
             return;
         }
-        if let Err(error) = self.compact() {
+        if let Err(error) = self.compact().await {
             tracing::warn!(shard = %core.id, %error, "the disk is nearly full, and no room could be made");
         }
         *tried = Tried { last: Some(Instant::now()), n_in_vain: tried.n_in_vain + 1 };
     }
 
-    fn compact(&self) -> Result<(), ShardError> {
+    async fn compact(&self) -> Result<(), ShardError> {
         let core = &self.core;
-        self.checkpoint()?;
+        self.checkpoint().await?;
         core.storage.compact().map_err(|error| core.storage_error(error))?;
         // The state that is published keeps the tables from before until there is a newer one, and
         // the next flush removes them.
         let key = Bytes::from_static(b"nothing");
         let ops = vec![Op { keyspace: Keyspace::Meta, key, value: None }];
-        self.ask(|reply| Request::Clean { ops, reply })?;
-        self.checkpoint()
+        self.ask(|reply| Request::Clean { ops, reply }).await?;
+        self.checkpoint().await
     }
 
-    pub(crate) fn ask<T>(
+    pub(crate) async fn ask<T>(
         &self,
         request: impl FnOnce(oneshot::Sender<Result<T, ShardError>>) -> Request,
     ) -> Result<T, ShardError> {
@@ -164,15 +187,15 @@ impl Maintenance {
             reason: "it is shut down".to_owned(),
         };
         let (reply, answer) = oneshot::channel();
-        self.requests.blocking_send(request(reply)).map_err(|_closed| stopped())?;
-        answer.blocking_recv().map_err(|_closed| stopped())?
+        self.requests.send(request(reply)).await.map_err(|_closed| stopped())?;
+        answer.await.map_err(|_closed| stopped())?
     }
 
     /// Flushes the state, records how far it is, and gives up the log below.
-    fn checkpoint(&self) -> Result<(), ShardError> {
+    async fn checkpoint(&self) -> Result<(), ShardError> {
         let core = &self.core;
         let bytes_before = core.log_bytes.load(Ordering::Relaxed);
-        let start = self.ask(|reply| Request::BeginCheckpoint { reply })?;
+        let start = self.ask(|reply| Request::BeginCheckpoint { reply }).await?;
         let begun = Instant::now();
         while !core.storage.is_flushed(&start.token) {
             core.storage.check().map_err(|error| core.storage_error(error))?;
@@ -195,12 +218,12 @@ impl Maintenance {
         core.log_bytes.fetch_sub(bytes_before, Ordering::Relaxed);
         if checkpoint.index.0 > 0 {
             let (index, linked) = (checkpoint.index, checkpoint.linked);
-            self.ask(|reply| Request::Purge { index, linked, reply })?;
+            self.ask(|reply| Request::Purge { index, linked, reply }).await?;
         }
         Ok(())
     }
 
-    fn clean(&self, storage: StorageId) -> Result<(), ShardError> {
+    async fn clean(&self, storage: StorageId) -> Result<(), ShardError> {
         let core = &self.core;
         core.vectors.drop_storage(storage);
         for keyspace in [Keyspace::Rows, Keyspace::Index] {
@@ -215,13 +238,13 @@ impl Maintenance {
                 drop(snapshot);
                 let ops = ops.map_err(|error| core.storage_error(error))?;
                 let Some(ops) = ops else { break };
-                self.ask(|reply| Request::Clean { ops, reply })?;
-                self.checkpoint_if_due();
+                self.ask(|reply| Request::Clean { ops, reply }).await?;
+                self.checkpoint_if_due().await;
             }
         }
         // A follower hears it from its leader.
         if core.standing.role() != ReplicaRole::Follower {
-            self.ask(|reply| Request::Dropped { storage, reply })?;
+            self.ask(|reply| Request::Dropped { storage, reply }).await?;
         }
         Ok(())
     }

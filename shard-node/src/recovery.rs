@@ -38,6 +38,7 @@ use crate::{
     log::{DiskFiles, LogError, LogFiles, LogOptions, SegmentedLog, ShardLog},
     machine, openings,
     replica::{clock::Clock, commit_file::CommitFile},
+    simulation,
     stats::Counters,
     storage::{
         Keyspace, Storage, StorageError,
@@ -183,6 +184,9 @@ impl Parts {
             context: format!("cannot use {}", config.directory.display()),
             error: error.to_string(),
         };
+        if let Some(host) = simulation::host() {
+            return simulation::parts(&*host, config).map_err(io_error);
+        }
         let open = |path: PathBuf| match config.storage {
             StorageKind::Temporary => DiskFiles::temporary(path),
             StorageKind::Disk | StorageKind::Memory => DiskFiles::open(path),

@@ -1,38 +1,70 @@
 //! Support for running shards in a deterministic simulation.
 //!
 //! A simulation calls [`enter`] on its thread. Shards that open on that thread start no threads of
-//! their own, and their files go through the simulation's [`Disk`].
+//! their own, and their files go through the simulation's [`Host`].
 
 use std::{cell::OnceCell, io, path::Path, rc::Rc, sync::Arc};
 
+use cortex_shard_api::ShardId;
 use tokio::task::JoinHandle;
 
-use crate::log::LogFiles;
+use crate::{
+    log::{LogFiles, LogOptions, Prefill},
+    recovery::{OpenStorage, Parts, ShardConfig},
+    replica::clock::Clock,
+    shard::Shard,
+    storage::saved_memory::SavedMemoryStorage,
+};
 
-/// The disks of a simulation.
-pub trait Disk {
-    /// Opens a directory of the file system, and creates it if it is missing.
-    fn directory(&self, path: &Path) -> io::Result<Arc<dyn LogFiles>>;
+/// Small, so that a short run fills and recycles segments.
+const SEGMENT_BYTES: u64 = 32 << 10;
+
+/// The machine of the simulated process that is running.
+pub trait Host {
+    /// Opens a directory of a shard, and creates it if it is missing.
+    fn open_directory(&self, shard: ShardId, path: &Path) -> io::Result<Arc<dyn LogFiles>>;
+
+    /// Returns the value that replaces `ShardConfig::checkpoint_log_bytes`.
+    fn checkpoint_log_bytes(&self) -> u64;
+
+    /// Lets the simulation observe a shard that has opened.
+    fn shard_opened(&self, shard: &Arc<Shard>);
 }
 
 thread_local! {
-    static DISK: OnceCell<Rc<dyn Disk>> = const { OnceCell::new() };
+    static HOST: OnceCell<Rc<dyn Host>> = const { OnceCell::new() };
 }
 
 /// Simulates all shards that this thread opens from now on. Only a thread's first call counts.
-pub fn enter(disk: Rc<dyn Disk>) {
-    DISK.with(|current| drop(current.set(disk)));
+pub fn enter(host: Rc<dyn Host>) {
+    HOST.with(|current| drop(current.set(host)));
 }
 
-/// Returns the disks of the simulation that runs on this thread.
-pub(crate) fn disk() -> Option<Rc<dyn Disk>> {
-    DISK.with(|current| current.get().cloned())
+/// Returns the host of the simulation that runs on this thread.
+pub(crate) fn host() -> Option<Rc<dyn Host>> {
+    HOST.with(|current| current.get().cloned())
 }
 
 /// Runs blocking work on a thread of tokio's pool, or as a task in a simulation.
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    match disk() {
+    match host() {
         Some(_) => tokio::spawn(async move { work() }),
         None => tokio::task::spawn_blocking(work),
     }
+}
+
+/// Returns the parts of a simulated shard, whose state is in memory and is saved at checkpoints.
+pub(crate) fn parts(host: &dyn Host, config: &ShardConfig) -> io::Result<Parts> {
+    let files = host.open_directory(config.id, &config.directory)?;
+    let log_files = host.open_directory(config.id, &config.directory.join("log"))?;
+    let state_files = files.clone();
+    let storage: OpenStorage = Box::new(move |checkpoint| {
+        Ok(Box::new(match checkpoint {
+            Some(_) => SavedMemoryStorage::load(state_files)?,
+            None => SavedMemoryStorage::new(state_files),
+        }))
+    });
+    let log_options =
+        LogOptions { segment_bytes: SEGMENT_BYTES, prefill: Prefill::Off, ..LogOptions::default() };
+    Ok(Parts { files, log_files, log_options, storage, clock: Clock::default() })
 }

@@ -21,6 +21,9 @@ pub mod server;
 /// Other calls between nodes, on the same port.
 pub mod service;
 
+/// TCP, or the network of a simulation.
+pub mod network;
+
 /// Certificates between nodes.
 pub mod tls;
 

@@ -66,7 +66,7 @@ pub(crate) async fn drop_ranges(
 
 impl Maintenance {
     /// Deletes the ranges of a move that has ended here.
-    pub(crate) fn clean_ranges(&self, id: MoveId) -> Result<(), ShardError> {
+    pub(crate) async fn clean_ranges(&self, id: MoveId) -> Result<(), ShardError> {
         let core = &self.core;
         let Some(tables) = core.moves.ranges_to_drop(id) else { return Ok(()) };
         let ranges = Ranges::new(core.id, &tables)?;
@@ -82,15 +82,15 @@ impl Maintenance {
                 let piece = self.piece(&*snapshot, span, start, &gone)?;
                 if !piece.deletes.is_empty() {
                     let deletes = piece.deletes;
-                    self.ask(|reply| Request::CleanRanges { id, deletes, reply })?;
+                    self.ask(|reply| Request::CleanRanges { id, deletes, reply }).await?;
                     drop(snapshot);
-                    self.checkpoint_if_due();
+                    self.checkpoint_if_due().await;
                 }
                 let Some(next) = piece.next else { break };
                 start = next;
             }
         }
-        self.ask(|reply| Request::Cleaned { id, reply })?;
+        self.ask(|reply| Request::Cleaned { id, reply }).await?;
         Ok(())
     }
 

@@ -21,7 +21,7 @@ use cortex_shard_api::{
     ids::NodeId,
     replica::{CopyStart, PageRequest},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::{
     checkpoint::Checkpoint,
@@ -30,6 +30,7 @@ use crate::{
     recovery::{Parts, ShardConfig, write_format},
     replica::diverged::last_shared,
     shard::Shard,
+    simulation,
     stats::Counters,
     storage::{Keyspace, Op, Storage, StorageError},
 };
@@ -92,18 +93,21 @@ pub(crate) async fn transfer(
 ) -> Result<(), ShardError> {
     let start = leader.begin_copy(node).await?;
     tracing::info!(%shard, entry = %start.place.index, "a replica is copied");
-    let (pieces, queue) = mpsc::channel(PAGES_AHEAD);
+    // A simulation has no thread that could wait for pages, so it reads all of them first.
+    let is_simulated = simulation::host().is_some();
+    let ahead = if is_simulated { Semaphore::MAX_PERMITS } else { PAGES_AHEAD };
+    let (pieces, mut queue) = mpsc::channel(ahead);
     let copy = start.copy;
-    let building = tokio::task::spawn_blocking(move || {
-        let mut queue = queue;
-        let mut next_page = |_: u8| match queue.blocking_recv() {
+    let store = move || {
+        let mut next = || if is_simulated { queue.try_recv().ok() } else { queue.blocking_recv() };
+        let mut next_page = |_: u8| match next() {
             Some(Piece::Page(entries)) => Ok(Some(entries)),
             Some(Piece::End) => Ok(None),
             None => Err(io::Error::other("the leader's state has not come whole")),
         };
         build(shard, parts, &start, &mut next_page)
-    });
-    let reading = async {
+    };
+    let reading = async move {
         for keyspace in Keyspace::ALL {
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
@@ -119,9 +123,13 @@ pub(crate) async fn transfer(
         }
         Ok::<_, ShardError>(())
     };
-    let read = reading.await;
-    drop(pieces);
-    let built = building.await.map_err(|error| failed(shard, &error))?;
+    let (read, built) = if is_simulated {
+        (reading.await, Ok(store()))
+    } else {
+        let building = tokio::task::spawn_blocking(store);
+        (reading.await, building.await)
+    };
+    let built = built.map_err(|error| failed(shard, &error))?;
     read?;
     built.map_err(|error| failed(shard, &error))
 }

@@ -236,7 +236,7 @@ pub(crate) async fn checksum_state(
         }
         Ok(StateChecksum { entries, checksum: checksum.digest() })
     };
-    tokio::task::spawn_blocking(sum).await.map_err(|_| shard.stopped())?
+    crate::blocking(sum).await.map_err(|_| shard.stopped())?
 }
 
 /// Answers `replica_status`.

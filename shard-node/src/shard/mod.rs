@@ -49,6 +49,7 @@ use crate::{
     replication::{self, Linked},
     scan::DroppedStorages,
     sequences::{RowIds, Sequences, log},
+    simulation,
     space::{Need, Space},
     txn::{
         Txn,
@@ -208,10 +209,15 @@ impl Shard {
                 },
             )
         };
-        let threads = vec![
-            spawn("maintenance", Box::new(move || maintenance.run()))?,
-            spawn("sequencer", Box::new(move || sequencer.run_on_thread()))?,
-        ];
+        let mut threads = Vec::new();
+        if let Some(host) = simulation::host() {
+            let checkpoint_log_bytes = host.checkpoint_log_bytes();
+            tokio::spawn(Maintenance { checkpoint_log_bytes, ..maintenance }.run_as_task());
+            tokio::spawn(sequencer.run());
+        } else {
+            threads.push(spawn("maintenance", Box::new(move || maintenance.run()))?);
+            threads.push(spawn("sequencer", Box::new(move || sequencer.run_on_thread()))?);
+        }
         // Before anything is cleaned, which ends those that are dropped.
         core.vectors.open(&core);
         for storage in &recovered.dropping {
@@ -241,7 +247,9 @@ impl Shard {
             tasks,
             threads: Mutex::new(threads),
         };
-        Ok((Arc::new(shard), recovered.report))
+        let shard = Arc::new(shard);
+        simulation::host().inspect(|host| host.shard_opened(&shard));
+        Ok((shard, recovered.report))
     }
 
     /// Becomes the leader in a term that no other leader has had. Does nothing for the leader of
@@ -290,7 +298,7 @@ impl Shard {
         }
         self.stop_threads();
         let core = self.core.clone();
-        let saved = tokio::task::spawn_blocking(move || {
+        let saved = crate::blocking(move || {
             core.vectors.save(&core);
             if core.storage.is_persistent() {
                 ColumnCopies::save(&core);
@@ -318,7 +326,7 @@ impl Shard {
 
     fn stop_threads(&self) {
         let threads = std::mem::take(&mut *self.threads.lock());
-        if threads.is_empty() {
+        if threads.is_empty() && simulation::host().is_none() {
             return;
         }
         self.core.is_stopping.store(true, Ordering::Release);

@@ -11,6 +11,8 @@ mod hot_keys;
 
 pub(crate) mod memory;
 
+pub(crate) mod saved_memory;
+
 mod versions;
 
 #[cfg(test)]

@@ -16,9 +16,12 @@ use super::{
     connection::{Connection, Outgoing, reason_of},
     refused::refused,
 };
-use crate::protocol::{
-    BEFORE_VERSIONS, CONNECT_PATH, Hello, MESSAGE_BYTES_MAX, Refusal, Welcome, codec::BytesCodec,
-    frame, no_common_version,
+use crate::{
+    network::Connector,
+    protocol::{
+        BEFORE_VERSIONS, CONNECT_PATH, Hello, MESSAGE_BYTES_MAX, Refusal, Welcome,
+        codec::BytesCodec, frame, no_common_version,
+    },
 };
 
 /// Bytes of one stream under way: as much as a second's worth of batches on a slow link, or a large answer.
@@ -155,14 +158,14 @@ pub(crate) fn endpoint(
 }
 
 /// Makes the connections of an endpoint.
-pub(crate) fn connector() -> HttpConnector {
+pub(crate) fn connector() -> Connector {
     let mut connector = HttpConnector::new();
     // TLS comes on top.
     connector.enforce_http(false);
     connector.set_nodelay(true);
     #[cfg(target_os = "linux")]
     connector.set_tcp_user_timeout(Some(crate::HOST_TIMEOUT));
-    connector
+    Connector::new(connector)
 }
 
 /// One attempt, handshake included.

@@ -25,6 +25,10 @@ const TLS_ALERT: u8 = 0x15;
 
 /// What is wrong with the certificates of both; `None` if something else is, or nothing any more.
 pub async fn refused(address: &str, tls: Option<&TlsConfig>) -> Option<String> {
+    if crate::network::simulated().is_some() {
+        // A simulation has neither certificates nor sockets.
+        return None;
+    }
     tokio::time::timeout(LOOK_TIMEOUT, look(address, tls)).await.ok().flatten()
 }
 

@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport;
 
 use super::{Dispatch, ServerError, handshake::Handshakes};
+use crate::network::{Accepted, Incoming};
 
 /// Threads at the most; a shard that has more cores needs them for queries.
 const LANES_MAX: usize = 16;
@@ -97,8 +98,26 @@ impl Lanes {
         Ok(Lanes { lanes, is_stopping })
     }
 
-    /// Hands out connections in turn, for as long as it is polled.
-    pub async fn accept(&self, listener: TcpListener) -> ServerError {
+    /// Starts one lane as a task, which accepts the connections of a simulation by itself.
+    pub fn simulated(builder: transport::Server, dispatch: Dispatch, incoming: Incoming) -> Lanes {
+        let (is_stopping, mut stopping) = watch::channel(false);
+        let (served, is_served) = oneshot::channel();
+        let (ends, ended) = oneshot::channel();
+        tokio::spawn(async move {
+            let incoming = incoming.map(Accepted).map(io::Result::Ok);
+            let signal = async move { drop(stopping.wait_for(|is_stopping| *is_stopping).await) };
+            let result = builder.serve_with_incoming_shutdown(dispatch, incoming, signal).await;
+            let _ = served.send(result);
+            drop(ends);
+        });
+        let (connections, hold) = (mpsc::channel(1).0, oneshot::channel().0);
+        let lane = Lane { connections, served: is_served, _hold: hold, ended };
+        Lanes { lanes: vec![lane], is_stopping }
+    }
+
+    /// Hands out connections in turn, for as long as it is polled. A simulation has no listener.
+    pub async fn accept(&self, listener: Option<TcpListener>) -> ServerError {
+        let Some(listener) = listener else { return std::future::pending().await };
         loop {
             for lane in &self.lanes {
                 match accept(&listener).await {

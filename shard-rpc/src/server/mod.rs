@@ -27,6 +27,7 @@ use tonic::{Status, body::Body, codegen::Service as TowerService, server::Grpc};
 
 use crate::{
     KEEP_ALIVE_TIMEOUT,
+    network::{self, Incoming},
     protocol::{CONNECT_PATH, MESSAGE_BYTES_MAX, codec::BytesCodec},
     service::Service,
     tls::TlsConfig,
@@ -93,9 +94,15 @@ pub enum ServerError {
     Serve(String),
 }
 
+enum Listener {
+    Tcp(TcpListener),
+    /// In a mutex only so that `Server` is `Sync`.
+    Simulated(Mutex<Incoming>),
+}
+
 /// A bound port with what is served on it.
 pub struct Server {
-    listener: TcpListener,
+    listener: Listener,
     address: SocketAddr,
     config: ServerConfig,
     shared: Arc<Shared>,
@@ -173,8 +180,15 @@ impl Server {
     /// Binds the port. Nobody is answered before `serve`.
     pub async fn bind(address: SocketAddr, config: ServerConfig) -> Result<Server, ServerError> {
         let bind = |error| ServerError::Bind { address, error };
-        let listener = TcpListener::bind(address).await.map_err(bind)?;
-        let address = listener.local_addr().map_err(bind)?;
+        let (address, listener) = match network::simulated() {
+            Some(network) => {
+                (address, Listener::Simulated(Mutex::new(network.listen(address).map_err(bind)?)))
+            }
+            None => {
+                let listener = TcpListener::bind(address).await.map_err(bind)?;
+                (listener.local_addr().map_err(bind)?, Listener::Tcp(listener))
+            }
+        };
         let shared = Shared {
             cluster: config.cluster.clone(),
             versions: config.versions,
@@ -245,9 +259,16 @@ impl Server {
         let flight = FlightServiceServer::new(flight::Flight(self.shared.clone()));
         let dispatch =
             Dispatch { shared: self.shared.clone(), services: Arc::new(self.services), flight };
-        let mut lanes = Lanes::start(&builder, &dispatch, handshakes.as_ref())?;
+        let (mut lanes, listener) = match self.listener {
+            Listener::Tcp(listener) => {
+                (Lanes::start(&builder, &dispatch, handshakes.as_ref())?, Some(listener))
+            }
+            Listener::Simulated(incoming) => {
+                (Lanes::simulated(builder, dispatch, incoming.into_inner()), None)
+            }
+        };
         let served = tokio::select! {
-            error = lanes.accept(self.listener) => Err(error),
+            error = lanes.accept(listener) => Err(error),
             () = shutdown => {
                 self.shared.is_stopping.send_replace(true);
                 tokio::time::timeout(STOP_GRACE, lanes.stop()).await.unwrap_or(Ok(()))

@@ -2,7 +2,7 @@
 //! on.
 
 use std::{
-    sync::mpsc::RecvTimeoutError,
+    sync::mpsc::{Receiver, RecvTimeoutError},
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
@@ -10,7 +10,7 @@ use std::{
 use cortex_functions::session::Stop;
 use tokio::runtime::Handle;
 
-use crate::in_place::in_place;
+use crate::{in_place::in_place, simulation};
 
 /// How long a statement that has ended may go on waiting.
 const SLICE: Duration = Duration::from_millis(20);
@@ -43,7 +43,7 @@ pub(crate) fn wait_for<T: Send + 'static>(
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let is_over = left == Some(Duration::ZERO) || stop.is_set();
         let slice = if is_over { Duration::ZERO } else { left.unwrap_or(SLICE).min(SLICE) };
-        match receiver.recv_timeout(slice) {
+        match receive(&receiver, slice) {
             Ok(answer) => return Some(answer),
             Err(RecvTimeoutError::Timeout) if !is_over => {}
             Err(_) => return None,
@@ -55,4 +55,14 @@ pub(crate) fn wait_for<T: Send + 'static>(
         task.abort();
     }
     received
+}
+
+/// Blocks until the answer arrives or `limit` has passed. A simulation has only this thread, so it
+/// takes a step instead.
+fn receive<T>(receiver: &Receiver<T>, limit: Duration) -> Result<T, RecvTimeoutError> {
+    match simulation::system() {
+        None => receiver.recv_timeout(limit),
+        Some(system) if system.block() => receiver.recv_timeout(Duration::ZERO),
+        Some(_) => Err(RecvTimeoutError::Disconnected),
+    }
 }
