@@ -24,6 +24,9 @@ pub mod kill9;
 /// pgbench's scripts over every placement of its tables.
 pub mod pgbench;
 
+/// Failovers, rejoins and large commits of a Raft shard.
+pub mod raft;
+
 /// Clients that try again.
 pub mod patience;
 

@@ -1,7 +1,7 @@
-//! `cargo xtask bench elections`: how long clients wait when a leader dies, what the replicas'
-//! votes cost a transaction, and what groups cost that do nothing.
+//! `cargo xtask bench elections`: failover and rejoin times of a Raft shard, large commits, the
+//! cost of a quorum for transactions, and the cost of idle Raft groups.
 //!
-//! Processes on loopback, three replicas of one shard. Nothing is copied in the runs beside them.
+//! The shard has three replicas, each in its own process on loopback.
 
 use std::{
     path::Path,
@@ -14,31 +14,63 @@ use cortex_sql_tests::{
     Client, ClusterServer,
     client::Target,
     cluster::{ClusterOptions, Node},
-    patience::{await_value, insist},
     pgbench,
+    raft::{Fault, REPLICAS, RaftCluster, replicate},
 };
 
 use crate::measure::{Times, median};
 
-const REPLICAS: u32 = 3;
-
-/// Longer than any election.
-const WRITE_MAX: Duration = Duration::from_secs(30);
-
+#[derive(clap::Args)]
 pub struct Plan {
-    pub kills: u32,
-    pub seconds: u32,
-    pub runs: u32,
-    pub scale: u32,
-    pub clients: u32,
-    pub groups: u32,
-    /// For how long idle groups are watched.
-    pub idle_seconds: u32,
+    /// Kills of the shard leader alone
+    #[arg(long, default_value_t = 100)]
+    kills: u32,
+    /// Repetitions of each other fault: a frozen leader, and faults together with the meta leader
+    #[arg(long, default_value_t = 10)]
+    faults: u32,
+    /// Kills of a loaded leader, whose rejoin is timed
+    #[arg(long, default_value_t = 20)]
+    rejoins: u32,
+    /// Data in the shard during those kills
+    #[arg(long, default_value_t = 300)]
+    megabytes: usize,
+    /// Rows of one INSERT, which are then indexed
+    #[arg(long, default_value_t = 5_000_000)]
+    rows: u32,
+    /// Seconds of each pgbench run
+    #[arg(long, default_value_t = 10)]
+    seconds: u32,
+    /// Alternating runs with and without replicas
+    #[arg(long, default_value_t = 3)]
+    runs: u32,
+    /// Scale of pgbench's tables
+    #[arg(long, default_value_t = 10)]
+    scale: u32,
+    #[arg(long, default_value_t = 16)]
+    clients: u32,
+    /// Idle shards that one process follows, each with a process of its own
+    #[arg(long, default_value_t = 100)]
+    groups: u32,
+    /// Seconds for which the idle shards are measured
+    #[arg(long, default_value_t = 20)]
+    idle_seconds: u32,
 }
 
+/// Runs each measurement whose count is not zero.
 pub fn run(binary: &Path, pgbench: Option<&Path>, plan: &Plan) -> Result<()> {
-    if plan.kills > 0 {
-        kills(binary, plan)?;
+    if plan.kills + plan.faults > 0 {
+        let mut raft = RaftCluster::start(binary, 3)?;
+        failovers(&mut raft, plan).with_context(|| raft.cluster.logs())?;
+    }
+    if plan.rejoins > 0 {
+        let mut raft = RaftCluster::start(binary, 1)?;
+        rejoins(&mut raft, plan).with_context(|| raft.cluster.logs())?;
+    }
+    if plan.rows > 0 {
+        let mut raft = RaftCluster::start(binary, 1)?;
+        let [insert, index] =
+            raft.insert_and_index(plan.rows).with_context(|| raft.cluster.logs())?;
+        println!("{} rows: INSERT {insert:.1?}, CREATE INDEX {index:.1?}, no election", plan.rows);
     }
     match pgbench {
         Some(_) if plan.runs == 0 => {}
@@ -59,49 +91,42 @@ fn start(binary: &Path, n_shards: u32) -> Result<(ClusterServer, Target)> {
     Ok((cluster, target))
 }
 
-/// Shard 1 on all nodes, which elect its leader.
-fn replicate(client: &mut Client) -> Result<()> {
-    for node in 2..=REPLICAS {
-        client.simple(&format!("SELECT cortex.add_replica(1, {node})"))?;
-    }
-    client.simple("SELECT cortex.set_replication(1, 'raft')")?;
-    let all_vote = "SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'";
-    await_value(client, all_vote, "t")
+fn summary(times: &[Duration]) -> String {
+    let mut seconds: Vec<f64> = times.iter().map(Duration::as_secs_f64).collect();
+    let maximum = seconds.iter().copied().fold(0.0, f64::max);
+    format!("median {:.2} s, maximum {maximum:.2} s of {}", median(&mut seconds), times.len())
 }
 
-fn kills(binary: &Path, plan: &Plan) -> Result<()> {
-    let (mut cluster, target) = start(binary, REPLICAS)?;
-    let mut client = Client::connect(&target)?;
-    client.simple("CREATE TABLE t (id serial PRIMARY KEY)")?;
-    replicate(&mut client)?;
-    let mut waits = Vec::new();
-    for _ in 0..plan.kills {
-        let leader = client.simple("SELECT leader FROM cortex.shards WHERE shard_id = 1")?.text();
-        let leader = leader.first().and_then(|row| row[0].as_deref()).context("no leader")?;
-        let leader = Node::Shard(leader.parse()?);
-        cluster.kill(leader)?;
-        let since = Instant::now();
-        insist(&mut client, "INSERT INTO t DEFAULT VALUES", WRITE_MAX)?;
-        waits.push(since.elapsed().as_secs_f64());
-        cluster.restart(leader)?;
-        await_value(
-            &mut client,
-            "SELECT count(*) = 2 FROM cortex.replicas WHERE shard_id = 1 AND role = 'follower' \
-             AND state = 'up' AND lag_bytes = 0",
-            "t",
-        )?;
+fn failovers(raft: &mut RaftCluster, plan: &Plan) -> Result<()> {
+    for (name, fault, with_meta, n_times) in [
+        ("shard leader killed", Fault::Kill, false, plan.kills),
+        ("shard leader frozen", Fault::Freeze, false, plan.faults),
+        ("shard leader and meta leader killed", Fault::Kill, true, plan.faults),
+        ("shard leader and meta leader frozen", Fault::Freeze, true, plan.faults),
+    ] {
+        let waits = (0..n_times).map(|_| raft.fail_over(fault, with_meta));
+        let waits = waits.collect::<Result<Vec<_>>>().context(name)?;
+        if !waits.is_empty() {
+            println!("{name}, until the next acknowledged write: {}", summary(&waits));
+        }
     }
+    Ok(())
+}
+
+fn rejoins(raft: &mut RaftCluster, plan: &Plan) -> Result<()> {
+    raft.fill(plan.megabytes)?;
+    let rejoins = raft.kill_loaded_leader(plan.rejoins)?;
     println!(
-        "{} leaders killed: the next write is acknowledged after {:.2} s in the middle, {:.2} s at most",
-        waits.len(),
-        median(&mut waits),
-        waits.iter().copied().fold(0.0, f64::max)
+        "rejoin of a loaded leader with {} MB: {}; {} full copies",
+        plan.megabytes,
+        summary(&rejoins.times),
+        rejoins.n_full_copies
     );
     Ok(())
 }
 
 fn transactions(binary: &Path, pgbench: &Path, plan: &Plan) -> Result<()> {
-    let (_cluster, target) = start(binary, REPLICAS)?;
+    let (_cluster, target) = start(binary, REPLICAS as u32)?;
     let mut client = Client::connect(&target)?;
     pgbench::fill(pgbench, &target, plan.scale)?;
     let mut rates = [Vec::new(), Vec::new()];

@@ -5,8 +5,7 @@
 //! - `bench cluster`: shards as processes beside embedded ones, and the longest write stall of a move.
 //! - `bench replicas`: what a follower costs a commit, how fast it catches up, how long a promotion
 //!   takes.
-//! - `bench elections`: how long a shard is without a leader, and what replicas cost that elect
-//!   one.
+//! - `bench elections`: failover and rejoin times of a Raft shard, and the cost of a quorum.
 //! - `bench cortexql`: commands of CortexQL beside the SQL that does the same.
 //! - `bench vector`: recall against speed of vector searches over the wire, beside pgvector where one is given.
 //! - `bench analytics`: scans, groups, joins and TPC-H beside PostgreSQL, by wall time and CPU time.
@@ -121,29 +120,8 @@ enum Against {
         #[arg(long, default_value_t = 10)]
         promotions: u32,
     },
-    /// How long a shard is without a leader when that dies, and what replicas cost that elect one
-    Elections {
-        /// Leaders that are killed
-        #[arg(long, default_value_t = 100)]
-        kills: u32,
-        /// Seconds of each pgbench run
-        #[arg(long, default_value_t = 10)]
-        seconds: u32,
-        /// Runs with and without replicas, taken in turns
-        #[arg(long, default_value_t = 3)]
-        runs: u32,
-        /// Scale of pgbench's tables
-        #[arg(long, default_value_t = 10)]
-        scale: u32,
-        #[arg(long, default_value_t = 16)]
-        clients: u32,
-        /// Shards that one process follows, each with a process of its own
-        #[arg(long, default_value_t = 100)]
-        groups: u32,
-        /// For how long they are watched
-        #[arg(long, default_value_t = 20)]
-        idle_seconds: u32,
-    },
+    /// Failover and rejoin times of a Raft shard, large commits, and the cost of a quorum
+    Elections(bench_elections::Plan),
     /// Commands of CortexQL beside the SQL that does the same
     Cortexql {
         /// Seconds of each pgbench run
@@ -200,21 +178,7 @@ fn main() -> Result<()> {
             let plan = bench_replicas::Plan { seconds, runs, megabytes, promotions };
             bench::of_replicas(&plan)
         }
-        Command::Bench {
-            against:
-                Against::Elections { kills, seconds, runs, scale, clients, groups, idle_seconds },
-        } => {
-            let plan = bench_elections::Plan {
-                kills,
-                seconds,
-                runs,
-                scale,
-                clients,
-                groups,
-                idle_seconds,
-            };
-            bench::of_elections(&plan)
-        }
+        Command::Bench { against: Against::Elections(plan) } => bench::of_elections(&plan),
         Command::Bench { against: Against::Cortexql { seconds, runs, clients } } => {
             bench::of_languages(&bench_cortexql::Plan { seconds, runs, clients })
         }

@@ -3,6 +3,7 @@
 mod advisory;
 mod backup;
 mod chaos;
+mod commit_index;
 mod drain;
 mod faults;
 mod gateways;

@@ -1,0 +1,21 @@
+//! The commit index and heartbeats of a Raft shard, as clients and operators see them.
+
+use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::{raft::RaftCluster, server};
+
+#[test]
+fn killed_leader_rejoins_without_a_full_copy() -> Result<()> {
+    let _alone = super::alone();
+    let mut raft = RaftCluster::start(&server::binary()?, 1)?;
+    let rejoins = raft.kill_loaded_leader(3).with_context(|| raft.cluster.logs())?;
+    ensure!(rejoins.n_full_copies == 0, "{rejoins:?}\n{}", raft.cluster.logs());
+    Ok(())
+}
+
+/// In an unoptimized build these rows take longer to apply than the election timeout.
+#[test]
+fn large_insert_and_index_cause_no_election() -> Result<()> {
+    let _alone = super::alone();
+    let mut raft = RaftCluster::start(&server::binary()?, 1)?;
+    raft.insert_and_index(150_000).map(drop).with_context(|| raft.cluster.logs())
+}
