@@ -15,7 +15,10 @@ use cortex_shard_api::{ShardError, ShardId, SnapshotId, TableDescriptor};
 use futures::Stream;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Notify, oneshot};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 use tonic::{Streaming, transport::Channel};
 
@@ -61,6 +64,8 @@ pub(super) struct Connection {
     pub session: AtomicU64,
     /// Batches have a connection of their own, so that they do not hold up answers.
     pub flight: Channel,
+    /// Cancelled by `close`. Ends the streams of batches, which a frozen shard would not end.
+    pub closed: CancellationToken,
     out: Mutex<Out>,
     /// Something was sent while callers waited for room.
     drained: Notify,
@@ -80,6 +85,7 @@ struct Out {
     waker: Option<Waker>,
     tables: HashMap<usize, KnownTable>,
     last_id: u64,
+    last_sent: Option<Instant>,
     /// Requests up to this one are out of our hands.
     taken_id: u64,
     closed: Option<Arc<str>>,
@@ -154,6 +160,7 @@ impl Connection {
             version,
             session: AtomicU64::new(0),
             flight,
+            closed: CancellationToken::new(),
             out: Mutex::new(out),
             drained: Notify::new(),
             pending: Mutex::default(),
@@ -221,6 +228,7 @@ impl Connection {
             return Err(too_large(self.shard, error));
         }
         out.last_id = id;
+        out.last_sent = Some(Instant::now());
         let (reply, answer) = oneshot::channel();
         self.pending.lock().insert(id, Waiter::Caller(reply));
         let waker = out.waker.take();
@@ -312,6 +320,11 @@ impl Connection {
         !self.pending.lock().is_empty()
     }
 
+    /// Returns the time of the newest request.
+    pub fn last_sent(&self) -> Option<Instant> {
+        self.out.lock().last_sent
+    }
+
     /// Ends the connection: whoever waits gets an error, nothing more is sent.
     pub fn close(&self, reason: &str) {
         let waker = {
@@ -323,6 +336,7 @@ impl Connection {
             waker.wake();
         }
         self.drained.notify_waiters();
+        self.closed.cancel();
         let pending = std::mem::take(&mut *self.pending.lock());
         drop(pending);
     }

@@ -21,6 +21,7 @@ use cortex_shard_api::{
     report::FragmentReport,
 };
 use futures::{Stream, StreamExt, future::BoxFuture};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Streaming, transport::Channel};
 
 use super::{
@@ -75,7 +76,8 @@ pub(super) async fn execute(
         Some(Err(status)) => return Err(lost(shard, &status)),
         None => Source::Opening(opening),
     };
-    Ok(Box::pin(Batches { shard, source, guard, report }))
+    let closed = Box::pin(guard.connection.closed.clone().cancelled_owned());
+    Ok(Box::pin(Batches { shard, source, guard, report, closed }))
 }
 
 type Opened = Result<Streaming<FlightData>, tonic::Status>;
@@ -148,13 +150,7 @@ struct Batches {
     source: Source,
     guard: Guard,
     report: Option<Arc<FragmentReport>>,
-}
-
-impl Batches {
-    fn over(&mut self) {
-        self.source = Source::Over;
-        self.guard.is_wanted = false;
-    }
+    closed: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl Stream for Batches {
@@ -162,17 +158,37 @@ impl Stream for Batches {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
+        let next = this.poll_source(context);
+        if next.is_pending() && this.closed.as_mut().poll(context).is_ready() {
+            this.over();
+            let reason = "the connection of this request was lost".to_owned();
+            return Poll::Ready(Some(Err(ShardError::Unavailable { shard: this.shard, reason })));
+        }
+        next
+    }
+}
+
+impl Batches {
+    fn over(&mut self) {
+        self.source = Source::Over;
+        self.guard.is_wanted = false;
+    }
+
+    fn poll_source(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<RecordBatch, ShardError>>> {
         loop {
-            match &mut this.source {
+            match &mut self.source {
                 Source::Over => return Poll::Ready(None),
                 Source::Opening(opening) => match ready!(opening.as_mut().poll(context)) {
                     Ok(data) => {
-                        let version = this.guard.connection.version;
-                        this.source = Source::Open(decoder(data, version, this.report.clone()));
+                        let version = self.guard.connection.version;
+                        self.source = Source::Open(decoder(data, version, self.report.clone()));
                     }
                     Err(status) => {
-                        this.source = Source::Over;
-                        return Poll::Ready(Some(Err(lost(this.shard, &status))));
+                        self.source = Source::Over;
+                        return Poll::Ready(Some(Err(lost(self.shard, &status))));
                     }
                 },
                 Source::Open(batches) => {
@@ -180,11 +196,11 @@ impl Stream for Batches {
                     return Poll::Ready(match next {
                         Some(Ok(batch)) => Some(Ok(batch)),
                         Some(Err(error)) => {
-                            this.over();
-                            Some(Err(shard_error(this.shard, error)))
+                            self.over();
+                            Some(Err(shard_error(self.shard, error)))
                         }
                         None => {
-                            this.over();
+                            self.over();
                             None
                         }
                     });

@@ -33,9 +33,11 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 /// A connection that lived for so long was a good one: the next attempt follows at once.
 const GOOD_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a shard that has another address may take to answer what it was asked at the old one. A
-/// leader that has handed over refuses at once.
+/// How long the old address of a shard may take to answer, counted from the newest request. A
+/// leader that has handed over refuses at once, and a frozen one has used up this time already.
 const LAST_ANSWERS_WAIT: Duration = Duration::from_secs(1);
+/// Least wait after the change of address: answers to older requests may be on their way.
+const LAST_ANSWERS_MIN: Duration = Duration::from_millis(200);
 const LAST_ANSWERS_POLL: Duration = Duration::from_millis(5);
 
 /// Runs until it is aborted.
@@ -125,8 +127,9 @@ async fn serve(
     shared.state.send_replace(State::Connecting);
     let old = connection.clone();
     tokio::spawn(async move {
-        let begun = Instant::now();
-        while old.is_awaited() && begun.elapsed() < LAST_ANSWERS_WAIT {
+        let earliest = Instant::now() + LAST_ANSWERS_MIN;
+        let until = old.last_sent().map_or(earliest, |sent| earliest.max(sent + LAST_ANSWERS_WAIT));
+        while old.is_awaited() && Instant::now() < until {
             if tokio::time::timeout(LAST_ANSWERS_POLL, &mut reading).await.is_ok() {
                 break;
             }
