@@ -2,13 +2,15 @@
 //!
 //! A member's connection is a stream of answers that never ends by itself: `session`. The meta process drops what the member
 //! holds when the stream ends; the client opens another one, and joins again by what it was told the first time. Other
-//! methods name the session. Of several meta processes one leads and answers: a client tries them
-//! in turn. Not here: what the service does (`service`).
+//! methods name the session. Of several meta processes one leads and answers: `failover` finds
+//! it. Not here: what the service does (`service`).
+
+mod failover;
 
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -16,12 +18,11 @@ use std::{
 
 use async_trait::async_trait;
 use cortex_shard_api::{
-    ShardId,
+    ShardError, ShardId,
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
     cluster::{
         ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, ReplicaChange, Report,
     },
-    ids::Term,
     version::hear_of_cluster,
 };
 use cortex_shard_rpc::{CallError, ClientConfig, Service, ServiceClient};
@@ -30,6 +31,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::watch, task::AbortHandle};
 
+use self::failover::{Search, keep};
 use super::{
     advisory::LEASE,
     service::{MetaService, MetaSession},
@@ -42,14 +44,8 @@ const SERVICE: &str = "cortexdb.Meta";
 /// An answer from memory takes at most so long; a write of the meta shard, too.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
-/// A join may wait for a twin to be given up.
-const JOIN_WAIT: Duration = Duration::from_secs(15);
-
-/// Pause before a lost connection is made again.
+/// Pause before a lock whose answer was lost is released again.
 const PAUSE: Duration = Duration::from_millis(200);
-
-/// Pause after a refusal: it lasts until somebody does something about it.
-const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 
 /// Members at a time: each has a stream and a few hundred bytes.
 const SESSIONS_MAX: usize = 4096;
@@ -136,8 +132,12 @@ pub fn serve_seat(seat: Seat) -> Service {
             found.ok_or_else(|| unavailable("the connection is not known there"))
         }
     };
+    // Every method checks the lease, unless it is marked `without_lease`.
     macro_rules! method {
-        ($service:expr, $name:literal, $ask:ty, |$session:ident, $question:ident| $answer:expr) => {{
+        (
+            without_lease: $service:expr, $name:literal, $ask:ty,
+            |$session:ident, $question:ident| $answer:expr
+        ) => {{
             let find = find.clone();
             $service.unary($name, move |of: Of<$ask>| {
                 let found = find(of.session);
@@ -148,6 +148,11 @@ pub fn serve_seat(seat: Seat) -> Service {
                 }
             })
         }};
+        ($service:expr, $name:literal, $ask:ty, |$session:ident, $question:ident| $answer:expr) => {
+            method!(without_lease: $service, $name, $ask, |$session, $question| {
+                $session.under_lease(async { $answer }).await
+            })
+        };
     }
     let methods = Service::new(SERVICE).streaming("session", move |join: Join| {
         let (seat, sessions) = (seat.clone(), sessions.clone());
@@ -157,6 +162,9 @@ pub fn serve_seat(seat: Seat) -> Service {
             };
             if service.is_deposed(&join).await {
                 return (Err(unavailable("another one leads by now")), None);
+            }
+            if let Err(error) = service.check_lease().await {
+                return (Err(error), None);
             }
             if sessions.lock().len() >= SESSIONS_MAX {
                 return (Err(unavailable("it has too many members")), None);
@@ -184,16 +192,19 @@ pub fn serve_seat(seat: Seat) -> Service {
             stream::once(std::future::ready(opened)).chain(lasting)
         })
     });
-    let methods = method!(methods, "report", Report, |session, ask| session.report(ask).await);
+    // These two return nothing, and the member does not repeat them within a session.
+    let methods = method!(without_lease: methods, "report", Report, |session, ask| {
+        session.report(ask).await
+    });
+    let methods = method!(without_lease: methods, "unlock", LockId, |session, ask| {
+        session.unlock(ask);
+        Ok::<_, ClusterError>(())
+    });
     let methods = method!(methods, "members", (u64, Duration), |session, ask| {
         session.members(ask.0, ask.1.min(WAIT_MAX)).await
     });
     let methods = method!(methods, "lock", (ClusterLock, LockId, Duration), |session, ask| {
         session.lock_as(ask.0, ask.1, ask.2.min(WAIT_MAX)).await
-    });
-    let methods = method!(methods, "unlock", LockId, |session, ask| {
-        session.unlock(ask);
-        Ok::<_, ClusterError>(())
     });
     let methods = method!(methods, "holds", LockId, |session, ask| session.holds(ask).await);
     let methods = method!(methods, "await_catalog", (u64, Duration), |session, ask| {
@@ -229,6 +240,18 @@ fn failed(error: CallError) -> ClusterError {
         CallError::Unavailable { .. } | CallError::Mismatch { .. } => {
             ClusterError::Unavailable { reason: error.to_string() }
         }
+    }
+}
+
+/// Reports a leader that was deposed during a request like one whose connection was lost.
+fn leader_lost(error: ClusterError) -> ClusterError {
+    match error {
+        ClusterError::Shard(
+            error @ (ShardError::NotLeader { .. }
+            | ShardError::OutcomeUnknown { .. }
+            | ShardError::Unavailable { .. }),
+        ) => unavailable(&error.to_string()),
+        other => other,
     }
 }
 
@@ -314,9 +337,14 @@ impl RemoteMeta {
         ask: Q,
         wait: Duration,
     ) -> Result<A, ClusterError> {
-        let open = self.shared.session.borrow().clone();
+        let mut session = self.shared.session.subscribe();
+        let open = session.borrow_and_update().clone();
         let open = open.ok_or_else(|| unavailable("there is no connection to it"))?;
-        open.ask(method, ask, wait).await
+        tokio::select! {
+            biased;
+            answer = open.ask(method, ask, wait) => answer,
+            _ = session.changed() => Err(unavailable("the session with it has ended")),
+        }
     }
 }
 
@@ -349,37 +377,11 @@ impl Open {
             &question,
             wait.min(WAIT_MAX) + ANSWER_WAIT,
         );
-        answer.await.map_err(failed)?
+        answer.await.map_err(failed)?.map_err(leader_lost)
     }
 }
 
-type SessionStream =
-    std::pin::Pin<Box<dyn futures::Stream<Item = Result<Opened, CallError>> + Send>>;
-
 impl Shared {
-    /// Joins at the meta process that leads, which is tried first from then on.
-    async fn open(&self, join: &Join) -> Result<(Open, Joined, SessionStream), ClusterError> {
-        let known = Term(self.term.load(Ordering::Relaxed));
-        let join = Join { meta_term: join.meta_term.max(known), ..join.clone() };
-        let places = self.places.lock().clone();
-        let mut failed = unavailable("no address of it is known");
-        for calls in places {
-            match open_session(&calls, &join).await {
-                Ok((session, joined, stream)) => {
-                    let mut places = self.places.lock();
-                    if let Some(at) = places.iter().position(|it| it.address() == calls.address()) {
-                        places[..=at].rotate_right(1);
-                    }
-                    return Ok((Open { calls, session }, joined, stream));
-                }
-                // That is the leader's word.
-                Err(refused @ ClusterError::Refused { .. }) => return Err(refused),
-                Err(error) => failed = error,
-            }
-        }
-        Err(failed)
-    }
-
     /// Remembers where else the meta process may be.
     fn learn(&self, members: &Members) {
         for replica in members.replicas_of(ShardId::META) {
@@ -394,68 +396,13 @@ impl Shared {
     }
 }
 
-async fn open_session(
-    calls: &ServiceClient,
-    join: &Join,
-) -> Result<(u64, Joined, SessionStream), ClusterError> {
-    let opening = async {
-        let stream = calls.streaming::<Join, Opened>(SERVICE, "session", join, JOIN_WAIT);
-        let mut stream: SessionStream = Box::pin(stream.await.map_err(failed)?);
-        match stream.next().await {
-            Some(Ok(opened)) => opened.map(|(session, joined)| (session, joined, stream)),
-            Some(Err(error)) => Err(failed(error)),
-            None => Err(unavailable("it ended the connection")),
-        }
-    };
-    let opened = tokio::time::timeout(JOIN_WAIT, opening).await;
-    opened.map_err(|_| unavailable("it does not answer in time"))?
-}
-
-/// Waits for the end of the connection, makes another one, and so on.
-async fn keep(shared: Weak<Shared>, mut join: Join, joined: Joined, mut stream: SessionStream) {
-    join.cluster = Some(joined.cluster);
-    join.member = Some(joined.member);
-    loop {
-        // It says nothing any more; whatever comes is its end.
-        let end = stream.next().await;
-        tracing::info!(?end, "the connection to the meta process is lost");
-        let Some(known) = shared.upgrade() else { return };
-        known.session.send_replace(None);
-        drop(known);
-        loop {
-            tokio::time::sleep(PAUSE).await;
-            let Some(known) = shared.upgrade() else { return };
-            match known.open(&join).await {
-                Ok((open, _, again)) => {
-                    stream = again;
-                    let said = *known.said.lock();
-                    let catalog = Report::Catalog(said.catalog);
-                    for report in [Some(catalog), said.state].into_iter().flatten() {
-                        let told = open.ask::<_, ()>("report", report, PAUSE).await;
-                        if let Err(error) = told {
-                            tracing::debug!(%error, "the meta process was not told again");
-                        }
-                    }
-                    known.session.send_replace(Some(open));
-                    break;
-                }
-                Err(ClusterError::Refused { message }) => {
-                    tracing::error!(message, "the meta process refuses this process");
-                    drop(known);
-                    tokio::time::sleep(REFUSED_PAUSE).await;
-                }
-                Err(error) => tracing::debug!(%error, "no connection to the meta process"),
-            }
-        }
-    }
-}
-
 #[async_trait]
 impl MetaClient for RemoteMeta {
     async fn join(&self, join: Join) -> Result<Joined, ClusterError> {
-        let (open, joined, stream) = self.shared.open(&join).await?;
-        self.shared.session.send_replace(Some(open));
-        let keeping = keep(Arc::downgrade(&self.shared), join, joined, stream);
+        let session = self.shared.find_leader(&join, Search::OneRound, None).await?;
+        let joined = session.joined;
+        self.shared.session.send_replace(Some(session.open.clone()));
+        let keeping = keep(self.shared.clone(), join, session);
         let keeping = tokio::spawn(keeping).abort_handle();
         if let Some(earlier) = self.keeping.lock().replace(keeping) {
             earlier.abort();

@@ -25,6 +25,8 @@ use cortex_shard_api::{
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
+mod lease;
+
 /// Replicas of the meta shard.
 mod metas;
 
