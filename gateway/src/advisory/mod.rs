@@ -28,7 +28,7 @@ use std::{
 
 use cortex_shard_api::{
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryLock, AdvisoryRequest, LeaseAnswer},
-    cluster::{ClusterError, LockId, MetaClient},
+    cluster::{ClusterError, LockId},
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -37,7 +37,7 @@ use tokio::{
 };
 
 use self::lease::{Lease, Until};
-use crate::statement::CommitShield;
+use crate::{cluster::Cluster, statement::CommitShield};
 
 /// Sessions that wait at a time: each takes a thread of the query runtime
 /// (`embedded::QUERY_THREADS_MAX`).
@@ -105,8 +105,7 @@ struct State {
 /// The advisory locks of a gateway.
 #[derive(Debug)]
 pub(crate) struct AdvisoryLocks {
-    meta: Arc<dyn MetaClient>,
-    gateway: u32,
+    cluster: Arc<Cluster>,
     state: Mutex<State>,
     renewing: AsyncMutex<()>,
     next_session: AtomicU64,
@@ -117,10 +116,9 @@ pub(crate) struct AdvisoryLocks {
 }
 
 impl AdvisoryLocks {
-    pub fn new(meta: Arc<dyn MetaClient>, gateway: u32) -> Arc<AdvisoryLocks> {
+    pub fn new(cluster: Arc<Cluster>) -> Arc<AdvisoryLocks> {
         Arc::new(AdvisoryLocks {
-            meta,
-            gateway,
+            cluster,
             state: Mutex::default(),
             renewing: AsyncMutex::default(),
             next_session: AtomicU64::new(1),
@@ -140,17 +138,30 @@ impl AdvisoryLocks {
 
     /// All advisory locks of the cluster; while the meta process is away, those that are held here.
     pub async fn entries(&self, wait: Duration) -> Vec<AdvisoryEntry> {
-        if let Ok(Ok(entries)) = tokio::time::timeout(wait, self.meta.advisory_locks()).await {
+        let entries = self.cluster.meta().advisory_locks();
+        if let Ok(Ok(entries)) = tokio::time::timeout(wait, entries).await {
             return entries;
         }
         let state = self.state.lock();
         let held = state.lease.held();
-        let entry = |request| AdvisoryEntry { gateway: self.gateway, request, is_granted: true };
+        let gateway = self.cluster.number();
+        let entry = |request| AdvisoryEntry { gateway, request, is_granted: true };
         held.map(entry).collect()
     }
 
     /// Takes a lock for a session that can be ended.
     async fn take(
+        self: &Arc<Self>,
+        holder: &Holder,
+        lock: AdvisoryLock,
+        wait: Wait,
+    ) -> Result<LockId, NotTaken> {
+        let taking = Box::pin(self.take_with_retries(holder, lock, wait));
+        let taken = self.cluster.unless_meta_quorum_is_lost(taking).await;
+        taken.map_err(|lost| NotTaken::Unavailable(lost.into()))?
+    }
+
+    async fn take_with_retries(
         self: &Arc<Self>,
         holder: &Holder,
         lock: AdvisoryLock,
@@ -210,7 +221,7 @@ impl AdvisoryLocks {
         let mut asked = Asked::new(self, id);
         let (session, process_id) = (holder.number, holder.process_id);
         let request = AdvisoryRequest { id, session, process_id, lock };
-        let answer = self.meta.lock_advisory(lease, request, wait).await?;
+        let answer = self.cluster.meta().lock_advisory(lease, request, wait).await?;
         let is_granted = answer == AdvisoryAnswer::Granted;
         // Another meta process may have been told meanwhile what is held, without this.
         if is_granted && !self.state.lock().lease.hold(request, generation) {
@@ -268,7 +279,7 @@ impl AdvisoryLocks {
             let sent = Instant::now();
             let renewal = self.state.lock().lease.renewal();
             let (lease, told) = (renewal.lease, renewal.released.clone());
-            match self.meta.renew_lease(renewal).await? {
+            match self.cluster.meta().renew_lease(renewal).await? {
                 LeaseAnswer::Kept { lease, lasts } => {
                     self.state.lock().lease.kept(sent, lease, lasts, &told);
                     self.keep();

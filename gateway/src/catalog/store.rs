@@ -37,7 +37,10 @@ use crate::{
         AdvisoryLocks,
         objects::{ObjectsHeld, READERS_KNOWN_AFTER},
     },
-    cluster::{Cluster, ClusterGuard},
+    cluster::{
+        Cluster, ClusterGuard,
+        elections::{RetryingMeta, is_failover},
+    },
     error::{PgError, SqlState},
     moves::record::Records,
 };
@@ -71,9 +74,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Who published a version waits so long for the other gateways to load it. One that is slower learns from the shards.
 const GATEWAYS_WAIT: Duration = Duration::from_secs(2);
 
-/// How often the outcome of a publication is looked up after its answer was lost, a pause apart: the time in which a meta
-/// process restarts.
-const LOOK_UPS_MAX: usize = 50;
+/// How long the outcome of a publication is looked up after its answer was lost. A meta process
+/// restarts, or another one is elected, within this time.
+const LOOK_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// How often a gateway tries to undo what a schema change left behind, a pause apart, before it leaves that to the next one.
 const UNDO_TRIES_MAX: usize = 50;
@@ -117,7 +120,7 @@ impl CatalogStore {
     /// Loads the catalog, or makes the first version of it, goes on loading what other gateways publish, and has storage
     /// that nothing refers to deleted.
     pub async fn open(cluster: Arc<Cluster>) -> Result<Arc<CatalogStore>, PgError> {
-        let meta = cluster.shards.get(ShardId::META)?;
+        let meta = RetryingMeta::client(&cluster)?;
         let catalog = match load(&*meta).await? {
             Some(catalog) => catalog,
             None => {
@@ -134,7 +137,7 @@ impl CatalogStore {
         };
         let store = Arc::new(CatalogStore {
             versions: watch::Sender::new(catalog.version),
-            advisory: AdvisoryLocks::new(cluster.meta().clone(), cluster.number()),
+            advisory: AdvisoryLocks::new(cluster.clone()),
             cluster,
             meta,
             current: ArcSwap::from_pointee(catalog),
@@ -143,7 +146,7 @@ impl CatalogStore {
             locks: TableLocks::default(),
             views: SyncMutex::default(),
         });
-        store.cluster.report(Report::Catalog(store.version())).await?;
+        store.report_version(store.version()).await;
         follow(&store);
         report(&store);
         expiring::tell(&store);
@@ -152,7 +155,11 @@ impl CatalogStore {
             return Ok(store);
         }
         // A schema change under way elsewhere may take long; nothing depends on the clean-up.
-        if !store.tidy(Duration::ZERO).await? {
+        let is_tidy = match store.tidy(Duration::ZERO).await {
+            Err(error) if is_failover(&error) => false,
+            is_tidy => is_tidy?,
+        };
+        if !is_tidy {
             let store = Arc::downgrade(&store);
             tokio::spawn(async move {
                 let Some(store) = store.upgrade() else { return };
@@ -162,6 +169,13 @@ impl CatalogStore {
             });
         }
         Ok(store)
+    }
+
+    /// Reports the loaded version. After a failure, the report is repeated in the next session.
+    async fn report_version(&self, version: u64) {
+        if let Err(error) = self.cluster.report(Report::Catalog(version)).await {
+            tracing::debug!(%error, "could not report the catalog version");
+        }
     }
 
     pub(crate) fn meta(&self) -> &Arc<dyn ShardClient> {
@@ -210,6 +224,11 @@ impl CatalogStore {
         self.cluster.shards.get(id)
     }
 
+    /// Returns a data shard's client, after waiting for an election that is under way.
+    pub(super) async fn led_shard(&self, id: ShardId) -> Result<Arc<dyn ShardClient>, PgError> {
+        self.cluster.led_shard(id).await
+    }
+
     /// Takes over a version unless there is a newer one by now.
     fn adopt(&self, mut catalog: Catalog) -> Arc<Catalog> {
         catalog.ids = self.current.load().ids.clone();
@@ -236,7 +255,7 @@ impl CatalogStore {
         {
             if self.cluster.is_standby() {
                 // Whoever changes the schema does not wait for it.
-                self.cluster.report(Report::Catalog(catalog.version)).await?;
+                self.report_version(catalog.version).await;
                 self.cluster.await_leaders().await;
             }
             self.adopt(catalog);
@@ -364,7 +383,7 @@ impl CatalogStore {
         match self.meta.meta_write((key, Some(old)), writes).await {
             Ok(_) => {}
             Err(ShardError::OutcomeUnknown { shard }) => {
-                if !self.was_written(&author, &mark).await? {
+                if !self.was_written(&author, &mark).await {
                     return Err(ShardError::OutcomeUnknown { shard }.into());
                 }
             }
@@ -373,18 +392,21 @@ impl CatalogStore {
         Ok(self.adopt(next))
     }
 
-    /// Whether a publication that got no answer is there. A version number would not tell: another gateway's may have it.
-    async fn was_written(&self, author: &[u8], mark: &[u8]) -> Result<bool, PgError> {
-        for _ in 0..LOOK_UPS_MAX {
-            match self.meta.meta_scan(author).await {
-                Ok(found) => {
-                    return Ok(found.first().is_some_and(|(_, value)| value[..] == *mark));
+    /// Returns true if a publication whose answer was lost is known to be committed. Only a leader
+    /// with a lease answers the scan, from committed entries. A version number would not identify
+    /// the publication, because another gateway may have published the same number.
+    async fn was_written(&self, author: &[u8], mark: &[u8]) -> bool {
+        let look_up = async {
+            loop {
+                match self.meta.meta_scan(author).await {
+                    Ok(found) => break found.first().is_some_and(|(_, value)| value[..] == *mark),
+                    // No error may replace the unknown outcome: the client would retry on 40001.
+                    Err(_) => tokio::time::sleep(PAUSE).await,
                 }
-                Err(ShardError::Unavailable { .. }) => tokio::time::sleep(PAUSE).await,
-                Err(error) => return Err(error.into()),
             }
-        }
-        Ok(false)
+        };
+        let look_up = self.cluster.unless_meta_quorum_is_lost(look_up);
+        matches!(tokio::time::timeout(LOOK_UP_WAIT, look_up).await, Ok(Ok(true)))
     }
 
     /// Announces a change before the shards commit it; refused if the catalog is not `base` any more.
@@ -543,7 +565,7 @@ impl CatalogStore {
         for id in self.data_shards() {
             match self.shard(id)?.drop_storage(orphans.clone()).await {
                 Ok(()) => {}
-                Err(ShardError::Unavailable { .. }) => {}
+                Err(ShardError::Unavailable { .. } | ShardError::NotLeader { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }

@@ -364,7 +364,7 @@ impl CatalogTransaction {
         self.shards.extend(fences.keys());
         let store = &self.store;
         let sent = fences.into_iter().map(|(shard, fences)| async move {
-            let client = store.shard(shard)?;
+            let client = store.led_shard(shard).await?;
             for fences in fences.chunks(FENCES_PER_REQUEST) {
                 client.fence(request, fences.to_vec()).await?;
             }

@@ -112,11 +112,11 @@ pub async fn run(
             }
         }
         Work::CheckSequence { shard, spec } => {
-            let state = store.shard(*shard)?.sequence_get(spec).await?;
+            let state = store.led_shard(*shard).await?.sequence_get(spec).await?;
             Ok(check_counter(spec, state.map_or(spec.start, |state| state.last_value))?)
         }
         Work::SetSequence { shard, spec, state } => {
-            Ok(store.shard(*shard)?.sequence_set(spec, *state).await?)
+            Ok(store.led_shard(*shard).await?.sequence_set(spec, *state).await?)
         }
     }
 }
@@ -132,7 +132,7 @@ pub async fn expect_new_tables(
     let shards: BTreeSet<ShardId> =
         tables.filter(is_new).flat_map(|table| table.written_shards()).collect();
     let asked = shards.into_iter().map(|id| async move {
-        match store.shard(id)?.status().await?.poisoned {
+        match store.led_shard(id).await?.status().await?.poisoned {
             Some(reason) => Err(PgError::from(ShardError::Poisoned { shard: id, reason })),
             None => Ok(()),
         }
@@ -157,8 +157,9 @@ async fn lock(
         request.txn.ok_or_else(|| PgError::internal("a schema change needs a transaction"))?;
     store.locks().lock(txn, table.oid, TableLock::Exclusive, request.lock_timeout).await?;
     for id in table.shards() {
+        let shard = store.led_shard(id).await?;
         shards.insert(id);
-        store.shard(id)?.lock_table(request, table.oid, TableLock::Exclusive).await?;
+        shard.lock_table(request, table.oid, TableLock::Exclusive).await?;
     }
     Ok(())
 }
@@ -243,7 +244,7 @@ impl Conversion<'_> {
         let mut total = 0;
         let targets = self.to.written_shards();
         for id in self.to.shards().into_iter().chain(sources.iter().copied()) {
-            let client = self.store.shard(id)?;
+            let client = self.store.led_shard(id).await?;
             if let Some(reason) = client.status().await?.poisoned {
                 return Err(ShardError::Poisoned { shard: id, reason }.into());
             }
@@ -361,7 +362,7 @@ async fn reserve(
             reserved.push(None);
             continue;
         };
-        let (shard, spec) = (store.shard(sequence.home)?, &sequence.spec);
+        let (shard, spec) = (store.led_shard(sequence.home).await?, &sequence.spec);
         let mut values = Vec::with_capacity(count);
         // A reservation ends at the limit of the sequence; the next one cycles or fails.
         while values.len() < count {

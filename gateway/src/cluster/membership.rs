@@ -1,7 +1,8 @@
 //! One gateway's place in its cluster: its number, the members it knows, and the locks it takes.
 //!
 //! What it knows of the others is a copy that a task keeps up to date. While the meta process is away the copy stays as it is:
-//! the gateway goes on serving, and what needs the meta process fails with 58000.
+//! the gateway goes on serving, and what needs the meta process waits for an election
+//! (`elections`) or fails with 58000.
 
 use std::{
     fmt,
@@ -26,7 +27,7 @@ use cortex_shard_api::{
     version::Versions,
 };
 
-use super::{MetaService, Shards};
+use super::{MetaService, Shards, elections::MetaContact};
 use crate::error::{PgError, SqlState};
 
 /// Low bits of a transaction's number: the counter of one start of a gateway. The rest, without bit 63, is the start's number.
@@ -52,6 +53,7 @@ pub struct Cluster {
     identity: Identity,
     number: u32,
     members: ArcSwap<Members>,
+    pub(super) contact: MetaContact,
     /// How single replicas are reached; unset where all shards are in this process.
     reach: OnceLock<Reach>,
     /// It reads from followers, and writes nothing.
@@ -140,7 +142,10 @@ impl Cluster {
         joined: Joined,
     ) -> Result<Arc<Cluster>, PgError> {
         let members = meta.members(0, Duration::ZERO).await?;
+        let contact = MetaContact::default();
+        contact.note_answer(&members);
         Ok(Arc::new(Cluster {
+            contact,
             shards,
             meta,
             identity: joined.cluster,
@@ -220,10 +225,12 @@ impl Cluster {
                         }
                         stands_by = now_stands_by;
                         known = members.revision;
+                        cluster.contact.note_answer(&members);
                         cluster.members.store(Arc::new(members));
                     }
                     Err(error) => {
                         tracing::debug!(%error, "the members are not known anew");
+                        cluster.contact.note_failure();
                         drop(cluster);
                         tokio::time::sleep(PAUSE).await;
                     }
@@ -257,6 +264,9 @@ impl Cluster {
 
     /// Those without which they cannot.
     pub fn missing_voters(&self, shard: ShardId) -> Option<Vec<NodeId>> {
+        if self.contact.are_members_rejoining() {
+            return None;
+        }
         let members = self.members.load();
         let voters: Vec<&Replica> = members.replicas_of(shard).filter(|it| it.votes).collect();
         let away = voters.iter().filter(|it| it.state == MemberState::Down);
@@ -267,7 +277,9 @@ impl Cluster {
 
     /// Asks the meta process now.
     pub async fn fresh_members(&self) -> Result<Arc<Members>, PgError> {
-        let members = Arc::new(self.meta.members(0, Duration::ZERO).await?);
+        let members = self.ask_meta_service(|| self.meta.members(0, Duration::ZERO)).await?;
+        self.contact.note_answer(&members);
+        let members = Arc::new(members);
         self.members.store(members.clone());
         Ok(members)
     }
@@ -321,7 +333,7 @@ impl Cluster {
         lock: ClusterLock,
         wait: Duration,
     ) -> Result<Option<ClusterGuard>, PgError> {
-        match self.meta.lock(lock, wait).await {
+        match self.ask_meta_service(|| self.meta.lock(lock, wait)).await {
             Ok(id) => Ok(Some(ClusterGuard { meta: self.meta.clone(), id })),
             Err(ClusterError::Locked { .. }) => Ok(None),
             Err(error) => Err(error.into()),

@@ -40,6 +40,9 @@ pub mod snapshot_reads;
 /// Another replica leads.
 pub mod promotion;
 
+/// Waiting for elections.
+pub(crate) mod elections;
+
 /// One gateway's place in its cluster.
 pub mod membership;
 

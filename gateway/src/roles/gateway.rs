@@ -2,14 +2,14 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use anyhow::{Result, anyhow};
-use cortex_shard_api::cluster::{MetaClient, Report};
+use anyhow::Result;
+use cortex_shard_api::cluster::{Joined, Report};
 use futures::FutureExt;
 
 use super::{RemoteShards, advertised, join, temporary};
 use crate::{
     catalog::CatalogStore,
-    cluster::{Cluster, Reach, new_gateway},
+    cluster::{Cluster, Reach, elections::retry_at_start, new_gateway, remote::RemoteMeta},
     config::GatewayConfig,
     embedded::{query_runtime, set_initial_password},
     exec::gateway::{Gateway, Service},
@@ -39,21 +39,9 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
     say(format_args!("gateway {} of cluster {}", joined.member, joined.cluster));
     let caller = format!("gateway {}", joined.member);
     let remote = RemoteShards::new(joined.cluster, caller, config.node_tls.as_ref());
-    remote.add_meta(&meta.address());
-    let members = meta.members(0, std::time::Duration::ZERO).await;
-    remote.follow_from(&members.map_err(|error| anyhow!("{error}"))?, config.read_only);
-    let client: Arc<dyn MetaClient> = meta;
-    let cluster = Cluster::joined(client, remote.shards.clone(), joined);
-    let cluster = cluster.await.map_err(|error| anyhow!("{error}"))?;
-    let remote = Arc::new(remote);
-    let replicas = remote.clone();
-    cluster.reach_by(Reach(Box::new(move |shard, address| replicas.client(shard, address))));
-    if config.read_only {
-        cluster.stand_by();
-    }
-    cluster.follow(move |cluster, members| remote.follow_from(members, cluster.is_standby()));
+    let cluster = follow_cluster(remote, meta, joined, config.read_only).await?;
     cluster.shards.set_temporary(temporary::below(std::env::temp_dir()));
-    let store = CatalogStore::open(cluster.clone()).await.map_err(|error| anyhow!("{error}"))?;
+    let store = retry_at_start(|| CatalogStore::open(cluster.clone())).await?;
     let health = match &config.health {
         Some(listen) => Some(health::serve(listen, store.clone()).await?),
         None => None,
@@ -63,7 +51,7 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
     if let Some(password) = config.initial_password.as_deref() {
         set_initial_password(&service, &crate::session::auth::scram_verifier(password)).await?;
     }
-    cluster.report(Report::Up).await.map_err(|error| anyhow!("{error}"))?;
+    retry_at_start(|| cluster.report(Report::Up)).await?;
     let stopping = move || {
         async move {
             if let Err(error) = cluster.report(Report::Leaving).await {
@@ -81,4 +69,25 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
         .boxed()
     };
     Ok(Opened { service: Arc::new(service), stopping: Box::new(stopping), close: Box::new(close) })
+}
+
+/// Returns the cluster of a gateway that has joined. Its clients of shards follow every failover.
+pub(super) async fn follow_cluster(
+    remote: RemoteShards,
+    meta: Arc<RemoteMeta>,
+    joined: Joined,
+    is_read_only: bool,
+) -> Result<Arc<Cluster>> {
+    remote.add_meta(&meta.address());
+    let open = || Cluster::joined(meta.clone(), remote.shards.clone(), joined);
+    let cluster = retry_at_start(open).await?;
+    remote.follow_from(&cluster.members(), is_read_only);
+    let remote = Arc::new(remote);
+    let replicas = remote.clone();
+    cluster.reach_by(Reach(Box::new(move |shard, address| replicas.client(shard, address))));
+    if is_read_only {
+        cluster.stand_by();
+    }
+    cluster.follow(move |cluster, members| remote.follow_from(members, cluster.is_standby()));
+    Ok(cluster)
 }
