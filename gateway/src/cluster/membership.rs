@@ -16,7 +16,7 @@ use std::{
 use arc_swap::ArcSwap;
 use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{
-    ShardId,
+    LogIndex, ShardError, ShardId,
     client::ShardClient,
     cluster::{
         ClusterError, ClusterLock, Identity, Join, Joined, LockId, MemberState, Members,
@@ -26,6 +26,7 @@ use cortex_shard_api::{
     ids::{NodeId, Term},
     version::Versions,
 };
+use futures::future::try_join;
 
 use super::{MetaService, Shards, elections::MetaContact};
 use crate::error::{PgError, SqlState};
@@ -273,6 +274,22 @@ impl Cluster {
         let mut away: Vec<NodeId> = away.map(|it| it.node).collect();
         away.sort();
         (!away.is_empty() && 2 * away.len() >= voters.len()).then_some(away)
+    }
+
+    /// Returns the log position of the newest change of the reference tables whose primary copies
+    /// are on `shard`. Only the leader may answer, except on a read-only gateway.
+    pub(crate) async fn newest_reference_change(
+        &self,
+        shard: ShardId,
+    ) -> Result<LogIndex, ShardError> {
+        let client = self.shards.client(shard)?;
+        let newest = client.copy_position(shard, LogIndex(0), Duration::ZERO);
+        if self.is_standby() || !self.is_replicated(shard) {
+            return newest.await;
+        }
+        // Both requests travel in one round trip, the lease check first.
+        let (_, newest) = try_join(client.confirm_lead(Duration::ZERO), newest).await?;
+        Ok(newest)
     }
 
     /// Asks the meta process now.

@@ -111,8 +111,7 @@ impl Copies {
                 Some(_) | None => now,
             }
         };
-        let client = self.client(source)?;
-        let newest = client.copy_position(source, LogIndex(0), Duration::ZERO).await?;
+        let newest = self.store.cluster().newest_reference_change(source).await?;
         let mut sources = self.sources();
         let known = sources.entry(source).or_default();
         if known.newest.is_none_or(|(known, _)| known <= seen) {

@@ -3,10 +3,8 @@
 //! The rows get there by themselves: a shard follows all others. Lives here: when a copy counts, as part of the placement. No
 //! fence is needed, for old maps stay right: a copy that is given up goes on following until its shard goes.
 
-use std::time::Duration;
-
 use cortex_planner::catalog::{Catalog, placement::set_placement};
-use cortex_shard_api::{LogIndex, Oid, ShardId, TableDescriptor, descriptor::Placement};
+use cortex_shard_api::{Oid, ShardId, TableDescriptor, descriptor::Placement};
 
 use super::{driver::Timing, machine::Failure};
 use crate::catalog::CatalogStore;
@@ -37,8 +35,7 @@ pub(super) async fn add(
     let mut next = Catalog::clone(&base);
     let shards = &store.cluster().shards;
     for (table, primary) in lacking(&base, shard) {
-        let newest = shards.client(primary)?;
-        let newest = newest.copy_position(primary, LogIndex(0), Duration::ZERO).await?;
+        let newest = store.cluster().newest_reference_change(primary).await?;
         let copy = shards.client(shard)?;
         let reached = copy.copy_position(primary, newest, timing.copies_wait).await?;
         if reached < newest {

@@ -695,8 +695,7 @@ impl Driver {
         if record.storages.is_empty() {
             return Ok(None);
         }
-        let newest = self.shard(record.to)?;
-        let newest = newest.copy_position(record.to, LogIndex(0), Duration::ZERO).await?;
+        let newest = self.store.cluster().newest_reference_change(record.to).await?;
         for copy in subject::other_copies(catalog, record).into_iter().chain([record.from]) {
             let client = self.shard(copy)?;
             let wait = self.timing.follow_wait;

@@ -1,4 +1,4 @@
-//! What the gateway may ask of a shard, handed to the module that does it.
+//! Handlers of the requests to a shard. `gate` calls them after it has checked the lease.
 
 use std::{
     collections::BTreeMap,
@@ -6,15 +6,14 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{
         BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
         MetaWrite, RequestContext, SCAN_BYTES_MAX, SCAN_ROWS_MAX, ScanRowsRequest, SequenceSpec,
-        SequenceState, SequenceValues, ShardClient, ShardStatus, StorageStats, StoredRow,
-        TableLock, WaitPolicy, WriteOutcome, WriteRequest,
+        SequenceState, SequenceValues, ShardStatus, StorageStats, StoredRow, TableLock, WaitPolicy,
+        WriteOutcome, WriteRequest,
     },
     columns::ColumnCopyStatus,
     copies::{Changes, ChangesRequest},
@@ -33,7 +32,7 @@ use cortex_shard_api::{
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 
-use super::{FENCES_MAX, SNAPSHOTS_MAX, Shard};
+use super::{FENCES_MAX, SNAPSHOTS_MAX, Shard, gate::Admitted};
 use crate::{
     exec,
     fences::FenceKey,
@@ -54,13 +53,8 @@ const META_CONFIRM_WAIT: Duration = Duration::from_secs(5);
 /// A leader that is not replaced within it goes on.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-#[async_trait]
-impl ShardClient for Shard {
-    fn id(&self) -> ShardId {
-        self.core.id
-    }
-
-    async fn status(&self) -> Result<ShardStatus, ShardError> {
+impl Admitted<'_> {
+    pub(super) async fn status(&self) -> Result<ShardStatus, ShardError> {
         let counters = self.core.counters.lock();
         let sum = counters.iter().fold(StorageStats::default(), |sum, (_, stats)| StorageStats {
             rows: sum.rows + stats.rows,
@@ -77,7 +71,7 @@ impl ShardClient for Shard {
         })
     }
 
-    async fn fence(
+    pub(super) async fn fence(
         &self,
         context: &RequestContext,
         fences: Vec<Fence>,
@@ -108,44 +102,54 @@ impl ShardClient for Shard {
         self.ask(|reply| Request::Fence { fences: raised, reply }).await
     }
 
-    async fn read_moving(&self, request: MovingRequest) -> Result<MovingRows, ShardError> {
+    pub(super) async fn read_moving(
+        &self,
+        request: MovingRequest,
+    ) -> Result<MovingRows, ShardError> {
         self.check_open()?;
         moves::source::read(self, request).await
     }
 
-    async fn apply_moving(&self, request: ApplyMoving) -> Result<(), ShardError> {
+    pub(super) async fn apply_moving(&self, request: ApplyMoving) -> Result<(), ShardError> {
         self.check_open()?;
         self.core.check_writable()?;
         moves::target::apply(self, request).await
     }
 
-    async fn move_position(&self, id: MoveId) -> Result<Option<MovePosition>, ShardError> {
+    pub(super) async fn move_position(
+        &self,
+        id: MoveId,
+    ) -> Result<Option<MovePosition>, ShardError> {
         self.check_open()?;
         Ok(self.core.moves.position(id))
     }
 
-    async fn hold_ranges(&self, request: HoldRanges) -> Result<LogIndex, ShardError> {
+    pub(super) async fn hold_ranges(&self, request: HoldRanges) -> Result<LogIndex, ShardError> {
         self.check_open()?;
         moves::hold::hold(self, request).await
     }
 
-    async fn release_ranges(&self, id: MoveId) -> Result<(), ShardError> {
+    pub(super) async fn release_ranges(&self, id: MoveId) -> Result<(), ShardError> {
         self.core.moves.holds.release(id);
         Ok(())
     }
 
-    async fn drop_ranges(&self, id: MoveId, tables: Vec<TableRanges>) -> Result<(), ShardError> {
+    pub(super) async fn drop_ranges(
+        &self,
+        id: MoveId,
+        tables: Vec<TableRanges>,
+    ) -> Result<(), ShardError> {
         self.check_open()?;
         self.core.check_writable()?;
         moves::clean::drop_ranges(self, id, tables).await
     }
 
-    async fn is_range_clean(&self, id: MoveId) -> Result<bool, ShardError> {
+    pub(super) async fn is_range_clean(&self, id: MoveId) -> Result<bool, ShardError> {
         self.check_open()?;
         Ok(self.core.moves.is_clean(id))
     }
 
-    async fn checksum_ranges(
+    pub(super) async fn checksum_ranges(
         &self,
         context: &RequestContext,
         tables: Vec<TableRanges>,
@@ -153,7 +157,11 @@ impl ShardClient for Shard {
         moves::checksum::checksum(self, context, tables).await
     }
 
-    async fn meta_watch(&self, after: LogIndex, wait: Duration) -> Result<LogIndex, ShardError> {
+    pub(super) async fn meta_watch(
+        &self,
+        after: LogIndex,
+        wait: Duration,
+    ) -> Result<LogIndex, ShardError> {
         self.check_open()?;
         let mut changed = self.core.meta_changed.subscribe();
         let newer = changed.wait_for(|index| *index > after);
@@ -164,39 +172,39 @@ impl ShardClient for Shard {
         }
     }
 
-    async fn read_log(&self, request: LogRequest) -> Result<LogAnswer, ShardError> {
+    pub(super) async fn read_log(&self, request: LogRequest) -> Result<LogAnswer, ShardError> {
         self.check_open()?;
         source::read_log(self, request).await
     }
 
-    async fn begin_copy(&self, follower: NodeId) -> Result<CopyStart, ShardError> {
+    pub(super) async fn begin_copy(&self, follower: NodeId) -> Result<CopyStart, ShardError> {
         self.check_open()?;
         source::begin_copy(self, follower).await
     }
 
-    async fn read_page(&self, request: PageRequest) -> Result<Page, ShardError> {
+    pub(super) async fn read_page(&self, request: PageRequest) -> Result<Page, ShardError> {
         self.check_open()?;
         let core = self.core.clone();
         let read = move || source::read_page(&core, &request);
         crate::blocking(read).await.map_err(|_| self.stopped())?
     }
 
-    async fn replica_status(&self) -> Result<ReplicaStatus, ShardError> {
+    pub(super) async fn replica_status(&self) -> Result<ReplicaStatus, ShardError> {
         Ok(source::status(&self.core))
     }
 
-    async fn vote(&self, request: VoteRequest) -> Result<bool, ShardError> {
+    pub(super) async fn vote(&self, request: VoteRequest) -> Result<bool, ShardError> {
         self.check_open()?;
         self.vote_for(request).await
     }
 
-    async fn pledge(&self, term: Term) -> Result<ReplicaStatus, ShardError> {
+    pub(super) async fn pledge(&self, term: Term) -> Result<ReplicaStatus, ShardError> {
         self.check_open()?;
         self.promise_term(term).await?;
         Ok(source::status(&self.core))
     }
 
-    async fn pause_writes(&self, limit: Duration) -> Result<ReplicaStatus, ShardError> {
+    pub(super) async fn pause_writes(&self, limit: Duration) -> Result<ReplicaStatus, ShardError> {
         self.check_open()?;
         if self.core.standing.role() == ReplicaRole::Follower {
             return Err(ShardError::NotLeader { shard: self.core.id });
@@ -206,23 +214,27 @@ impl ShardClient for Shard {
         Ok(source::status(&self.core))
     }
 
-    async fn confirm(&self, request: ConfirmRequest) -> Result<bool, ShardError> {
+    pub(super) async fn confirm(&self, request: ConfirmRequest) -> Result<bool, ShardError> {
         self.check_open()?;
         source::confirm(&self.core, request).await
     }
 
-    async fn confirm_lead(&self, wait: Duration) -> Result<bool, ShardError> {
+    pub(super) async fn confirm_lead(&self, wait: Duration) -> Result<bool, ShardError> {
         self.check_open()?;
+        if wait.is_zero() {
+            // The caller only wants the lease checked, so followers are not woken.
+            return Ok(self.core.quorum.request().is_none());
+        }
         barrier::confirm_lead(&self.core, wait).await
     }
 
-    async fn take_lead(&self, term: Term) -> Result<ReplicaStatus, ShardError> {
+    pub(super) async fn take_lead(&self, term: Term) -> Result<ReplicaStatus, ShardError> {
         self.check_open()?;
         self.lead(term).await?;
         Ok(source::status(&self.core))
     }
 
-    async fn checksum_state(
+    pub(super) async fn checksum_state(
         &self,
         at: LogIndex,
         wait: Duration,
@@ -231,15 +243,17 @@ impl ShardClient for Shard {
         source::checksum_state(self, at, wait).await
     }
 
-    async fn vector_indexes(&self) -> Result<Vec<(Arc<TableDescriptor>, usize)>, ShardError> {
+    pub(super) async fn vector_indexes(
+        &self,
+    ) -> Result<Vec<(Arc<TableDescriptor>, usize)>, ShardError> {
         Ok(self.core.vectors.all())
     }
 
-    async fn column_copies(&self) -> Result<Vec<ColumnCopyStatus>, ShardError> {
+    pub(super) async fn column_copies(&self) -> Result<Vec<ColumnCopyStatus>, ShardError> {
         Ok(self.core.columns.status(&self.core))
     }
 
-    async fn open_snapshot(
+    pub(super) async fn open_snapshot(
         &self,
         context: &RequestContext,
         tables: &[Arc<TableDescriptor>],
@@ -258,12 +272,10 @@ impl ShardClient for Shard {
         Ok(id)
     }
 
-    fn close_snapshot(&self, snapshot: SnapshotId) {
-        let lease = self.leases.lock().remove(&snapshot);
-        drop(lease);
-    }
-
-    async fn get(&self, request: GetRequest) -> Result<Vec<Option<StoredRow>>, ShardError> {
+    pub(super) async fn get(
+        &self,
+        request: GetRequest,
+    ) -> Result<Vec<Option<StoredRow>>, ShardError> {
         let view = self.view(&request.context)?;
         self.check_version(&view, &request.table)?;
         let mut rows = Vec::with_capacity(request.keys.len());
@@ -275,7 +287,10 @@ impl ShardClient for Shard {
         Ok(rows)
     }
 
-    async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
+    pub(super) async fn scan_rows(
+        &self,
+        request: ScanRowsRequest,
+    ) -> Result<Vec<StoredRow>, ShardError> {
         let view = self.view(&request.context)?;
         let (fences, dropped) = (&self.core.fences, &self.core.dropped);
         let rows =
@@ -292,7 +307,10 @@ impl ShardClient for Shard {
         Ok(found)
     }
 
-    async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {
+    pub(super) async fn execute(
+        &self,
+        request: FragmentRequest,
+    ) -> Result<BatchStream, ShardError> {
         let view = self.view(&request.context)?;
         let source = Arc::new(ShardScan {
             view,
@@ -308,12 +326,15 @@ impl ShardClient for Shard {
         self.fragments.run(plan, source, request.report)
     }
 
-    async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
+    pub(super) async fn nearest(
+        &self,
+        request: NearestRequest,
+    ) -> Result<Vec<NearestRows>, ShardError> {
         self.check_open()?;
         crate::index::vector::nearest(self, request).await
     }
 
-    async fn vector_index(
+    pub(super) async fn vector_index(
         &self,
         table: Arc<TableDescriptor>,
         index: usize,
@@ -322,7 +343,7 @@ impl ShardClient for Shard {
         crate::index::vector::status(self, &table, index).await
     }
 
-    async fn expiry(
+    pub(super) async fn expiry(
         &self,
         tables: Vec<Arc<TableDescriptor>>,
     ) -> Result<Vec<ExpiryStatus>, ShardError> {
@@ -339,7 +360,10 @@ impl ShardClient for Shard {
         Ok(all)
     }
 
-    async fn lock_rows(&self, request: LockRowsRequest) -> Result<Vec<LockedRow>, ShardError> {
+    pub(super) async fn lock_rows(
+        &self,
+        request: LockRowsRequest,
+    ) -> Result<Vec<LockedRow>, ShardError> {
         self.check_open()?;
         let Some(id) = request.context.txn else {
             let what = "rows are locked outside of a transaction".to_owned();
@@ -400,11 +424,10 @@ impl ShardClient for Shard {
             let unchanged = current()?.filter(|row| row.version == *seen);
             locked.push(unchanged.map_or(LockedRow::Changed, LockedRow::Same));
         }
-        self.core.check_readable()?;
         Ok(locked)
     }
 
-    async fn lock_table(
+    pub(super) async fn lock_table(
         &self,
         context: &RequestContext,
         table: Oid,
@@ -434,25 +457,21 @@ impl ShardClient for Shard {
         Ok(())
     }
 
-    async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, ShardError> {
+    pub(super) async fn write(&self, request: WriteRequest) -> Result<WriteOutcome, ShardError> {
         self.check_open()?;
         self.core.check_writable()?;
-        let outcome = crate::write::run(self, request).await;
-        if let Err(ShardError::UniqueViolation { .. } | ShardError::ForeignKeyViolation { .. }) =
-            outcome
-        {
-            // A later leader may have taken that row away.
-            self.core.check_readable()?;
-        }
-        outcome
+        crate::write::run(self, self.tenure, request).await
     }
 
-    async fn check_deferred(&self, request: CheckDeferredRequest) -> Result<Vec<Oid>, ShardError> {
+    pub(super) async fn check_deferred(
+        &self,
+        request: CheckDeferredRequest,
+    ) -> Result<Vec<Oid>, ShardError> {
         self.check_open()?;
         crate::write::check_deferred(self, request).await
     }
 
-    async fn rollback_to(&self, txn: TxnId, mark: u32) -> Result<(), ShardError> {
+    pub(super) async fn rollback_to(&self, txn: TxnId, mark: u32) -> Result<(), ShardError> {
         let transaction = self.transactions.lock().get(&txn).cloned();
         if let Some(transaction) = transaction {
             transaction.writes.write().rollback_to(mark);
@@ -473,13 +492,11 @@ impl ShardClient for Shard {
         Ok(())
     }
 
-    async fn validate(&self, txn: TxnId) -> Result<(), ShardError> {
+    pub(super) async fn validate(&self, txn: TxnId) -> Result<(), ShardError> {
         self.check_open()?;
         let transaction = self.transactions.lock().get(&txn).cloned();
         let transaction = transaction.ok_or(ShardError::TransactionLost { shard: self.core.id })?;
         self.core.locks.check_doomed(txn)?;
-        // One that has not heard of the others lately could not commit.
-        self.core.check_readable()?;
         if !transaction.is_writing() {
             return Ok(());
         }
@@ -487,20 +504,20 @@ impl ShardClient for Shard {
         self.core.fences.check_used(&transaction.state.lock().used)
     }
 
-    async fn commit(&self, txn: TxnId) -> Result<LogIndex, ShardError> {
+    pub(super) async fn commit(&self, txn: TxnId) -> Result<LogIndex, ShardError> {
         let transaction =
             self.forget(txn).ok_or(ShardError::TransactionLost { shard: self.core.id })?;
         self.commit_txn(transaction, &RequestContext::default()).await
     }
 
-    async fn rollback(&self, txn: TxnId) -> Result<(), ShardError> {
+    pub(super) async fn rollback(&self, txn: TxnId) -> Result<(), ShardError> {
         if let Some(transaction) = self.forget(txn) {
             self.abandon(&transaction);
         }
         Ok(())
     }
 
-    async fn build_index(
+    pub(super) async fn build_index(
         &self,
         context: &RequestContext,
         table: Arc<TableDescriptor>,
@@ -510,7 +527,7 @@ impl ShardClient for Shard {
         crate::write::build_index(self, context, &table, index).await
     }
 
-    async fn rewrite_table(
+    pub(super) async fn rewrite_table(
         &self,
         context: &RequestContext,
         from: Arc<TableDescriptor>,
@@ -520,7 +537,7 @@ impl ShardClient for Shard {
         crate::write::rewrite_table(self, context, &from, &to).await
     }
 
-    async fn drop_storage(&self, storages: Vec<StorageId>) -> Result<(), ShardError> {
+    pub(super) async fn drop_storage(&self, storages: Vec<StorageId>) -> Result<(), ShardError> {
         if storages.is_empty() {
             return Ok(());
         }
@@ -534,16 +551,22 @@ impl ShardClient for Shard {
         Ok(())
     }
 
-    async fn storage_stats(&self, storage: StorageId) -> Result<StorageStats, ShardError> {
+    pub(super) async fn storage_stats(
+        &self,
+        storage: StorageId,
+    ) -> Result<StorageStats, ShardError> {
         Ok(self.core.counters.lock().get(storage))
     }
 
-    async fn storages(&self) -> Result<Vec<StorageId>, ShardError> {
+    pub(super) async fn storages(&self) -> Result<Vec<StorageId>, ShardError> {
         let with_keys: Vec<_> = self.core.counters.lock().iter().map(|(it, _)| it).collect();
         Ok(with_keys.into_iter().chain(self.core.vectors.storages()).collect())
     }
 
-    async fn read_changes(&self, request: ChangesRequest) -> Result<Changes, ShardError> {
+    pub(super) async fn read_changes(
+        &self,
+        request: ChangesRequest,
+    ) -> Result<Changes, ShardError> {
         self.check_open()?;
         match request {
             ChangesRequest::Log { cursor, wait } => {
@@ -566,7 +589,7 @@ impl ShardClient for Shard {
         }
     }
 
-    async fn copy_position(
+    pub(super) async fn copy_position(
         &self,
         source: ShardId,
         at_least: LogIndex,
@@ -576,7 +599,7 @@ impl ShardClient for Shard {
         Ok(replication::follow::wait_for(self, source, at_least, wait).await)
     }
 
-    async fn sequence_next(
+    pub(super) async fn sequence_next(
         &self,
         spec: &SequenceSpec,
         count: u32,
@@ -587,7 +610,7 @@ impl ShardClient for Shard {
         self.sequences.next(self.core.id, spec, count, &*snapshot, &self.requests).await
     }
 
-    async fn sequence_set(
+    pub(super) async fn sequence_set(
         &self,
         spec: &SequenceSpec,
         state: SequenceState,
@@ -599,7 +622,10 @@ impl ShardClient for Shard {
         self.sequences.set(self.core.id, spec, state, &*snapshot, requests).await
     }
 
-    async fn sequence_get(&self, spec: &SequenceSpec) -> Result<Option<SequenceState>, ShardError> {
+    pub(super) async fn sequence_get(
+        &self,
+        spec: &SequenceSpec,
+    ) -> Result<Option<SequenceState>, ShardError> {
         if self.core.standing.role() == ReplicaRole::Follower {
             // Its leader counts on.
             self.sequences.forget(spec.storage);
@@ -608,13 +634,13 @@ impl ShardClient for Shard {
         self.sequences.get(self.core.id, spec.storage, &*snapshot).await
     }
 
-    async fn meta_scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ShardError> {
+    pub(super) async fn meta_scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ShardError> {
         let snapshot = self.core.published.load().snapshot.clone();
         let entries = snapshot.range(Keyspace::Kv, KeyRange::prefix(prefix), false);
         entries.map(|entry| entry.map_err(|error| self.core.storage_error(error))).collect()
     }
 
-    async fn meta_write(
+    pub(super) async fn meta_write(
         &self,
         guard: (Vec<u8>, Option<Vec<u8>>),
         writes: Vec<MetaWrite>,

@@ -5,6 +5,10 @@
 
 mod client;
 
+mod gate;
+
+mod tenure;
+
 use std::{
     collections::HashMap,
     fmt,
@@ -410,9 +414,8 @@ impl Shard {
     /// What the request reads.
     pub(crate) fn view(&self, context: &RequestContext) -> Result<ReadView, ShardError> {
         self.check_open()?;
-        match context.any_replica {
-            true => self.core.check_consistent()?,
-            false => self.core.check_readable()?,
+        if context.any_replica {
+            self.core.check_consistent()?;
         }
         self.core.expiring.hear(context.statement_micros);
         if let Some(id) = context.snapshot {

@@ -26,7 +26,7 @@ mod statement;
 
 mod update;
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use cortex_shard_api::{
     ShardError,
@@ -49,9 +49,16 @@ const RETURNED_BYTES_MAX: usize = 192 << 20;
 
 /// Runs a request. One that is cancelled is dropped while it makes its changes, and undoes them;
 /// from then on its commit decides.
-pub(crate) async fn run(shard: &Shard, request: WriteRequest) -> Result<WriteOutcome, ShardError> {
+pub(crate) async fn run(
+    shard: &Shard,
+    tenure: u64,
+    request: WriteRequest,
+) -> Result<WriteOutcome, ShardError> {
     let (context, current) = (request.context.clone(), request.table.epoch());
-    let Changed { outcome, commit } = context.until_canceled(change(shard, request)).await??;
+    let Changed { outcome, commit } = {
+        let change = pin!(change(shard, request));
+        context.until_canceled(shard.core.during_tenure(tenure, change)).await??
+    };
     if let Some(Commit { txn, is_all }) = commit {
         let committed = shard.commit_txn(txn, &context).await;
         committed.map_err(|error| match error {

@@ -483,7 +483,17 @@ fn work(session: &Arc<Session>, tables: &Tables, id: u64, call: Call) -> Result<
             ask(session, move |shard| async move { shard.sequence_get(&spec).await })
         }
         Call::MetaScan(prefix) => {
-            ask(session, move |shard| async move { shard.meta_scan(&prefix).await })
+            // Before version 11, a gateway that looks up the outcome of a schema change retries
+            // only this error. It would report `NotLeader` as a rollback.
+            let is_older = session.version < 11;
+            ask(session, move |shard| async move {
+                shard.meta_scan(&prefix).await.map_err(|error| match error {
+                    ShardError::NotLeader { shard } if is_older => {
+                        ShardError::Unavailable { shard, reason: error.to_string() }
+                    }
+                    other => other,
+                })
+            })
         }
         Call::MetaWrite { guard, writes } => {
             ask(session, move |shard| async move { shard.meta_write(guard, writes).await })

@@ -1,0 +1,315 @@
+//! The lease check that every request to a shard passes.
+//!
+//! `impl ShardClient for Shard` is generated here from the table of requests, and the handlers in
+//! `client` are reachable in no other way. A request is served only by a settled leader with a
+//! lease, unless `access!` lists an exception for it.
+
+use std::{
+    ops::Deref,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cortex_shard_api::{
+    LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
+    client::{
+        BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
+        MetaWrite, RequestContext, ScanRowsRequest, SequenceSpec, SequenceState, SequenceValues,
+        ShardClient, ShardStatus, StorageStats, StoredRow, TableLock, WriteOutcome, WriteRequest,
+    },
+    columns::ColumnCopyStatus,
+    copies::{Changes, ChangesRequest},
+    descriptor::Fence,
+    expiry::ExpiryStatus,
+    ids::{NodeId, Term},
+    moves::{
+        ApplyMoving, HoldRanges, MovePosition, MovingRequest, MovingRows, RangeChecksum,
+        TableRanges,
+    },
+    replica::{
+        BACKUP, ConfirmRequest, CopyStart, LogAnswer, LogRequest, Page, PageRequest, ReplicaRole,
+        ReplicaStatus, StateChecksum, VoteRequest,
+    },
+    shard_requests,
+    vector::{NearestRequest, NearestRows, VectorIndexStatus},
+};
+use tokio::time::Instant;
+
+use super::Shard;
+
+/// How long a request waits for a leader to settle or to renew its lease. A late heartbeat then
+/// delays transactions instead of failing them. Unit tests advance the lease's clock by hand.
+const LEASE_WAIT: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 500 });
+const LEASE_POLL: Duration = Duration::from_millis(2);
+
+/// The replicas that may serve a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    /// A leader that has its lease before and after the request. The request is dropped when the
+    /// tenure ends, so it must not write anything durable.
+    Leader,
+    /// A leader that has its lease before the request. A success is returned even if the lease has
+    /// ended since, because the request has taken effect.
+    LeaderEffect,
+    /// Like `LeaderEffect`. The transaction is rolled back if the gate refuses its commit.
+    Commit(TxnId),
+    /// A follower, for read-only gateways, or else like `Leader`.
+    FollowerOrLeader,
+    AnyReplica,
+}
+
+impl Access {
+    fn read(context: &RequestContext, otherwise: Access) -> Access {
+        if context.any_replica { Access::AnyReplica } else { otherwise }
+    }
+}
+
+/// Maps a request and its arguments to an `Access`.
+macro_rules! access {
+    // Reads of rows, which a session may direct to followers.
+    (get $request:ident) => {
+        Access::read(&$request.context, Access::Leader)
+    };
+    (scan_rows $request:ident) => {
+        Access::read(&$request.context, Access::Leader)
+    };
+    (execute $request:ident) => {
+        Access::read(&$request.context, Access::Leader)
+    };
+    (nearest $request:ident) => {
+        Access::read(&$request.context, Access::Leader)
+    };
+    (open_snapshot $context:ident $_tables:ident) => {
+        Access::read($context, Access::LeaderEffect)
+    };
+    // Read-only gateways send these without a context. A caller that needs the leader's answer
+    // sends `confirm_lead` first.
+    (copy_position $($_:ident)*) => {
+        Access::FollowerOrLeader
+    };
+    (sequence_get $($_:ident)*) => {
+        Access::FollowerOrLeader
+    };
+
+    // Durable writes.
+    (commit $txn:ident) => {
+        Access::Commit($txn)
+    };
+    (write $request:ident) => {
+        if $request.commit { Access::LeaderEffect } else { Access::Leader }
+    };
+    (fence $($_:ident)*) => {
+        Access::LeaderEffect
+    };
+    (meta_write $($_:ident)*) => {
+        Access::LeaderEffect
+    };
+    (sequence_set $($_:ident)*) => {
+        Access::LeaderEffect
+    };
+    (apply_moving $($_:ident)*) => {
+        Access::LeaderEffect
+    };
+    (drop_ranges $($_:ident)*) => {
+        Access::LeaderEffect
+    };
+    (drop_storage $($_:ident)*) => {
+        Access::LeaderEffect
+    };
+
+    // Requests that only release something.
+    (rollback $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (rollback_to $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (release_ranges $($_:ident)*) => {
+        Access::AnyReplica
+    };
+
+    // Statistics and derived data of this replica.
+    (status) => {
+        Access::AnyReplica
+    };
+    (storages) => {
+        Access::AnyReplica
+    };
+    (storage_stats $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (expiry $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (column_copies) => {
+        Access::AnyReplica
+    };
+    (vector_indexes) => {
+        Access::AnyReplica
+    };
+    (vector_index $($_:ident)*) => {
+        Access::AnyReplica
+    };
+
+    // The replication protocol, which creates the lease and checks roles and terms itself.
+    (begin_copy $follower:ident) => {
+        if $follower == BACKUP { Access::LeaderEffect } else { Access::AnyReplica }
+    };
+    (read_log $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (read_page $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (replica_status) => {
+        Access::AnyReplica
+    };
+    (pledge $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (vote $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (take_lead $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (pause_writes $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (confirm $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (checksum_state $($_:ident)*) => {
+        Access::AnyReplica
+    };
+
+    ($($_:ident)*) => {
+        Access::Leader
+    };
+}
+
+/// A shard as seen by a request that has passed the gate.
+pub(super) struct Admitted<'a> {
+    shard: &'a Shard,
+    access: Access,
+    /// The tenure in which the request was admitted.
+    pub tenure: u64,
+}
+
+impl Deref for Admitted<'_> {
+    type Target = Shard;
+
+    fn deref(&self) -> &Shard {
+        self.shard
+    }
+}
+
+impl Shard {
+    async fn admit(&self, mut access: Access) -> Result<Admitted<'_>, ShardError> {
+        let tenure = self.core.standing.tenure();
+        if access == Access::FollowerOrLeader {
+            let is_follower = self.core.standing.role() == ReplicaRole::Follower;
+            access = if is_follower { Access::AnyReplica } else { Access::Leader };
+        }
+        if access != Access::AnyReplica
+            && let Err(error) = self.await_lease(tenure).await
+        {
+            if let Access::Commit(txn) = access
+                && let Some(txn) = self.forget(txn)
+            {
+                self.abandon(&txn);
+            }
+            return Err(error);
+        }
+        Ok(Admitted { shard: self, access, tenure })
+    }
+
+    async fn await_lease(&self, tenure: u64) -> Result<(), ShardError> {
+        let mut until = None;
+        loop {
+            let Err(error) = self.core.check_lease(tenure) else { return Ok(()) };
+            let now = Instant::now();
+            if !self.core.leads_in(tenure) || now >= *until.get_or_insert(now + LEASE_WAIT) {
+                return Err(error);
+            }
+            tokio::time::sleep(LEASE_POLL).await;
+        }
+    }
+}
+
+impl Admitted<'_> {
+    /// Runs the request, and checks the lease again if its result describes the shard's state.
+    async fn serve<T>(
+        &self,
+        request: Pin<&mut impl Future<Output = Result<T, ShardError>>>,
+    ) -> Result<T, ShardError> {
+        let result = match self.access {
+            Access::AnyReplica => return request.await,
+            Access::Leader | Access::FollowerOrLeader => {
+                self.core.during_tenure(self.tenure, request).await
+            }
+            Access::LeaderEffect | Access::Commit(_) => request.await,
+        };
+        let describes_state = match &result {
+            Ok(_) => self.access == Access::Leader,
+            Err(
+                ShardError::OutcomeUnknown { .. }
+                | ShardError::NotLeader { .. }
+                | ShardError::TransactionLost { .. }
+                | ShardError::Canceled
+                | ShardError::Unavailable { .. }
+                | ShardError::Poisoned { .. }
+                | ShardError::Io { .. },
+            ) => false,
+            // A later leader may have deleted the row that violates a constraint, for example.
+            Err(_) => true,
+        };
+        if describes_state {
+            self.await_lease(self.tenure).await?;
+        }
+        result
+    }
+}
+
+macro_rules! gated_shard {
+    (
+        $($(#[$_doc:meta])* fn $name:ident($($arg:ident: $ty:ty),*) -> $answer:ty;)*
+        plain {
+            $(
+                $(#[$_plain_doc:meta])*
+                $_variant:ident = $_pace:ident
+                fn $plain:ident($($plain_arg:ident: $plain_ty:ty),*) -> $plain_answer:ty;
+            )*
+        }
+    ) => {
+        gated_shard! {
+            $($name($($arg: $ty),*) -> $answer;)*
+            $($plain($($plain_arg: $plain_ty),*) -> $plain_answer;)*
+        }
+    };
+    ($($name:ident($($arg:ident: $ty:ty),*) -> $answer:ty;)*) => {
+        #[async_trait]
+        impl ShardClient for Shard {
+            fn id(&self) -> ShardId {
+                self.core.id
+            }
+
+            fn close_snapshot(&self, snapshot: SnapshotId) {
+                let view = self.leases.lock().remove(&snapshot);
+                drop(view);
+            }
+
+            $(async fn $name(&self, $($arg: $ty),*) -> Result<$answer, ShardError> {
+                let admitted = self.admit(access!($name $($arg)*)).await?;
+                // A path, so that a missing handler does not resolve to this method by `Deref`.
+                let request = pin!(Admitted::$name(&admitted, $($arg),*));
+                admitted.serve(request).await
+            })*
+        }
+    };
+}
+
+shard_requests!(gated_shard);

@@ -1,0 +1,43 @@
+//! Tenures: the periods in which a replica leads without interruption.
+//!
+//! Another replica may have led between two tenures and changed anything. So the state that a
+//! leader keeps in memory is valid only in the tenure that created it.
+
+use cortex_shard_api::{ShardError, replica::ReplicaRole};
+
+use crate::core::Core;
+
+impl Core {
+    /// Returns whether this replica still leads in `tenure`, with or without a lease.
+    pub(crate) fn leads_in(&self, tenure: u64) -> bool {
+        self.standing.role() != ReplicaRole::Follower && self.standing.tenure() == tenure
+    }
+
+    /// Fails with `NotLeader` if `tenure` has ended.
+    pub(crate) fn check_tenure(&self, tenure: u64) -> Result<(), ShardError> {
+        if self.leads_in(tenure) { Ok(()) } else { Err(ShardError::NotLeader { shard: self.id }) }
+    }
+
+    /// Fails with `NotLeader` unless this replica is a settled leader with a lease, in `tenure`.
+    pub(crate) fn check_lease(&self, tenure: u64) -> Result<(), ShardError> {
+        self.check_readable()?;
+        self.check_tenure(tenure)
+    }
+
+    /// Runs `work`. If `tenure` ends first, stops polling it and fails with `NotLeader`.
+    pub(crate) async fn during_tenure<T>(
+        &self,
+        tenure: u64,
+        work: impl Future<Output = Result<T, ShardError>>,
+    ) -> Result<T, ShardError> {
+        let ended = async {
+            // The sender lives as long as `self`.
+            let _ = self.standing.tenures().wait_for(|now| *now > tenure).await;
+        };
+        tokio::select! {
+            biased;
+            result = work => result,
+            () = ended => Err(ShardError::NotLeader { shard: self.id }),
+        }
+    }
+}
