@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 
 use crate::{
+    shard::Shard,
     storage::{Keyspace, Op, StorageSnapshot, storage_error},
     txn::request::Request,
 };
@@ -48,7 +49,14 @@ struct Counter {
 /// All counters of a shard.
 #[derive(Default)]
 pub(crate) struct Sequences {
-    counters: Mutex<HashMap<StorageId, Arc<AsyncMutex<Counter>>>>,
+    counters: Mutex<Counters>,
+}
+
+/// The counters of one tenure. Another leader may have advanced them before the next one.
+#[derive(Default)]
+struct Counters {
+    tenure: u64,
+    by_storage: HashMap<StorageId, Arc<AsyncMutex<Counter>>>,
 }
 
 /// Where the state keeps a sequence.
@@ -69,52 +77,56 @@ fn sequence_op(storage: StorageId, state: SequenceState) -> Op {
     Op { keyspace: Keyspace::Meta, key: sequence_key(storage), value: Some(Bytes::from(value)) }
 }
 
+/// Reads a sequence from the published state.
+fn stored_state(shard: &Shard, storage: StorageId) -> Result<Option<SequenceState>, ShardError> {
+    let stored = shard.core.published.load().snapshot.get(Keyspace::Meta, &sequence_key(storage));
+    let stored = stored.map_err(|error| shard.core.storage_error(error))?;
+    Ok(stored.and_then(|mut bytes| {
+        let last_value = bytes.try_get_i64().ok()?;
+        let flags = bytes.try_get_u8().ok()?;
+        let (is_called, is_gone) = (flags & FLAG_CALLED != 0, flags & FLAG_GONE != 0);
+        let turn = bytes.try_get_u64().unwrap_or_default();
+        Some(SequenceState { last_value, is_called, is_gone, turn })
+    }))
+}
+
 impl Sequences {
-    /// The counter of a sequence, from memory or the state.
+    /// Returns the counter of a sequence. The caller has passed the gate in `tenure`.
     fn counter(
         &self,
-        shard: ShardId,
+        shard: &Shard,
+        tenure: u64,
         storage: StorageId,
-        snapshot: &dyn StorageSnapshot,
     ) -> Result<Arc<AsyncMutex<Counter>>, ShardError> {
         let mut counters = self.counters.lock();
-        if let Some(counter) = counters.get(&storage) {
+        shard.core.check_tenure(tenure)?;
+        if counters.tenure != tenure {
+            *counters = Counters { tenure, by_storage: HashMap::new() };
+        }
+        if let Some(counter) = counters.by_storage.get(&storage) {
             return Ok(counter.clone());
         }
-        let stored = snapshot.get(Keyspace::Meta, &sequence_key(storage));
-        let stored = stored.map_err(|error| storage_error(shard, error))?;
-        let state = stored.and_then(|mut bytes| {
-            let last_value = bytes.try_get_i64().ok()?;
-            let flags = bytes.try_get_u8().ok()?;
-            let (is_called, is_gone) = (flags & FLAG_CALLED != 0, flags & FLAG_GONE != 0);
-            let turn = bytes.try_get_u64().unwrap_or_default();
-            Some(SequenceState { last_value, is_called, is_gone, turn })
-        });
+        let state = stored_state(shard, storage)?;
         let counter = Arc::new(AsyncMutex::new(Counter { state, logged: state }));
-        counters.insert(storage, counter.clone());
+        counters.by_storage.insert(storage, counter.clone());
         Ok(counter)
-    }
-
-    /// Forgets all counters: the state has newer ones.
-    pub(crate) fn clear(&self) {
-        self.counters.lock().clear();
     }
 
     /// Forgets a sequence that was dropped; its entry goes with `Dropped`.
     pub(crate) fn forget(&self, storage: StorageId) {
-        self.counters.lock().remove(&storage);
+        self.counters.lock().by_storage.remove(&storage);
     }
 
     /// Reserves up to `count` values, at least one: fewer where the sequence ends or turns around in between.
     pub(crate) async fn next(
         &self,
-        shard: ShardId,
+        shard: &Shard,
+        tenure: u64,
         spec: &SequenceSpec,
         count: u32,
-        snapshot: &dyn StorageSnapshot,
-        requests: &mpsc::Sender<Request>,
     ) -> Result<SequenceValues, ShardError> {
-        let counter = self.counter(shard, spec.storage, snapshot)?;
+        let counter = self.counter(shard, tenure, spec.storage)?;
+        let (shard, requests) = (shard.core.id, &shard.requests);
         let mut counter = counter.lock().await;
         if counter.state.is_some_and(|state| state.is_gone) {
             return Err(ShardError::StaleEpoch { shard, current: 0 });
@@ -142,7 +154,7 @@ impl Sequences {
                 i64::try_from(ahead).unwrap_or(step.last)
             };
             let logged = used(ahead);
-            log(shard, requests, vec![sequence_op(spec.storage, logged)]).await?;
+            log(shard, tenure, requests, vec![sequence_op(spec.storage, logged)]).await?;
             counter.logged = Some(logged);
         }
         counter.state = Some(state);
@@ -151,14 +163,14 @@ impl Sequences {
 
     pub(crate) async fn set(
         &self,
-        shard: ShardId,
+        shard: &Shard,
+        tenure: u64,
         spec: &SequenceSpec,
         state: SequenceState,
-        snapshot: &dyn StorageSnapshot,
-        requests: &mpsc::Sender<Request>,
     ) -> Result<(), ShardError> {
         let storage = spec.storage;
-        let counter = self.counter(shard, storage, snapshot)?;
+        let counter = self.counter(shard, tenure, storage)?;
+        let (shard, requests) = (shard.core.id, shard.requests.clone());
         let mut counter = counter.lock_owned().await;
         let kept = counter.state;
         let turn = kept.map_or(0, |kept| kept.turn);
@@ -186,30 +198,37 @@ impl Sequences {
         };
         // In a task of its own: a caller that goes away meanwhile would leave the log with the new
         // value and the counter with the old one, and after a crash numbers would be given again.
-        let requests = requests.clone();
         let set = tokio::spawn(async move {
-            log(shard, &requests, vec![sequence_op(storage, state)]).await?;
+            log(shard, tenure, &requests, vec![sequence_op(storage, state)]).await?;
             *counter = Counter { state: Some(state), logged: Some(state) };
             Ok(())
         });
         set.await.unwrap_or(Err(ShardError::OutcomeUnknown { shard }))
     }
 
+    /// Returns the state of a sequence. Followers call this too, so it caches nothing.
     pub(crate) async fn get(
         &self,
-        shard: ShardId,
+        shard: &Shard,
+        tenure: u64,
         storage: StorageId,
-        snapshot: &dyn StorageSnapshot,
     ) -> Result<Option<SequenceState>, ShardError> {
-        let counter = self.counter(shard, storage, snapshot)?;
-        let counter = counter.lock().await;
-        Ok(counter.state)
+        let cached = {
+            let counters = self.counters.lock();
+            counters.by_storage.get(&storage).filter(|_| counters.tenure == tenure).cloned()
+        };
+        match cached {
+            Some(counter) => Ok(counter.lock().await.state),
+            None => stored_state(shard, storage),
+        }
     }
 
-    /// The exact positions, so that a clean restart leaves no gap.
-    pub(crate) async fn exact(&self) -> Vec<Op> {
-        let counters: Vec<_> =
-            self.counters.lock().iter().map(|(id, counter)| (*id, counter.clone())).collect();
+    /// Returns the exact positions in `tenure`, so that a clean restart leaves no gap.
+    pub(crate) async fn exact(&self, tenure: u64) -> Vec<Op> {
+        let counters = {
+            let counters = self.counters.lock();
+            if counters.tenure == tenure { counters.by_storage.clone() } else { HashMap::new() }
+        };
         let mut ops = Vec::new();
         for (storage, counter) in counters {
             let counter = counter.lock().await;
@@ -270,11 +289,12 @@ fn advance(
 /// Writes outside of any transaction; returns once durable and visible.
 pub(crate) async fn log(
     shard: ShardId,
+    tenure: u64,
     requests: &mpsc::Sender<Request>,
     ops: Vec<Op>,
 ) -> Result<(), ShardError> {
     let (reply, answer) = oneshot::channel();
-    let request = Request::Write { guard: None, ops, reply: Some(reply) };
+    let request = Request::Write { tenure, guard: None, ops, reply: Some(reply) };
     let stopped = || ShardError::Unavailable { shard, reason: "it is shut down".to_owned() };
     requests.send(request).await.map_err(|_closed| stopped())?;
     answer.await.map_err(|_closed| ShardError::OutcomeUnknown { shard })?.map(|_index| ())
@@ -287,53 +307,40 @@ fn next_row_id(shard: ShardId, snapshot: &dyn StorageSnapshot) -> Result<u64, Sh
 }
 
 /// Row ids of tables without a primary key: `[shard u16][counter u48]`, unique in the cluster.
-pub(crate) struct RowIds {
-    range: AsyncMutex<std::ops::Range<u64>>,
+#[derive(Default)]
+pub(crate) struct RowIds(AsyncMutex<Reserved>);
+
+#[derive(Default)]
+struct Reserved {
+    /// The tenure that reserved `range`; `None` before the first use.
+    tenure: Option<u64>,
+    range: std::ops::Range<u64>,
 }
 
 impl RowIds {
-    /// Goes on behind what the state says, when this replica begins to lead.
-    pub(crate) async fn load(
-        &self,
-        shard: ShardId,
-        snapshot: &dyn StorageSnapshot,
-    ) -> Result<(), ShardError> {
-        let next = next_row_id(shard, snapshot)?;
-        *self.range.lock().await = next..next;
-        Ok(())
-    }
-
-    pub(crate) fn new(
-        shard: ShardId,
-        snapshot: &dyn StorageSnapshot,
-    ) -> Result<RowIds, ShardError> {
-        let next = next_row_id(shard, snapshot)?;
-        Ok(RowIds { range: AsyncMutex::new(next..next) })
-    }
-
-    /// The first of `count` ids in a row.
-    pub(crate) async fn take(
-        &self,
-        shard: ShardId,
-        count: u64,
-        requests: &mpsc::Sender<Request>,
-    ) -> Result<u64, ShardError> {
-        // Held while the reservation is queued: nobody may use an id whose reservation could stand behind his commit.
-        let mut range = self.range.lock().await;
+    /// Returns the first of `count` consecutive ids.
+    pub(crate) async fn take(&self, shard: &Shard, count: u64) -> Result<u64, ShardError> {
+        let (core, id) = (&shard.core, shard.core.id);
+        let mut reserved = self.0.lock().await;
+        let tenure = core.standing.tenure();
+        if reserved.tenure != Some(tenure) {
+            // Only a settled leader has applied all reservations of earlier leaders.
+            core.check_lease(tenure)?;
+            let next = next_row_id(id, &*core.published.load().snapshot)?;
+            *reserved = Reserved { tenure: Some(tenure), range: next..next };
+        }
+        let range = &mut reserved.range;
         if range.start + count > range.end {
             let end = range.start + count + ROW_IDS_AHEAD;
             let value = Some(Bytes::copy_from_slice(&end.to_be_bytes()));
             let key = Bytes::from_static(ROW_ID_KEY);
             let ops = vec![Op { keyspace: Keyspace::Meta, key, value }];
-            let sent = requests.send(Request::Write { guard: None, ops, reply: None }).await;
-            sent.map_err(|_closed| ShardError::Unavailable {
-                shard,
-                reason: "it is shut down".to_owned(),
-            })?;
+            let request = Request::Write { tenure, guard: None, ops, reply: None };
+            shard.requests.send(request).await.map_err(|_closed| shard.stopped())?;
             range.end = end;
         }
         let first = range.start;
         range.start += count;
-        Ok((u64::from(shard.0 as u16) << ROW_ID_SHARD_SHIFT) | first)
+        Ok((u64::from(id.0 as u16) << ROW_ID_SHARD_SHIFT) | first)
     }
 }

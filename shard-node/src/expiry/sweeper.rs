@@ -69,8 +69,8 @@ impl Shard {
                 Err(ShardError::StaleEpoch { .. } | ShardError::Conflict { .. }) => {
                     self.core.expiring.note(&table, |known| known.stale = Some(Instant::now()));
                 }
-                // A schema change has the table.
-                Err(ShardError::LockNotAvailable { .. }) => {}
+                // A schema change has the table, or the leader has no lease.
+                Err(ShardError::LockNotAvailable { .. } | ShardError::NotLeader { .. }) => {}
                 Err(error) => self.core.expiring.note(&table, |known| {
                     if !known.is_failing {
                         tracing::warn!(shard = %self.core.id, table = %table.qualified_name(), %error, "expired rows stay where they are for now");

@@ -37,6 +37,7 @@ const HOLDS_MAX: usize = 64;
 
 struct Hold {
     id: MoveId,
+    tenure: u64,
     ranges: Ranges,
     /// The tables, each with whether every writer of it counts as inside: rows without a primary key are not locked.
     tables: HashMap<Oid, bool>,
@@ -179,9 +180,18 @@ impl Holds {
 
     /// Ends the holds of a move.
     pub(crate) fn release(&self, id: MoveId) {
+        self.release_where(|hold| hold.id == id);
+    }
+
+    /// Ends the holds of tenures before this one.
+    pub(crate) fn release_before(&self, tenure: u64) {
+        self.release_where(|hold| hold.tenure < tenure);
+    }
+
+    fn release_where(&self, ends: impl Fn(&Hold) -> bool) {
         let mut active = self.active.write();
         active.retain(|hold| {
-            if hold.id == id {
+            if ends(hold) {
                 hold.is_over.send_replace(true);
             }
             hold.is_in_force()
@@ -215,6 +225,7 @@ pub(crate) async fn hold(shard: &Shard, request: HoldRanges) -> Result<LogIndex,
         tables.iter().map(|part| (part.table.oid, is_keyless(&part.table))).collect();
     let hold = Arc::new(Hold {
         id,
+        tenure: core.standing.tenure(),
         ranges,
         tables: oids,
         placements: tables.iter().map(|it| (it.table.placement_id(), it.table.epoch())).collect(),

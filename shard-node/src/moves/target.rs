@@ -40,7 +40,7 @@ pub(crate) async fn apply(shard: &Shard, request: ApplyMoving) -> Result<(), Sha
         let reason = "what was in the ranges before is still being deleted".to_owned();
         return Err(ShardError::Conflict { reason });
     }
-    let txn = shard.own_transaction();
+    let txn = shard.own_transaction()?;
     for part in &request.tables {
         // What becomes the primary copy is followed from its first row on.
         shard.note_copied(&txn, &part.table)?;

@@ -373,7 +373,6 @@ impl Shard {
         let request = Request::Open { reply };
         self.requests.send(request).await.map_err(|_closed| self.stopped())?;
         answer.await.map_err(|_closed| self.stopped())??;
-        self.reload_counters().await?;
         if self.core.standing.tenure() != tenure {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }

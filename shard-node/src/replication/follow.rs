@@ -124,7 +124,7 @@ impl<'a> Following<'a> {
             return Ok(false);
         }
         if !entries.is_empty() {
-            let txn = self.txn();
+            let txn = self.txn()?;
             for entry in entries {
                 self.put(&txn, entry)?;
             }
@@ -133,7 +133,7 @@ impl<'a> Following<'a> {
         self.cursor = next;
         if next.part.is_none() {
             // Also without changes: a transaction that only might have changed something is waited for like any other.
-            let txn = self.txn();
+            let txn = self.txn()?;
             self.open = None;
             self.commit(txn, next).await?;
         }
@@ -155,7 +155,7 @@ impl<'a> Following<'a> {
             let Changes::Page { keyspace, start: from, end, entries, next, log } = changes else {
                 return Err(self.unexpected());
             };
-            let txn = self.txn();
+            let txn = self.txn()?;
             self.put_page(&txn, keyspace, KeyRange { start: from, end: Some(end) }, entries)?;
             self.maybe_spill(&txn)?;
             start = next;
@@ -174,8 +174,9 @@ impl<'a> Following<'a> {
         ShardError::Internal { shard: self.source.id(), what }
     }
 
-    fn txn(&mut self) -> Arc<Txn> {
-        self.open.get_or_insert_with(|| self.copy.own_transaction()).clone()
+    fn txn(&mut self) -> Result<Arc<Txn>, ShardError> {
+        let txn = self.open.take().map_or_else(|| self.copy.own_transaction(), Ok)?;
+        Ok(self.open.insert(txn).clone())
     }
 
     fn maybe_spill(&self, txn: &Txn) -> Result<(), ShardError> {

@@ -606,8 +606,7 @@ impl Admitted<'_> {
     ) -> Result<SequenceValues, ShardError> {
         self.check_open()?;
         self.core.check_writable()?;
-        let snapshot = self.core.published.load().snapshot.clone();
-        self.sequences.next(self.core.id, spec, count, &*snapshot, &self.requests).await
+        self.sequences.next(self, self.tenure, spec, count).await
     }
 
     pub(super) async fn sequence_set(
@@ -617,21 +616,14 @@ impl Admitted<'_> {
     ) -> Result<(), ShardError> {
         self.check_open()?;
         self.core.check_writable()?;
-        let snapshot = self.core.published.load().snapshot.clone();
-        let requests = &self.requests;
-        self.sequences.set(self.core.id, spec, state, &*snapshot, requests).await
+        self.sequences.set(self, self.tenure, spec, state).await
     }
 
     pub(super) async fn sequence_get(
         &self,
         spec: &SequenceSpec,
     ) -> Result<Option<SequenceState>, ShardError> {
-        if self.core.standing.role() == ReplicaRole::Follower {
-            // Its leader counts on.
-            self.sequences.forget(spec.storage);
-        }
-        let snapshot = self.core.published.load().snapshot.clone();
-        self.sequences.get(self.core.id, spec.storage, &*snapshot).await
+        self.sequences.get(self, self.tenure, spec.storage).await
     }
 
     pub(super) async fn meta_scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ShardError> {
@@ -652,7 +644,9 @@ impl Admitted<'_> {
         };
         let ops = writes.into_iter().map(op).collect();
         let guard = Some(Guard { key: guard.0, value: guard.1 });
-        let index = self.ask(|reply| Request::Write { guard, ops, reply: Some(reply) }).await?;
+        let tenure = self.tenure;
+        let write = |reply| Request::Write { tenure, guard, ops, reply: Some(reply) };
+        let index = self.ask(write).await?;
         // What the next leader did not have would be given or decided a second time. A follower
         // that is away holds nobody up.
         if let Some(request) = self.core.followers.any_near(META_CONFIRM_WAIT) {

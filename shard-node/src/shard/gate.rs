@@ -209,7 +209,7 @@ impl Deref for Admitted<'_> {
 
 impl Shard {
     async fn admit(&self, mut access: Access) -> Result<Admitted<'_>, ShardError> {
-        let tenure = self.core.standing.tenure();
+        let tenure = self.enter_tenure();
         if access == Access::FollowerOrLeader {
             let is_follower = self.core.standing.role() == ReplicaRole::Follower;
             access = if is_follower { Access::AnyReplica } else { Access::Leader };
@@ -253,6 +253,11 @@ impl Admitted<'_> {
             }
             Access::LeaderEffect | Access::Commit(_) => request.await,
         };
+        let tenure = self.core.standing.tenure();
+        if tenure != self.tenure {
+            // The request may have been granted a lock after the first release.
+            self.release_before(tenure);
+        }
         let describes_state = match &result {
             Ok(_) => self.access == Access::Leader,
             Err(

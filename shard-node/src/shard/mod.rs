@@ -95,6 +95,8 @@ pub struct Shard {
     transactions: Mutex<HashMap<TxnId, Arc<Txn>>>,
     leases: Mutex<HashMap<SnapshotId, ReadView>>,
     next_id: AtomicU64,
+    /// The state of all tenures before this one has been released.
+    released_before: AtomicU64,
     spill_directory: PathBuf,
     write_set_bytes: usize,
     is_closed: AtomicBool,
@@ -135,8 +137,6 @@ impl Shard {
         let (id, clock) = (config.id, parts.clock.clone());
         let recovered = recover(&config, parts, role)?;
         let snapshot = recovered.storage.snapshot();
-        let row_ids = RowIds::new(id, &*snapshot)
-            .map_err(|error| OpenError::Corrupt { shard: id, what: error.to_string() })?;
         let corrupt = |error: crate::storage::StorageError| OpenError::Corrupt {
             shard: id,
             what: error.to_string(),
@@ -239,12 +239,13 @@ impl Shard {
         let shard = Shard {
             core,
             requests,
-            row_ids,
+            row_ids: RowIds::default(),
             fragments,
             sequences: Sequences::default(),
             transactions: Mutex::default(),
             leases: Mutex::default(),
             next_id: AtomicU64::new(1),
+            released_before: AtomicU64::new(0),
             spill_directory: config.directory.join("spill"),
             write_set_bytes: config.write_set_bytes,
             is_closed: AtomicBool::new(false),
@@ -265,18 +266,9 @@ impl Shard {
             return Err(ShardError::NotLeader { shard: self.core.id });
         }
         let (reply, answer) = oneshot::channel();
-        let was_following = self.core.standing.role() == ReplicaRole::Follower;
         let request = Request::Lead { term, reply };
         self.requests.send(request).await.map_err(|_closed| self.stopped())?;
-        answer.await.map_err(|_closed| self.stopped())??;
-        if was_following { self.reload_counters().await } else { Ok(()) }
-    }
-
-    /// Continues sequences and row IDs after the previous leader's reservations.
-    pub(crate) async fn reload_counters(&self) -> Result<(), ShardError> {
-        let snapshot = self.core.published.load().snapshot.clone();
-        self.sequences.clear();
-        self.row_ids.load(self.core.id, &*snapshot).await
+        answer.await.map_err(|_closed| self.stopped())?
     }
 
     /// Nodes that have the shard's other replicas: for nobody else is the log kept.
@@ -291,10 +283,11 @@ impl Shard {
         self.core.is_stopping.store(true, Ordering::Release);
         let mut result = Ok(());
         if self.core.poison.get().is_none() {
-            let exact = self.sequences.exact().await;
+            let tenure = self.core.standing.tenure();
+            let exact = self.sequences.exact(tenure).await;
             // Whoever leads by now gives numbers behind what was reserved.
             if !exact.is_empty() && self.core.standing.role() == ReplicaRole::Leader {
-                result = log(self.core.id, &self.requests, exact).await;
+                result = log(self.core.id, tenure, &self.requests, exact).await;
             }
             if self.core.storage.is_persistent() && result.is_ok() {
                 result = self.checkpoint().await;
@@ -397,10 +390,13 @@ impl Shard {
         Ok(txn)
     }
 
-    /// A transaction that lives for one request.
-    pub(crate) fn own_transaction(&self) -> Arc<Txn> {
+    /// Begins a transaction that lives for one request or one step of a background task. Those
+    /// tasks do not pass the gate, and must not read the state of a leader that has not settled.
+    pub(crate) fn own_transaction(&self) -> Result<Arc<Txn>, ShardError> {
         let id = TxnId(OWN_TXN_BIT | self.next_id.fetch_add(1, Ordering::Relaxed));
-        Arc::new(self.new_txn(id))
+        let txn = Arc::new(self.new_txn(id));
+        self.core.check_readable()?;
+        Ok(txn)
     }
 
     fn new_txn(&self, id: TxnId) -> Txn {

@@ -3,9 +3,29 @@
 //! Another replica may have led between two tenures and changed anything. So the state that a
 //! leader keeps in memory is valid only in the tenure that created it.
 
+use std::sync::atomic::Ordering;
+
 use cortex_shard_api::{ShardError, replica::ReplicaRole};
 
+use super::Shard;
 use crate::core::Core;
+
+impl Shard {
+    /// Returns the current tenure. Its first caller releases what earlier tenures have left.
+    pub(super) fn enter_tenure(&self) -> u64 {
+        let tenure = self.core.standing.tenure();
+        if self.released_before.load(Ordering::Acquire) < tenure {
+            self.release_before(tenure);
+            self.released_before.fetch_max(tenure, Ordering::AcqRel);
+        }
+        tenure
+    }
+
+    /// Releases what tenures before this one have left. Calls may repeat and overlap.
+    pub(super) fn release_before(&self, tenure: u64) {
+        self.core.moves.holds.release_before(tenure);
+    }
+}
 
 impl Core {
     /// Returns whether this replica still leads in `tenure`, with or without a lease.

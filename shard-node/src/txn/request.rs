@@ -30,6 +30,8 @@ pub(crate) enum Request {
     },
     /// Changes outside of transactions: the catalog's rows, sequences, row ids.
     Write {
+        /// The tenure in which `ops` were computed. The sequencer refuses them in any other.
+        tenure: u64,
         guard: Option<Guard>,
         ops: Vec<Op>,
         reply: Option<Reply<LogIndex>>,

@@ -113,7 +113,7 @@ pub(crate) async fn rewrite_table(
         }
         check_row(to, &row, &statement.eval)?;
         let hidden = if to.primary_key.is_empty() {
-            Some(shard.row_ids.take(shard.core.id, 1, &shard.requests).await?)
+            Some(shard.row_ids.take(shard, 1).await?)
         } else {
             None
         };

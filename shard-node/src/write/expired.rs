@@ -178,7 +178,7 @@ pub(crate) async fn sweep(
     due: &[DueRow],
     at_micros: i64,
 ) -> Result<Swept, ShardError> {
-    let txn = shard.own_transaction();
+    let txn = shard.own_transaction()?;
     let context = RequestContext {
         now_micros: at_micros,
         statement_micros: at_micros,

@@ -127,7 +127,7 @@ impl Statement<'_> {
         let mut row_id = None;
         if table.primary_key.is_empty() && !rows.is_empty() {
             let (shard, n_rows) = (self.shard, rows.len() as u64);
-            row_id = Some(shard.row_ids.take(shard.core.id, n_rows, &shard.requests).await?);
+            row_id = Some(shard.row_ids.take(shard, n_rows).await?);
         }
         let mut prepared = Vec::with_capacity(rows.len());
         for mut row in rows {

@@ -99,7 +99,7 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     }
     let (txn, is_own) = match context.txn {
         Some(id) => (shard.transaction(id)?, false),
-        None if commit => (shard.own_transaction(), true),
+        None if commit => (shard.own_transaction()?, true),
         None => return Err(internal(shard, "a write outside of a transaction must commit itself")),
     };
     let is_all = commit && txn.state.lock().used.is_empty();

@@ -172,8 +172,8 @@ impl Sequencer {
         for request in requests {
             match request {
                 Request::Commit { txn, reply } => self.take_commit(&mut group, txn, reply),
-                Request::Write { guard, ops, reply } => {
-                    self.take_write(&mut group, guard, ops, reply);
+                Request::Write { tenure, guard, ops, reply } => {
+                    self.take_write(&mut group, tenure, guard, ops, reply);
                 }
                 Request::Fence { fences, reply } => self.take_fences(&mut group, fences, reply),
                 Request::Barrier { reply } => self.take_barrier(&mut group, reply),
@@ -463,11 +463,13 @@ impl Sequencer {
     fn take_write(
         &mut self,
         group: &mut Group,
+        tenure: u64,
         guard: Option<Guard>,
         ops: Vec<Op>,
         reply: Option<Reply<LogIndex>>,
     ) {
-        let checked = self.core.check_writable().and_then(|()| match &guard {
+        let checked = self.core.check_writable().and(self.core.check_tenure(tenure));
+        let checked = checked.and_then(|()| match &guard {
             Some(guard) => self.check_guard(group, guard),
             None => Ok(()),
         });
