@@ -2,8 +2,7 @@
 //!
 //! Lives here: the counters in memory and what is logged of them. A sequence's entry names a value some steps ahead, so
 //! that most calls log nothing; after a crash the steps in between are a gap, as in Postgres. Values handed out are
-//! covered by a durable entry first. A row id is used only in a commit that stands behind its reservation in the log, so
-//! its reservation need not be waited for.
+//! covered by a committed entry first, and so are row ids.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -335,8 +334,13 @@ impl RowIds {
             let value = Some(Bytes::copy_from_slice(&end.to_be_bytes()));
             let key = Bytes::from_static(ROW_ID_KEY);
             let ops = vec![Op { keyspace: Keyspace::Meta, key, value }];
-            let request = Request::Write { tenure, guard: None, ops, reply: None };
-            shard.requests.send(request).await.map_err(|_closed| shard.stopped())?;
+            // An unknown outcome only wastes ids: the statement has written nothing with them.
+            log(id, tenure, &shard.requests, ops).await.map_err(|error| match error {
+                ShardError::OutcomeUnknown { shard } => {
+                    core.check_healthy().err().unwrap_or(ShardError::NotLeader { shard })
+                }
+                other => other,
+            })?;
             range.end = end;
         }
         let first = range.start;
