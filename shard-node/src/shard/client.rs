@@ -496,6 +496,7 @@ impl Admitted<'_> {
         self.check_open()?;
         let transaction = self.transactions.lock().get(&txn).cloned();
         let transaction = transaction.ok_or(ShardError::TransactionLost { shard: self.core.id })?;
+        transaction.check_tenure(&self.core)?;
         self.core.locks.check_doomed(txn)?;
         if !transaction.is_writing() {
             return Ok(());

@@ -380,6 +380,7 @@ impl Shard {
         self.core.locks.check_doomed(id)?;
         let mut transactions = self.transactions.lock();
         if let Some(txn) = transactions.get(&id) {
+            txn.check_tenure(&self.core)?;
             return Ok(txn.clone());
         }
         if transactions.len() >= TRANSACTIONS_MAX {
@@ -400,7 +401,7 @@ impl Shard {
     }
 
     fn new_txn(&self, id: TxnId) -> Txn {
-        Txn::new(id, &self.spill_directory, self.write_set_bytes)
+        Txn::new(id, self.core.standing.tenure(), &self.spill_directory, self.write_set_bytes)
     }
 
     pub(crate) fn forget(&self, id: TxnId) -> Option<Arc<Txn>> {
@@ -414,6 +415,11 @@ impl Shard {
             self.core.check_consistent()?;
         }
         self.core.expiring.hear(context.statement_micros);
+        if let Some(id) = context.txn
+            && let Some(txn) = self.transactions.lock().get(&id)
+        {
+            txn.check_tenure(&self.core)?;
+        }
         if let Some(id) = context.snapshot {
             let leases = self.leases.lock();
             return leases.get(&id).cloned().ok_or_else(|| ShardError::Internal {
@@ -541,7 +547,7 @@ impl Shard {
         }
         // The log takes them, and the state: at first in its own log, then in tables.
         let need = Need::Bytes(3 * txn.writes.read().log_bytes());
-        let checked = self.core.locks.check_doomed(txn.id);
+        let checked = txn.check_tenure(&self.core).and(self.core.locks.check_doomed(txn.id));
         // What changes nothing says what it has read, and must know that it still leads.
         let may_end = || match is_writing {
             true => self.core.check_room(need),

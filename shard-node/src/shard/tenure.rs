@@ -24,6 +24,11 @@ impl Shard {
     /// Releases what tenures before this one have left. Calls may repeat and overlap.
     pub(super) fn release_before(&self, tenure: u64) {
         self.core.moves.holds.release_before(tenure);
+        // They stay in the map until their sessions end them. Otherwise a later statement would
+        // begin an empty transaction with the same ID.
+        for txn in self.transactions.lock().values().filter(|txn| txn.tenure < tenure) {
+            self.abandon(txn);
+        }
     }
 }
 

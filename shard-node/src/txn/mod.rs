@@ -33,11 +33,12 @@ use std::{
     sync::Arc,
 };
 
-use cortex_shard_api::{LogIndex, Oid, ShardId, StorageId, TableDescriptor, TxnId};
+use cortex_shard_api::{LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
 use crate::{
+    core::Core,
     fences::{FenceKey, Used},
     moves::Step,
 };
@@ -46,6 +47,8 @@ use write_set::WriteSet;
 /// A transaction as one shard knows it.
 pub(crate) struct Txn {
     pub id: TxnId,
+    /// The tenure in which it began. Its locks protect nothing in any other.
+    pub tenure: u64,
     pub writes: Arc<RwLock<WriteSet>>,
     pub state: Mutex<TxnState>,
 }
@@ -126,9 +129,14 @@ impl TxnState {
 }
 
 impl Txn {
-    pub(crate) fn new(id: TxnId, spill_directory: &Path, budget: usize) -> Txn {
+    pub(crate) fn new(id: TxnId, tenure: u64, spill_directory: &Path, budget: usize) -> Txn {
         let writes = WriteSet::new(spill_directory.to_owned(), budget);
-        Txn { id, writes: Arc::new(RwLock::new(writes)), state: Mutex::default() }
+        Txn { id, tenure, writes: Arc::new(RwLock::new(writes)), state: Mutex::default() }
+    }
+
+    /// Fails with 40001 if the replica has stepped down since the transaction began.
+    pub(crate) fn check_tenure(&self, core: &Core) -> Result<(), ShardError> {
+        core.check_tenure(self.tenure).map_err(|_| ShardError::TransactionLost { shard: core.id })
     }
 
     /// The sequencer comes to its commit; `false`: it was taken back.

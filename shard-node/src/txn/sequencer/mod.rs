@@ -240,6 +240,7 @@ impl Sequencer {
 
     /// Turns a write set into entries: one batch, or chunks and a commit record.
     fn log_commit(&mut self, group: &mut Group, txn: &Txn) -> Result<LogIndex, ShardError> {
+        txn.check_tenure(&self.core)?;
         self.core.locks.check_doomed(txn.id)?;
         let left = Left::by(txn);
         self.check_used(group, &left.used)?;
