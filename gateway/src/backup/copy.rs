@@ -3,10 +3,12 @@
 //! All states are taken while this has the DDL lock, the meta shard's last. So the catalog is the
 //! one under which all rows were stored, it knows every storage, and what a schema change or a move
 //! had only begun on a shard is written down there, too: whoever opens the copy undoes it.
-//! Between shards nothing holds writers up.
+//! Writers are not blocked between shards. So reference tables are taken after the rows that refer
+//! to them (`order`), and sequences are read after all rows.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{
     ShardError, ShardId,
     client::ShardClient,
@@ -16,10 +18,13 @@ use cortex_shard_api::{
 use cortex_shard_node::PARTS;
 use futures::future::try_join_all;
 
-use super::pages::{self, Start};
+use super::{
+    order,
+    pages::{self, Start},
+};
 use crate::{
     catalog::format,
-    cluster::Cluster,
+    cluster::{Cluster, elections::RetryingMeta},
     error::{PgError, SqlState},
 };
 
@@ -46,7 +51,7 @@ pub struct Piece {
 }
 
 /// Takes the state of every shard, the meta shard's last.
-pub async fn begin(cluster: &Cluster) -> Result<Vec<Begun>, PgError> {
+pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<Begun>, PgError> {
     for _ in 0..TRIES_MAX {
         let Some(guard) = cluster.lock(ClusterLock::Ddl, LOCK_WAIT).await? else {
             return Err(PgError::new(
@@ -55,12 +60,19 @@ pub async fn begin(cluster: &Cluster) -> Result<Vec<Begun>, PgError> {
             )
             .with_hint("Try again when that transaction has been committed."));
         };
-        let meta = cluster.shards.get(ShardId::META)?;
+        let meta = RetryingMeta::client(cluster)?;
         let (head, _) = format::head(0);
         let before = meta.meta_scan(&head).await?;
         let members = cluster.fresh_members().await?;
-        let data = members.shards().map(|member| begin_shard(cluster, ShardId(member.id)));
-        let mut begun = try_join_all(data).await?;
+        let catalog = format::load(&meta.meta_scan(&[format::PREFIX]).await?)?.unwrap_or_default();
+        let data = members.shards().map(|member| ShardId(member.id)).collect();
+        let mut begun = Vec::new();
+        for group in order::groups(&catalog, data) {
+            let group = group.into_iter().map(|shard| begin_shard(cluster, shard));
+            begun.extend(try_join_all(group).await?);
+        }
+        begun.sort_by_key(|begun| begun.shard);
+        try_join_all(begun.iter_mut().map(|begun| add_sequences(cluster, &catalog, begun))).await?;
         begun.push(begin_shard(cluster, ShardId::META).await?);
         if guard.is_held().await? && meta.meta_scan(&head).await? == before {
             return Ok(begun);
@@ -73,8 +85,28 @@ pub async fn begin(cluster: &Cluster) -> Result<Vec<Begun>, PgError> {
 }
 
 async fn begin_shard(cluster: &Cluster, shard: ShardId) -> Result<Begun, PgError> {
-    let start = cluster.shards.get(shard)?.begin_copy(BACKUP).await?;
+    let start = cluster.led_shard(shard).await?.begin_copy(BACKUP).await?;
     Ok(Begun { shard, copy: start.copy, start: Start::of(&start) })
+}
+
+/// Records the current values of a shard's sequences. Rows in the later states of other shards may
+/// use values that the shard's own state has not reserved yet.
+async fn add_sequences(
+    cluster: &Cluster,
+    catalog: &Catalog,
+    begun: &mut Begun,
+) -> Result<(), PgError> {
+    let (id, shard) = (begun.shard, cluster.shards.get(begun.shard)?);
+    for sequence in catalog.sequences.values() {
+        if sequence.home == id
+            && let Some(state) = shard.sequence_get(&sequence.spec).await?
+        {
+            begun.start.sequences.push((sequence.spec.clone(), state));
+        }
+    }
+    // Followers answer `sequence_get` too, possibly with older values.
+    shard.confirm_lead(Duration::ZERO).await?;
+    Ok(())
 }
 
 /// Reads on. `from` is what the last piece said comes next; empty: the beginning.

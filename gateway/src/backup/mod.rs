@@ -8,6 +8,9 @@
 /// What a cluster gives for a backup.
 pub(crate) mod copy;
 
+/// The order in which shards are copied.
+mod order;
+
 /// The file of one shard.
 pub(crate) mod pages;
 

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use bytes::{Buf, BufMut, Bytes};
 use cortex_shard_api::{
     LogIndex, StorageId,
-    client::StorageStats,
+    client::{SequenceSpec, SequenceState, StorageStats},
     ids::{Lsn, Term},
     replica::{CopyStart, Place},
 };
@@ -42,6 +42,9 @@ pub struct Start {
     pub linked: LogIndex,
     /// Storages with their rows and bytes.
     pub counts: Vec<(StorageId, u64, u64)>,
+    /// The shard's sequences after the states of all shards were taken. A restore sets them.
+    #[serde(default)]
+    pub sequences: Vec<(SequenceSpec, SequenceState)>,
 }
 
 impl Start {
@@ -54,6 +57,7 @@ impl Start {
             term: copy.term,
             linked: copy.linked,
             counts: counts.collect(),
+            sequences: Vec::new(),
         }
     }
 
@@ -183,7 +187,7 @@ mod tests {
     fn start() -> Start {
         let (index, lsn, term, linked) = (LogIndex(7), Lsn(900), Term(2), LogIndex(3));
         let counts = vec![(StorageId(16384), 2, 50)];
-        Start { format: FORMAT_VERSION, index, lsn, term, linked, counts }
+        Start { format: FORMAT_VERSION, index, lsn, term, linked, counts, sequences: Vec::new() }
     }
 
     #[test]

@@ -7,7 +7,12 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Instant};
 
 use anyhow::{Context, Result, bail};
-use cortex_shard_api::{ShardId, cluster::Identity, ids::Term};
+use cortex_shard_api::{
+    ShardError, ShardId,
+    client::{SequenceState, ShardClient},
+    cluster::Identity,
+    ids::Term,
+};
 use cortex_shard_node::{Shard, ShardConfig, restore_shard};
 
 use super::{
@@ -127,11 +132,18 @@ async fn open(shard: ShardId, directory: &Path, file: &Path) -> Result<Arc<Shard
         if !reader.is_at_end() {
             bail!("{} has parts that this program does not know", file.display());
         }
-        anyhow::Ok(Shard::open_follower(config)?)
+        anyhow::Ok((Shard::open_follower(config)?.0, reader.start.sequences.clone()))
     });
-    let (opened, _) = opening.await??;
+    let (opened, sequences) = opening.await??;
     opened.lead(Term(opened.term().0 + 1)).await?;
     // Says in the log that somebody else writes it from here on.
     opened.settle().await?;
+    for (spec, state) in sequences {
+        match opened.sequence_set(&spec, SequenceState { turn: 0, ..state }).await {
+            // An unfinished move has stopped the sequence, so its stored value is final.
+            Ok(()) | Err(ShardError::StaleEpoch { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
     Ok(opened)
 }
