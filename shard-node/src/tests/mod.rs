@@ -50,6 +50,8 @@ mod replicas;
 
 mod speed;
 
+mod tenures;
+
 mod vectors;
 
 use std::sync::Arc;

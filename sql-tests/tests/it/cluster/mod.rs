@@ -2,10 +2,13 @@
 
 mod advisory;
 mod backup;
+mod backup_order;
 mod chaos;
 mod commit_index;
 mod drain;
+mod failover;
 mod faults;
+mod fencing;
 mod gateways;
 mod kills;
 mod led_moves;
