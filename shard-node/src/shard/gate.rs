@@ -132,6 +132,7 @@ macro_rules! access {
     };
 
     // Statistics and derived data of this replica.
+    (meta_scan $($_:ident)*) => { Access::AnyReplica };
     (status) => {
         Access::AnyReplica
     };
