@@ -264,13 +264,13 @@ impl Admitted<'_> {
             Err(
                 ShardError::OutcomeUnknown { .. }
                 | ShardError::NotLeader { .. }
-                | ShardError::TransactionLost { .. }
                 | ShardError::Canceled
                 | ShardError::Unavailable { .. }
                 | ShardError::Poisoned { .. }
                 | ShardError::Io { .. },
             ) => false,
             // A later leader may have deleted the row that violates a constraint, for example.
+            // `TransactionLost` becomes `NotLeader` too, on which a first statement is retried.
             Err(_) => true,
         };
         if describes_state {
