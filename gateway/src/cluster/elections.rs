@@ -164,7 +164,7 @@ impl Cluster {
     /// because they cannot be retried like other statements.
     pub(crate) async fn led_shard(&self, shard: ShardId) -> Result<Arc<dyn ShardClient>, PgError> {
         let client = self.shards.get(shard)?;
-        if !self.is_replicated(shard) {
+        if !self.is_replicated(shard) || self.is_standby() {
             return Ok(client);
         }
         let is_transient = |error: &ShardError| {
