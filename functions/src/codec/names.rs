@@ -33,9 +33,9 @@ use super::{CodecError, frame::malformed};
 use crate::{
     lower::{
         parts::{
-            ArithmeticUdf, ArrayOfList, CastUdf, FinishUdf, KernelUdf, KeyUdf, MakeList, OrderedBy,
-            Ordinality, Quantified, Record, RecordSet, SingleValue, StateUdaf, Step, arithmetic,
-            kept, lag, lead, nth_value, ntile, state_function,
+            ArithmeticUdf, ArrayOfList, CastUdf, CheckedSum, FinishUdf, KernelUdf, KeyUdf,
+            MakeList, OrderedBy, Ordinality, Quantified, Record, RecordSet, SingleValue, StateUdaf,
+            Step, arithmetic, kept, lag, lead, nth_value, ntile, state_function,
         },
         runs_in_shard,
     },
@@ -69,6 +69,8 @@ enum Aggregate {
     },
     SingleValue,
     Native(String),
+    /// A native aggregate that fails on overflow. Since protocol version 11.
+    Checked(String),
 }
 
 /// Whether the function is one of this crate's.
@@ -190,6 +192,8 @@ pub(super) fn encode_aggregate(
         }
     } else if inner.is::<SingleValue>() {
         Aggregate::SingleValue
+    } else if inner.is::<CheckedSum>() {
+        Aggregate::Checked(function.name().to_owned())
     } else {
         native_aggregate(function.name())?;
         Aggregate::Native(function.name().to_owned())
@@ -209,7 +213,10 @@ pub(super) fn decode_aggregate(name: &str, bytes: &[u8]) -> Result<Arc<Aggregate
         }
         Aggregate::SingleValue => Ok(Arc::new(AggregateUDF::from(SingleValue::new()))),
         Aggregate::Native(native) if native == name => native_aggregate(&native),
-        Aggregate::Native(_) => Err(CodecError::Function(name.to_owned())),
+        Aggregate::Checked(native) if native == name => {
+            Ok(Arc::new(CheckedSum(native_aggregate(&native)?).into()))
+        }
+        Aggregate::Native(_) | Aggregate::Checked(_) => Err(CodecError::Function(name.to_owned())),
     }
 }
 

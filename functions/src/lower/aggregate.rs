@@ -22,6 +22,8 @@ use datafusion::{
 
 use super::{
     accumulate::{self, OrderedBy},
+    cast,
+    checked_sum::checked,
     finish,
     keys::comparison_key,
     window::WindowSpec,
@@ -194,12 +196,15 @@ pub(super) fn lower(
                 }),
             });
         }
-        ("sum", Some(SqlType::Float8)) => return single(place.part(sum_udaf(), args)),
+        ("sum", Some(SqlType::Float8)) => return single(place.part(checked(sum_udaf()), args)),
         ("sum", Some(SqlType::Float4)) => {
             let arg = native_cast(args.swap_remove(0), DataType::Float64);
             return Ok(LoweredAggregate {
                 parts: vec![place.part(sum_udaf(), vec![arg])],
-                finish: Arc::new(|parts| native_cast(first(parts), DataType::Float32)),
+                // This cast fails on overflow; DataFusion's returns infinity.
+                finish: Arc::new(|parts| {
+                    cast(first(parts), SqlType::Float8.into(), SqlType::Float4.into(), true)
+                }),
             });
         }
         ("avg", Some(ty @ (SqlType::Int2 | SqlType::Int4 | SqlType::Int8))) => {
@@ -215,7 +220,7 @@ pub(super) fn lower(
         }
         ("avg", Some(SqlType::Float4 | SqlType::Float8)) => {
             let arg = native_cast(args.swap_remove(0), DataType::Float64);
-            return single(place.part(avg_udaf(), vec![arg]));
+            return single(place.part(checked(avg_udaf()), vec![arg]));
         }
         ("avg", Some(ty @ (SqlType::Numeric | SqlType::Interval))) => {
             let arg = args.swap_remove(0);

@@ -24,6 +24,7 @@ mod accumulate;
 mod aggregate;
 mod arithmetic;
 mod cast;
+mod checked_sum;
 mod counted;
 mod distance;
 mod failing;
@@ -76,6 +77,7 @@ pub(crate) mod parts {
         accumulate::{OrderedBy, StateUdaf, function as state_function},
         arithmetic::{ArithmeticUdf, find as arithmetic},
         cast::CastUdf,
+        checked_sum::CheckedSum,
         counted::{nth_value, ntile},
         failing::is_mark,
         finish::{FinishUdf, Step},

@@ -25,7 +25,7 @@ pub(super) fn is_for(spec: &Spec) -> bool {
 }
 
 /// The error for an infinite result of finite inputs.
-pub(super) fn overflow() -> ValueError {
+pub(crate) fn overflow() -> ValueError {
     ValueError::new(ValueErrorKind::OutOfRange, "value out of range: overflow")
 }
 

@@ -22,6 +22,7 @@ mod simple;
 mod udaf;
 mod vectors;
 
+pub(super) use float_sum::overflow;
 pub(crate) use udaf::StateUdaf;
 
 /// One key of ORDER BY inside an aggregate.
