@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     operators::{
-        InOrderExec, ShardFragmentExec,
+        InOrderExec, RowWiseExec, ShardFragmentExec,
         for_each_row::{ForEachRowExec, RUNS},
         once::OnceExec,
         scatter::SHARD_TIME,
@@ -86,6 +86,10 @@ impl Reports<'_> {
     }
 }
 
+fn as_projection(plan: &dyn ExecutionPlan) -> Option<&ProjectionExec> {
+    plan.downcast_ref().or_else(|| plan.downcast_ref().map(RowWiseExec::projection))
+}
+
 /// What computes the columns that the binder names by number: aggregates and groups. Innermost first, so that later ones can
 /// name them.
 fn collect_names(plan: &Arc<dyn ExecutionPlan>, names: &mut Names) {
@@ -97,7 +101,7 @@ fn collect_names(plan: &Arc<dyn ExecutionPlan>, names: &mut Names) {
     for child in plan.children() {
         collect_names(child, names);
     }
-    if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+    if let Some(projection) = as_projection(&**plan) {
         let shared = |alias: &str| alias.starts_with(COMMON_PREFIX);
         for output in projection.expr().iter().filter(|output| shared(&output.alias)) {
             names.insert(output.alias.clone(), expression(&output.expr, names));
@@ -294,7 +298,7 @@ fn one_input(plan: &dyn ExecutionPlan, names: &Names) -> Option<Description> {
         let details = [("", expression(filter.predicate(), names))].into_iter().chain(limit);
         return described("Result", "Filter", details.collect());
     }
-    if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+    if let Some(projection) = as_projection(plan) {
         let outputs =
             projection.expr().iter().map(|output| aliased(&output.expr, &output.alias, names));
         return described("Result", "Project", vec![("columns", listed(outputs))]);

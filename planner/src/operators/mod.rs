@@ -39,6 +39,9 @@ mod open;
 /// Partitions one after the other.
 mod in_order;
 
+/// Projections that are computed one row at a time.
+mod row_wise;
+
 /// Limits inside a fragment.
 mod limit;
 
@@ -51,6 +54,7 @@ mod failure;
 pub use failure::{Failure, find_error};
 pub use in_order::InOrderExec;
 pub use open::open_shards;
+pub use row_wise::RowWiseExec;
 pub use scatter::ShardFragmentExec;
 pub use session::{runtime, session_config, session_state, task_context, without_shards};
 pub use statement::{Copies, CopyUse, StatementContext};

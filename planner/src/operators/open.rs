@@ -33,7 +33,7 @@ use datafusion::{
 };
 use futures::future::join_all;
 
-use super::{InOrderExec, ShardFragmentExec, StatementContext, scatter::external};
+use super::{InOrderExec, RowWiseExec, ShardFragmentExec, StatementContext, scatter::external};
 
 /// The tables that a plan reads on each shard.
 type Tables = BTreeMap<ShardId, BTreeMap<Oid, Arc<TableDescriptor>>>;
@@ -108,6 +108,7 @@ fn runs_inputs_once(plan: &dyn ExecutionPlan) -> bool {
         || plan.is::<SortPreservingMergeExec>()
         || plan.is::<CooperativeExec>()
         || plan.is::<ProjectionExec>()
+        || plan.is::<RowWiseExec>()
         || plan.is::<FilterExec>()
         || plan.is::<AggregateExec>()
         || plan.is::<SortExec>()

@@ -47,6 +47,9 @@ mod where_needed;
 /// The arms of UNION ALL come out in the order in which they are written.
 mod keep_union_order;
 
+/// Calls that share a sequence or a setting run in the order of the rows.
+mod keep_call_order;
+
 /// A merge gets inputs whose order DataFusion can prove.
 mod sort_merge_inputs;
 
@@ -55,6 +58,7 @@ pub use broadcast_join::BroadcastJoin;
 pub use gather_probe_side::GatherProbeSide;
 pub use gather_windows::GatherWindows;
 pub use hold_projections::HoldProjections;
+pub use keep_call_order::KeepCallOrder;
 pub use keep_union_order::KeepUnionOrder;
 pub use limit_groups::LimitGroups;
 pub use push_groups_to_shards::PushGroupsToShards;
@@ -93,12 +97,13 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules.insert(end + 2, Arc::new(PushGroupsToShards));
     rules.insert(end + 3, Arc::new(KeepUnionOrder));
     rules.insert(end + 4, Arc::new(SortMergeInputs));
+    rules.insert(end + 5, Arc::new(KeepCallOrder));
     rules
 }
 
 /// Those of the rules without which plans would be wrong, or would not run or end.
 pub fn local_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
-    const NEEDED: [&str; 8] = [
+    const NEEDED: [&str; 9] = [
         "AskClosely",
         "OutputRequirements",
         "join_selection",
@@ -106,6 +111,7 @@ pub fn local_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
         "GatherWindows",
         "OptimizeAggregateOrder",
         "KeepUnionOrder",
+        "KeepCallOrder",
         "EnsureCooperative",
     ];
     let mut rules = physical_rules();

@@ -1,0 +1,122 @@
+//! A projection that finishes each row before it begins the next.
+
+use std::{fmt, sync::Arc};
+
+use arrow::{array::RecordBatch, compute::concat_batches, datatypes::SchemaRef};
+use datafusion::{
+    common::{internal_err, tree_node::TreeNodeRecursion},
+    error::Result,
+    execution::{SendableRecordBatchStream, TaskContext},
+    physical_expr::PhysicalExpr,
+    physical_plan::{
+        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
+        ReplaceChildrenOptions,
+        metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet},
+        projection::{ProjectionExec, ProjectionExpr},
+        stream::RecordBatchStreamAdapter,
+    },
+};
+use futures::StreamExt;
+
+/// Computes the columns of a projection one row at a time. See `rules::KeepCallOrder`.
+#[derive(Debug)]
+pub struct RowWiseExec {
+    projection: ProjectionExec,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl RowWiseExec {
+    pub fn new(projection: ProjectionExec) -> RowWiseExec {
+        RowWiseExec { projection, metrics: ExecutionPlanMetricsSet::new() }
+    }
+
+    pub fn projection(&self) -> &ProjectionExec {
+        &self.projection
+    }
+}
+
+fn project(
+    batch: &RecordBatch,
+    exprs: &[ProjectionExpr],
+    schema: &SchemaRef,
+) -> Result<RecordBatch> {
+    let rows = (0..batch.num_rows()).map(|index| -> Result<RecordBatch> {
+        let row = batch.slice(index, 1);
+        let columns = exprs.iter().map(|it| it.expr.evaluate(&row)?.into_array(1));
+        Ok(RecordBatch::try_new(schema.clone(), columns.collect::<Result<_>>()?)?)
+    });
+    Ok(concat_batches(schema, &rows.collect::<Result<Vec<_>>>()?)?)
+}
+
+impl DisplayAs for RowWiseExec {
+    fn fmt_as(&self, _format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RowWiseExec")
+    }
+}
+
+impl ExecutionPlan for RowWiseExec {
+    fn name(&self) -> &'static str {
+        "RowWiseExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        self.projection.properties()
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        self.projection.children()
+    }
+
+    fn maintains_input_order(&self) -> Vec<bool> {
+        vec![true]
+    }
+
+    fn apply_expressions(
+        &self,
+        f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        self.projection.apply_expressions(f)
+    }
+
+    fn replace_children(
+        self: Arc<Self>,
+        children: Vec<Arc<dyn ExecutionPlan>>,
+        _options: ReplaceChildrenOptions,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
+            return internal_err!("a projection has one input");
+        };
+        let projection = ProjectionExec::try_new(self.projection.expr().to_vec(), input)?;
+        Ok(Arc::new(RowWiseExec::new(projection)))
+    }
+
+    fn with_new_children(
+        self: Arc<Self>,
+        children: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        self.replace_children(
+            children,
+            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
+        )
+    }
+
+    fn execute(
+        &self,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        let (exprs, schema) = (self.projection.expr().to_vec(), self.schema());
+        let metrics = BaselineMetrics::new(&self.metrics, partition);
+        let batches = self.projection.input().execute(partition, context)?.map(move |batch| {
+            let _timer = metrics.elapsed_compute().timer();
+            let batch = project(&batch?, &exprs, &schema)?;
+            metrics.record_output(batch.num_rows());
+            Ok(batch)
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+}
