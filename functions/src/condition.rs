@@ -192,8 +192,16 @@ fn cheap_first(expr: &Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
     if last.is_empty() || first.is_empty() {
         return Arc::clone(expr);
     }
-    let and = |left, right| Arc::new(BinaryExpr::new(left, Operator::And, right)) as _;
-    first.into_iter().chain(last).reduce(and).unwrap_or_else(|| Arc::clone(expr))
+    all_of(&[first, last].concat())
+}
+
+/// Returns the AND of one or more terms, in their order and with logarithmic depth.
+fn all_of(terms: &[Arc<dyn PhysicalExpr>]) -> Arc<dyn PhysicalExpr> {
+    if let [only] = terms {
+        return Arc::clone(only);
+    }
+    let (left, right) = terms.split_at(terms.len().div_ceil(2));
+    Arc::new(BinaryExpr::new(all_of(left), Operator::And, all_of(right)))
 }
 
 /// The same expression with conditions inside of its terms wrapped.

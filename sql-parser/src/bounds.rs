@@ -14,13 +14,12 @@ const NESTING_MAX: usize = 250;
 /// fit the stack of every recursive pass after the parser.
 const CHAIN_MAX: usize = 4_000;
 
-/// OR and WHEN in one expression. AND counts as an operator, because the optimizer nests its terms
-/// to the left again and compares each pair.
+/// OR and WHEN in one expression, and AND in one of its terms.
 const TERMS_MAX: usize = 10_000;
 
-const OPERATORS: [&str; 13] = [
-    "and", "not", "is", "like", "ilike", "similar", "isnull", "notnull", "collate", "zone",
-    "between", "in", "overlaps",
+const OPERATORS: [&str; 11] = [
+    "not", "is", "like", "ilike", "similar", "isnull", "notnull", "collate", "zone", "in",
+    "overlaps",
 ];
 
 /// The counts for one pair of parentheses or one CASE.
@@ -35,6 +34,12 @@ struct Level {
     relations: usize,
     /// OR and WHEN in the current list element, with those in its parentheses.
     terms: usize,
+    /// AND in the current term of OR or WHEN, with those in its parentheses.
+    conjuncts: usize,
+    /// AND in the longest finished term.
+    most_conjuncts: usize,
+    /// BETWEEN whose AND is still to come.
+    open_ranges: usize,
     /// Depth and terms of the largest finished list element.
     largest: (usize, usize),
 }
@@ -44,15 +49,23 @@ impl Level {
         self.operators.max(self.longest_term) + self.relations
     }
 
-    fn end_term(&mut self) {
+    fn end_conjunct(&mut self) {
         self.longest_term = self.longest_term.max(std::mem::take(&mut self.operators));
     }
 
+    fn end_term(&mut self) {
+        self.end_conjunct();
+        self.most_conjuncts = self.most_conjuncts.max(std::mem::take(&mut self.conjuncts));
+    }
+
     fn end_element(&mut self) {
+        self.end_term();
         // A chain of terms is at most this deep, whether it is left-deep or balanced.
-        let depth = self.depth() + self.terms.min(LEFT_DEEP_TERMS_MAX);
+        let chains = [self.terms, self.most_conjuncts].map(|it| it.min(LEFT_DEEP_TERMS_MAX));
+        let depth = self.depth() + chains[0] + chains[1];
         let largest = (self.largest.0.max(depth), self.largest.1.max(self.terms));
-        *self = Level { is_case: self.is_case, largest, ..Level::default() };
+        let Level { is_case, most_conjuncts, .. } = *self;
+        *self = Level { is_case, most_conjuncts, largest, ..Level::default() };
     }
 }
 
@@ -80,6 +93,7 @@ impl Levels {
         let (depth, terms) = inner.largest;
         self.current.operators += depth;
         self.current.terms += terms;
+        self.current.conjuncts += inner.most_conjuncts;
     }
 
     fn count(&mut self, token: &TokenWithSpan, is_name: bool) {
@@ -99,6 +113,17 @@ impl Levels {
             Token::Word(_) if is_any(&["or", "when"]) => {
                 self.current.end_term();
                 self.current.terms += 1;
+            }
+            Token::Word(_) if is_any(&["between"]) => {
+                self.current.open_ranges += 1;
+                self.current.operators += 1;
+            }
+            Token::Word(_) if is_any(&["and"]) && self.current.open_ranges > 0 => {
+                self.current.open_ranges -= 1;
+            }
+            Token::Word(_) if is_any(&["and"]) => {
+                self.current.end_conjunct();
+                self.current.conjuncts += 1;
             }
             Token::Word(_) if is_any(&["union", "intersect", "except", "join"]) => {
                 self.current.relations += 1;
@@ -124,11 +149,12 @@ pub(crate) fn check(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseErro
             || levels.outer.len() > CHAIN_MAX
             || levels.current.depth() > CHAIN_MAX
             || levels.current.terms > TERMS_MAX
+            || levels.current.conjuncts > TERMS_MAX
         {
             let error = ParseError::new(ParseErrorKind::TooComplex, "statement is too complex");
             return Err(error.at(char_position(sql, token.span.start)).with_hint(format!(
                 "An expression may have {NESTING_MAX} nested parentheses, {CHAIN_MAX} chained \
-                 operators and {TERMS_MAX} terms of OR and WHEN. For long lists, use \
+                 operators and {TERMS_MAX} terms of AND, OR or WHEN. For long lists, use \
                  IN (...), ANY (...) or a join with VALUES."
             )));
         }

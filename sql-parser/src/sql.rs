@@ -390,7 +390,9 @@ mod tests {
         assert_eq!(error(&nested).0, "statement is too complex");
         let chain = format!("select 1{}", " or 1".repeat(50_000));
         assert_eq!(error(&chain).0, "statement is too complex");
-        for link in [" collate \"C\"", " at time zone 'UTC'", " notnull"] {
+        for link in
+            [" collate \"C\"", " at time zone 'UTC'", " notnull", " and a", " between 1 and 2"]
+        {
             let chain = format!("select a{}", link.repeat(20_000));
             assert_eq!(error(&chain).0, "statement is too complex");
         }

@@ -97,6 +97,9 @@ mod in_lists;
 /// What is computed row by row.
 mod row_by_row;
 
+/// Conditions with thousands of AND terms.
+mod long_conjunctions;
+
 /// Names of output columns.
 pub(crate) mod output;
 

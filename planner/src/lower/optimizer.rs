@@ -19,6 +19,7 @@ use super::{
     filter_pushdown::FilterPushdown,
     held_conditions::{HoldConditions, KeepWhole},
     late_projections::LateProjections,
+    long_conjunctions::{Rebalanced, stack_needed},
     volatile::OnlyReader,
 };
 use crate::{PlanError, PlanErrorKind, operators::tables_read};
@@ -36,7 +37,8 @@ pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     for rule in &mut rules {
         match rule.name() {
             "push_down_filter" => {
-                *rule = Arc::new(HoldConditions(Arc::new(FilterPushdown::default())));
+                let pushdown = HoldConditions(Arc::new(FilterPushdown::default()));
+                *rule = Arc::new(Rebalanced(Arc::new(pushdown)));
             }
             "common_sub_expression_eliminate" => *rule = Arc::new(KeepWhole(rule.clone())),
             _ => {}
@@ -53,7 +55,12 @@ pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
 ///
 /// Catalog queries are small and many, so planning costs them more than running. They get one pass, if that leaves nothing
 /// correlated, and the rules that such a plan cannot run without, or that keep it from sorting all rows and joining every pair.
-pub fn optimize(
+pub fn optimize(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan, DataFusionError> {
+    let stack = stack_needed(&plan)?;
+    stacker::maybe_grow(stack, 2 * stack, || apply_rules(plan, state))
+}
+
+fn apply_rules(
     mut plan: LogicalPlan,
     state: &SessionState,
 ) -> Result<LogicalPlan, DataFusionError> {

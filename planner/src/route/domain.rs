@@ -334,6 +334,19 @@ impl Constraint {
         (!self.never && self.columns.len() == 1).then_some(self)
     }
 
+    /// Returns the conjunction. Halves are combined, because each `<>` adds a span to its domain,
+    /// and adding them one by one would take quadratic time.
+    pub fn all(mut parts: Vec<Constraint>) -> Constraint {
+        if parts.len() <= 2 {
+            return parts
+                .into_iter()
+                .reduce(Constraint::and)
+                .unwrap_or_else(Constraint::everything);
+        }
+        let second = parts.split_off(parts.len() / 2);
+        Constraint::all(parts).and(Constraint::all(second))
+    }
+
     pub fn and(mut self, other: Constraint) -> Constraint {
         if self.never || other.never {
             return Constraint::nothing();

@@ -57,8 +57,7 @@ impl<'a> Filters<'a> {
 
     /// What holds of the rows for which the filters are true.
     pub fn constraint(&self) -> Constraint {
-        let constraints = self.terms.iter().map(|term| constraint_at(self, term, 0));
-        constraints.fold(Constraint::everything(), Constraint::and)
+        Constraint::all(self.terms.iter().map(|term| constraint_at(self, term, 0)).collect())
     }
 
     /// Whether one of the filters is just this.
@@ -105,8 +104,7 @@ fn known(filters: &Filters<'_>, filter: &Expr, depth: usize) -> Option<Constrain
         Expr::Literal(ScalarValue::Boolean(Some(true)), _) => None,
         Expr::Literal(ScalarValue::Boolean(_), _) => Some(Constraint::nothing()),
         Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => {
-            let all = flatten(filter, Operator::And);
-            Some(all.into_iter().fold(Constraint::everything(), |all, part| all.and(deeper(part))))
+            Some(Constraint::all(flatten(filter, Operator::And).into_iter().map(deeper).collect()))
         }
         Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => {
             let any = flatten(filter, Operator::Or);

@@ -35,9 +35,7 @@ pub fn constraint(
 fn known(scope: &Scope<'_>, predicate: &ScalarExpr) -> Option<Constraint> {
     let deeper = |expr: &ScalarExpr| known(scope, expr).unwrap_or_else(Constraint::everything);
     match predicate {
-        ScalarExpr::And(parts) => {
-            Some(parts.iter().fold(Constraint::everything(), |all, part| all.and(deeper(part))))
-        }
+        ScalarExpr::And(parts) => Some(Constraint::all(parts.iter().map(deeper).collect())),
         ScalarExpr::Or(parts) => Some(Constraint::any(parts.iter().map(deeper).collect())),
         ScalarExpr::IsNull(arg) => Some(Constraint::column(column(scope, arg)?.0, Domain::null())),
         ScalarExpr::Not(arg) => match arg.as_ref() {

@@ -22,6 +22,7 @@ mod identity;
 mod installed;
 mod kits;
 mod locks;
+mod long_conditions;
 mod matrix;
 mod names;
 mod oracles;
