@@ -403,6 +403,7 @@ mod tests {
             not_valid: [Oid(20_004)].into(),
             no_inherit: Default::default(),
             index_collations: BTreeMap::new(),
+            written_predicates: BTreeMap::new(),
         }
     }
 

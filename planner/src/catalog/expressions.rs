@@ -19,7 +19,13 @@ impl Table {
         all.extend(descriptor.generated.iter_mut().map(|generated| &mut generated.expr));
         all.extend(descriptor.checks.iter_mut().map(|check| &mut check.expr));
         all.extend(descriptor.indexes.iter_mut().flat_map(index_expressions_mut));
+        all.extend(self.written_predicates.values_mut());
         all
+    }
+
+    /// Returns the predicate of an index as its definition shows it.
+    pub fn written_predicate<'a>(&'a self, index: &'a IndexDescriptor) -> Option<&'a ScalarExpr> {
+        self.written_predicates.get(&index.oid).or_else(|| index_predicate(index))
     }
 }
 
@@ -29,6 +35,11 @@ impl Domain {
         let default = self.default.iter_mut().map(|default| &mut default.expr);
         default.chain(self.checks.iter_mut().map(|check| &mut check.expr)).collect()
     }
+}
+
+/// Returns the predicate of an ordered index or a vector index.
+pub fn index_predicate(index: &IndexDescriptor) -> Option<&ScalarExpr> {
+    index.predicate.as_ref().or_else(|| index.vector()?.predicate.as_ref())
 }
 
 /// Returns the key expressions and the predicate of an index.

@@ -184,6 +184,10 @@ pub struct Table {
     /// they are, and serve equality in every collation.
     #[serde(default)]
     pub index_collations: BTreeMap<Oid, Vec<IndexCollation>>,
+    /// By the index: its predicate with COLLATE and the other syntax that only its definition
+    /// shows. An index has an entry if this differs from the predicate that queries are matched to.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub written_predicates: BTreeMap<Oid, ScalarExpr>,
 }
 
 /// The collation of a key of an index, where it is another one than the column's.

@@ -446,6 +446,7 @@ impl TableBuilder {
             not_valid: Default::default(),
             no_inherit: Default::default(),
             index_collations: Default::default(),
+            written_predicates: Default::default(),
         })
     }
 }

@@ -206,7 +206,7 @@ fn pg_index(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             index.push(table, ordered_keys(table, keys), rows);
         }
         for index in descriptor.public_indexes() {
-            let keys = match index.vector() {
+            let mut keys = match index.vector() {
                 Some(spec) => vector_keys(source.catalog, table, spec),
                 None => {
                     let mut keys = ordered_keys(table, index.keys());
@@ -217,10 +217,10 @@ fn pg_index(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                         }
                     }
                     keys.expression = expressions(source.catalog, table, index);
-                    keys.predicate = text_of(source.catalog, table, index.predicate.as_ref());
                     keys
                 }
             };
+            keys.predicate = text_of(source.catalog, table, table.written_predicate(index));
             let index = IndexRow {
                 oid: index.oid,
                 is_unique: index.is_distinct(),
@@ -315,7 +315,7 @@ fn vector_keys(catalog: &Catalog, table: &Table, spec: &VectorIndexSpec) -> Keys
         classes: vec![vector_class(spec)],
         options: vec![0],
         expression: text_of(catalog, table, expression),
-        predicate: text_of(catalog, table, spec.predicate.as_ref()),
+        predicate: None,
     }
 }
 

@@ -86,7 +86,7 @@ pub fn index_definition(
     if index.is_some_and(|index| index.nulls_not_distinct) {
         definition += " NULLS NOT DISTINCT";
     }
-    if let Some(predicate) = index.and_then(|index| index.predicate.as_ref()) {
+    if let Some(predicate) = index.and_then(|index| table.written_predicate(index)) {
         let columns = column_names(table);
         let deparser = Deparser { catalog, columns: &columns, pretty: part.pretty };
         definition += &format!(" WHERE {}", deparser.top(predicate));
@@ -153,7 +153,7 @@ fn vector_index(
             .collect();
         definition += &format!(" WITH ({})", options.join(", "));
     }
-    if let Some(predicate) = &spec.predicate {
+    if let Some(predicate) = table.written_predicate(index) {
         let columns = column_names(table);
         let deparser = Deparser { catalog, columns: &columns, pretty: part.pretty };
         definition += &format!(" WHERE {}", deparser.top(predicate));

@@ -25,11 +25,15 @@ use crate::{
     catalog::{
         IndexCollation, Table,
         deparse::{self, IndexPart},
+        expressions::index_predicate,
         naming::joined_columns,
         require_upgrade,
     },
     lower::output::column_name,
 };
+
+/// The first protocol version whose processes preserve `Table::written_predicates`.
+const WRITTEN_PREDICATES_SINCE: u32 = 11;
 
 impl Ddl<'_> {
     pub(super) fn create_index(&mut self, command: &CreateIndex) -> Result<(), PlanError> {
@@ -109,6 +113,9 @@ impl Ddl<'_> {
         let mut index = self.new_index(name, command.unique, false, columns)?;
         set_null_treatment(&mut index, definition.nulls_not_distinct)?;
         (index.expressions, index.predicate) = (expressions, predicate);
+        if let Some(predicate) = &definition.predicate {
+            self.keep_written_predicate(&mut table, &index, &predicate.expr)?;
+        }
         if !classes.is_empty() {
             table.index_options.insert(index.oid, classes);
         }
@@ -195,6 +202,24 @@ impl Ddl<'_> {
         if is_immutable(&bound) { Ok(bound) } else { Err(not_immutable("predicate")) }
     }
 
+    /// Stores the predicate of an index as it was written, if binding has removed syntax from it.
+    pub(super) fn keep_written_predicate(
+        &self,
+        table: &mut Table,
+        index: &IndexDescriptor,
+        predicate: &Expr,
+    ) -> Result<(), PlanError> {
+        table.written_predicates.remove(&index.oid);
+        if self.env.version < WRITTEN_PREDICATES_SINCE {
+            return Ok(());
+        }
+        let written = self.env.binder.check(&self.namespace(), table, predicate)?;
+        if !index_predicate(index).is_some_and(|bound| bound.is_same(&written)) {
+            table.written_predicates.insert(index.oid, written);
+        }
+        Ok(())
+    }
+
     /// An expression with its text for messages.
     fn described(&self, table: &Table, expr: ScalarExpr, name: String) -> IndexExpression {
         let part = IndexPart { pretty: true, ..IndexPart::default() };
@@ -217,6 +242,7 @@ impl Ddl<'_> {
         &self,
         table: &Table,
         index: &mut IndexDescriptor,
+        written_predicate: Option<&Expr>,
     ) -> Result<(), PlanError> {
         for expression in &mut index.expressions {
             let text = self.reread(table, &expression.expr)?;
@@ -225,8 +251,8 @@ impl Ddl<'_> {
             let expr = like_before(&expression.expr, expr);
             *expression = self.described(table, expr, expression.name.clone());
         }
-        if let Some(predicate) = &mut index.predicate {
-            let bound = self.index_predicate(table, &self.reread(table, predicate)?)?;
+        if let (Some(predicate), Some(written)) = (&mut index.predicate, written_predicate) {
+            let bound = self.index_predicate(table, written)?;
             *predicate = like_before(predicate, bound);
         }
         Ok(())

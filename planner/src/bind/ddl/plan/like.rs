@@ -215,6 +215,8 @@ impl Ddl<'_> {
         table.index_options.extend(from.index_options.get(&index.oid).map(|it| (oid, it.clone())));
         let collations = from.index_collations.get(&index.oid);
         table.index_collations.extend(collations.map(|it| (oid, it.clone())));
+        let predicate = from.written_predicates.get(&index.oid);
+        table.written_predicates.extend(predicate.map(|it| (oid, source.moved(it))));
         if index.constraint {
             let position = table.descriptor.indexes.len();
             table.unique_constraints.push((self.catalog.ids.oid()?, name, position));

@@ -263,6 +263,7 @@ pub(super) fn remove_index(table: &mut Table, position: usize) {
     table.included.remove(&removed.oid);
     table.statistics_targets.retain(|(relation, _), _| *relation != removed.oid);
     table.index_collations.remove(&removed.oid);
+    table.written_predicates.remove(&removed.oid);
     table.unique_constraints.retain(|(_, _, index)| *index != position);
     for (_, _, index) in &mut table.unique_constraints {
         if *index > position {

@@ -459,5 +459,6 @@ pub(super) fn empty_table(
         not_valid: Default::default(),
         no_inherit: Default::default(),
         index_collations: BTreeMap::new(),
+        written_predicates: BTreeMap::new(),
     }
 }

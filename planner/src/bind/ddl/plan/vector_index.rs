@@ -50,6 +50,9 @@ impl Ddl<'_> {
         let name = self.index_name(command, &table, &column);
         let mut index = self.new_index(name, false, false, plain_column(&spec.vector))?;
         index.method = IndexMethod::Vector(Arc::new(spec));
+        if let Some(predicate) = predicate {
+            self.keep_written_predicate(&mut table, &index, predicate)?;
+        }
         if definition.method == VectorMethod::Ivfflat {
             self.notices.push(graph_for_lists(&index.name));
         }
@@ -113,18 +116,21 @@ impl Ddl<'_> {
             if !columns_of_index(index).contains(&position) {
                 continue;
             }
-            let Some(spec) = index.vector() else {
-                self.rebind_ordered_index(table, index)?;
-                continue;
-            };
-            let vector = self.reread(table, &spec.vector)?;
-            let predicate = spec.predicate.as_ref();
+            let predicate = table.written_predicate(index);
             let predicate = predicate.map(|it| self.reread(table, it)).transpose()?;
-            let (class, options) = (class_of(spec), Options::of(spec));
-            let spec =
-                self.vector_spec(table, &vector, Some(class), predicate.as_ref(), options)?;
-            index.method = IndexMethod::Vector(Arc::new(spec));
-            index.storage = self.catalog.ids.storage()?;
+            if let Some(spec) = index.vector() {
+                let vector = self.reread(table, &spec.vector)?;
+                let (class, options) = (class_of(spec), Options::of(spec));
+                let spec =
+                    self.vector_spec(table, &vector, Some(class), predicate.as_ref(), options)?;
+                index.method = IndexMethod::Vector(Arc::new(spec));
+                index.storage = self.catalog.ids.storage()?;
+            } else {
+                self.rebind_ordered_index(table, index, predicate.as_ref())?;
+            }
+            if let Some(predicate) = &predicate {
+                self.keep_written_predicate(table, index, predicate)?;
+            }
         }
         Arc::make_mut(&mut table.descriptor).indexes = indexes;
         Ok(())
