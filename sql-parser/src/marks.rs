@@ -98,6 +98,14 @@ pub(crate) const ROWS_FROM: &str = "$ rows from";
 /// Qualifier of the last name in `JoinConstraint::Using` if that name is the alias of the join.
 pub(crate) const USING_ALIAS: &str = "$ using alias";
 
+/// Alias of a branch of a recursive query in the SELECT that computes SEARCH and CYCLE for it.
+pub(crate) const SEARCH_BRANCH: &str = "*search or cycle*";
+
+/// True for the alias of such a branch. In a stored view it may have a suffix that makes it unique.
+pub fn is_search_branch(alias: &Ident) -> bool {
+    alias.value.starts_with(SEARCH_BRANCH)
+}
+
 /// Modifier that stands for `GROUP BY DISTINCT`.
 pub(crate) const DISTINCT_GROUPING: GroupByWithModifier = GroupByWithModifier::Totals;
 

@@ -123,6 +123,17 @@ pub fn is_of_extension(name: &str) -> bool {
         })
 }
 
+/// True if an extension has a function of this name. PostgreSQL may have others, as of `strpos`.
+pub fn is_in_extension(name: &str) -> bool {
+    is_of_extension(name) || facts().named(name).any(|it| Oid::EXTENSIONS.contains(&it.oid))
+}
+
+/// True if arguments of these types select a function or an aggregate of an extension.
+pub fn selects_extension(name: &str, args: &[SqlType]) -> bool {
+    resolve::function(name, &[Kind::Function, Kind::Aggregate], args)
+        .is_ok_and(|choice| Oid::EXTENSIONS.contains(&choice.item.oid))
+}
+
 /// Chooses a scalar function. `Unknown` marks untyped literals and parameters.
 /// Bound by the binder itself: COALESCE, GREATEST, LEAST, NULLIF (`common_type`), CASE, ARRAY[...].
 /// Grammar forms have function names: EXTRACT → extract(text, x), AT TIME ZONE → timezone(zone, x), POSITION(a IN b) →

@@ -32,10 +32,10 @@ pub fn cast(
     if from.ty.is_integer() && to.ty == SqlType::Bit {
         return kernels::bits::from_integer(&value, to);
     }
-    let is_text = from.ty.is_string() || from.ty == SqlType::Unknown;
     let value = match (&value, to.ty) {
-        // The type's fields say what a bare number counts.
-        (Datum::Text(text), SqlType::Interval) if is_text => {
+        // The type's fields give the unit of a bare number in a literal. In a value of a string
+        // type it counts seconds, as in PostgreSQL.
+        (Datum::Text(text), SqlType::Interval) if from.ty == SqlType::Unknown => {
             parse_for(to, text, &context.settings)?
         }
         _ => cast_value(value, from.ty, to.ty, explicit, context)?,

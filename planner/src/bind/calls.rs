@@ -145,7 +145,7 @@ impl Binder<'_> {
         match parts.as_slice() {
             [name] => Ok(name.clone()),
             [schema, name] if schema == "pg_catalog" => Ok(name.clone()),
-            [schema, name] if schema == "public" && registry::is_of_extension(name) => {
+            [schema, name] if schema == "public" && registry::is_in_extension(name) => {
                 Ok(name.clone())
             }
             // The one function of that schema that clients call.

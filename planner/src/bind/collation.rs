@@ -21,6 +21,7 @@ use sqlparser::ast::ObjectName;
 use super::{
     Binder,
     records::Constructor,
+    syntax_marks::mark_collation,
     typed::{Kind, SortKey, SubqueryKind, TypedExpr},
 };
 use crate::{PlanError, PlanErrorKind};
@@ -374,7 +375,10 @@ impl Binder<'_> {
             return Err(not_collatable(arg.ty.ty).at(position));
         }
         // An untyped literal is text from here on.
-        let arg = self.default_to_text(arg)?;
+        let mut arg = self.default_to_text(arg)?;
+        if self.marks_syntax && collation.is_by_code_point() {
+            arg = mark_collation(arg, collation);
+        }
         Ok(arg.with_collation(Collated::Explicit(collation)))
     }
 

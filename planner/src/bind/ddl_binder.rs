@@ -15,7 +15,7 @@ use super::{
     ddl::plan::{BoundQuery, DdlBinder},
     names::fold_ident,
     spelled_out::{Change, SpelledOut},
-    typed::Kind,
+    syntax_marks::mark_syntax,
     types::Target,
     write::split_name,
 };
@@ -52,6 +52,7 @@ impl DdlBinder for StatementBinder<'_> {
         expr: &Expr,
     ) -> Result<ScalarExpr, PlanError> {
         self.over_row(namespace, table, "check constraint", |binder, scope| {
+            binder.marks_syntax = true;
             let mut condition = binder.bind_predicate(expr, scope, Clause::Check)?;
             mark_syntax(&mut condition);
             Ok(condition)
@@ -100,6 +101,7 @@ impl DdlBinder for StatementBinder<'_> {
         expr: &Expr,
     ) -> Result<ScalarExpr, PlanError> {
         self.over_row(namespace, table, "column generation expression", |binder, scope| {
+            binder.marks_syntax = true;
             binder.bind_assignment(expr, scope, Clause::Generated, Target { column, ty })
         })
     }
@@ -201,30 +203,6 @@ fn resolve_relations(namespace: &Namespace, expr: &mut ScalarExpr) {
         *expr = ScalarExpr::literal(Datum::Oid(oid.0), SqlType::Regclass);
     }
     children_mut(expr).into_iter().for_each(|child| resolve_relations(namespace, child));
-}
-
-/// Marks syntax that is stored like other syntax, so that it prints as it was written. The mark is
-/// an AND or OR with a single term, which does not change the value.
-fn mark_syntax(expr: &mut TypedExpr) {
-    expr.children_mut().into_iter().for_each(mark_syntax);
-    match &mut expr.kind {
-        // `a = 1 OR a = 2` is not `a IN (1, 2)`.
-        Kind::Or(terms) if terms.iter().all(|term| matches!(term.kind, Kind::Call { .. })) => {
-            if let Some(first) = terms.first_mut() {
-                *first = TypedExpr::boolean(Kind::Or(vec![first.clone()]));
-            }
-        }
-        // `a IS TRUE` is not `COALESCE(a, false)`, whose constant has a source position.
-        Kind::Coalesce(args) => {
-            if let [_, last] = args.as_mut_slice()
-                && matches!(last.kind, Kind::Literal(Datum::Bool(false)))
-                && last.position.is_none()
-            {
-                *last = TypedExpr::boolean(Kind::And(vec![last.clone()]));
-            }
-        }
-        _ => {}
-    }
 }
 
 /// Gives every relation its schema; the OIDs of what the query reads, ascending.

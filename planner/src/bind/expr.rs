@@ -18,6 +18,7 @@ use super::{
     collation::{Collated, contradictory},
     names::{Clause, Scope},
     repeated::Repeated,
+    syntax_marks::unfolded,
     typed::{Kind, TypedExpr},
     types::Target,
 };
@@ -161,9 +162,18 @@ impl Binder<'_> {
             Expr::Interval(interval) => self.bind_interval(interval),
             Expr::Cast { expr: arg, data_type: ty, .. } => {
                 let named = self.named_type(ty).map_err(|error| error.at(self.after(arg)));
-                let (to, domain) = named?;
-                let arg = self.bind_cast_arg(arg, to, scope, clause)?;
-                let value = self.cast(arg, to)?;
+                let (to, domain) = match named {
+                    Ok(named) => named,
+                    Err(error) => return self.bind_cast_row(arg, ty, scope, clause)?.ok_or(error),
+                };
+                let mut arg = self.bind_cast_arg(arg, to, scope, clause)?;
+                if domain.is_some() {
+                    arg = self.read_domain_elements(arg, to)?;
+                }
+                let value = match self.marks_syntax {
+                    true => unfolded(arg.clone(), self.cast(arg, to)?),
+                    false => self.cast(arg, to)?,
+                };
                 self.as_domain(value, domain, clause)
             }
             Expr::BinaryOp { left, op: op @ (BinaryOperator::And | BinaryOperator::Or), right } => {
@@ -355,7 +365,9 @@ impl Binder<'_> {
             Err(arg) => arg,
         };
         let position = arg.position;
-        if arg.ty.ty == to.ty && to.typmod == -1 && arg.ty.typmod != -1 {
+        // The modifier of a record identifies its fields, which a cast to `record` keeps.
+        if arg.ty.ty == to.ty && to.typmod == -1 && arg.ty.typmod != -1 && to.ty != SqlType::Record
+        {
             // The value is the same, its modifier is forgotten.
             let kind = Kind::Cast { arg: Box::new(arg), explicit: true };
             return Ok(TypedExpr::new(kind, to).at(position));

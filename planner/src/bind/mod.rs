@@ -108,6 +108,9 @@ pub mod ddl;
 /// Expressions and queries inside schema changes.
 pub mod ddl_binder;
 
+/// Syntax of stored expressions that is kept for printing.
+pub(crate) mod syntax_marks;
+
 /// Calls with VARIADIC.
 mod variadic;
 
@@ -162,6 +165,8 @@ pub struct Binder<'a> {
     /// Filled for CREATE TABLE AS: the domains of select items, by the address of their select
     /// list and their output position.
     pub(crate) item_domains: Option<HashMap<(usize, usize), cortex_shard_api::Oid>>,
+    /// True if the expression is stored and printed, so it keeps COLLATE and casts of constants.
+    marks_syntax: bool,
     /// True if the plan will not run, so it may name materialized views without data.
     pub describes_only: bool,
     /// True if the statement is the stored query of a view, which an earlier release may have
@@ -201,6 +206,7 @@ impl<'a> Binder<'a> {
             mentioned: None,
             resolution: None,
             item_domains: None,
+            marks_syntax: false,
             describes_only: false,
             is_stored_query: false,
             uses_vector_indexes: true,

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use cortex_functions::registry::{self, CastContext, RECORD_CONSTRUCTOR};
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::record};
-use sqlparser::ast::{Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName};
+use sqlparser::ast::{
+    AccessExpr, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName,
+};
 
 use super::{
     Binder,
@@ -137,16 +139,30 @@ impl Binder<'_> {
         row(fields)
     }
 
-    /// Binds one item of a row constructor, in which `t.*` stands for all columns of `t`.
+    /// Binds one item of a row constructor.
     fn row_item(
         &mut self,
         item: &Expr,
         scope: &Scope,
         clause: Clause,
     ) -> Result<Vec<TypedExpr>, PlanError> {
+        self.bind_list_item(item, scope, clause)?.into_iter().map(TypedExpr::into_record).collect()
+    }
+
+    /// Binds one item of a row or of VALUES, where `t.*` and `(row).*` stand for all fields.
+    pub(crate) fn bind_list_item(
+        &mut self,
+        item: &Expr,
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<Vec<TypedExpr>, PlanError> {
+        if let Some(row) = expanded_row(item) {
+            let row = self.bind_expr(row, scope, clause)?;
+            return Ok(self.all_fields(&row)?.into_iter().map(|(_, field)| field).collect());
+        }
         match item {
             Expr::QualifiedWildcard(name, _) => self.relation_fields(name, scope),
-            item => Ok(vec![self.bind_expr(item, scope, clause)?.into_record()?]),
+            item => Ok(vec![self.bind_expr(item, scope, clause)?]),
         }
     }
 
@@ -325,6 +341,12 @@ impl Binder<'_> {
         }
         Ok(Some(self.with_row_type(row.into_record(-1)?.at(value.position))))
     }
+}
+
+/// Returns the `(row)` of `(row).*`.
+pub(super) fn expanded_row(expr: &Expr) -> Option<&Expr> {
+    let Expr::CompoundFieldAccess { root, access_chain } = expr else { return None };
+    matches!(access_chain[..], [AccessExpr::Dot(Expr::Wildcard(_))]).then_some(&**root)
 }
 
 fn row(fields: Vec<TypedExpr>) -> Result<TypedExpr, PlanError> {

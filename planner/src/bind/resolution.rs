@@ -5,13 +5,14 @@
 //! Names are keyed by their source position. Other nodes are keyed by their address, so the record
 //! is valid only for the syntax tree that was bound.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use cortex_shard_api::{Oid, SqlType, TypeMod, value::ValueSettings};
+use cortex_sql_parser::marks::is_rows_from;
 use sqlparser::{
     ast::{
-        Expr, Ident, ObjectName, Query, TableAlias, TableFactor, TableWithJoins, Value,
-        ValueWithSpan, WildcardAdditionalOptions,
+        Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, Query, TableAlias, TableFactor,
+        TableWithJoins, Value, ValueWithSpan, WildcardAdditionalOptions,
     },
     tokenizer::Span,
 };
@@ -85,6 +86,10 @@ pub(crate) struct Resolution {
     pub relations: HashMap<usize, FromRelation>,
     /// By the position of the name's first part.
     pub references: HashMap<Span, Reference>,
+    /// The instance of each `t.*` that is one value, by the position of `t`.
+    pub whole_rows: HashMap<Span, usize>,
+    /// Addresses of the whole rows that are cast to the row type of their relation.
+    pub cast_rows: HashSet<usize>,
     /// Names and meanings of the columns of each `*`.
     pub stars: HashMap<Span, Vec<(String, Option<Meaning>)>>,
     /// Tables whose primary key makes an ungrouped column valid.
@@ -172,6 +177,23 @@ impl Resolution {
         self.relations.get(&address(factor))
     }
 
+    /// Returns the name and the FROM item of a whole-row reference: `t` or `t.*`.
+    pub fn whole_row<'e>(&self, expr: &'e Expr) -> Option<(&'e Ident, &FromRelation)> {
+        let (name, instance) = match expr {
+            Expr::Nested(inner) => return self.whole_row(inner),
+            Expr::Identifier(name) => match self.references.get(&name.span)?.meaning? {
+                Meaning::Row(instance) => (name, instance),
+                _ => return None,
+            },
+            Expr::QualifiedWildcard(name, _) => {
+                let name = name.0.last()?.as_ident()?;
+                (name, *self.whole_rows.get(&name.span)?)
+            }
+            _ => return None,
+        };
+        Some((name, self.relations.values().find(|it| it.instance == Some(instance))?))
+    }
+
     /// Returns the type of an expression before any implicit cast.
     pub fn type_of(&self, expr: &Expr) -> Option<TypeMod> {
         self.types.get(&address(expr)).copied()
@@ -222,6 +244,25 @@ impl Binder<'_> {
         }
     }
 
+    /// Records the relation of a `t.*` that is one value.
+    pub(super) fn note_whole_row(&mut self, name: &Ident, scope: &Scope) {
+        if self.recording().is_none() {
+            return;
+        }
+        let relation = self.relation_in_sight(&fold_ident(name), scope);
+        let instance = relation.filter(|it| !it.scalar).and_then(ScopeRelation::instance);
+        if let (Some(instance), Some(resolution)) = (instance, self.recording()) {
+            resolution.whole_rows.insert(name.span, instance);
+        }
+    }
+
+    /// Records a whole row that is cast to the row type of its relation.
+    pub(super) fn note_cast_row(&mut self, row: &Expr) {
+        if let Some(resolution) = self.recording() {
+            resolution.cast_rows.insert(address(row));
+        }
+    }
+
     /// Records the columns of `*` or `t.*`.
     pub(crate) fn note_star(&mut self, star: &WildcardAdditionalOptions, columns: &[ScopeColumn]) {
         let Some(resolution) = self.recording() else { return };
@@ -261,6 +302,13 @@ fn from_relation(
     namespace: &Namespace,
 ) -> Option<FromRelation> {
     let written = match factor {
+        // Without an alias, ROWS FROM has the name of its first function.
+        TableFactor::Function { name, args, .. } if is_rows_from(name) => match args.first()? {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Function(first))) => {
+                name_parts(&first.name)
+            }
+            _ => return None,
+        },
         TableFactor::Table { name, .. } | TableFactor::Function { name, .. } => name_parts(name),
         TableFactor::UNNEST { .. } => vec!["unnest".to_owned()],
         _ => Vec::new(),

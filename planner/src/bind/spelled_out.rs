@@ -23,8 +23,8 @@ use cortex_shard_api::{Oid, SqlType, TypeMod, value::ValueSettings};
 use cortex_sql_parser::{parse_stored_expr, parse_stored_query, print_expr, print_query};
 use sqlparser::{
     ast::{
-        AccessExpr, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
-        Ident, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem,
+        AccessExpr, DataType, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
+        GroupByExpr, Ident, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem,
         SelectItemQualifiedWildcardKind, SetExpr, TableFactor, Value, ValueWithSpan, VisitMut,
         VisitorMut,
     },
@@ -39,6 +39,7 @@ use super::{
     Clause,
     ddl_binder::qualify,
     names::{fold_ident, stand_in},
+    records::expanded_row,
     resolution::{
         ColumnId, FromRelation, Meaning, Resolution, address, name_parts, untyped_string,
     },
@@ -60,7 +61,10 @@ mod constants;
 /// Names of relations and columns.
 mod from_names;
 
-pub(crate) use self::{constants::reads_clock, from_names::constraint_of};
+pub(crate) use self::{
+    constants::reads_clock,
+    from_names::{constraint_of, no_condition},
+};
 
 /// Two versions of the catalog.
 #[derive(Debug)]
@@ -362,15 +366,42 @@ impl<'a> Speller<'a> {
         self.columns_of(relation)
     }
 
-    /// Returns the FROM item if an expression is its whole row.
-    fn row_of(&self, mut expr: &Expr) -> Option<&'a FromRelation> {
-        while let Expr::Nested(inner) = expr {
-            expr = inner;
+    /// Returns the columns that an item of a row or of VALUES stands for: `t.*` or `(t).*`.
+    fn expansion(&mut self, item: &Expr) -> Option<Vec<Expr>> {
+        match item {
+            Expr::QualifiedWildcard(name, _) => self.fields(name),
+            item => self.columns_of(self.row_of(expanded_row(item)?)?),
         }
-        let Expr::Identifier(name) = expr else { return None };
-        let reference = self.resolution.references.get(&name.span)?;
-        let Some(Meaning::Row(instance)) = reference.meaning else { return None };
-        self.resolution.relations.values().find(|relation| relation.instance == Some(instance))
+    }
+
+    fn expand_items(&mut self, items: &mut Vec<Expr>) {
+        for item in std::mem::take(items) {
+            match self.expansion(&item) {
+                Some(columns) => items.extend(columns),
+                None => items.push(item),
+            }
+        }
+    }
+
+    /// Expands the stars of the VALUES lists that are the body of a query, or its operands.
+    fn expand_values(&mut self, body: &mut SetExpr) {
+        let mut pending = vec![body];
+        while let Some(body) = pending.pop() {
+            match body {
+                SetExpr::Values(values) => {
+                    values.rows.iter_mut().for_each(|row| self.expand_items(&mut row.content));
+                }
+                SetExpr::SetOperation { left, right, .. } => {
+                    pending.extend([&mut **left, &mut **right]);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the FROM item if an expression is its whole row.
+    fn row_of(&self, expr: &Expr) -> Option<&'a FromRelation> {
+        self.resolution.whole_row(expr).map(|(_, relation)| relation)
     }
 
     fn columns_of(&mut self, relation: &FromRelation) -> Option<Vec<Expr>> {
@@ -384,13 +415,13 @@ impl<'a> Speller<'a> {
 
     fn star_arguments(&mut self, args: &mut Vec<FunctionArg>, is_row: bool) {
         for mut arg in std::mem::take(args) {
-            if let FunctionArg::Unnamed(
-                FunctionArgExpr::QualifiedWildcard(name)
-                | FunctionArgExpr::Expr(Expr::QualifiedWildcard(name, _)),
-            ) = &arg
-                && is_row
-                && let Some(fields) = self.fields(name)
-            {
+            let fields = match &arg {
+                _ if !is_row => None,
+                FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name)) => self.fields(name),
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(item)) => self.expansion(item),
+                _ => None,
+            };
+            if let Some(fields) = fields {
                 let fields = fields.into_iter().map(FunctionArgExpr::Expr);
                 args.extend(fields.map(FunctionArg::Unnamed));
                 continue;
@@ -418,7 +449,10 @@ impl VisitorMut for Speller<'_> {
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Infallible> {
         match &mut *query.body {
             SetExpr::Select(select) => self.enter_select(select, query.order_by.as_mut()),
-            _ => self.levels.push(self.inner_level()),
+            body => {
+                self.levels.push(self.inner_level());
+                self.expand_values(body);
+            }
         }
         let locked = query.locks.iter_mut().filter_map(|lock| lock.of.as_mut());
         locked.for_each(|name| self.rename_relation(name));
@@ -484,20 +518,17 @@ impl VisitorMut for Speller<'_> {
                 }
             }
             Expr::QualifiedWildcard(name, _) => self.rename_relation(name),
-            Expr::Tuple(items) => {
-                for item in std::mem::take(items) {
-                    match &item {
-                        Expr::QualifiedWildcard(name, _) if let Some(all) = self.fields(name) => {
-                            items.extend(all);
-                        }
-                        _ => items.push(item),
-                    }
-                }
-            }
+            Expr::Tuple(items) => self.expand_items(items),
             Expr::Function(function) => {
                 if let FunctionArguments::List(list) = &mut function.args {
                     self.star_arguments(&mut list.args, name_parts(&function.name) == ["row"]);
                 }
+            }
+            // The name of the row type would not follow a rename of its relation.
+            Expr::Cast { expr: row, data_type, .. }
+                if self.resolution.cast_rows.contains(&address(&**row)) =>
+            {
+                *data_type = DataType::Custom(vec![Ident::new("record")].into(), Vec::new());
             }
             Expr::Cast { data_type, .. } => self.constants.type_name(data_type),
             Expr::TypedString(literal) => {

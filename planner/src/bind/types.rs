@@ -478,6 +478,25 @@ impl Binder<'_> {
         Ok(TypedExpr::new(Kind::Literal(value), to).at(position))
     }
 
+    /// Reads a string constant as an array of a domain over `to`, if the domain has interval
+    /// fields. They give the unit of a bare number, unlike the fields of `interval minute[]`.
+    /// Returns other expressions unchanged.
+    pub(crate) fn read_domain_elements(
+        &self,
+        expr: TypedExpr,
+        to: TypeMod,
+    ) -> Result<TypedExpr, PlanError> {
+        let is_string = expr.ty.ty.is_string() || expr.ty.ty == SqlType::Unknown;
+        match &expr.kind {
+            Kind::Literal(Datum::Text(text)) if is_string && has_interval_fields(to) => {
+                let value = text::parse_with_typmod(to, text, self.settings)
+                    .map_err(|error| PlanError::from(error).at(expr.position))?;
+                Ok(TypedExpr::new(Kind::Literal(value), to).at(expr.position))
+            }
+            _ => Ok(expr),
+        }
+    }
+
     /// For arguments of resolved calls: the cast exists, the registry chose it.
     pub(crate) fn coerce_args(
         &mut self,
@@ -589,6 +608,11 @@ impl Binder<'_> {
             _ => Ok(expr),
         }
     }
+}
+
+/// True for an array of intervals with a modifier, such as `interval minute[]`.
+pub(crate) fn has_interval_fields(ty: TypeMod) -> bool {
+    ty.ty.element() == Some(SqlType::Interval) && ty.typmod >= 0
 }
 
 /// Rejects values of the newest types while a process of the cluster could not read them.

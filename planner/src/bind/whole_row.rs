@@ -10,8 +10,8 @@ use datafusion::{
     logical_expr::{Expr as PlanExpr, lit},
 };
 use sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, JoinOperator, ObjectName, Select,
-    TableFactor, TableWithJoins, visit_expressions,
+    DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, JoinOperator, ObjectName,
+    TableFactor, TableWithJoins, Visit, visit_expressions,
 };
 
 use super::{
@@ -19,6 +19,7 @@ use super::{
     names::{Clause, Scope, ScopeRelation, fold_ident},
     records::Constructor,
     typed::{ColumnRef, Kind, TypedExpr},
+    write::split_name,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -103,6 +104,7 @@ impl Binder<'_> {
         let ident = name.0.last().and_then(|part| part.as_ident());
         let position = ident.and_then(|ident| self.position(ident.span));
         let name = ident.map(fold_ident).unwrap_or_default();
+        ident.into_iter().for_each(|ident| self.note_whole_row(ident, scope));
         if let Some(row) = scope.whole_row(&name)? {
             return Ok(row.at(position));
         }
@@ -115,23 +117,69 @@ impl Binder<'_> {
         Err(PlanError::new(PlanErrorKind::UndefinedTable, message).at(position))
     }
 
-    /// Records the names in a query with outer joins that may be whole-row references.
-    pub(crate) fn note_whole_rows(&mut self, select: &Select) {
-        if select.from.iter().any(has_outer_join) {
-            self.whole_rows.extend(lone_names(select));
+    /// Returns the innermost relation with this name.
+    pub(super) fn relation_in_sight<'s>(
+        &'s self,
+        name: &str,
+        scope: &'s Scope,
+    ) -> Option<&'s ScopeRelation> {
+        let scopes = std::iter::once(scope).chain(self.outer.iter().rev().map(|it| &**it));
+        scopes.flat_map(|scope| &scope.relations).find(|relation| relation.name == name)
+    }
+
+    /// Binds `t.*::t`, the cast of a whole row to the row type of its own table or view. Dumps
+    /// write whole rows this way. Returns `None` for any other cast.
+    pub(super) fn bind_cast_row(
+        &mut self,
+        arg: &Expr,
+        ty: &DataType,
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<Option<TypedExpr>, PlanError> {
+        let mut inner = arg;
+        while let Expr::Nested(next) = inner {
+            inner = next;
         }
+        let written = match inner {
+            Expr::Identifier(name) => Some(name),
+            Expr::QualifiedWildcard(name, _) => name.0.last().and_then(|part| part.as_ident()),
+            _ => None,
+        };
+        let (Some(written), DataType::Custom(ty, _)) = (written, ty) else { return Ok(None) };
+        let (schema, name) = split_name(ty)?;
+        let relation = self.relation_in_sight(&fold_ident(written), scope);
+        let own_name = relation.and_then(|it| {
+            it.table_name.as_ref().or_else(|| it.schema.is_some().then_some(&it.name))
+        });
+        if own_name != Some(&name) || self.namespace.relation(schema.as_deref(), &name).is_none() {
+            return Ok(None);
+        }
+        let row = self.bind_expr(arg, scope, clause)?;
+        self.note_cast_row(arg);
+        Ok(Some(row).filter(|row| row.ty.ty == SqlType::Record))
+    }
+
+    /// Records the names in `clauses` that may be whole-row references, if `from` has outer joins.
+    pub(crate) fn note_whole_rows(&mut self, from: &[TableWithJoins], clauses: &impl Visit) {
+        if from.iter().any(has_outer_join) {
+            self.whole_rows.extend(lone_names(clauses));
+        }
+    }
+
+    /// True if the statement may read the whole row of a relation whose columns can all be NULL.
+    /// On the nullable side of an outer join, only a marker column shows that such a row exists.
+    pub(crate) fn needs_marker(&self, relation: &ScopeRelation) -> bool {
+        self.whole_rows.contains(&relation.name)
+            && !relation.scalar
+            && relation.not_null_column().is_none()
     }
 
     /// Prepares the nullable side of an outer join. Adds a marker column if the query may read
     /// the whole row of a relation that has no NOT NULL column.
     pub(crate) fn nullable_side(&mut self, item: FromItem) -> Result<FromItem, PlanError> {
         let FromItem { mut plan, mut scope } = item;
-        let needs_marker = |relation: &ScopeRelation| {
-            self.whole_rows.contains(&relation.name)
-                && !relation.scalar
-                && !scope.is_nullable(relation)
-                && relation.not_null_column().is_none()
-        };
+        let needs_marker =
+            |relation: &ScopeRelation| self.needs_marker(relation) && !scope.is_nullable(relation);
         let mut marker = None;
         if let Some(relation) = scope.relations.iter().find(|relation| needs_marker(relation)) {
             let name = self.fresh("matched");
@@ -211,11 +259,11 @@ fn has_outer_join(from: &TableWithJoins) -> bool {
         })
 }
 
-/// Returns the names that stand alone or before `.*` in the expressions of a query.
-fn lone_names(select: &Select) -> HashSet<String> {
+/// Returns the names that stand alone or before `.*` in the expressions of `clauses`.
+fn lone_names(clauses: &impl Visit) -> HashSet<String> {
     let mut names = HashSet::new();
     let last = |name: &ObjectName| name.0.last().and_then(|part| part.as_ident()).map(fold_ident);
-    let _: ControlFlow<()> = visit_expressions(select, |expr| {
+    let _: ControlFlow<()> = visit_expressions(clauses, |expr| {
         match expr {
             Expr::Identifier(ident) => names.extend([fold_ident(ident)]),
             Expr::QualifiedWildcard(name, _) => names.extend(last(name)),

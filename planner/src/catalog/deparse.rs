@@ -34,6 +34,9 @@ mod query_call;
 /// Its other expressions.
 mod query_expr;
 
+/// Its SEARCH and CYCLE clauses.
+mod search_cycle;
+
 /// Indexes.
 mod index;
 

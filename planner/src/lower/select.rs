@@ -192,7 +192,8 @@ impl Binder<'_> {
         order_by: Option<&OrderBy>,
         identity: Identity,
     ) -> Result<Clauses, PlanError> {
-        self.note_whole_rows(select);
+        self.note_whole_rows(&select.from, select);
+        order_by.into_iter().for_each(|order_by| self.note_whole_rows(&select.from, order_by));
         let from = self.bind_from(&select.from, identity)?;
         let (mut scope, mut plan) = (from.scope, from.plan);
         let mut rows = only_rows(&scope);

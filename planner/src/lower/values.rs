@@ -25,18 +25,24 @@ use crate::{
 impl Binder<'_> {
     pub(super) fn bind_values(&mut self, values: &Values) -> Result<Stage, PlanError> {
         let scope = Scope::empty();
-        let width = values.rows.first().map_or(0, |row| row.content.len());
-        let mut columns: Vec<Vec<TypedExpr>> = vec![Vec::new(); width];
-        for row in &values.rows {
-            if row.content.len() != width {
+        let mut columns: Vec<Vec<TypedExpr>> = Vec::new();
+        for (index, row) in values.rows.iter().enumerate() {
+            let mut cells = Vec::with_capacity(row.content.len());
+            for item in &row.content {
+                cells.extend(self.bind_list_item(item, &scope, Clause::Values)?);
+            }
+            if index == 0 {
+                columns.resize(cells.len(), Vec::new());
+            }
+            if cells.len() != columns.len() {
                 return Err(PlanError::new(
                     PlanErrorKind::Syntax,
                     "VALUES lists must all be the same length",
                 )
                 .at(row.content.first().and_then(|expr| self.start(expr))));
             }
-            for (column, expr) in columns.iter_mut().zip(&row.content) {
-                column.push(self.bind_expr(expr, &scope, Clause::Values)?);
+            for (column, cell) in columns.iter_mut().zip(cells) {
+                column.push(cell);
             }
         }
         if values.rows.len() == 1 {
@@ -53,7 +59,7 @@ impl Binder<'_> {
                 .collect::<Result<Vec<_>, _>>()?;
             types.push(ty);
         }
-        if columns.iter().flatten().any(TypedExpr::has_subquery) {
+        if columns.is_empty() || columns.iter().flatten().any(TypedExpr::has_subquery) {
             let rows = (0..values.rows.len())
                 .map(|row| columns.iter().map(|column| column[row].clone()).collect())
                 .collect();

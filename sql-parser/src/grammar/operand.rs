@@ -181,7 +181,7 @@ fn substring(parser: &mut Parser, shorthand: bool) -> Parsing<Expr> {
     let after_comma = |parser: &mut Parser| {
         parser.consume_token(&Token::Comma).then(|| boxed(parser)).transpose()
     };
-    let special = parser.is(0, &Token::Comma) || parser.at("similar");
+    let special = parser.is(0, &Token::Comma);
     let (substring_from, substring_for) = if parser.eat("similar") {
         let pattern = boxed(parser)?;
         parser.require("escape")?;

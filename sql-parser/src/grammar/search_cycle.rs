@@ -20,7 +20,9 @@ use super::{
     query::{of_body, query},
     refusal, syntax, unsupported,
 };
-use crate::{ParseErrorKind, fold_ident, in_quotes, print_expr, sql};
+use crate::{
+    ParseErrorKind, fold_ident, in_quotes, marks::SEARCH_BRANCH, print_expr, print_type, sql,
+};
 
 /// A column that a clause adds.
 struct Added {
@@ -73,7 +75,7 @@ pub(super) fn expand(parser: &mut Parser, cte: &mut Cte, recursive: bool) -> Par
     let select = |value: fn(&Added) -> &str, inputs: &[Ident]| {
         let values: Vec<&str> = added.iter().map(value).collect();
         let (outputs, values, inputs) = (names(&columns), values.join(", "), names(inputs));
-        format!("SELECT {outputs}, {values} FROM (SELECT) AS branch ({inputs})")
+        format!("SELECT {outputs}, {values} FROM (SELECT) AS \"{SEARCH_BRANCH}\" ({inputs})")
     };
     wrap(left, &select(|it| &it.first, &columns), &start)?;
     wrap(right, &(select(|it| &it.next, &all) + &condition.unwrap_or_default()), &start)?;
@@ -167,6 +169,15 @@ fn search(parser: &mut Parser, columns: &[Ident]) -> Parsing<Added> {
     })
 }
 
+/// Reads a constant of CYCLE and returns it as SQL. The definition of a view has it with a cast.
+fn mark_value(parser: &mut Parser) -> Parsing<String> {
+    let value = print_expr(&parser.parse_prefix()?);
+    Ok(match parser.consume_token(&Token::DoubleColon) {
+        true => format!("{value}::{}", print_type(&parser.parse_data_type()?)),
+        false => value,
+    })
+}
+
 /// Reads CYCLE, and returns the WHERE clause that stops the recursion after a cycle.
 fn cycle(parser: &mut Parser, columns: &[Ident], added: &mut Vec<Added>) -> Parsing<String> {
     let keys = keys(parser, columns, "cycle")?;
@@ -174,9 +185,9 @@ fn cycle(parser: &mut Parser, columns: &[Ident], added: &mut Vec<Added>) -> Pars
     let name = parser.ident()?;
     let (mut found, mut otherwise) = ("true".to_owned(), "false".to_owned());
     if parser.eat("to") {
-        found = print_expr(&parser.parse_prefix()?);
+        found = mark_value(parser)?;
         parser.require("default")?;
-        otherwise = print_expr(&parser.parse_prefix()?);
+        otherwise = mark_value(parser)?;
     }
     parser.require("using")?;
     let path = path(parser.ident()?, &keys);

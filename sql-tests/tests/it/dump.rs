@@ -46,6 +46,8 @@ const SCHEMA: &str = "
     INSERT INTO mails VALUES ('a@B', 'k=>v');
     CREATE VIEW found AS SELECT facts -> 'k' AS k FROM mails
         WHERE address = 'A@b' AND address LIKE 'A%' AND address IN ('A@b', 'x');
+    CREATE VIEW searched AS SELECT strpos(address, 'b') AS at, (SELECT max(address) FROM mails)
+        FROM mails m WHERE EXISTS (SELECT m);
     CREATE VIEW paired AS SELECT * FROM days FULL JOIN (SELECT 'ok'::mood AS mood) m USING (mood);
     ALTER TABLE days RENAME mood TO feeling;
     COMMENT ON TABLE parents IS 'who has kids';
@@ -58,11 +60,12 @@ const SCHEMA: &str = "
     REFRESH MATERIALIZED VIEW name_count;";
 
 /// What is asked of the original and of what was restored.
-const QUESTIONS: [&str; 13] = [
+const QUESTIONS: [&str; 14] = [
     "SELECT * FROM by_key ORDER BY id",
     "SELECT * FROM counted",
     "SELECT * FROM found",
     "SELECT * FROM paired",
+    "SELECT * FROM searched",
     "SELECT feeling, * FROM moods",
     "SELECT * FROM parents ORDER BY id",
     "SELECT * FROM \"Kid s\" ORDER BY id",

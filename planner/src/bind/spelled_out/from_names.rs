@@ -311,7 +311,8 @@ impl<'a> FromClause<'a> {
     }
 
     /// Chooses all names, and adds them to `names` and `taken`. A relation whose whole row is read
-    /// avoids `column_names`, because a column would hide it.
+    /// avoids the names of the columns that would hide it: those of this clause, or all
+    /// `column_names` if a subquery reads the row.
     pub fn choose(
         mut self,
         taken: &mut Taken,
@@ -323,12 +324,16 @@ impl<'a> FromClause<'a> {
         self.name_using_columns(&mut taken.columns, &mut renaming);
         for item in std::mem::take(&mut self.items) {
             let is_renamed = self.name_columns(&item, &taken.columns);
-            let is_row = self.resolution.references.values().any(|reference| {
+            let rows = self.resolution.references.values().filter(|reference| {
                 matches!(reference.meaning, Some(Meaning::Row(it)) if Some(it) == item.resolved.instance)
             });
             let wanted = item.own_name.as_ref().unwrap_or(&item.resolved.name);
-            let name = unique(wanted, |name| {
-                taken.relations.contains(name) || (is_row && column_names.contains(name))
+            let name = unique(&wanted[..wanted.floor_char_boundary(NAME_BYTES_MAX)], |name| {
+                taken.relations.contains(name)
+                    || rows.clone().any(|row| match row.is_outer {
+                        true => column_names.contains(name),
+                        false => self.slots.iter().any(|slot| slot.may_have_name(name)),
+                    })
             });
             taken.relations.insert(name.clone());
             let slots = &self.slots[item.slots.clone()];
@@ -410,6 +415,10 @@ impl<'a> FromClause<'a> {
 }
 
 impl Slot {
+    fn may_have_name(&self, name: &str) -> bool {
+        [&self.name, &self.listed, &self.own_name].iter().any(|it| it.as_deref() == Some(name))
+    }
+
     fn added(own_name: Option<String>) -> Slot {
         Slot {
             resolved: None,
@@ -443,9 +452,7 @@ impl Renaming {
                             *part = ObjectNamePart::Identifier(identifier(name));
                         }
                     }
-                    _ if names.is_empty() => {
-                        *on = JoinConstraint::On(Expr::value(Value::Boolean(true)));
-                    }
+                    _ if names.is_empty() => *on = JoinConstraint::On(no_condition()),
                     _ => {
                         let names = names.iter().map(|name| vec![identifier(name)].into());
                         *on = JoinConstraint::Using(names.collect());
@@ -478,6 +485,12 @@ impl Renaming {
         let columns = columns.collect();
         *alias = Some(TableAlias { explicit: true, name: in_front(name), columns, at: None });
     }
+}
+
+/// Returns the condition of a NATURAL outer join without common columns. The double parentheses
+/// distinguish it from a written `ON true`, which PostgreSQL prints differently.
+pub(crate) fn no_condition() -> Expr {
+    Expr::Nested(Box::new(Expr::Nested(Box::new(Expr::value(Value::Boolean(true))))))
 }
 
 /// Returns the ON, USING or NATURAL of a join.

@@ -18,7 +18,12 @@ use super::{
 };
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, Scope, TypedExpr, names::fold_ident, typed::Kind, types::Target},
+    bind::{
+        Binder, Clause, Scope, TypedExpr,
+        names::fold_ident,
+        typed::Kind,
+        types::{Target, has_interval_fields},
+    },
     catalog::{Identity, Table},
     lower::BoundQuery,
 };
@@ -233,7 +238,14 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
         let column = &table.descriptor.columns[position];
-        self.bind_assignment(expr, scope, clause, Target { column: &column.name, ty: column.ty })
+        let target = Target { column: &column.name, ty: column.ty };
+        let is_domain = table.columns.get(position).is_some_and(|extra| extra.domain.is_some());
+        if is_domain && has_interval_fields(column.ty) && matches!(expr, Expr::Value(_)) {
+            let value = self.bind_expr(expr, scope, clause)?;
+            let value = self.read_domain_elements(value, column.ty)?;
+            return self.assign(value, target);
+        }
+        self.bind_assignment(expr, scope, clause, target)
     }
 
     fn bind_insert_query(

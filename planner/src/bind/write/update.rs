@@ -44,6 +44,7 @@ impl Binder<'_> {
                 from
             }
         };
+        self.note_whole_rows(from, update);
         let row = self.target_row(&target)?;
         // What is no UPDATE anywhere comes before what this one may not do.
         let assigned = self.assigned_positions(&target, &update.assignments)?;
@@ -160,6 +161,7 @@ impl Binder<'_> {
         let table = target.table.clone();
         let row = self.target_row(&target)?;
         let using = delete.using.as_deref().unwrap_or_default();
+        self.note_whole_rows(using, delete);
         if by_key
             && using.is_empty()
             && let Some(predicate) =

@@ -17,7 +17,10 @@ use super::{
     query_expr::string,
     quote, quote_function, relation_name, spelled, user_type_name, with_schemas,
 };
-use crate::catalog::{UserType, domain_casts::DomainCast};
+use crate::{
+    bind::syntax_marks::marked_collation,
+    catalog::{UserType, domain_casts::DomainCast},
+};
 
 impl Deparser<'_> {
     /// Prints a whole expression. An implicit cast at the top is not shown.
@@ -72,6 +75,9 @@ impl Deparser<'_> {
                 arg => self.truth_test(arg, "IS NOT").unwrap_or_else(|| style.not(self.expr(arg))),
             },
             ScalarExpr::IsNull(arg) => style.test(self.expr(arg), "IS NULL"),
+            ScalarExpr::Case { .. } if let Some((value, collation)) = marked_collation(expr) => {
+                style.collate(self.expr(value), collation)
+            }
             ScalarExpr::Case { branches, otherwise, ty } => self
                 .domain_cast(expr)
                 .unwrap_or_else(|| self.case(branches, otherwise.as_deref(), *ty)),
@@ -180,6 +186,9 @@ impl Deparser<'_> {
             {
                 Text::from(format!("EXTRACT({field} FROM ")).then(self.expr(arg)).then(")")
             }
+            _ if NAMES_SCHEMAS.get() && is_extension_overload(name, args) => {
+                Text::call(&format!("public.{name}"), self.all(args))
+            }
             _ => Text::call(&quote_function(name), self.all(args)),
         }
     }
@@ -266,6 +275,12 @@ impl Deparser<'_> {
             _ => format!("{}::{name}", string(&printed)),
         }
     }
+}
+
+/// True for a call such as `strpos(citext, citext)`, whose name alone does not show its schema.
+fn is_extension_overload(name: &str, args: &[ScalarExpr]) -> bool {
+    let types: Vec<SqlType> = args.iter().map(|arg| arg.ty().ty).collect();
+    !registry::is_of_extension(name) && registry::selects_extension(name, &types)
 }
 
 /// Removes implicit casts.

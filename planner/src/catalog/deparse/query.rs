@@ -6,24 +6,28 @@
 use std::collections::HashSet;
 
 use cortex_shard_api::{SqlType, TypeMod, value::ValueSettings};
-use cortex_sql_parser::{marks::using_columns, print_ident};
+use cortex_sql_parser::{
+    marks::{is_rows_from, using_columns},
+    print_ident,
+};
 use sqlparser::ast::{
-    CteAsMaterialized, Distinct, Expr, FunctionArg, FunctionArgExpr, GroupByExpr, Ident, Join,
-    JoinConstraint, JoinOperator, LimitClause, LockType, NamedWindowExpr, NonBlock, ObjectName,
-    OrderByExpr, OrderByKind, Query, Select, SelectItem, SetExpr, SetOperator, SetQuantifier,
-    TableFactor, TableWithJoins, Value, Values, With,
+    CteAsMaterialized, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
+    GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, LimitClause, LockType, NamedWindowExpr,
+    NonBlock, ObjectName, OrderByExpr, OrderByKind, Query, Select, SelectItem, SetExpr,
+    SetOperator, SetQuantifier, TableFactor, TableWithJoins, Value, Values, With,
 };
 
 use super::{
     identifier,
     layout::{LIST_INDENT, QUERY_INDENT, Style, Text, deeper},
+    search_cycle::Branch,
     view::{first_select, output_names},
 };
 use crate::{
     bind::{
         names::fold_ident,
         resolution::{Resolution, alias_of, name_parts},
-        spelled_out::constraint_of,
+        spelled_out::{constraint_of, no_condition},
     },
     catalog::Namespace,
     lower::output::column_name,
@@ -48,12 +52,14 @@ pub(super) struct Labels<'a> {
     pub is_operand: bool,
     /// False if nothing can refer to the names.
     pub are_visible: bool,
+    /// Number of columns at the end that SEARCH and CYCLE added.
+    pub n_added: usize,
 }
 
 impl Labels<'_> {
-    const OWN: Labels<'static> = Labels { columns: None, is_operand: false, are_visible: true };
-    pub const HIDDEN: Labels<'static> =
-        Labels { columns: None, is_operand: false, are_visible: false };
+    pub const OWN: Labels<'static> =
+        Labels { columns: None, is_operand: false, are_visible: true, n_added: 0 };
+    pub const HIDDEN: Labels<'static> = Labels { are_visible: false, ..Labels::OWN };
 }
 
 /// Returns a name, in quotes if necessary.
@@ -104,8 +110,9 @@ impl QueryPrinter<'_> {
     fn with(&self, with: &With) -> Option<Text> {
         let tables = with.cte_tables.iter().map(|cte| {
             let mut text = Text::from(name_of(&cte.alias.name));
-            if !cte.alias.columns.is_empty() {
-                let names = cte.alias.columns.iter().map(|it| name_of(&it.name).into());
+            let (columns, clauses) = self.search_and_cycle(cte)?;
+            if !columns.is_empty() {
+                let names = columns.iter().map(|it| name_of(&it.name).into());
                 text = text.then(Text::call("", names));
             }
             text = text.then(match cte.materialized {
@@ -114,7 +121,7 @@ impl QueryPrinter<'_> {
                 Some(CteAsMaterialized::NotMaterialized) => " AS NOT MATERIALIZED (",
             });
             let query = self.query(&cte.query, Labels::OWN).filter(|_| cte.from.is_none())?;
-            Some(text.line(0, 0, 0).query(query).line(0, 0, 0).then(")"))
+            Some(text.line(0, 0, 0).query(query).line(0, 0, 0).then(")").then(clauses))
         });
         let tables = Text::join(tables.collect::<Option<Vec<_>>>()?, ", ");
         let text = Text::from(if with.recursive { " WITH RECURSIVE " } else { " WITH " });
@@ -166,6 +173,10 @@ impl QueryPrinter<'_> {
 
     fn set_operand(&self, body: &SetExpr, labels: Labels<'_>) -> Option<Text> {
         let (left, operator, right) = match plain_body(body) {
+            body if let Some(branch) = Branch::of(body) => {
+                let labels = Labels { n_added: branch.n_passed(), ..labels };
+                return self.set_operand(branch.written, labels);
+            }
             SetExpr::Select(select) => {
                 return Some(Text::default().query(self.select(select, labels)?));
             }
@@ -205,7 +216,7 @@ impl QueryPrinter<'_> {
             return None;
         }
         let rows = values.rows.iter().map(|row| {
-            let row = row.content.iter().map(|value| self.expr(value));
+            let row = row.content.iter().map(|value| self.list_item(value));
             Some(Text::join(row.collect::<Option<Vec<_>>>()?, ",").in_parentheses())
         });
         let rows = Text::join(rows.collect::<Option<Vec<_>>>()?, ", ");
@@ -221,7 +232,8 @@ impl QueryPrinter<'_> {
                 text = text.then(" DISTINCT ON ").then(self.keys(keys, select)?.in_parentheses());
             }
         }
-        let items = select.projection.iter().enumerate();
+        let n_written = select.projection.len().checked_sub(labels.n_added)?;
+        let items = select.projection[..n_written].iter().enumerate();
         let items = items.map(|(index, item)| self.select_item(item, index, labels));
         text = text.items(items.collect::<Option<_>>()?);
         if !select.from.is_empty() {
@@ -260,6 +272,9 @@ impl QueryPrinter<'_> {
             Some(columns) => columns.get(index).map(|(name, ty)| (name, Some(ty.ty)))?,
             None => (&own_name, (!labels.is_operand).then_some(SqlType::Text)),
         };
+        if let Some(row) = self.typed_row(expr) {
+            return Some(row.then(" AS ").then(quoted(name)));
+        }
         let is_untyped = self.sql_type(expr) == Some(SqlType::Unknown);
         let implied = match without_parentheses(expr) {
             column @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_)) => {
@@ -352,6 +367,7 @@ impl QueryPrinter<'_> {
         let text = left.clause(keyword, LIST_INDENT).then(right);
         Some(match constraint_of(&join.join_operator) {
             None | Some(JoinConstraint::None) => text,
+            Some(JoinConstraint::On(on)) if *on == no_condition() => text.then(" ON TRUE"),
             Some(JoinConstraint::On(condition)) => match self.style.pretty {
                 true => text.then(" ON ").then(self.expr(condition)?),
                 false => text.then(" ON ").then(self.expr(condition)?.in_parentheses()),
@@ -373,16 +389,21 @@ impl QueryPrinter<'_> {
             TableFactor::Table { with_hints, .. } if !with_hints.is_empty() => return None,
             TableFactor::Table { name, args: None, .. } => self.relation_name(name)?.into(),
             TableFactor::Table { name, args: Some(args), with_ordinality, .. } => {
-                let call = (name_parts(name), positional(&args.args)?);
-                return self.function_item(factor, call, false, *with_ordinality);
+                let calls = vec![(name_parts(name).pop()?, positional(&args.args)?)];
+                return self.function_item(factor, calls, false, *with_ordinality);
             }
             TableFactor::Function { lateral, name, args, with_ordinality, .. } => {
-                let call = (name_parts(name), positional(args)?);
-                return self.function_item(factor, call, *lateral, *with_ordinality);
+                let calls = match is_rows_from(name) {
+                    true => {
+                        positional(args)?.into_iter().map(listed_call).collect::<Option<_>>()?
+                    }
+                    false => vec![(name_parts(name).pop()?, positional(args)?)],
+                };
+                return self.function_item(factor, calls, *lateral, *with_ordinality);
             }
             TableFactor::UNNEST { array_exprs, with_ordinality, .. } => {
-                let call = (vec!["unnest".to_owned()], array_exprs.iter().collect());
-                return self.function_item(factor, call, false, *with_ordinality);
+                let calls = vec![("unnest".to_owned(), array_exprs.iter().collect())];
+                return self.function_item(factor, calls, false, *with_ordinality);
             }
             TableFactor::Derived { lateral, subquery, sample: None, .. } => {
                 let text = Text::from(if *lateral { "LATERAL (" } else { "(" });
@@ -399,17 +420,38 @@ impl QueryPrinter<'_> {
         Some(if alias.columns.is_empty() { text } else { text.then(Text::call("", names)) })
     }
 
-    /// Prints a function in FROM. It always has an alias with all its columns.
+    /// Prints the calls of one FROM item. `unnest(a, b)` is one call for each array.
+    fn table_calls(&self, calls: &[TableCall<'_>]) -> Option<Text> {
+        let mut single: Vec<(&str, &[&Expr])> = Vec::new();
+        for (name, args) in calls {
+            match name.as_str() {
+                "unnest" => single.extend(args.chunks(1).map(|array| ("unnest", array))),
+                name => single.push((name, args)),
+            }
+        }
+        if let [(name, args)] = single[..] {
+            return self.plain_call(name, args);
+        }
+        if single.iter().all(|(name, _)| *name == "unnest") {
+            let arrays = single.iter().flat_map(|(_, args)| args.iter().copied());
+            return Some(Text::call("UNNEST", self.all_as(arrays, None)?));
+        }
+        let calls = single.iter().map(|(name, args)| self.plain_call(name, args));
+        Some(Text::call("ROWS FROM", calls.collect::<Option<Vec<_>>>()?))
+    }
+
+    /// Prints functions in FROM. The item always has an alias with all its columns.
     fn function_item(
         &self,
         factor: &TableFactor,
-        (name, args): (Vec<String>, Vec<&Expr>),
+        calls: Vec<TableCall<'_>>,
         is_lateral: bool,
         has_ordinality: bool,
     ) -> Option<Text> {
         let relation = self.resolution.relation(factor)?;
-        let is_lateral = is_lateral || args.iter().any(|arg| self.reads_own_column(arg));
-        let call = self.plain_call(name.last()?, &args)?;
+        let mut args = calls.iter().flat_map(|(_, args)| args);
+        let is_lateral = is_lateral || args.any(|arg| self.reads_own_column(arg));
+        let call = self.table_calls(&calls)?;
         let list = alias_of(factor).map_or(&[][..], |alias| &alias.columns);
         let columns = relation.columns.iter().enumerate().map(|(index, column)| {
             let is_defined = list.get(index).is_some_and(|it| it.data_type.is_some());
@@ -442,8 +484,18 @@ impl QueryPrinter<'_> {
     }
 }
 
+/// Name and arguments of a function in FROM.
+type TableCall<'e> = (String, Vec<&'e Expr>);
+
+/// Returns one function of ROWS FROM.
+fn listed_call(call: &Expr) -> Option<TableCall<'_>> {
+    let Expr::Function(function) = call else { return None };
+    let FunctionArguments::List(list) = &function.args else { return None };
+    Some((name_parts(&function.name).pop()?, positional(&list.args)?))
+}
+
 /// Removes the parentheses around a query that has no clauses of its own.
-fn plain_body(body: &SetExpr) -> &SetExpr {
+pub(super) fn plain_body(body: &SetExpr) -> &SetExpr {
     match body {
         SetExpr::Query(query)
             if query.with.is_none()

@@ -1,12 +1,11 @@
 //! Prints the function calls, aggregates and windows of a view as PostgreSQL 15 does.
 
 use cortex_functions::registry;
-use cortex_shard_api::SqlType;
+use cortex_shard_api::{SqlType, TypeMod};
 use cortex_sql_parser::marks::{Exclusion, exclusion_of, variadic_array};
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
-    FunctionArguments, Ident, TrimWhereField, WindowFrame, WindowFrameBound, WindowSpec,
-    WindowType,
+    FunctionArguments, TrimWhereField, WindowFrame, WindowFrameBound, WindowSpec, WindowType,
 };
 
 use super::{
@@ -14,7 +13,7 @@ use super::{
     query::{QueryPrinter, name_of, positional, without_parentheses},
     quote,
 };
-use crate::bind::resolution::{Meaning, name_parts};
+use crate::bind::resolution::{name_parts, untyped_string};
 
 /// Functions that are written as a keyword, with an optional precision.
 const VALUE_KEYWORDS: [&str; 11] = [
@@ -70,11 +69,15 @@ impl QueryPrinter<'_> {
             Expr::Substring { expr: arg, substring_from, substring_for, special, shorthand } => {
                 let mut args: Vec<&Expr> = vec![&**arg, substring_from.as_deref()?];
                 args.extend(substring_for.as_deref());
-                if *special || *shorthand {
+                // A string after FROM is a pattern, and a further argument its escape character.
+                let types = self.parameter_types("substring", &args);
+                if *special || *shorthand || matches!(types[..], [_, SqlType::Text]) {
                     return self.plain_call(if *shorthand { "substr" } else { "substring" }, &args);
                 }
-                let args = self.all_as(args, None)?;
-                Some(keyword_call("SUBSTRING(", args, &[" FROM ", " FOR "]))
+                let is_similar = matches!(types[..], [_, SqlType::Text, _]);
+                let keywords =
+                    if is_similar { [" SIMILAR ", " ESCAPE "] } else { [" FROM ", " FOR "] };
+                Some(keyword_call("SUBSTRING(", self.all_as(args, None)?, &keywords))
             }
             Expr::Overlay { expr: arg, overlay_what, overlay_from, overlay_for } => {
                 let mut args: Vec<&Expr> = vec![&**arg, overlay_what, overlay_from];
@@ -105,8 +108,8 @@ impl QueryPrinter<'_> {
         }
     }
 
-    /// Prints arguments with the casts to the parameter types of the function that they select.
-    fn arguments(&self, name: &str, args: &[&Expr]) -> Option<Vec<Text>> {
+    /// Returns the parameter types of the function that these arguments select, if it is known.
+    fn parameter_types(&self, name: &str, args: &[&Expr]) -> Vec<SqlType> {
         let types: Option<Vec<SqlType>> = args.iter().map(|arg| self.sql_type(arg)).collect();
         let wanted = types.and_then(|types| {
             match registry::is_aggregate(name) || registry::is_window_function(name) {
@@ -114,40 +117,42 @@ impl QueryPrinter<'_> {
                 false => registry::resolve_function(name, &types).ok().map(|it| it.arg_types),
             }
         });
-        let wanted = wanted.unwrap_or_default();
+        wanted.unwrap_or_default()
+    }
+
+    /// Prints arguments with the casts to their parameter types.
+    fn arguments(&self, args: &[&Expr], wanted: &[SqlType]) -> Option<Vec<Text>> {
         let args = args.iter().enumerate().map(|(index, arg)| match without_parentheses(arg) {
             arg if let Some(array) = variadic_array(arg) => {
                 Some(Text::from("VARIADIC ").then(self.expr(array)?))
-            }
-            Expr::Identifier(name) if self.is_whole_row(name) => {
-                Some(format!("{}.*", name_of(name)).into())
             }
             arg => self.expr_as(arg, wanted.get(index).copied()),
         });
         args.collect()
     }
 
-    fn is_whole_row(&self, name: &Ident) -> bool {
-        let reference = self.resolution.references.get(&name.span);
-        reference.is_some_and(|it| matches!(it.meaning, Some(Meaning::Row(_))))
+    /// True if these arguments select a function of an extension that the search path lacks.
+    pub fn is_hidden_function(&self, name: &str, args: &[&Expr]) -> bool {
+        !self.sees_extensions()
+            && (registry::is_of_extension(name)
+                || registry::selects_extension(name, &self.parameter_types(name, args)))
     }
 
-    fn function_name(&self, name: &str) -> Option<String> {
+    fn function_name(&self, name: &str, args: &[&Expr]) -> Option<String> {
         // The parser's marks for other syntax have names that no function has.
         if !name.chars().all(|c| c.is_alphanumeric() || c == '_') {
             return None;
         }
         Some(match name {
             "_pg_expandarray" => format!("information_schema.{name}"),
-            _ if registry::is_of_extension(name) && !self.sees_extensions() => {
-                format!("public.{name}")
-            }
+            _ if self.is_hidden_function(name, args) => format!("public.{name}"),
             _ => quote(name),
         })
     }
 
     pub fn plain_call(&self, name: &str, args: &[&Expr]) -> Option<Text> {
-        Some(Text::call(&self.function_name(name)?, self.arguments(name, args)?))
+        let printed = self.arguments(args, &self.parameter_types(name, args))?;
+        Some(Text::call(&self.function_name(name, args)?, printed))
     }
 
     fn function(&self, function: &Function, whole: &Expr) -> Option<Text> {
@@ -161,6 +166,9 @@ impl QueryPrinter<'_> {
             FunctionArguments::Subquery(_) => return None,
             FunctionArguments::List(list) => list,
         };
+        // The sort keys of an ordered-set aggregate take part in choosing the function.
+        let mut inputs = positional(&list.args).unwrap_or_default();
+        inputs.extend(function.within_group.iter().map(|key| &key.expr));
         let args = match list.args.as_slice() {
             [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] => vec!["*".into()],
             args => {
@@ -178,11 +186,12 @@ impl QueryPrinter<'_> {
                         let second = Text::call("", self.all_as([*c, *d], None)?);
                         return Some(first.then(" OVERLAPS ").then(second).in_parentheses());
                     }
+                    ("row", _) => return Some(Text::call("ROW", self.list_items(args)?)),
                     _ => {}
                 }
                 let wanted = match name.as_str() {
                     "coalesce" | "greatest" | "least" => Some(self.sql_type(whole)),
-                    "nullif" | "row" | "grouping" => Some(None),
+                    "nullif" | "grouping" => Some(None),
                     "current_time" | "current_timestamp" | "localtime" | "localtimestamp" => {
                         Some(None)
                     }
@@ -191,10 +200,10 @@ impl QueryPrinter<'_> {
                 if let Some(wanted) = wanted {
                     return Some(Text::call(&name.to_uppercase(), self.all_as(args, wanted)?));
                 }
-                self.arguments(&name, &args)?
+                self.arguments(&args, &self.parameter_types(&name, &inputs))?
             }
         };
-        let mut text = Text::from(self.function_name(&name)?).then("(");
+        let mut text = Text::from(self.function_name(&name, &inputs)?).then("(");
         if list.duplicate_treatment == Some(DuplicateTreatment::Distinct) {
             text = text.then("DISTINCT ");
         }
@@ -254,7 +263,15 @@ impl QueryPrinter<'_> {
                 WindowFrameBound::Preceding(offset) => (offset, " PRECEDING"),
                 WindowFrameBound::Following(offset) => (offset, " FOLLOWING"),
             };
-            Some(match offset {
+            Some(match offset.as_deref() {
+                // The parser reads a string without a type as this node.
+                Some(Expr::Interval(interval))
+                    if let (Expr::Value(value), None) =
+                        (&*interval.value, &interval.leading_field)
+                        && let Some(text) = untyped_string(&value.value) =>
+                {
+                    self.constant(text, TypeMod::plain(SqlType::Interval)).then(word)
+                }
                 Some(offset) => self.expr(offset)?.then(word),
                 None => Text::from("UNBOUNDED").then(word),
             })

@@ -10,21 +10,22 @@ use cortex_shard_api::{
 };
 use cortex_sql_parser::print_expr;
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, BinaryOperator, CaseWhen, DataType, Expr, Query, SelectItem,
-    SetExpr, Subscript, UnaryOperator, Value, ValueWithSpan, visit_expressions,
+    AccessExpr, ArrayElemTypeDef, BinaryOperator, CaseWhen, DataType, Expr, Ident, Query,
+    SelectItem, SetExpr, Subscript, UnaryOperator, Value, ValueWithSpan, visit_expressions,
 };
 
 use super::{
     layout::{Shape, Text, deeper},
     operator_of,
     query::{Labels, QueryPrinter, name_of, quoted, without_parentheses},
+    relation_parts,
 };
 use crate::{
     bind::{
         operators::operator_name,
-        resolution::{name_parts, untyped_string},
+        resolution::{FromRelation, name_parts, untyped_string},
         spelled_out::reads_clock,
-        types::{data_type, number_literal},
+        types::{data_type, has_interval_fields, number_literal},
     },
     catalog::{UserType, naming::split_qualified},
 };
@@ -67,11 +68,46 @@ impl QueryPrinter<'_> {
         exprs.into_iter().map(|expr| self.expr_as(expr, wanted)).collect()
     }
 
+    /// Returns the name and the FROM item of a whole row, which may be cast to `record`.
+    fn whole_row<'e>(&self, expr: &'e Expr) -> Option<(&'e Ident, &FromRelation)> {
+        match without_parentheses(expr) {
+            cast @ Expr::Cast { expr: row, .. } if self.sql_type(cast) == Some(SqlType::Record) => {
+                self.whole_row(row)
+            }
+            other => self.resolution.whole_row(other),
+        }
+    }
+
+    /// Prints a whole row with the cast that keeps a list from expanding it into columns.
+    pub fn typed_row(&self, expr: &Expr) -> Option<Text> {
+        let (name, relation) = self.whole_row(expr)?;
+        let catalog = &self.namespace.catalog;
+        let row_type = relation.source.and_then(|source| {
+            let (schema, name) = relation_parts(catalog, source)?;
+            let schema = &catalog.schemas.get(&schema)?.name;
+            Some(match registry::type_by_name(&name) {
+                Some(_) => format!("{}.{}", quoted(schema), quoted(&name)),
+                None => self.visible_relation(schema, &name),
+            })
+        });
+        Some(format!("{}.*::{}", name_of(name), row_type.as_deref().unwrap_or("record")).into())
+    }
+
+    /// Prints an item of a row constructor or of VALUES.
+    pub fn list_item(&self, expr: &Expr) -> Option<Text> {
+        self.typed_row(expr).or_else(|| self.expr(expr))
+    }
+
+    pub fn list_items<'e>(&self, exprs: impl IntoIterator<Item = &'e Expr>) -> Option<Vec<Text>> {
+        exprs.into_iter().map(|expr| self.list_item(expr)).collect()
+    }
+
     /// Prints a key of ORDER BY, GROUP BY or PARTITION BY.
     pub fn sort_expr(&self, expr: &Expr) -> Option<Text> {
         let text = self.expr(expr)?;
         Some(match without_parentheses(expr) {
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => text,
+            row if self.whole_row(row).is_some() => text,
             // A bare number would be an ordinal.
             Expr::Value(value) if matches!(value.value, Value::Number(..) | Value::Boolean(_)) => {
                 text.then("::").then(self.type_name(TypeMod::plain(self.sql_type(expr)?)))
@@ -86,6 +122,9 @@ impl QueryPrinter<'_> {
     fn form(&self, expr: &Expr) -> Option<Text> {
         let style = self.style;
         let test = |arg: &Expr, words: &str| Some(style.test(self.expr(arg)?, words));
+        if let Some((name, _)) = self.whole_row(expr) {
+            return Some(format!("{}.*", name_of(name)).into());
+        }
         match expr {
             Expr::Identifier(name) if self.resolution.references.contains_key(&name.span) => {
                 Some(name_of(name).into())
@@ -162,7 +201,7 @@ impl QueryPrinter<'_> {
                 };
                 Some(Text::array(self.all_as(&array.elem, element)?))
             }
-            Expr::Tuple(items) => Some(Text::call("ROW", self.all_as(items, None)?)),
+            Expr::Tuple(items) => Some(Text::call("ROW", self.list_items(items)?)),
             Expr::Collate { expr: arg, collation } => {
                 Some(style.collate(self.expr(arg)?, &quoted(&name_parts(collation).pop()?)))
             }
@@ -208,7 +247,7 @@ impl QueryPrinter<'_> {
         format!("NULL::{}", self.type_name(ty)).into()
     }
 
-    fn constant(&self, text: &str, ty: TypeMod) -> Text {
+    pub fn constant(&self, text: &str, ty: TypeMod) -> Text {
         let printed = self.constant_text(text, ty);
         let is_unsigned = printed.starts_with(|c: char| c.is_ascii_digit());
         match ty.ty {
@@ -291,6 +330,9 @@ impl QueryPrinter<'_> {
     fn typed_constant(&self, value: &ValueWithSpan, ty: &DataType, whole: &Expr) -> Option<Text> {
         let to = self.resolution.type_of(whole).or_else(|| data_type(ty).ok())?;
         let text = match untyped_string(&value.value) {
+            Some(text) if self.domain_name(ty).is_some() && has_interval_fields(to) => {
+                return Some(format!("{}::{}", string(text), self.domain_name(ty)?).into());
+            }
             Some(text) => self.constant(text, to),
             None => self.null(to),
         };
@@ -461,7 +503,7 @@ impl QueryPrinter<'_> {
         // The first operand of a set operation does not determine the type.
         let wanted = wanted.filter(|_| matches!(*query.body, SetExpr::Select(_)));
         let left = match without_parentheses(left) {
-            Expr::Tuple(items) => Text::call("", self.all_as(items, None)?),
+            Expr::Tuple(items) => Text::call("", self.list_items(items)?),
             left => self.style.operand(self.expr_as(left, wanted)?),
         };
         let words = match (name.as_str(), is_all) {

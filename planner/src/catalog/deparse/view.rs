@@ -2,14 +2,13 @@
 
 use std::{collections::HashSet, convert::Infallible, ops::ControlFlow};
 
-use cortex_functions::registry;
 use cortex_shard_api::value::ValueSettings;
 use cortex_sql_parser::{parse_stored_query, print_ident, print_query, print_select_item};
 use sqlparser::{
     ast::{
-        ArrayElemTypeDef, BinaryOperator, DataType, Expr, Function, Ident, ObjectName,
-        ObjectNamePart, Query, Select, SelectItem, SetExpr, Visit, Visitor, visit_expressions_mut,
-        visit_relations_mut,
+        ArrayElemTypeDef, BinaryOperator, DataType, Expr, Function, FunctionArguments, Ident,
+        ObjectName, ObjectNamePart, Query, Select, SelectItem, SetExpr, Visit, Visitor,
+        visit_expressions_mut, visit_relations_mut,
     },
     keywords::{RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_IDENTIFIER, RESERVED_FOR_TABLE_ALIAS},
     tokenizer::Token,
@@ -17,7 +16,7 @@ use sqlparser::{
 
 use super::{
     layout::Style,
-    query::{Labels, QueryPrinter},
+    query::{Labels, QueryPrinter, positional},
     quote,
 };
 use crate::{
@@ -82,7 +81,7 @@ pub fn print_view(
     let ControlFlow::Continue(()) = Visit::visit(&query, &mut with_names);
     let (resolution, style) = (&resolution, Style { pretty: format.pretty });
     let printer = QueryPrinter { namespace, settings, resolution, style, with_names: with_names.0 };
-    let labels = Labels { columns: Some(&view.columns), is_operand: false, are_visible: true };
+    let labels = Labels { columns: Some(&view.columns), ..Labels::OWN };
     let text = printer.query(&query, labels);
     let text = text.map(|text| text.render(format.wrap_column));
     // A dump must restore, so a text is used only if it defines the same columns.
@@ -135,10 +134,11 @@ fn qualify_extensions(query: &mut Query, printer: &QueryPrinter<'_>) {
                     *op = BinaryOperator::PGCustomBinaryOperator(vec!["public".to_owned(), name]);
                 }
             }
-            Expr::Function(Function { name, .. })
-                if name_parts(name).last().is_some_and(|it| registry::is_of_extension(it)) =>
-            {
-                in_public(name);
+            Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) => {
+                let args = positional(&list.args).unwrap_or_default();
+                if name_parts(name).last().is_some_and(|it| printer.is_hidden_function(it, &args)) {
+                    in_public(name);
+                }
             }
             Expr::Cast { data_type: ty, .. } => {
                 let is_of_extension = data_type(ty)

@@ -21,6 +21,7 @@ use crate::{
         names::{ScopeColumn, ScopeRelation, fold_ident},
         outer_aggregates::refuse_outer_aggregates,
         search::conjuncts,
+        spelled_out::no_condition,
         typed::{Kind, TypedExpr},
     },
     lower::{
@@ -139,6 +140,7 @@ impl Binder<'_> {
         let left = before.part_of(left, &columns)?;
         let on_true = match constraint {
             JoinConstraint::None => true,
+            JoinConstraint::On(condition) if *condition == no_condition() => true,
             JoinConstraint::On(Expr::Value(value)) => {
                 matches!(value.value, sqlparser::ast::Value::Boolean(true))
             }
@@ -166,7 +168,13 @@ impl Binder<'_> {
             }
             JoinType::Left => {
                 let n_left = left.scope.relations.len();
-                let mut joined = self.unnest_calls(Some(left), calls, &function, true)?;
+                let mut joined = self.unnest_calls(Some(left.clone()), calls, &function, true)?;
+                // Only a join carries the column that marks the rows of the function.
+                if joined.scope.relations.iter().skip(n_left).any(|it| self.needs_marker(it)) {
+                    let kind = (join_type, constraint);
+                    return self
+                        .join_lateral_subquery(left, visible, factor, kind, before, identity);
+                }
                 joined.scope.set_nullable(n_left, None);
                 Ok(joined)
             }

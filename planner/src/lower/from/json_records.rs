@@ -120,10 +120,15 @@ impl Binder<'_> {
             let key = TypedExpr::literal(Datum::Text(name.as_str().into()), SqlType::Text);
             let args = vec![object.clone(), key, flag(is_json), flag(ty.ty.element().is_some())];
             let text = self.call("cortex_json_field", args, None, Clause::FromFunction)?;
-            // A cast with the modifier would cut off a long string, but the fields of an interval
-            // decide what a bare number counts.
-            let read_as = if ty.ty == SqlType::Interval { *ty } else { ty.ty.into() };
-            let value = self.cast(text, read_as)?;
+            let value = match ty.ty {
+                // As for a literal, the fields of the type give the unit of a bare number.
+                SqlType::Interval => {
+                    let arg = Box::new(TypedExpr { ty: SqlType::Unknown.into(), ..text });
+                    TypedExpr::new(Kind::Cast { arg, explicit: true }, *ty)
+                }
+                // A cast with the modifier would cut off a long string.
+                plain => self.cast(text, plain.into())?,
+            };
             let value = self.assign(value, Target { column: name, ty: *ty })?;
             let value = self.as_domain(value, *domain, Clause::FromFunction)?;
             let own = self.fresh(name);
