@@ -10,7 +10,7 @@ use super::{
 };
 
 /// A parsed statement.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Ast {
     /// Queries and DML, as sqlparser has them.
     Sql(Box<Statement>),

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::error::{ParseError, ParseErrorKind};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct CopyStatement {
     pub source: CopySource,
     pub direction: CopyDirection,
@@ -24,7 +24,7 @@ pub struct CopyStatement {
     pub filter: Option<Expr>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum CopySource {
     Table {
         name: Vec<String>,
@@ -49,7 +49,7 @@ pub enum CopyFormat {
 }
 
 /// Options as given; defaults depend on the format and are filled in by the codec.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct CopyOptions {
     pub format: CopyFormat,
     pub delimiter: Option<String>,

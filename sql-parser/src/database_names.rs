@@ -14,7 +14,7 @@ use sqlparser::ast::{
 use crate::{ParseError, ParseErrorKind, fold_ident};
 
 /// A name as it was written, before its database was removed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseName {
     parts: Vec<String>,
     /// Number of parts that the name has inside of a database.
@@ -25,6 +25,11 @@ impl DatabaseName {
     /// Returns `None` unless the name has more than `local` parts.
     pub fn new(parts: &[String], local: usize) -> Option<DatabaseName> {
         (parts.len() > local).then(|| DatabaseName { parts: parts.to_vec(), local })
+    }
+
+    /// Returns the removed parts and the remaining parts.
+    pub(crate) fn split(&self) -> (&[String], &[String]) {
+        self.parts.split_at(self.parts.len() - self.local)
     }
 
     /// Fails with 0A000 for another database, and with 42601 for too many parts.
@@ -62,6 +67,21 @@ pub fn take_database_names(node: &mut impl VisitMut) -> Vec<DatabaseName> {
     let mut taker = Taker(Vec::new());
     let ControlFlow::Continue(()) = node.visit(&mut taker);
     taker.0
+}
+
+/// Returns the parts of the name before the subscripts of `schema.table.column[1]`.
+pub(crate) fn leading_name<'e>(
+    root: &'e Expr,
+    chain: &'e [AccessExpr],
+) -> impl Iterator<Item = &'e Ident> {
+    let fields = chain.iter().map_while(|access| match access {
+        AccessExpr::Dot(field) => Some(field),
+        AccessExpr::Subscript(_) => None,
+    });
+    std::iter::once(root).chain(fields).map_while(|part| match part {
+        Expr::Identifier(name) => Some(name),
+        _ => None,
+    })
 }
 
 struct Taker(Vec<DatabaseName>);
@@ -109,12 +129,7 @@ impl Taker {
 
     /// Handles `db.schema.table.column[1]`, whose name is a root and leading fields.
     fn subscripted(&mut self, root: &mut Expr, chain: &mut Vec<AccessExpr>) {
-        let Expr::Identifier(first) = &*root else { return };
-        let fields = chain.iter().map_while(|access| match access {
-            AccessExpr::Dot(Expr::Identifier(field)) => Some(field),
-            _ => None,
-        });
-        let extra = self.note(std::iter::once(first).chain(fields), 3);
+        let extra = self.note(leading_name(root, chain), 3);
         if let Some(AccessExpr::Dot(schema)) = chain.drain(..extra).next_back() {
             *root = schema;
         }

@@ -33,6 +33,9 @@ pub mod ddl;
 /// Syntax trees as SQL strings.
 mod print;
 
+/// Equality of trees, which ignores source positions.
+mod equality;
+
 /// What a text becomes.
 mod ast;
 
@@ -85,7 +88,10 @@ pub use self::{
     dialect::CortexDialect,
     error::{ParseError, ParseErrorKind},
     lock::LockTable,
-    print::{print_expr, print_ident, print_query, print_select_item, print_statement, print_type},
+    print::{
+        print_ast, print_ddl, print_expr, print_ident, print_query, print_select_item,
+        print_statement, print_type,
+    },
     sql::{
         ddl_from_tokens, parse_dumped_view, parse_expr, parse_fragment, parse_query,
         parse_statements, parse_stored_expr, parse_stored_query, parse_type, statement_from_tokens,

@@ -7,11 +7,12 @@ use std::{
 };
 
 use cortex_sql_parser::{
-    Ast, ddl::DdlCommand, in_quotes, marks, parse_expr, parse_query, parse_statements,
-    parse_stored_query, print_expr, print_query, print_statement, quote_literal,
+    Ast, in_quotes, parse, parse_expr, parse_query, parse_stored_query, print_ast, print_expr,
+    print_query, quote_literal,
 };
+use cortexql::Preference;
 use proptest::prelude::*;
-use sqlparser::ast::{DollarQuotedString, Expr, Ident, Statement, Value, visit_expressions};
+use sqlparser::ast::{DollarQuotedString, Expr, Ident, Value, visit_expressions};
 
 /// Statements with a name at `@` and a string at `#`, in every position that the grammar has.
 const TEMPLATES: [&str; 9] = [
@@ -26,24 +27,48 @@ const TEMPLATES: [&str; 9] = [
     "DELETE FROM @ USING @ WHERE @ RETURNING @.*",
 ];
 
+/// Every form of DDL and utility statement, one in each line, with `@` and `#` as in `TEMPLATES`.
+const COMMANDS: &str = include_str!("commands.txt");
+
 fn hostile() -> impl Strategy<Value = String> {
     let pieces =
-        ["'", "''", "\"", "\\", "$", "$$", "$a$", "--", "/*", "\n", "\r", ";", "é", "a", " "];
+        ["'", "''", "\"", "\\", "$", "$$", "$a$", "--", "/*", "\n", "\r", ";", "é", "a", " ", "."];
     let piece = prop::sample::select(pieces.to_vec());
     prop::collection::vec(piece, 1..8).prop_map(|pieces| pieces.concat())
 }
 
-fn statement(sql: &str) -> Statement {
-    let parsed = parse_statements(sql).unwrap_or_else(|error| panic!("{error}: {sql}"));
-    match &parsed[..] {
-        [only] if let Ast::Sql(statement) = &*only.ast => Statement::clone(statement),
-        _ => panic!("not one query or write: {sql}"),
+/// Replaces each `@` by the name and each `#` by the constant.
+fn filled(template: &str, name: &str, literal: &str) -> String {
+    let parts = template.chars().map(|c| match c {
+        '@' => in_quotes(name),
+        '#' => literal.to_owned(),
+        other => other.to_string(),
+    });
+    parts.collect()
+}
+
+fn statement(sql: &str) -> Result<Ast, String> {
+    match &parse(sql, Preference::Auto).map_err(|error| error.to_string())?[..] {
+        [only] => Ok(Ast::clone(&only.ast)),
+        _ => Err("not one statement".to_owned()),
     }
 }
 
-fn assert_round_trip(tree: &Statement, source: &str) {
-    let printed = print_statement(tree);
-    assert!(statement(&printed) == *tree, "{source}\nwas printed as\n{printed}");
+/// Returns a description of the failure if the printed tree does not parse to the same tree.
+fn round_trip(tree: &Ast) -> Result<(), String> {
+    let printed = print_ast(tree);
+    match statement(&printed) {
+        Ok(read) if read == *tree => Ok(()),
+        Ok(_) => Err(format!("another tree: {printed}")),
+        Err(error) => Err(format!("{error}: {printed}")),
+    }
+}
+
+#[track_caller]
+fn assert_round_trip(sql: &str) {
+    if let Err(failure) = statement(sql).and_then(|tree| round_trip(&tree)) {
+        panic!("{sql}\n{failure}");
+    }
 }
 
 proptest! {
@@ -51,13 +76,7 @@ proptest! {
     fn printer_keeps_hostile_strings_and_names(name in hostile(), text in hostile()) {
         for literal in [quote_literal(&text), format!("'{}'", text.replace('\'', "''"))] {
             for template in TEMPLATES.iter().filter(|it| literal.starts_with('\'') || !it.contains("::@(")) {
-                let filled = template.chars().map(|c| match c {
-                    '@' => in_quotes(&name),
-                    '#' => literal.clone(),
-                    other => other.to_string(),
-                });
-                let sql: String = filled.collect();
-                assert_round_trip(&statement(&sql), &sql);
+                assert_round_trip(&filled(template, &name, &literal));
             }
         }
     }
@@ -79,6 +98,18 @@ proptest! {
             let tree = Expr::value(Value::DollarQuotedString(DollarQuotedString { value: text.clone(), tag }));
             let Expr::Value(read) = parse_expr(&print_expr(&tree))? else { panic!("not a constant") };
             prop_assert_eq!(read.value.into_string(), Some(text.clone()));
+        }
+    }
+}
+
+proptest! {
+    // Each case parses more than a hundred statements twice.
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn printer_keeps_hostile_strings_and_names_of_commands(name in hostile(), text in hostile()) {
+        for template in COMMANDS.lines() {
+            assert_round_trip(&filled(template, &name, &quote_literal(&text)));
         }
     }
 }
@@ -105,44 +136,39 @@ fn records(text: &str) -> Vec<String> {
     records
 }
 
-/// Returns the query or write that a statement is or holds.
-fn tree(ast: &Ast) -> Option<Statement> {
-    match ast {
-        Ast::Sql(statement) => Some(Statement::clone(statement)),
-        Ast::Explain { statement, .. } => tree(statement),
-        Ast::Prepare { statement, .. } | Ast::DeclareCursor { query: statement, .. } => {
-            tree(&statement.ast)
-        }
-        Ast::Ddl(command) => match &**command {
-            DdlCommand::CreateView(view) => Some(Statement::Query(view.query.clone())),
-            DdlCommand::CreateTable(table) => {
-                // AS EXECUTE names a prepared statement, so there is no query to print.
-                let query =
-                    table.as_query.as_ref().filter(|it| marks::executed(&it.query).is_none());
-                query.map(|it| Statement::Query(it.query.clone()))
-            }
-            _ => None,
-        },
-        _ => None,
-    }
-}
-
 #[test]
 fn printer_keeps_every_statement_of_the_slt_files() {
     let mut files = Vec::new();
     slt_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../sql-tests/slt"), &mut files);
-    let mut compared = 0;
+    let (mut compared, mut failures) = (0, Vec::new());
     for file in files {
         for sql in records(&fs::read_to_string(&file).expect("the file is readable")) {
-            // Some records test syntax errors, and some are CortexQL.
-            let statements = parse_statements(&sql).unwrap_or_default();
-            for tree in statements.iter().filter_map(|parsed| tree(&parsed.ast)) {
-                assert_round_trip(&tree, &format!("{}: {sql}", file.display()));
+            // Some records test syntax errors.
+            for parsed in parse(&sql, Preference::Auto).unwrap_or_default() {
+                let failure = round_trip(&parsed.ast).err();
+                failures.extend(failure.map(|it| format!("{}: {sql}\n{it}", file.display())));
                 compared += 1;
             }
         }
     }
-    assert!(compared > 3_000, "only {compared} statements were compared");
+    assert!(failures.is_empty(), "{} of {compared}:\n{}", failures.len(), failures.join("\n"));
+    assert!(compared > 8_000, "only {compared} statements were compared");
+}
+
+#[test]
+fn printer_keeps_names_that_are_keywords_of_commands() {
+    for name in ["all", "if", "concurrently", "exclude", "like", "none", "serial", "savepoint"] {
+        COMMANDS.lines().for_each(|template| assert_round_trip(&filled(template, name, "'all'")));
+    }
+}
+
+#[test]
+fn trees_that_differ_in_a_name_or_a_constant_are_not_equal() {
+    for template in COMMANDS.lines() {
+        let tree = |name, literal| statement(&filled(template, name, literal)).expect(template);
+        assert_eq!(tree("a", "'a'") == tree("b", "'a'"), !template.contains('@'), "{template}");
+        assert_eq!(tree("a", "'a'") == tree("a", "'b'"), !template.contains('#'), "{template}");
+    }
 }
 
 #[test]
@@ -183,5 +209,5 @@ fn error_in_nested_special_calls_is_found_in_linear_time() {
 fn five_thousand_case_branches_are_within_the_limits() {
     let branches = " WHEN (t.id = 1) THEN 'a'".repeat(5_000);
     let sql = format!("UPDATE t SET a = (CASE{branches} END)::text, b = CASE{branches} END");
-    assert_round_trip(&statement(&sql), "a bulk update");
+    assert_round_trip(&sql);
 }

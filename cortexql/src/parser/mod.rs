@@ -27,11 +27,18 @@ use crate::{
 };
 
 /// A statement and the parameters that it uses.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Parsed {
     pub statement: Spanned<Statement>,
     /// In the order of the text; one for each use.
     pub parameters: Vec<ParameterUse>,
+}
+
+/// Ignores source positions, as `Spanned` does. The statement determines its parameters.
+impl PartialEq for Parsed {
+    fn eq(&self, other: &Parsed) -> bool {
+        self.statement == other.statement
+    }
 }
 
 /// A place where a parameter stands.

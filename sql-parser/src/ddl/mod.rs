@@ -66,7 +66,7 @@ pub enum Identity {
 }
 
 /// A possibly qualified name, folded and cut as Postgres does.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug)]
 pub struct QualifiedName {
     pub schema: Option<String>,
     pub name: String,
@@ -91,7 +91,7 @@ pub struct SourceExpr {
 }
 
 /// A statement that changes the catalog.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum DdlCommand {
     CreateTable(Box<CreateTable>),
     CreateIndex(CreateIndex),
@@ -173,7 +173,7 @@ pub enum DdlCommand {
     },
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum DatabaseCommand {
     Create {
         name: String,
@@ -198,7 +198,7 @@ pub enum DatabaseCommand {
 }
 
 /// `ALTER ROLE ... SET`, `ALTER DATABASE ... SET`, `ALTER SYSTEM SET` and their RESET.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct AlterDefaults {
     pub of: DefaultsOf,
     /// `IN DATABASE`, or the database itself.
@@ -207,7 +207,7 @@ pub struct AlterDefaults {
 }
 
 /// Whose sessions.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum DefaultsOf {
     Role(String),
     EveryRole,
@@ -215,7 +215,7 @@ pub enum DefaultsOf {
     System,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum DefaultsChange {
     /// Without values: what the session has, which the gateway puts in their place.
     Set {
@@ -227,7 +227,7 @@ pub enum DefaultsChange {
 }
 
 /// CREATE TABLE, CREATE TABLE AS.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct CreateTable {
     pub name: QualifiedName,
     pub if_not_exists: bool,
@@ -254,7 +254,7 @@ pub enum OnCommit {
 }
 
 /// `AS SELECT ...`
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct AsQuery {
     pub query: Box<Query>,
     /// Column names given in front of AS.
@@ -263,7 +263,7 @@ pub struct AsQuery {
 }
 
 /// `LIKE source INCLUDING ...`
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct LikeClause {
     pub source: QualifiedName,
     /// Number of column definitions that precede the clause.
@@ -318,20 +318,20 @@ impl ColumnDefinition {
 }
 
 /// `mood` or `mood[]`
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct NamedType {
     pub name: QualifiedName,
     pub is_array: bool,
 }
 
 /// ALTER TYPE, and what ALTER DOMAIN has in common with it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct AlterType {
     pub name: QualifiedName,
     pub change: TypeChange,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum TypeChange {
     AddValue {
         label: String,
@@ -349,13 +349,13 @@ pub enum TypeChange {
 }
 
 /// Where a new value of an enum type goes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Neighbour {
     Before(String),
     After(String),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct CreateDomain {
     pub name: QualifiedName,
     pub ty: TypeMod,
@@ -368,20 +368,20 @@ pub struct CreateDomain {
 }
 
 /// A condition over VALUE.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct DomainConstraint {
     pub name: Option<String>,
     pub expr: SourceExpr,
     pub not_valid: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct AlterDomain {
     pub name: QualifiedName,
     pub change: DomainChange,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum DomainChange {
     AddCheck(DomainConstraint),
     DropCheck { name: String, if_exists: bool },
@@ -399,7 +399,7 @@ pub struct ConstraintDefinition {
 }
 
 /// `(a, b) INCLUDE (c)`
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct KeyColumns {
     pub columns: Vec<String>,
     /// No part of the key.
@@ -418,7 +418,7 @@ impl KeyColumns {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a statement has a handful of them")]
 pub enum ConstraintKind {
     PrimaryKey(KeyColumns),
@@ -453,7 +453,7 @@ pub enum ConstraintKind {
     },
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct CreateIndex {
     pub name: Option<QualifiedName>,
     pub if_not_exists: bool,
@@ -464,7 +464,7 @@ pub struct CreateIndex {
 }
 
 /// What an index is over, by its access method.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum IndexDefinition {
     /// `USING btree`
     Ordered(Box<OrderedIndexDefinition>),
@@ -472,7 +472,7 @@ pub enum IndexDefinition {
     Vector(Box<VectorIndexDefinition>),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct VectorIndexDefinition {
     pub method: VectorMethod,
     /// A column or an expression.
@@ -484,7 +484,7 @@ pub struct VectorIndexDefinition {
     pub predicate: Option<SourceExpr>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct OrderedIndexDefinition {
     /// `hash` or `brin`, if that was asked for: a btree answers all that they do.
     pub instead_of: Option<String>,
@@ -495,7 +495,7 @@ pub struct OrderedIndexDefinition {
     pub predicate: Option<SourceExpr>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct IndexColumnDefinition {
     /// A column or an expression.
     pub key: SourceExpr,
@@ -518,7 +518,7 @@ pub struct CreateView {
 }
 
 /// Options of CREATE and ALTER SEQUENCE and of identity columns; `None`: not mentioned.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct SequenceOptions {
     pub ty: Option<SqlType>,
     pub increment: Option<i64>,
@@ -537,7 +537,7 @@ pub struct SequenceOptions {
     pub unlogged: Option<bool>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct CreateSchema {
     pub name: String,
     pub if_not_exists: bool,
@@ -548,7 +548,7 @@ pub struct CreateSchema {
     pub elements: Vec<DdlCommand>,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct RoleOptions {
     pub superuser: Option<bool>,
     pub login: Option<bool>,
@@ -591,7 +591,7 @@ impl ObjectKind {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Drop {
     pub kind: ObjectKind,
     /// What messages call it: the kind's word, or what CortexQL drops.
@@ -603,7 +603,7 @@ pub struct Drop {
     pub concurrently: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct AlterTable {
     /// Which word followed ALTER: each kind has its own errors.
     pub kind: ObjectKind,
@@ -612,7 +612,7 @@ pub struct AlterTable {
     pub actions: Vec<AlterAction>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum AlterAction {
     AddColumn {
         column: Box<ColumnDefinition>,
@@ -714,14 +714,14 @@ pub enum AlterAction {
 }
 
 /// A column of a table or an index.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum ColumnReference {
     Name(String),
     /// Counted from 1.
     Number(i64),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Triggers {
     /// Those that check foreign keys, too.
     All,
@@ -730,7 +730,7 @@ pub enum Triggers {
     Named(String),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum CommentTarget {
     Relation(ObjectKind, QualifiedName),
     Column(QualifiedName, String),
@@ -743,7 +743,7 @@ pub enum CommentTarget {
     Extension(String),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Grant {
     pub revoke: bool,
     pub grantees: Vec<String>,

@@ -92,7 +92,7 @@ impl Cursor<'_, '_> {
         let (key, collation) = without_collation(self.index_expression()?)?;
         let collation = self.collation()?.or(collation);
         let mut pattern_class = None;
-        if !self.at("asc") && !self.at("desc") && !self.at("nulls") && self.peek_word().is_some() {
+        if self.at_operator_class() {
             let class = self.qualified_name()?;
             if pattern_types(&class.name).is_some() {
                 pattern_class = Some(class.name);
@@ -111,6 +111,11 @@ impl Cursor<'_, '_> {
         let nulls_first =
             if self.eat("nulls first") { true } else { !self.eat("nulls last") && descending };
         Ok(IndexColumnDefinition { key, collation, class: pattern_class, descending, nulls_first })
+    }
+
+    fn at_operator_class(&self) -> bool {
+        matches!(self.peek_nth(0), Token::Word(_))
+            && !self.peek_word().is_some_and(|it| is_order(&it))
     }
 
     fn index_tail(&mut self) -> Parsed<()> {
@@ -134,13 +139,7 @@ impl Cursor<'_, '_> {
     fn vector_index(&mut self, method: VectorMethod) -> Parsed<VectorIndexDefinition> {
         self.expect_token(&Token::LParen)?;
         let vector = self.index_expression()?;
-        let is_class = match self.peek_nth(0) {
-            Token::Word(word) => {
-                word.quote_style.is_some() || !is_order(&word.value.to_lowercase())
-            }
-            _ => false,
-        };
-        let class = if is_class { Some(self.qualified_name()?) } else { None };
+        let class = if self.at_operator_class() { Some(self.qualified_name()?) } else { None };
         let position = self.position();
         if self.at("asc") || self.at("desc") {
             return Err(lacks(method, "ASC/DESC options").at(position));

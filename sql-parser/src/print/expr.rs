@@ -13,6 +13,8 @@ use sqlparser::{
 use super::Printer;
 use crate::{
     CortexDialect,
+    database_names::leading_name,
+    fold_ident,
     marks::{self, Exclusion},
     with_stack,
 };
@@ -94,8 +96,12 @@ impl Printer {
     fn operand(&mut self, expr: &Expr) -> &mut Self {
         match expr {
             Expr::Identifier(ident) => self.ident(ident),
-            Expr::CompoundIdentifier(parts) => self.separated(parts, ".", Self::ident),
+            Expr::CompoundIdentifier(parts) => {
+                self.database_of(|| parts.iter().map(fold_ident).collect());
+                self.separated(parts, ".", Self::ident)
+            }
             Expr::CompoundFieldAccess { root, access_chain } => {
+                self.database_of(|| leading_name(root, access_chain).map(fold_ident).collect());
                 self.expr(root).separated(access_chain, "", Self::access)
             }
             Expr::Wildcard(_) => self.text("*"),

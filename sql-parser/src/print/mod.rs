@@ -3,11 +3,20 @@
 //! sqlparser's `Display` does not escape strings and quoted identifiers reliably and does not know
 //! `marks`. It is used only for keywords and for nodes of other dialects, which the binder rejects.
 
+/// COPY.
+mod copy;
+
+/// Schema changes.
+mod ddl;
+
 /// Expressions, constants and type names.
 mod expr;
 
 /// Queries.
 mod query;
+
+/// The other statements.
+mod utility;
 
 /// INSERT, UPDATE and DELETE.
 mod write;
@@ -17,6 +26,18 @@ use std::fmt::{Display, Write};
 use sqlparser::ast::{
     DataType, Expr, Ident, ObjectName, ObjectNamePart, Query, SelectItem, Statement,
 };
+
+use crate::{Ast, database_names::DatabaseName, ddl::DdlCommand, fold_ident};
+
+/// Returns any statement as SQL, or as CortexQL if it is in that language.
+pub fn print_ast(ast: &Ast) -> String {
+    print(ast, Printer::ast)
+}
+
+/// Returns a schema change as SQL.
+pub fn print_ddl(command: &DdlCommand) -> String {
+    print(command, Printer::ddl)
+}
 
 /// Returns a query, INSERT, UPDATE or DELETE as SQL.
 pub fn print_statement(statement: &Statement) -> String {
@@ -49,7 +70,7 @@ pub fn print_ident(ident: &Ident) -> String {
 }
 
 fn print<T>(tree: &T, rule: impl for<'p> Fn(&'p mut Printer, &T) -> &'p mut Printer) -> String {
-    let mut printer = Printer { sql: String::new() };
+    let mut printer = Printer { sql: String::new(), database_names: Vec::new() };
     rule(&mut printer, tree);
     printer.sql
 }
@@ -57,6 +78,8 @@ fn print<T>(tree: &T, rule: impl for<'p> Fn(&'p mut Printer, &T) -> &'p mut Prin
 /// SQL under construction. Every method appends and returns the printer.
 struct Printer {
     sql: String,
+    /// Names that the parser has removed a database from, and that are not printed yet.
+    database_names: Vec<DatabaseName>,
 }
 
 impl Printer {
@@ -114,6 +137,57 @@ impl Printer {
         }
     }
 
+    /// Appends the keywords and the value, if there is a value.
+    fn optional<T>(
+        &mut self,
+        keywords: &str,
+        value: &Option<T>,
+        rule: impl for<'p> Fn(&'p mut Self, &T) -> &'p mut Self,
+    ) -> &mut Self {
+        self.list_clause(keywords, value.as_slice(), rule)
+    }
+
+    /// Appends a string constant.
+    fn string(&mut self, text: &str) -> &mut Self {
+        self.quoted(text, '\'')
+    }
+
+    /// Appends a name that the parser has folded already.
+    fn label(&mut self, name: &str) -> &mut Self {
+        self.quoted(name, '"')
+    }
+
+    /// Appends the keywords and the names in parentheses, unless there are no names.
+    fn labels_clause(&mut self, keywords: &str, names: &[String]) -> &mut Self {
+        self.list_clause(&format!("{keywords}("), names, |it, name| it.label(name));
+        self.text_if(!names.is_empty(), ")")
+    }
+
+    fn dotted(&mut self, parts: &[String]) -> &mut Self {
+        self.separated(parts, ".", |it, part| it.label(part))
+    }
+
+    /// Appends the name of a setting or storage parameter, whose parts the parser has joined.
+    fn setting_name(&mut self, name: &str) -> &mut Self {
+        let parts: Vec<String> = name.split('.').map(str::to_owned).collect();
+        if parts.iter().any(String::is_empty) { self.label(name) } else { self.dotted(&parts) }
+    }
+
+    /// Appends the database and a period, if the name with these parts was written with a database.
+    fn database_of(&mut self, parts: impl FnOnce() -> Vec<String>) -> &mut Self {
+        if self.database_names.is_empty() {
+            return self;
+        }
+        let parts = parts();
+        match self.database_names.iter().position(|name| name.split().1 == parts) {
+            Some(index) => {
+                let name = self.database_names.remove(index);
+                self.dotted(name.split().0).text(".")
+            }
+            None => self,
+        }
+    }
+
     /// Appends text between quotes, with every quote in it doubled.
     fn quoted(&mut self, text: &str, quote: char) -> &mut Self {
         self.sql.push(quote);
@@ -138,6 +212,7 @@ impl Printer {
     }
 
     fn name(&mut self, name: &ObjectName) -> &mut Self {
+        self.database_of(|| name.0.iter().filter_map(|it| it.as_ident()).map(fold_ident).collect());
         self.separated(&name.0, ".", |printer, part| match part {
             ObjectNamePart::Identifier(ident) => printer.ident(ident),
             ObjectNamePart::Function(_) => printer.display(part),

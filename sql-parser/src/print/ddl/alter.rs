@@ -1,0 +1,113 @@
+//! Prints ALTER TABLE and its relatives for indexes, views, sequences and schemas.
+
+use super::Printer;
+use crate::ddl::{AlterAction, AlterTable, ColumnReference, SourceExpr, Triggers};
+
+impl Printer {
+    pub(super) fn alter_table(&mut self, alter: &AlterTable) -> &mut Self {
+        let AlterTable { kind, name, if_exists, actions } = alter;
+        self.text("ALTER ").kind(*kind).if_exists(*if_exists).qualified(name);
+        self.list_clause(" ", actions, Self::alter_action)
+    }
+
+    fn alter_action(&mut self, action: &AlterAction) -> &mut Self {
+        match action {
+            AlterAction::AddColumn { column, if_not_exists } => {
+                self.text("ADD COLUMN ").if_not_exists(*if_not_exists).column(column)
+            }
+            AlterAction::DropColumn { name, if_exists, cascade } => {
+                self.text("DROP COLUMN ").if_exists(*if_exists).label(name).cascade(*cascade)
+            }
+            AlterAction::RenameColumn { name, to } => {
+                self.text("RENAME COLUMN ").label(name).text(" TO ").label(to)
+            }
+            AlterAction::RenameTo(name) => self.text("RENAME TO ").label(name),
+            AlterAction::RenameConstraint { name, to } => {
+                self.text("RENAME CONSTRAINT ").label(name).text(" TO ").label(to)
+            }
+            AlterAction::SetDefault { column, default } => {
+                self.alter_column(column).set_default(default.as_ref())
+            }
+            AlterAction::SetNotNull { column, not_null } => {
+                self.alter_column(column).set_not_null(*not_null)
+            }
+            AlterAction::SetType { column, ty, named_type, collation, using } => {
+                self.alter_column(column).text("TYPE ").column_type(*ty, named_type.as_ref());
+                self.collation(*collation).optional(" USING ", using, Self::source)
+            }
+            AlterAction::SetStorage { column } => {
+                self.alter_column(column).text("SET STORAGE EXTENDED")
+            }
+            AlterAction::SetStatistics { column, target } => {
+                match column {
+                    ColumnReference::Name(name) => self.alter_column(name),
+                    ColumnReference::Number(n) => self.text("ALTER COLUMN ").display(n).text(" "),
+                };
+                self.text("SET STATISTICS ").display(target)
+            }
+            AlterAction::SetLogged(is_logged) => {
+                self.text(if *is_logged { "SET LOGGED" } else { "SET UNLOGGED" })
+            }
+            AlterAction::AddIdentity { column, identity, options } => {
+                self.alter_column(column).text("ADD ").identity(*identity, options)
+            }
+            AlterAction::SetIdentity { column, identity, options } => {
+                self.text("ALTER COLUMN ").label(column);
+                self.optional(" SET ", identity, |it, identity| it.generated(*identity));
+                self.sequence_options(options, " SET ")
+            }
+            AlterAction::DropIdentity { column, if_exists } => {
+                self.alter_column(column).text("DROP IDENTITY").text_if(*if_exists, " IF EXISTS")
+            }
+            AlterAction::DropExpression { column, if_exists } => {
+                self.alter_column(column).text("DROP EXPRESSION").text_if(*if_exists, " IF EXISTS")
+            }
+            AlterAction::AddConstraint { constraint } => {
+                self.text("ADD ").table_constraint(constraint)
+            }
+            AlterAction::AddNotValid { constraint } => {
+                self.text("ADD ").table_constraint(constraint).text(" NOT VALID")
+            }
+            AlterAction::AlreadySo => self.text("SET WITHOUT OIDS"),
+            AlterAction::DropConstraint { name, if_exists, cascade } => {
+                self.text("DROP CONSTRAINT ").if_exists(*if_exists).label(name).cascade(*cascade)
+            }
+            AlterAction::ValidateConstraint { name } => {
+                self.text("VALIDATE CONSTRAINT ").label(name)
+            }
+            AlterAction::SetTriggers { which, enabled } => {
+                self.text(if *enabled { "ENABLE TRIGGER " } else { "DISABLE TRIGGER " });
+                match which {
+                    Triggers::All => self.text("ALL"),
+                    Triggers::User => self.text("USER"),
+                    Triggers::Named(name) => self.label(name),
+                }
+            }
+            AlterAction::AlterConstraint { name, deferral } => {
+                self.text("ALTER CONSTRAINT ").label(name);
+                self.text_if(deferral.is_none(), " NOT DEFERRABLE").deferral(*deferral)
+            }
+            AlterAction::OwnerTo(owner) => self.text("OWNER TO ").role(owner),
+            AlterAction::SetSchema(schema) => self.text("SET SCHEMA ").label(schema),
+            AlterAction::SetOptions(options) => self.options("SET ", options),
+            // The parser never produces this action. The statement covers only the named table.
+            AlterAction::BringFamilyHome => self.text("SET (shard_by = 'none')"),
+            AlterAction::ResetOptions(names) => self.labels_clause("RESET ", names),
+        }
+    }
+
+    fn alter_column(&mut self, column: &str) -> &mut Self {
+        self.text("ALTER COLUMN ").label(column).text(" ")
+    }
+
+    pub(super) fn set_default(&mut self, default: Option<&SourceExpr>) -> &mut Self {
+        match default {
+            Some(default) => self.text("SET DEFAULT ").source(default),
+            None => self.text("DROP DEFAULT"),
+        }
+    }
+
+    pub(super) fn set_not_null(&mut self, not_null: bool) -> &mut Self {
+        self.text(if not_null { "SET NOT NULL" } else { "DROP NOT NULL" })
+    }
+}
