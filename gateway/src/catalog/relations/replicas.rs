@@ -81,6 +81,7 @@ pub async fn replicas(store: &CatalogStore, rows: &mut Rows) -> Result<(), Value
             ("lag_bytes", lag.unwrap_or(Datum::Null)),
             ("lag_seconds", seconds.unwrap_or(Datum::Null)),
             ("last_seen", follower.map_or(Datum::Null, |it| Datum::Timestamptz(it.seen_micros))),
+            ("votes", Datum::Bool(replica.votes)),
         ]);
     }
     Ok(())
