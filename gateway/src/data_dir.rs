@@ -141,7 +141,9 @@ impl NodeDir {
         if self.identity.cluster.is_some() && !Shard::exists(&path) {
             bail!(
                 "{} is missing or empty, but it held a shard. Bring it back as it was (is a volume \
-                 not mounted?) or restore the whole data directory from a backup",
+                 not mounted?). If another meta process leads, run cortex.remove_replica(0, node) \
+                 for this one and start it with --join on an empty directory. Otherwise restore a \
+                 backup",
                 path.display()
             );
         }

@@ -9,8 +9,8 @@ use cortex_gateway::{
     backup,
     config::{
         BackupConfig, BackupFlags, CertsFlags, Config, Flags, GatewayConfig, GatewayFlags,
-        MetaFlags, NodeConfig, ReadyConfig, ReadyFlags, RestoreConfig, RestoreFlags, ShardFlags,
-        with_short_help, without_empty_variables, wrong_variable,
+        MetaFlags, NodeConfig, ReadyConfig, ReadyFlags, RecoverFlags, RestoreConfig, RestoreFlags,
+        ShardFlags, with_short_help, without_empty_variables, wrong_variable,
     },
     embedded, roles,
     run::{self, say},
@@ -56,6 +56,8 @@ enum Command {
     Backup(BackupFlags),
     /// Makes a cluster of a backup
     Restore(RestoreFlags),
+    /// Makes a stopped meta process the only one, after the others are permanently lost
+    Recover(RecoverFlags),
 }
 
 fn main() -> ExitCode {
@@ -96,6 +98,7 @@ fn run_command(command: Command) -> Result<ExitCode> {
         Command::Certs(flags) => roles::certs::run(&flags)?,
         Command::Backup(flags) => serve(backup::save::run(BackupConfig::load(flags)?))?,
         Command::Restore(flags) => serve(backup::restore::run(RestoreConfig::new(flags)))?,
+        Command::Recover(flags) => serve(roles::recover::run(flags))?,
         Command::Ready(flags) => {
             let config = ReadyConfig::load(flags)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -16,6 +16,7 @@ use crate::{
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
     error::ShardError,
     ids::{NodeId, ShardId, Term},
+    position::{LogPosition, PositionReport},
     version::{Since, Versions},
 };
 
@@ -210,6 +211,20 @@ pub struct Replica {
     pub term: Term,
     /// It is one of those that elect the shard's leader: more than half of them must have a commit.
     pub votes: bool,
+    /// An entry that the replica's directory must contain. It changes without a new revision.
+    #[serde(with = "Since::<11>")]
+    pub position: Option<LogPosition>,
+    /// No entry that was applied in this term or later has been given up by a promotion. Earlier
+    /// protocol versions send 0; use `lossless_since()`.
+    #[serde(with = "Since::<11>")]
+    pub lossless_since: Term,
+}
+
+impl Replica {
+    /// Returns the first term whose applied entries every later leader must have.
+    pub fn lossless_since(&self) -> Term {
+        if self.lossless_since == Term(0) { self.term } else { self.lossless_since }
+    }
 }
 
 /// A change of who holds a shard.
@@ -226,6 +241,25 @@ pub enum ReplicaChange {
     Admit(NodeId),
     /// Only if these vote and nobody else: who counts on them would be wrong otherwise.
     While(BTreeSet<NodeId>, Box<ReplicaChange>),
+    /// Gives the leader a later term; fails if another node leads. Since version 11.
+    Renew(NodeId, Term),
+    /// `Lead` without an election. Since version 11.
+    Promote(Promotion),
+    /// Forgets a replica's stored position, so that its outdated directory opens. Since version 11.
+    AcceptOutdated(NodeId),
+}
+
+/// A change of leader that an operator or a stopping process asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promotion {
+    pub node: NodeId,
+    pub term: Term,
+    /// The new leader's last applied entry.
+    pub position: LogPosition,
+    /// True if other replicas may have applied entries that the new leader lacks.
+    pub is_lossy: bool,
+    /// Replicas that do not vote until they are admitted again.
+    pub demoted: Vec<NodeId>,
 }
 
 impl ReplicaChange {
@@ -353,6 +387,15 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
         _shard: ShardId,
         _change: ReplicaChange,
     ) -> Result<(), ClusterError> {
+        Err(ClusterError::Refused { message: "this meta process has no replicas".to_owned() })
+    }
+
+    /// Stores the positions of a process's replicas durably, and returns a recent position of the
+    /// meta shard. Since version 11.
+    async fn record_positions(
+        &self,
+        _report: PositionReport,
+    ) -> Result<Option<LogPosition>, ClusterError> {
         Err(ClusterError::Refused { message: "this meta process has no replicas".to_owned() })
     }
 

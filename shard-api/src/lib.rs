@@ -68,6 +68,9 @@ pub mod copies;
 /// How a shard's followers get its log.
 pub mod replica;
 
+/// Log positions that detect an outdated data directory.
+pub mod position;
+
 /// How rows move from shard to shard.
 pub mod moves;
 

@@ -1,11 +1,12 @@
 //! Who holds a shard and who leads it, as the meta process keeps it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cortex_shard_api::{
     ShardId,
-    cluster::{ClusterError, ReplicaChange},
+    cluster::{ClusterError, Promotion, ReplicaChange},
     ids::{NodeId, Term},
+    position::{LogPosition, POSITIONS_SINCE},
 };
 
 use super::records::{Records, ShardRecord};
@@ -21,9 +22,24 @@ pub(super) struct Held {
     pub followers: Vec<NodeId>,
     /// Those that elect the leader; empty: nobody does.
     pub voters: BTreeSet<NodeId>,
+    /// `None`: the current term.
+    lossless_since: Option<Term>,
+    pub positions: BTreeMap<NodeId, LogPosition>,
 }
 
 impl Held {
+    /// Returns the state of a shard that has one replica.
+    pub fn alone(leader: NodeId) -> Held {
+        Held {
+            leader,
+            term: Term(1),
+            followers: Vec::new(),
+            voters: BTreeSet::new(),
+            lossless_since: None,
+            positions: BTreeMap::new(),
+        }
+    }
+
     pub fn of(shard: ShardId, record: &ShardRecord) -> Held {
         Held {
             leader: record.leader.unwrap_or(NodeId(shard.0)),
@@ -31,7 +47,31 @@ impl Held {
             term: Term(record.term.max(1)),
             followers: record.followers.clone(),
             voters: record.voters.clone(),
+            lossless_since: record.lossless_since.map(Term),
+            positions: record.positions.clone(),
         }
+    }
+
+    /// Writes this state into the shard's record.
+    pub fn store(self, record: &mut ShardRecord) {
+        record.leader = Some(self.leader);
+        record.term = self.term.0;
+        record.followers = self.followers;
+        record.voters = self.voters;
+        record.lossless_since = self.lossless_since.map(|term| term.0);
+        record.positions = self.positions;
+    }
+
+    /// Returns `Replica::lossless_since`.
+    pub fn lossless_since(&self) -> Term {
+        self.lossless_since.unwrap_or(self.term)
+    }
+
+    /// True if `position` is newer than the stored one, and no promotion may have discarded it.
+    pub fn accepts(&self, node: NodeId, position: &LogPosition) -> bool {
+        self.nodes().any(|it| it == node)
+            && position.term >= self.lossless_since()
+            && self.positions.get(&node).is_none_or(|stored| stored.index < position.index)
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
@@ -66,11 +106,12 @@ impl Held {
                     "node {node} leads shard {shard}: promote another one first"
                 )));
             }
-            // A leader leads again in a later term when whoever wanted another one is gone.
-            ReplicaChange::Lead(node, term) if node == self.leader && term > self.term => {
-                self.term = term;
+            ReplicaChange::Renew(node, _) if node != self.leader => {
+                return Err(refused(format!("shard {shard} has another leader by now")));
             }
-            ReplicaChange::Remove(node)
+            ReplicaChange::Promote(Promotion { node, .. })
+            | ReplicaChange::AcceptOutdated(node)
+            | ReplicaChange::Remove(node)
             | ReplicaChange::Lead(node, _)
             | ReplicaChange::Admit(node)
                 if node != self.leader && !self.followers.contains(&node) =>
@@ -80,8 +121,14 @@ impl Held {
             ReplicaChange::Remove(node) => {
                 self.followers.retain(|it| *it != node);
                 self.voters.remove(&node);
+                self.positions.remove(&node);
             }
-            ReplicaChange::Lead(_, term) if term <= self.term => {
+            ReplicaChange::AcceptOutdated(node) => drop(self.positions.remove(&node)),
+            ReplicaChange::Lead(_, term)
+            | ReplicaChange::Renew(_, term)
+            | ReplicaChange::Promote(Promotion { term, .. })
+                if term <= self.term =>
+            {
                 return Err(refused(format!("shard {shard} has another leader by now")));
             }
             ReplicaChange::Elect(false) => self.voters.clear(),
@@ -94,14 +141,34 @@ impl Held {
                 return Err(refused(format!("others elect the leader of shard {shard} by now")));
             }
             ReplicaChange::While(_, change) => return self.change(shard, *change, records),
-            ReplicaChange::Lead(node, term) => {
-                self.followers.retain(|it| *it != node);
-                self.followers.push(self.leader);
-                (self.leader, self.term) = (node, term);
-                admit(&mut self.voters, node);
+            ReplicaChange::Lead(node, term) | ReplicaChange::Renew(node, term) => {
+                // Processes of earlier versions send `Lead` for forced promotions, too.
+                let is_elected = !self.voters.is_empty() && records.head.version >= POSITIONS_SINCE;
+                self.lead(node, term, node != self.leader && !is_elected);
+            }
+            ReplicaChange::Promote(Promotion { node, term, position, is_lossy, demoted }) => {
+                self.lead(node, term, is_lossy);
+                self.voters.retain(|it| *it == node || !demoted.contains(it));
+                let position = LogPosition { term, ..position };
+                if self.accepts(node, &position) {
+                    self.positions.insert(node, position);
+                }
             }
         }
         Ok(())
+    }
+
+    fn lead(&mut self, node: NodeId, term: Term, is_lossy: bool) {
+        self.lossless_since = Some(if is_lossy { term } else { self.lossless_since() });
+        if is_lossy {
+            self.positions.clear();
+        }
+        if node != self.leader {
+            self.followers.retain(|it| *it != node);
+            self.followers.push(self.leader);
+        }
+        (self.leader, self.term) = (node, term);
+        admit(&mut self.voters, node);
     }
 }
 
@@ -118,9 +185,7 @@ pub(super) fn refused(message: String) -> ClusterError {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use cortex_shard_api::cluster::Identity;
+    use cortex_shard_api::{LogIndex, cluster::Identity};
 
     use super::*;
     use crate::cluster::records::Head;
@@ -140,7 +205,7 @@ mod tests {
 
     fn held() -> Held {
         let followers = vec![NodeId(2), NodeId(3)];
-        Held { leader: NodeId(1), term: Term(1), followers, voters: BTreeSet::new() }
+        Held { followers, ..Held::alone(NodeId(1)) }
     }
 
     #[test]
@@ -161,6 +226,21 @@ mod tests {
         assert_eq!(change(ReplicaChange::Lead(NodeId(3), Term(2))), (true, vec![1, 2, 3]));
         assert_eq!(change(ReplicaChange::Remove(NodeId(1))), (true, vec![2, 3]));
         assert_eq!(change(ReplicaChange::Elect(false)), (true, vec![]));
+    }
+
+    #[test]
+    fn forced_promotion_demotes_voters_and_rejects_their_old_positions() {
+        let mut held = Held { voters: [1, 2, 3].map(NodeId).into(), ..held() };
+        let at = |term, index| LogPosition { term: Term(term), index: LogIndex(index), opening: 7 };
+        held.positions.insert(NodeId(1), at(1, 90));
+        let (node, term, demoted) = (NodeId(3), Term(2), vec![NodeId(1), NodeId(2)]);
+        let promotion = Promotion { node, term, position: at(1, 50), is_lossy: true, demoted };
+        held.change(ShardId(1), ReplicaChange::Promote(promotion), &records()).expect("promotes");
+        assert_eq!(held.voters, [node].into());
+        assert_eq!(held.positions, [(node, at(2, 50))].into());
+        assert!(!held.accepts(NodeId(1), &at(1, 90)) && held.accepts(NodeId(1), &at(2, 51)));
+        let renew = ReplicaChange::Renew(NodeId(1), Term(3));
+        assert!(held.change(ShardId(1), renew, &records()).is_err());
     }
 
     #[test]

@@ -1,15 +1,39 @@
 //! The meta processes, as each of them knows the others: from its replica of the meta shard.
+//!
+//! No other shard can record who leads the meta shard, so its terms carry that information. An
+//! *epoch* is a range of terms. Elections and restarts stay within the epoch and lose no entry. A
+//! recovery or a promotion without a quorum may lose entries, and begins the next epoch. A leader
+//! that it replaced can therefore never reach its terms.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cortex_shard_api::{
+    ShardError,
     client::ShardClient,
-    cluster::ClusterError,
-    ids::NodeId,
+    cluster::{ClusterError, Identity},
+    ids::{NodeId, Term},
+    position::LogPosition,
     version::{VERSION_MIN, Versions},
 };
+use cortex_shard_node::Shard;
 
-use super::{held::refused, records::Records};
+use super::{
+    held::refused,
+    records::{PREFIX, Records},
+};
+
+/// Terms of one epoch: an election every second for 30 years.
+const EPOCH_TERMS: u64 = 1_000_000_000;
+
+/// Returns the first term of the epoch that contains `term`.
+pub fn epoch_of(term: Term) -> Term {
+    Term(term.0 - term.0 % EPOCH_TERMS)
+}
+
+/// Returns the first term of the epoch after that of `term`.
+pub fn next_epoch(term: Term) -> Term {
+    Term(epoch_of(term).0 + EPOCH_TERMS)
+}
 
 /// Meta processes, as a replica of the meta shard has heard of them.
 #[derive(Clone, Debug, Default)]
@@ -17,16 +41,41 @@ pub struct MetaProcesses {
     /// They elect who leads; empty: nobody does.
     pub voters: BTreeSet<NodeId>,
     pub all: Vec<(NodeId, String)>,
+    pub identities: BTreeMap<Identity, NodeId>,
+    /// Entries that the directories must contain, by node. Those of earlier epochs are left out.
+    pub positions: BTreeMap<NodeId, LogPosition>,
+    /// `Members::version`
+    pub version: u32,
 }
 
 impl MetaProcesses {
+    /// Reads the members from a replica's log, including uncommitted changes, as Raft requires.
+    pub fn logged(shard: &Shard) -> Result<MetaProcesses, ShardError> {
+        let mut known = MetaProcesses::of(Records::parse(&shard.logged_meta(&[PREFIX])?)?);
+        known.positions.retain(|_, position| position.term >= epoch_of(shard.term()));
+        Ok(known)
+    }
+
+    fn of(Records { head, nodes, .. }: Records) -> MetaProcesses {
+        let (voters, version) = (head.meta_voters, head.version);
+        let mut known = MetaProcesses { voters, version, ..MetaProcesses::default() };
+        for (node, record) in nodes.into_iter().filter(|(_, record)| record.is_meta) {
+            known.identities.insert(record.node, node);
+            known.positions.extend(record.position.map(|position| (node, position)));
+            known.all.push((node, record.address));
+        }
+        known
+    }
+
+    /// Fails if this release does not speak the cluster's version.
+    pub fn check_own_release(&self) -> Result<(), ClusterError> {
+        check_release(self.version.max(VERSION_MIN), Versions::OURS)
+    }
+
+    /// Reads the committed members from the leader of the meta shard.
     pub async fn known_to(meta: &dyn ShardClient) -> MetaProcesses {
         match Records::open(meta).await {
-            Ok(Records { head, nodes, .. }) => {
-                let metas = nodes.into_iter().filter(|(_, record)| record.is_meta);
-                let all = metas.map(|(node, record)| (node, record.address)).collect();
-                MetaProcesses { voters: head.meta_voters, all }
-            }
+            Ok(records) => MetaProcesses::of(records),
             Err(error) => {
                 tracing::warn!(%error, "it is not known where other meta processes are");
                 MetaProcesses::default()
@@ -71,6 +120,5 @@ pub(super) fn check_release(version: u32, speaks: Versions) -> Result<(), Cluste
 /// The same for a meta process that starts, whom nobody else may tell. A cluster that was stopped
 /// as a whole may come back with any later release.
 pub async fn check_own_release(meta: &dyn ShardClient) -> Result<(), ClusterError> {
-    let records = Records::open(meta).await?;
-    check_release(records.head.version.max(VERSION_MIN), Versions::OURS)
+    MetaProcesses::of(Records::open(meta).await?).check_own_release()
 }

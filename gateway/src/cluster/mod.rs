@@ -13,6 +13,9 @@ mod held;
 /// Another cluster of the entries of one that was copied.
 pub(crate) mod renewed;
 
+/// Makes a surviving replica of the meta shard its only voter.
+pub(crate) mod recovery;
+
 /// The meta process's part: members, numbers, locks.
 pub mod service;
 

@@ -5,20 +5,20 @@
 //! leads, and the processes follow that. Who leads the meta shard itself is told directly. Not
 //! here: who wants it (`cortex.promote`, a process that ends).
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use cortex_shard_api::{
-    LogIndex, ShardId,
+    LogIndex, ShardError, ShardId,
     client::ShardClient,
-    cluster::{Members, MetaClient, Replica, ReplicaChange},
+    cluster::{MemberState, Members, MetaClient, Promotion, Replica, ReplicaChange},
     ids::{NodeId, Term},
+    position::{LogPosition, POSITIONS_SINCE},
     replica::{LeaderSeen, ReplicaRole, ReplicaStatus, SILENCE_MIN},
 };
 use futures::future::join_all;
+use tokio::time::Instant;
 
+use super::metas::next_epoch;
 use crate::error::{PgError, SqlState};
 
 /// A replica that does not answer within it is away.
@@ -56,12 +56,22 @@ impl Asked {
 
     /// Has a replica that answered follow nobody of an earlier term; with what it had then.
     async fn pledge(&self, term: Term) -> Asked {
+        let pledge = async {
+            match self.client.pledge(term).await {
+                // A follower that pledged first has already deposed the leader with this term.
+                Err(ShardError::NotLeader { .. }) if self.replica.leads => {
+                    let status = self.client.replica_status().await.ok();
+                    status.filter(|it| it.term == term && it.role == ReplicaRole::Follower)
+                }
+                pledged => pledged.ok(),
+            }
+        };
         let status = match self.status {
-            Some(_) => tokio::time::timeout(ANSWER_WAIT, self.client.pledge(term)).await.ok(),
+            Some(_) => tokio::time::timeout(ANSWER_WAIT, pledge).await.ok().flatten(),
             None => None,
         };
         let (replica, client) = (self.replica.clone(), self.client.clone());
-        Asked { replica, client, status: status.and_then(Result::ok) }
+        Asked { replica, client, status }
     }
 }
 
@@ -74,7 +84,9 @@ pub async fn ask(
     let asked = members.replicas_of(shard).map(|replica| async move {
         let client = reach(shard, &replica.address)?;
         let status = tokio::time::timeout(ANSWER_WAIT, client.replica_status()).await;
-        let status = status.ok().and_then(Result::ok);
+        // Another process may listen at the address by now.
+        let is_same = |status: &ReplicaStatus| status.node.is_none_or(|it| it == replica.node);
+        let status = status.ok().and_then(Result::ok).filter(is_same);
         Ok(Asked { replica: replica.clone(), client, status })
     });
     join_all(asked).await.into_iter().collect()
@@ -107,43 +119,118 @@ pub async fn promote(
     wanted: Option<NodeId>,
     is_forced: bool,
 ) -> Result<Promoted, PgError> {
-    let asked = ask(reach, members, shard).await?;
-    let (leader, followers) = split(&asked)?;
-    let node = choose(shard, leader, followers, wanted)?;
-    let is_led = leader.status.as_ref().is_some_and(|status| status.role != ReplicaRole::Follower);
-    if is_led {
-        hand_over(leader, answering(followers, node)?).await?;
-    } else if !is_forced {
-        check_has_all(answering(followers, node)?, followers)?;
+    if let Some(node) = wanted.filter(|_| is_forced) {
+        accept_outdated(reach, meta, members, shard, node).await?;
     }
-    let (term, pledged) = pledge_all(&asked).await;
-    let (leader, followers) = split(&pledged)?;
+    let asked = ask(reach, members, shard).await?;
+    let (leader, _) = split(&asked)?;
+    let is_elected = asked.iter().any(|it| it.replica.votes);
+    // Only a quorum of the meta shard can change its voters, so force cannot give up any commit.
+    let needs_quorum = shard == ShardId::META && is_elected;
+    let check = |chosen: &Asked, all: &[Asked], is_led: bool| {
+        if needs_quorum {
+            check_meta_quorum(all)?;
+        }
+        match (is_led, is_forced) {
+            (false, false) => check_has_all(chosen, all, true),
+            (false, true) if needs_quorum => check_has_all(chosen, all, false),
+            _ => Ok(()),
+        }
+    };
+    if needs_quorum {
+        check_meta_quorum(&asked)?;
+    }
+    let leads = leader.status.as_ref().is_some_and(|status| status.role != ReplicaRole::Follower);
+    let node = choose(shard, &asked, leads, wanted, is_forced)?;
+    let is_led = leads && node != leader.replica.node;
+    check(answering(&asked, node)?, &asked, is_led)?;
+    if is_led {
+        hand_over(leader, answering(&asked, node)?).await?;
+    }
+    let (term, pledged) = pledge_all(&asked, shard == ShardId::META && !is_elected).await;
+    let (leader, _) = split(&pledged)?;
     let node = match wanted {
-        None if !is_led => most_advanced(followers).unwrap_or(node),
+        None if !is_led => most_advanced(&pledged).unwrap_or(node),
         _ => node,
     };
-    let chosen = answering(followers, node)?;
+    let chosen = answering(&pledged, node)?;
     if is_led && leader.status.is_none() && !is_forced {
         return Err(not_now(format!("node {} leads on, perhaps", leader.replica.node))
             .with_hint("It has ceased to answer. Call cortex.promote again."));
     }
+    // The pause of a leader that hands over may have expired before its pledge.
+    let is_handed_over = is_led && leader.rank().is_some_and(|rank| Some(rank) <= chosen.rank());
+    check(chosen, &pledged, is_handed_over)?;
     let mut given_up = None;
-    if !is_led {
-        match is_forced {
-            true => given_up = lost(chosen, &pledged),
-            false => check_has_all(chosen, followers)?,
-        }
+    if !is_handed_over {
+        given_up = lost(chosen, &pledged).filter(|_| is_forced && !needs_quorum);
         if leader.replica.votes {
             // It answers reads for as long as it has heard of its followers.
             tokio::time::sleep(SILENCE_MIN).await;
         }
     }
-    match shard {
-        ShardId::META => drop(chosen.client.take_lead(term).await?),
-        _ => meta.change_replicas(shard, ReplicaChange::Lead(node, term)).await?,
+    if shard == ShardId::META {
+        chosen.client.take_lead(term).await?;
+    } else if members.version < POSITIONS_SINCE {
+        meta.change_replicas(shard, ReplicaChange::Lead(node, term)).await?;
+    } else {
+        let promotion = Promotion {
+            node,
+            term,
+            position: chosen.status.as_ref().map(LogPosition::of).unwrap_or_default(),
+            is_lossy: !is_handed_over && (is_forced || !is_elected),
+            demoted: given_up.as_ref().map(|it| it.nodes.clone()).unwrap_or_default(),
+        };
+        meta.change_replicas(shard, ReplicaChange::Promote(promotion)).await?;
     }
     await_lead(chosen, term).await?;
     Ok(Promoted { node, given_up })
+}
+
+/// Lets a replica open that is stopped because its directory is outdated.
+async fn accept_outdated(
+    reach: ReachReplica<'_>,
+    meta: &dyn MetaClient,
+    members: &Members,
+    shard: ShardId,
+    node: NodeId,
+) -> Result<(), PgError> {
+    let is_up = members.processes().any(|it| it.node == node && it.state != MemberState::Down);
+    let replica = members.replicas_of(shard).find(|it| it.node == node && it.position.is_some());
+    let Some(replica) = replica.filter(|_| is_up && shard != ShardId::META) else { return Ok(()) };
+    let role = async || {
+        let client = reach(shard, &replica.address)?;
+        let status = tokio::time::timeout(ANSWER_WAIT, client.replica_status()).await;
+        Ok::<_, PgError>(status.ok().and_then(Result::ok).map(|status| status.role))
+    };
+    if role().await?.is_some() {
+        return Ok(());
+    }
+    meta.change_replicas(shard, ReplicaChange::AcceptOutdated(node)).await?;
+    // An asynchronous leader takes a new term when it opens, which would race with the promotion.
+    let renews = replica.leads && !replica.votes;
+    let is_ready = |role: ReplicaRole| !renews || role != ReplicaRole::Follower;
+    let begun = Instant::now();
+    while !role().await?.is_some_and(is_ready) && begun.elapsed() < LEAD_MAX / 2 {
+        tokio::time::sleep(10 * POLL).await;
+    }
+    Ok(())
+}
+
+/// Fails unless a majority of the meta shard's voters answered.
+fn check_meta_quorum(asked: &[Asked]) -> Result<(), PgError> {
+    let voters = || asked.iter().filter(|it| it.replica.votes);
+    let (n_voters, n_answering) = (voters().count(), voters().filter_map(Asked::rank).count());
+    if 2 * n_answering > n_voters {
+        return Ok(());
+    }
+    Err(not_now(format!(
+        "could not promote a meta process: only {n_answering} of {n_voters} voters are reachable"
+    ))
+    .with_hint(
+        "Start the other meta processes. If they are permanently lost, stop a surviving one and \
+         run \"cortexdb recover\" on its data directory.",
+    ))
 }
 
 /// The leader, and those that follow it.
@@ -151,13 +238,19 @@ fn split(asked: &[Asked]) -> Result<(&Asked, &[Asked]), PgError> {
     asked.split_first().ok_or_else(|| not_now("the shard has no replica".to_owned()))
 }
 
+/// Chooses the next leader. `leads`: the current leader answered and takes writes.
 fn choose(
     shard: ShardId,
-    leader: &Asked,
-    followers: &[Asked],
+    asked: &[Asked],
+    leads: bool,
     wanted: Option<NodeId>,
+    is_forced: bool,
 ) -> Result<NodeId, PgError> {
+    let (leader, followers) = split(asked)?;
+    // A leader that has lost its quorum may be the only survivor.
+    let may_stay = is_forced && leader.replica.votes;
     match wanted {
+        Some(node) if node == leader.replica.node && is_forced => Ok(node),
         Some(node) if node == leader.replica.node => {
             Err(not_now(format!("node {node} leads shard {shard}")))
         }
@@ -166,17 +259,18 @@ fn choose(
                 .with_hint("SELECT * FROM cortex.replicas shows who does."))
         }
         Some(node) => Ok(node),
-        None => most_advanced(followers)
+        None => most_advanced(if leads { followers } else { asked })
+            .or(may_stay.then_some(leader.replica.node))
             .ok_or_else(|| not_now(format!("no follower of shard {shard} answers"))),
     }
 }
 
 /// From now on nobody follows the leader before, wherever it is. Only what they say with that is
 /// their last word: it may be there for others, and have given them something since.
-async fn pledge_all(asked: &[Asked]) -> (Term, Vec<Asked>) {
+async fn pledge_all(asked: &[Asked], begins_epoch: bool) -> (Term, Vec<Asked>) {
     let said = asked.iter().filter_map(|it| it.status.as_ref()).map(|status| status.term);
     let known = said.chain(asked.iter().map(|it| it.replica.term)).max().unwrap_or_default();
-    let term = Term(known.0 + 1);
+    let term = if begins_epoch { next_epoch(known) } else { Term(known.0 + 1) };
     (term, join_all(asked.iter().map(|it| it.pledge(term))).await)
 }
 
@@ -200,8 +294,11 @@ async fn await_lead(chosen: &Asked, term: Term) -> Result<(), PgError> {
 fn lost(chosen: &Asked, all: &[Asked]) -> Option<GivenUp> {
     let status = chosen.status.as_ref()?;
     let others = all.iter().filter(|it| it.replica.node != chosen.replica.node);
+    let has_more = |other: &ReplicaStatus| {
+        other.rank() > status.rank() || !LogPosition::of(other).is_in(status)
+    };
     let mut nodes: Vec<NodeId> = others
-        .filter(|it| it.rank().is_none_or(|rank| rank > status.rank()))
+        .filter(|it| it.status.as_ref().is_none_or(has_more))
         .map(|it| it.replica.node)
         .collect();
     nodes.sort();
@@ -238,11 +335,12 @@ async fn hand_over(leader: &Asked, chosen: &Asked) -> Result<(), PgError> {
         .with_hint("SELECT * FROM cortex.replicas shows how far it is."))
 }
 
-/// Without the leader, what it had confirmed is where most is: all others must say what they have.
-fn check_has_all(chosen: &Asked, followers: &[Asked]) -> Result<(), PgError> {
+/// Fails if another replica has a newer log, or, with `needs_all`, if a follower is unreachable.
+fn check_has_all(chosen: &Asked, all: &[Asked], needs_all: bool) -> Result<(), PgError> {
     let node = chosen.replica.node;
-    for other in followers.iter().filter(|it| it.replica.node != node) {
+    for other in all.iter().filter(|it| it.replica.node != node) {
         let why = match other.rank() {
+            None if other.replica.leads || !needs_all => continue,
             None => format!("node {} does not answer, and may have more", other.replica.node),
             Some(rank) if Some(rank) > chosen.rank() => {
                 format!("node {} has more", other.replica.node)

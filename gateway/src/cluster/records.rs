@@ -9,12 +9,13 @@ use cortex_shard_api::{
     client::{MetaWrite, ShardClient},
     cluster::Identity,
     ids::NodeId,
+    position::LogPosition,
     version::{VERSION, VERSION_UNSAID},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// All entries begin with it.
-const PREFIX: u8 = 2;
+pub(super) const PREFIX: u8 = 2;
 
 /// Version of this format; another one is refused.
 const FORMAT: u16 = 1;
@@ -67,6 +68,12 @@ pub(super) struct ShardRecord {
     /// Those that elect the leader; empty: nobody does.
     #[serde(default)]
     pub voters: BTreeSet<NodeId>,
+    /// `Replica::lossless_since`; `None`: the current term.
+    #[serde(default)]
+    pub lossless_since: Option<u64>,
+    /// `Replica::position` of each replica that has reported one.
+    #[serde(default)]
+    pub positions: BTreeMap<NodeId, LogPosition>,
 }
 
 impl ShardRecord {
@@ -81,6 +88,8 @@ impl ShardRecord {
             term: 0,
             followers: Vec::new(),
             voters: BTreeSet::new(),
+            lossless_since: None,
+            positions: BTreeMap::new(),
         }
     }
 }
@@ -92,6 +101,9 @@ pub(super) struct NodeRecord {
     pub address: String,
     #[serde(default)]
     pub is_meta: bool,
+    /// `Replica::position` of a meta process.
+    #[serde(default)]
+    pub position: Option<LogPosition>,
 }
 
 /// An entry that changes with the head.
@@ -134,13 +146,18 @@ impl Records {
             meta.meta_write((head_key(), None), vec![write]).await?;
             return Ok(Records { head, stored, shards: BTreeMap::new(), nodes: BTreeMap::new() });
         }
+        Records::parse(&entries)
+    }
+
+    /// Decodes the entries under `PREFIX`.
+    pub fn parse(entries: &[(Bytes, Bytes)]) -> Result<Records, ShardError> {
         let mut head = None;
         let (mut shards, mut nodes) = (BTreeMap::new(), BTreeMap::new());
         let number = |id: &[u8]| {
             let id = <[u8; 4]>::try_from(id).map_err(|_| corrupt("a member's key"))?;
             Ok::<_, ShardError>(u32::from_be_bytes(id))
         };
-        for (key, value) in &entries {
+        for (key, value) in entries {
             match key.get(1..) {
                 Some([HEAD]) => head = Some((decode::<Head>(value)?, value.to_vec())),
                 Some([SHARD, id @ ..]) => {
@@ -162,6 +179,12 @@ impl Records {
         Ok(Records { head, stored, shards, nodes })
     }
 
+    /// True if the stored head is the cached one. It is not after a write whose caller went away.
+    pub async fn is_current(&self, meta: &dyn ShardClient) -> Result<bool, ShardError> {
+        let stored = meta.meta_scan(&head_key()).await?;
+        Ok(stored.first().is_some_and(|(_, head)| head[..] == self.stored[..]))
+    }
+
     /// Writes another head, and a member's record with it. There is one writer, so the guard only
     /// fails if two processes serve one meta shard.
     pub async fn change(
@@ -170,10 +193,20 @@ impl Records {
         head: Head,
         change: Option<Change>,
     ) -> Result<(), ShardError> {
+        self.change_all(meta, head, change.into_iter().collect()).await
+    }
+
+    /// Writes a head and any number of records atomically.
+    pub async fn change_all(
+        &mut self,
+        meta: &dyn ShardClient,
+        head: Head,
+        changes: Vec<Change>,
+    ) -> Result<(), ShardError> {
         let stored = encode(&head)?;
         let guard = (head_key(), Some(self.stored.clone()));
         let mut writes = vec![MetaWrite { key: head_key(), value: Some(stored.clone()) }];
-        if let Some(change) = &change {
+        for change in &changes {
             let (kind, id, value) = match change {
                 Change::Shard(id, record) => (SHARD, id.0, Some(encode(record)?)),
                 Change::Node(id, record) => (NODE, id.0, Some(encode(record)?)),
@@ -184,11 +217,12 @@ impl Records {
         }
         meta.meta_write(guard, writes).await?;
         (self.head, self.stored) = (head, stored);
-        match change {
-            Some(Change::Shard(id, record)) => drop(self.shards.insert(id, record)),
-            Some(Change::Node(id, record)) => drop(self.nodes.insert(id, record)),
-            Some(Change::NoNode(id)) => drop(self.nodes.remove(&id)),
-            None => {}
+        for change in changes {
+            match change {
+                Change::Shard(id, record) => drop(self.shards.insert(id, record)),
+                Change::Node(id, record) => drop(self.nodes.insert(id, record)),
+                Change::NoNode(id) => drop(self.nodes.remove(&id)),
+            }
         }
         Ok(())
     }

@@ -23,6 +23,7 @@ use cortex_shard_api::{
     cluster::{
         ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, ReplicaChange, Report,
     },
+    position::{LogPosition, PositionReport},
     version::hear_of_cluster,
 };
 use cortex_shard_rpc::{CallError, ClientConfig, Service, ServiceClient};
@@ -226,6 +227,9 @@ pub fn serve_seat(seat: Seat) -> Service {
     });
     let methods = method!(methods, "change_replicas", (ShardId, ReplicaChange), |session, ask| {
         session.change_replicas(ask.0, ask.1).await
+    });
+    let methods = method!(methods, "record_positions", PositionReport, |session, ask| {
+        session.record_positions(ask).await
     });
     method!(methods, "remove_shard", ShardId, |session, ask| session.remove_shard(ask).await)
 }
@@ -479,6 +483,13 @@ impl MetaClient for RemoteMeta {
         change: ReplicaChange,
     ) -> Result<(), ClusterError> {
         self.ask("change_replicas", (shard, change), Duration::ZERO).await
+    }
+
+    async fn record_positions(
+        &self,
+        report: PositionReport,
+    ) -> Result<Option<LogPosition>, ClusterError> {
+        self.ask("record_positions", report, Duration::ZERO).await
     }
 
     async fn remove_shard(&self, shard: ShardId) -> Result<(), ClusterError> {

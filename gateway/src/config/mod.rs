@@ -12,7 +12,7 @@ mod backup;
 pub use backup::{BackupConfig, BackupFlags, Login, Reached, RestoreConfig, RestoreFlags};
 pub use node::{
     CertsFlags, GatewayConfig, GatewayFlags, MetaFlags, NodeConfig, NodeTls, ReadyConfig,
-    ReadyFlags, ShardFlags, addresses,
+    ReadyFlags, RecoverFlags, ShardFlags, addresses,
 };
 
 use std::{

@@ -63,6 +63,14 @@ pub struct MetaFlags {
     pub cluster: ClusterFlags,
 }
 
+/// Flags of `cortexdb recover`.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct RecoverFlags {
+    /// The data directory of a stopped meta process
+    #[arg(value_name = "DIR")]
+    pub data_dir: PathBuf,
+}
+
 /// Flags of `cortexdb shard`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ShardFlags {

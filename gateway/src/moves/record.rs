@@ -225,6 +225,15 @@ impl Records {
         entries.first().map(|(_, value)| decode(value)).transpose()
     }
 
+    /// Skips `count` move IDs, which a lost leader of the meta shard may have allocated.
+    pub async fn skip_numbers(&self, count: u32) -> Result<(), ShardError> {
+        let old = self.0.meta_scan(&head_key()).await?.first().map(|(_, old)| old.clone());
+        let next = old.as_deref().map(decode::<Head>).transpose()?.map_or(1, |head| head.next);
+        let head = Head { next: next + count, format: FORMAT };
+        let write = MetaWrite { key: head_key(), value: Some(encode(&head)?) };
+        self.0.meta_write((head_key(), old.map(|old| old.to_vec())), vec![write]).await.map(drop)
+    }
+
     /// A number that nothing else has.
     pub async fn number(&self) -> Result<MoveId, ShardError> {
         for _ in 0..TRIES_MAX {

@@ -22,6 +22,9 @@ pub mod temporary;
 /// `cortexdb ready`
 pub mod ready;
 
+/// `cortexdb recover`
+pub mod recover;
+
 /// `cortexdb certs`
 pub mod certs;
 

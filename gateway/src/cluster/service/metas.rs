@@ -7,11 +7,18 @@ use cortex_shard_api::{
     ids::NodeId,
 };
 
-use super::{MetaSession, state::Known};
+use super::{MetaService, MetaSession, state::Known};
 use crate::cluster::{
     held::{admit, refused},
     records::Change,
 };
+
+impl MetaService {
+    /// True if the cached records lack a write. The service then fails every change of them.
+    pub async fn is_stale(&self) -> bool {
+        matches!(self.records.lock().await.is_current(&*self.meta).await, Ok(false))
+    }
+}
 
 impl MetaSession {
     /// Forgets a meta process that is away, or has them elect who leads.
@@ -47,7 +54,12 @@ impl MetaSession {
                     })
                     .await;
             }
-            ReplicaChange::Add(_) | ReplicaChange::Lead(..) | ReplicaChange::Admit(_) => {
+            ReplicaChange::Add(_)
+            | ReplicaChange::Lead(..)
+            | ReplicaChange::Admit(_)
+            | ReplicaChange::Renew(..)
+            | ReplicaChange::Promote(_)
+            | ReplicaChange::AcceptOutdated(_) => {
                 return Err(refused(
                     "meta processes follow by themselves: cortexdb meta --join META".to_owned(),
                 ));
@@ -73,6 +85,7 @@ impl MetaSession {
             let mut state = self.service.state.lock();
             state.members.remove(&(Role::Meta, node.0));
             state.meta_voters.remove(&node);
+            state.meta_positions.remove(&node);
             state.revision += 1;
         }
         self.service.changed();

@@ -5,7 +5,6 @@
 //! is shown. Not here: the network.
 
 use std::{
-    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -20,6 +19,7 @@ use cortex_shard_api::{
         MetaClient, Replica, ReplicaChange, Report, Role,
     },
     ids::{NodeId, Term},
+    position::{LogPosition, PositionReport},
     version::{VERSION, VERSION_MIN, Versions, hear_of_cluster},
 };
 use parking_lot::Mutex;
@@ -33,6 +33,9 @@ mod metas;
 /// Who joins gets a number.
 mod numbers;
 
+/// Log positions of replicas.
+mod positions;
+
 /// Members and what they have.
 mod state;
 
@@ -41,7 +44,7 @@ use state::{GONE_SHOWN, Holder, Known, State};
 use super::{
     advisory::{Advisory, Caller},
     held::{Held, admit, refused},
-    metas::check_release,
+    metas::{check_release, epoch_of},
     records::{Change, Head, NodeRecord, Records, ShardRecord},
 };
 use crate::clock::now_micros;
@@ -80,6 +83,7 @@ pub struct MetaService {
     /// Changed by one at a time; the guard is for two processes that both think they are it.
     records: AsyncMutex<Records>,
     state: Mutex<State>,
+    positions: Mutex<positions::Positions>,
     /// Counts up with every change that anybody may wait for.
     changes: watch::Sender<u64>,
     advisory: Arc<Advisory>,
@@ -104,7 +108,8 @@ impl MetaService {
         let known = records.nodes.iter().find(|(_, record)| record.node == here.node);
         // The process that made the meta shard has no number of its own.
         let node = known.map_or(NodeId(0), |(node, _)| *node);
-        let record = NodeRecord { node: here.node, address: here.address.clone(), is_meta: true };
+        let (address, position) = (here.address.clone(), known.and_then(|(_, it)| it.position));
+        let record = NodeRecord { node: here.node, address, is_meta: true, position };
         let was_unlocked = records.head.is_unlocked && !is_new;
         let version = records.head.version.max(VERSION_MIN);
         if is_new
@@ -127,6 +132,8 @@ impl MetaService {
             leads: true,
             term: here.term,
             votes: records.head.meta_voters.contains(&node),
+            position,
+            lossless_since: epoch_of(here.term).max(Term(1)),
         };
         MetaService::with(meta, records, Some(seat), was_unlocked)
     }
@@ -164,6 +171,9 @@ impl MetaService {
             let role = if record.is_meta { Role::Meta } else { Role::Node };
             state.members.insert((role, id.0), known);
         }
+        for (id, record) in &records.nodes {
+            state.meta_positions.extend(record.position.map(|position| (*id, position)));
+        }
         // A revision of an earlier process is not mistaken for one of this.
         state.revision = now_micros().unsigned_abs();
         let may_be_locked = records.head.next_gateway > 1 && !was_unlocked;
@@ -174,6 +184,7 @@ impl MetaService {
             may_be_locked,
             records: AsyncMutex::new(records),
             state: Mutex::new(state),
+            positions: Mutex::default(),
             changes: watch::Sender::new(0),
         }))
     }
@@ -247,9 +258,7 @@ impl MetaService {
                 speaks: Some(Versions::OURS),
             };
             state.members.insert((Role::Shard, id.0), known);
-            let (leader, followers) = (NodeId(id.0), Vec::new());
-            let held = Held { leader, term: Term(1), followers, voters: BTreeSet::new() };
-            state.replicas.insert(id, held);
+            state.replicas.insert(id, Held::alone(NodeId(id.0)));
         }
         state.revision += 1;
     }
@@ -601,13 +610,20 @@ impl MetaClient for MetaSession {
         self.change_shard(shard, |record, records| {
             let mut held = Held::of(shard, record);
             held.change(shard, change, records)?;
-            record.leader = Some(held.leader);
-            record.term = held.term.0;
-            record.followers = held.followers;
-            record.voters = held.voters;
+            held.store(record);
             Ok(())
         })
         .await
+    }
+
+    async fn record_positions(
+        &self,
+        report: PositionReport,
+    ) -> Result<Option<LogPosition>, ClusterError> {
+        // A write that is dropped with its request would leave the cached records behind.
+        let service = self.service.clone();
+        let recorded = tokio::spawn(async move { service.record_positions(report).await }).await;
+        recorded.map_err(|error| ClusterError::Unavailable { reason: error.to_string() })?
     }
 
     async fn remove_shard(&self, shard: ShardId) -> Result<(), ClusterError> {

@@ -82,22 +82,30 @@ impl MetaSession {
     pub(super) async fn register_node(&self, join: &Join) -> Result<u32, ClusterError> {
         let mut records = self.service.records.lock().await;
         let found = records.nodes.iter().find(|(_, record)| record.node == join.node);
+        let position = found.and_then(|(_, record)| record.position);
+        // The record was removed, or lost in a recovery. IDs are never allocated twice.
+        let is_free = |id: &u32| {
+            *id < records.head.next_shard
+                && !records.nodes.contains_key(&NodeId(*id))
+                && !records.shards.contains_key(&ShardId(*id))
+        };
         let id = match found {
             Some((id, record)) if record.address == join.address => return Ok(id.0),
             Some((id, _)) => *id,
-            None if join.member.is_some() => {
+            None if join.member.is_some_and(|id| !is_free(&id)) => {
                 return Err(refused(format!(
                     "the data directory says node {}, which the cluster does not know: was the \
                      meta data directory replaced?",
                     join.member.unwrap_or_default()
                 )));
             }
-            None => NodeId(records.head.next_shard),
+            None => NodeId(join.member.unwrap_or(records.head.next_shard)),
         };
         let mut head = records.head.clone();
         head.next_shard = head.next_shard.max(id.0 + 1);
         let is_meta = join.role == Role::Meta;
-        let record = NodeRecord { node: join.node, address: join.address.clone(), is_meta };
+        let record =
+            NodeRecord { node: join.node, address: join.address.clone(), is_meta, position };
         let change = Some(Change::Node(id, record));
         records.change(&*self.service.meta, head, change).await?;
         Ok(id.0)

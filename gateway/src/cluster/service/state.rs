@@ -11,10 +11,14 @@ use cortex_shard_api::{
         ClusterLock, Identity, Join, LockId, Member, MemberState, Process, Replica, Role, Speaker,
     },
     ids::{NodeId, Term},
+    position::LogPosition,
     version::{VERSION, Versions},
 };
 
-use crate::{clock::now_micros, cluster::held::Held};
+use crate::{
+    clock::now_micros,
+    cluster::{held::Held, metas::epoch_of},
+};
 
 /// Gateways that went away are shown so long.
 pub(super) const GONE_SHOWN: Duration = Duration::from_secs(600);
@@ -27,6 +31,10 @@ pub(super) struct State {
     /// Of the meta shard, in the process of the service.
     pub(super) seat: Option<Replica>,
     pub(super) meta_voters: BTreeSet<NodeId>,
+    /// `Replica::position` of the meta processes.
+    pub(super) meta_positions: BTreeMap<NodeId, LogPosition>,
+    /// Replicas that do not serve although their process is up.
+    pub(super) stopped: BTreeMap<NodeId, BTreeSet<ShardId>>,
     /// `Members::version`
     pub(super) version: u32,
     pub(super) locks: BTreeMap<ClusterLock, Holder>,
@@ -98,6 +106,26 @@ impl State {
         of(Role::Shard).or_else(|| of(Role::Node))
     }
 
+    /// Returns the state of a replica: that of its process, unless it is stopped.
+    fn replica_state(&self, shard: ShardId, node: NodeId) -> MemberState {
+        let is_stopped = self.stopped.get(&node).is_some_and(|shards| shards.contains(&shard));
+        self.process(node).filter(|_| !is_stopped).map_or(MemberState::Down, Known::shown)
+    }
+
+    /// True for a shard process that is down and holds no replica. It is not shown and does not
+    /// hold back the cluster's version. It keeps its ID and may return.
+    fn is_retired(&self, role: Role, id: u32, known: &Known) -> bool {
+        let holds = |held: &Held| held.nodes().any(|node| node.0 == id);
+        matches!(role, Role::Shard | Role::Node)
+            && !known.is_live()
+            && !self.replicas.values().any(holds)
+    }
+
+    /// Returns the members without retired processes.
+    fn current_members(&self) -> impl Iterator<Item = (&(Role, u32), &Known)> {
+        self.members.iter().filter(|((role, id), known)| !self.is_retired(*role, *id, known))
+    }
+
     /// A shard is shown where its leader is.
     pub(super) fn show(&self, role: Role, id: u32, known: &Known) -> Member {
         let leader = self.replicas.get(&ShardId(id)).filter(|_| role == Role::Shard);
@@ -106,7 +134,7 @@ impl State {
             role,
             id,
             address: at.address.clone(),
-            state: at.shown(),
+            state: leader.map_or(at.shown(), |held| self.replica_state(ShardId(id), held.leader)),
             is_draining: known.is_draining,
             seen_micros: if at.is_live() { now_micros() } else { at.seen_micros },
             catalog_version: known.catalog_version,
@@ -122,10 +150,12 @@ impl State {
                     shard,
                     node,
                     address: process.map_or_else(String::new, |it| it.address.clone()),
-                    state: process.map_or(MemberState::Down, Known::shown),
+                    state: self.replica_state(shard, node),
                     leads: node == leader,
                     term,
                     votes: held.voters.contains(&node),
+                    position: held.positions.get(&node).copied(),
+                    lossless_since: held.lossless_since(),
                 }
             };
             held.nodes().map(show).collect::<Vec<_>>()
@@ -136,21 +166,24 @@ impl State {
     /// The meta process first, then those that follow it.
     fn show_meta_replicas(&self) -> impl Iterator<Item = Replica> {
         let followers = self.members.iter().filter(|((role, _), _)| *role == Role::Meta);
-        let show = |((_, id), known): (&(Role, u32), &Known)| Replica {
+        let term = self.seat.as_ref().map_or(Term(0), |seat| seat.term);
+        let show = move |((_, id), known): (&(Role, u32), &Known)| Replica {
             shard: ShardId::META,
             node: NodeId(*id),
             address: known.address.clone(),
             state: known.shown(),
             leads: false,
-            term: self.seat.as_ref().map_or(Term(0), |seat| seat.term),
+            term,
             votes: self.meta_voters.contains(&NodeId(*id)),
+            position: self.meta_positions.get(&NodeId(*id)).copied(),
+            lossless_since: epoch_of(term).max(Term(1)),
         };
         self.seat.clone().into_iter().chain(followers.map(show))
     }
 
     pub(super) fn show_processes(&self) -> Vec<Process> {
         let holds_shards = |role: Role| matches!(role, Role::Shard | Role::Node);
-        let processes = self.members.iter().filter(|((role, _), _)| holds_shards(*role));
+        let processes = self.current_members().filter(|((role, _), _)| holds_shards(*role));
         let show = |((_, id), known): (&(Role, u32), &Known)| Process {
             node: NodeId(*id),
             address: known.address.clone(),
@@ -162,7 +195,7 @@ impl State {
     /// The newest version of the protocol that every process speaks; `None`: that is not known.
     pub(super) fn spoken_by_all(&self) -> Option<u32> {
         let counts = |role: Role, known: &Known| role != Role::Gateway || !known.has_left();
-        let counted = self.members.iter().filter(|((role, _), known)| counts(*role, known));
+        let counted = self.current_members().filter(|((role, _), known)| counts(*role, known));
         let mut newest = counted.map(|(_, known)| known.speaks.map(|it| it.newest));
         newest.try_fold(VERSION, |lowest, newest| Some(lowest.min(newest?)))
     }
@@ -182,7 +215,7 @@ impl State {
             state: known.shown(),
             speaks: known.speaks,
         };
-        here.into_iter().chain(self.members.iter().map(show)).collect()
+        here.into_iter().chain(self.current_members().map(show)).collect()
     }
 
     pub(super) fn of_session(&self, session: u64) -> Option<(&(Role, u32), &Known)> {

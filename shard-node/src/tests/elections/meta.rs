@@ -38,7 +38,7 @@ impl Held {
                 (self.leader, self.term) = (node, term);
                 true
             }
-            ReplicaChange::Admit(_) | ReplicaChange::Lead(..) | ReplicaChange::Elect(_) => false,
+            _ => false,
         }
     }
 

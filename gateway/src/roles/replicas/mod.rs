@@ -1,0 +1,421 @@
+//! The replicas that a process holds: it does with each what the cluster says.
+//!
+//! The meta shard says who holds a shard, who leads it and since which term. Each replica has a
+//! task that makes it so: it copies a shard that is new here, follows the leader, or leads. Lives
+//! here: these tasks, and what only a leader does besides (reference tables of other shards,
+//! expired rows). Not here: who is to lead (`exec::administration::replicas`), and how a log is
+//! followed (`cortex_shard_node`).
+
+mod directory;
+mod positions;
+mod terms;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, anyhow};
+use cortex_shard_api::{
+    ShardId,
+    client::ShardClient,
+    cluster::{Identity, MemberState, Members, MetaClient, ReplicaChange, Role},
+    ids::{NodeId, Term},
+    replica::ReplicaRole,
+};
+use cortex_shard_node::{Follower, Shard, copy_shard, release_shard, replace_shard};
+use cortex_shard_rpc::server::Shards;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+
+pub(super) use self::{
+    directory::{Fault, Prepared},
+    positions::Reporter,
+};
+use super::RemoteShards;
+use crate::{
+    cluster::promotion::{ANSWER_WAIT, promote},
+    config::NodeTls,
+    error::PgError,
+    run::say,
+};
+
+/// Pause after something failed.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// How often a leader looks whether it still is one.
+const TICK: Duration = Duration::from_millis(200);
+
+/// How long a process that ends tries to have others lead its shards, and then lets gateways go
+/// there.
+const HAND_OVER_MAX: Duration = Duration::from_secs(5);
+const NEWS_WAIT: Duration = Duration::from_secs(1);
+
+/// How often a leader looks whether a new follower can vote.
+const ADMISSION_POLL: Duration = Duration::from_millis(100);
+
+/// Interval at which a replica that waits for an operator checks again.
+const RECHECK: Duration = Duration::from_secs(10);
+
+/// What the cluster wants of this process for one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Duty {
+    Lead {
+        term: Term,
+        followers: Vec<NodeId>,
+        /// Those that elect the leader; empty: nobody does.
+        voters: BTreeSet<NodeId>,
+    },
+    Follow {
+        /// The leader's address.
+        leader: String,
+        /// A new term needs a new connection: the old one may hang.
+        term: Term,
+        voters: BTreeSet<NodeId>,
+    },
+    /// Others hold the shard.
+    Nothing,
+    /// There is no such shard.
+    Unknown,
+}
+
+impl Duty {
+    fn of(members: &Members, shard: ShardId, node: NodeId) -> Duty {
+        let Some(leader) = members.replicas_of(shard).find(|it| it.leads) else {
+            return Duty::Unknown;
+        };
+        let mut others = members.replicas_of(shard).filter(|it| !it.leads);
+        let voters = members.voters_of(shard);
+        if leader.node == node {
+            let followers = others.map(|it| it.node).collect();
+            return Duty::Lead { term: leader.term, followers, voters };
+        }
+        match others.any(|it| it.node == node) {
+            true => Duty::Follow { leader: leader.address.clone(), term: leader.term, voters },
+            false => Duty::Nothing,
+        }
+    }
+}
+
+/// The members of the cluster as they are known here.
+pub(super) type Known = watch::Receiver<Arc<Members>>;
+
+/// See the module.
+pub(super) struct Host {
+    pub node: NodeId,
+    /// Whether the process has made the shard of its number.
+    pub has_own: bool,
+    pub data_dir: PathBuf,
+    pub cluster: Identity,
+    pub tls: Option<NodeTls>,
+    pub meta: Arc<dyn MetaClient>,
+    pub members: Known,
+    pub server: Shards,
+    /// Shards that are open, to be closed with the process.
+    pub open: Mutex<BTreeMap<ShardId, Arc<Shard>>>,
+    pub stopped: Mutex<BTreeMap<ShardId, Fault>>,
+    /// Last term of each open replica in which it must not begin to lead.
+    pub used_terms: Mutex<BTreeMap<ShardId, Term>>,
+}
+
+impl Host {
+    fn peers(&self) -> RemoteShards {
+        RemoteShards::new(self.cluster, format!("node {}", self.node), self.tls.as_ref())
+    }
+
+    /// Holds all that the cluster wants here, until this is dropped.
+    pub async fn run(self: Arc<Host>) {
+        let mut tasks = JoinSet::new();
+        let mut held: BTreeMap<ShardId, tokio::task::AbortHandle> = BTreeMap::new();
+        let mut members = self.members.clone();
+        loop {
+            let known = members.borrow_and_update().clone();
+            held.retain(|_, task| !task.is_finished());
+            let ours = known.replicas.iter().filter(|it| it.node == self.node);
+            let mut left = self.open.lock().keys().copied().collect::<Vec<_>>();
+            left.extend(self.stopped.lock().keys());
+            for shard in ours.map(|it| it.shard).chain(left) {
+                held.entry(shard).or_insert_with(|| tasks.spawn(self.clone().hold(shard)));
+            }
+            if members.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn hold(self: Arc<Host>, shard: ShardId) {
+        let mut members = self.members.clone();
+        loop {
+            let duty = Duty::of(&members.borrow_and_update(), shard, self.node);
+            let done = match duty {
+                Duty::Lead { .. } | Duty::Follow { .. } => {
+                    self.perform(shard, duty, &mut members).await
+                }
+                Duty::Nothing => match self.give_up(shard).await {
+                    Ok(()) if self.record(shard).is_none() => return,
+                    done => done,
+                },
+                // Whoever does not know it any more may be wrong.
+                Duty::Unknown => members.changed().await.map_err(anyhow::Error::from),
+            };
+            if let Err(error) = done {
+                let error = format!("{error:#}");
+                tracing::warn!(%shard, error, "could not apply the assigned replica state; retrying");
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+
+    /// Opens or copies the replica, and leads or follows until its duty changes.
+    async fn perform(&self, id: ShardId, duty: Duty, members: &mut Known) -> Result<()> {
+        match (self.prepare(id).await?, &duty) {
+            (Prepared::Open(shard, _), Duty::Lead { .. }) => self.lead(&shard, members).await,
+            (Prepared::Open(shard, _), _) => self.follow(shard, &duty, members).await,
+            (Prepared::New, Duty::Follow { leader, .. }) => {
+                copy_shard(&self.config(id), self.node, &*self.peers().client(id, leader)).await?;
+                say(format_args!("shard {id} is copied from {leader}"));
+                Ok(())
+            }
+            (Prepared::New | Prepared::Stopped(_), _) => {
+                let changed = timeout(RECHECK, members.changed()).await;
+                changed.unwrap_or(Ok(())).context("the members are not known any more")
+            }
+        }
+    }
+
+    fn forget(&self, id: ShardId) {
+        self.server.remove(id);
+        self.open.lock().remove(&id);
+    }
+
+    /// Returns when this process's duty for a shard is no longer `duty`.
+    async fn await_change(&self, id: ShardId, duty: &Duty, members: &mut Known) -> Result<()> {
+        let changed = members.wait_for(|members| Duty::of(members, id, self.node) != *duty).await;
+        changed.map(drop).context("the members are not known any more")
+    }
+
+    fn set_voters(&self, shard: &Shard, voters: &BTreeSet<NodeId>) {
+        let others: Vec<NodeId> = voters.iter().copied().filter(|it| *it != self.node).collect();
+        shard.set_voters((!voters.is_empty()).then_some(&others));
+    }
+
+    /// Leads, or tries to get a new term, for as long as the meta shard names this leader.
+    async fn lead(&self, shard: &Arc<Shard>, members: &mut Known) -> Result<()> {
+        let id = shard.id();
+        let others = RemoteShards::new(self.cluster, format!("shard {id}"), self.tls.as_ref());
+        let mut copies: BTreeMap<ShardId, Follower> = BTreeMap::new();
+        let _sweeper = shard.sweep();
+        loop {
+            let known = members.borrow_and_update().clone();
+            let duty = Duty::of(&known, id, self.node);
+            let Duty::Lead { term, followers, voters } = &duty else { return Ok(()) };
+            let (term, votes) = (*term, !voters.is_empty());
+            shard.keep_followers(followers);
+            if self.may_lead(shard, term) {
+                self.set_voters(shard, voters);
+                self.begin_term(shard, term).await?;
+                if followers.is_empty() {
+                    tracing::info!(shard = %id, %term, "leads");
+                } else {
+                    say(format_args!("this process leads shard {id} in term {term}"));
+                }
+            }
+            if shard.role() == ReplicaRole::Follower {
+                copies.clear();
+                let new_term = async {
+                    if votes {
+                        self.set_voters(shard, voters);
+                        self.stand_for_election(shard).await
+                    } else {
+                        self.renew_term(shard, term).await
+                    }
+                };
+                tokio::select! {
+                    changed = self.await_change(id, &duty, members) => changed?,
+                    never = new_term => match never {},
+                }
+                continue;
+            }
+            self.set_voters(shard, voters);
+            if votes && !shard.is_settled() {
+                // Settling waits for a quorum, which other voters may form.
+                tokio::select! {
+                    settled = shard.settle() => settled?,
+                    changed = self.await_change(id, &duty, members) => {
+                        changed?;
+                        continue;
+                    }
+                }
+            }
+            others.follow(&without(&known, id));
+            let sources = others.shards.all();
+            copies.retain(|id, _| sources.contains_key(id));
+            for (id, source) in sources.iter() {
+                copies.entry(*id).or_insert_with(|| shard.follow(source.clone()));
+            }
+            let newcomers: Vec<NodeId> =
+                followers.iter().copied().filter(|it| votes && !voters.contains(it)).collect();
+            let pause = if newcomers.is_empty() { TICK } else { ADMISSION_POLL };
+            self.admit(shard, &newcomers, voters.clone()).await;
+            if Arc::ptr_eq(&known, &members.borrow()) {
+                let changed = timeout(pause, members.changed()).await;
+                changed.unwrap_or(Ok(())).context("the members are not known any more")?;
+            }
+        }
+    }
+
+    /// Has a follower vote that has all.
+    async fn admit(&self, shard: &Shard, newcomers: &[NodeId], voters: BTreeSet<NodeId>) {
+        for node in newcomers {
+            if shard.can_admit(*node).await {
+                let change = ReplicaChange::Admit(*node).only_while(voters);
+                if let Err(error) = self.meta.change_replicas(shard.id(), change).await {
+                    tracing::debug!(shard = %shard.id(), %node, %error, "it does not vote yet");
+                }
+                // Whoever is next counts on this one.
+                return;
+            }
+        }
+    }
+
+    /// Follows the leader of `duty` until the duty changes.
+    async fn follow(&self, shard: Arc<Shard>, duty: &Duty, members: &mut Known) -> Result<()> {
+        let Duty::Follow { leader: address, voters, .. } = duty else { return Ok(()) };
+        let id = shard.id();
+        let leader = self.peers().client(id, address);
+        let replication = shard.replicate(self.node, leader.clone());
+        self.set_voters(&shard, voters);
+        let replicas: Vec<NodeId> = members.borrow().replicas_of(id).map(|it| it.node).collect();
+        shard.keep_followers(
+            &replicas.into_iter().filter(|it| *it != self.node).collect::<Vec<_>>(),
+        );
+        let needs_copy = async {
+            replication.apart().await;
+            if self.is_ahead_of(&shard, &*leader).await? {
+                say(format_args!(
+                    "the leader of shard {id} at {address} is outdated: it lacks commits of this \
+                     replica, which keeps them and does not follow. Run cortex.promote({id}, node, \
+                     force => true) for the node whose commits to keep"
+                ));
+                return std::future::pending().await;
+            }
+            anyhow::Ok(())
+        };
+        tokio::select! {
+            changed = self.await_change(id, duty, members) => return changed,
+            never = self.stand_for_election(&shard) => match never {},
+            needed = needs_copy => needed?,
+        }
+        drop(replication);
+        // A replica does not vote while it is copied. Without elections it goes on serving reads.
+        if !voters.is_empty() {
+            self.server.remove(id);
+        }
+        let let_go = || self.forget(id);
+        let copied = replace_shard(shard, &self.config(id), self.node, &*leader, let_go).await;
+        if let Some(kept) = self.open.lock().get(&id).filter(|_| !voters.is_empty()) {
+            self.server.add(kept.clone());
+        }
+        match copied? {
+            Some(lost) => say(format_args!(
+                "shard {id} is copied anew from {address}. What this process had written and \
+                 nobody else had is in {}",
+                lost.display()
+            )),
+            None => say(format_args!("shard {id} is copied anew from {address}")),
+        }
+        Ok(())
+    }
+
+    /// True if a copy of the leader would discard commits that no promotion has given up.
+    async fn is_ahead_of(&self, shard: &Shard, leader: &dyn ShardClient) -> Result<bool> {
+        let ours = shard.replica_status().await?;
+        let theirs = timeout(ANSWER_WAIT, leader.replica_status()).await??;
+        let record = self.record(shard.id()).context("the replica has been removed")?;
+        Ok(terms::is_ahead(&ours, &theirs, record.lossless_since()))
+    }
+
+    /// Deletes a replica that others hold, if they have all that it has.
+    async fn give_up(&self, id: ShardId) -> Result<()> {
+        self.stopped.lock().remove(&id);
+        let open = self.open.lock().get(&id).cloned();
+        if open.is_none() && !self.has_directory(id).await? {
+            return Ok(());
+        }
+        let known = self.members.borrow().clone();
+        let leader = known.replicas_of(id).find(|it| it.leads).context("nobody leads the shard")?;
+        let shard = match open {
+            Some(shard) => shard,
+            None => self.open_directory(id).await?.0,
+        };
+        shard.step_down();
+        let client = self.peers().client(id, &leader.address);
+        let theirs = timeout(ANSWER_WAIT, client.replica_status()).await??;
+        if shard.replica_status().await?.rank() > theirs.rank() {
+            return Err(anyhow!("cannot delete replica: its log is ahead of the leader's"));
+        }
+        self.forget(id);
+        release_shard(shard).await?;
+        // The replica may have been added again meanwhile.
+        let now = self.meta.members(0, Duration::ZERO).await?;
+        if now.replicas_of(id).any(|it| it.node == self.node) {
+            return Err(anyhow!("cannot delete replica: it has been added again"));
+        }
+        let path = self.config(id).directory;
+        directory::remove(&path).with_context(|| format!("cannot delete {}", path.display()))?;
+        say(format_args!("the replica of shard {id} is deleted"));
+        Ok(())
+    }
+
+    /// Has others lead what is led here, before the process ends: statements wait for them and go
+    /// on.
+    pub async fn hand_over(&self) {
+        let known = self.members.borrow().clone();
+        if !known.gateways().any(|it| it.state == MemberState::Up) {
+            // The cluster ends, and nobody waits.
+            return;
+        }
+        let mut others = (*known).clone();
+        others.replicas.retain(|it| it.leads || it.state == MemberState::Up);
+        let shards = self.peers();
+        let reach = |shard, address: &str| -> Result<Arc<dyn ShardClient>, PgError> {
+            Ok(shards.client(shard, address))
+        };
+        let led = others.replicas.iter().filter(|it| it.leads && it.node == self.node);
+        let handed = led.filter(|it| others.replicas_of(it.shard).count() > 1).map(async |it| {
+            let promoted = promote(&reach, &*self.meta, &others, it.shard, None, false);
+            match tokio::time::timeout(HAND_OVER_MAX, promoted).await {
+                Ok(Ok(promoted)) => {
+                    say(format_args!("node {} leads shard {} now", promoted.node, it.shard));
+                }
+                Ok(Err(error)) => {
+                    tracing::warn!(shard = %it.shard, %error, "nobody takes over");
+                }
+                Err(_) => tracing::warn!(shard = %it.shard, "nobody takes over in time"),
+            }
+        });
+        if !join_all(handed).await.is_empty() {
+            // Until gateways have heard of it.
+            tokio::time::sleep(NEWS_WAIT).await;
+        }
+    }
+
+    /// Closes all shards.
+    pub async fn close(&self) -> Result<()> {
+        let open = std::mem::take(&mut *self.open.lock());
+        let mut result = Ok(());
+        for shard in open.into_values() {
+            result = result.and(shard.shutdown().await.map_err(|error| anyhow!("{error}")));
+        }
+        result
+    }
+}
+
+fn without(members: &Members, shard: ShardId) -> Members {
+    let mut members = members.clone();
+    members.members.retain(|it| !(it.role == Role::Shard && it.id == shard.0));
+    members
+}
