@@ -132,7 +132,6 @@ macro_rules! access {
     };
 
     // Statistics and derived data of this replica.
-    (meta_scan $($_:ident)*) => { Access::AnyReplica };
     (status) => {
         Access::AnyReplica
     };

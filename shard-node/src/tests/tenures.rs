@@ -54,6 +54,7 @@ async fn gate_refuses_requests_without_a_lease() {
     for _role in ["leader", "follower"] {
         let changes = ChangesRequest::Log { cursor: CopyCursor::behind(start), wait: now };
         assert!(is_refused(shard.read_changes(changes).await));
+        assert!(is_refused(shard.meta_scan(&[]).await));
         assert!(is_refused(shard.meta_watch(start, now).await));
         assert!(is_refused(shard.meta_write((vec![1], None), Vec::new()).await));
         assert!(is_refused(shard.sequence_next(&SEQUENCE, 1).await));
