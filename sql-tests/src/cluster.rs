@@ -266,6 +266,23 @@ impl ClusterServer {
         &self.directory
     }
 
+    /// Returns the data directory of a meta or shard process.
+    pub fn data_dir(&self, node: Node) -> PathBuf {
+        self.directory.join(node.to_string())
+    }
+
+    /// Gives a process another port from its next start on.
+    pub fn change_port(&mut self, node: Node) -> Result<()> {
+        self.process_mut(node)?.port = free_port()?;
+        Ok(())
+    }
+
+    /// Gives a process more flags from its next start on.
+    pub fn add_flags(&mut self, node: Node, flags: &[&str]) -> Result<()> {
+        self.process_mut(node)?.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        Ok(())
+    }
+
     /// What the process said since it was started first.
     pub fn log(&self, node: Node) -> String {
         std::fs::read_to_string(self.log_file(node)).unwrap_or_default()
@@ -316,7 +333,7 @@ impl ClusterServer {
         command.args([node.role(), "--listen", &process.address()]);
         command.args(self.certificate_flags(node));
         if !matches!(node, Node::Gateway(_)) {
-            command.arg("--data-dir").arg(self.directory.join(node.to_string()));
+            command.arg("--data-dir").arg(self.data_dir(node));
         }
         let metas = self.processes.iter().filter(|it| it.node.role() == "meta" && it.node != node);
         let metas: Vec<String> = metas.map(Process::address).collect();

@@ -26,7 +26,8 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use cortex_gateway::config::{
-    BackupFlags, CertsFlags, Flags, GatewayFlags, MetaFlags, ReadyFlags, RestoreFlags, ShardFlags,
+    BackupFlags, CertsFlags, Flags, GatewayFlags, MetaFlags, ReadyFlags, RecoverFlags,
+    RestoreFlags, ShardFlags,
 };
 use cortex_sql_tests::{Client, ClientError, CortexServer, client::Target};
 
@@ -39,7 +40,7 @@ const MARK: &str = "-- the next block --";
 type GivesFlags = fn(clap::Command) -> clap::Command;
 
 /// Commands of the program, and what gives them their flags.
-pub(crate) const COMMANDS: [(&str, GivesFlags); 8] = [
+pub(crate) const COMMANDS: [(&str, GivesFlags); 9] = [
     ("start", Flags::augment_args),
     ("meta", MetaFlags::augment_args),
     ("shard", ShardFlags::augment_args),
@@ -48,6 +49,7 @@ pub(crate) const COMMANDS: [(&str, GivesFlags); 8] = [
     ("certs", CertsFlags::augment_args),
     ("backup", BackupFlags::augment_args),
     ("restore", RestoreFlags::augment_args),
+    ("recover", RecoverFlags::augment_args),
 ];
 
 fn path_of(page: &str) -> PathBuf {
@@ -415,6 +417,7 @@ fn commands_have_flags_that_exist() -> Result<()> {
         "COMPAT.md",
         "CHANGELOG.md",
         "docs/operations.md",
+        "docs/recovery.md",
         "docs/migrating.md",
         "docs/settings.md",
         "docker/README.md",

@@ -19,20 +19,25 @@ use cortex_sql_tests::{
     transfers::Bank,
 };
 
-use super::{chaos::move_slots, kills::eventually};
+use super::{chaos::move_slots, kills::eventually, recovery::replicate};
 
 const BANK: Bank = Bank { branches: 20 };
-const N_SHARDS: usize = 2;
+const N_SHARDS: usize = 3;
 
 /// As docs/operations.md says.
-const ORDER: [Node; 6] = [
+const ORDER: [Node; 8] = [
     Node::MetaFollower(1),
+    Node::MetaFollower(2),
     Node::Meta,
     Node::Shard(1),
     Node::Shard(2),
+    Node::Shard(3),
     Node::Gateway(1),
     Node::Gateway(2),
 ];
+
+/// Followers of each shard. Shard 3 is always asynchronous.
+const FOLLOWERS: [&[u32]; N_SHARDS] = [&[2, 3], &[1, 3], &[1]];
 
 /// Whoever restarts the next process waits for that.
 const LAGGING: &str = "SELECT count(*) FROM cortex.replicas WHERE state <> 'up' OR \
@@ -50,7 +55,7 @@ fn release_before() -> Option<PathBuf> {
 fn a_cluster_is_upgraded_while_it_serves() -> Result<()> {
     let Some(before) = release_before() else { return Ok(()) };
     let _alone = super::alone();
-    let mut cluster = upgrade(&before, &ORDER)?;
+    let mut cluster = upgrade(&before, &ORDER, "raft")?;
     // What only this release knows may be stored by now, so the one before is told to stay away.
     let refused = cluster.replace(Node::Shard(1), &before);
     let reason = format!("{:#}", refused.err().context("the release before has joined")?);
@@ -66,18 +71,19 @@ fn a_cluster_is_upgraded_in_the_reverse_order() -> Result<()> {
     let _alone = super::alone();
     let mut order = ORDER;
     order.reverse();
-    upgrade(&before, &order).map(drop)
+    upgrade(&before, &order, "async").map(drop)
 }
 
 /// Replaces each process of a cluster of the release before. Statements go on meanwhile.
-fn upgrade(before: &Path, order: &[Node]) -> Result<ClusterServer> {
+fn upgrade(before: &Path, order: &[Node], mode: &str) -> Result<ClusterServer> {
     let binary = before.to_owned();
-    let options = ClusterOptions { binary, n_metas: 2, ..ClusterOptions::new(N_SHARDS, 2)? };
+    let options = ClusterOptions { binary, n_metas: 3, ..ClusterOptions::new(N_SHARDS, 2)? };
     let mut cluster = ClusterServer::start_with(options)?;
     let mut client = cluster.connect(1)?;
-    for (shard, node) in [(1, 2), (2, 1)] {
-        client.simple(&format!("SELECT cortex.add_replica({shard}, {node})"))?;
+    for (shard, followers) in (1..).zip(FOLLOWERS) {
+        replicate(&mut client, shard, followers, if followers.len() > 1 { mode } else { "async" })?;
     }
+    replicate(&mut client, 0, &[], mode)?;
     client.simple("CREATE TABLE t (id serial PRIMARY KEY, c int) WITH (shard_by = 'hash(id)')")?;
     await_value(&mut client, LAGGING, "0").with_context(|| cluster.logs())?;
     drop(client);
@@ -86,7 +92,7 @@ fn upgrade(before: &Path, order: &[Node]) -> Result<ClusterServer> {
         for (n, node) in order.iter().enumerate() {
             written += replace(cluster, *node, &server::binary()?)
                 .with_context(|| format!("replacing {node}"))?;
-            if n == 2 {
+            if n == 3 {
                 // The release before once more: nothing is there yet that it does not know.
                 written += replace(cluster, *node, before).context("going back")?;
                 written += replace(cluster, *node, &server::binary()?)?;
@@ -104,9 +110,9 @@ fn upgrade(before: &Path, order: &[Node]) -> Result<ClusterServer> {
     let agreed = "SELECT count(*) FROM cortex.nodes WHERE newest_protocol = 11 AND \
                   cluster_protocol = 11 AND state = 'up'";
     await_value(&mut client, agreed, &order.len().to_string()).with_context(|| cluster.logs())?;
-    for shard in 1..=N_SHARDS {
+    for (shard, followers) in (1..).zip(FOLLOWERS) {
         let equal = format!("SELECT count(*) FROM cortex.verify_replicas({shard}) WHERE is_equal");
-        await_value(&mut client, &equal, "2")?;
+        await_value(&mut client, &equal, &(followers.len() + 1).to_string())?;
     }
     Ok(cluster)
 }
