@@ -84,11 +84,6 @@ impl Session {
             }
             command => command,
         };
-        if matches!(command, DdlCommand::CreateIndex(index) if index.concurrently)
-            || matches!(command, DdlCommand::Drop(drop) if drop.concurrently)
-        {
-            self.refuse_in_block(&format!("{} CONCURRENTLY", command.tag()))?;
-        }
         let executed = self.with_prepared_query(command)?;
         let command = executed.as_ref().unwrap_or(command);
         self.refuse_before_upgrade(command)?;

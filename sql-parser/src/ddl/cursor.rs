@@ -297,12 +297,6 @@ impl<'p, 'd> Cursor<'p, 'd> {
         let start = self.parser.peek_token_ref().span.start;
         let lowest = CortexDialect.prec_value(Precedence::Is);
         let expr = self.parser.parse_subexpr(lowest).map_err(|error| self.parser_error(error))?;
-        if matches!(expr, Expr::InList { .. } | Expr::Between { .. }) {
-            let message = "syntax error: IN and BETWEEN need parentheses in DEFAULT";
-            return Err(ParseError::new(ParseErrorKind::Syntax, message)
-                .with_hint("Write DEFAULT (expression).")
-                .at(self.offset(start).map(|offset| offset + 1)));
-        }
         self.finish_expr(start, expr)
     }
 

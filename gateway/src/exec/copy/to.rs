@@ -49,18 +49,11 @@ impl Session {
             Some(schema) => format!("{}.{}", in_quotes(schema), in_quotes(relation)),
             None => in_quotes(relation),
         };
-        let not_a_table = |kind: &str| {
-            let message = format!("cannot copy from {kind} \"{relation}\"");
-            PgError::new(SqlState::WRONG_OBJECT_TYPE, message)
-                .with_hint("Try the COPY (SELECT ...) TO variant.")
-        };
         let list = match (columns, self.namespace().relation(schema, relation)) {
-            (_, Some(Relation::View(_))) => return Err(not_a_table("view")),
-            (_, Some(Relation::Sequence(_))) => return Err(not_a_table("sequence")),
             // The same columns as COPY FROM reads: generated ones are left out.
-            (_, Some(Relation::Table(table))) => {
+            ([], Some(Relation::Table(table))) => {
                 let name = |position: usize| in_quotes(&table.descriptor.columns[position].name);
-                column_positions(&table, columns)?.into_iter().map(name).collect()
+                column_positions(&table, &[])?.into_iter().map(name).collect()
             }
             ([], _) => vec!["*".to_owned()],
             (columns, _) => columns.iter().map(|column| in_quotes(column)).collect(),

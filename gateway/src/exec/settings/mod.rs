@@ -165,8 +165,6 @@ impl Settings {
             _ => "user",
         };
         for (name, value) in &defaults.values {
-            // An earlier release stored defaults under names that `define_custom` rejects.
-            self.custom.extend(Some(name.to_ascii_lowercase()).filter(|name| is_custom(name)));
             match self.set(name, Some(value), false) {
                 Ok(()) => {
                     self.sources.insert(name.to_ascii_lowercase(), source);
@@ -289,12 +287,6 @@ impl Settings {
         let lower = name.to_ascii_lowercase();
         if !is_custom(&lower) {
             return Err(unrecognized(name));
-        }
-        if !self.custom.contains(&lower) && !lower.split('.').all(is_simple_identifier) {
-            let message = format!("invalid configuration parameter name \"{name}\"");
-            return Err(PgError::new(SqlState::INVALID_NAME, message).with_detail(
-                "Custom parameter names must be two or more simple identifiers separated by dots.",
-            ));
         }
         if self.custom.len() >= CUSTOM_MAX && !self.custom.contains(&lower) {
             // Only names that have a value count toward the limit.
@@ -649,13 +641,6 @@ fn is_custom(name: &str) -> bool {
         let is_ours = ["cortex", "hnsw", "ivfflat"].contains(&class);
         !class.is_empty() && !rest.is_empty() && !is_ours
     })
-}
-
-/// True for a name that SQL accepts without quotes.
-fn is_simple_identifier(name: &str) -> bool {
-    let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
-    name.starts_with(is_letter)
-        && name.chars().all(|c| is_letter(c) || c.is_ascii_digit() || c == '$')
 }
 
 /// 42704

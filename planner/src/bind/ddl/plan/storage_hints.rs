@@ -47,7 +47,9 @@ impl Ddl<'_> {
             if table.unlogged == unlogged {
                 return Ok(());
             }
-            self.check_logged_references(&table, is_logged)?;
+            if unlogged {
+                self.refuse_logged_references(&table)?;
+            }
             self.catalog.put_table(Table { unlogged, ..Table::clone(&table) });
         }
         for oid in self.owned_sequences(oid).into_iter().chain([oid]) {
@@ -58,38 +60,28 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Fails with 42P16 if a logged table would reference an unlogged one.
-    fn check_logged_references(&self, table: &Table, is_logged: bool) -> Result<(), PlanError> {
+    /// Fails with 42P16 if another, logged table references the table.
+    fn refuse_logged_references(&self, table: &Table) -> Result<(), PlanError> {
         let descriptor = &table.descriptor;
-        let (others, wanted, reason) = match is_logged {
-            true => {
-                let parents = descriptor.foreign_keys.iter().map(|key| key.parent);
-                (parents.collect(), "logged", "references unlogged")
-            }
-            false => (descriptor.referenced_by.clone(), "unlogged", "references logged"),
-        };
-        let others = others.iter().filter(|oid| **oid != descriptor.oid);
+        let others = descriptor.referenced_by.iter().filter(|oid| **oid != descriptor.oid);
         let mut others = others.filter_map(|oid| self.catalog.tables.get(oid));
-        let Some(other) = others.find(|other| other.unlogged == is_logged) else { return Ok(()) };
+        let Some(other) = others.find(|other| !other.unlogged) else { return Ok(()) };
         let (name, other) = (&descriptor.name, &other.descriptor.name);
         let message = format!(
-            "could not change table \"{name}\" to {wanted} because it {reason} table \"{other}\""
+            "could not change table \"{name}\" to unlogged because it references logged table \"{other}\""
         );
         Err(PlanError::new(PlanErrorKind::InvalidTableDefinition, message)
             .with_hint(format!("Change table \"{other}\" first.")))
     }
 
-    /// Applies SET STATISTICS to a column of a table or to an expression of an index.
+    /// Applies SET STATISTICS to a column of a table or to an expression of an index. A negative
+    /// target restores the default.
     pub(super) fn set_statistics(
         &mut self,
         relation: Oid,
         column: &ColumnReference,
         target: i64,
     ) -> Result<(), PlanError> {
-        if target < -1 {
-            let message = format!("statistics target {target} is too low");
-            return Err(PlanError::new(PlanErrorKind::InvalidParameterValue, message));
-        }
         let owner = self.catalog.index_tables.get(&relation).copied().unwrap_or(relation);
         let mut table = Table::clone(&*self.table_by_oid(owner)?);
         let position = match column {
