@@ -56,7 +56,7 @@ pub(crate) fn truncate(
     if shared == last || may_be_applied {
         return Ok(false);
     }
-    if leader.term > core.standing.term() {
+    if leader.term > core.tail.stored_term() {
         log.enter_term(leader.term, false)?;
     }
     log.truncate(shared)?;

@@ -75,7 +75,7 @@ impl Shard {
 
     /// Whether it led in that term; `None`: it has never been said who does.
     pub fn was_leader(&self) -> Option<bool> {
-        self.core.log.vote().map(|vote| vote.is_committed)
+        self.core.log.vote().map(|vote| vote.is_committed && vote.term >= self.term())
     }
 
     /// Takes no writes any more: another replica leads, or may.
@@ -203,7 +203,8 @@ pub(crate) async fn fetch(
     // The leader's commit index says nothing about entries that were not compared with its log.
     let matched = LogIndex(end.place.index.0 + entries.len() as u64);
     let committed = committed.unwrap_or(place.index).min(matched);
-    if !entries.is_empty() || committed > core.tail.commit_index() || term > replica.term() {
+    if !entries.is_empty() || committed > core.tail.commit_index() || term > core.tail.stored_term()
+    {
         let store = move || store(&core, term, end, entries, committed);
         crate::blocking(store).await.map_err(|_| replica.stopped())??;
     }
@@ -222,7 +223,7 @@ fn store(
     if term < core.standing.term() {
         return Err(ShardError::NotLeader { shard: core.id });
     }
-    if term > core.standing.term() {
+    if term > core.tail.stored_term() {
         log.enter_term(term, false)?;
     }
     // A deposed leader may have appended entries without a sync.

@@ -57,6 +57,8 @@ pub(crate) struct Tail {
     /// Parts of the state may hold entries up to this index. Keyspaces flush independently, and
     /// the stored commit index can be too low after a power loss.
     uncertain: AtomicU64,
+    /// The term of the stored vote. The term in memory can be later.
+    stored_term: AtomicU64,
     cache: Mutex<Cache>,
     file: CommitFile,
 }
@@ -85,7 +87,12 @@ impl Cache {
 
 impl Tail {
     /// `replayed`: the entry at which recovery stopped.
-    pub(crate) fn new(end: LogEnd, replayed: LogIndex, file: CommitFile) -> Tail {
+    pub(crate) fn new(
+        end: LogEnd,
+        replayed: LogIndex,
+        stored_term: Term,
+        file: CommitFile,
+    ) -> Tail {
         Tail {
             appended: Mutex::new(end.place),
             flushed: Mutex::new(end),
@@ -93,6 +100,7 @@ impl Tail {
             committed: watch::Sender::new(replayed),
             replayed: watch::Sender::new(replayed),
             uncertain: AtomicU64::new(end.place.index.0),
+            stored_term: AtomicU64::new(stored_term.0),
             cache: Mutex::default(),
             file,
         }
@@ -100,6 +108,10 @@ impl Tail {
 
     pub(crate) fn flushed(&self) -> LogEnd {
         *self.flushed.lock()
+    }
+
+    pub(crate) fn stored_term(&self) -> Term {
+        Term(self.stored_term.load(Ordering::Acquire))
     }
 
     pub(crate) fn commit_index(&self) -> LogIndex {
@@ -255,7 +267,9 @@ impl LogWriter<'_> {
         core.standing.follow(term);
         // A vote compares durable entries, so none may become durable after it.
         self.sync()?;
-        self.write(|| core.log.set_vote(Vote { term, node: None, is_committed: leads }))
+        self.write(|| core.log.set_vote(Vote { term, node: None, is_committed: leads }))?;
+        core.tail.stored_term.store(term.0, Ordering::Release);
+        Ok(())
     }
 
     /// Runs a disk write. After a failure the disk's contents are unknown until a restart.

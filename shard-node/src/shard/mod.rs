@@ -170,7 +170,7 @@ impl Shard {
             election: Election::default(),
             barrier: Barrier::new(clock.clone()),
             followers: Followers::new(clock, recovered.start),
-            tail: Tail::new(end, recovered.end.replayed.index, recovered.commit_file),
+            tail: Tail::new(end, recovered.end.replayed.index, vote, recovered.commit_file),
             storage: recovered.storage,
             log: recovered.log,
             published: Readers::new(published),

@@ -240,3 +240,16 @@ async fn slow_commit_with_heartbeats_does_not_depose_the_leader() {
     let _following = group.follow(1, 0);
     writing.await.expect("a task").expect("a commit");
 }
+
+/// A follower's request raises the old leader's term in memory before the new leader answers it.
+#[tokio::test]
+async fn deposed_leader_stores_the_term_of_its_successor() {
+    let mut group = Group::new().await;
+    let _following = group.elect(1, Term(3), &[2]).await;
+    group.step(2, 0).await.expect_err("the old leader steps down");
+    group.rejoin(0, 1).await;
+    group.replicas[0].kill();
+    group.replicas[0].open();
+    let vote = group.shard(0).core.log.vote().expect("a vote");
+    assert_eq!((vote.term, group.shard(0).was_leader()), (Term(3), Some(false)));
+}
