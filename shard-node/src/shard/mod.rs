@@ -285,8 +285,11 @@ impl Shard {
         if self.core.poison.get().is_none() {
             let tenure = self.core.standing.tenure();
             let exact = self.sequences.exact(tenure).await;
-            // Whoever leads by now gives numbers behind what was reserved.
-            if !exact.is_empty() && self.core.standing.role() == ReplicaRole::Leader {
+            // Followers cannot reach a closed shard, so a quorum would never confirm the entry.
+            // The next leader continues after the reserved values.
+            let commits_alone = self.core.standing.role() == ReplicaRole::Leader
+                && self.core.quorum.request().is_none();
+            if !exact.is_empty() && commits_alone {
                 result = log(self.core.id, tenure, &self.requests, exact).await;
             }
             if self.core.storage.is_persistent() && result.is_ok() {

@@ -9,7 +9,8 @@ fn killed_leader_rejoins_without_a_full_copy() -> Result<()> {
     let mut raft = RaftCluster::start(&server::binary()?, 1)?;
     let rejoins = raft.kill_loaded_leader(3).with_context(|| raft.cluster.logs())?;
     ensure!(rejoins.n_full_copies == 0, "{rejoins:?}\n{}", raft.cluster.logs());
-    Ok(())
+    // The leader has cached sequence values, and no quorum once it has closed its port.
+    raft.cluster.stop_all()
 }
 
 /// In an unoptimized build these rows take longer to apply than the election timeout.
