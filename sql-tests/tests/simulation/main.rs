@@ -1,0 +1,72 @@
+//! Deterministic simulation of a cluster: three meta processes, three shard processes with two Raft
+//! shards, and two gateways, all running their production code on one thread.
+//!
+//! `world` replaces the operating system. `scenario` turns a seed into `workloads` and `faults`,
+//! heals the cluster and checks the invariants. `runner` runs the seeds. See docs/testing.md.
+
+// The clock and the source of randomness are replaced by overriding functions of glibc.
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
+
+mod client;
+mod cluster;
+mod directory_faults;
+mod faults;
+mod runner;
+mod scenario;
+mod workloads;
+mod world;
+
+use std::ops::Range;
+
+use anyhow::{Context, Result, ensure};
+
+/// Chooses other seeds: one seed, or a range such as `1000..21000`.
+const SEEDS_VARIABLE: &str = "CORTEX_CLUSTER_SEEDS";
+
+const FIXED_SEEDS: Range<u64> = 0..3;
+
+/// Seeds that have found faults: overwritten row IDs, and a transaction that outlived its term.
+const REGRESSION_SEEDS: &[u64] = &[136, 385];
+
+fn seeds() -> Result<Vec<u64>> {
+    let Ok(text) = std::env::var(SEEDS_VARIABLE) else {
+        return Ok(FIXED_SEEDS.chain(REGRESSION_SEEDS.iter().copied()).collect());
+    };
+    let number = |text: &str| text.parse::<u64>().context(SEEDS_VARIABLE);
+    match text.split_once("..") {
+        Some((first, end)) => Ok((number(first)?..number(end)?).collect()),
+        None => Ok(vec![number(&text)?]),
+    }
+}
+
+#[test]
+fn cluster_under_faults_keeps_its_invariants() -> Result<()> {
+    let seeds = seeds()?;
+    ensure!(!seeds.is_empty(), "{SEEDS_VARIABLE} names no seed");
+    let runs = runner::run(&seeds, seeds.len() == 1)?;
+    if let Some(shown) = runs.first() {
+        println!("history of seed {}:\n{}", shown.seed, shown.history);
+    }
+    let failures: Vec<String> = runs
+        .iter()
+        .filter_map(|run| Some(format!("seed {}: {}", run.seed, run.violation()?)))
+        .collect();
+    ensure!(
+        failures.is_empty(),
+        "{} of {} seeds failed; repeat one with {SEEDS_VARIABLE}=SEED\n{}",
+        failures.len(),
+        seeds.len(),
+        failures.join("\n")
+    );
+    Ok(())
+}
+
+#[test]
+fn same_seed_repeats_its_history() -> Result<()> {
+    let (first, again) = (runner::run(&[1, 2], true)?, runner::run(&[2], true)?);
+    ensure!(first[0].history != first[1].history, "two seeds have the same history");
+    let (first, again) = (&first[1].history, &again[0].history);
+    let difference = first.lines().zip(again.lines()).find(|(first, again)| first != again);
+    ensure!(first == again, "the histories differ: {difference:#?}");
+    Ok(())
+}

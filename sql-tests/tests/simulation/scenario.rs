@@ -1,0 +1,62 @@
+//! The run of one seed: a few workloads under faults, then healing, then the final checks.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::{join, join_all, join3};
+
+use crate::{
+    client::Client,
+    cluster::{self, eventually},
+    directory_faults, faults,
+    workloads::{self, Workload},
+    world::{clock, history, random, tasks::sleep},
+};
+
+pub async fn run() -> Result<()> {
+    // Few workloads at a time leave room for the faults to hit each of them where it matters.
+    let mut workloads = workloads::all();
+    let n_kept = random::within(1..4) as usize;
+    while workloads.len() > n_kept {
+        workloads.remove(random::within(0..workloads.len() as u64) as usize);
+    }
+    let duration = workloads.iter().map(|workload| workload.duration()).max();
+    let end = clock::now() + duration.unwrap_or_default();
+    let targets: Vec<_> = workloads.iter().flat_map(|it| it.critical_shards()).copied().collect();
+
+    let has_damage = random::one_in(4);
+    let names: Vec<_> = workloads.iter().map(|workload| workload.name()).collect();
+    history::note(format_args!(
+        "workloads: [{}]; damaged directory: {has_damage}",
+        names.join(", ")
+    ));
+
+    let clients = workloads.iter().flat_map(|workload| {
+        (0..workload.n_clients()).map(|number| run_client(&**workload, number, end))
+    });
+    let faults = async {
+        let n_sources = random::pick(&[1, 1, 2]);
+        let sources = (0..n_sources).map(|_| faults::inject_until(end, &targets));
+        join(join_all(sources), sleep(end - clock::now())).await;
+        faults::heal();
+    };
+    let damage =
+        async { if has_damage { directory_faults::damage_and_repair().await } else { Ok(()) } };
+    join3(join_all(clients), faults, damage).await.2?;
+
+    history::note("checking");
+    let mut client = Client::of_any_gateway("check");
+    for workload in &workloads {
+        eventually("check the data", async || workload.check(&mut client).await).await?;
+    }
+    cluster::check_serving().await
+}
+
+async fn run_client(workload: &dyn Workload, number: usize, end: Duration) {
+    let mut client = Client::of_any_gateway(&format!("{}-{number}", workload.name()));
+    while clock::now() < end {
+        sleep(random::millis(20..400)).await;
+        // Errors are expected under faults. The workload has recorded what they mean.
+        drop(workload.step(&mut client).await);
+    }
+}

@@ -1,0 +1,62 @@
+//! Workloads: what clients do, what they record of the answers, and the invariants that follow.
+
+mod administration;
+mod advisory_locks;
+mod ledger;
+mod moves;
+mod references;
+mod row_ids;
+mod schema_changes;
+mod sequences;
+mod transactions;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use async_trait::async_trait;
+use cortex_shard_api::ShardId;
+
+use crate::client::Client;
+
+/// A workload reports a broken invariant with `history::violation`. An `Err` is only a statement
+/// that has failed.
+#[async_trait(?Send)]
+pub trait Workload {
+    fn name(&self) -> &'static str;
+
+    /// Returns the statements that create the workload's objects.
+    fn schema(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    /// Returns the shards whose commits the faults should hit.
+    fn critical_shards(&self) -> &'static [ShardId];
+
+    fn n_clients(&self) -> usize {
+        2
+    }
+
+    /// Returns how long the workload must run to meet several faults.
+    fn duration(&self) -> Duration {
+        Duration::from_secs(8)
+    }
+
+    /// Runs one operation.
+    async fn step(&self, client: &mut Client) -> Result<()>;
+
+    /// Compares the healed cluster with the recorded answers. It is called again after an `Err`.
+    async fn check(&self, client: &mut Client) -> Result<()>;
+}
+
+pub fn all() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(administration::Administration),
+        Box::<advisory_locks::AdvisoryLocks>::default(),
+        Box::<moves::Moves>::default(),
+        Box::<references::References>::default(),
+        Box::<row_ids::RowIds>::default(),
+        Box::<schema_changes::SchemaChanges>::default(),
+        Box::<sequences::Sequences>::default(),
+        Box::<transactions::Transactions>::default(),
+    ]
+}

@@ -1,0 +1,81 @@
+//! Inserts and reads of a distributed table while its slots move between the shards.
+
+use std::cell::Cell;
+
+use anyhow::{Result, ensure};
+use async_trait::async_trait;
+use cortex_shard_api::{Datum, ShardId};
+
+use super::{Workload, ledger::Ledger};
+use crate::{
+    client::{Client, integers},
+    world::random,
+};
+
+#[derive(Default)]
+pub struct Moves {
+    items: Ledger,
+    is_moving: Cell<bool>,
+}
+
+/// Returns the moves that are not finished, and whether each waits for the operator.
+async fn unfinished(client: &mut Client) -> Result<Vec<(i64, bool)>> {
+    let sql = "SELECT move, phase = 'failed' FROM cortex.rebalance_status() \
+               WHERE phase NOT IN ('done', 'aborted', 'stopped')";
+    let rows = client.run(sql).await?;
+    let has_failed = rows.iter().map(|row| matches!(row[1], Datum::Bool(true)));
+    Ok(integers(&rows, 0).into_iter().zip(has_failed).collect())
+}
+
+async fn move_slots(client: &mut Client) -> Result<()> {
+    let (from, to) = random::pick(&[(1, 2), (2, 1)]);
+    let moved = client.run(format!("SELECT cortex.move_slots('items', {from}, {to})")).await;
+    if moved.is_err() && random::one_in(2) {
+        for (id, _) in unfinished(client).await? {
+            client.run(format!("SELECT cortex.abort({id})")).await?;
+        }
+    }
+    Ok(())
+}
+
+#[async_trait(?Send)]
+impl Workload for Moves {
+    fn name(&self) -> &'static str {
+        "moves"
+    }
+
+    fn schema(&self) -> &'static [&'static str] {
+        &[
+            "CREATE TABLE items (id int PRIMARY KEY)",
+            "SELECT create_distributed_table('items', 'id', colocate_with => 'none')",
+        ]
+    }
+
+    fn critical_shards(&self) -> &'static [ShardId] {
+        &[ShardId::META, ShardId::META, ShardId(1), ShardId(2)]
+    }
+
+    async fn step(&self, client: &mut Client) -> Result<()> {
+        let n_items = self.items.n_writes() as u64;
+        if n_items > 2 && random::one_in(3) && !self.is_moving.replace(true) {
+            let result = move_slots(client).await;
+            self.is_moving.set(false);
+            result
+        } else if n_items > 0 && random::one_in(3) {
+            self.items.read(client, "items", random::within(0..n_items) as i64).await
+        } else {
+            self.items.write(client, |id| format!("INSERT INTO items VALUES ({id})")).await?;
+            Ok(())
+        }
+    }
+
+    async fn check(&self, client: &mut Client) -> Result<()> {
+        self.items.check_table(client, "items").await?;
+        let moves = unfinished(client).await?;
+        for (id, _) in moves.iter().filter(|(_, has_failed)| *has_failed) {
+            client.run(format!("SELECT cortex.retry({id})")).await?;
+        }
+        ensure!(moves.is_empty(), "moves do not finish: {moves:?}");
+        self.items.check_table(client, "items").await
+    }
+}
