@@ -603,12 +603,14 @@ fn follow(store: &Arc<CatalogStore>) {
             let answer = meta.meta_watch(seen, WATCH_WAIT).await;
             let Some(store) = store.upgrade() else { return };
             let loaded = match answer {
-                Ok(index) if index > seen => store.refresh().await.map(|_| seen = index),
+                Ok(index) if index != seen => store.refresh().await.map(|_| seen = index),
                 Ok(_) => Ok(()),
                 Err(error) => Err(error.into()),
             };
             if let Err(error) = loaded {
                 tracing::debug!(%error, "the catalog stays as it is");
+                // After a recovery the meta shard's log may be shorter than before.
+                seen = LogIndex(0);
                 drop(store);
                 tokio::time::sleep(PAUSE).await;
             }

@@ -213,8 +213,9 @@ fn meta_leader_with_older_directory(n_metas: usize, mode: &str) -> Result<()> {
     if n_metas == 1 {
         follow_runbook(&mut client, "The meta quorum is lost", &[&directory])?;
         cluster.restart(Node::Meta)?;
-        insist(&mut client, "CREATE TABLE IF NOT EXISTS u (id int PRIMARY KEY)", PATIENCE)?;
-        return await_value(&mut client, "SELECT count(*) FROM pg_class WHERE relname = 't'", "0");
+        // The running gateway loads the recovered catalog without a schema change.
+        await_value(&mut client, "SELECT count(*) FROM pg_class WHERE relname = 't'", "0")?;
+        return insist(&mut client, "CREATE TABLE IF NOT EXISTS u (id int PRIMARY KEY)", PATIENCE);
     }
     if mode == "async" {
         client.simple("SELECT cortex.promote(0)").with_context(|| cluster.logs())?;
