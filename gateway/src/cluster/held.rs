@@ -134,6 +134,9 @@ impl Held {
             ReplicaChange::Elect(false) => self.voters.clear(),
             ReplicaChange::Elect(true) if self.voters.is_empty() => {
                 self.voters.insert(self.leader);
+                if records.head.version >= POSITIONS_SINCE {
+                    self.lossless_since = Some(self.lossless_since());
+                }
             }
             ReplicaChange::Elect(true) => {}
             ReplicaChange::Admit(node) => admit(&mut self.voters, node),
@@ -142,9 +145,11 @@ impl Held {
             }
             ReplicaChange::While(_, change) => return self.change(shard, *change, records),
             ReplicaChange::Lead(node, term) | ReplicaChange::Renew(node, term) => {
+                self.lead(node, term, node != self.leader && self.voters.is_empty());
                 // Processes of earlier versions send `Lead` for forced promotions, too.
-                let is_elected = !self.voters.is_empty() && records.head.version >= POSITIONS_SINCE;
-                self.lead(node, term, node != self.leader && !is_elected);
+                if records.head.version < POSITIONS_SINCE {
+                    self.lossless_since = None;
+                }
             }
             ReplicaChange::Promote(Promotion { node, term, position, is_lossy, demoted }) => {
                 self.lead(node, term, is_lossy);
@@ -159,6 +164,8 @@ impl Held {
     }
 
     fn lead(&mut self, node: NodeId, term: Term, is_lossy: bool) {
+        // A Raft leader of an earlier release may have applied entries that were not committed.
+        let is_lossy = is_lossy || self.lossless_since.is_none() && !self.voters.is_empty();
         self.lossless_since = Some(if is_lossy { term } else { self.lossless_since() });
         if is_lossy {
             self.positions.clear();

@@ -35,6 +35,13 @@ pub fn next_epoch(term: Term) -> Term {
     Term(epoch_of(term).0 + EPOCH_TERMS)
 }
 
+/// Returns the first term after a recovery. An older copy does not know the epochs that began after
+/// it, so the epoch is at least the number of seconds since November 2023.
+pub fn recovery_epoch(term: Term) -> Term {
+    let seconds = crate::clock::now_micros().unsigned_abs() / 1_000_000;
+    next_epoch(term).max(Term(seconds.saturating_sub(1_700_000_000) * EPOCH_TERMS))
+}
+
 /// Meta processes, as a replica of the meta shard has heard of them.
 #[derive(Clone, Debug, Default)]
 pub struct MetaProcesses {

@@ -126,10 +126,10 @@ pub async fn promote(
     let (leader, _) = split(&asked)?;
     let is_elected = asked.iter().any(|it| it.replica.votes);
     // Only a quorum of the meta shard can change its voters, so force cannot give up any commit.
-    let needs_quorum = shard == ShardId::META && is_elected;
+    let needs_quorum = is_elected && (shard == ShardId::META || !is_forced);
     let check = |chosen: &Asked, all: &[Asked], is_led: bool| {
         if needs_quorum {
-            check_meta_quorum(all)?;
+            check_quorum(shard, all)?;
         }
         match (is_led, is_forced) {
             (false, false) => check_has_all(chosen, all, true),
@@ -138,9 +138,11 @@ pub async fn promote(
         }
     };
     if needs_quorum {
-        check_meta_quorum(&asked)?;
+        check_quorum(shard, &asked)?;
     }
     let leads = leader.status.as_ref().is_some_and(|status| status.role != ReplicaRole::Follower);
+    // An idle leader keeps its role without a quorum, but has nothing to hand over.
+    let leads = leads && (!is_elected || check_quorum(shard, &asked).is_ok());
     let node = choose(shard, &asked, leads, wanted, is_forced)?;
     let is_led = leads && node != leader.replica.node;
     check(answering(&asked, node)?, &asked, is_led)?;
@@ -217,20 +219,27 @@ async fn accept_outdated(
     Ok(())
 }
 
-/// Fails unless a majority of the meta shard's voters answered.
-fn check_meta_quorum(asked: &[Asked]) -> Result<(), PgError> {
+/// Fails unless a majority of the shard's voters answered.
+fn check_quorum(shard: ShardId, asked: &[Asked]) -> Result<(), PgError> {
     let voters = || asked.iter().filter(|it| it.replica.votes);
     let (n_voters, n_answering) = (voters().count(), voters().filter_map(Asked::rank).count());
     if 2 * n_answering > n_voters {
         return Ok(());
     }
+    let hint = match shard {
+        ShardId::META => "Start the other meta processes. If they are permanently lost, stop a \
+                          surviving one and run \"cortexdb recover\" on its data directory."
+            .to_owned(),
+        _ => format!(
+            "Start the other replicas. If they are permanently lost, run \
+             cortex.promote({shard}, force => true)."
+        ),
+    };
     Err(not_now(format!(
-        "could not promote a meta process: only {n_answering} of {n_voters} voters are reachable"
+        "could not promote a replica of shard {shard}: only {n_answering} of {n_voters} voters are \
+         reachable"
     ))
-    .with_hint(
-        "Start the other meta processes. If they are permanently lost, stop a surviving one and \
-         run \"cortexdb recover\" on its data directory.",
-    ))
+    .with_hint(hint))
 }
 
 /// The leader, and those that follow it.

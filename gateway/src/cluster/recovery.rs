@@ -15,7 +15,7 @@ use cortex_shard_api::{
 use cortex_shard_node::Shard;
 
 use super::{
-    metas::{MetaProcesses, next_epoch},
+    metas::{MetaProcesses, recovery_epoch},
     records::{Change, NodeRecord, Records},
 };
 use crate::{
@@ -53,7 +53,7 @@ pub(crate) async fn recover(shard: &Arc<Shard>, identity: Identity) -> Result<Re
     known.check_own_release()?;
     let node = known.identities.get(&identity).copied().unwrap_or(NodeId(0));
     let last = shard.replica_status().await?.rank();
-    let term = next_epoch(shard.term());
+    let term = recovery_epoch(shard.term());
     shard.set_voters(None);
     shard.lead(term).await?;
     shard.settle().await?;

@@ -84,6 +84,33 @@ fn failed(shard: ShardId, error: &dyn Display) -> ShardError {
     ShardError::Io { shard, context: "copying a replica".to_owned(), error: error.to_string() }
 }
 
+/// Awaits a request of a copy, and fails once the leader stops answering status requests. A voter
+/// does not vote during its copy, so a frozen leader could not be replaced until the copy fails.
+async fn unless_silent<T>(
+    shard: ShardId,
+    leader: &dyn ShardClient,
+    request: impl Future<Output = Result<T, ShardError>>,
+) -> Result<T, ShardError> {
+    const PROBE_PAUSE: Duration = Duration::from_millis(500);
+    const SILENCE_MAX: Duration = Duration::from_secs(2);
+    let silence = async {
+        loop {
+            tokio::time::sleep(PROBE_PAUSE).await;
+            if tokio::time::timeout(SILENCE_MAX, leader.replica_status()).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = request => answer,
+        () = silence => {
+            let reason = "the leader stopped answering during a copy".to_owned();
+            Err(ShardError::Unavailable { shard, reason })
+        }
+    }
+}
+
 /// Brings a leader's state into parts that are empty.
 pub(crate) async fn transfer(
     shard: ShardId,
@@ -91,7 +118,7 @@ pub(crate) async fn transfer(
     node: NodeId,
     leader: &dyn ShardClient,
 ) -> Result<(), ShardError> {
-    let start = leader.begin_copy(node).await?;
+    let start = unless_silent(shard, leader, leader.begin_copy(node)).await?;
     tracing::info!(%shard, entry = %start.place.index, "a replica is copied");
     // A simulation has no thread that could wait for pages, so it reads all of them first.
     let is_simulated = simulation::host().is_some();
@@ -112,7 +139,7 @@ pub(crate) async fn transfer(
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let request = PageRequest { copy, part: keyspace as u8, start };
-                let page = leader.read_page(request).await?;
+                let page = unless_silent(shard, leader, leader.read_page(request)).await?;
                 next = page.next;
                 // Whoever does not take it says why.
                 if pieces.send(Piece::Page(page.entries)).await.is_err() {

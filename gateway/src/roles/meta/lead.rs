@@ -89,7 +89,7 @@ impl MetaProcess {
     async fn watch_lead(&self, shard: &Shard, term: Term) -> Result<()> {
         let mut readable = Instant::now();
         while shard.role() != ReplicaRole::Follower && shard.term() == term {
-            self.refresh(shard)?;
+            let known = self.refresh(shard)?;
             if let Some((node, seen)) = self.seat.service().and_then(|it| it.missing_entry()) {
                 shard.step_down();
                 let index = seen.index;
@@ -103,8 +103,10 @@ impl MetaProcess {
             }
             let peers = self.peers.reachable();
             let replaced = peers.iter().map(|peer| &peer.status).filter(|peer| {
-                peer.term > term
-                    && (peer.role != ReplicaRole::Follower || epoch_of(peer.term) > term)
+                // A voter in a later term ignores this leader until the next election.
+                let votes = peer.node.is_some_and(|node| known.voters.contains(&node));
+                let leads = peer.role != ReplicaRole::Follower;
+                peer.term > term && (votes || leads || epoch_of(peer.term) > term)
             });
             if let Some(later) = replaced.map(|peer| peer.term).max() {
                 shard.pledge(later).await?;

@@ -25,6 +25,7 @@ use cortex_shard_api::{
 };
 use cortex_shard_node::{Shard, ShardConfig, copy_shard, put_in_place};
 use cortex_shard_rpc::server::Shards;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -193,6 +194,12 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     Ok(())
 }
 
+/// True if the shard has applied, and so committed, its whole log.
+fn has_applied_all(shard: &Shard) -> bool {
+    let status = shard.replica_status().now_or_never().and_then(Result::ok);
+    status.is_some_and(|it| it.progress.applied.index >= it.progress.flushed.index)
+}
+
 fn failed(error: impl std::fmt::Display) -> anyhow::Error {
     anyhow!("{error}")
 }
@@ -300,7 +307,12 @@ impl MetaProcess {
         }
         let is_other = |other: &NodeId| Some(*other) != node;
         let voters: Vec<NodeId> = known.voters.iter().copied().filter(is_other).collect();
-        shard.set_voters((!known.voters.is_empty()).then_some(&voters));
+        if !known.voters.is_empty() {
+            shard.set_voters(Some(&voters));
+        } else if shard.role() == ReplicaRole::Follower || has_applied_all(shard) {
+            // Turning elections off is no change of one voter: the old quorum must commit it.
+            shard.set_voters(None);
+        }
         let others = known.all.iter().filter(|(other, _)| is_other(other));
         let addresses = others.map(|(_, address)| address).chain(&self.join_addresses);
         let addresses: BTreeSet<String> =
