@@ -149,12 +149,13 @@ states! {
 
 /// What to do about a meta process that cannot be reached.
 const META_DOWN_HINT: &str = "Reads and writes of rows go on. Bring the meta process back, or \
-    have one lead that follows it: SELECT cortex.promote(0).";
+    have one lead that follows it: SELECT cortex.promote(0). If the meta processes elect their \
+    leader and have permanently lost their quorum, run \"cortexdb recover\" on a survivor.";
 
 /// What to do about a shard that has lost more than half of the replicas that vote.
 pub const LOST_QUORUM_HINT: &str = "Bring one of them back. If they are gone for good, \
     cortex.promote(shard, force => true) has another one lead without what only those had, and \
-    cortex.remove_replica takes them out.";
+    cortex.remove_replica takes them out. For shard 0, run \"cortexdb recover\" on a survivor.";
 
 /// What to do about a shard that is down.
 pub const SHARD_DOWN_HINT: &str = "Statements that do not need this shard go on, and it is asked again by the next one that \

@@ -144,7 +144,13 @@ pub async fn promote(
     // An idle leader keeps its role without a quorum, but has nothing to hand over.
     let leads = leads && (!is_elected || check_quorum(shard, &asked).is_ok());
     let node = choose(shard, &asked, leads, wanted, is_forced)?;
-    let is_led = leads && node != leader.replica.node;
+    let mut is_led = leads && node != leader.replica.node;
+    if is_led && is_forced {
+        // A follower with commits that the leader lacks never catches up.
+        let ours = answering(&asked, node)?.status.as_ref().map(LogPosition::of);
+        let theirs = tokio::time::timeout(ANSWER_WAIT, leader.client.replica_status()).await;
+        is_led = matches!((ours, theirs), (Some(ours), Ok(Ok(theirs))) if ours.is_in(&theirs));
+    }
     check(answering(&asked, node)?, &asked, is_led)?;
     if is_led {
         hand_over(leader, answering(&asked, node)?).await?;

@@ -88,6 +88,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         server: server.shards(),
         open: Mutex::default(),
         stopped: Mutex::default(),
+        parked: Mutex::default(),
         used_terms: Mutex::default(),
     });
     let cluster = joined.cluster;

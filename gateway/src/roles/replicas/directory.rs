@@ -27,6 +27,16 @@ pub(in crate::roles) enum Fault {
     Unreadable(String),
 }
 
+/// Reports an open replica as stopped until this is dropped. It neither follows nor leads, because
+/// its log and that of another replica conflict.
+pub(super) struct Parked<'a>(&'a Host, ShardId);
+
+impl Drop for Parked<'_> {
+    fn drop(&mut self) {
+        self.0.parked.lock().remove(&self.1);
+    }
+}
+
 /// State of a replica after `Host::prepare`.
 pub(in crate::roles) enum Prepared {
     Open(Arc<Shard>, Option<OpenReport>),
@@ -117,6 +127,11 @@ impl Host {
         self.stopped.lock().remove(&id);
         self.open.lock().insert(id, shard.clone());
         self.server.add(shard.clone());
+    }
+
+    pub(super) fn park(&self, id: ShardId) -> Parked<'_> {
+        self.parked.lock().insert(id);
+        Parked(self, id)
     }
 
     /// Marks a replica as stopped, and logs each new reason once.

@@ -117,6 +117,8 @@ pub(super) struct Host {
     /// Shards that are open, to be closed with the process.
     pub open: Mutex<BTreeMap<ShardId, Arc<Shard>>>,
     pub stopped: Mutex<BTreeMap<ShardId, Fault>>,
+    /// Open replicas that wait for an operator.
+    pub parked: Mutex<BTreeSet<ShardId>>,
     /// Last term of each open replica in which it must not begin to lead.
     pub used_terms: Mutex<BTreeMap<ShardId, Term>>,
 }
@@ -300,6 +302,7 @@ impl Host {
                      replica, which keeps them and does not follow. Run cortex.promote({id}, node, \
                      force => true) for the node whose commits to keep"
                 ));
+                let _parked = self.park(id);
                 return std::future::pending().await;
             }
             anyhow::Ok(())

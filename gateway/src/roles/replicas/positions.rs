@@ -90,7 +90,8 @@ impl Reporter {
             }
         }
         positions.retain(|id, position| self.reported.1.get(id) != Some(position));
-        let stopped = host.stopped.lock().keys().copied().collect();
+        let mut stopped = host.parked.lock().clone();
+        stopped.extend(host.stopped.lock().keys());
         let report = PositionReport {
             node: host.node,
             positions: positions.clone(),

@@ -87,6 +87,7 @@ impl Host {
                 }
                 Ok(Some(follower)) => {
                     self.log_outdated_leader(id, follower);
+                    let _parked = self.park(id);
                     // No retry: the follower may be down by then.
                     return std::future::pending().await;
                 }
