@@ -63,6 +63,11 @@ impl MetaProcesses {
         Ok(known)
     }
 
+    /// Reads the members from a replica's state, without uncommitted changes.
+    pub fn applied(shard: &Shard) -> Result<MetaProcesses, ShardError> {
+        Ok(MetaProcesses::of(Records::parse(&shard.applied_meta(&[PREFIX])?)?))
+    }
+
     fn of(Records { head, nodes, .. }: Records) -> MetaProcesses {
         let (voters, version) = (head.meta_voters, head.version);
         let mut known = MetaProcesses { voters, version, ..MetaProcesses::default() };

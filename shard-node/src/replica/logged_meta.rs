@@ -28,6 +28,13 @@ impl Shard {
         }
     }
 
+    /// Returns the committed keys under `prefix`. Any replica answers, so they may be stale.
+    pub fn applied_meta(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ShardError> {
+        let state = self.core.published.load_full();
+        let stored = state.snapshot.range(Keyspace::Kv, KeyRange::prefix(prefix), false);
+        stored.map(|entry| entry.map_err(|error| self.core.storage_error(error))).collect()
+    }
+
     /// Returns `None` if a checkpoint purged the suffix meanwhile; a newer state then has it.
     fn read_logged_meta(
         &self,

@@ -42,6 +42,11 @@ impl MetaProcess {
         if !shard.was_leader().unwrap_or(self.is_first) {
             return Ok(());
         }
+        if MetaProcesses::applied(shard)?.voters.len() > 1 {
+            say("this process does not lead: the change to asynchronous replication may be \
+                 uncommitted. If no meta process leads, run cortex.promote(0)");
+            return Ok(());
+        }
         let begun = Instant::now();
         let n_others = known.all.len().saturating_sub(1);
         while self.peers.reachable().len() < n_others && begun.elapsed() < FOLLOWER_WAIT {
