@@ -40,11 +40,11 @@ enum Fault {
     CutFromAll(Direction),
     /// Blocks a few random paths, each in one direction.
     CutPaths,
-    /// Blocks the connections that replicate the entry which the victim is writing.
-    StallReplication,
+    /// Cuts the victim's replica of one shard from the others. Its other shards go on.
+    CutReplica(ShardId),
     /// Leaves the victim alone with its entry until it has given up on a quorum, and then cuts its
-    /// power. Its peers cannot elect a leader meanwhile, but their other shards go on.
-    StrandEntry,
+    /// power. The shard's other replicas cannot elect a leader meanwhile.
+    StrandEntry(ShardId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,13 +55,15 @@ enum Direction {
 }
 
 impl Fault {
-    fn random(is_in_commit: bool) -> Fault {
+    fn random(committing: Option<ShardId>) -> Fault {
         let direction = random::pick(&[Direction::Incoming, Direction::Outgoing, Direction::Both]);
-        if is_in_commit && random::one_in(2) {
+        if let Some(shard) = committing
+            && random::one_in(2)
+        {
             return random::pick(&[
-                Fault::StallReplication,
-                Fault::StrandEntry,
-                Fault::StrandEntry,
+                Fault::CutReplica(shard),
+                Fault::StrandEntry(shard),
+                Fault::StrandEntry(shard),
             ]);
         }
         random::pick(&[
@@ -105,14 +107,22 @@ impl Fault {
                     network::block(from, to, time);
                 }
             }
-            Fault::StallReplication => network::stall_next_packets(victim, time),
-            Fault::StrandEntry => {
-                let (time, peers) = (random::millis(2300..3200), victim.peers());
-                network::stall_next_packets(victim, 2 * time);
-                cut(peers[0], peers[1..].iter().copied(), Direction::Both, time);
+            Fault::CutReplica(shard) => cut_replica(victim, shard, time),
+            Fault::StrandEntry(shard) => {
+                let time = random::millis(2300..3200);
+                for process in process::of_kind(victim.kind) {
+                    cut_replica(process, shard, time + millis(100));
+                }
                 kill_later(victim, time);
             }
         }
+    }
+}
+
+fn cut_replica(process: &Process, shard: ShardId, time: Duration) {
+    match process.kind {
+        Kind::Meta => cut(process, process.peers(), Direction::Both, time),
+        _ => network::block_raft(process, shard, time),
     }
 }
 
@@ -153,8 +163,8 @@ pub async fn inject_until(end: Duration, targets: &[ShardId]) {
         let any = random::pick(&process::all().iter().collect::<Vec<_>>());
         match random::within(0..9) {
             0..4 => inject_during_commit(shard, time).await,
-            4 => Fault::random(false).inject(process::leader_of(shard).unwrap_or(any), time),
-            5 => Fault::random(false).inject(any, time),
+            4 => Fault::random(None).inject(process::leader_of(shard).unwrap_or(any), time),
+            5 => Fault::random(None).inject(any, time),
             6 | 7 => drop(transfer_behind_paused_gateway(shard).await),
             _ => {
                 // A machine that runs the meta leader and another leader fails as a whole.
@@ -181,7 +191,7 @@ async fn inject_during_commit(shard: ShardId, time: Duration) {
             n_skipped -= 1;
             return false;
         }
-        Fault::random(true).inject(writer, time);
+        Fault::random(Some(shard)).inject(writer, time);
         fired.set(true);
         true
     })));

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-const CHILDREN_MAX: usize = 20;
+const CHILDREN_MAX: usize = 30;
 
 /// A child whose shard has no leader must not hold up the next child.
 const CHILD_WAIT: Duration = Duration::from_millis(150);

@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use cortex_shard_api::ShardId;
 use cortex_shard_rpc::network::{ByteStream, Incoming};
 use futures::{FutureExt, StreamExt, channel::mpsc, future::BoxFuture};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -31,6 +32,9 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(6);
 const DELAYED_ONE_IN: u64 = 40;
 const DELAY: std::ops::Range<u64> = 5..80;
 
+/// A handshake is among the first packets of its connection.
+const HANDSHAKE_PACKETS: usize = 8;
+
 #[derive(Default)]
 pub(super) struct Network {
     /// The two sockets of a connection are neighbors: the peer of `id` is `id ^ 1`.
@@ -41,15 +45,8 @@ pub(super) struct Network {
     listeners: BTreeMap<usize, mpsc::UnboundedSender<usize>>,
     /// Until when packets from one process to another are blocked.
     blocked: BTreeMap<(usize, usize), Duration>,
-    stall: Option<Stall>,
-}
-
-/// Blocks the connections on which a process sends to its peers within a short time.
-#[derive(Clone, Copy)]
-struct Stall {
-    process: &'static Process,
-    sends_before: Duration,
-    until: Duration,
+    /// Until when the Raft connections of a data shard are blocked at a process.
+    blocked_raft: BTreeMap<(ShardId, usize), Duration>,
 }
 
 struct Socket {
@@ -57,7 +54,9 @@ struct Socket {
     state: State,
     /// Packets in flight, each with the time at which it is due.
     outgoing: VecDeque<(Duration, Packet)>,
-    stalled_until: Duration,
+    n_sent: usize,
+    /// Set on the client's socket of a connection between two replicas.
+    raft_shard: Option<ShardId>,
     received: VecDeque<Bytes>,
     has_received_fin: bool,
     reader: Option<Waker>,
@@ -88,18 +87,25 @@ pub fn block(from: &Process, to: &Process, time: Duration) {
     with_network(|network| network.blocked.insert((from.index, to.index), clock::now() + time));
 }
 
-/// Blocks only the connections on which a process sends to its peers right now. After a write to
-/// its log, these are the connections that replicate the entry.
-pub fn stall_next_packets(process: &'static Process, time: Duration) {
-    let (sends_before, until) = (clock::now() + clock::millis(1), clock::now() + time);
-    with_network(|network| network.stall = Some(Stall { process, sends_before, until }));
+/// Blocks the connections between a process and the other replicas of one data shard, in both
+/// directions. Its other shards and its clients are not affected.
+pub fn block_raft(process: &Process, shard: ShardId, time: Duration) {
+    let until = clock::now() + time;
+    with_network(|network| network.blocked_raft.insert((shard, process.index), until));
+}
+
+/// Returns the shard of a handshake that a replica sends to another replica. In its `Hello`, the
+/// shard's ID is followed by the length of the caller's name and that name, such as "node 2".
+fn raft_handshake(bytes: &[u8]) -> Option<ShardId> {
+    let found = bytes.windows(7).find(|window| window.ends_with(b"node "))?;
+    Some(ShardId(found[0].into()))
 }
 
 /// Opens all paths.
 pub fn heal() {
     with_network(|network| {
         network.blocked.clear();
-        network.sockets.iter_mut().for_each(|socket| socket.stalled_until = Duration::ZERO);
+        network.blocked_raft.clear();
     });
 }
 
@@ -109,7 +115,8 @@ impl Socket {
             process,
             state,
             outgoing: VecDeque::new(),
-            stalled_until: Duration::ZERO,
+            n_sent: 0,
+            raft_shard: None,
             received: VecDeque::new(),
             has_received_fin: false,
             reader: None,
@@ -131,13 +138,13 @@ impl Socket {
 
 impl Network {
     fn send(&mut self, id: usize, packet: Packet) {
-        let (now, receiver) = (clock::now(), self.sockets[id ^ 1].process);
+        let now = clock::now();
         let socket = &mut self.sockets[id];
-        if let Some(stall) = self.stall.filter(|stall| now < stall.sends_before)
-            && stall.process.index == socket.process.index
-            && stall.process.kind == receiver.kind
+        socket.n_sent += 1;
+        if let Packet::Data(bytes) = &packet
+            && socket.n_sent <= HANDSHAKE_PACKETS
         {
-            socket.stalled_until = stall.until;
+            socket.raft_shard = socket.raft_shard.or_else(|| raft_handshake(bytes));
         }
         let is_delayed = random::one_in(DELAYED_ONE_IN);
         let due = if is_delayed { now + random::millis(DELAY) } else { now };
@@ -152,9 +159,11 @@ impl Network {
         let (now, mut has_delivered) = (clock::now(), false);
         for id in self.sending.clone() {
             let (from, to) = (self.sockets[id].process, self.sockets[id ^ 1].process);
-            let blocked_until = self.blocked.get(&(from.index, to.index)).copied();
-            let open_at = blocked_until.unwrap_or_default().max(self.sockets[id].stalled_until);
-            if open_at > now || !to.has_power() {
+            let shard = self.sockets[id & !1].raft_shard;
+            let raft = [from, to].map(|end| self.blocked_raft.get(&(shard?, end.index)));
+            let path = self.blocked.get(&(from.index, to.index));
+            let is_blocked = raft.into_iter().chain([path]).flatten().any(|until| *until > now);
+            if is_blocked || !to.has_power() {
                 let socket = &mut self.sockets[id];
                 if socket.outgoing.front().is_some_and(|(due, _)| *due + HOST_TIMEOUT < now) {
                     socket.reset();
