@@ -23,10 +23,12 @@ use anyhow::{Context, Result, ensure};
 /// Chooses other seeds: one seed, or a range such as `1000..21000`.
 const SEEDS_VARIABLE: &str = "CORTEX_CLUSTER_SEEDS";
 
-const FIXED_SEEDS: Range<u64> = 0..3;
+const FIXED_SEEDS: Range<u64> = 0..2;
 
-/// Seeds that have found faults: overwritten row IDs, and a transaction that outlived its term.
-const REGRESSION_SEEDS: &[u64] = &[136, 385];
+/// Seeds that failed when one protection was removed, in this order: the commit index of the meta
+/// shard, the check for a missing directory, the tenure of transactions, the committed reservation
+/// of row IDs, and the commit index under copies of reference tables.
+const REGRESSION_SEEDS: &[u64] = &[683, 600, 385, 136, 437];
 
 fn seeds() -> Result<Vec<u64>> {
     let Ok(text) = std::env::var(SEEDS_VARIABLE) else {
