@@ -1,6 +1,6 @@
 //! A projection that finishes each row before it begins the next.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use arrow::{array::RecordBatch, compute::concat_batches, datatypes::SchemaRef};
 use datafusion::{
@@ -16,23 +16,38 @@ use datafusion::{
         stream::RecordBatchStreamAdapter,
     },
 };
-use futures::StreamExt;
+use futures::{TryStreamExt, stream};
+use parking_lot::Mutex;
+
+/// Rows between two yields. A whole batch would keep other tasks off the thread for too long.
+const ROWS_AT_ONCE: usize = 256;
+
+const TURN_POLL: Duration = Duration::from_millis(1);
 
 /// Computes the columns of a projection one row at a time. See `rules::KeepCallOrder`.
 #[derive(Debug)]
 pub struct RowWiseExec {
     projection: ProjectionExec,
+    /// Held while rows are computed: the partitions run concurrently, and share the session.
+    turn: Arc<Mutex<()>>,
     metrics: ExecutionPlanMetricsSet,
 }
 
 impl RowWiseExec {
     pub fn new(projection: ProjectionExec) -> RowWiseExec {
-        RowWiseExec { projection, metrics: ExecutionPlanMetricsSet::new() }
+        RowWiseExec { projection, turn: Arc::default(), metrics: ExecutionPlanMetricsSet::new() }
     }
 
     pub fn projection(&self) -> &ProjectionExec {
         &self.projection
     }
+}
+
+fn slices(batch: RecordBatch) -> impl Iterator<Item = Result<RecordBatch>> {
+    let n_rows = batch.num_rows();
+    (0..n_rows)
+        .step_by(ROWS_AT_ONCE)
+        .map(move |at| Ok(batch.slice(at, ROWS_AT_ONCE.min(n_rows - at))))
 }
 
 fn project(
@@ -106,12 +121,27 @@ impl ExecutionPlan for RowWiseExec {
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
         let (exprs, schema) = (self.projection.expr().to_vec(), self.schema());
-        let metrics = BaselineMetrics::new(&self.metrics, partition);
-        let batches = self.projection.input().execute(partition, context)?.map(move |batch| {
+        let (metrics, turn) = (BaselineMetrics::new(&self.metrics, partition), self.turn.clone());
+        let try_project = Arc::new(move |slice: &RecordBatch| {
+            // The holder may wait for a sequence, so no thread may block on the lock.
+            let _turn = turn.try_lock()?;
             let _timer = metrics.elapsed_compute().timer();
-            let batch = project(&batch?, &exprs, &schema)?;
-            metrics.record_output(batch.num_rows());
-            Ok(batch)
+            metrics.record_output(slice.num_rows());
+            Some(project(slice, &exprs, &schema))
+        });
+        let input = self.projection.input().execute(partition, context)?;
+        let slices = input.map_ok(|batch| stream::iter(slices(batch))).try_flatten();
+        let batches = slices.and_then(move |slice| {
+            let try_project = try_project.clone();
+            async move {
+                tokio::task::yield_now().await;
+                loop {
+                    if let Some(projected) = try_project(&slice) {
+                        return projected;
+                    }
+                    tokio::time::sleep(TURN_POLL).await;
+                }
+            }
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
