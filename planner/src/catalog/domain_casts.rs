@@ -9,7 +9,10 @@
 //!
 //! The marker is always true, and processes of the earlier release can evaluate it.
 
+use cortex_functions::scalar::children_mut;
 use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
+
+use super::{Domain, UserType};
 
 const CHECK: &str = "domain_check(bool,text,text)";
 const NOT_NULL: &str = "domain_not_null(bool,text)";
@@ -43,21 +46,67 @@ pub(crate) fn marker_arguments(domain: Oid) -> [(Datum, SqlType); 3] {
     [(Datum::Bool(true), SqlType::Bool), text(""), text(&domain.0.to_string())]
 }
 
-/// Adds the marker if the expression is a cast that an earlier release stored without it. `find`
-/// returns the domain with a name and a base type.
-pub(super) fn add_marker(expr: &mut ScalarExpr, find: &dyn Fn(&str, SqlType) -> Option<Oid>) {
+/// Removes the markers, as the optimizer does in a query: they are constant.
+pub(crate) fn remove_markers(expr: &mut ScalarExpr) {
+    children_mut(expr).into_iter().for_each(remove_markers);
+    if DomainCast::of(expr).is_some()
+        && let ScalarExpr::Case { branches, .. } = expr
+        && let ScalarExpr::And(conditions) = &mut branches[0].0
+        && conditions.len() > 1
+    {
+        conditions.remove(0);
+        if conditions.len() == 1 {
+            branches[0].0 = conditions.remove(0);
+        }
+    }
+}
+
+/// Adds the marker if the expression is a cast that an earlier release stored without it. `named`
+/// returns the types with a name, the likeliest first.
+///
+/// The name alone is not enough: the domain may be in another schema, or dropped and created again.
+pub(super) fn add_marker<'c>(expr: &mut ScalarExpr, named: impl Fn(&str) -> Vec<&'c UserType>) {
     let Some((conditions, value)) = guarded_value(expr) else { return };
     let Some(name) = conditions.first().and_then(domain_name) else { return };
     if conditions.iter().any(|condition| domain_name(condition) != Some(name)) {
         return;
     }
-    let Some(domain) = find(name, value.ty().ty) else { return };
-    let args = marker_arguments(domain).map(|(value, ty)| ScalarExpr::literal(value, ty)).into();
+    let is_meant = |ty: &&UserType| ty.domain().is_some_and(|it| is_cast_to(it, conditions, value));
+    let Some(domain) = named(name).into_iter().find(is_meant) else { return };
+    let args =
+        marker_arguments(domain.oid).map(|(value, ty)| ScalarExpr::literal(value, ty)).into();
     let marker =
         ScalarExpr::Call { function: CHECK.to_owned(), args, ty: TypeMod::plain(SqlType::Bool) };
     let marked = ScalarExpr::And([&[marker][..], conditions].concat());
     if let ScalarExpr::Case { branches, .. } = expr {
         branches[0].0 = marked;
+    }
+}
+
+/// True if the conditions are exactly the domain's constraints, applied to `value`.
+fn is_cast_to(domain: &Domain, conditions: &[ScalarExpr], value: &ScalarExpr) -> bool {
+    let mut tested = Vec::new();
+    for condition in conditions {
+        if let ScalarExpr::Call { function, args, .. } = condition
+            && function == CHECK
+        {
+            tested.extend(args.first());
+        }
+    }
+    domain.base.ty == value.ty().ty
+        && domain.not_null == (conditions.len() > tested.len())
+        && domain.checks.len() == tested.len()
+        && domain.checks.iter().all(|check| {
+            let mut expected = check.expr.clone();
+            replace_columns(&mut expected, value);
+            tested.iter().any(|it| it.is_same(&expected))
+        })
+}
+
+fn replace_columns(expr: &mut ScalarExpr, value: &ScalarExpr) {
+    match expr {
+        ScalarExpr::Column { .. } => *expr = value.clone(),
+        _ => children_mut(expr).into_iter().for_each(|child| replace_columns(child, value)),
     }
 }
 

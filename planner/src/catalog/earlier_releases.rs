@@ -5,7 +5,7 @@
 use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 
 use cortex_functions::scalar::children_mut;
-use cortex_shard_api::{Oid, ScalarExpr, SqlType};
+use cortex_shard_api::{Oid, ScalarExpr};
 use cortex_sql_parser::{
     fold_ident, parse_stored_expr, parse_stored_query, print_expr, print_query,
 };
@@ -90,25 +90,22 @@ impl TypeNames {
         TypeNames { catalog: Catalog { schemas, types, ..Catalog::default() }, has_hidden }
     }
 
-    /// Returns the type that a definition in schema `from` names, and the name of its schema. The
-    /// search path of the definition was not stored, so `from` is preferred, and then `public`.
-    fn find(&self, from: Oid, name: &str) -> Option<(&UserType, &str)> {
+    /// Returns the types that a definition in schema `from` can mean, with the names of their
+    /// schemas. Its search path was not stored, so `from` comes first, and then `public`.
+    fn find(&self, from: Oid, name: &str) -> Vec<(&UserType, &str)> {
         let Catalog { schemas, types, .. } = &self.catalog;
-        let database = schemas.get(&from)?.database;
-        let named = types.values().filter(|ty| ty.name == name);
-        named
+        let database = schemas.get(&from).map(|schema| schema.database);
+        let mut found: Vec<_> = (types.values().filter(|ty| ty.name == name))
             .filter_map(|ty| Some((&**ty, schemas.get(&ty.schema)?)))
-            .filter(|(_, schema)| schema.database == database)
-            .min_by_key(|(_, schema)| (schema.oid != from, schema.name != "public"))
-            .map(|(ty, schema)| (ty, schema.name.as_str()))
+            .filter(|(_, schema)| Some(schema.database) == database)
+            .collect();
+        found.sort_by_key(|(_, schema)| (schema.oid != from, schema.name != "public"));
+        found.into_iter().map(|(ty, schema)| (ty, schema.name.as_str())).collect()
     }
 
     fn mark_casts(&self, schema: Oid, expr: &mut ScalarExpr) {
         children_mut(expr).into_iter().for_each(|child| self.mark_casts(schema, child));
-        add_marker(expr, &|name: &str, base: SqlType| {
-            let (ty, _) = self.find(schema, name)?;
-            (ty.domain()?.base.ty == base).then_some(ty.oid)
-        });
+        add_marker(expr, |name| self.find(schema, name).into_iter().map(|(ty, _)| ty).collect());
     }
 
     /// Qualifies the hidden type names in a syntax tree. Returns true if there were any.
@@ -129,7 +126,7 @@ impl Qualifier<'_> {
     fn type_name(&mut self, ty: &mut DataType) {
         if let Some(name) = new_builtin_name(ty)
             && let Some(written) = name.0.last().and_then(|part| part.as_ident()).cloned()
-            && let Some((_, schema)) = self.types.find(self.schema, &fold_ident(&written))
+            && let Some(&(_, schema)) = self.types.find(self.schema, &fold_ident(&written)).first()
         {
             *name = vec![Ident::with_quote('"', schema), written].into();
             self.is_changed = true;

@@ -26,6 +26,7 @@ use super::{
     domain::{Comparison, Constraint, Domain},
     indexed, scalar,
 };
+use crate::catalog::domain_casts::remove_markers;
 
 /// Nesting that is followed; deeper parts narrow nothing.
 const DEPTH_MAX: usize = 200;
@@ -72,7 +73,9 @@ fn over_columns(table: &TableDescriptor, expr: &ScalarExpr) -> Option<Expr> {
         let name = table.columns.get(position).map_or("", |column| column.name.as_str());
         Expr::Column(Column::new_unqualified(name))
     };
-    lower::scalar(expr, &column).ok()
+    let mut expr = expr.clone();
+    remove_markers(&mut expr);
+    lower::scalar(&expr, &column).ok()
 }
 
 fn unqualified(expr: &Expr) -> Expr {

@@ -220,7 +220,8 @@ impl Deparser<'_> {
 
     fn domain_cast(&self, expr: &ScalarExpr) -> Option<Text> {
         let DomainCast { domain, value } = DomainCast::of(expr)?;
-        let ty = self.catalog.type_by_oid(domain)?;
+        // A domain without constraints can be dropped while the predicate of an index names it.
+        let Some(ty) = self.catalog.type_by_oid(domain) else { return Some(self.expr(value)) };
         let name = self.user_type(ty) + if ty.oid == domain { "" } else { "[]" };
         // The cast to the domain implies the cast to its base type.
         let operand = match value {
