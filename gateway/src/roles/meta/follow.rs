@@ -259,7 +259,12 @@ impl MetaProcess {
                 |peer: &&Peer| peer.status.node.map_or(peer.address == *address, |it| it == *node);
             let Some(peer) = peers.iter().find(is_it) else { continue };
             match known.positions.get(node) {
-                Some(position) if !position.is_in(&peer.status) => outdated.push(node.to_string()),
+                Some(position) if !position.is_in(&peer.status) => {
+                    // A status from before the leader fell silent can be older than the position.
+                    if peer.seen.elapsed() < SILENCE_MIN / 2 {
+                        outdated.push(node.to_string());
+                    }
+                }
                 _ => electors.push((*node, peer.client.clone())),
             }
         }

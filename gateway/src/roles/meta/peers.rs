@@ -32,7 +32,7 @@ pub(super) struct Peer {
     pub address: String,
     pub client: Arc<dyn ShardClient>,
     pub status: ReplicaStatus,
-    seen: Instant,
+    pub seen: Instant,
 }
 
 /// Cache of the last answer from each address.
