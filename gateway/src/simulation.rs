@@ -1,6 +1,6 @@
 //! Support for running the processes of a cluster in a deterministic simulation.
 //!
-//! A simulation calls [`enter`] on its thread, and then replaces the operating system for signals,
+//! A simulation calls `enter` on its thread, and then replaces the operating system for signals,
 //! standard error and blocking waits. Queries run on the runtime of their process. The network and
 //! the disks have their own interfaces: `cortex_shard_rpc::network` and
 //! `cortex_shard_node::simulation`.
