@@ -1,7 +1,7 @@
 //! Support for running shards in a deterministic simulation.
 //!
-//! A simulation calls [`enter`] on its thread. Shards that open on that thread start no threads of
-//! their own, and their files go through the simulation's [`Host`].
+//! A simulation calls `enter` on its thread. Shards that open on that thread start no threads of
+//! their own, and their files go through the simulation's `Host`.
 
 use std::{cell::OnceCell, io, path::Path, rc::Rc, sync::Arc};
 

@@ -1,6 +1,6 @@
 //! The byte streams below gRPC: TCP, or the network of a deterministic simulation.
 //!
-//! A simulation calls [`enter`] on its thread. Clients and servers that the thread creates open no
+//! A simulation calls `enter` on its thread. Clients and servers that the thread creates open no
 //! sockets and start no threads. Everything above the byte streams is the same as over TCP, except
 //! that simulated servers have no TLS.
 
