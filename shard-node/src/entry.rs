@@ -213,7 +213,12 @@ impl Entry {
                 let chunks =
                     if is_first { Chunks::From(LogIndex(named)) } else { Chunks::Of(named) };
                 let n_chunks = get_u64(&mut rest)?;
-                Entry::Commit { chunks, n_chunks, deltas: get_deltas(&mut rest)? }
+                let deltas = get_deltas(&mut rest)?;
+                match n_chunks {
+                    // A large transaction that deleted all of its own rows has nothing to apply.
+                    0 => Entry::Batch { deltas, ops: OpReader(Bytes::new()) },
+                    _ => Entry::Commit { chunks, n_chunks, deltas },
+                }
             }
             KIND_DROP => {
                 let n_storages = get_varint(&mut rest)?;

@@ -174,3 +174,21 @@ fn the_catalog_after_kill_9_is_the_catalog_before() -> Result<()> {
     ensure!(added[0][0].as_deref() == Some("7"), "{added:?}");
     Ok(())
 }
+
+/// The write set is too large for one log entry, and its net effect is empty.
+#[test]
+fn large_transaction_without_effect_is_replayed_after_a_crash() -> Result<()> {
+    let mut server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple("CREATE TABLE t (id int PRIMARY KEY, v text)")?;
+    client.simple(
+        "BEGIN; INSERT INTO t SELECT i, repeat('x', 10000) FROM generate_series(1, 300) i;
+         DELETE FROM t; COMMIT",
+    )?;
+    client.simple("INSERT INTO t VALUES (7, 'kept')")?;
+    server.kill()?;
+    server.restart()?;
+    let rows = server.connect()?.simple("SELECT v FROM t")?.text();
+    ensure!(rows == [[Some("kept".to_owned())]], "{rows:?}");
+    Ok(())
+}
