@@ -3,10 +3,10 @@
 use std::{
     fs,
     path::Path,
-    process::{Command, Output},
+    process::{Command, Output, Stdio},
     sync::atomic::{AtomicBool, AtomicI64, Ordering},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -15,6 +15,9 @@ use cortex_sql_tests::{
 };
 
 pub(crate) const SHARDS: usize = 3;
+
+/// A command that should be refused and keeps running is killed after this time.
+const REFUSAL_MAX: Duration = Duration::from_secs(60);
 
 /// How long writers go on before a backup begins, and behind it.
 const WRITING: Duration = Duration::from_millis(300);
@@ -75,7 +78,15 @@ fn said(out: &Output) -> String {
 
 /// One line that says all of `what`, and a non-zero exit.
 pub(crate) fn refused(command: &mut Command, what: &[&str]) -> Result<()> {
-    let out = command.output()?;
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let since = Instant::now();
+    while child.try_wait()?.is_none() {
+        if since.elapsed() > REFUSAL_MAX {
+            child.kill()?;
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    let out = child.wait_with_output()?;
     let said = said(&out);
     let is_right = said.lines().count() == 1 && what.iter().all(|what| said.contains(what));
     ensure!(!out.status.success() && is_right, "{command:?} said {said:?}, not {what:?}");

@@ -217,6 +217,10 @@ impl MetaService {
         if term.is_none_or(|term| join.meta_term <= term) {
             return false;
         }
+        // The terms of another cluster mean nothing here. The join itself refuses that process.
+        if join.cluster.is_some() && join.cluster != Some(self.cluster().await) {
+            return false;
+        }
         // One that it does not take has come before.
         let _ = self.meta.pledge(join.meta_term).await;
         true
