@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cortex_functions::{collation::Collation, quoting::in_quotes};
+use cortex_functions::{collation::Collation, quoting::in_quotes, scalar::columns_of};
 use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
 use sqlparser::ast::{Expr, Ident};
 
@@ -164,7 +164,7 @@ impl Ddl<'_> {
         self.convert_generation(&mut table, position)?;
         self.add_domain_checks(&mut table);
         let before = table.descriptor.checks.clone();
-        self.rebind_checks(&mut table)?;
+        self.rebind_checks(&mut table, position)?;
         self.rebind_indexes(&mut table, position)?;
         if let Some(at) = changes.rewrite {
             self.move_storage(&mut table)?;
@@ -306,11 +306,15 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Overloads may differ for the new type, so every check is bound again from its text.
-    fn rebind_checks(&self, table: &mut Table) -> Result<(), PlanError> {
+    /// Overloads may differ for the new type, so the column's checks are bound again from their
+    /// text. Other checks stay as they are: a changed expression would be verified again.
+    fn rebind_checks(&self, table: &mut Table, position: usize) -> Result<(), PlanError> {
         let namespace = self.namespace();
         let mut checks = table.descriptor.checks.clone();
         for check in checks.iter_mut().filter(|check| !is_of_domain(check)) {
+            if !columns_of(&check.expr).contains(&position) {
+                continue;
+            }
             let expr = self.reread(table, &check.expr)?;
             check.expr = self.env.binder.check(&namespace, table, &expr)?;
         }
