@@ -18,5 +18,5 @@ fn killed_leader_rejoins_without_a_full_copy() -> Result<()> {
 fn large_insert_and_index_cause_no_election() -> Result<()> {
     let _alone = super::alone();
     let mut raft = RaftCluster::start(&server::binary()?, 1)?;
-    raft.insert_and_index(150_000).map(drop).with_context(|| raft.cluster.logs())
+    raft.insert_and_index(400_000).map(drop).with_context(|| raft.cluster.logs())
 }
