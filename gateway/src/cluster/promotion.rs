@@ -263,7 +263,7 @@ fn choose(
 ) -> Result<NodeId, PgError> {
     let (leader, followers) = split(asked)?;
     // A leader that has lost its quorum may be the only survivor.
-    let may_stay = is_forced && leader.replica.votes;
+    let may_stay = is_forced && leader.replica.votes && leader.status.is_some();
     match wanted {
         Some(node) if node == leader.replica.node && is_forced => Ok(node),
         Some(node) if node == leader.replica.node => {
@@ -276,7 +276,12 @@ fn choose(
         Some(node) => Ok(node),
         None => most_advanced(if leads { followers } else { asked })
             .or(may_stay.then_some(leader.replica.node))
-            .ok_or_else(|| not_now(format!("no follower of shard {shard} answers"))),
+            .ok_or_else(|| {
+                not_now(format!(
+                    "could not promote a replica of shard {shard}: no follower is reachable"
+                ))
+                .with_hint("Start a process that holds a replica. cortex.replicas lists them.")
+            }),
     }
 }
 

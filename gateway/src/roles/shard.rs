@@ -106,6 +106,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         };
         // Before anything is stored: the directory is this shard's from now on.
         directory.joined(cluster, Some(joined.member), has_own)?;
+        host.prepare_others(own).await;
         let holds_others =
             host.members.borrow().replicas.iter().any(|it| it.node == host.node && it.shard != own);
         let is_replicated = host.members.borrow().replicas_of(own).count() > 1;

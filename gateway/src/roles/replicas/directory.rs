@@ -10,6 +10,7 @@ use cortex_shard_api::{
     ShardId, client::ShardClient, cluster::Replica, ids::Term, position::LogPosition,
 };
 use cortex_shard_node::{OpenReport, Shard, ShardConfig, blocking, put_in_place, release_shard};
+use futures::future::join_all;
 
 use super::Host;
 use crate::{open_files::tables_of_each_shard, run::say};
@@ -102,6 +103,20 @@ impl Host {
         }
         self.serve(&shard, record.map_or(status.term, |it| it.term.max(status.term)));
         Ok(Prepared::Open(shard, Some(report)))
+    }
+
+    /// Opens the replicas of other shards than `own`. A process that is ready without them would
+    /// neither vote nor accept a promotion, so a rolling restart could take the quorum away.
+    pub(in crate::roles) async fn prepare_others(&self, own: ShardId) {
+        let members = self.members.borrow().clone();
+        let others = members.replicas.iter().filter(|it| it.node == self.node && it.shard != own);
+        let prepare = async |shard: ShardId| {
+            if let Err(error) = self.prepare(shard).await {
+                let error = format!("{error:#}");
+                tracing::warn!(%shard, error, "could not open a replica; retrying");
+            }
+        };
+        join_all(others.map(|it| prepare(it.shard))).await;
     }
 
     /// True if the replica has a directory. Completes an interrupted replacement first.
