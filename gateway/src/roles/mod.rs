@@ -13,6 +13,8 @@ pub mod shard;
 /// What a shard process holds.
 mod replicas;
 
+mod elections;
+
 /// `cortexdb gateway`
 pub mod gateway;
 

@@ -11,7 +11,7 @@ use cortex_shard_api::{
     client::ShardClient,
     cluster::{MetaClient, Report},
     ids::NodeId,
-    position::{LogPosition, POSITIONS_SINCE},
+    position::POSITIONS_SINCE,
     replica::{ReplicaRole, ReplicaStatus, SILENCE_MIN},
 };
 use cortex_shard_node::{Shard, replace_shard};
@@ -24,11 +24,9 @@ use crate::{
         promotion::ANSWER_WAIT,
         remote::RemoteMeta,
     },
+    roles::elections,
     run::say,
 };
-
-/// Range of the random delay that keeps candidates from splitting the vote.
-const ELECTION_SPREAD: Duration = Duration::from_millis(400);
 
 /// Time for the first join after a start. The leader may need this follower for its lease.
 const FIRST_JOIN_WAIT: Duration = Duration::from_millis(700);
@@ -169,7 +167,7 @@ impl MetaProcess {
         let request = follower(who, Some(self.cluster), &self.address, shard.term());
         let joining = join(&leader.address, self.tls.as_ref(), request);
         let joined = timeout(ANSWER_WAIT, joining).await;
-        let (meta, joined) = joined.context("the leader does not answer")??;
+        let (meta, joined) = joined.context("the leader is unreachable")??;
         let node = NodeId(joined.member);
         *self.joined_as.lock() = Some(node);
         meta.report(Report::Up).await.map_err(failed)?;
@@ -183,7 +181,7 @@ impl MetaProcess {
         // Earlier versions promote without a new epoch.
         let has_epochs = self.refresh(shard)?.version >= POSITIONS_SINCE;
         let since = if has_epochs { epoch_of(theirs.term) } else { theirs.term };
-        if ours.last_term < since || LogPosition::of(&ours).is_in(&theirs) {
+        if !elections::is_ahead(&ours, &theirs, since) {
             return Ok(true);
         }
         say(format_args!(
@@ -206,8 +204,7 @@ impl MetaProcess {
         }
         if let Some(lost) = copied? {
             say(format_args!(
-                "the meta shard is copied anew. What this process had written and nobody else had \
-                 is in {}",
+                "the meta shard is copied again; the unreplicated commits of this process are in {}",
                 lost.display()
             ));
         }
@@ -218,10 +215,7 @@ impl MetaProcess {
     async fn stand_for_election(&self, shard: &Shard) -> Result<()> {
         let mut warned = None;
         loop {
-            let patience = SILENCE_MIN + rand::random_range(Duration::ZERO..ELECTION_SPREAD);
-            while shard.leader_silence() < patience {
-                sleep(TICK / 2).await;
-            }
+            elections::await_timeout(shard).await;
             let (known, ours) = (self.refresh(shard)?, shard.replica_status().await?);
             if self.node(&known).is_some_and(|node| known.voters.contains(&node)) {
                 match self.electors(&known, &ours) {
@@ -236,7 +230,7 @@ impl MetaProcess {
                     Err(why) => say(warned.insert(why)),
                 }
             }
-            sleep(rand::random_range(TICK / 2..ELECTION_SPREAD)).await;
+            elections::back_off().await;
         }
     }
 

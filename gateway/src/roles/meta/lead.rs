@@ -8,7 +8,7 @@ use cortex_shard_api::{
     client::ShardClient,
     cluster::{MetaClient, ReplicaChange},
     ids::Term,
-    position::{LogPosition, POSITIONS_SINCE},
+    position::POSITIONS_SINCE,
     replica::{ReplicaRole, SILENCE_MIN},
 };
 use cortex_shard_node::Shard;
@@ -22,11 +22,9 @@ use crate::{
         metas::{MetaProcesses, epoch_of},
         service::Here,
     },
+    roles::elections::{FOLLOWER_WAIT, is_ahead},
     run::say,
 };
-
-/// Time that a restarted leader without elections waits for unreachable followers.
-const FOLLOWER_WAIT: Duration = Duration::from_secs(3);
 
 /// Interval at which the leader admits voters and stores positions.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
@@ -65,7 +63,7 @@ impl MetaProcess {
         // Earlier versions promote without a new epoch.
         let since = if known.version < POSITIONS_SINCE { ours.term } else { epoch_of(ours.term) };
         for peer in peers {
-            if peer.status.last_term >= since && !LogPosition::of(&peer.status).is_in(&ours) {
+            if is_ahead(&peer.status, &ours, since) {
                 let why = format!("the meta process at {} has entries that it lacks", peer.address);
                 return Err(self.outdated(&why));
             }

@@ -74,7 +74,7 @@ struct MetaProcess {
     has_followed: AtomicBool,
     tls: Option<NodeTls>,
     config: ShardConfig,
-    /// `None` while it is copied anew.
+    /// `None` during a full copy.
     shard: Mutex<Option<Arc<Shard>>>,
     server: Shards,
     seat: Seat,

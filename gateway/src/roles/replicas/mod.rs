@@ -35,7 +35,7 @@ pub(super) use self::{
     directory::{Fault, Prepared},
     positions::Reporter,
 };
-use super::RemoteShards;
+use super::{RemoteShards, elections};
 use crate::{
     cluster::promotion::{ANSWER_WAIT, promote},
     config::NodeTls,
@@ -324,11 +324,11 @@ impl Host {
         }
         match copied? {
             Some(lost) => say(format_args!(
-                "shard {id} is copied anew from {address}. What this process had written and \
-                 nobody else had is in {}",
+                "shard {id} is copied again from {address}; the unreplicated commits of this \
+                 replica are in {}",
                 lost.display()
             )),
-            None => say(format_args!("shard {id} is copied anew from {address}")),
+            None => say(format_args!("shard {id} is copied again from {address}")),
         }
         Ok(())
     }
@@ -338,7 +338,7 @@ impl Host {
         let ours = shard.replica_status().await?;
         let theirs = timeout(ANSWER_WAIT, leader.replica_status()).await??;
         let record = self.record(shard.id()).context("the replica has been removed")?;
-        Ok(terms::is_ahead(&ours, &theirs, record.lossless_since()))
+        Ok(elections::is_ahead(&ours, &theirs, record.lossless_since()))
     }
 
     /// Deletes a replica that others hold, if they have all that it has.

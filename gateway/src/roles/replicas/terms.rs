@@ -11,19 +11,17 @@ use cortex_shard_api::{
     client::ShardClient,
     cluster::{ClusterError, Replica, ReplicaChange},
     ids::{NodeId, Term},
-    position::{LogPosition, POSITIONS_SINCE},
-    replica::{ReplicaStatus, SILENCE_MIN},
+    position::POSITIONS_SINCE,
 };
 use cortex_shard_node::Shard;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::{Duty, Host, RemoteShards};
-use crate::run::say;
-
-/// Range of the random delay that keeps candidates from splitting the vote.
-const ELECTION_SPREAD: Duration = Duration::from_millis(400);
-const ELECTION_POLL: Duration = Duration::from_millis(20);
+use crate::{
+    roles::elections::{self, FOLLOWER_WAIT, is_ahead},
+    run::say,
+};
 
 /// Time for a recorded term to come back with the members.
 const NEWS_WAIT: Duration = Duration::from_secs(1);
@@ -33,14 +31,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A leader that has stepped down for a promotion leads again if none is recorded by then.
 const PROMOTION_WAIT: Duration = Duration::from_secs(5);
-
-/// Time that a restarted asynchronous leader waits for an unreachable follower.
-const FOLLOWER_WAIT: Duration = Duration::from_secs(3);
-
-/// True if a follower has applied entries that its leader must have and lacks.
-pub(super) fn is_ahead(follower: &ReplicaStatus, leader: &ReplicaStatus, since: Term) -> bool {
-    follower.last_term >= since && !LogPosition::of(follower).is_in(leader)
-}
 
 impl Host {
     /// True if the replica may begin to lead in the recorded `term`.
@@ -152,14 +142,11 @@ impl Host {
     pub(super) async fn stand_for_election(&self, shard: &Shard) -> Infallible {
         let peers = self.peers();
         loop {
-            let patience = SILENCE_MIN + rand::random_range(Duration::ZERO..ELECTION_SPREAD);
-            while shard.leader_silence() < patience {
-                sleep(ELECTION_POLL).await;
-            }
+            elections::await_timeout(shard).await;
             if let Err(error) = self.campaign(shard, &peers).await {
                 tracing::debug!(shard = %shard.id(), %error, "could not campaign");
             }
-            sleep(rand::random_range(ELECTION_POLL..ELECTION_SPREAD)).await;
+            elections::back_off().await;
         }
     }
 
