@@ -293,7 +293,7 @@ pub(crate) async fn log(
     ops: Vec<Op>,
 ) -> Result<(), ShardError> {
     let (reply, answer) = oneshot::channel();
-    let request = Request::Write { tenure, guard: None, ops, reply: Some(reply) };
+    let request = Request::Write { tenure, guard: None, ops, reply };
     let stopped = || ShardError::Unavailable { shard, reason: "it is shut down".to_owned() };
     requests.send(request).await.map_err(|_closed| stopped())?;
     answer.await.map_err(|_closed| ShardError::OutcomeUnknown { shard })?.map(|_index| ())

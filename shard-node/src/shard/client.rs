@@ -646,7 +646,7 @@ impl Admitted<'_> {
         let ops = writes.into_iter().map(op).collect();
         let guard = Some(Guard { key: guard.0, value: guard.1 });
         let tenure = self.tenure;
-        let write = |reply| Request::Write { tenure, guard, ops, reply: Some(reply) };
+        let write = |reply| Request::Write { tenure, guard, ops, reply };
         let index = self.ask(write).await?;
         // What the next leader did not have would be given or decided a second time. A follower
         // that is away holds nobody up.

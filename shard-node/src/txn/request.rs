@@ -34,7 +34,7 @@ pub(crate) enum Request {
         tenure: u64,
         guard: Option<Guard>,
         ops: Vec<Op>,
-        reply: Option<Reply<LogIndex>>,
+        reply: Reply<LogIndex>,
     },
     /// Raises fences outside of transactions.
     Fence {

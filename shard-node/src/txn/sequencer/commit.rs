@@ -85,14 +85,12 @@ impl Sequencer {
             let (index, reply) = match answer {
                 Answer::Commit { txn, index, reply } => {
                     self.core.locks.release_all(txn.id, outcome.is_ok());
-                    (index, Some(reply))
+                    (index, reply)
                 }
                 Answer::Write { index, reply } => (index, reply),
             };
-            if let Some(reply) = reply {
-                // A caller that went away needs no answer.
-                let _ = reply.send(outcome.clone().map(|()| index));
-            }
+            // A caller that went away needs no answer.
+            let _ = reply.send(outcome.clone().map(|()| index));
         }
     }
 }

@@ -54,7 +54,7 @@ const GROUP_REQUESTS_MAX: usize = 1024;
 /// An answer that waits for the group to be durable and visible.
 enum Answer {
     Commit { txn: Arc<Txn>, index: LogIndex, reply: Reply<LogIndex> },
-    Write { index: LogIndex, reply: Option<Reply<LogIndex>> },
+    Write { index: LogIndex, reply: Reply<LogIndex> },
 }
 
 /// The thread's state.
@@ -355,7 +355,7 @@ impl Sequencer {
             let _ = reply.send(Ok(self.core.published.load().applied));
         } else {
             let index = LogIndex(self.next.0 - 1);
-            group.answers.push(Answer::Write { index, reply: Some(reply) });
+            group.answers.push(Answer::Write { index, reply });
         }
     }
 
@@ -433,7 +433,7 @@ impl Sequencer {
                 let _ = reply.send(Ok(self.core.published.load().applied));
             } else {
                 let index = LogIndex(self.next.0 - 1);
-                group.answers.push(Answer::Write { index, reply: Some(reply) });
+                group.answers.push(Answer::Write { index, reply });
             }
             return;
         }
@@ -448,7 +448,7 @@ impl Sequencer {
             };
             group.fences.push(Raised { key, version, index, excused });
         }
-        group.answers.push(Answer::Write { index, reply: Some(reply) });
+        group.answers.push(Answer::Write { index, reply });
     }
 
     /// A copy goes on from where it is, or somebody else has moved it.
@@ -467,7 +467,7 @@ impl Sequencer {
         tenure: u64,
         guard: Option<Guard>,
         ops: Vec<Op>,
-        reply: Option<Reply<LogIndex>>,
+        reply: Reply<LogIndex>,
     ) {
         let checked = self.core.check_writable().and(self.core.check_tenure(tenure));
         let checked = checked.and_then(|()| match &guard {
@@ -475,9 +475,7 @@ impl Sequencer {
             None => Ok(()),
         });
         if let Err(error) = checked {
-            if let Some(reply) = reply {
-                let _ = reply.send(Err(error));
-            }
+            let _ = reply.send(Err(error));
             return;
         }
         let mut writer = OpWriter::batch(&[]);
@@ -514,7 +512,7 @@ impl Sequencer {
             return;
         }
         let index = self.push(group, payload);
-        group.answers.push(Answer::Write { index, reply: Some(reply) });
+        group.answers.push(Answer::Write { index, reply });
     }
 
     /// Says in the log that another opening writes from here on, once.
