@@ -59,3 +59,13 @@ pub use scatter::ShardFragmentExec;
 pub use session::{runtime, session_config, session_state, task_context, without_shards};
 pub use statement::{Copies, CopyUse, StatementContext};
 pub use table::{IDENTITY_KEY, IDENTITY_VERSION, has_joins, provider, tables_read};
+
+/// Splits a batch into a stream of batches with at most `n_rows_max` rows.
+fn slices(
+    batch: arrow::array::RecordBatch,
+    n_rows_max: usize,
+) -> impl futures::Stream<Item = datafusion::error::Result<arrow::array::RecordBatch>> {
+    let n_rows = batch.num_rows();
+    let starts = (0..n_rows).step_by(n_rows_max);
+    futures::stream::iter(starts.map(move |at| Ok(batch.slice(at, n_rows_max.min(n_rows - at)))))
+}

@@ -16,7 +16,7 @@ use datafusion::{
         stream::RecordBatchStreamAdapter,
     },
 };
-use futures::{TryStreamExt, stream};
+use futures::TryStreamExt;
 use parking_lot::Mutex;
 
 /// Rows between two yields. A whole batch would keep other tasks off the thread for too long.
@@ -41,13 +41,6 @@ impl RowWiseExec {
     pub fn projection(&self) -> &ProjectionExec {
         &self.projection
     }
-}
-
-fn slices(batch: RecordBatch) -> impl Iterator<Item = Result<RecordBatch>> {
-    let n_rows = batch.num_rows();
-    (0..n_rows)
-        .step_by(ROWS_AT_ONCE)
-        .map(move |at| Ok(batch.slice(at, ROWS_AT_ONCE.min(n_rows - at))))
 }
 
 fn project(
@@ -130,7 +123,7 @@ impl ExecutionPlan for RowWiseExec {
             Some(project(slice, &exprs, &schema))
         });
         let input = self.projection.input().execute(partition, context)?;
-        let slices = input.map_ok(|batch| stream::iter(slices(batch))).try_flatten();
+        let slices = input.map_ok(|batch| super::slices(batch, ROWS_AT_ONCE)).try_flatten();
         let batches = slices.and_then(move |slice| {
             let try_project = try_project.clone();
             async move {

@@ -201,7 +201,7 @@ impl ExecutionPlan for VectorTopKExec {
         let happened = self.happened.clone();
         let (still_open, log) = (open.clone(), happened.clone());
         let found = queries
-            .map_ok(|batch| stream::iter(slices(&batch).map(Ok)))
+            .map_ok(|batch| crate::operators::slices(batch, QUERIES_AT_ONCE))
             .try_flatten()
             .and_then(move |batch| {
                 let (answering, open, log) = (answering.clone(), still_open.clone(), log.clone());
@@ -234,13 +234,6 @@ impl ExecutionPlan for VectorTopKExec {
     fn metrics(&self) -> Option<MetricsSet> {
         Some(self.metrics.clone_inner())
     }
-}
-
-fn slices(batch: &RecordBatch) -> impl Iterator<Item = RecordBatch> + use<> {
-    let batch = batch.clone();
-    (0..batch.num_rows())
-        .step_by(QUERIES_AT_ONCE)
-        .map(move |from| batch.slice(from, QUERIES_AT_ONCE.min(batch.num_rows() - from)))
 }
 
 /// The queries that the index could not answer, by the columns that they share with their rows.
