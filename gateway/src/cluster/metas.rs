@@ -23,7 +23,7 @@ use super::{
 };
 
 /// Terms of one epoch: an election every second for 30 years.
-const EPOCH_TERMS: u64 = 1_000_000_000;
+pub(super) const EPOCH_TERMS: u64 = 1_000_000_000;
 
 /// Returns the first term of the epoch that contains `term`.
 pub fn epoch_of(term: Term) -> Term {

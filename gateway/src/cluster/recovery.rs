@@ -2,6 +2,8 @@
 //!
 //! The lost meta processes may have committed entries that the survivor lacks. Gateways and shards
 //! remember the IDs and catalog versions of those entries, so recovery skips far past them.
+//! The directory may also be a copy from before an earlier recovery, which made the same jump. So
+//! catalog versions follow the clock, and IDs, which are too short for that, jump a random distance.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -15,7 +17,7 @@ use cortex_shard_api::{
 use cortex_shard_node::Shard;
 
 use super::{
-    metas::{MetaProcesses, recovery_epoch},
+    metas::{EPOCH_TERMS, MetaProcesses, recovery_epoch},
     records::{Change, NodeRecord, Records},
 };
 use crate::{
@@ -58,9 +60,9 @@ pub(crate) async fn recover(shard: &Arc<Shard>, identity: Identity) -> Result<Re
     shard.lead(term).await?;
     shard.settle().await?;
 
-    let catalog_version = skip_catalog_ids(&**shard).await?;
+    let catalog_version = skip_catalog_ids(&**shard, term).await?;
     let moves = Moves(shard.clone());
-    moves.skip_numbers(MOVES_SKIPPED).await?;
+    moves.skip_numbers(jump(MOVES_SKIPPED)).await?;
     let open_moves = moves.all().await?.into_iter().filter(Move::is_open).collect();
 
     let mut records = Records::open(&**shard).await?;
@@ -68,7 +70,7 @@ pub(crate) async fn recover(shard: &Arc<Shard>, identity: Identity) -> Result<Re
     if !head.meta_voters.is_empty() {
         head.meta_voters = BTreeSet::from([node]);
     }
-    head.next_gateway += GATEWAYS_SKIPPED;
+    head.next_gateway += jump(GATEWAYS_SKIPPED);
     head.next_shard += NODES_SKIPPED;
     head.is_unlocked = false;
     let removed: Vec<_> = known.all.into_iter().filter(|(other, _)| *other != node).collect();
@@ -80,8 +82,13 @@ pub(crate) async fn recover(shard: &Arc<Shard>, identity: Identity) -> Result<Re
     Ok(Recovered { node, term, last, catalog_version, removed, open_moves })
 }
 
+/// Returns a distance from `least` to twice as much.
+fn jump(least: u32) -> u32 {
+    rand::random_range(least..2 * least)
+}
+
 /// Skips catalog versions and object IDs. Returns the catalog version before that.
-async fn skip_catalog_ids(meta: &dyn ShardClient) -> Result<u64> {
+async fn skip_catalog_ids(meta: &dyn ShardClient, term: Term) -> Result<u64> {
     let unreadable = |error: PgError| anyhow!("could not read the catalog: {}", error.message);
     let (head_key, ids_key) = (format::head(0).0, format::ids(0).0);
     let head = meta.meta_scan(&head_key).await?;
@@ -90,8 +97,10 @@ async fn skip_catalog_ids(meta: &dyn ShardClient) -> Result<u64> {
     let ids = meta.meta_scan(&ids_key).await?;
     let reserved = ids.first().map(|(_, value)| format::read_ids(value)).transpose();
     let reserved = reserved.map_err(unreadable)?.unwrap_or(Oid::FIRST_USER.0);
-    let reserved = reserved.checked_add(OBJECT_IDS_SKIPPED).context("object IDs are exhausted")?;
-    let writes = [format::head(version + VERSIONS_SKIPPED), format::ids(reserved)];
+    let reserved =
+        reserved.checked_add(jump(OBJECT_IDS_SKIPPED)).context("object IDs are exhausted")?;
+    let skipped = (version + VERSIONS_SKIPPED).max(term.0 / EPOCH_TERMS * VERSIONS_SKIPPED);
+    let writes = [format::head(skipped), format::ids(reserved)];
     let writes = writes.map(|(key, value)| MetaWrite { key, value: Some(value) });
     meta.meta_write((head_key, Some(head.to_vec())), writes.into()).await?;
     Ok(version)
