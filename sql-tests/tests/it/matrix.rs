@@ -1,7 +1,8 @@
-//! Same text, every way: each slt file over {simple, extended protocol} × {1 home shard, 4 shards with every table sharded
-//! by its primary key}, twice more sharded in the extended protocol, with every fragment as bytes and every table that is read whole
-//! as columns, and over 3 shards that are processes, and the files of `slt/pg_compat/` over PostgreSQL too. Distribution and protocol are invisible.
-//! So is the plan cache: one more run sends every statement through it from its first execution.
+//! Runs each slt file in several configurations, because distribution, protocol and the plan cache
+//! must not change a result. The files of `slt/pg_compat/` also run on PostgreSQL.
+//!
+//! Each file runs in the two `BASE` configurations, and in one of the `OTHERS`, which
+//! `CORTEX_TEST_SEED` rotates. `CORTEX_SLT_CONFIGURATIONS=all` runs all seven, as does each variable below.
 //!
 //! `CORTEX_SLT_FILE=part-of-a-path` narrows a run. `CORTEX_SLT=rewrite` writes the expectations of `pg_compat` as PostgreSQL
 //! answers, `=record` those of the other files as CortexDB answers (to be read before they land), `=mark` marks what CortexDB answers wrongly today, `=unmark` takes the marks off what is right now.
@@ -27,6 +28,49 @@ use crate::embedded::Database;
 /// others have no primary key, or another unique key, which no shard could keep alone.
 const SHARDED_PERCENT_MIN: usize = 75;
 
+/// Labels of a configuration: placement of tables, protocol, and what else is special.
+type Labels = &'static [&'static str];
+
+/// `home` is one shard. `sharded` is four shards, with every table sharded by its primary key.
+const BASE: [Labels; 2] = [&["home", "simple"], &["sharded", "extended"]];
+
+const OTHERS: [Labels; 5] = [
+    &["home", "extended"],
+    // Every statement goes through the plan cache from its first execution.
+    &["home", "simple", "cached"],
+    &["sharded", "simple"],
+    // Every fragment is serialized, and every table has a column cache.
+    &["sharded", "extended", "encoded"],
+    // Three shard processes. One gateway creates the schema and another runs the file.
+    &["sharded", "extended", "processes"],
+];
+
+/// A file, and the configuration in which it runs.
+type Job<'a> = (&'a PathBuf, Labels);
+
+fn runs_all_configurations() -> bool {
+    let is_set = |name: &str| std::env::var(name).is_ok_and(|value| !value.is_empty());
+    is_set("CORTEX_SLT")
+        || is_set("CORTEX_SLT_FILE")
+        || std::env::var("CORTEX_SLT_CONFIGURATIONS").is_ok_and(|value| value == "all")
+}
+
+fn jobs(files: &[PathBuf]) -> Result<Vec<Job<'_>>> {
+    let seed: usize = std::env::var("CORTEX_TEST_SEED").map_or(Ok(0), |seed| seed.parse())?;
+    let mut jobs = Vec::new();
+    for file in files {
+        // The choice depends on the name, so that a new file does not change it for other files.
+        let name = file.file_name().unwrap_or_default().as_encoded_bytes();
+        let turn = name.iter().fold(seed, |sum, byte| sum.wrapping_add(usize::from(*byte)));
+        let others = match runs_all_configurations() {
+            true => &OTHERS[..],
+            false => std::slice::from_ref(&OTHERS[turn % OTHERS.len()]),
+        };
+        jobs.extend(BASE.iter().chain(others).map(|labels| (file, *labels)));
+    }
+    Ok(jobs)
+}
+
 #[test]
 fn files_answer_alike_in_every_configuration() -> Result<()> {
     let mode = std::env::var("CORTEX_SLT").unwrap_or_default();
@@ -50,11 +94,14 @@ fn files_answer_alike_in_every_configuration() -> Result<()> {
         return Ok(());
     }
     let tables = Arc::new(TableCount::default());
+    let mut jobs = jobs(&files)?;
+    let [encoded, processes, sharded, home] = ["encoded", "processes", "sharded", "home"]
+        .map(|label| jobs.extract_if(.., |job| job.1.contains(&label)).collect::<Vec<_>>());
     let runs = thread::scope(|scope| {
-        let sharded = scope.spawn(|| run_cortex(&files, 4, &tables));
-        let encoded = scope.spawn(|| run_encoded(&files));
-        let processes = scope.spawn(|| run_processes(&files));
-        let mut runs = run_cortex(&files, 1, &Arc::default())?;
+        let sharded = scope.spawn(|| run_cortex(&sharded, 4, &tables));
+        let encoded = scope.spawn(|| run_encoded(&encoded));
+        let processes = scope.spawn(|| run_processes(&processes));
+        let mut runs = run_cortex(&home, 1, &Arc::default())?;
         runs.extend(processes.join().map_err(|_| anyhow::anyhow!("the cluster run panicked"))??);
         runs.extend(sharded.join().map_err(|_| anyhow::anyhow!("the sharded run panicked"))??);
         runs.extend(encoded.join().map_err(|_| anyhow::anyhow!("the encoded run panicked"))??);
@@ -133,57 +180,39 @@ pub(crate) fn cortex_case(target: &Target, protocol: Protocol, labels: &[&'stati
     }
 }
 
-fn run_cortex(files: &[PathBuf], n_shards: usize, tables: &Arc<TableCount>) -> Result<Vec<Run>> {
+fn run_cortex(jobs: &[Job], n_shards: usize, tables: &Arc<TableCount>) -> Result<Vec<Run>> {
     let server = CortexServer::start(n_shards)?;
-    let placement = if n_shards == 1 { "home" } else { "sharded" };
-    let mut configurations = vec![
-        (Protocol::Simple, vec![placement, "simple"]),
-        (Protocol::Extended, vec![placement, "extended"]),
-    ];
-    if n_shards == 1 {
-        configurations.push((Protocol::Simple, vec![placement, "simple", "cached"]));
-    }
-    let mut runs = Vec::new();
-    for file in files {
-        for (protocol, labels) in configurations.iter().cloned() {
-            let mut case = cortex_case(&server.target, protocol, &labels);
-            case.tables = Arc::clone(tables);
-            let outcome = in_schema(&server.target, file, &case, |case| slt::run_file(file, case))
-                .with_context(|| format!("{} {labels:?}: {}", file.display(), server.log()))?;
-            runs.push(Run { file: file.clone(), labels, outcome });
-        }
-    }
-    Ok(runs)
+    let run = |job| run_job(job, &server.target, &server.target, tables);
+    jobs.iter().map(|job| run(*job).with_context(|| server.log())).collect()
 }
 
-/// Over shards whose clients turn every plan into bytes, and which keep columns of every table.
-fn run_encoded(files: &[PathBuf]) -> Result<Vec<Run>> {
+fn run_encoded(jobs: &[Job]) -> Result<Vec<Run>> {
     let database = Database::start(4)?;
-    let mut runs = Vec::new();
-    for file in files {
-        let labels = vec!["sharded", "extended", "encoded"];
-        let case = cortex_case(&database.target, Protocol::Extended, &labels);
-        let outcome = in_schema(&database.target, file, &case, |case| slt::run_file(file, case))
-            .with_context(|| format!("{} {labels:?}", file.display()))?;
-        runs.push(Run { file: file.clone(), labels, outcome });
-    }
-    Ok(runs)
+    let target = &database.target;
+    jobs.iter().map(|job| run_job(*job, target, target, &Arc::default())).collect()
 }
 
-/// Over processes, with one gateway that makes the schema and another that runs the file.
-fn run_processes(files: &[PathBuf]) -> Result<Vec<Run>> {
+fn run_processes(jobs: &[Job]) -> Result<Vec<Run>> {
     let cluster = ClusterServer::start(3, 2)?;
     let (owner, target) = (cluster.target(1)?, cluster.target(2)?);
     let mut runs = Vec::new();
-    for file in files {
-        let labels = vec!["sharded", "extended", "processes"];
-        let case = cortex_case(&target, Protocol::Extended, &labels);
-        let mut outcome = in_schema(&owner, file, &case, |case| slt::run_file(file, case))
-            .with_context(|| format!("{} {labels:?}: {}", file.display(), cluster.logs()))?;
-        outcome.failures.retain(|(_, error)| !is_plan(error));
-        runs.push(Run { file: file.clone(), labels, outcome });
+    for job in jobs {
+        let mut run =
+            run_job(*job, &owner, &target, &Arc::default()).with_context(|| cluster.logs())?;
+        run.outcome.failures.retain(|(_, error)| !is_plan(error));
+        runs.push(run);
     }
     Ok(runs)
+}
+
+/// Runs a file on `target`, in a schema that `owner` creates.
+fn run_job(job: Job, owner: &Target, target: &Target, tables: &Arc<TableCount>) -> Result<Run> {
+    let (file, labels) = job;
+    let protocol = if labels.contains(&"simple") { Protocol::Simple } else { Protocol::Extended };
+    let case = Case { tables: Arc::clone(tables), ..cortex_case(target, protocol, labels) };
+    let outcome = in_schema(owner, file, &case, |case| slt::run_file(file, case))
+        .with_context(|| format!("{} {labels:?}", file.display()))?;
+    Ok(Run { file: file.clone(), labels: labels.to_vec(), outcome })
 }
 
 /// Whether a wrong answer is a plan: these name shards and count them, and the files hold those of
@@ -242,7 +271,7 @@ fn report(runs: &[Run], compat: &[Run]) -> usize {
         }
     }
     for (file, lines) in right_everywhere(runs) {
-        if !lines.is_empty() {
+        if !lines.is_empty() && runs_all_configurations() {
             println!(
                 "now right, CORTEX_SLT=unmark takes the marks off: {} {lines:?}",
                 file.display()
