@@ -184,10 +184,32 @@ impl RaftCluster {
         Ok(rejoins)
     }
 
+    /// Kills a leader whose last entry no follower has, and restarts it after a failover.
+    pub fn kill_leader_with_unreplicated_entry(&mut self) -> Result<Rejoins> {
+        let leader = self.leader(1)?;
+        let followers: Vec<Node> =
+            (1..=REPLICAS).map(Node::Shard).filter(|node| *node != leader).collect();
+        self.client.simple("BEGIN; INSERT INTO events VALUES (-1)")?;
+        followers.iter().try_for_each(|node| self.cluster.kill(*node))?;
+        ensure!(self.client.simple("COMMIT").is_err(), "a commit succeeded without a quorum");
+        self.cluster.kill(leader)?;
+        followers.iter().try_for_each(|node| self.cluster.restart(*node))?;
+        let mut rejoins = Rejoins::default();
+        self.rejoin(leader, &mut rejoins)?;
+        ensure!(self.value("SELECT count(*) FROM events WHERE id = -1")? == "0", "the row exists");
+        self.check_replicas_equal()?;
+        Ok(rejoins)
+    }
+
     fn kill_and_rejoin(&mut self, rejoins: &mut Rejoins) -> Result<()> {
         let node = self.leader(1)?;
-        let created = self.replica_created(node)?;
         self.cluster.kill(node)?;
+        self.rejoin(node, rejoins)
+    }
+
+    /// Restarts a killed leader after the next acknowledged write, and waits until it catches up.
+    fn rejoin(&mut self, node: Node, rejoins: &mut Rejoins) -> Result<()> {
+        let created = self.replica_created(node)?;
         insist(&mut self.client, INSERT, WRITE_MAX)?;
         let since = Instant::now();
         self.cluster.restart(node)?;

@@ -34,6 +34,8 @@ mod foreign_keys;
 
 mod full;
 
+mod full_copy;
+
 mod holds;
 
 mod indexes;

@@ -4,6 +4,16 @@ use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{raft::RaftCluster, server};
 
 #[test]
+fn leader_with_an_unreplicated_entry_rejoins_without_a_full_copy() -> Result<()> {
+    let _alone = super::alone();
+    let mut raft = RaftCluster::start(&server::binary()?, 1)?;
+    let rejoins =
+        raft.kill_leader_with_unreplicated_entry().with_context(|| raft.cluster.logs())?;
+    ensure!(rejoins.n_full_copies == 0, "{rejoins:?}\n{}", raft.cluster.logs());
+    Ok(())
+}
+
+#[test]
 fn killed_leader_rejoins_without_a_full_copy() -> Result<()> {
     let _alone = super::alone();
     let mut raft = RaftCluster::start(&server::binary()?, 1)?;
@@ -15,6 +25,7 @@ fn killed_leader_rejoins_without_a_full_copy() -> Result<()> {
 
 /// In an unoptimized build these rows take longer to apply than the election timeout.
 #[test]
+#[ignore = "slow: part of .ci/nightly"]
 fn large_insert_and_index_cause_no_election() -> Result<()> {
     let _alone = super::alone();
     let mut raft = RaftCluster::start(&server::binary()?, 1)?;

@@ -33,7 +33,7 @@ fn insert(client: &mut Client, n_rows: usize) -> Result<()> {
 }
 
 /// Copies the directory of a running process, which is frozen meanwhile as for a disk snapshot.
-fn snapshot(cluster: &ClusterServer, node: Node, from: &Path) -> Result<()> {
+pub(super) fn snapshot(cluster: &ClusterServer, node: Node, from: &Path) -> Result<()> {
     cluster.signal(node, "STOP")?;
     let copied = copy(from);
     cluster.signal(node, "CONT")?;
@@ -47,7 +47,7 @@ fn copy(from: &Path) -> Result<()> {
 }
 
 /// Replaces a directory by its copy; without a copy the directory is missing afterwards.
-fn roll_back(directory: &Path) -> Result<()> {
+pub(super) fn roll_back(directory: &Path) -> Result<()> {
     fs::remove_dir_all(directory)?;
     let copy = directory.with_extension("copy");
     if copy.exists() {
@@ -126,7 +126,7 @@ fn async_leader_with_older_directory_erases_no_replica() -> Result<()> {
 }
 
 #[test]
-#[ignore = "slow: the step `directories` of .ci/nightly runs it"]
+#[ignore = "slow: part of .ci/nightly"]
 fn leader_with_any_damaged_directory_erases_no_replica() -> Result<()> {
     let _alone = super::alone();
     for mode in ["raft", "async"] {
@@ -228,6 +228,31 @@ fn meta_leader_with_older_directory(n_metas: usize, mode: &str) -> Result<()> {
 fn only_meta_process_with_older_directory_stops_until_it_is_recovered() -> Result<()> {
     let _alone = super::alone();
     meta_leader_with_older_directory(1, "async")
+}
+
+/// The older copy does not know the term of the first recovery, which the shard process has seen.
+#[test]
+fn meta_directory_from_before_a_recovery_can_be_recovered() -> Result<()> {
+    let _alone = super::alone();
+    let mut cluster = ClusterServer::start(1, 1)?;
+    let mut client = cluster.connect(1)?;
+    let directory = cluster.data_dir(Node::Meta);
+    snapshot(&cluster, Node::Meta, &directory)?;
+    for table in ["first", "second"] {
+        cluster.kill(Node::Meta)?;
+        if table == "second" {
+            roll_back(&directory)?;
+        }
+        follow_runbook(&mut client, "The meta quorum is lost", &[&directory])?;
+        cluster.restart(Node::Meta)?;
+        thread::sleep(REPORTED);
+        let create = format!("CREATE TABLE IF NOT EXISTS {table} (id int PRIMARY KEY)");
+        insist(&mut client, &create, PATIENCE).with_context(|| cluster.logs())?;
+        // The second table must not get the storage of the first one.
+        client.simple(&format!("INSERT INTO {table} VALUES (1)"))?;
+        thread::sleep(REPORTED);
+    }
+    await_value(&mut client, "SELECT count(*) FROM pg_class WHERE relname = 'first'", "0")
 }
 
 #[test]

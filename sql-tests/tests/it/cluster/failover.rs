@@ -63,6 +63,7 @@ fn fail_over(cluster: &mut ClusterServer, fault: Fault, shards: &[u32]) -> Resul
 }
 
 #[test]
+#[ignore = "slow: part of .ci/nightly"]
 fn frozen_meta_and_shard_leaders_are_replaced_and_advisory_locks_survive() -> Result<()> {
     let _alone = super::alone();
     let mut cluster = start(3, 3, 2)?;

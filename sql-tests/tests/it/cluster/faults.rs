@@ -123,6 +123,7 @@ fn disturb(
 }
 
 #[test]
+#[ignore = "slow: part of .ci/nightly"]
 fn what_followers_confirmed_outlives_every_fault() -> Result<()> {
     survive(Mode::Async)
 }

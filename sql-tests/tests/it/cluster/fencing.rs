@@ -25,7 +25,7 @@ pub(super) fn value(client: &mut Client, sql: &str) -> Result<String> {
 }
 
 /// Runs a statement that must fail with one of `codes`.
-fn expect_error(client: &mut Client, sql: &str, codes: &[&str]) -> Result<()> {
+pub(super) fn expect_error(client: &mut Client, sql: &str, codes: &[&str]) -> Result<()> {
     match client.simple(sql) {
         Ok(reply) => bail!("{sql} succeeded: {:?}", reply.text()),
         Err(error) if error.code().is_some_and(|code| codes.contains(&code)) => Ok(()),

@@ -95,7 +95,7 @@ pub(super) fn follow_runbook(
     run_statements(client, heading).map(|()| output)
 }
 
-fn await_voters(client: &mut Client, shard: u32, nodes: &str) -> Result<()> {
+pub(super) fn await_voters(client: &mut Client, shard: u32, nodes: &str) -> Result<()> {
     let voters = format!(
         "SELECT string_agg(node_id::text, ' ' ORDER BY node_id) FROM cortex.replicas \
          WHERE shard_id = {shard} AND votes"

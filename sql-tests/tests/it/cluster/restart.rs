@@ -65,6 +65,7 @@ fn a_cluster_that_lost_its_power_comes_back_by_itself() -> Result<()> {
 /// As when a host is shut down, or all of them by one command: each process tries to hand over to
 /// others that end as well.
 #[test]
+#[ignore = "slow: part of .ci/nightly"]
 fn a_cluster_that_is_stopped_at_once_comes_back() -> Result<()> {
     let _alone = super::alone();
     let mut cluster = ClusterServer::start(3, 1)?;

@@ -1,7 +1,6 @@
 //! A cluster of the release before becomes one of this, process by process, while clients go on.
 //!
-//! `CORTEX_RELEASE_BEFORE` names the binary of that release, which `.ci/nightly` builds. Without it
-//! these tests say that they were skipped.
+//! `CORTEX_RELEASE_BEFORE` names the binary of that release, which `.ci/nightly` builds.
 
 use std::{
     path::{Path, PathBuf},
@@ -14,12 +13,18 @@ use cortex_sql_tests::{
     Client, ClusterServer,
     client::Target,
     cluster::{ClusterOptions, Node},
-    patience::await_value,
+    patience::{await_value, insist},
+    raft::RaftCluster,
     server,
     transfers::Bank,
 };
 
-use super::{chaos::move_slots, kills::eventually, recovery::replicate};
+use super::{
+    chaos::move_slots,
+    fencing::META_FOLLOWERS,
+    kills::eventually,
+    recovery::{PATIENCE, replicate},
+};
 
 const BANK: Bank = Bank { branches: 20 };
 const N_SHARDS: usize = 3;
@@ -43,17 +48,15 @@ const FOLLOWERS: [&[u32]; N_SHARDS] = [&[2, 3], &[1, 3], &[1]];
 const LAGGING: &str = "SELECT count(*) FROM cortex.replicas WHERE state <> 'up' OR \
                        role = 'follower' AND lag_bytes IS DISTINCT FROM 0";
 
-fn release_before() -> Option<PathBuf> {
+fn release_before() -> Result<PathBuf> {
     let binary = std::env::var_os("CORTEX_RELEASE_BEFORE").map(PathBuf::from);
-    if binary.is_none() {
-        println!("skipped: CORTEX_RELEASE_BEFORE names no binary of the release before");
-    }
-    binary
+    binary.context("set CORTEX_RELEASE_BEFORE to the binary of the previous release")
 }
 
 #[test]
+#[ignore = "needs the previous release: part of .ci/nightly"]
 fn a_cluster_is_upgraded_while_it_serves() -> Result<()> {
-    let Some(before) = release_before() else { return Ok(()) };
+    let before = release_before()?;
     let _alone = super::alone();
     let mut cluster = upgrade(&before, &ORDER, "raft")?;
     // What only this release knows may be stored by now, so the one before is told to stay away.
@@ -66,12 +69,61 @@ fn a_cluster_is_upgraded_while_it_serves() -> Result<()> {
 
 /// Any order works, and until the last process is replaced each can go back.
 #[test]
+#[ignore = "needs the previous release: part of .ci/nightly"]
 fn a_cluster_is_upgraded_in_the_reverse_order() -> Result<()> {
-    let Some(before) = release_before() else { return Ok(()) };
+    let before = release_before()?;
     let _alone = super::alone();
     let mut order = ORDER;
     order.reverse();
     upgrade(&before, &order, "async").map(drop)
+}
+
+/// The previous release applied entries before their commit. Such an entry is no acknowledged
+/// commit, so the old leader must give it up, and not report its new leader as outdated.
+#[test]
+#[ignore = "needs the previous release: part of .ci/nightly"]
+fn old_leaders_with_uncommitted_entries_rejoin_after_an_upgrade() -> Result<()> {
+    let _alone = super::alone();
+    let mut raft = RaftCluster::start(&release_before()?, 1)?;
+    raft.client.simple("BEGIN; INSERT INTO events VALUES (-1)")?;
+    let shards = [Node::Shard(2), Node::Shard(3), Node::Shard(1)];
+    shards[..2].iter().try_for_each(|node| raft.cluster.kill(*node))?;
+    ensure!(raft.client.simple("COMMIT").is_err(), "a commit succeeded without a quorum");
+    raft.cluster.kill(Node::Shard(1))?;
+    for node in [Node::Meta, Node::Gateway(1), shards[0], shards[1]] {
+        raft.cluster.replace(node, &server::binary()?)?;
+    }
+    rejoin(&mut raft.cluster, Node::Shard(1), 1, "INSERT INTO events DEFAULT VALUES")?;
+    drop(raft);
+
+    let binary = release_before()?;
+    let options = ClusterOptions { binary, n_metas: 3, ..ClusterOptions::new(1, 1)? };
+    let mut cluster = ClusterServer::start_with(options)?;
+    let mut client = cluster.connect(1)?;
+    replicate(&mut client, 0, &[], "raft")?;
+    await_value(&mut client, LAGGING, "0")?;
+    META_FOLLOWERS.into_iter().try_for_each(|node| cluster.kill(node))?;
+    // The previous release may acknowledge this statement.
+    drop(client.simple("CREATE TABLE uncommitted (id int PRIMARY KEY)"));
+    for node in [Node::Meta, Node::Gateway(1), Node::Shard(1)] {
+        cluster.kill(node)?;
+    }
+    for node in META_FOLLOWERS.into_iter().chain([Node::Shard(1), Node::Gateway(1)]) {
+        cluster.replace(node, &server::binary()?)?;
+    }
+    rejoin(&mut cluster, Node::Meta, 0, "CREATE TABLE IF NOT EXISTS t (id int PRIMARY KEY)")
+}
+
+/// Upgrades the old leader of a shard after its new leader has committed `write`.
+fn rejoin(cluster: &mut ClusterServer, old_leader: Node, shard: u32, write: &str) -> Result<()> {
+    let mut client = cluster.connect(1)?;
+    insist(&mut client, write, PATIENCE).with_context(|| cluster.logs())?;
+    cluster.replace(old_leader, &server::binary()?)?;
+    await_value(&mut client, LAGGING, "0").with_context(|| cluster.logs())?;
+    let voters = format!("SELECT count(*) FROM cortex.replicas WHERE shard_id = {shard} AND votes");
+    await_value(&mut client, &voters, "3")?;
+    ensure!(!cluster.logs().contains("is outdated"), "{}", cluster.logs());
+    Ok(())
 }
 
 /// Replaces each process of a cluster of the release before. Statements go on meanwhile.
