@@ -15,10 +15,12 @@ use tokio::sync::oneshot;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
+    apply::dropping,
     core::Core,
     log::{LogError, LogId},
     replica::quorum::HEARTBEAT,
     shard::Shard,
+    stats::storage_of,
     storage::{KeyRange, Keyspace, after},
     txn::request::Request,
 };
@@ -224,9 +226,15 @@ pub(crate) async fn checksum_state(
     }
     let sum = move || {
         let (mut entries, mut checksum) = (0, Xxh3::new());
+        // Each replica deletes the keys of a dropped table at its own pace, outside of the log.
+        let dropped = dropping(&*state.snapshot).map_err(|error| core.storage_error(error))?;
         for keyspace in Keyspace::ALL {
+            let has_storages = matches!(keyspace, Keyspace::Rows | Keyspace::Index);
             for entry in state.snapshot.range(keyspace, KeyRange::prefix(&[]), false) {
                 let (key, value) = entry.map_err(|error| core.storage_error(error))?;
+                if has_storages && dropped.binary_search(&storage_of(&key)).is_ok() {
+                    continue;
+                }
                 for part in [&key, &value] {
                     checksum.update(&(part.len() as u32).to_be_bytes());
                     checksum.update(part);

@@ -31,3 +31,17 @@ fn large_insert_and_index_cause_no_election() -> Result<()> {
     let mut raft = RaftCluster::start(&server::binary()?, 1)?;
     raft.insert_and_index(400_000).map(drop).with_context(|| raft.cluster.logs())
 }
+
+#[test]
+fn replicas_are_equal_while_they_delete_a_dropped_table() -> Result<()> {
+    let _alone = super::alone();
+    let mut raft = RaftCluster::start(&server::binary()?, 1)?;
+    raft.client.simple("CREATE TABLE dropped AS SELECT generate_series(1, 40000) AS n")?;
+    raft.client.simple("DROP TABLE dropped")?;
+    for _ in 0..5 {
+        let unequal = "SELECT * FROM cortex.verify_replicas(1) WHERE NOT is_equal";
+        let unequal = raft.client.simple(unequal)?.text();
+        ensure!(unequal.is_empty(), "these replicas differ from the leader: {unequal:?}");
+    }
+    Ok(())
+}
