@@ -153,3 +153,28 @@ fn a_node_without_a_certificate_is_refused() -> Result<()> {
     }
     Ok(())
 }
+
+/// The process that still runs stands for a connection that a vanished host has left open.
+#[test]
+fn process_at_the_address_of_its_predecessor_waits_for_it() -> Result<()> {
+    let mut cluster = ClusterServer::start(1, 0)?;
+    let (copy, log) = (cluster.directory().join("copy"), cluster.directory().join("copy.log"));
+    copy_directory(&cluster.data_dir(Node::Shard(1)), &copy)?;
+    let mut successor = crate::backup::program("shard")?
+        .args(["--listen", &format!("127.0.0.1:{}", free_port()?), "--data-dir", text(&copy)?])
+        .args(["--advertise", &cluster.address(Node::Shard(1))?])
+        .args(["--join", &cluster.address(Node::Meta)?])
+        .stderr(std::fs::File::create(&log)?)
+        .spawn()?;
+    // Longer than the meta process waits before it refuses a second process.
+    std::thread::sleep(Duration::from_secs(10));
+    let (killed, since) = (cluster.kill(Node::Shard(1)), Instant::now());
+    let output = || std::fs::read_to_string(&log).unwrap_or_default();
+    while !output().contains("ready") && since.elapsed() < Duration::from_secs(30) {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    successor.kill()?;
+    successor.wait()?;
+    ensure!(output().contains(": ready "), "{}", output());
+    killed
+}

@@ -27,6 +27,11 @@ impl MetaSession {
             let twin = self.service.state.lock().twin_of(join);
             let Some((id, address)) = twin else { return Ok(()) };
             let left = TWIN_WAIT.saturating_sub(begun.elapsed());
+            if left.is_zero() && address == join.address {
+                // A host that hung before it lost its power leaves its connection open for longer.
+                let reason = format!("the previous process at {address} is still connected");
+                return Err(ClusterError::Unavailable { reason });
+            }
             if left.is_zero() {
                 return Err(refused(format!(
                     "{} {id} is running already, at {address}: two processes cannot have one data \
