@@ -17,8 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::SHARDS_DEFAULT;
 
-/// Of the directory's layout. A program reads its own version and no other.
-const FORMAT_VERSION: u32 = 1;
+/// The latest version of a directory. Version 2 may hold indexes without slots, which earlier
+/// releases would misread.
+const FORMAT_VERSION: u32 = 2;
+const FORMAT_VERSION_MIN: u32 = 1;
 const FORMAT_FILE: &str = "cortexdb.format";
 const LOCK_FILE: &str = "cortexdb.lock";
 const IDENTITY_FILE: &str = "cortexdb.identity";
@@ -50,6 +52,15 @@ pub enum Owner {
 }
 
 impl Owner {
+    /// A cluster keeps earlier releases out by its protocol version. Its directories stay at the
+    /// first version, so that a process can be rolled back until the upgrade is complete.
+    fn format_version(self) -> u32 {
+        match self {
+            Owner::Embedded => FORMAT_VERSION,
+            Owner::Meta | Owner::Shard => FORMAT_VERSION_MIN,
+        }
+    }
+
     fn command(self) -> &'static str {
         match self {
             Owner::Embedded => "cortexdb start",
@@ -210,7 +221,7 @@ impl Restoring {
     }
 
     fn end(self, owner: Owner, shards: u32) -> Result<()> {
-        write_format(&self.path, &Format { version: FORMAT_VERSION, owner, shards })?;
+        write_format(&self.path, &Format { version: owner.format_version(), owner, shards })?;
         fs::remove_file(self.path.join(RESTORING_FILE))?;
         File::open(&self.path)?.sync_all()?;
         Ok(())
@@ -257,8 +268,8 @@ impl DataDir {
                 format.shards
             );
         }
-        if is_new {
-            write_format(path, &format)?;
+        if is_new || format.version < FORMAT_VERSION {
+            write_format(path, &Format { version: FORMAT_VERSION, ..format })?;
         }
         Ok(DataDir { path: path.to_owned(), shards: format.shards, is_new, _lock: lock })
     }
@@ -280,7 +291,7 @@ fn claim(path: &Path, owner: Owner, shards: u32) -> Result<(Format, bool, File)>
         Ok(text) => (read_format(&text, path)?, false),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             refuse_foreign(path)?;
-            (Format { version: FORMAT_VERSION, owner, shards }, true)
+            (Format { version: owner.format_version(), owner, shards }, true)
         }
         Err(error) => {
             let context = format!("cannot read {}", format_path.display());
@@ -348,10 +359,10 @@ fn read_format(text: &str, path: &Path) -> Result<Format> {
         let shown = path.join(FORMAT_FILE);
         anyhow!("{} is not a format file of CortexDB: {}", shown.display(), error.message())
     })?;
-    if format.version != FORMAT_VERSION {
+    if !(FORMAT_VERSION_MIN..=FORMAT_VERSION).contains(&format.version) {
         bail!(
-            "data directory {} has format version {}, this program reads version {FORMAT_VERSION}: \
-             use the program that made it",
+            "data directory {} has format version {}, this program reads versions up to \
+             {FORMAT_VERSION}: use the program that made it",
             path.display(),
             format.version
         );
@@ -427,6 +438,19 @@ mod tests {
         fs::write(path.join("thesis.tex"), "x").expect("write");
         let error = DataDir::open(&path, None).expect_err("not ours");
         assert!(error.to_string().contains("thesis.tex"), "{error}");
+        fs::remove_dir_all(&path).expect("clean up");
+    }
+
+    #[test]
+    fn opening_an_embedded_directory_locks_out_earlier_releases() {
+        let path = fresh("upgrade");
+        fs::create_dir_all(&path).expect("directory");
+        fs::write(path.join(FORMAT_FILE), "version = 1\nshards = 3\n").expect("write");
+        let opened = DataDir::open(&path, None).expect("an earlier version");
+        assert_eq!((opened.is_new, opened.shards), (false, 3));
+        let text = fs::read_to_string(path.join(FORMAT_FILE)).expect("read");
+        let format = read_format(&text, &path).expect("a format");
+        assert_eq!((format.version, format.shards), (2, 3));
         fs::remove_dir_all(&path).expect("clean up");
     }
 

@@ -173,6 +173,9 @@ pub enum Access {
     KeySkips { columns: usize, ranges: Vec<(Bytes, Bytes)> },
     /// Nothing: the predicate can hold for no row of this shard.
     Empty,
+    /// As `IndexRanges`, without reading the rows: `StoredRow::value` is the key of the entry. Only
+    /// for `scan_rows` on a table without TTL, from protocol version 11 on.
+    IndexEntries { index: usize, ranges: Vec<(Bytes, Bytes)> },
 }
 
 /// Rows of a short scan, without Arrow.

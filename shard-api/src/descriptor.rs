@@ -145,6 +145,9 @@ pub struct IndexDescriptor {
     /// NULLS NOT DISTINCT: for uniqueness, NULL equals NULL.
     #[serde(default, with = "Since::<11>")]
     pub nulls_not_distinct: bool,
+    /// True if the entries of an ordered index do not begin with the slot of a hash table.
+    #[serde(default, with = "Since::<11>")]
+    pub omits_slot: bool,
 }
 
 /// How an index finds rows.
@@ -263,6 +266,15 @@ impl IndexKey<'_> {
 }
 
 impl IndexDescriptor {
+    /// Protocol version that has `omits_slot`.
+    pub const OMITS_SLOT_SINCE: u32 = 11;
+
+    /// True if each entry begins with the slot of its row, so that a search needs the shard key.
+    pub fn has_slot(&self, table: &TableDescriptor) -> bool {
+        let omits_slot = self.omits_slot && matches!(self.method, IndexMethod::Ordered);
+        matches!(table.placement, Placement::Hash { .. }) && !omits_slot
+    }
+
     /// Whether no two rows may have the same key once constraints are checked.
     pub fn is_distinct(&self) -> bool {
         self.unique || self.constraint

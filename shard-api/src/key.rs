@@ -2,7 +2,7 @@
 //!
 //! Row key: `[storage u32 BE][slot u16 BE, hash tables only][primary key columns | hidden row id u64 BE]`.
 //! Range tables whose primary key does not start with the shard key (or that have none) put the shard key's columns
-//! before it. Index entry: `[index storage u32 BE][slot, hash tables only][indexed values][row key without its
+//! before it. Index entry: `[index storage u32 BE][slot, if `has_slot`][indexed values][row key without its
 //! storage]`, the last part left out of the key (and put into the value) when the index is unique and no indexed
 //! value is NULL.
 //!
@@ -35,7 +35,7 @@ mod jsonb;
 mod vector;
 
 pub(crate) use datum::ordered_f32;
-pub use datum::{datum_len, decode_datum, encode_datum};
+pub use datum::{NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum};
 
 /// How a column of a key is ordered. The default is Postgres's: ascending, NULLs last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,6 +101,11 @@ pub fn row_key_header(table: &TableDescriptor) -> usize {
     }
 }
 
+/// Returns the length of an index entry's key before its first column.
+pub fn entry_header(table: &TableDescriptor, index: &IndexDescriptor) -> usize {
+    STORAGE_LEN + if index.has_slot(table) { SLOT_LEN } else { 0 }
+}
+
 /// The row key from primary key values alone, in key order (the shard key is part of the primary key).
 pub fn row_key_from_primary_key(table: &TableDescriptor, values: &[Datum]) -> Bytes {
     let mut key = start_key(table, table.storage, |position| {
@@ -124,7 +129,7 @@ pub fn index_entry(
     let mut key = Vec::with_capacity(KEY_CAPACITY + row_key.len());
     key.extend_from_slice(&storage_prefix(index.storage));
     let tail = row_key.slice(STORAGE_LEN.min(row_key.len())..);
-    if is_hashed(table) {
+    if index.has_slot(table) {
         key.extend_from_slice(&tail[..SLOT_LEN.min(tail.len())]);
     }
     let (mut has_null, mut computed) = (false, computed.iter());
@@ -181,7 +186,7 @@ fn end_of_columns(
     index: &IndexDescriptor,
     key: &[u8],
 ) -> Result<(usize, bool), ValueError> {
-    let mut at = STORAGE_LEN + if is_hashed(table) { SLOT_LEN } else { 0 };
+    let mut at = entry_header(table, index);
     let mut has_null = false;
     for (column, order) in index.keys() {
         let rest = key.get(at..).ok_or_else(malformed)?;
@@ -291,10 +296,6 @@ fn unsharded_owner(table: &TableDescriptor) -> ShardId {
         Placement::Reference(shards) => shards.first().copied().unwrap_or(ShardId::HOME),
         Placement::Hash { .. } | Placement::Range { .. } => ShardId::HOME,
     }
-}
-
-fn is_hashed(table: &TableDescriptor) -> bool {
-    matches!(table.placement, Placement::Hash { .. })
 }
 
 /// The part of a key in front of the primary key.

@@ -66,6 +66,11 @@ macro_rules! shard_client {
                 self.behind().map_or(0, |behind| behind.connection())
             }
 
+            /// True if each request goes to another process.
+            fn is_remote(&self) -> bool {
+                self.behind().is_some_and(|behind| behind.is_remote())
+            }
+
             fn close_snapshot(&self, snapshot: SnapshotId) {
                 if let Some(behind) = self.behind() {
                     behind.close_snapshot(snapshot);

@@ -89,7 +89,7 @@ fn check(
 ) -> Result<(), ShardError> {
     fences.check_view(shard, view.applied(), &spec.table)?;
     dropped.check(view, &spec.table, spec.table.storage, shard)?;
-    if let Access::IndexRanges { index, .. } = spec.access
+    if let Access::IndexRanges { index, .. } | Access::IndexEntries { index, .. } = spec.access
         && let Some(index) = spec.table.indexes.get(index)
     {
         dropped.check(view, &spec.table, index.storage, shard)?;
@@ -132,7 +132,12 @@ pub(crate) fn rows(
         }
         Access::KeyRanges(ranges) => by_key(view, &spec.table, key_ranges(ranges), reverse, shard),
         Access::IndexRanges { index, ranges } => {
-            by_index(view, &spec.table, *index, key_ranges(ranges), reverse, shard)?
+            let ranges = in_order(key_ranges(ranges), reverse);
+            by_index(view, &spec.table, *index, (ranges, reverse), shard, row_of_entry)?
+        }
+        Access::IndexEntries { index, ranges } => {
+            let ranges = in_order(key_ranges(ranges), reverse);
+            by_index(view, &spec.table, *index, (ranges, reverse), shard, entry_as_row)?
         }
     };
     let table = spec.table.clone();
@@ -247,13 +252,22 @@ impl Iterator for Skips {
     }
 }
 
+/// Returns what a scan yields for an index entry.
+type ReadEntry = fn(
+    &ReadView,
+    &TableDescriptor,
+    &IndexDescriptor,
+    &MergedEntry,
+    ShardId,
+) -> Result<Option<StoredRow>, ShardError>;
+
 fn by_index(
     view: &ReadView,
     table: &Arc<TableDescriptor>,
     index: usize,
-    ranges: Vec<KeyRange>,
-    reverse: bool,
+    (ranges, reverse): (std::vec::IntoIter<KeyRange>, bool),
     shard: ShardId,
+    read: ReadEntry,
 ) -> Result<Rows, ShardError> {
     let usable = table.indexes.get(index).filter(|index| index.state == IndexState::Public);
     if usable.is_none() {
@@ -261,17 +275,28 @@ fn by_index(
         return Err(ShardError::Internal { shard, what });
     }
     let entries_view = view.clone();
-    let entries =
-        in_order(ranges, reverse).flat_map(move |range| entries_view.index_entries(range, reverse));
+    let entries = ranges.flat_map(move |range| entries_view.index_entries(range, reverse));
     let (view, table) = (view.clone(), table.clone());
     let rows = entries.map(move |entry| {
         let entry = entry.map_err(|error| storage_error(shard, error))?;
         let Some(index) = table.indexes.get(index) else {
             return Err(ShardError::Internal { shard, what: "index out of range".to_owned() });
         };
-        row_of_entry(&view, &table, index, &entry, shard)
+        read(&view, &table, index, &entry, shard)
     });
     Ok(Box::new(rows.filter_map(Result::transpose)))
+}
+
+/// See `Access::IndexEntries`.
+fn entry_as_row(
+    _: &ReadView,
+    table: &TableDescriptor,
+    index: &IndexDescriptor,
+    entry: &MergedEntry,
+    _: ShardId,
+) -> Result<Option<StoredRow>, ShardError> {
+    let key = key::row_key_of_entry(table, index, &entry.key, &entry.value)?;
+    Ok(Some(StoredRow { key, value: entry.key.clone(), version: LogIndex(0) }))
 }
 
 /// The row behind an index entry; `None` if it has expired.

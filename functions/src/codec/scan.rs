@@ -87,12 +87,19 @@ pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), Code
     };
     let bytes = postcard::to_stdvec(&scan).map_err(|error| malformed(error.to_string()))?;
     out.extend_from_slice(&bytes);
+    // The descriptors of this format lack the field. Only a cluster that knows it has such indexes.
+    if table.indexes.iter().any(|index| index.omits_slot) {
+        out.extend(table.indexes.iter().map(|index| u8::from(index.omits_slot)));
+    }
     Ok(())
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<TableScanExec, CodecError> {
-    let scan: Scan =
-        postcard::from_bytes(bytes).map_err(|error| malformed(format!("a scan: {error}")))?;
+    let (mut scan, omit_slot): (Scan, _) =
+        postcard::take_from_bytes(bytes).map_err(|error| malformed(format!("a scan: {error}")))?;
+    for (index, omits_slot) in scan.table.indexes.iter_mut().zip(omit_slot) {
+        index.omits_slot = *omits_slot != 0;
+    }
     let schema = protobuf::Schema::decode(&scan.schema[..])
         .map_err(|error| malformed(format!("a schema: {error}")))?;
     let schema =
@@ -136,6 +143,8 @@ impl Scan {
             Access::IndexRanges { index, .. } => *index < table.indexes.len(),
             Access::KeySkips { columns, .. } => *columns <= table.primary_key.len(),
             Access::Full | Access::KeyRanges(_) | Access::Empty => true,
+            // A fragment reads rows.
+            Access::IndexEntries { .. } => false,
         };
         if !has_index || self.batch_rows > BATCH_ROWS_MAX {
             return Err(malformed("a scan by an index that its table does not have"));

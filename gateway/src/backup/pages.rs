@@ -20,8 +20,10 @@ use cortex_shard_api::{
     ids::{Lsn, Term},
     replica::{CopyStart, Place},
 };
-use cortex_shard_node::FORMAT_VERSION;
 use serde::{Deserialize, Serialize};
+
+/// The format of the pages, as numbered in `docs/format/versions.md`.
+const FORMAT_VERSION: u32 = 3;
 
 pub const MAGIC: &[u8; 8] = b"CXBKUP01";
 

@@ -366,6 +366,7 @@ mod tests {
             state: IndexState::Public,
             method: IndexMethod::Ordered,
             nulls_not_distinct: false,
+            omits_slot: false,
         };
         let descriptor = TableDescriptor {
             oid: Oid(20_000),

@@ -1,12 +1,17 @@
 //! REINDEX rebuilds expression indexes and partial indexes, whose functions or time zone rules may
-//! have changed (`cortex_shard_api::revision`). Other indexes cannot become outdated.
+//! have changed (`cortex_shard_api::revision`). It also converts the indexes of hash tables whose
+//! entries begin with the slot, unless they are unique. Other indexes cannot become outdated.
 
 use cortex_planner::catalog::{
     Catalog, CommentKey, Relation, Table,
     deparse::{self, IndexPart, quote, quote_literal},
     edit::class,
 };
-use cortex_shard_api::Oid;
+use cortex_shard_api::{
+    Oid, TableDescriptor,
+    descriptor::{IndexDescriptor, IndexMethod},
+    version::is_spoken_by_all,
+};
 use cortexql::Preference;
 
 use super::session::Session;
@@ -46,7 +51,7 @@ impl Session {
         let computed = catalog.tables.values().flat_map(|table| {
             let indexes = table.descriptor.indexes.iter().enumerate();
             indexes
-                .filter(|(_, index)| !index.expressions.is_empty() || index.predicate.is_some())
+                .filter(|(_, index)| is_outdated(&table.descriptor, index))
                 .map(|(position, _)| (&**table, position))
         });
         let meant = computed.filter(is_meant);
@@ -62,6 +67,15 @@ impl Session {
         }
         Ok(texts.len())
     }
+}
+
+fn is_outdated(table: &TableDescriptor, index: &IndexDescriptor) -> bool {
+    let can_omit_slot = matches!(index.method, IndexMethod::Ordered)
+        && !index.is_distinct()
+        && is_spoken_by_all(IndexDescriptor::OMITS_SLOT_SINCE);
+    !index.expressions.is_empty()
+        || index.predicate.is_some()
+        || can_omit_slot && index.has_slot(table)
 }
 
 /// Returns the statements that rebuild an index with its comment and statistics targets.

@@ -72,6 +72,8 @@ struct KeyShape {
     index: Option<usize>,
     is_partial: bool,
     unique: bool,
+    /// False for an index of a hash table whose entries do not begin with the slot.
+    uses_slots: bool,
 }
 
 /// How far a constraint reaches into a key: values of the leading columns that can be listed, in all combinations, and a
@@ -132,6 +134,7 @@ fn skips(
         index: None,
         is_partial: false,
         unique: true,
+        uses_slots: true,
     };
     let reach = reach(&shape, constraint);
     let mut ranges = Vec::new();
@@ -154,6 +157,7 @@ fn shapes(table: &TableDescriptor, has_all: &dyn Fn(&IndexDescriptor) -> bool) -
         index: None,
         is_partial: false,
         unique: !table.primary_key.is_empty(),
+        uses_slots: true,
     }];
     for (number, index) in table.ordered_indexes() {
         if index.state == IndexState::Public && (index.predicate.is_none() || has_all(index)) {
@@ -163,6 +167,7 @@ fn shapes(table: &TableDescriptor, has_all: &dyn Fn(&IndexDescriptor) -> bool) -
                 index: Some(number),
                 is_partial: index.predicate.is_some(),
                 unique: index.unique,
+                uses_slots: index.has_slot(table),
             });
         }
     }
@@ -274,7 +279,7 @@ fn encode(
     let mut scans = Vec::new();
     for (shard, slots) in shards {
         let mut ranges = Vec::new();
-        match slots {
+        match slots.as_ref().filter(|_| shape.uses_slots) {
             None => {
                 let start = key::storage_prefix(shape.storage);
                 for prefix in &reach.prefixes {

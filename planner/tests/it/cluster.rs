@@ -129,6 +129,7 @@ impl ScanSource for Keys {
         let range = |start: &Bytes, end: &Bytes| self.0.range(start.clone()..end.clone());
         match &spec.access {
             Access::Empty => {}
+            Access::IndexEntries { .. } => panic!("a fragment reads rows"),
             // More than it asks for, as is allowed.
             Access::Full | Access::KeySkips { .. } => {
                 let start = Bytes::copy_from_slice(&key::storage_prefix(table.storage));
@@ -380,6 +381,7 @@ impl TableBuilder {
             state: IndexState::Public,
             method: IndexMethod::Ordered,
             nulls_not_distinct: false,
+            omits_slot: false,
         });
         self
     }

@@ -18,6 +18,9 @@ const NULL_FIRST: u8 = 0x00;
 const VALUE: u8 = 0x01;
 const NULL_LAST: u8 = 0x02;
 
+/// The first byte of every encoded value except NULL lies in this range, in any key order.
+pub const NOT_NULL_MARKERS: std::ops::Range<u8> = VALUE..NULL_LAST;
+
 /// Ends the elements of an array; below the markers, so that a shorter array is less.
 const ARRAY_END: u8 = 0x00;
 

@@ -111,7 +111,7 @@ fn count(
     let storage = key::storage_prefix(index.storage);
     let all = || vec![KeyRange::prefix(&storage)];
     let searched = match table.placement {
-        Placement::Hash { .. } => {
+        Placement::Hash { .. } if index.has_slot(table) => {
             // Entries carry the slot: those of other slots need not be looked at.
             let of = |span: &Span| {
                 let start = span.start.get(4..SLOT_PREFIX_LEN)?;
@@ -132,7 +132,7 @@ fn count(
             });
             of_slots.unwrap_or_else(all)
         }
-        Placement::Home(_) | Placement::Range { .. } | Placement::Reference(_) => all(),
+        _ => all(),
     };
     let mut n_entries = 0;
     for range in searched {

@@ -56,6 +56,10 @@ const CLEANING_KEY: &[u8] = b"move/cleaning";
 /// Version of ranges that are being deleted: postcard behind it.
 const RANGES_VERSION: u8 = 2;
 
+/// Version of ranges with an index whose entries depend on a field of protocol version 11. Only a
+/// cluster of that version has such an index.
+const RANGES_VERSION_11: u8 = 4;
+
 /// Version of positions: postcard behind it.
 const POSITION_VERSION: u8 = 3;
 
@@ -150,7 +154,7 @@ impl Moves {
             known.positions.insert(id, decode_position(&value)?);
         }
         for (id, value) in of_prefix(snapshot, DROP_PREFIX)? {
-            known.dropping.insert(id, Arc::new(decode(RANGES_VERSION, &value)?));
+            known.dropping.insert(id, Arc::new(decode_ranges(&value)?));
         }
         for (id, _) in of_prefix(snapshot, ENDED_PREFIX)? {
             known.ended.insert(id);
@@ -236,7 +240,7 @@ pub(crate) fn change_of(op: &Op) -> Result<Option<MoveChange>, StorageError> {
     }
     let Some(id) = id_in(DROP_PREFIX) else { return Ok(None) };
     Ok(Some(match &op.value {
-        Some(value) => MoveChange::Ended(id, Arc::new(decode(RANGES_VERSION, value)?)),
+        Some(value) => MoveChange::Ended(id, Arc::new(decode_ranges(value)?)),
         None => MoveChange::Cleaned(id),
     }))
 }
@@ -255,7 +259,7 @@ fn is_cleaning(op: &Op) -> bool {
 pub(crate) fn end_ops(id: MoveId, tables: &[TableRanges]) -> Result<[Op; 3], StorageError> {
     Ok([
         remove(POSITION_PREFIX, id),
-        put(DROP_PREFIX, id, encode(RANGES_VERSION, &tables)?),
+        put(DROP_PREFIX, id, encode_ranges(tables)?),
         put(ENDED_PREFIX, id, Bytes::from_static(b"1")),
     ])
 }
@@ -293,8 +297,25 @@ fn of_prefix(
     entries.map(id_of).collect()
 }
 
+/// Returns the protocol version in which a record of this version holds types of `shard-api`.
+fn stored_as(version: u8) -> u32 {
+    if version == RANGES_VERSION_11 { 11 } else { STORED_AS }
+}
+
+/// The cleanup computes the index entries to delete from these descriptors.
+fn encode_ranges(tables: &[TableRanges]) -> Result<Bytes, StorageError> {
+    let mut indexes = tables.iter().flat_map(|it| &it.table.indexes);
+    let needs_11 = indexes.any(|index| index.omits_slot || index.nulls_not_distinct);
+    encode(if needs_11 { RANGES_VERSION_11 } else { RANGES_VERSION }, tables)
+}
+
+fn decode_ranges(bytes: &Bytes) -> Result<Vec<TableRanges>, StorageError> {
+    let is_11 = bytes.first() == Some(&RANGES_VERSION_11);
+    decode(if is_11 { RANGES_VERSION_11 } else { RANGES_VERSION }, bytes)
+}
+
 fn encode<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Bytes, StorageError> {
-    let bytes = in_version(STORED_AS, || postcard::to_extend(value, vec![version]));
+    let bytes = in_version(stored_as(version), || postcard::to_extend(value, vec![version]));
     bytes.map(Bytes::from).map_err(|error| StorageError::Io(format!("encoding a move: {error}")))
 }
 
@@ -309,7 +330,7 @@ fn decode<T: DeserializeOwned>(expected: u8, bytes: &Bytes) -> Result<T, Storage
     let corrupt = |what: String| StorageError::Corrupt(format!("what is noted of a move: {what}"));
     match bytes.split_first() {
         Some((version, rest)) if *version == expected => {
-            let value = in_version(STORED_AS, || postcard::from_bytes(rest));
+            let value = in_version(stored_as(expected), || postcard::from_bytes(rest));
             value.map_err(|error| corrupt(error.to_string()))
         }
         Some((version, _)) => Err(corrupt(format!(

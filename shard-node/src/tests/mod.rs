@@ -119,6 +119,7 @@ pub(crate) fn index(storage: u32, column: usize, unique: bool) -> IndexDescripto
         state: IndexState::Public,
         method: IndexMethod::Ordered,
         nulls_not_distinct: false,
+        omits_slot: false,
     }
 }
 

@@ -75,7 +75,7 @@ pub(super) fn tables(map: Map) -> [Arc<TableDescriptor>; 2] {
         columns: vec![int("tenant"), int("id"), int("u")],
         primary_key: vec![0, 1],
         placement: placement.clone(),
-        indexes: vec![unique, index(102, 2, false)],
+        indexes: vec![unique, IndexDescriptor { omits_slot: true, ..index(102, 2, false) }],
         ..table(100)
     };
     let keyless = TableDescriptor {

@@ -105,13 +105,15 @@ fn reorder(values: &[Datum], columns: &[usize], wanted: &[usize]) -> Vec<Datum> 
 /// The keys under which rows with these values can stand: as narrow a range as the keys allow.
 fn narrow(
     table: &TableDescriptor,
-    storage: cortex_shard_api::StorageId,
+    index: Option<&IndexDescriptor>,
     leading: &[(usize, KeyOrder)],
     columns: &[usize],
     values: &[Datum],
 ) -> Option<KeyRange> {
-    let mut prefix = key::storage_prefix(storage).to_vec();
-    if let Placement::Hash { key: shard_key, .. } = &table.placement {
+    let mut prefix = key::storage_prefix(index.map_or(table.storage, |it| it.storage)).to_vec();
+    if let Placement::Hash { key: shard_key, .. } = &table.placement
+        && index.is_none_or(|index| index.has_slot(table))
+    {
         if !shard_key.iter().all(|position| columns.contains(position)) {
             return None;
         }
@@ -389,7 +391,7 @@ impl Statement<'_> {
                 "a foreign key refers to columns that are not unique",
             ));
         };
-        let range = narrow(parent, index.storage, &leading_of(index), columns, values);
+        let range = narrow(parent, Some(index), &leading_of(index), columns, values);
         let Some(range) = range else {
             return Err(unsupported(
                 "a foreign key must contain the shard key of its parent",
@@ -646,7 +648,7 @@ fn lookup<'t>(
     let by_index = table.ordered_indexes().find_map(|(_, index)| {
         let leading = leading_of(index);
         let is_usable = index.state == IndexState::Public && leading.len() >= columns.len();
-        let range = is_usable.then(|| narrow(table, index.storage, &leading, columns, values));
+        let range = is_usable.then(|| narrow(table, Some(index), &leading, columns, values));
         Some(Lookup::Index(index, range??))
     });
     if by_index.is_some() {
@@ -655,7 +657,7 @@ fn lookup<'t>(
     let of_key: Vec<_> =
         table.primary_key.iter().map(|position| (*position, KeyOrder::default())).collect();
     let is_usable = of_key.len() >= columns.len() && !key::has_shard_key_prefix(table);
-    let range = is_usable.then(|| narrow(table, table.storage, &of_key, columns, values));
+    let range = is_usable.then(|| narrow(table, None, &of_key, columns, values));
     range.flatten().map(Lookup::Rows)
 }
 

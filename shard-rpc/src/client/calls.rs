@@ -58,6 +58,10 @@ macro_rules! remote_shard {
                 self.shared.endpoint.shard
             }
 
+            fn is_remote(&self) -> bool {
+                true
+            }
+
             fn connection(&self) -> u64 {
                 match &*self.shared.state.borrow() {
                     State::Up(connection) => connection.epoch,

@@ -77,7 +77,8 @@ pub(crate) fn scan(spec: &ScanSpec) -> Result<(), Wrong> {
     all_below(&spec.columns, spec.table.columns.len(), "a column that the table does not have")?;
     match &spec.access {
         Access::Full | Access::KeyRanges(_) | Access::Empty => Ok(()),
-        Access::IndexRanges { index: position, .. } => index(&spec.table, *position),
+        Access::IndexRanges { index: position, .. }
+        | Access::IndexEntries { index: position, .. } => index(&spec.table, *position),
         Access::KeySkips { columns, .. } if *columns > spec.table.primary_key.len() => {
             Err("more columns than the primary key has")
         }

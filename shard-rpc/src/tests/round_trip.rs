@@ -81,6 +81,7 @@ fn table_with_vectors() -> Arc<TableDescriptor> {
         state: IndexState::Public,
         method: IndexMethod::Vector(Arc::new(spec)),
         nulls_not_distinct: false,
+        omits_slot: false,
     });
     Arc::new(table)
 }

@@ -98,7 +98,7 @@ fn what_cannot_start_says_why_in_one_line() -> Result<()> {
 
     let format = data.join("cortexdb.format");
     let good = std::fs::read_to_string(&format)?;
-    std::fs::write(&format, good.replace("version = 1", "version = 99"))?;
+    std::fs::write(&format, good.replace("version = 2", "version = 99"))?;
     refuses(&mut start(&data)?, "has format version 99")?;
     std::fs::write(&format, "not a format")?;
     refuses(&mut start(&data)?, "is not a format file of CortexDB")?;

@@ -12,6 +12,7 @@ use cortex_shard_api::{
     descriptor::{
         ColumnDescriptor, IndexColumn, IndexDescriptor, IndexMethod, IndexState, TableDescriptor,
     },
+    version::is_spoken_by_all,
 };
 
 use cortex_sql_parser::parse_fragment;
@@ -323,6 +324,7 @@ impl Ddl<'_> {
             state: IndexState::Public,
             method: IndexMethod::Ordered,
             nulls_not_distinct: false,
+            omits_slot: is_spoken_by_all(IndexDescriptor::OMITS_SLOT_SINCE),
         })
     }
 
