@@ -14,6 +14,8 @@ pub mod lower;
 /// Predicates and shard maps to the shards that can hold matching rows.
 pub mod route;
 
+pub mod rows;
+
 /// Rewrites of plans, in order.
 pub mod rules;
 

@@ -257,6 +257,11 @@ pub fn over_elements(inner: &ResolvedCall, array: SqlType, all: bool) -> Resolve
     }
 }
 
+/// Returns the signature of the comparison inside that of `op ANY (array)`.
+pub fn compared_with_any(signature: &str) -> Option<&str> {
+    signature.strip_prefix(ANY_PREFIX)
+}
+
 /// Begin the signatures of comparisons with every element of an array.
 pub(crate) const ANY_PREFIX: &str = "any:";
 pub(crate) const ALL_PREFIX: &str = "all:";

@@ -28,6 +28,11 @@ pub fn again(name: i32, ty: TypeMod) -> ScalarExpr {
     ScalarExpr::Call { function: AGAIN.to_owned(), args: vec![named(name)], ty }
 }
 
+/// True if the expression is `again`, which has a value only inside its `once`.
+pub fn is_again(expr: &ScalarExpr) -> bool {
+    matches!(expr, ScalarExpr::Call { function, .. } if function == AGAIN)
+}
+
 fn named(name: i32) -> ScalarExpr {
     ScalarExpr::literal(Datum::Int4(name), SqlType::Int4)
 }

@@ -133,7 +133,6 @@ pub(super) fn check_declared(options: CursorOptions, query: &PreparedPlan) -> Re
         Plan::FastRow(_)
         | Plan::FastSelect(_)
         | Plan::FastSearch(_)
-        | Plan::FastScan(_)
         | Plan::Query(_)
         | Plan::Administration(_) => Ok(()),
         Plan::Write(_)

@@ -9,19 +9,19 @@ use cortex_functions::{lower, scalar, session::EvalContext};
 use cortex_planner::bind::{
     OutputColumn,
     fast::{FastRow, FastSelect},
-    fast_scan::FastScan,
     fast_search::{FastSearch, FurtherKey},
     write::{
         BoundConflict, BoundDeleteByKey, BoundInsert, BoundUpdateByKey, BoundWrite, InsertSource,
     },
 };
+use cortex_planner::explain::{Detail, Observed, explain_rows};
 use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, value::text};
 use datafusion::{
     common::tree_node::{Transformed, TreeNode, TreeNodeRecursion},
     logical_expr::{Expr, LogicalPlan},
 };
 
-use super::plan::{Plan, PreparedPlan};
+use super::plan::{Plan, PreparedPlan, QueryPlan};
 use crate::{parse::Constant, statement::Prepared};
 
 /// The conversion of literals into the parameter values of one cached plan.
@@ -72,7 +72,9 @@ impl Conversion {
         require(generic.parameters.len() == constants.len())?;
         require(described(generic) == described(exact))?;
         let plans = (&*PreparedPlan::of(generic).ok()?.plan, &*PreparedPlan::of(exact).ok()?.plan);
-        if let (Plan::Query(left), Plan::Query(right)) = plans {
+        if let (Plan::Query(left), Plan::Query(right)) = plans
+            && !plans.0.is_fast()
+        {
             let inputs = generic.parameters.iter().copied().map(Input::plain).collect();
             let conversion = Conversion { inputs, casts: Vec::new() };
             let values = conversion.values(constants.iter().copied(), sql, eval)?;
@@ -195,12 +197,16 @@ impl<'p> Matcher<'p> {
     }
 
     fn plans(&mut self, left: &'p Plan, right: &'p Plan) -> Option<()> {
+        match (left.query(), right.query()) {
+            (Some(left), Some(right)) => self.queries(left, right)?,
+            (left, right) => require(left.is_none() && right.is_none())?,
+        }
         match (left, right) {
             (Plan::FastRow(FastRow { projection, columns: _ }), Plan::FastRow(right)) => {
                 self.all(projection, &right.projection)
             }
             (Plan::FastSelect(left), Plan::FastSelect(right)) => self.selects(left, right),
-            (Plan::FastScan(left), Plan::FastScan(right)) => self.scans(&left.fast, &right.fast),
+            (Plan::Query(_), Plan::Query(_)) => Some(()),
             (Plan::FastSearch(left), Plan::FastSearch(right)) => {
                 self.searches(&left.fast, &right.fast)
             }
@@ -226,14 +232,13 @@ impl<'p> Matcher<'p> {
         self.all(projection, &right.projection)
     }
 
-    fn scans(&mut self, left: &'p FastScan, right: &'p FastScan) -> Option<()> {
-        let FastScan { table, predicate, descending, limit, offset, projection, columns: _ } = left;
-        require(table.descriptor.oid == right.table.descriptor.oid)?;
-        require(*descending == right.descending)?;
-        self.all(predicate, &right.predicate)?;
-        self.all(limit, &right.limit)?;
-        self.all(offset, &right.offset)?;
-        self.all(projection, &right.projection)
+    /// Compares the plans of the row executor. Their expressions cover every clause of the query.
+    fn queries(&mut self, left: &'p QueryPlan, right: &'p QueryPlan) -> Option<()> {
+        let (left, right) = (&left.rows.as_ref()?.plan, &right.rows.as_ref()?.plan);
+        // A literal can make a partial index or an expression index usable, and a parameter cannot.
+        let outline = |block| explain_rows(block, &Observed::default()).text(Detail::default());
+        require(left.variants.iter().map(outline).eq(right.variants.iter().map(outline)))?;
+        self.all(&left.expressions, &right.expressions)
     }
 
     fn searches(&mut self, left: &'p FastSearch, right: &'p FastSearch) -> Option<()> {
@@ -287,17 +292,26 @@ impl<'p> Matcher<'p> {
                 self.all(key, &right.key)?;
                 self.all(predicate, &right.predicate)
             }
+            // The query computes the new rows.
+            (BoundWrite::Update(left), BoundWrite::Update(right)) => {
+                require(left.assigned == right.assigned)
+            }
+            (BoundWrite::Delete(_), BoundWrite::Delete(_)) => Some(()),
             _ => None,
         }
     }
 
     fn inserts(&mut self, left: &'p BoundInsert, right: &'p BoundInsert) -> Option<()> {
         let BoundInsert { table: _, source, on_conflict, returning: _ } = left;
-        let (InsertSource::Values(rows), InsertSource::Values(others)) = (source, &right.source)
-        else {
-            return None;
-        };
-        self.all(rows.iter().flatten(), others.iter().flatten())?;
+        match (source, &right.source) {
+            (InsertSource::Values(rows), InsertSource::Values(others)) => {
+                self.all(rows.iter().flatten(), others.iter().flatten())?;
+            }
+            (InsertSource::Query { row, .. }, InsertSource::Query { row: other, .. }) => {
+                self.all(row, other)?;
+            }
+            _ => return None,
+        }
         match (on_conflict, &right.on_conflict) {
             (BoundConflict::Fail, BoundConflict::Fail) => Some(()),
             (BoundConflict::DoNothing { arbiter }, BoundConflict::DoNothing { arbiter: other }) => {

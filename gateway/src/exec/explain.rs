@@ -23,8 +23,8 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 
 use super::{
-    fast_scan, fast_search,
-    plan::{Plan, PreparedPlan, QueryPlan, ScanPlan, SearchPlan, WritePlan},
+    fast_search,
+    plan::{Plan, PreparedPlan, QueryPlan, SearchPlan, WritePlan},
     query::{physical_plan, query_error},
     session::Session,
 };
@@ -97,9 +97,6 @@ impl Session {
                 Plan::FastSearch(search) => {
                     self.explain_search(inner, search, &parameters, options.analyze).await?
                 }
-                Plan::FastScan(scan) => {
-                    self.explain_scan(inner, scan, &parameters, options.analyze).await?
-                }
                 Plan::Write(write) => {
                     let plan = self.explain_write(write, &inner.parameters, &parameters).await?;
                     Shown { plan, planning: begun.elapsed(), execution: None }
@@ -124,9 +121,6 @@ impl Session {
                     Plan::Write(write) => {
                         drop(self.run_write(write, &inner.parameters, parameters, false).await?);
                     }
-                    Plan::FastScan(scan) => {
-                        drop(self.run_fast_scan(scan, &inner.parameters, &parameters).await?);
-                    }
                     Plan::Query(_)
                     | Plan::FastSearch(_)
                     | Plan::Ddl(_)
@@ -147,13 +141,17 @@ impl Session {
     }
 
     async fn explain_query(
-        &self,
+        &mut self,
         query: &QueryPlan,
         types: &[SqlType],
         parameters: &[Datum],
         analyze: bool,
     ) -> Result<Shown, PgError> {
         let begun = Instant::now();
+        if let Some(plan) = self.explain_rows(query, parameters, analyze).await? {
+            let execution = analyze.then(|| begun.elapsed());
+            return Ok(Shown { plan, planning: Duration::ZERO, execution });
+        }
         let (plan, execution) = self.planned(query, types, parameters, analyze).await?;
         let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
         Ok(Shown { plan: explain::explain(&plan, analyze), planning, execution })
@@ -187,26 +185,6 @@ impl Session {
         let asked = analyze.then_some(&asked[..]);
         let plan = explain::explain_fast_search(&search.fast, asked_for, route, effort, asked);
         Ok(Shown { plan, planning, execution })
-    }
-
-    /// A scan in key order; as a query where its rows are not few.
-    async fn explain_scan(
-        &self,
-        inner: &PreparedPlan,
-        scan: &ScanPlan,
-        parameters: &[Datum],
-        analyze: bool,
-    ) -> Result<Shown, PgError> {
-        let begun = Instant::now();
-        let Some(prepared) = fast_scan::prepare(&scan.fast, parameters, &self.eval_context())
-        else {
-            let query = self.spare_query(&scan.spare, &inner.parameters)?;
-            return self.explain_query(query, &inner.parameters, parameters, analyze).await;
-        };
-        let filter = scan.fast.predicate.as_ref().map(|_| "on the row");
-        let table = &scan.fast.table.descriptor;
-        let plan = explain::explain_fast("select", table, &prepared.route, filter);
-        Ok(Shown { plan, planning: begun.elapsed(), execution: None })
     }
 
     /// The physical plan; with `run`, run to its end first, so that its operators have counted.
@@ -247,7 +225,7 @@ impl Session {
     }
 
     async fn explain_write(
-        &self,
+        &mut self,
         write: &WritePlan,
         types: &[SqlType],
         parameters: &[Datum],
@@ -277,16 +255,8 @@ impl Session {
             BoundWrite::Update(_) => "Update",
             BoundWrite::Delete(_) => "Delete",
         };
-        if let Some(direct) = write.bound.direct() {
-            let (table, eval) = (&write.bound.table().descriptor, self.eval_context());
-            if let Some(route) = self.direct_route(direct, table, parameters, &eval).await? {
-                let filter = direct.predicate.as_ref().map(|_| "on the row");
-                let operation = stage.to_lowercase();
-                return Ok(explain::explain_fast(&operation, table, &route, filter));
-            }
-        }
-        let (plan, _) = self.planned(write.read()?, types, parameters, false).await?;
-        Ok(explain::explain(&plan, false).below(stage, name))
+        let shown = self.explain_query(write.read()?, types, parameters, false).await?;
+        Ok(shown.plan.below(stage, name))
     }
 }
 

@@ -20,7 +20,7 @@ use cortex_planner::{
     },
 };
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId, SqlType,
+    Datum, LogIndex, ShardId, SqlType, TableDescriptor,
     client::{Key, LockRowsRequest, LockedRow, RowLock, WaitPolicy},
     key,
 };
@@ -49,7 +49,7 @@ const RETRIES_MAX: usize = 200;
 
 /// Retries after which SKIP LOCKED skips changed rows. In a busy queue every attempt meets a row
 /// that another worker held a moment ago, and the statement would never end.
-const RECHECKS_MAX: usize = 3;
+pub(super) const RECHECKS_MAX: usize = 3;
 
 /// Rows that are read beyond a LIMIT, for those that other workers of a queue have locked.
 const ROWS_AHEAD: usize = 16;
@@ -85,11 +85,7 @@ impl Session {
         parameters: &[Datum],
     ) -> Result<Execution, PgError> {
         let rows = RowSource::Batches(self.locked_rows(query, types, parameters).await?);
-        Ok(Execution::Rows {
-            columns: query.bound.columns.clone().into(),
-            rows,
-            tag: RowsTag::Select,
-        })
+        Ok(Execution::Rows { columns: query.columns.clone(), rows, tag: RowsTag::Select })
     }
 
     /// The rows of a query, once all is locked that it or its subqueries lock.
@@ -243,24 +239,9 @@ impl Session {
         }
         let mut mask = vec![true; batch.num_rows()];
         for (shard, targets) in by_shard {
-            let request = LockRowsRequest {
-                context: self.scope().write_context(shard)?,
-                table: Arc::clone(table),
-                rows: targets.iter().map(|(_, key, seen)| (key.clone(), *seen)).collect(),
-                lock: match locking.strength {
-                    LockStrength::Update => RowLock::Update,
-                    LockStrength::Share => RowLock::Share,
-                },
-                wait: match locking.wait {
-                    LockWait::Wait => WaitPolicy::Wait,
-                    LockWait::Nowait => WaitPolicy::NoWait,
-                    LockWait::SkipLocked => WaitPolicy::SkipLocked,
-                },
-            };
-            let context = request.context.clone();
-            let locked = self.gateway.shards.get(shard)?.lock_rows(request).await;
+            let rows = targets.iter().map(|(_, key, seen)| (key.clone(), *seen)).collect();
             let locked =
-                locked.map_err(|error| lock_error(&self.settings, shard, &context, error))?;
+                self.lock_rows(shard, table, rows, (locking.strength, locking.wait)).await?;
             for ((position, _, _), outcome) in targets.iter().zip(locked) {
                 match outcome {
                     LockedRow::Same(_) => {}
@@ -273,6 +254,33 @@ impl Session {
             }
         }
         Ok(Some(BooleanArray::from(mask)))
+    }
+
+    /// Locks rows of one shard. Each row comes with the version that the statement has read.
+    pub(super) async fn lock_rows(
+        &mut self,
+        shard: ShardId,
+        table: &Arc<TableDescriptor>,
+        rows: Vec<(Key, LogIndex)>,
+        (strength, wait): (LockStrength, LockWait),
+    ) -> Result<Vec<LockedRow>, PgError> {
+        let request = LockRowsRequest {
+            context: self.scope().write_context(shard)?,
+            table: Arc::clone(table),
+            rows,
+            lock: match strength {
+                LockStrength::Update => RowLock::Update,
+                LockStrength::Share => RowLock::Share,
+            },
+            wait: match wait {
+                LockWait::Wait => WaitPolicy::Wait,
+                LockWait::Nowait => WaitPolicy::NoWait,
+                LockWait::SkipLocked => WaitPolicy::SkipLocked,
+            },
+        };
+        let context = request.context.clone();
+        let locked = self.gateway.shards.get(shard)?.lock_rows(request).await;
+        locked.map_err(|error| lock_error(&self.settings, shard, &context, error))
     }
 }
 

@@ -79,8 +79,7 @@ mod leaderless;
 /// SELECT by key.
 pub mod fast;
 
-/// Few rows in key order.
-mod fast_scan;
+mod row_executor;
 
 /// SELECT of the nearest rows.
 mod fast_search;

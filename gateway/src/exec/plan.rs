@@ -7,10 +7,9 @@ use std::{
 
 use cortex_planner::{
     bind::{
-        Binder,
+        Binder, OutputColumn,
         ddl::DdlCommand,
         fast::{FastRow, FastSelect},
-        fast_scan::FastScan,
         fast_search::FastSearch,
         write::BoundWrite,
     },
@@ -22,7 +21,7 @@ use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
 use datafusion::logical_expr::LogicalPlan;
 use sqlparser::ast::Query;
 
-use super::administration::AdministrationPlan;
+use super::{administration::AdministrationPlan, row_executor::Compiled};
 use crate::{
     error::PgError,
     parse::{Ast, DiscardTarget, Parsed, TransactionStatement},
@@ -35,7 +34,6 @@ pub(crate) enum Plan {
     FastRow(FastRow),
     FastSelect(FastSelect),
     FastSearch(Box<SearchPlan>),
-    FastScan(Box<ScanPlan>),
     Query(Box<QueryPlan>),
     Write(WritePlan),
     /// One, or what belongs together.
@@ -59,12 +57,26 @@ pub(crate) struct QueryPlan {
     pub optimized: OnceLock<LogicalPlan>,
     /// Subqueries with FOR UPDATE or FOR SHARE, which run before it.
     pub locked: Box<[LockedSubquery]>,
+    /// The plan of the row executor, which is tried before DataFusion.
+    pub rows: Option<Compiled>,
+    pub columns: Arc<[OutputColumn]>,
+    tables_read: OnceLock<BTreeSet<Oid>>,
 }
 
 impl QueryPlan {
-    pub fn new(bound: BoundQuery) -> QueryPlan {
-        let locked = LockedSubquery::all_in(&bound.plan).into();
-        QueryPlan { bound, optimized: OnceLock::new(), locked }
+    pub fn new(mut bound: BoundQuery) -> QueryPlan {
+        QueryPlan {
+            locked: LockedSubquery::all_in(&bound.plan).into(),
+            rows: bound.shape.take().and_then(|shape| Compiled::new(&shape)),
+            columns: bound.columns.clone().into(),
+            bound,
+            optimized: OnceLock::new(),
+            tables_read: OnceLock::new(),
+        }
+    }
+
+    pub fn tables_read(&self) -> &BTreeSet<Oid> {
+        self.tables_read.get_or_init(|| tables_read(&self.bound.plan))
     }
 
     /// The same query by another plan.
@@ -89,13 +101,6 @@ pub(crate) struct SearchPlan {
     pub fast: FastSearch,
     /// Sorts all matching rows.
     pub sorted: SpareQuery,
-}
-
-/// A bound scan, and the query for more rows.
-#[derive(Debug)]
-pub(crate) struct ScanPlan {
-    pub fast: FastScan,
-    pub spare: SpareQuery,
 }
 
 /// The query of a statement that has a faster form, for when that does not do. It is bound only then.
@@ -188,7 +193,6 @@ impl Plan {
             Plan::FastRow(_)
             | Plan::FastSelect(_)
             | Plan::FastSearch(_)
-            | Plan::FastScan(_)
             | Plan::Query(_)
             | Plan::Write(_) => true,
             Plan::Explain(inner) => inner.plan.can_run_again(),
@@ -199,22 +203,30 @@ impl Plan {
     /// Tables that it reads and does not change.
     pub fn tables_read(&self) -> BTreeSet<Oid> {
         match self {
-            Plan::Query(query) => tables_read(&query.bound.plan),
+            Plan::Query(query) => query.tables_read().clone(),
             Plan::FastSelect(fast) => [fast.table.descriptor.oid].into(),
             Plan::FastSearch(search) => [search.fast.table.descriptor.oid].into(),
-            Plan::FastScan(scan) => [scan.fast.table.descriptor.oid].into(),
             Plan::Explain(inner) => inner.plan.tables_read(),
             _ => BTreeSet::new(),
         }
     }
 
-    /// Whether the statement runs without the analytic planner.
-    pub fn is_fast(&self) -> bool {
+    /// Returns the query that the statement runs, or that finds the rows of a write.
+    pub fn query(&self) -> Option<&QueryPlan> {
         match self {
-            Plan::FastRow(_) | Plan::FastSelect(_) | Plan::FastSearch(_) | Plan::FastScan(_) => {
+            Plan::Query(query) => Some(query),
+            Plan::Write(write) => write.read.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// True if the statement is expected to run without the analytic planner.
+    pub fn is_fast(&self) -> bool {
+        match (self, self.query()) {
+            (_, Some(query)) => query.rows.as_ref().is_some_and(|rows| rows.plan.is_promising),
+            (Plan::FastRow(_) | Plan::FastSelect(_) | Plan::FastSearch(_) | Plan::Write(_), _) => {
                 true
             }
-            Plan::Write(write) => write.read.is_none(),
             _ => false,
         }
     }
@@ -238,7 +250,6 @@ impl PreparedPlan {
             Plan::FastRow(_)
             | Plan::FastSelect(_)
             | Plan::FastSearch(_)
-            | Plan::FastScan(_)
             | Plan::Query(_)
             | Plan::Write(_)
             | Plan::Ddl(_)

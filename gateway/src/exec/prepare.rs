@@ -19,9 +19,9 @@ use super::{
     administration::{AdministrationPlan, Call},
     cursor::{check_declared, missing},
     explain,
-    plan::{Plan, PreparedPlan, QueryPlan, ScanPlan, SearchPlan, SpareQuery, WritePlan},
+    plan::{Plan, PreparedPlan, QueryPlan, SearchPlan, SpareQuery, WritePlan},
     session::Session,
-    settings::Settings,
+    settings::{RowExecutor, Settings},
 };
 use crate::{
     encode::rows::check_row_width,
@@ -142,6 +142,7 @@ impl Session {
         let settings = self.eval_context().settings;
         let mut binder = Binder::new(namespace, &settings, sql.clone(), parameters);
         binder.allows_views = self.settings.allows_views();
+        binder.records_shapes = self.settings.row_executor() != RowExecutor::Off;
         let plan = match statement {
             Statement::Query(query) if let Some(call) = Call::find(query) => {
                 Plan::Administration(Box::new(AdministrationPlan::bind(call, &mut binder)?))
@@ -255,8 +256,7 @@ impl Session {
             Plan::FastRow(fast) => Some(fast.columns.clone()),
             Plan::FastSelect(fast) => Some(fast.columns.clone()),
             Plan::FastSearch(search) => Some(search.fast.columns.clone()),
-            Plan::FastScan(scan) => Some(scan.fast.columns.clone()),
-            Plan::Query(query) => Some(query.bound.columns.clone().into()),
+            Plan::Query(query) => Some(query.columns.clone()),
             Plan::Write(write) => write.bound.result_columns().cloned(),
             Plan::Administration(plan) => Some(plan.query.bound.columns.clone().into()),
             Plan::Ddl(_) | Plan::Use(_) | Plan::Declare(_) => None,
@@ -311,10 +311,7 @@ fn bind_fast(
     if let Some(select) = binder.bind_fast_select(query) {
         return Some(Plan::FastSelect(select));
     }
-    let spare = || SpareQuery::new(sql.clone(), query, catalog.clone());
-    if let Some(fast) = binder.bind_fast_scan(query) {
-        return Some(Plan::FastScan(Box::new(ScanPlan { fast, spare: spare() })));
-    }
     let fast = binder.bind_fast_search(query)?;
-    Some(Plan::FastSearch(Box::new(SearchPlan { fast, sorted: spare() })))
+    let sorted = SpareQuery::new(sql.clone(), query, catalog.clone());
+    Some(Plan::FastSearch(Box::new(SearchPlan { fast, sorted })))
 }

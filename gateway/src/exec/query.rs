@@ -192,6 +192,24 @@ impl Session {
         CopyUse::After(Arc::new(StatementCopies::new(copies, self.settings.lock_timeout())))
     }
 
+    /// Runs a query on the row executor if that can finish it, and otherwise on DataFusion.
+    pub async fn run_select(
+        &mut self,
+        query: &QueryPlan,
+        types: &[SqlType],
+        parameters: &[Datum],
+    ) -> Result<Execution, PgError> {
+        match self.try_rows(query, parameters).await? {
+            Some(rows) => Ok(Execution::Rows {
+                columns: query.columns.clone(),
+                rows: RowSource::Rows(rows.into_iter()),
+                tag: RowsTag::Select,
+            }),
+            None if query.locks_rows() => self.run_locking_query(query, types, parameters).await,
+            None => self.run_query(query, types, parameters).await,
+        }
+    }
+
     /// SELECT without row locks.
     pub async fn run_query(
         &mut self,
@@ -209,7 +227,7 @@ impl Session {
             batches
         };
         Ok(Execution::Rows {
-            columns: query.bound.columns.clone().into(),
+            columns: query.columns.clone(),
             rows: RowSource::Batches(batches),
             tag: RowsTag::Select,
         })

@@ -121,11 +121,7 @@ impl Session {
 
 fn only_reads(plan: &Plan, ast: &Ast) -> bool {
     match plan {
-        Plan::FastRow(_)
-        | Plan::FastSelect(_)
-        | Plan::FastSearch(_)
-        | Plan::FastScan(_)
-        | Plan::Declare(_) => true,
+        Plan::FastRow(_) | Plan::FastSelect(_) | Plan::FastSearch(_) | Plan::Declare(_) => true,
         Plan::Query(query) => !query.locks_rows(),
         Plan::Explain(inner) => only_reads(&inner.plan, ast),
         Plan::Utility => {

@@ -5,9 +5,9 @@
 //! (`parse::constants`); only these are read again. Kept are plans that run without the analytic
 //! planner: what that makes of a constant it cannot make of a parameter.
 //!
-//! ORMs ask the catalogs for one table after the other, in long texts with many constants of which one
-//! or two change. Their plans come from the analytic planner and are kept, too, with parameters for
-//! those constants alone.
+//! Some plans have parameters only for the constants that have changed. ORMs ask the catalogs for
+//! one table after the other, in long texts with many constants; DataFusion plans these. And a plan
+//! of the row executor may need a constant, such as the `'ready'` that selects a partial index.
 //!
 //! A plan is cached only after `equivalence` has compared it with the plan of the statement as
 //! written.
@@ -18,7 +18,7 @@ use std::{
 };
 
 use cortex_functions::scalar::computes_of_parameters;
-use cortex_planner::{bind::write::BoundWrite, operators::tables_read};
+use cortex_planner::bind::write::BoundWrite;
 use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 
 use super::{
@@ -35,8 +35,8 @@ use crate::{
 
 /// Texts that a session remembers; it begins anew with the next one.
 const TEXTS_MAX: usize = 256;
-/// Plans of catalog queries among them, which are large.
-const CATALOG_PLANS_MAX: usize = 64;
+/// Plans among them that contain a plan of DataFusion, which is large.
+const LARGE_PLANS_MAX: usize = 128;
 /// Written in quotes these are the time at which they are read.
 const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
@@ -46,7 +46,7 @@ pub(crate) struct RepeatedQueries {
     ground: Ground,
     texts: HashMap<Box<str>, Vec<(Types, Known)>>,
     n_entries: usize,
-    n_catalog_plans: usize,
+    n_large_plans: usize,
 }
 
 /// The type of each constant, and whether it has a sign. The sign can change the tokens of the
@@ -74,7 +74,7 @@ struct CachedPlan {
     partial: Option<Partial>,
 }
 
-/// The constants of a query that reads only catalogs.
+/// The constants of a plan that has parameters for only some of them.
 #[derive(Debug)]
 struct Partial {
     written: Written,
@@ -106,7 +106,7 @@ impl RepeatedQueries {
         text: &str,
         ground: Ground,
     ) -> Option<(&mut Known, bool)> {
-        let is_full = self.n_entries > TEXTS_MAX || self.n_catalog_plans > CATALOG_PLANS_MAX;
+        let is_full = self.n_entries > TEXTS_MAX || self.n_large_plans > LARGE_PLANS_MAX;
         if self.ground != ground || is_full {
             *self = RepeatedQueries { ground, ..RepeatedQueries::default() };
         }
@@ -168,7 +168,8 @@ impl Session {
                 let known = self.plan_again(text, &template, &known)?;
                 *self.repeated.look_up(&template, &types, text, ground)?.0 = known.clone();
                 let Known::Plan(plan) = known else { return None };
-                self.repeated.n_catalog_plans += usize::from(plan.partial.is_some());
+                let is_large = PreparedPlan::of(&plan.prepared).ok()?.plan.query().is_some();
+                self.repeated.n_large_plans += usize::from(is_large);
                 plan
             }
         };
@@ -184,22 +185,30 @@ impl Session {
     /// Plans a text that came before. Returns `None` if the statement is invalid with these
     /// constants: the next ones may be valid.
     fn plan_again(&self, text: &str, template: &Template, known: &Known) -> Option<Known> {
-        let names_catalogs = text.contains("pg_") || text.contains("information_schema");
-        let open = self.open_constants(text, template, known).filter(|_| names_catalogs);
-        let partial = open.map(|open| Partial { written: written(template, text), open });
-        let generic = partial
-            .and_then(|it| Some((self.plan_for_catalogs(text, template, &it.open)?, Some(it))))
-            .or_else(|| Some((self.plan_for_all(template)?, None)));
-        let Some((prepared, partial)) = generic else { return Some(Known::Unfit) };
         let exact = self.prepare_text(text, Vec::new())?;
-        let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
-        Some(match Conversion::prove(&prepared, &exact, &constants, text, &self.eval_context()) {
-            Some(conversion) => Known::Plan(Arc::new(CachedPlan { prepared, conversion, partial })),
-            None => Known::Unfit,
-        })
+        let plan = &*PreparedPlan::of(&exact).ok()?.plan;
+        let prove = |prepared: Prepared, partial: Option<Partial>| {
+            let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
+            let eval = self.eval_context();
+            let conversion = Conversion::prove(&prepared, &exact, &constants, text, &eval)?;
+            Some(Known::Plan(Arc::new(CachedPlan { prepared, conversion, partial })))
+        };
+        let for_all = || prove(self.plan_for_all(template)?, None);
+        let for_some = || {
+            let open = self.open_constants(text, template, known)?;
+            let prepared = self.plan_for_some(text, template, &open)?;
+            prove(prepared, Some(Partial { written: written(template, text), open }))
+        };
+        let names_catalogs = text.contains("pg_") || text.contains("information_schema");
+        let cached = match plan.query() {
+            None => for_all(),
+            Some(_) if plan.is_fast() => for_all().or_else(for_some),
+            Some(_) => (names_catalogs && reads_only_catalogs(plan)).then(for_some).flatten(),
+        };
+        Some(cached.unwrap_or(Known::Unfit))
     }
 
-    /// Returns the positions of the constants that become parameters in a query over catalogs.
+    /// Returns the positions of the constants that become parameters in `plan_for_some`.
     fn open_constants(
         &self,
         text: &str,
@@ -218,9 +227,8 @@ impl Session {
         }
     }
 
-    /// The plan of a query over catalogs with parameters for some constants. The analytic planner
-    /// made the most of the others.
-    fn plan_for_catalogs(
+    /// Returns a plan with parameters for the constants at the positions `open`.
+    fn plan_for_some(
         &self,
         text: &str,
         template: &Template,
@@ -236,11 +244,8 @@ impl Session {
         let open: Vec<usize> = open.iter().copied().collect();
         let types = open.iter().map(|position| template.constants.get(*position)?.ty).collect();
         let prepared = self.prepare_text(&template.with_parameters(text, &open)?, types)?;
-        let fits = match &*PreparedPlan::of(&prepared).ok()?.plan {
-            Plan::Query(query) => tables_read(&query.bound.plan).is_empty(),
-            _ => false,
-        };
-        fits.then_some(prepared)
+        let plan = &*PreparedPlan::of(&prepared).ok()?.plan;
+        (reads_only_catalogs(plan) || plan.is_fast() && plan.query().is_some()).then_some(prepared)
     }
 
     fn prepare_text(&self, text: &str, types: Vec<Option<SqlType>>) -> Option<Prepared> {
@@ -263,6 +268,10 @@ impl Session {
     }
 }
 
+fn reads_only_catalogs(plan: &Plan) -> bool {
+    matches!(plan, Plan::Query(query) if query.tables_read().is_empty())
+}
+
 /// The same plan for a statement that says its constants: logs and other sessions see that text.
 fn with_text(prepared: &Prepared, text: &str) -> Option<Arc<Prepared>> {
     let plan = PreparedPlan::of(prepared).ok()?;
@@ -276,7 +285,6 @@ fn with_text(prepared: &Prepared, text: &str) -> Option<Arc<Prepared>> {
 fn computed_for_rows(plan: &Plan) -> Vec<&ScalarExpr> {
     match plan {
         Plan::FastSelect(fast) => fast.predicate.iter().chain(&fast.projection).collect(),
-        Plan::FastScan(scan) => scan.fast.predicate.iter().chain(&scan.fast.projection).collect(),
         Plan::FastSearch(search) => {
             search.fast.filter.iter().chain(&search.fast.projection).collect()
         }

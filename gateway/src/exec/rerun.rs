@@ -146,7 +146,6 @@ impl Session {
             Plan::Query(query) => query.tables_locked().collect(),
             Plan::FastSelect(fast) => vec![fast.table.descriptor.oid],
             Plan::FastSearch(search) => vec![search.fast.table.descriptor.oid],
-            Plan::FastScan(scan) => vec![scan.fast.table.descriptor.oid],
             Plan::Explain(inner) => self.tables_to_await(&inner.plan),
             Plan::FastRow(_)
             | Plan::Ddl(_)

@@ -10,7 +10,7 @@
 //!    - what others have changed meanwhile is seen: a plan for an older catalog is made again
 //!      (`Session::refreshed`);
 //!    - without a transaction block, a statement that is not alone begins an implicit transaction;
-//!    - `dispatch` gives the plan to the file that runs its kind: `fast`, `fast_scan`,
+//!    - `dispatch` gives the plan to the file that runs its kind: `fast`, `row_executor`,
 //!      `fast_search` and `query` read, `write` writes, `ddl` changes the schema, `utility` does
 //!      the rest;
 //!    - if the schema has changed under it, it is bound and run again (`Session::run_again`); if a
@@ -400,11 +400,7 @@ impl Session {
             Plan::FastRow(fast) => self.run_fast_row(fast, &parameters),
             Plan::FastSelect(fast) => self.run_fast_select(fast, &parameters).await,
             Plan::FastSearch(search) => self.run_fast_search(search, types, &parameters).await,
-            Plan::FastScan(scan) => self.run_fast_scan(scan, types, &parameters).await,
-            Plan::Query(query) if query.locks_rows() => {
-                self.run_locking_query(query, types, &parameters).await
-            }
-            Plan::Query(query) => self.run_query(query, types, &parameters).await,
+            Plan::Query(query) => self.run_select(query, types, &parameters).await,
             Plan::Write(write) => self.run_write(write, types, parameters, autocommit).await,
             Plan::Ddl(commands) => self.run_schema_changes(commands, &plan.parsed).await,
             Plan::Use(keyspace) => self.run_use(keyspace),

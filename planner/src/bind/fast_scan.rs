@@ -2,7 +2,7 @@
 //!
 //! `SELECT scalars FROM t [WHERE filter] ORDER BY key [LIMIT k] [OFFSET o]`, where `key` is how the row keys begin: the primary key
 //! or its first columns, all ascending or all descending. Whatever does not fit is left to the analytic path, which also reports all
-//! errors. Not here: reading the rows, and whether they are few enough for it (`gateway::exec::fast_scan`).
+//! errors. The gateway runs these statements by `crate::rows`; this module stays for callers of earlier releases.
 
 use std::sync::Arc;
 

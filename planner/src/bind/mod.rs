@@ -176,6 +176,12 @@ pub struct Binder<'a> {
     pub uses_vector_indexes: bool,
     /// Whether views may be read, but for those of the system.
     pub allows_views: bool,
+    /// True if queries also get a `Shape`, from which the row executor's plan is compiled.
+    pub records_shapes: bool,
+    /// The shapes of subqueries in FROM, by relation instance.
+    pub(crate) shapes: HashMap<usize, Arc<crate::rows::Shape>>,
+    /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
+    pub(crate) lateral_joins: Vec<names::Joined>,
 }
 
 impl<'a> Binder<'a> {
@@ -211,6 +217,9 @@ impl<'a> Binder<'a> {
             is_stored_query: false,
             uses_vector_indexes: true,
             allows_views: true,
+            records_shapes: false,
+            shapes: HashMap::new(),
+            lateral_joins: Vec::new(),
         }
     }
 

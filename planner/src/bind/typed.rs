@@ -194,6 +194,7 @@ pub struct SubqueryExpr {
     pub plan: Arc<LogicalPlan>,
     /// Columns of the query around it that it uses.
     pub outer: Vec<OuterColumn>,
+    pub shape: Option<Arc<crate::rows::Shape>>,
 }
 
 /// A column of the query around a subquery, as the subquery uses it first.

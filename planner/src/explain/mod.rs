@@ -20,9 +20,12 @@ mod expression;
 /// Physical operators as nodes of the tree.
 mod nodes;
 
+mod rows;
+
 /// Searches by vector indexes.
 mod search;
 
+pub use rows::{Observed, StepCounts, explain_rows};
 pub use search::explain_fast_search;
 
 /// An explained statement.

@@ -139,7 +139,7 @@ impl Binder<'_> {
             builder = builder.project(kept.into_iter().map(shown)).map_err(engine_error)?;
         }
         let plan = builder.build().map_err(engine_error)?;
-        Ok(Relational { plan, columns, rows, constants })
+        Ok(Relational { plan, columns, rows, constants, shape: None })
     }
 
     /// Untyped literals get the types of the columns that they are stored in, or are text. DISTINCT

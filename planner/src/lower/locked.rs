@@ -63,7 +63,7 @@ impl Binder<'_> {
         let fields = rows.plan.schema().fields().iter().take(rows.columns.len());
         let fields = fields.map(|field| field.as_ref().clone().with_name(self.fresh("locked")));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let columns = rows.columns.clone();
+        let (columns, shape) = (rows.columns.clone(), rows.shape.clone());
         let query = Arc::new(BoundQuery::new(rows, locking));
         let source = provider_as_source(Arc::new(LockedSubquery { query, schema }));
         let plan =
@@ -72,7 +72,7 @@ impl Binder<'_> {
                 .map_err(engine_error)?;
         let columns = columns.into_iter().zip(plan.schema().columns());
         let columns = columns.map(|(known, column)| PlanColumn { column, ..known }).collect();
-        Ok(Relational { plan, columns, rows: None, constants: None })
+        Ok(Relational { plan, columns, rows: None, constants: None, shape })
     }
 }
 

@@ -150,6 +150,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{OutputColumn, TypedExpr, collation::Collated, search::TableRows},
     catalog::Table,
+    rows::Shape,
 };
 
 /// A SELECT that DataFusion can optimize and run.
@@ -162,6 +163,8 @@ pub struct BoundQuery {
     pub collated: Vec<Collated>,
     /// FOR UPDATE and FOR SHARE: rows to lock, before LIMIT is to be trusted.
     pub locking: Vec<Locking>,
+    /// The same query for the row executor. Whoever changes `plan` must drop it.
+    pub shape: Option<Arc<Shape>>,
 }
 
 impl BoundQuery {
@@ -172,7 +175,7 @@ impl BoundQuery {
             .into_iter()
             .map(|column| OutputColumn { name: column.name, ty: column.ty, source: column.source })
             .collect();
-        BoundQuery { plan: relational.plan, columns, collated, locking }
+        BoundQuery { plan: relational.plan, columns, collated, locking, shape: relational.shape }
     }
 }
 
@@ -219,6 +222,7 @@ pub struct Relational {
     pub(crate) rows: Option<Arc<TableRows>>,
     /// Its columns, where it is one row of constants: `SELECT $1::vector AS v`.
     pub(crate) constants: Option<Arc<[TypedExpr]>>,
+    pub(crate) shape: Option<Arc<Shape>>,
 }
 
 /// The plan with these expressions as its columns.

@@ -154,7 +154,12 @@ impl Binder<'_> {
         } else if !locks && !counts.has_subquery() {
             self.search_index(&mut stage, &counts)?;
         }
+        let shape = stage.shape.take().filter(|_| !counts.with_ties);
         let mut relational = self.finish(stage, targets, locks)?;
+        if let Some(mut shape) = shape {
+            (shape.limit, shape.offset) = (counts.limit.clone(), counts.offset.clone());
+            relational.shape = self.complete_shape(shape, targets, &locking);
+        }
         if counts.limit.is_some() || counts.offset.is_some() {
             relational.plan = match counts.has_subquery() {
                 true => self.computed_limit(relational.plan, counts, n_keys)?,

@@ -102,7 +102,11 @@ impl ReturningQuery {
                 other => Transformed::no(other),
             })
         });
-        Ok(BoundQuery { plan: plan.data().map_err(engine_error)?, ..self.query.clone() })
+        Ok(BoundQuery {
+            plan: plan.data().map_err(engine_error)?,
+            shape: None,
+            ..self.query.clone()
+        })
     }
 }
 

@@ -30,6 +30,7 @@ use crate::{
         typed::{Kind, SortKey, TypedExpr},
     },
     catalog::Table,
+    rows::Shape,
 };
 
 /// Columns of a select list at the most, as in Postgres.
@@ -52,6 +53,8 @@ pub(crate) struct Stage {
     pub below: Option<Below>,
     /// Numbers the rows of set-returning calls, which keep their order among the ties of ORDER BY.
     pub set_order: Option<Column>,
+    /// Lacks LIMIT, locks and the types of untyped items.
+    pub shape: Option<Shape>,
 }
 
 /// One column of a select list.
@@ -113,6 +116,31 @@ impl Clauses {
     fn exprs(&mut self) -> Vec<&mut TypedExpr> {
         stage_exprs(&mut self.items, &mut self.order_by, &mut self.distinct)
     }
+
+    fn is_grouped(&mut self) -> bool {
+        self.groups.is_some()
+            || self.having.is_some()
+            || self.exprs().iter().any(|expr| expr.has_aggregate())
+    }
+
+    /// Adds the other clauses to the shape of FROM.
+    fn shape(&mut self, mut shape: Shape) -> Option<Shape> {
+        let has_sets = self.groups.as_ref().is_some_and(|groups| groups.sets.len() > 1);
+        if has_sets || matches!(self.distinct, StageDistinct::On(_)) {
+            return None;
+        }
+        shape.groups = self.is_grouped().then(Vec::new);
+        if let Some(groups) = &self.groups {
+            shape.groups = Some(groups.exprs.clone());
+        }
+        shape.filter.extend(self.selected.iter().cloned());
+        shape.having.extend(self.having.clone());
+        shape.items = self.items.iter().map(|item| item.expr.clone()).collect();
+        shape.is_distinct = matches!(self.distinct, StageDistinct::All);
+        let keys = self.order_by.iter().map(|key| compared_key(&self.items, key));
+        shape.order_by = keys.collect::<Option<_>>()?;
+        shape.checked()
+    }
 }
 
 impl Binder<'_> {
@@ -127,6 +155,8 @@ impl Binder<'_> {
         // Everything is bound before anything is grouped: whether there are groups at all, any
         // clause may say.
         let mut clauses = self.bind_clauses(select, order_by, identity)?;
+        let shape = self.shape_of_from(&select.from, &clauses.scope, None);
+        let shape = shape.and_then(|from| clauses.shape(from));
         // Then in the order in which SQL evaluates. Each step leaves columns in the place of what
         // it has computed, so the next one meets aggregates, window functions and sets as values.
         let is_grouped = self.group(&mut clauses)?;
@@ -181,6 +211,7 @@ impl Binder<'_> {
             rows,
             below,
             set_order,
+            shape,
         })
     }
 
@@ -229,10 +260,7 @@ impl Binder<'_> {
 
     /// GROUP BY, aggregates and HAVING; whether there are any.
     fn group(&mut self, clauses: &mut Clauses) -> Result<bool, PlanError> {
-        let is_grouped = clauses.groups.is_some()
-            || clauses.having.is_some()
-            || clauses.exprs().iter().any(|expr| expr.has_aggregate());
-        if !is_grouped {
+        if !clauses.is_grouped() {
             return Ok(false);
         }
         let has_aggregate = clauses.having.as_ref().is_some_and(TypedExpr::has_aggregate)

@@ -226,7 +226,7 @@ impl Binder<'_> {
             .map(|column| PlanColumn { source: (0, 0), ..column })
             .collect();
         let plan = if all { plan } else { self.distinct(plan, &columns)? };
-        Ok(Relational { plan, columns, rows: None, constants: None })
+        Ok(Relational { plan, columns, rows: None, constants: None, shape: None })
     }
 
     fn intersect_or_except(
@@ -262,7 +262,7 @@ impl Binder<'_> {
             .into_iter()
             .map(|column| PlanColumn { source: (0, 0), ..column })
             .collect();
-        Ok(Relational { plan, columns, rows: None, constants: None })
+        Ok(Relational { plan, columns, rows: None, constants: None, shape: None })
     }
 
     /// The plan under a qualifier of its own, with the columns that its rows are compared by; `numbered`: equal rows are counted.
@@ -343,6 +343,7 @@ pub(super) fn plain_stage(
         rows: None,
         below: None,
         set_order: None,
+        shape: None,
     }
 }
 

@@ -101,8 +101,8 @@ impl Binder<'_> {
         let nested = self.bind_nested(query, scope, clause)?;
         let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
         let plan = one_row(self, nested.relational.plan, &column, !nested.outer.is_empty())?;
-        let subquery =
-            SubqueryExpr { kind: SubqueryKind::Scalar, plan: Arc::new(plan), outer: nested.outer };
+        let (kind, outer, shape) = (SubqueryKind::Scalar, nested.outer, nested.relational.shape);
+        let subquery = SubqueryExpr { kind, plan: Arc::new(plan), outer, shape };
         let value = TypedExpr::new(Kind::Subquery(Box::new(subquery)), ty);
         Ok(value.with_collation(collated).at(self.position(query.span())))
     }
@@ -134,7 +134,8 @@ impl Binder<'_> {
         let plan = Arc::new(plan);
         let field = |(place, column): (usize, PlanColumn)| {
             let kind = SubqueryKind::Field(place);
-            let subquery = SubqueryExpr { kind, plan: plan.clone(), outer: outer.clone() };
+            let subquery =
+                SubqueryExpr { kind, plan: plan.clone(), outer: outer.clone(), shape: None };
             let value = TypedExpr::new(Kind::Subquery(Box::new(subquery)), column.ty);
             value.with_collation(column.collated).at(position)
         };
@@ -182,8 +183,12 @@ impl Binder<'_> {
             })
             .and_then(|builder| builder.build())
             .map_err(engine_error)?;
-        let subquery =
-            SubqueryExpr { kind: SubqueryKind::Array, plan: Arc::new(plan), outer: nested.outer };
+        let subquery = SubqueryExpr {
+            kind: SubqueryKind::Array,
+            plan: Arc::new(plan),
+            outer: nested.outer,
+            shape: None,
+        };
         Ok(TypedExpr::new(
             Kind::Subquery(Box::new(subquery)),
             TypeMod { ty: array, typmod: ty.typmod },
@@ -202,6 +207,7 @@ impl Binder<'_> {
             kind: SubqueryKind::Exists,
             plan: Arc::new(bare_rows(nested.relational.plan)?),
             outer: nested.outer,
+            shape: nested.relational.shape,
         };
         Ok(TypedExpr::boolean(Kind::Subquery(Box::new(subquery))).at(self.position(query.span())))
     }
@@ -256,8 +262,8 @@ impl Binder<'_> {
         }
         let kind =
             SubqueryKind::Quantified { left: bound_left, comparisons, right: bound_right, all };
-        let subquery =
-            SubqueryExpr { kind, plan: Arc::new(nested.relational.plan), outer: nested.outer };
+        let Relational { plan, shape, .. } = nested.relational;
+        let subquery = SubqueryExpr { kind, plan: Arc::new(plan), outer: nested.outer, shape };
         Ok(TypedExpr::boolean(Kind::Subquery(Box::new(subquery))).at(position))
     }
 

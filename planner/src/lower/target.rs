@@ -17,11 +17,13 @@ use crate::{
     bind::{
         Binder, OutputColumn, Scope,
         names::{ScopeColumn, ScopeRelation},
+        search::conjuncts,
         typed::TypedExpr,
         write::{TargetRow, updatable::SimpleView},
     },
     catalog::Table,
     operators::table::{IDENTITY_KEY, IDENTITY_VERSION},
+    rows::Shape,
 };
 
 /// A table whose rows are to be changed, and what chooses them.
@@ -127,13 +129,21 @@ impl Binder<'_> {
             self.through_views(stored.clone(), views, target.alias)?;
         let FromItem { mut plan, scope } =
             self.join_target(FromItem { scope, ..own }, target.from)?;
+        let mut shape = self.shape_of_from(target.from, &scope, Some(&stored));
         if let Some(predicate) = self.target_predicate(target.selection, &scope, &conditions)? {
+            if let Some(shape) = &mut shape {
+                shape.filter.extend(conjuncts(predicate.clone()));
+            }
             plan = self.filter(plan, predicate)?;
         }
         let mut outputs = outputs(self, &scope, &TableRow { relation: stored, checks })?;
         for (_, expr) in &mut outputs {
             *expr = self.default_to_text(expr.clone())?;
         }
+        if let Some(shape) = &mut shape {
+            shape.items = outputs.iter().map(|(_, expr)| expr.clone()).collect();
+        }
+        let shape = shape.and_then(Shape::checked).map(Arc::new);
         let mut exprs: Vec<&mut TypedExpr> = outputs.iter_mut().map(|(_, expr)| expr).collect();
         let plan = self.mark_subqueries(plan, &mut exprs)?;
         let mut projection = vec![
@@ -147,7 +157,7 @@ impl Binder<'_> {
             columns.push(OutputColumn { name: name.clone(), ty: expr.ty, source: source_of(expr) });
         }
         let plan = project(plan, projection)?;
-        Ok(BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new() })
+        Ok(BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape })
     }
 }
 

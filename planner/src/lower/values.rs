@@ -99,7 +99,10 @@ impl Binder<'_> {
                 PlanColumn { name, ty: *ty, column, source: (0, 0), collated }
             })
             .collect();
-        Ok(stage_of(Relational { plan, columns, rows: None, constants: None }, Some("VALUES")))
+        Ok(stage_of(
+            Relational { plan, columns, rows: None, constants: None, shape: None },
+            Some("VALUES"),
+        ))
     }
 
     /// The rows of an INSERT in which a value is a query's: each value is assigned to its column,
@@ -122,7 +125,7 @@ impl Binder<'_> {
             .into_iter()
             .map(|column| OutputColumn { name: column.name, ty: column.ty, source: column.source })
             .collect();
-        Ok(BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new() })
+        Ok(BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape: None })
     }
 
     /// Rows of equal types, one after the other. Halves are put together, not one row to all before

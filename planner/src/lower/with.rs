@@ -143,7 +143,7 @@ impl Binder<'_> {
             .zip(scan.schema().columns())
             .map(|(column, plan)| PlanColumn { column: plan, source: (0, 0), ..column.clone() })
             .collect();
-        let own = Relational { plan: scan, columns, rows: None, constants: None };
+        let own = Relational { plan: scan, columns, rows: None, constants: None, shape: None };
         self.add_cte(name.to_owned(), own);
         let step = self.bind_step(name, recursion.step, &start.columns)?;
         let all = recursion.all;
@@ -163,7 +163,7 @@ impl Binder<'_> {
             .zip(plan.schema().columns())
             .map(|(column, plan)| PlanColumn { column: plan, source: (0, 0), ..column })
             .collect();
-        Ok(Relational { plan, columns, rows: None, constants: None })
+        Ok(Relational { plan, columns, rows: None, constants: None, shape: None })
     }
 
     /// Binds the recursive term, whose columns must fit into those of the non-recursive term.

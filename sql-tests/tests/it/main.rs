@@ -16,6 +16,7 @@ mod docs;
 mod dump;
 mod embedded;
 mod encodings;
+mod executors;
 mod gateways;
 mod generator;
 mod identity;

@@ -2,7 +2,8 @@
 //! must not change a result. The files of `slt/pg_compat/` also run on PostgreSQL.
 //!
 //! Each file runs in the two `BASE` configurations, and in one of the `OTHERS`, which
-//! `CORTEX_TEST_SEED` rotates. `CORTEX_SLT_CONFIGURATIONS=all` runs all seven, as does each variable below.
+//! `CORTEX_TEST_SEED` rotates. `CORTEX_SLT_CONFIGURATIONS` chooses those with one label, or
+//! `all` seven, which is the default with each variable below.
 //!
 //! `CORTEX_SLT_FILE=part-of-a-path` narrows a run. `CORTEX_SLT=rewrite` writes the expectations of `pg_compat` as PostgreSQL
 //! answers, `=record` those of the other files as CortexDB answers (to be read before they land), `=mark` marks what CortexDB answers wrongly today, `=unmark` takes the marks off what is right now.
@@ -32,15 +33,16 @@ const SHARDED_PERCENT_MIN: usize = 75;
 type Labels = &'static [&'static str];
 
 /// `home` is one shard. `sharded` is four shards, with every table sharded by its primary key.
-const BASE: [Labels; 2] = [&["home", "simple"], &["sharded", "extended"]];
+/// `rows` sends every statement that it can run to the row executor, and `datafusion` none.
+const BASE: [Labels; 2] = [&["home", "simple"], &["sharded", "extended", "datafusion"]];
 
 const OTHERS: [Labels; 5] = [
-    &["home", "extended"],
+    &["home", "extended", "rows"],
     // Every statement goes through the plan cache from its first execution.
     &["home", "simple", "cached"],
-    &["sharded", "simple"],
+    &["sharded", "simple", "rows"],
     // Every fragment is serialized, and every table has a column cache.
-    &["sharded", "extended", "encoded"],
+    &["sharded", "extended", "encoded", "datafusion"],
     // Three shard processes. One gateway creates the schema and another runs the file.
     &["sharded", "extended", "processes"],
 ];
@@ -48,25 +50,25 @@ const OTHERS: [Labels; 5] = [
 /// A file, and the configuration in which it runs.
 type Job<'a> = (&'a PathBuf, Labels);
 
-fn runs_all_configurations() -> bool {
-    let is_set = |name: &str| std::env::var(name).is_ok_and(|value| !value.is_empty());
-    is_set("CORTEX_SLT")
-        || is_set("CORTEX_SLT_FILE")
-        || std::env::var("CORTEX_SLT_CONFIGURATIONS").is_ok_and(|value| value == "all")
+/// Returns the label of the configurations to run, or `all`; `None` for the rotation.
+fn chosen_label() -> Option<String> {
+    let value = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let is_narrowed = value("CORTEX_SLT").or(value("CORTEX_SLT_FILE")).is_some();
+    value("CORTEX_SLT_CONFIGURATIONS").or(is_narrowed.then(|| "all".to_owned()))
 }
 
 fn jobs(files: &[PathBuf]) -> Result<Vec<Job<'_>>> {
     let seed: usize = std::env::var("CORTEX_TEST_SEED").map_or(Ok(0), |seed| seed.parse())?;
-    let mut jobs = Vec::new();
+    let (mut jobs, label) = (Vec::new(), chosen_label());
     for file in files {
         // The choice depends on the name, so that a new file does not change it for other files.
         let name = file.file_name().unwrap_or_default().as_encoded_bytes();
         let turn = name.iter().fold(seed, |sum, byte| sum.wrapping_add(usize::from(*byte)));
-        let others = match runs_all_configurations() {
-            true => &OTHERS[..],
-            false => std::slice::from_ref(&OTHERS[turn % OTHERS.len()]),
+        let is_chosen = |labels: &&Labels| match label.as_deref() {
+            Some(label) => label == "all" || labels.contains(&label),
+            None => BASE.contains(labels) || **labels == OTHERS[turn % OTHERS.len()],
         };
-        jobs.extend(BASE.iter().chain(others).map(|labels| (file, *labels)));
+        jobs.extend(BASE.iter().chain(&OTHERS).filter(is_chosen).map(|labels| (file, *labels)));
     }
     Ok(jobs)
 }
@@ -166,6 +168,11 @@ pub(crate) fn cortex_case(target: &Target, protocol: Protocol, labels: &[&'stati
     let mut setup = vec!["SET timezone = 'UTC'".to_owned()];
     if labels.contains(&"sharded") {
         setup.push("SET cortex.default_shard_by = 'primary_key'".into());
+    }
+    for (label, mode) in [("rows", "always"), ("datafusion", "off")] {
+        if labels.contains(&label) {
+            setup.push(format!("SET cortex.row_executor = {mode}"));
+        }
     }
     if labels.contains(&"cached") {
         setup.push("SET cortex.plan_cache = 'always'".into());
@@ -271,7 +278,7 @@ fn report(runs: &[Run], compat: &[Run]) -> usize {
         }
     }
     for (file, lines) in right_everywhere(runs) {
-        if !lines.is_empty() && runs_all_configurations() {
+        if !lines.is_empty() && chosen_label().as_deref() == Some("all") {
             println!(
                 "now right, CORTEX_SLT=unmark takes the marks off: {} {lines:?}",
                 file.display()

@@ -141,9 +141,7 @@ impl Session {
             Plan::FastRow(fast) => self.run_fast_row(&fast, &[]),
             Plan::FastSelect(fast) => self.run_fast_select(&fast, &[]).await,
             Plan::FastSearch(search) => self.run_fast_search(&search, &[], &[]).await,
-            Plan::FastScan(scan) => self.run_fast_scan(&scan, &[], &[]).await,
-            Plan::Query(query) if !query.locks_rows() => self.run_query(&query, &[], &[]).await,
-            Plan::Query(query) => self.run_locking_query(&query, &[], &[]).await,
+            Plan::Query(query) => self.run_select(&query, &[], &[]).await,
             Plan::Write(write) if write.bound.result_columns().is_some() => {
                 self.run_write(&write, &[], Arc::from(Vec::new()), autocommit).await
             }

@@ -117,6 +117,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("cortex.max_lag", "0", TIMEOUT, "How far behind a replica may be that is read from; 0 allows any."),
     setting("cortex.multi_shard_writes", "best_effort", Kind::Enum(&["best_effort", "strict"]), "Whether a transaction may write on several shards."),
     setting("cortex.partial_reads", "refuse", Kind::Enum(&["refuse", "allow"]), "Whether a SELECT over several shards may answer without those that are down."),
+    setting("cortex.row_executor", "auto", Kind::Enum(&["auto", "always", "off"]), "Which statements run on the row executor instead of DataFusion."),
     setting("cortex.plan_cache", "auto", Kind::Enum(&["auto", "always", "off"]), "Whether simple queries that differ only in their literals share a plan."),
     setting("cortex.query_memory", "1GB", Kind::Bytes("B", 1), "Memory of one query in the gateway."),
     setting("cortex.read_consistency", "leader", Kind::Enum(&["leader", "quorum"]), "Whether a leader asks the other replicas before it answers reads."),

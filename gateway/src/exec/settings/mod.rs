@@ -82,6 +82,7 @@ struct Cached {
     idle_transaction_timeout: Option<Duration>,
     fast_path: bool,
     plan_cache: PlanCache,
+    row_executor: RowExecutor,
     allows_views: bool,
     /// `cortex.keyspace`, folded as a name is.
     keyspace: String,
@@ -95,6 +96,17 @@ struct Cached {
     reads_replicas: bool,
     reads_quorum: bool,
     log: LogSettings,
+}
+
+/// `cortex.row_executor`: which statements the row executor tries before DataFusion.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RowExecutor {
+    /// Those that find their rows by a key or an index.
+    #[default]
+    Auto,
+    /// All that it can run, with higher limits.
+    Always,
+    Off,
 }
 
 /// `cortex.plan_cache`: when a simple query uses a plan with parameters in place of its literals.
@@ -493,6 +505,10 @@ impl Settings {
         self.cached.fast_path
     }
 
+    pub(crate) fn row_executor(&self) -> RowExecutor {
+        if self.fast_path() { self.cached.row_executor } else { RowExecutor::Off }
+    }
+
     pub(crate) fn plan_cache(&self) -> PlanCache {
         self.cached.plan_cache
     }
@@ -595,6 +611,11 @@ impl Settings {
                 self.milliseconds("idle_in_transaction_session_timeout"),
             ),
             fast_path: self.is_on("cortex.fast_path"),
+            row_executor: match self.get("cortex.row_executor").as_deref() {
+                Some("always") => RowExecutor::Always,
+                Some("off") => RowExecutor::Off,
+                _ => RowExecutor::Auto,
+            },
             plan_cache: match self.get("cortex.plan_cache").as_deref() {
                 Some("always") => PlanCache::Always,
                 Some("off") => PlanCache::Off,

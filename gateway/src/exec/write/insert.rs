@@ -20,14 +20,7 @@ use super::{
 };
 use crate::{
     error::PgError,
-    exec::{
-        defaults::RowMaker,
-        plan::{QueryPlan, WritePlan},
-        query::{Batches, physical_plan},
-        rows::BatchRows,
-        scope::Scope,
-        session::Session,
-    },
+    exec::{defaults::RowMaker, plan::WritePlan, scope::Scope, session::Session},
 };
 
 impl Session {
@@ -52,16 +45,11 @@ impl Session {
                 }
             }
             InsertSource::Query { row, .. } => {
-                let query = plan.read()?;
-                let mut batches = self.source(query, run).await?;
-                let types: Vec<_> = query.bound.columns.iter().map(|column| column.ty.ty).collect();
-                while let Some(batch) = batches.next().await {
-                    let batch = batch?;
-                    let rows = BatchRows::new(&batch, &types);
-                    let exprs = std::iter::repeat_n(row.as_slice(), batch.num_rows());
+                let mut found = self.source(plan.read()?, run, false).await?;
+                while let Some(rows) = found.next_rows().await? {
+                    let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
                     let mut maker = RowMaker::new(&self.functions, exprs).await?;
-                    for index in 0..batch.num_rows() {
-                        let source = rows.row(index)?;
+                    for source in rows {
                         let made = maker.row(row, &source, &run.parameters, &run.eval)?;
                         sender.push(&mut self.scope(), run, made).await?;
                     }
@@ -69,21 +57,6 @@ impl Session {
             }
         }
         sender.finish(&mut self.scope(), run).await
-    }
-
-    /// The query that a write reads its rows from. It reads on each shard what is there when it begins, before the first row has
-    /// come: it does not see what the write does.
-    pub(super) async fn source(
-        &mut self,
-        query: &QueryPlan,
-        run: &WriteRun,
-    ) -> Result<Batches, PgError> {
-        if query.locks_rows() {
-            return self.locked_rows(query, &run.types, &run.parameters).await;
-        }
-        let query_run = self.query_run(self.read_base())?;
-        let physical = physical_plan(&query_run, query, &run.types, &run.parameters).await?;
-        Ok(query_run.stream(physical))
     }
 }
 

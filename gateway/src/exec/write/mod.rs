@@ -9,9 +9,6 @@
 /// WITH CHECK OPTION of views.
 mod check_option;
 
-/// Few rows, found without their query.
-mod direct;
-
 /// INSERT.
 mod insert;
 
@@ -32,6 +29,8 @@ mod returning;
 
 /// Checks that read the session.
 mod session_checks;
+
+mod source;
 
 /// The lock on its table.
 mod table_lock;
@@ -157,7 +156,7 @@ impl Session {
         match &plan.bound {
             BoundWrite::Insert(insert) => self.attempt_insert(insert, plan, run).await,
             BoundWrite::Update(update) => self.attempt_update(update, plan, run).await,
-            BoundWrite::Delete(delete) => self.attempt_delete(delete, plan, run).await,
+            BoundWrite::Delete(_) => self.attempt_delete(plan, run).await,
             BoundWrite::UpdateByKey(update) => self.attempt_update_by_key(update, run).await,
             BoundWrite::DeleteByKey(delete) => self.attempt_delete_by_key(delete, run).await,
         }

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use arrow::record_batch::RecordBatch;
-use cortex_planner::bind::write::{BoundDelete, BoundDeleteByKey, BoundUpdate, BoundUpdateByKey};
+use cortex_planner::{
+    bind::write::{BoundDeleteByKey, BoundUpdate, BoundUpdateByKey},
+    lower::target::IDENTITY_COLUMNS,
+};
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId, SqlType,
+    Datum, LogIndex, ShardId,
     client::{Key, RowUpdate, WriteOp, WriteOutcome},
     key,
 };
-use futures::StreamExt;
 
 use super::{
-    direct::DirectRow,
     outgoing::{Item, Outgoing},
     request::{Attempt, Part, WriteRun, Written},
 };
@@ -21,7 +21,7 @@ use crate::{
     exec::{
         fast::primary_key,
         plan::{QueryPlan, WritePlan},
-        rows::BatchRows,
+        row_executor::identity,
         session::Session,
     },
 };
@@ -81,15 +81,6 @@ impl Session {
     ) -> Result<Attempt, PgError> {
         let to_op =
             |rows: Vec<RowUpdate>| WriteOp::Update { rows, assigned: update.assigned.clone() };
-        if let Some(direct) = &update.direct
-            && let Some(rows) = self.find_directly(direct, run).await?
-        {
-            let to_update = |it: DirectRow| {
-                let row = it.assigned(direct, run)?;
-                Ok(RowUpdate { key: it.key, seen: it.version, row })
-            };
-            return self.write_direct(run, rows, to_update, to_op).await;
-        }
         let positions: Vec<usize> =
             run.table.live_columns().map(|(position, _)| position).collect();
         let width = run.table.columns.len();
@@ -105,38 +96,11 @@ impl Session {
 
     pub(super) async fn attempt_delete(
         &mut self,
-        delete: &BoundDelete,
         plan: &WritePlan,
         run: &WriteRun,
     ) -> Result<Attempt, PgError> {
         let to_op = |rows| WriteOp::Delete { rows };
-        if let Some(direct) = &delete.direct
-            && let Some(rows) = self.find_directly(direct, run).await?
-        {
-            return self.write_direct(run, rows, |it| Ok((it.key, it.version)), to_op).await;
-        }
         self.write_found(plan.read()?, run, |key, seen, _| (key, seen), to_op).await
-    }
-
-    /// Sends rows that were found without a query to the shards that own them.
-    async fn write_direct<T: Item>(
-        &mut self,
-        run: &WriteRun,
-        rows: Vec<DirectRow>,
-        to_item: impl Fn(DirectRow) -> Result<T, PgError>,
-        to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
-    ) -> Result<Attempt, PgError> {
-        let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
-        let mut written = Written::default();
-        for row in rows {
-            let shard = key::shard_of_key(&run.table, &row.key);
-            let found = pending.entry(shard).or_default();
-            found.push(to_item(row)?, run.returning);
-            if !self.send_if_full(run, shard, found, &to_op, &mut written).await? {
-                return Ok(Attempt::Retry);
-            }
-        }
-        self.send_last(run, pending, to_op, written).await
     }
 
     /// Sends what a query found to the shards that own it, in bounded requests. A row found twice (joins) is written once,
@@ -148,24 +112,18 @@ impl Session {
         to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
         to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
     ) -> Result<Attempt, PgError> {
-        let mut batches = self.source(query, run).await?;
-        // The identity columns stand before the computed ones.
-        let identity = [SqlType::Bytea, SqlType::Int8];
-        let computed = query.bound.columns.iter().map(|column| column.ty.ty);
-        let types: Vec<SqlType> = identity.into_iter().chain(computed).collect();
+        let mut source = self.source(query, run, true).await?;
         let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
         let mut seen_keys = std::collections::HashSet::new();
         let mut written = Written::default();
-        while let Some(batch) = batches.next().await {
-            let batch: RecordBatch = batch?;
-            let rows = BatchRows::new(&batch, &types);
-            for index in 0..batch.num_rows() {
-                let (key, version) = rows.identity(index)?;
+        while let Some(rows) = source.next_rows().await? {
+            for mut values in rows {
+                let (key, version) = identity(&values)?;
+                values.drain(..IDENTITY_COLUMNS);
                 if !seen_keys.insert(key.clone()) {
                     continue;
                 }
                 let shard = key::shard_of_key(&run.table, &key);
-                let mut values = rows.values_after(index, 2)?;
                 let found = pending.entry(shard).or_default();
                 if run.joined > 0 {
                     found.joined.push(values.split_off(values.len().saturating_sub(run.joined)));
@@ -176,7 +134,7 @@ impl Session {
                 }
             }
         }
-        drop(batches);
+        drop(source);
         self.send_last(run, pending, to_op, written).await
     }
 

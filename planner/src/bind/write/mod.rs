@@ -178,8 +178,9 @@ pub enum BoundConflict {
     },
 }
 
-/// An UPDATE or DELETE of one table whose rows are chosen and computed by scalar expressions alone: where few rows come
-/// into question (by an index, by a part of the primary key) they are read and written without its query.
+/// An UPDATE or DELETE of one table whose rows are chosen and computed by scalar expressions alone.
+///
+/// Kept for users of this crate. The gateway runs such statements with [`crate::rows`].
 #[derive(Clone, Debug)]
 pub struct Direct {
     /// Over the row; `None` is every row.

@@ -257,7 +257,7 @@ impl Binder<'_> {
             columns[0].name = alias_name.unwrap_or_else(|| function.name.clone());
         }
         let mut right = self.derived_item(
-            Relational { plan: plan.clone(), columns, rows: None, constants: None },
+            Relational { plan: plan.clone(), columns, rows: None, constants: None, shape: None },
             &shown,
             function.alias,
             None,

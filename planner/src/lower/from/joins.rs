@@ -18,7 +18,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope,
-        names::{ScopeColumn, ScopeRelation, fold_ident},
+        names::{Joined, ScopeColumn, ScopeRelation, fold_ident},
         outer_aggregates::refuse_outer_aggregates,
         search::conjuncts,
         spelled_out::no_condition,
@@ -232,6 +232,15 @@ impl Binder<'_> {
                 return Err(lateral_unsupported());
             }
         };
+        if let Some(predicate) = predicate.as_ref().filter(|_| self.records_shapes) {
+            let right = scope.relations.last().and_then(ScopeRelation::instance);
+            self.lateral_joins.push(Joined {
+                kind: join_type,
+                left: Vec::new(),
+                right: right.into_iter().collect(),
+                on: conjuncts(predicate.clone()),
+            });
+        }
         let plan = if join_type == JoinType::Inner {
             let joined = match self.dependent_rows(&left.plan, &right.plan)? {
                 Some(joined) => joined,

@@ -91,8 +91,8 @@ pub(super) fn plan_alias(
         ..column
     };
     let columns = relational.columns.into_iter().map(renamed).collect();
-    let Relational { rows, constants, .. } = relational;
-    Ok(Relational { plan, columns, rows, constants })
+    let Relational { rows, constants, shape, .. } = relational;
+    Ok(Relational { plan, columns, rows, constants, shape })
 }
 
 impl Binder<'_> {
@@ -250,8 +250,13 @@ impl Binder<'_> {
                 collated,
             });
         }
-        let rows =
-            Relational { plan: project(joined.plan, exprs)?, columns, rows: None, constants: None };
+        let rows = Relational {
+            plan: project(joined.plan, exprs)?,
+            columns,
+            rows: None,
+            constants: None,
+            shape: None,
+        };
         self.derived_item(rows, &fold_ident(&alias.name), Some(alias), None)
     }
 
@@ -364,7 +369,7 @@ impl Binder<'_> {
                     })
                     .collect();
                 let mut item = self.derived_item(
-                    Relational { plan, columns, rows: None, constants: None },
+                    Relational { plan, columns, rows: None, constants: None, shape: None },
                     shown,
                     alias,
                     Some(system.oid),
@@ -518,6 +523,7 @@ impl Binder<'_> {
         oid: Option<Oid>,
     ) -> Result<FromItem, PlanError> {
         let instance = self.next_instance();
+        self.shapes.extend(relational.shape.map(|shape| (instance, shape)));
         let columns = relational
             .columns
             .iter()

@@ -147,8 +147,13 @@ impl<'a> Pair<'a> {
         (counters.fast_statements(), counters.analytic_plans())
     }
 
-    /// Runs a statement both ways.
-    fn compare(&mut self, form: (&str, &str), parameters: &[Parameter], mode: Mode) -> Result<()> {
+    /// Runs a statement both ways. Returns true if it went straight to its primary key.
+    fn compare(
+        &mut self,
+        form: (&str, &str),
+        parameters: &[Parameter],
+        mode: Mode,
+    ) -> Result<bool> {
         let (sql, other) = (form.0, if form.1.is_empty() { form.0 } else { form.1 });
         let run = |client: &mut Client, sql: &str| match mode {
             Mode::Simple => client.simple(sql),
@@ -172,16 +177,17 @@ impl<'a> Pair<'a> {
         same(&answer, &expected)?;
         let (n_fast, n_plans) = (after.0 - before.0, after.1 - before.1);
         ensure!(n_fast <= 1 && (n_fast == 0 || n_plans == 0), "{n_fast} fast, {n_plans} plans");
-        if let Ok(plan) = explained {
-            let plan = plan.text();
-            let says = plan.iter().flatten().flatten().any(|line| line.contains("FastPath"));
-            // A statement that fails while it is bound takes no road at all.
-            let bound = answer.is_ok() || n_fast + n_plans > 0;
-            ensure!(!bound || says == (n_fast == 1), "EXPLAIN: {plan:?}; {n_fast} fast");
-        }
+        let plan = explained.map(|plan| plan.text()).ok();
+        let says = |word| plan.iter().flatten().flatten().flatten().any(|line| line.contains(word));
+        let (by_key, by_rows) = (says("FastPath"), says("RowExecutor"));
+        // A statement that fails while it is bound takes no road at all, and the row executor
+        // leaves errors to DataFusion.
+        let is_decided = answer.is_ok() || n_fast + n_plans > 0 && !by_rows;
+        let agrees = (by_key || by_rows) == (n_fast == 1);
+        ensure!(plan.is_none() || !is_decided || agrees, "EXPLAIN: {plan:?}; {n_fast} fast");
         self.n_fast += n_fast;
         self.n_slow += 1 - n_fast;
-        Ok(())
+        Ok(by_key)
     }
 
     /// The two copies of the table are the same.
@@ -269,7 +275,7 @@ fn run_form(
             sql
         };
         let typed = form.0.starts_with("INSERT") || values[0].len().is_multiple_of(2);
-        return pair.compare((&fill(form.0, typed), &fill(form.1, true)), &[], mode);
+        return pair.compare((&fill(form.0, typed), &fill(form.1, true)), &[], mode).map(drop);
     }
     let has_second = form.0.contains("@2") && form.0.contains("@1");
     let fill = |sql: &str, cast: bool| {
@@ -325,7 +331,7 @@ fn each_key_type_answers_alike_on_both_roads() -> Result<()> {
     Ok(())
 }
 
-/// Statements over `t (k, l, a, b)` with the key (k, l), and whether they are fast.
+/// Statements over `t (k, l, a, b)` with the key (k, l), and whether they go straight to that key.
 const COMPOSITE: &[(&str, bool)] = &[
     ("SELECT * FROM t WHERE k = 1 AND l = 'a'", true),
     ("SELECT a FROM t WHERE l = 'b' AND 2 = k", true),
@@ -350,9 +356,9 @@ const COMPOSITE: &[(&str, bool)] = &[
     ("UPDATE t SET a = a * 2 WHERE k = 1 AND l = 'a' RETURNING a, l", true),
     ("UPDATE t SET a = 7, b = b || l WHERE l = 'b' AND k = 2 AND a IS NOT NULL", true),
     ("UPDATE t SET b = (now() IS NULL)::text WHERE k = 1 AND l = 'a'", true),
-    ("UPDATE t SET a = 0 WHERE k = 1", true),
+    ("UPDATE t SET a = 0 WHERE k = 1", false),
     ("DELETE FROM t WHERE l = 'a' AND k = 2 RETURNING *", true),
-    ("DELETE FROM t WHERE k = 2", true),
+    ("DELETE FROM t WHERE k = 2", false),
     ("BEGIN", false),
     ("INSERT INTO t (l, k) VALUES ('own', 3)", true),
     ("SELECT * FROM t WHERE k = 3 AND l = 'own'", true),
@@ -382,15 +388,13 @@ fn composite_keys_answer_alike_and_are_fast_as_expected() -> Result<()> {
         )?;
         for protocol in [Mode::Simple, Mode::Binary] {
             for (sql, is_fast) in COMPOSITE {
-                let before = pair.n_fast;
                 let context = || format!("{placement:?} {protocol:?}: {sql}");
                 if sql.contains(' ') && !sql.starts_with("ROLLBACK") && !sql.starts_with("SAVE") {
                     let form = match sql.strip_prefix("INSERT INTO t (l, k) VALUES ('own', 3)") {
                         Some(_) => (*sql, "INSERT INTO t (l, k) SELECT 'own', 3"),
                         None => (*sql, ""),
                     };
-                    pair.compare(form, &[], protocol).with_context(context)?;
-                    let took = pair.n_fast > before;
+                    let took = pair.compare(form, &[], protocol).with_context(context)?;
                     ensure!(took == *is_fast, "{}: fast path taken: {took}", context());
                 } else {
                     pair.both(sql).with_context(context)?;
@@ -411,7 +415,7 @@ const ORDERED: &[(&str, Option<bool>)] = &[
     ("SELECT l FROM t WHERE k > 'k#' AND n % 7 = 1 ORDER BY k, l LIMIT 20 OFFSET 3", Some(true)),
     ("SELECT l FROM t WHERE k > 'k#' AND n % 701 = 1 ORDER BY k, l LIMIT 3", None),
     ("SELECT l FROM t ORDER BY k, l LIMIT 30", Some(true)),
-    ("SELECT n FROM t ORDER BY k DESC, l DESC LIMIT 30 OFFSET 2900", Some(false)),
+    ("SELECT n FROM t ORDER BY k DESC, l DESC LIMIT 30 OFFSET 2900", Some(true)),
     ("SELECT l FROM t WHERE n = # ORDER BY k, l LIMIT 1", None),
     ("SELECT l FROM t WHERE k = 'k#' ORDER BY k, l", Some(true)),
     ("SELECT l FROM t ORDER BY k LIMIT 0", Some(true)),

@@ -21,6 +21,7 @@ fn start() -> Result<(Database, Client)> {
         "INSERT INTO u SELECT g, g % 5 FROM generate_series(1, 400) g",
         "INSERT INTO r SELECT g, 'name ' || g FROM generate_series(0, 9) g",
         "SET statement_timeout = '20s'",
+        "SET cortex.row_executor = off",
     ] {
         client.simple(sql).context(sql)?;
     }
@@ -80,6 +81,25 @@ fn a_statement_asks_each_shard_as_little_as_it_can() -> Result<()> {
     let asked: Vec<_> = database.faults.asked().into_iter().collect();
     ensure!(asked == [("execute", ALL)], "{asked:?}");
     client.simple("ROLLBACK")?;
+    Ok(())
+}
+
+#[test]
+fn row_executor_opens_a_snapshot_only_for_several_requests_to_a_shard() -> Result<()> {
+    let (database, mut client) = start()?;
+    client.simple("RESET cortex.row_executor; CREATE INDEX ON t (v)")?;
+    let statements: [Expected; 4] = [
+        ("SELECT count(*) FROM t WHERE id = 5", &[("get", 1)]),
+        ("SELECT k FROM t WHERE v = 5", &[("scan_rows", ALL)]),
+        ("SELECT k FROM t ORDER BY v LIMIT 1", &[("scan_rows", ALL)]),
+        ("SELECT w FROM t JOIN u USING (id) WHERE id = 5", &[("get", 2), ("open_snapshot", 1)]),
+    ];
+    for (sql, expected) in statements {
+        database.faults.asked();
+        client.simple(sql).context(sql)?;
+        let asked: Vec<_> = database.faults.asked().into_iter().collect();
+        ensure!(asked == expected, "{sql}: {asked:?}");
+    }
     Ok(())
 }
 

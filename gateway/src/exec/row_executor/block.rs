@@ -1,0 +1,302 @@
+//! Runs one SELECT: nested loops, then DISTINCT, ORDER BY, locks, LIMIT and the select list.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
+
+use cortex_planner::{
+    lower::LockWait,
+    rows::{Block, Expr, Extent, Outputs, Source, Step},
+};
+use cortex_shard_api::{
+    Datum, LogIndex, ShardId,
+    client::{Key, LockedRow, Row},
+    key::{self, KeyOrder, encode_datum},
+};
+use futures::future::BoxFuture;
+
+use super::{Halt, groups::Groups, run::Run, scan::Scan};
+use crate::{error::PgError, exec::locking::RECHECKS_MAX};
+
+/// Bytes of a value that count as one unit of work each time the value is copied.
+const BYTES_PER_UNIT: usize = 512;
+
+/// The position of a step within its relation.
+struct Cursor<'p> {
+    rows: Rows<'p>,
+    /// True once a row has matched, or the NULL row of a left join was produced.
+    has_matched: bool,
+}
+
+enum Rows<'p> {
+    Scan(Scan<'p>),
+    /// The values of all of the step's registers, and the position of the next row.
+    Computed(Arc<[Row]>, usize),
+}
+
+/// The rows of a block before the select list: each with its sort key and its saved registers.
+#[derive(Default)]
+struct Collected {
+    rows: Vec<(Vec<u8>, Row)>,
+    seen: HashSet<Vec<u8>>,
+}
+
+impl Run<'_> {
+    /// Returns the rows of a subquery.
+    pub fn nested<'r>(&'r mut self, block: &'r Block) -> BoxFuture<'r, Result<Vec<Row>, Halt>> {
+        Box::pin(async move {
+            let rows = self.select(block).await?;
+            self.project(block, rows).await
+        })
+    }
+
+    /// Returns the saved registers of each result row.
+    pub async fn select(&mut self, block: &Block) -> Result<Vec<Row>, Halt> {
+        let offset = self.count(block.offset.as_ref()).await?.unwrap_or(0);
+        let limit = self.count(block.limit.as_ref()).await?;
+        if limit == Some(0) {
+            return Ok(Vec::new());
+        }
+        let n_wanted = limit.map_or(usize::MAX, |limit| limit.saturating_add(offset));
+        let streams = block.sort.is_empty() && block.grouping.is_none();
+        let mut groups = block.grouping.as_ref().map(Groups::new);
+        let (mut cursors, mut collected) = (Vec::new(), Collected::default());
+        let mut rows = Vec::new();
+        let mut has_row = self.holds(&block.filter).await?;
+        if has_row && let Some(first) = block.steps.first() {
+            cursors.push(self.open(first, limit.filter(|_| streams).map(|_| n_wanted)).await?);
+            has_row = self.advance(&block.steps, &mut cursors).await?;
+        }
+        while has_row {
+            match &mut groups {
+                Some(groups) => groups.add(self).await?,
+                None => self.collect(block, &mut collected).await?,
+            }
+            // A row that SKIP LOCKED leaves out does not count for LIMIT.
+            if streams && rows.len() + collected.rows.len() >= n_wanted {
+                let candidates = collected.rows.drain(..).map(|(_, row)| row).collect();
+                rows.extend(self.lock(block, candidates).await?);
+            }
+            has_row = rows.len() < n_wanted && self.advance(&block.steps, &mut cursors).await?;
+        }
+        if let (Some(groups), Some(grouping)) = (groups, &block.grouping) {
+            for group in groups.finish() {
+                group.load(self, grouping)?;
+                if self.holds(&grouping.having).await? {
+                    self.collect(block, &mut collected).await?;
+                }
+            }
+        }
+        collected.rows.sort_by(|left, right| left.0.cmp(&right.0));
+        let mut candidates = collected.rows.into_iter().map(|(_, row)| row);
+        while rows.len() < n_wanted && candidates.len() > 0 {
+            let next: Vec<Row> = candidates.by_ref().take(n_wanted - rows.len()).collect();
+            rows.extend(self.lock(block, next).await?);
+        }
+        rows.drain(..offset.min(rows.len()));
+        Ok(rows)
+    }
+
+    /// Computes the select list from saved registers.
+    pub async fn project(&mut self, block: &Block, mut rows: Vec<Row>) -> Result<Vec<Row>, Halt> {
+        for row in &mut rows {
+            match &block.outputs {
+                Outputs::Saved(n_columns) => row.truncate(*n_columns),
+                Outputs::Computed(outputs) => {
+                    let saved = std::mem::replace(row, Vec::with_capacity(outputs.len()));
+                    self.restore(&block.saved, saved);
+                    for output in outputs {
+                        row.push(self.value(output).await?);
+                    }
+                    self.charge(1 + copy_work(row))?;
+                    self.cooperate().await;
+                }
+            }
+        }
+        Ok(rows)
+    }
+
+    /// Evaluates LIMIT or OFFSET.
+    async fn count(&mut self, count: Option<&Expr>) -> Result<Option<usize>, Halt> {
+        let Some(count) = count else { return Ok(None) };
+        match self.value(count).await? {
+            Datum::Null => Ok(None),
+            Datum::Int8(count) => usize::try_from(count).map(Some).map_err(|_| Halt::Invalid),
+            _ => Err(Halt::Invalid),
+        }
+    }
+
+    /// Loads the next row of the join into the registers. Returns false at the end.
+    async fn advance<'p>(
+        &mut self,
+        steps: &'p [Step],
+        cursors: &mut Vec<Cursor<'p>>,
+    ) -> Result<bool, Halt> {
+        loop {
+            self.cooperate().await;
+            let depth = cursors.len();
+            let Some(cursor) = cursors.last_mut() else { return Ok(false) };
+            let step = &steps[depth - 1];
+            if self.load(step, &mut cursor.rows).await? {
+                if !self.holds(&step.on).await? {
+                    continue;
+                }
+            } else if step.is_outer && !cursor.has_matched {
+                self.registers[step.registers.clone()].fill(Datum::Null);
+            } else {
+                cursors.pop();
+                continue;
+            }
+            cursor.has_matched = true;
+            if self.holds(&step.filter).await? {
+                let Some(next) = steps.get(depth) else { return Ok(true) };
+                cursors.push(self.open(next, None).await?);
+            }
+        }
+    }
+
+    /// Loads the next row of a relation into its registers. Returns false at the end.
+    async fn load(&mut self, step: &Step, rows: &mut Rows<'_>) -> Result<bool, Halt> {
+        match rows {
+            Rows::Scan(scan) => scan.load(self).await,
+            Rows::Computed(rows, next) => {
+                let Some(row) = rows.get(*next) else { return Ok(false) };
+                *next += 1;
+                self.registers[step.registers.clone()].clone_from_slice(row);
+                self.charge(1 + copy_work(row)).map(|()| true)
+            }
+        }
+    }
+
+    /// Begins to read a relation. `n_wanted` is a guess of how many rows will be read.
+    async fn open<'p>(
+        &mut self,
+        step: &'p Step,
+        n_wanted: Option<usize>,
+    ) -> Result<Cursor<'p>, Halt> {
+        let cursor = |rows| Ok(Cursor { rows, has_matched: false });
+        let first = step.registers.start;
+        if let Some(rows) = self.cached_rows.get(&first) {
+            return cursor(Rows::Computed(rows.clone(), 0));
+        }
+        let rows: Arc<[Row]> = match &step.source {
+            Source::Query { block, is_correlated: true } => {
+                return cursor(Rows::Computed(self.nested(block).await?.into(), 0));
+            }
+            Source::Query { block, is_correlated: false } => self.nested(block).await?.into(),
+            Source::Table(access) if access.extent == Extent::Whole => {
+                let n_max = self.small_table_rows;
+                let mut scan = Scan::open(self, access, first, Some(n_max + 1)).await?;
+                let mut rows = Vec::new();
+                while scan.load(self).await? {
+                    if rows.len() == n_max {
+                        return Err(Halt::TooLarge);
+                    }
+                    rows.push(self.registers[step.registers.clone()].to_vec());
+                }
+                rows.into()
+            }
+            Source::Table(access) => {
+                if access.extent == Extent::Limited {
+                    self.expect(n_wanted.unwrap_or(usize::MAX))?;
+                }
+                return cursor(Rows::Scan(Scan::open(self, access, first, n_wanted).await?));
+            }
+        };
+        self.cached_rows.insert(first, rows.clone());
+        cursor(Rows::Computed(rows, 0))
+    }
+
+    /// Saves the current row, unless DISTINCT removes it.
+    async fn collect(&mut self, block: &Block, collected: &mut Collected) -> Result<(), Halt> {
+        if let Some(values) = &block.distinct
+            && !collected.seen.insert(self.encode(values).await?)
+        {
+            return Ok(());
+        }
+        let mut key = Vec::new();
+        for (expr, order) in &block.sort {
+            encode_datum(&mut key, &self.value(expr).await?, expr.scalar.ty().ty, *order);
+        }
+        let row = self.save(&block.saved);
+        self.charge(copy_work(&row) + key.len() / BYTES_PER_UNIT)?;
+        collected.rows.push((key, row));
+        Ok(())
+    }
+
+    /// Returns bytes that are equal for equal values.
+    pub async fn encode(&mut self, exprs: &[Expr]) -> Result<Vec<u8>, Halt> {
+        let mut key = Vec::new();
+        for expr in exprs {
+            encode_datum(
+                &mut key,
+                &self.value(expr).await?,
+                expr.scalar.ty().ty,
+                KeyOrder::default(),
+            );
+        }
+        self.charge(key.len() / BYTES_PER_UNIT).map(|()| key)
+    }
+
+    /// Locks rows, and returns those that SKIP LOCKED has not left out.
+    async fn lock(&mut self, block: &Block, mut rows: Vec<Row>) -> Result<Vec<Row>, Halt> {
+        let locks = if self.options.explains { &[] } else { &block.locks[..] };
+        for lock in locks {
+            let mut by_shard: BTreeMap<ShardId, (Vec<usize>, Vec<_>)> = BTreeMap::new();
+            for (position, row) in rows.iter().enumerate() {
+                // The NULL row of a left join has nothing to lock.
+                if !matches!(row[lock.key], Datum::Null) {
+                    let (key, version) = identity(&row[lock.key..])?;
+                    let of_shard =
+                        by_shard.entry(key::shard_of_key(&lock.table, &key)).or_default();
+                    of_shard.0.push(position);
+                    of_shard.1.push((key, version));
+                }
+            }
+            let skips_changed =
+                lock.wait == LockWait::SkipLocked && self.options.n_retries >= RECHECKS_MAX;
+            let mut is_kept = vec![true; rows.len()];
+            for (shard, (positions, keys)) in by_shard {
+                let mode = (lock.strength, lock.wait);
+                let outcomes = self.session.lock_rows(shard, &lock.table, keys, mode).await?;
+                for (position, outcome) in positions.into_iter().zip(outcomes) {
+                    match outcome {
+                        LockedRow::Same(_) => {}
+                        LockedRow::Changed if !skips_changed => return Err(Halt::Changed),
+                        LockedRow::Changed | LockedRow::Skipped => is_kept[position] = false,
+                    }
+                }
+            }
+            let mut is_kept = is_kept.into_iter();
+            rows.retain(|_| is_kept.next().unwrap_or_default());
+        }
+        Ok(rows)
+    }
+}
+
+/// Returns the row key and the version at the start of `values`.
+pub(in crate::exec) fn identity(values: &[Datum]) -> Result<(Key, LogIndex), PgError> {
+    match values {
+        [Datum::Bytea(key), Datum::Int8(version), ..] => {
+            Ok((Key::copy_from_slice(key), LogIndex(version.cast_unsigned())))
+        }
+        _ => Err(PgError::internal("a row of the row executor has lost its identity")),
+    }
+}
+
+/// Returns the work that bounds the memory of a copied row.
+pub(super) fn copy_work(row: &[Datum]) -> usize {
+    fn n_bytes(value: &Datum) -> usize {
+        size_of::<Datum>()
+            + match value {
+                Datum::Text(text) | Datum::Json(text) | Datum::Jsonb(text) => text.len(),
+                Datum::Bytea(bytes) => bytes.len(),
+                Datum::Vector(values) => size_of_val::<[f32]>(values),
+                Datum::Halfvec(values) => 2 * values.len(),
+                Datum::Array(array) => array.elements.iter().map(n_bytes).sum(),
+                _ => 0,
+            }
+    }
+    row.iter().map(n_bytes).sum::<usize>() / BYTES_PER_UNIT
+}

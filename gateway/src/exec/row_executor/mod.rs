@@ -1,0 +1,203 @@
+//! Runs the plans of `cortex_planner::rows`: statements that touch few rows (docs/adr/0019).
+//!
+//! An attempt has a work limit and returns all of its rows at once. If it reaches the limit or a
+//! value error, nothing has been sent to the client, and DataFusion runs the statement instead.
+
+mod block;
+mod explain;
+mod groups;
+mod ranges;
+mod run;
+mod scan;
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use cortex_planner::{
+    explain::StepCounts,
+    rows::{Block, RowPlan, Shape},
+};
+use cortex_shard_api::{Datum, ShardError, ValueError, client::Row, descriptor::Placement};
+
+pub(super) use self::block::identity;
+use self::run::{Options, Run};
+use super::{plan::QueryPlan, session::Session, settings::RowExecutor};
+use crate::error::{PgError, SqlState};
+
+/// Rows of a table at most that the executor reads without a key or an index.
+const SMALL_TABLE_ROWS: usize = 512;
+
+/// See `write::RETRIES_MAX`.
+const RETRIES_MAX: usize = 200;
+
+/// A plan that keeps reaching the work limit is tried once in 2 to the power of this executions.
+const FAILURES_MAX: u32 = 6;
+
+/// Reason why an attempt ends without rows.
+#[derive(Debug)]
+enum Halt {
+    /// The statement reads too many rows for this plan.
+    TooLarge,
+    /// DataFusion decides whether the error counts: another condition may exclude the row.
+    Value(Box<ValueError>),
+    /// DataFusion reports an error that is not a value error, such as a negative LIMIT.
+    Invalid,
+    /// A second request to a shard must see the same state as the first one.
+    NeedsSnapshots,
+    /// A row changed before it was locked.
+    Changed,
+    Failed(Box<PgError>),
+}
+
+impl From<ValueError> for Halt {
+    fn from(error: ValueError) -> Halt {
+        Halt::Value(Box::new(error))
+    }
+}
+
+impl From<PgError> for Halt {
+    fn from(error: PgError) -> Halt {
+        Halt::Failed(Box::new(error))
+    }
+}
+
+impl From<ShardError> for Halt {
+    fn from(error: ShardError) -> Halt {
+        match error {
+            ShardError::LimitExceeded { .. } => Halt::TooLarge,
+            error => PgError::from(error).into(),
+        }
+    }
+}
+
+/// A compiled plan, with the outcome of its recent executions.
+#[derive(Debug)]
+pub(crate) struct Compiled {
+    pub plan: RowPlan,
+    /// One for each variant of the plan.
+    backoffs: Vec<Backoff>,
+}
+
+/// Skips a variant for exponentially more executions while it reaches the work limit.
+#[derive(Debug, Default)]
+struct Backoff {
+    n_failures: AtomicU32,
+    n_to_skip: AtomicU32,
+}
+
+impl Backoff {
+    fn is_due(&self) -> bool {
+        let skip = |left: u32| left.checked_sub(1);
+        self.n_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, skip).is_err()
+    }
+
+    fn record(&self, is_too_large: bool) {
+        let before = self.n_failures.load(Ordering::Relaxed);
+        let now = if is_too_large { FAILURES_MAX.min(before + 1) } else { 0 };
+        self.n_failures.store(now, Ordering::Relaxed);
+        if is_too_large {
+            self.n_to_skip.store((1 << before) - 1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Compiled {
+    pub fn new(shape: &Shape) -> Option<Compiled> {
+        let plan = RowPlan::compile(shape)?;
+        let backoffs = plan.variants.iter().map(|_| Backoff::default()).collect();
+        Some(Compiled { plan, backoffs })
+    }
+}
+
+/// The result of the variant that has answered a statement.
+struct Answer<'p> {
+    rows: Vec<Row>,
+    block: &'p Block,
+    counts: StepCounts,
+}
+
+impl Session {
+    /// Returns the plan that the row executor would try.
+    pub(super) fn row_plan<'q>(&self, query: &'q QueryPlan) -> Option<&'q Compiled> {
+        match self.settings.row_executor() {
+            RowExecutor::Off => None,
+            RowExecutor::Auto => query.rows.as_ref().filter(|it| it.plan.is_promising),
+            RowExecutor::Always => query.rows.as_ref(),
+        }
+    }
+
+    /// Returns the rows of a query, or `None` if DataFusion has to run it. The rows of an UPDATE or
+    /// DELETE begin with the row key and the version.
+    pub(super) async fn try_rows(
+        &mut self,
+        query: &QueryPlan,
+        parameters: &[Datum],
+    ) -> Result<Option<Vec<Row>>, PgError> {
+        let Some(compiled) = self.row_plan(query) else { return Ok(None) };
+        if query.locks_rows() {
+            self.refuse_in_read_only("SELECT FOR UPDATE")?;
+            self.ensure_transaction();
+        }
+        // Boxed, so that the futures of all other statements stay small.
+        let answer = Box::pin(self.run_variants(compiled, parameters, false)).await?;
+        if answer.is_some() {
+            self.gateway.counters.count_fast_statement();
+        }
+        Ok(answer.map(|answer| answer.rows))
+    }
+
+    async fn run_variants<'p>(
+        &mut self,
+        compiled: &'p Compiled,
+        parameters: &[Datum],
+        explains: bool,
+    ) -> Result<Option<Answer<'p>>, PgError> {
+        let plan = &compiled.plan;
+        for (block, backoff) in plan.variants.iter().zip(&compiled.backoffs) {
+            if !backoff.is_due() {
+                continue;
+            }
+            let result = self.run_variant(plan, block, parameters, explains).await;
+            backoff.record(matches!(result, Err(Halt::TooLarge)));
+            match result {
+                Ok(answer) => return Ok(Some(answer)),
+                Err(Halt::TooLarge) => {}
+                Err(Halt::Failed(error)) if error.down.is_none() || !self.can_avoid_shard(plan) => {
+                    return Err(*error);
+                }
+                Err(_) => break,
+            }
+        }
+        Ok(None)
+    }
+
+    /// True if DataFusion may answer although a shard that the plan needs is down: it can read
+    /// another copy of a reference table, prune more ranges, or return a partial result.
+    fn can_avoid_shard(&self, plan: &RowPlan) -> bool {
+        self.allows_partial_reads()
+            || plan.tables.iter().any(|table| {
+                matches!(table.placement, Placement::Reference(_) | Placement::Range { .. })
+            })
+    }
+
+    /// Runs one variant until no row changes before it is locked.
+    async fn run_variant<'p>(
+        &mut self,
+        plan: &RowPlan,
+        block: &'p Block,
+        parameters: &[Datum],
+        explains: bool,
+    ) -> Result<Answer<'p>, Halt> {
+        let mut options = Options { opens_snapshots: !plan.is_one_lookup, explains, n_retries: 0 };
+        while options.n_retries < RETRIES_MAX {
+            let mut run = Run::new(self, plan, parameters, options);
+            match run.statement(block).await {
+                Ok(rows) => return Ok(Answer { rows, block, counts: run.into_counts() }),
+                Err(Halt::NeedsSnapshots) => options.opens_snapshots = true,
+                Err(Halt::Changed) => options.n_retries += 1,
+                Err(halt) => return Err(halt),
+            }
+        }
+        let message = "could not serialize access due to concurrent update";
+        Err(PgError::new(SqlState::SERIALIZATION_FAILURE, message).into())
+    }
+}

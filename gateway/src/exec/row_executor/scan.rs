@@ -1,0 +1,312 @@
+//! Reads the rows of one table page by page, and merges ordered shards.
+
+use std::{
+    collections::{HashSet, VecDeque},
+    ops::Range,
+};
+
+use bytes::Bytes;
+use cortex_functions::scalar;
+use cortex_planner::rows::{Direction, Path, TableAccess};
+use cortex_shard_api::{
+    Datum, ShardId, TableDescriptor,
+    client::{
+        Access, GetRequest, RequestContext, SCAN_ROWS_MAX, ScanRowsRequest, ScanSpec, ShardClient,
+        StoredRow,
+    },
+    key::{self, KeyOrder, datum_len, decode_datum},
+    row,
+};
+use futures::future::try_join_all;
+
+use super::{Halt, SMALL_TABLE_ROWS, ranges::Ranges, run::Run};
+use crate::error::PgError;
+
+/// Size of the first page if nothing limits the rows.
+const PAGE_ROWS: usize = 256;
+
+/// Each page is this many times as large as the one before.
+const PAGE_GROWTH: usize = 4;
+
+/// The shard seeks each of these ranges for every value of the skipped columns.
+const SKIP_RANGES_MAX: usize = 16;
+
+/// Stored bytes that count as one unit of work.
+const BYTES_PER_UNIT: usize = 1_024;
+
+/// The rows of one path on one shard.
+struct Stream<'p> {
+    path: &'p Path,
+    shard: ShardId,
+    /// Empty once all rows are read.
+    unread: Ranges,
+    page_rows: usize,
+    rows: VecDeque<StoredRow>,
+    /// The position of the first of `rows` in the merged order, once it is needed.
+    head: Option<Bytes>,
+}
+
+pub(super) struct Scan<'p> {
+    access: &'p TableAccess,
+    first_register: usize,
+    streams: Vec<Stream<'p>>,
+    /// Row keys that a union of paths has returned.
+    seen: HashSet<Bytes>,
+}
+
+impl<'p> Scan<'p> {
+    /// Reads the first page of every shard. `n_wanted` is a guess of how many rows will be loaded.
+    pub async fn open(
+        run: &mut Run<'_>,
+        access: &'p TableAccess,
+        first_register: usize,
+        n_wanted: Option<usize>,
+    ) -> Result<Scan<'p>, Halt> {
+        let (mut streams, n_wanted) = (Vec::new(), n_wanted.map(|n| n.min(u32::MAX as usize)));
+        for path in &access.paths {
+            let ranges = run.ranges(access, path).await?;
+            let page_rows = match (n_wanted, ranges.len()) {
+                _ if path.n_skipped > 0 => SMALL_TABLE_ROWS,
+                (None, _) => PAGE_ROWS,
+                (Some(n_wanted), 0 | 1) => n_wanted,
+                // Shards hold about equal parts, and the one with more is asked again.
+                (Some(n_wanted), n_shards) => n_wanted.min(n_wanted / n_shards * 3 / 2 + 3),
+            };
+            streams.extend(ranges.into_iter().map(|(shard, unread)| Stream {
+                path,
+                shard,
+                unread,
+                page_rows: page_rows.clamp(1, SCAN_ROWS_MAX),
+                rows: VecDeque::new(),
+                head: None,
+            }));
+        }
+        let mut scan = Scan { access, first_register, streams, seen: HashSet::new() };
+        match scan.streams.len() {
+            0 => {}
+            1 => scan.refill(run, 0).await?,
+            _ => Box::pin(scan.fill_all(run)).await?,
+        }
+        Ok(scan)
+    }
+
+    async fn fill_all(&mut self, run: &mut Run<'_>) -> Result<(), Halt> {
+        let mut reached = Vec::with_capacity(self.streams.len());
+        for stream in &self.streams {
+            reached.push(run.reach(stream.shard).await?);
+        }
+        run.charge_round_trip(&*reached[0].0)?;
+        let mut reads = Vec::with_capacity(reached.len());
+        for (stream, (client, context)) in self.streams.iter().zip(&reached) {
+            reads.push(stream.read(self.access, &**client, context.clone()));
+        }
+        for (position, page) in try_join_all(reads).await?.into_iter().enumerate() {
+            self.accept(run, position, page)?;
+        }
+        Ok(())
+    }
+
+    async fn refill(&mut self, run: &mut Run<'_>, position: usize) -> Result<(), Halt> {
+        let stream = &self.streams[position];
+        let (client, context) = run.reach(stream.shard).await?;
+        run.charge_round_trip(&*client)?;
+        let page = stream.read(self.access, &*client, context).await?;
+        self.accept(run, position, page)
+    }
+
+    /// Stores a page, and removes its part from the stream's ranges.
+    fn accept(&mut self, run: &mut Run<'_>, at: usize, page: Vec<StoredRow>) -> Result<(), Halt> {
+        let stream = &mut self.streams[at];
+        // A row of an index costs a second lookup.
+        let row_work = match (stream.path.index, stream.path.is_index_only) {
+            (Some(_), true) => 1,
+            (None, _) => 2,
+            (Some(_), false) => 4,
+        };
+        let n_bytes: usize = page.iter().map(|row| row.value.len()).sum();
+        run.count_read(self.first_register, page.len());
+        run.charge(page.len() * row_work + n_bytes / BYTES_PER_UNIT)?;
+        match page.last().filter(|_| page.len() >= stream.page_rows) {
+            _ if stream.path.is_points => drop(stream.unread.drain(stream.next_points())),
+            // The skipped columns have many values, and such a search cannot be continued.
+            Some(_) if stream.path.n_skipped > 0 => return Err(Halt::TooLarge),
+            Some(last) => stream.skip_past(key_of(run, &self.access.table, stream.path, last)?),
+            None => stream.unread.clear(),
+        }
+        stream.page_rows = SCAN_ROWS_MAX.min(stream.page_rows * PAGE_GROWTH);
+        stream.rows = page.into();
+        Ok(())
+    }
+
+    /// Puts the next row into the registers. Returns false at the end.
+    pub async fn load(&mut self, run: &mut Run<'_>) -> Result<bool, Halt> {
+        while let Some(position) = self.next_stream(run).await? {
+            let stream = &mut self.streams[position];
+            let (path, Some(stored)) = (stream.path, stream.rows.pop_front()) else { continue };
+            stream.head = None;
+            if self.access.paths.len() == 1 || self.seen.insert(stored.key.clone()) {
+                let registers = &mut run.registers[self.first_register..];
+                return decode(self.access, path, &stored, registers).map(|()| true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the position of the stream that has the next row.
+    async fn next_stream(&mut self, run: &mut Run<'_>) -> Result<Option<usize>, Halt> {
+        let direction = self.access.paths[0].direction.filter(|_| self.streams.len() > 1);
+        let mut best: Option<usize> = None;
+        for position in 0..self.streams.len() {
+            while self.streams[position].needs_page() {
+                Box::pin(self.refill(run, position)).await?;
+            }
+            let stream = &mut self.streams[position];
+            let Some(first) = stream.rows.front() else { continue };
+            let Some(direction) = direction else { return Ok(Some(position)) };
+            if stream.head.is_none() {
+                stream.head = Some(key_of(run, &self.access.table, stream.path, first)?);
+            }
+            let is_before = |best: usize| {
+                let order = self.streams[position].head.cmp(&self.streams[best].head);
+                if direction == Direction::Forward { order.is_lt() } else { order.is_gt() }
+            };
+            if best.is_none_or(is_before) {
+                best = Some(position);
+            }
+        }
+        Ok(best)
+    }
+}
+
+impl Stream<'_> {
+    fn needs_page(&self) -> bool {
+        self.rows.is_empty() && !self.unread.is_empty()
+    }
+
+    fn is_backward(&self) -> bool {
+        self.path.direction == Some(Direction::Backward)
+    }
+
+    /// Returns the positions in `unread` of the keys that the next page of points contains.
+    fn next_points(&self) -> Range<usize> {
+        let (n_unread, n_keys) = (self.unread.len(), self.page_rows.min(self.unread.len()));
+        if self.is_backward() { n_unread - n_keys..n_unread } else { 0..n_keys }
+    }
+
+    /// Requests the next page.
+    async fn read(
+        &self,
+        access: &TableAccess,
+        client: &dyn ShardClient,
+        context: RequestContext,
+    ) -> Result<Vec<StoredRow>, Halt> {
+        let table = access.table.clone();
+        if self.path.n_skipped > 0 && self.unread.len() > SKIP_RANGES_MAX {
+            return Err(Halt::TooLarge);
+        }
+        if self.path.is_points {
+            let points = self.unread[self.next_points()].iter();
+            let mut keys: Vec<Bytes> = points.map(|(key, _)| key.clone()).collect();
+            if self.is_backward() {
+                keys.reverse();
+            }
+            let found = client.get(GetRequest { context, table, keys }).await?;
+            return Ok(found.into_iter().flatten().collect());
+        }
+        let ranges = self.unread.clone();
+        let spec = ScanSpec {
+            table,
+            columns: Vec::new(),
+            with_identity: true,
+            access: match self.path.index {
+                None if self.path.n_skipped > 0 => {
+                    Access::KeySkips { columns: self.path.n_skipped, ranges }
+                }
+                None => Access::KeyRanges(ranges),
+                Some(index) if self.path.is_index_only => Access::IndexEntries { index, ranges },
+                Some(index) => Access::IndexRanges { index, ranges },
+            },
+            limit: Some(self.page_rows),
+            batch_rows: self.page_rows,
+        };
+        Ok(client.scan_rows(ScanRowsRequest { context, spec, reverse: self.is_backward() }).await?)
+    }
+
+    /// Removes the keys up to and including `last` from the unread ranges.
+    fn skip_past(&mut self, last: Bytes) {
+        let is_backward = self.is_backward();
+        let edge = if is_backward { last } else { Bytes::from([&last[..], &[0]].concat()) };
+        self.unread.retain_mut(|(start, end)| {
+            if is_backward && *end > edge {
+                *end = edge.clone();
+            } else if !is_backward && *start < edge {
+                *start = edge.clone();
+            }
+            start < end
+        });
+    }
+}
+
+/// Returns the key under which a path has found a row.
+fn key_of(
+    run: &Run<'_>,
+    table: &TableDescriptor,
+    path: &Path,
+    stored: &StoredRow,
+) -> Result<Bytes, Halt> {
+    let Some(index) = path.index else { return Ok(stored.key.clone()) };
+    if path.is_index_only {
+        return Ok(stored.value.clone());
+    }
+    let row = row::decode(table, &stored.value)?;
+    let entry = scalar::index_entry(table, &table.indexes[index], &row, &stored.key, &run.eval)?;
+    let missing = || PgError::internal("a partial index has an entry of a row that it excludes");
+    Ok(entry.ok_or_else(missing)?.0)
+}
+
+/// Writes the columns that the statement reads into the table's registers.
+fn decode(
+    access: &TableAccess,
+    path: &Path,
+    stored: &StoredRow,
+    registers: &mut [Datum],
+) -> Result<(), Halt> {
+    let table = &*access.table;
+    if access.needs_identity {
+        registers[table.columns.len()] = Datum::Bytea(stored.key[..].into());
+        registers[table.columns.len() + 1] = Datum::Int8(stored.version.0.cast_signed());
+    }
+    let Some(index) = path.index.filter(|_| path.is_index_only) else {
+        let values = row::decode_columns(table, &stored.value, &access.columns)?;
+        for (position, value) in access.columns.iter().zip(values) {
+            registers[*position] = value;
+        }
+        return Ok(());
+    };
+    let index = &table.indexes[index];
+    let mut read = |bytes: &mut &[u8], position: Option<usize>, ty, order| {
+        let position = position.filter(|position| access.columns.contains(position));
+        let length = match position {
+            Some(position) => {
+                let (value, length) = decode_datum(bytes, ty, order)?;
+                registers[position] = value;
+                length
+            }
+            None => datum_len(bytes, ty, order)?,
+        };
+        *bytes = &bytes[length..];
+        Ok::<(), Halt>(())
+    };
+    let mut entry = &stored.value[key::entry_header(table, index)..];
+    for (column, (ty, order)) in index.columns.iter().zip(&path.columns) {
+        read(&mut entry, column.column, *ty, *order)?;
+    }
+    let is_indexed = |at: &usize| index.columns.iter().any(|column| column.column == Some(*at));
+    if !access.columns.iter().all(is_indexed) {
+        let mut row_key = &stored.key[key::row_key_header(table)..];
+        for position in key::row_key_columns(table) {
+            read(&mut row_key, Some(position), table.columns[position].ty.ty, KeyOrder::default())?;
+        }
+    }
+    Ok(())
+}

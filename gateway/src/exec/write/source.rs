@@ -1,0 +1,71 @@
+//! The rows that a query finds for a write.
+
+use cortex_shard_api::{Datum, SqlType, client::Row};
+use futures::StreamExt;
+
+use super::request::WriteRun;
+use crate::{
+    error::PgError,
+    exec::{
+        plan::QueryPlan,
+        query::{Batches, physical_plan},
+        rows::BatchRows,
+        session::Session,
+    },
+};
+
+pub(super) enum Source {
+    /// All rows, from the row executor; `None` once they are taken.
+    Rows(Option<Vec<Row>>),
+    Batches {
+        batches: Batches,
+        types: Vec<SqlType>,
+        has_identity: bool,
+    },
+}
+
+impl Source {
+    /// Returns some more rows, or `None` at the end.
+    pub async fn next_rows(&mut self) -> Result<Option<Vec<Row>>, PgError> {
+        let (batches, types, has_identity) = match self {
+            Source::Rows(rows) => return Ok(rows.take()),
+            Source::Batches { batches, types, has_identity } => (batches, types, *has_identity),
+        };
+        let Some(batch) = batches.next().await.transpose()? else { return Ok(None) };
+        let rows = BatchRows::new(&batch, types);
+        let row = |index| {
+            if !has_identity {
+                return rows.row(index);
+            }
+            let (key, version) = rows.identity(index)?;
+            let identity = [Datum::Bytea(key[..].into()), Datum::Int8(version.0.cast_signed())];
+            let values = rows.values_after(index, identity.len())?;
+            Ok(identity.into_iter().chain(values).collect())
+        };
+        (0..batch.num_rows()).map(row).collect::<Result<_, _>>().map(Some)
+    }
+}
+
+impl Session {
+    /// Starts the query of a write. It reads each shard as it is before the first row is written.
+    /// With `has_identity`, each row begins with its key and its version.
+    pub(super) async fn source(
+        &mut self,
+        query: &QueryPlan,
+        run: &WriteRun,
+        has_identity: bool,
+    ) -> Result<Source, PgError> {
+        if let Some(rows) = self.try_rows(query, &run.parameters).await? {
+            return Ok(Source::Rows(Some(rows)));
+        }
+        let batches = if query.locks_rows() {
+            self.locked_rows(query, &run.types, &run.parameters).await?
+        } else {
+            let query_run = self.query_run(self.read_base())?;
+            query_run.stream(physical_plan(&query_run, query, &run.types, &run.parameters).await?)
+        };
+        let identity = [SqlType::Bytea, SqlType::Int8].into_iter().filter(|_| has_identity);
+        let types = identity.chain(query.columns.iter().map(|column| column.ty.ty)).collect();
+        Ok(Source::Batches { batches, types, has_identity })
+    }
+}

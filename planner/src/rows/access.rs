@@ -1,0 +1,449 @@
+//! Chooses the keys and indexes through which a table is read.
+//!
+//! Shards keep no statistics, so the estimates only rank the kinds of conditions. The executor's
+//! work limit corrects a wrong guess.
+
+use std::{collections::BTreeSet, ops::Range};
+
+use cortex_functions::scalar::{columns_of, is_immutable, replace_columns};
+use cortex_shard_api::{
+    ScalarExpr, SqlType, TableDescriptor,
+    descriptor::{IndexKey, IndexState, Placement},
+    key::{KeyOrder, has_shard_key_prefix, row_key_columns},
+    version::is_spoken_by_all,
+};
+
+use super::{
+    Bound, Direction, Expr, Extent, Path, Probe, ShardKeyValue, Values,
+    conditions::{Condition, Finder, Test, unconverted},
+    is_exactly_keyed,
+};
+use crate::route::{domain::Comparison, has_all_rows};
+
+/// Assumed rows for each kind of access, from the most selective one.
+const EQUAL_ROWS: f64 = 20.0;
+const CLOSED_RANGE_ROWS: f64 = 200.0;
+const SLOT_ROWS: f64 = 500.0;
+const SKIPPED_ROWS: f64 = 800.0;
+const OPEN_RANGE_ROWS: f64 = 1_000.0;
+const LIMITED_ROWS: f64 = 100_000.0;
+pub(super) const TABLE_ROWS: f64 = 1e9;
+
+/// Assumed length of an array.
+const ELEMENTS: f64 = 10.0;
+
+/// Protocol version that has `Access::IndexEntries`.
+const INDEX_ONLY_SINCE: u32 = 11;
+
+/// A table at one place of a join order.
+pub(super) struct Table<'a> {
+    pub table: &'a TableDescriptor,
+    pub registers: Range<usize>,
+    /// The terms that may restrict the table, with their numbers.
+    pub terms: &'a [(usize, &'a ScalarExpr)],
+    pub finder: Finder<'a>,
+    /// The order that would make a sort needless.
+    pub order: Option<&'a [(ScalarExpr, KeyOrder)]>,
+    /// True if a LIMIT ends the scan of rows that come in `order`.
+    pub is_limited: bool,
+}
+
+/// The row key or an index.
+#[derive(Clone, Debug)]
+struct Key {
+    index: Option<usize>,
+    /// Expressions over the table's registers.
+    parts: Vec<(ScalarExpr, KeyOrder)>,
+    is_unique: bool,
+    /// The registers that the predicate of a partial index reads.
+    partial: Option<BTreeSet<usize>>,
+    /// True if each entry begins with the slot of a hash table.
+    has_slot: bool,
+    /// Columns of the row key before `parts`.
+    n_skipped: usize,
+}
+
+/// The conditions that a probe of one key uses.
+#[derive(Clone, Debug)]
+struct Lookup {
+    prefix: Vec<Condition>,
+    bounds: Vec<Test>,
+    /// For each column of the shard key: a position in `prefix`, or a value.
+    shard_key: Option<Vec<Result<usize, ScalarExpr>>>,
+    rows: f64,
+}
+
+/// One way to read a table.
+#[derive(Clone, Debug)]
+pub(super) struct Candidate {
+    paths: Vec<(Key, Vec<Lookup>)>,
+    direction: Option<Direction>,
+    pub rows: f64,
+    pub extent: Extent,
+    /// True if the rows come in the wanted order.
+    pub is_ordered: bool,
+}
+
+impl Table<'_> {
+    /// Returns the ways to read the table. The list is never empty.
+    pub fn candidates(&self) -> Vec<Candidate> {
+        let (common, keys) = (self.finder.common(self.terms), self.keys());
+        let on = |key: &Key, lookups| self.candidate(vec![(key.clone(), lookups)], &common);
+        let mut candidates = Vec::new();
+        for key in &keys {
+            candidates.extend(self.lookup(key, &common).map(|lookup| on(key, vec![lookup])));
+        }
+        for branches in self.terms.iter().filter_map(|(_, term)| self.finder.branches(term)) {
+            let branches: Vec<_> = branches.iter().map(|it| [&common[..], it].concat()).collect();
+            for key in &keys {
+                let lookups = branches.iter().map(|branch| self.lookup(key, branch));
+                candidates.extend(lookups.collect::<Option<_>>().map(|lookups| on(key, lookups)));
+            }
+            let best = |branch: &Vec<Condition>| {
+                let lookups = keys.iter().filter_map(|key| Some((key, self.lookup(key, branch)?)));
+                let (key, lookup) = lookups.min_by(|a, b| a.1.rows.total_cmp(&b.1.rows))?;
+                Some((key.clone(), vec![lookup]))
+            };
+            let union = branches.iter().map(best).collect::<Option<_>>();
+            candidates.extend(union.map(|paths| self.candidate(paths, &common)));
+        }
+        candidates.extend(self.skipping(&keys[0], &common));
+        // Unions and index scans gain nothing if they cover the whole table.
+        candidates.retain(|it| it.extent != Extent::Whole);
+        let whole = Lookup { prefix: vec![], bounds: vec![], shard_key: None, rows: TABLE_ROWS };
+        candidates.insert(0, on(&keys[0], vec![whole]));
+        candidates
+    }
+
+    /// Returns a search for a later column of the primary key, which is fast if the columns before
+    /// it have few values.
+    fn skipping(&self, row_key: &Key, common: &[Condition]) -> Option<Candidate> {
+        let is_listed = |(part, _): &(ScalarExpr, KeyOrder)| {
+            common.iter().any(|it| it.target.is_same(part) && count_values(&it.test).is_some())
+        };
+        let n_skipped = row_key.parts.iter().position(is_listed).filter(|first| *first > 0)?;
+        let parts = row_key.parts[n_skipped..].to_vec();
+        let key = Key { parts, is_unique: false, has_slot: false, n_skipped, ..row_key.clone() };
+        let mut lookup = self.lookup(&key, common).filter(|_| !has_shard_key_prefix(self.table))?;
+        // The search also returns rows outside of its ranges.
+        lookup.prefix.iter_mut().for_each(|condition| condition.exact_term = None);
+        (lookup.shard_key, lookup.rows) = (None, SKIPPED_ROWS);
+        let is_ordered = self.order.is_some_and(<[_]>::is_empty);
+        let (paths, extent) = (vec![(key, vec![lookup])], Extent::Narrow);
+        Some(Candidate { paths, direction: None, rows: SKIPPED_ROWS, extent, is_ordered })
+    }
+
+    fn column(&self, position: usize) -> ScalarExpr {
+        let ty = self.table.columns[position].ty;
+        ScalarExpr::Column { position: self.registers.start + position, ty }
+    }
+
+    fn row_key(&self) -> Vec<(ScalarExpr, KeyOrder)> {
+        let columns = row_key_columns(self.table).into_iter();
+        columns.map(|position| (self.column(position), KeyOrder::default())).collect()
+    }
+
+    /// Returns the row key, and then the indexes that contain all matching rows.
+    fn keys(&self) -> Vec<Key> {
+        let table = self.table;
+        let mut keys = vec![Key {
+            index: None,
+            parts: self.row_key(),
+            is_unique: !table.primary_key.is_empty(),
+            partial: None,
+            has_slot: matches!(table.placement, Placement::Hash { .. }),
+            n_skipped: 0,
+        }];
+        for (number, index) in table.ordered_indexes() {
+            let over_registers = |expr: &ScalarExpr| replace_columns(expr, &|at| self.column(at));
+            let partial = index.predicate.as_ref().map(|it| columns_of(&over_registers(it)));
+            if index.state != IndexState::Public
+                || partial.is_some() && !has_all_rows(table, index, Some(&self.filter_over_row()))
+            {
+                continue;
+            }
+            let part = |key: IndexKey<'_>| match key {
+                IndexKey::Column(position) => self.column(position),
+                IndexKey::Expression(it) => over_registers(&it.expr),
+            };
+            keys.push(Key {
+                index: Some(number),
+                parts: index.keys().map(|(key, order)| (part(key), order)).collect(),
+                is_unique: index.unique,
+                partial,
+                has_slot: index.has_slot(table),
+                n_skipped: 0,
+            });
+        }
+        keys
+    }
+
+    /// Returns the terms that read only this table, over its stored row.
+    fn filter_over_row(&self) -> ScalarExpr {
+        let stored = |register: usize| {
+            let position = register - self.registers.start;
+            ScalarExpr::Column { position, ty: self.table.columns[position].ty }
+        };
+        // The plan outlives the session's time zone, on which other terms may depend.
+        let is_fit = |term: &ScalarExpr| (self.finder.is_target)(term) && is_immutable(term);
+        let own = self.terms.iter().filter(|(_, term)| is_fit(term));
+        ScalarExpr::And(own.map(|(_, term)| replace_columns(term, &stored)).collect())
+    }
+
+    /// Follows the columns of a key as far as the conditions list their values. Returns `None` if
+    /// the key would have to be searched in every slot.
+    fn lookup(&self, key: &Key, conditions: &[Condition]) -> Option<Lookup> {
+        let (mut prefix, mut bounds) = (Vec::new(), Vec::new());
+        for (part, _) in &key.parts {
+            let on_part = || conditions.iter().filter(|it| it.target.is_same(part));
+            let listed = on_part().filter_map(|it| Some((it, count_values(&it.test)?)));
+            let Some((best, _)) = listed.min_by(|a, b| a.1.total_cmp(&b.1)) else {
+                bounds = on_part().map(|it| it.test.clone()).collect();
+                break;
+            };
+            prefix.push(best.clone());
+        }
+        let shard_key = self.shard_key(&prefix, conditions);
+        if key.has_slot && shard_key.is_none() {
+            return None;
+        }
+        let mut rows = estimate(key, &prefix, &bounds, conditions);
+        if key.has_slot {
+            rows = rows.min(SLOT_ROWS);
+        }
+        Some(Lookup { prefix, bounds, shard_key, rows })
+    }
+
+    fn shard_key(
+        &self,
+        prefix: &[Condition],
+        conditions: &[Condition],
+    ) -> Option<Vec<Result<usize, ScalarExpr>>> {
+        let (Placement::Hash { key, .. } | Placement::Range { key, .. }) = &self.table.placement
+        else {
+            return None;
+        };
+        let value = |position: &usize| {
+            let column = self.column(*position);
+            let listed = prefix.iter().position(|it| it.target.is_same(&column)).map(Ok);
+            listed.or_else(|| {
+                conditions.iter().find_map(|it| match &it.test {
+                    Test::Equal(values) if values.len() == 1 && it.target.is_same(&column) => {
+                        Some(Err(values[0].clone()))
+                    }
+                    _ => None,
+                })
+            })
+        };
+        key.iter().map(value).collect()
+    }
+
+    fn candidate(&self, paths: Vec<(Key, Vec<Lookup>)>, common: &[Condition]) -> Candidate {
+        let rows: f64 = paths.iter().flat_map(|(_, lookups)| lookups).map(|it| it.rows).sum();
+        let (is_ordered, direction) = match (self.order, paths.as_slice()) {
+            (Some([]), _) => (true, None),
+            (Some(order), [(key, lookups)]) => {
+                let direction = self.direction(key, lookups, order, common);
+                (direction.is_some(), direction)
+            }
+            _ => (false, None),
+        };
+        let is_index_scan = paths.len() > 1 || paths[0].0.index.is_some();
+        let is_pointless = is_index_scan && direction.is_none();
+        let (rows, extent) = match rows < TABLE_ROWS / 2.0 {
+            true if direction.is_some() => (rows / 2.0, Extent::Narrow),
+            true => (rows, Extent::Narrow),
+            false if is_ordered && self.is_limited && !is_pointless => {
+                (LIMITED_ROWS, Extent::Limited)
+            }
+            false => (TABLE_ROWS, Extent::Whole),
+        };
+        Candidate { paths, direction, rows, extent, is_ordered }
+    }
+
+    /// Returns the direction in which a key delivers the rows in `order`.
+    fn direction(
+        &self,
+        key: &Key,
+        lookups: &[Lookup],
+        order: &[(ScalarExpr, KeyOrder)],
+        common: &[Condition],
+    ) -> Option<Direction> {
+        let has = |expr: &ScalarExpr, test: &dyn Fn(&Test) -> bool| {
+            common.iter().any(|it| it.target.is_same(expr) && test(&it.test))
+        };
+        let is_fixed = |expr: &ScalarExpr| has(expr, &Test::is_fixed);
+        let is_one_slot = match &self.table.placement {
+            Placement::Hash { key, .. } => key.iter().all(|at| is_fixed(&self.column(*at))),
+            _ => true,
+        };
+        if key.has_slot && (!is_one_slot || lookups.iter().any(|it| it.shard_key.is_none())) {
+            return None;
+        }
+        // Entries with equal values are ordered by their row key, which begins with the slot.
+        let tail = if key.index.is_some() && is_one_slot { self.row_key() } else { Vec::new() };
+        let ends_with_row_key = key.index.is_none() || is_one_slot;
+        let mut parts = key.parts.iter().chain(&tail).filter(|(part, _)| !is_fixed(part));
+        let mut is_backward = None;
+        for (expr, wanted) in order {
+            let expr = unconverted(expr);
+            if is_fixed(expr) {
+                continue;
+            }
+            let Some((part, stored)) = parts.next() else {
+                // The whole primary key leaves no ties for another column of the table to break.
+                let is_total = ends_with_row_key && !self.table.primary_key.is_empty();
+                (is_total && (self.finder.is_target)(expr)).then_some(())?;
+                continue;
+            };
+            let backward = wanted.descending != stored.descending;
+            let has_nulls = !self.is_not_null(part) && !has(part, &|it| !matches!(it, Test::Null));
+            if !part.is_same(expr)
+                || *is_backward.get_or_insert(backward) != backward
+                || has_nulls && wanted.nulls_first != (stored.nulls_first != backward)
+            {
+                return None;
+            }
+        }
+        Some(if is_backward == Some(true) { Direction::Backward } else { Direction::Forward })
+    }
+
+    fn is_not_null(&self, part: &ScalarExpr) -> bool {
+        matches!(part, ScalarExpr::Column { position, .. }
+            if self.table.columns[position - self.registers.start].not_null)
+    }
+}
+
+/// Returns how many values a test lists; `None` if it is a bound.
+fn count_values(test: &Test) -> Option<f64> {
+    match test {
+        Test::Equal(values) => Some(values.len() as f64),
+        Test::Null => Some(1.0),
+        Test::Element(_) => Some(ELEMENTS),
+        Test::NotNull | Test::Compare(..) | Test::Like(_) | Test::StartsWith(_) => None,
+    }
+}
+
+/// True if each combination of the prefix matches at most one row.
+fn is_unique(key: &Key, prefix: &[Condition]) -> bool {
+    key.is_unique
+        && prefix.len() == key.parts.len()
+        && prefix.iter().all(|it| !matches!(it.test, Test::Null))
+}
+
+fn estimate(key: &Key, prefix: &[Condition], bounds: &[Test], conditions: &[Condition]) -> f64 {
+    let n_prefixes: f64 = prefix.iter().filter_map(|it| count_values(&it.test)).product();
+    let is_selective =
+        |it: &&Condition| !matches!(it.test, Test::Null) && it.target.ty().ty != SqlType::Bool;
+    // `WHERE state = 'ready'` selects as much in the predicate of an index as in its key.
+    let is_implied = |it: &&Condition| {
+        let is_in_predicate = |read: &BTreeSet<usize>| columns_of(&it.target).is_subset(read);
+        it.test.is_fixed()
+            && key.partial.as_ref().is_some_and(is_in_predicate)
+            && !prefix.iter().any(|listed| listed.target.is_same(&it.target))
+    };
+    let n_selective =
+        prefix.iter().chain(conditions.iter().filter(is_implied)).filter(is_selective).count();
+    let limits = |sides: [Comparison; 2]| {
+        bounds.iter().any(|test| match test {
+            Test::Compare(comparison, _) => sides.contains(comparison),
+            test => matches!(test, Test::Like(_) | Test::StartsWith(_)),
+        })
+    };
+    let lower = limits([Comparison::Greater, Comparison::GreaterOrEqual]);
+    let upper = limits([Comparison::Less, Comparison::LessOrEqual]);
+    let rows = match (n_selective, lower, upper) {
+        _ if is_unique(key, prefix) => 1.0,
+        (0, true, true) => CLOSED_RANGE_ROWS,
+        (0, false, false) if prefix.is_empty() && key.partial.is_none() => return TABLE_ROWS,
+        (0, ..) => OPEN_RANGE_ROWS,
+        (n, ..) => 2.0 + EQUAL_ROWS / (n as f64 + if lower || upper { 0.5 } else { 0.0 }),
+    };
+    // The row key saves a lookup for each row, and a partial index has fewer entries.
+    n_prefixes * rows * if key.index.is_none() || key.partial.is_some() { 0.9 } else { 1.0 }
+}
+
+impl Candidate {
+    /// Returns the numbers of the terms that need not be checked on the rows.
+    pub fn answered_terms(&self) -> Vec<usize> {
+        let mut lookups = self.paths.iter().flat_map(|(_, lookups)| lookups);
+        let answered = |lookup: &Lookup| -> Vec<usize> {
+            lookup.prefix.iter().filter_map(|it| it.exact_term).collect()
+        };
+        let mut terms = lookups.next().map(answered).unwrap_or_default();
+        for others in lookups.map(answered) {
+            terms.retain(|term| others.contains(term));
+        }
+        terms
+    }
+
+    /// Returns the values of the prefixes.
+    pub fn values(&self) -> impl Iterator<Item = &ScalarExpr> {
+        let lookups = self.paths.iter().flat_map(|(_, lookups)| lookups);
+        lookups.flat_map(|it| &it.prefix).flat_map(|it| match &it.test {
+            Test::Equal(values) => values.as_slice(),
+            Test::Element(array) => std::slice::from_ref(array),
+            _ => &[],
+        })
+    }
+
+    /// Returns the paths. `read` are the table's registers that the statement reads.
+    pub fn into_paths(
+        self,
+        table: &TableDescriptor,
+        (first, read): (usize, &BTreeSet<usize>),
+        expr: &mut dyn FnMut(&ScalarExpr) -> Expr,
+    ) -> Vec<Path> {
+        let mut paths = Vec::new();
+        for (key, lookups) in self.paths {
+            let is_column = |part: &&ScalarExpr| matches!(part, ScalarExpr::Column { .. });
+            let parts = key.parts.iter().map(|(part, _)| part).filter(is_column);
+            let in_key = row_key_columns(table).into_iter().map(|position| first + position);
+            let stored: BTreeSet<usize> = parts.flat_map(columns_of).chain(in_key).collect();
+            let is_stored = |register: &usize| {
+                stored.contains(register) && is_exactly_keyed(table.columns[register - first].ty.ty)
+            };
+            let is_index_only = key.index.is_some()
+                && table.ttl.is_none()
+                && read.iter().all(is_stored)
+                && is_spoken_by_all(INDEX_ONLY_SINCE);
+            let is_points =
+                key.index.is_none() && lookups.iter().all(|it| is_unique(&key, &it.prefix));
+            paths.push(Path {
+                index: key.index,
+                n_skipped: key.n_skipped,
+                columns: key.parts.iter().map(|(part, order)| (part.ty().ty, *order)).collect(),
+                probes: lookups.into_iter().map(|lookup| lookup.into_probe(expr)).collect(),
+                is_points,
+                is_index_only,
+                direction: self.direction,
+            });
+        }
+        paths
+    }
+}
+
+impl Lookup {
+    fn into_probe(self, expr: &mut dyn FnMut(&ScalarExpr) -> Expr) -> Probe {
+        let (mut prefix, mut bounds) = (Vec::new(), Vec::new());
+        for test in self.prefix.into_iter().map(|it| it.test).chain(self.bounds) {
+            match test {
+                Test::Equal(values) => {
+                    prefix.push(Values::List(values.iter().map(&mut *expr).collect()));
+                }
+                Test::Element(array) => prefix.push(Values::Elements(expr(&array))),
+                Test::Null => prefix.push(Values::Null),
+                Test::NotNull => bounds.push(Bound::NotNull),
+                Test::Compare(how, value) => bounds.push(Bound::Compare(how, expr(&value))),
+                Test::Like(pattern) => bounds.push(Bound::Like(expr(&pattern))),
+                Test::StartsWith(start) => bounds.push(Bound::StartsWith(expr(&start))),
+            }
+        }
+        let value = |part: Result<usize, ScalarExpr>| match part {
+            Ok(position) => ShardKeyValue::Prefix(position),
+            Err(value) => ShardKeyValue::Value(expr(&value)),
+        };
+        let shard_key = self.shard_key.map(|parts| parts.into_iter().map(value).collect());
+        Probe { prefix, bounds, shard_key }
+    }
+}

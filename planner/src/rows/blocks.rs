@@ -1,0 +1,408 @@
+//! Chooses the join order of each SELECT, and puts every condition at the first step that can check
+//! it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use cortex_functions::{
+    registry::compared_with_any,
+    scalar::{children, children_mut, columns_of, is_volatile, repeated::is_again},
+};
+use cortex_shard_api::{ScalarExpr, key::KeyOrder};
+
+use super::{
+    Aggregate, Block, Expr, Extent, Function, Grouping, Lock, Outputs, RowPlan, Source, Step,
+    Subquery, SubqueryResult, TableAccess,
+    access::{Candidate, TABLE_ROWS, Table},
+    conditions::Finder,
+    resolve::{Relation, Resolved, Rows, Select, Subqueries, one_row},
+};
+
+/// Assumed rows of a subquery in FROM that reads a part of a key.
+const SUBQUERY_ROWS: f64 = 10.0;
+
+pub(super) fn plan(resolved: Resolved) -> Option<RowPlan> {
+    let mut planner = Planner {
+        subqueries: resolved.subqueries.clone(),
+        read: resolved.expressions.iter().flat_map(columns_of).collect(),
+        n_registers: resolved.n_registers,
+        ..Planner::default()
+    };
+    let first = planner.block(&resolved.select);
+    // An UPDATE or DELETE of a small table is common, and planning would dominate its time.
+    let is_promising = is_selective(&first) && planner.has_lookup
+        || resolved.is_target && resolved.tables.len() == 1;
+    let mut variants = vec![first];
+    if planner.has_passed_order {
+        (planner.prefers_order, planner.subqueries) = (true, resolved.subqueries);
+        planner.planned.clear();
+        variants.push(planner.block(&resolved.select));
+    }
+    let is_one_lookup = resolved.tables.len() == 1
+        && planner.subqueries.0.is_empty()
+        && !planner.has_union
+        && !resolved.has_locks;
+    (!resolved.tables.is_empty()).then_some(RowPlan {
+        variants,
+        n_registers: planner.n_registers,
+        constants: planner.constants,
+        expressions: resolved.expressions,
+        tables: resolved.tables,
+        has_effects: resolved.has_effects,
+        is_promising,
+        is_one_lookup,
+    })
+}
+
+/// True unless the outermost loop reads a whole table.
+fn is_selective(block: &Block) -> bool {
+    block.steps.first().is_none_or(|step| match &step.source {
+        Source::Table(access) => access.extent != Extent::Whole,
+        Source::Query { block, .. } => is_selective(block),
+    })
+}
+
+#[derive(Default)]
+struct Planner {
+    subqueries: Subqueries,
+    planned: BTreeMap<usize, Arc<Subquery>>,
+    /// Registers that any expression reads.
+    read: BTreeSet<usize>,
+    n_registers: usize,
+    constants: Vec<(usize, ScalarExpr)>,
+    /// True if an ordered scan under a LIMIT wins against any other access.
+    prefers_order: bool,
+    /// True if such a scan has lost against a condition that may turn out to be unselective.
+    has_passed_order: bool,
+    has_lookup: bool,
+    has_union: bool,
+}
+
+/// A relation as the next step of a join.
+struct Choice {
+    relation: usize,
+    /// `None` for a subquery.
+    candidate: Option<Candidate>,
+    rows: f64,
+}
+
+/// A join whose order is being chosen.
+struct Join<'a> {
+    select: &'a Select,
+    /// Positions of the relations that have no step yet.
+    open: Vec<usize>,
+    /// Terms of the filter that no step checks yet, with their numbers.
+    terms: Vec<(usize, &'a ScalarExpr)>,
+    /// Subqueries of FROM by position.
+    blocks: BTreeMap<usize, Block>,
+}
+
+impl Join<'_> {
+    fn is_open(&self, register: usize) -> bool {
+        self.open.iter().any(|at| self.select.relations[*at].registers.contains(&register))
+    }
+}
+
+impl Planner {
+    fn block(&mut self, select: &Select) -> Block {
+        if let Some(select) = self.extremes_by_index(select) {
+            return self.block(&select);
+        }
+        let mut join = Join {
+            select,
+            open: (0..select.relations.len()).collect(),
+            terms: select.filter.iter().enumerate().collect(),
+            blocks: BTreeMap::new(),
+        };
+        for (position, relation) in select.relations.iter().enumerate() {
+            if let Rows::Query(nested) = &relation.rows {
+                join.blocks.insert(position, self.block(&nested.select));
+            }
+        }
+        let filter = self.take_ready(&mut join);
+        let (mut steps, mut is_ordered) = (Vec::new(), select.relations.is_empty());
+        while let Some(choice) = self.choose(&join) {
+            is_ordered |= choice.candidate.as_ref().is_some_and(|it| it.is_ordered);
+            steps.extend(self.step(&mut join, choice));
+        }
+        let sort = if is_ordered { &[] } else { &select.order_by[..] };
+        let sort = sort.iter().map(|(key, order)| (self.expr(key), *order)).collect();
+        let (saved, outputs, locks) = self.outputs(select);
+        Block {
+            filter,
+            steps,
+            grouping: select.groups.as_ref().map(|keys| self.grouping(select, keys)),
+            distinct: select.is_distinct.then(|| self.exprs(&select.outputs)),
+            sort,
+            limit: select.limit.as_ref().map(|limit| self.expr(limit)),
+            offset: select.offset.as_ref().map(|offset| self.expr(offset)),
+            locks,
+            saved,
+            outputs,
+        }
+    }
+
+    /// Rewrites `min` and `max` as subqueries with `ORDER BY ... LIMIT 1`, if keys give that order.
+    fn extremes_by_index(&mut self, select: &Select) -> Option<Select> {
+        let is_one_group = select.groups.as_ref().is_some_and(Vec::is_empty);
+        let is_one_table =
+            matches!(select.relations[..], [Relation { rows: Rows::Table(_), outer_on: None, .. }]);
+        (is_one_group && is_one_table && !select.aggregates.is_empty()).then_some(())?;
+        let mut firsts = Vec::new();
+        for aggregate in &select.aggregates {
+            let descending = matches!(aggregate.function, Function::Greatest);
+            (descending || matches!(aggregate.function, Function::Least)).then_some(())?;
+            let value = aggregate.argument.clone()?;
+            let not_null = ScalarExpr::Not(Box::new(ScalarExpr::IsNull(Box::new(value.clone()))));
+            let terms = select.filter.iter().chain(&aggregate.filter).cloned();
+            let first = Select {
+                relations: select.relations.clone(),
+                filter: terms.chain([not_null]).collect(),
+                order_by: vec![(value.clone(), KeyOrder { descending, nulls_first: false })],
+                outputs: vec![value],
+                limit: Some(one_row()),
+                ..Select::default()
+            };
+            let terms = first.filter.iter().enumerate().collect();
+            let join = Join { select: &first, open: vec![0], terms, blocks: BTreeMap::new() };
+            let candidate = self.choose(&join)?.candidate?;
+            (candidate.is_ordered && candidate.extent != Extent::Whole).then_some(())?;
+            firsts.push((aggregate.register, self.subqueries.nest(first)));
+        }
+        let firsts = firsts.into_iter().map(|(at, first)| (at, (SubqueryResult::Scalar, first)));
+        self.subqueries.0.extend(firsts);
+        Some(Select {
+            filter: select.having.clone(),
+            outputs: select.outputs.clone(),
+            limit: select.limit.clone(),
+            offset: select.offset.clone(),
+            ..Select::default()
+        })
+    }
+
+    /// Returns the relation with the fewest estimated rows among those whose inputs are available.
+    fn choose(&mut self, join: &Join<'_>) -> Option<Choice> {
+        let mut choices: Vec<Choice> = Vec::new();
+        for position in &join.open {
+            let relation = &join.select.relations[*position];
+            let outer_on = relation.outer_on.iter().flatten();
+            let mut inputs: BTreeSet<usize> =
+                outer_on.flat_map(|term| self.subqueries.inputs(term)).collect();
+            if let Rows::Query(nested) = &relation.rows {
+                inputs.extend(&nested.free);
+            }
+            if !inputs.iter().any(|it| join.is_open(*it) && !relation.registers.contains(it)) {
+                self.add_choices(join, *position, &mut choices);
+            }
+        }
+        let stops_early = |choice: &Choice| {
+            join.select.limit.is_some()
+                && !join.select.order_by.is_empty()
+                && choice.candidate.as_ref().is_some_and(|it| it.is_ordered)
+        };
+        let has_ordered = choices.iter().any(stops_early);
+        if has_ordered && self.prefers_order {
+            choices.retain(stops_early);
+        }
+        let best = choices.into_iter().min_by(|a, b| a.rows.total_cmp(&b.rows))?;
+        self.has_passed_order |= has_ordered && !stops_early(&best) && best.rows > 1.0;
+        Some(best)
+    }
+
+    fn add_choices(&self, join: &Join<'_>, position: usize, choices: &mut Vec<Choice>) {
+        let (select, relation) = (join.select, &join.select.relations[position]);
+        let is_first = join.open.len() == select.relations.len();
+        // The nullable side of a left join removes no rows, so it must not drive the join.
+        let penalty = if is_first && relation.outer_on.is_some() { TABLE_ROWS } else { 1.0 };
+        let Rows::Table(table) = &relation.rows else {
+            let is_small = join.blocks.get(&position).is_some_and(is_selective);
+            let rows = penalty * if is_small { SUBQUERY_ROWS } else { TABLE_ROWS };
+            choices.push(Choice { relation: position, candidate: None, rows });
+            return;
+        };
+        let outer_on: Option<Vec<_>> =
+            relation.outer_on.as_ref().map(|on| on.iter().enumerate().collect());
+        let is_target = |expr: &ScalarExpr| {
+            let columns = columns_of(expr);
+            !columns.is_empty() && columns.iter().all(|it| relation.registers.contains(it))
+        };
+        let inputs = |expr: &ScalarExpr| self.subqueries.inputs(expr).into_iter();
+        let is_value = |expr: &ScalarExpr| !inputs(expr).any(|it| join.is_open(it));
+        let may_order = is_first && outer_on.is_none() && select.groups.is_none();
+        let table = Table {
+            table,
+            registers: relation.registers.clone(),
+            terms: outer_on.as_ref().unwrap_or(&join.terms),
+            finder: Finder { is_target: &is_target, is_value: &is_value },
+            order: may_order.then_some(&select.order_by[..]),
+            is_limited: select.limit.is_some(),
+        };
+        for candidate in table.candidates() {
+            // A lookup by the current row avoids a cross product.
+            let is_joined = candidate.values().flat_map(inputs).any(|it| select.fills(it));
+            let rows = penalty * candidate.rows * if is_joined { 0.5 } else { 1.0 };
+            choices.push(Choice { relation: position, candidate: Some(candidate), rows });
+        }
+    }
+
+    fn step(&mut self, join: &mut Join<'_>, choice: Choice) -> Option<Step> {
+        let relation = &join.select.relations[choice.relation];
+        let registers = relation.registers.clone();
+        join.open.retain(|position| *position != choice.relation);
+        let answered = choice.candidate.as_ref().map(Candidate::answered_terms).unwrap_or_default();
+        let source = match &relation.rows {
+            Rows::Query(nested) => Source::Query {
+                block: Box::new(join.blocks.remove(&choice.relation)?),
+                is_correlated: !nested.free.is_empty(),
+            },
+            Rows::Table(table) => {
+                let (candidate, first) = (choice.candidate?, registers.start);
+                let read: BTreeSet<usize> = self.read.range(registers.clone()).copied().collect();
+                let columns = read.iter().map(|register| register - first);
+                let (extent, mut expr) = (candidate.extent, |it: &ScalarExpr| self.expr(it));
+                let paths = candidate.into_paths(table, (first, &read), &mut expr);
+                self.has_lookup |= extent != Extent::Whole;
+                self.has_union |= paths.len() > 1;
+                Source::Table(TableAccess {
+                    table: table.clone(),
+                    shards: table.written_shards(),
+                    columns: columns.filter(|position| *position < table.columns.len()).collect(),
+                    needs_identity: read.contains(&(registers.end - 2)),
+                    extent,
+                    paths,
+                })
+            }
+        };
+        let (on, filter) = match &relation.outer_on {
+            Some(terms) => {
+                let open = terms.iter().enumerate().filter(|(at, _)| !answered.contains(at));
+                (self.conditions(open.map(|(_, term)| term)), self.take_ready(join))
+            }
+            None => {
+                join.terms.retain(|(number, _)| !answered.contains(number));
+                (self.take_ready(join), Vec::new())
+            }
+        };
+        Some(Step { registers, source, on, is_outer: relation.outer_on.is_some(), filter })
+    }
+
+    /// Removes and returns the terms that read no open relation.
+    fn take_ready(&mut self, join: &mut Join<'_>) -> Vec<Expr> {
+        let waits = |(_, term): &(usize, &ScalarExpr)| {
+            self.subqueries.inputs(term).into_iter().any(|it| join.is_open(it))
+        };
+        let (waiting, ready): (Vec<_>, Vec<_>) = join.terms.iter().copied().partition(waits);
+        join.terms = waiting;
+        self.conditions(ready.into_iter().map(|(_, term)| term))
+    }
+
+    /// Returns the terms, those with subqueries last.
+    fn conditions<'e>(&mut self, terms: impl Iterator<Item = &'e ScalarExpr>) -> Vec<Expr> {
+        let mut terms: Vec<Expr> = terms.map(|term| self.expr(term)).collect();
+        terms.sort_by_key(|term| !term.subqueries.is_empty());
+        terms
+    }
+
+    /// Returns the registers that `select` fills and `exprs` read.
+    fn own_inputs<'e>(
+        &self,
+        select: &Select,
+        exprs: impl Iterator<Item = &'e ScalarExpr>,
+    ) -> Vec<usize> {
+        let inputs: BTreeSet<usize> = exprs.flat_map(|expr| self.subqueries.inputs(expr)).collect();
+        inputs.into_iter().filter(|register| select.fills(*register)).collect()
+    }
+
+    fn outputs(&mut self, select: &Select) -> (Vec<usize>, Outputs, Vec<Lock>) {
+        let register = |expr: &ScalarExpr| match expr {
+            ScalarExpr::Column { position, .. } if select.fills(*position) => Some(*position),
+            _ => None,
+        };
+        let (mut saved, outputs) =
+            match select.outputs.iter().map(register).collect::<Option<Vec<_>>>() {
+                Some(registers) => (registers, Outputs::Saved(select.outputs.len())),
+                None => {
+                    let saved = self.own_inputs(select, select.outputs.iter());
+                    (saved, Outputs::Computed(self.exprs(&select.outputs)))
+                }
+            };
+        let mut locks = select.locks.clone();
+        for lock in &mut locks {
+            saved.extend([lock.key, lock.key + 1]);
+            lock.key = saved.len() - 2;
+        }
+        (saved, outputs, locks)
+    }
+
+    fn grouping(&mut self, select: &Select, keys: &[ScalarExpr]) -> Grouping {
+        let mut aggregates = Vec::new();
+        for Aggregate { register, function, argument, filter, is_distinct } in &select.aggregates {
+            aggregates.push(Aggregate {
+                register: *register,
+                function: function.clone(),
+                argument: argument.as_ref().map(|argument| self.expr(argument)),
+                filter: filter.as_ref().map(|filter| self.expr(filter)),
+                is_distinct: *is_distinct,
+            });
+        }
+        let sort = select.order_by.iter().map(|(key, _)| key);
+        let saved =
+            self.own_inputs(select, select.outputs.iter().chain(&select.having).chain(sort));
+        let having = self.conditions(select.having.iter());
+        Grouping { keys: self.exprs(keys), aggregates, saved, having }
+    }
+
+    fn exprs(&mut self, exprs: &[ScalarExpr]) -> Vec<Expr> {
+        exprs.iter().map(|expr| self.expr(expr)).collect()
+    }
+
+    fn expr(&mut self, scalar: &ScalarExpr) -> Expr {
+        let registers = columns_of(scalar).into_iter();
+        let subqueries = registers.filter_map(|register| self.subquery(register)).collect();
+        let mut scalar = scalar.clone();
+        self.extract_constants(&mut scalar);
+        let (mut n_nodes, mut arrays, mut pending) = (0, Vec::new(), vec![&scalar]);
+        while let Some(node) = pending.pop() {
+            n_nodes += 1;
+            if let ScalarExpr::Call { function, args, .. } = node
+                && compared_with_any(function).is_some()
+            {
+                arrays.extend(args.last().cloned());
+            }
+            pending.extend(children(node));
+        }
+        Expr { scalar, subqueries, n_nodes, arrays }
+    }
+
+    fn subquery(&mut self, register: usize) -> Option<Arc<Subquery>> {
+        if let Some(planned) = self.planned.get(&register) {
+            return Some(planned.clone());
+        }
+        let (result, nested) = self.subqueries.0.get(&register)?.clone();
+        let (block, is_correlated) = (self.block(&nested.select), !nested.free.is_empty());
+        let planned = Arc::new(Subquery { register, result, block, is_correlated });
+        Some(self.planned.entry(register).or_insert(planned).clone())
+    }
+
+    /// Moves computations without columns into registers. As in PostgreSQL, their errors then occur
+    /// even if no row matches.
+    fn extract_constants(&mut self, expr: &mut ScalarExpr) {
+        fn is_constant(expr: &ScalarExpr) -> bool {
+            !matches!(expr, ScalarExpr::Column { .. })
+                && !is_again(expr)
+                && children(expr).into_iter().all(is_constant)
+        }
+        if matches!(expr, ScalarExpr::Literal { .. } | ScalarExpr::Parameter { .. }) {
+            return;
+        }
+        if !is_constant(expr) || is_volatile(expr) {
+            children_mut(expr).into_iter().for_each(|child| self.extract_constants(child));
+            return;
+        }
+        let register = ScalarExpr::Column { position: self.n_registers, ty: expr.ty() };
+        self.constants.push((self.n_registers, std::mem::replace(expr, register)));
+        self.n_registers += 1;
+    }
+}

@@ -1,0 +1,429 @@
+//! Turns a shape into scalar expressions over registers, and merges simple subqueries of FROM into
+//! the query around them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    ops::Range,
+    sync::Arc,
+};
+
+use cortex_functions::{registry::Volatility, scalar::columns_of};
+use cortex_shard_api::{Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod, key::KeyOrder};
+use datafusion::common::Column;
+
+use super::{
+    Aggregate, Lock, SubqueryResult, aggregates, is_keyed,
+    shape::{RELATIONS_MAX, Shape, ShapeSource, is_shallow},
+};
+use crate::bind::typed::{AggregateCall, ColumnRef, Kind, SubqueryExpr, SubqueryKind, TypedExpr};
+
+/// Nested queries at most; the executor recurses once for each.
+const NESTING_MAX: usize = 8;
+
+/// Expression nodes of a statement at most, counted after views are merged.
+const NODES_MAX: usize = 10_000;
+
+/// A SELECT over registers whose join order and access paths are still open.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Select {
+    pub relations: Vec<Relation>,
+    pub filter: Vec<ScalarExpr>,
+    pub groups: Option<Vec<ScalarExpr>>,
+    pub aggregates: Vec<Aggregate<ScalarExpr>>,
+    pub having: Vec<ScalarExpr>,
+    pub outputs: Vec<ScalarExpr>,
+    pub is_distinct: bool,
+    pub order_by: Vec<(ScalarExpr, KeyOrder)>,
+    pub limit: Option<ScalarExpr>,
+    pub offset: Option<ScalarExpr>,
+    /// Here `Lock::key` is the register of the row key.
+    pub locks: Vec<Lock>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Relation {
+    pub registers: Range<usize>,
+    pub rows: Rows,
+    pub outer_on: Option<Vec<ScalarExpr>>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Rows {
+    Table(Arc<TableDescriptor>),
+    Query(Arc<Nested>),
+}
+
+/// A query inside another one.
+#[derive(Debug)]
+pub(super) struct Nested {
+    pub select: Select,
+    /// Registers of the queries around it that it reads.
+    pub free: BTreeSet<usize>,
+}
+
+/// The subqueries of expressions, by the register of their result.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Subqueries(pub BTreeMap<usize, (SubqueryResult, Arc<Nested>)>);
+
+impl Subqueries {
+    /// Returns the registers that must be filled before an expression and its subqueries can run.
+    pub fn inputs(&self, expr: &ScalarExpr) -> BTreeSet<usize> {
+        let mut inputs = BTreeSet::new();
+        for register in columns_of(expr) {
+            match self.0.get(&register) {
+                Some((_, nested)) => inputs.extend(&nested.free),
+                None => inputs.extend([register]),
+            }
+        }
+        inputs
+    }
+
+    pub fn nest(&self, select: Select) -> Arc<Nested> {
+        let mut free = BTreeSet::new();
+        let mut exprs: Vec<&ScalarExpr> = select.filter.iter().chain(&select.having).collect();
+        exprs.extend(select.outputs.iter().chain(select.groups.iter().flatten()));
+        exprs.extend(select.order_by.iter().map(|(expr, _)| expr));
+        exprs.extend(select.limit.iter().chain(&select.offset));
+        exprs.extend(select.aggregates.iter().flat_map(|it| it.argument.iter().chain(&it.filter)));
+        for relation in &select.relations {
+            exprs.extend(relation.outer_on.iter().flatten());
+            if let Rows::Query(nested) = &relation.rows {
+                free.extend(&nested.free);
+            }
+        }
+        free.extend(exprs.into_iter().flat_map(|expr| self.inputs(expr)));
+        free.retain(|register| !select.fills(*register));
+        Arc::new(Nested { select, free })
+    }
+}
+
+impl Select {
+    /// True if the register holds a column or an aggregate of this query.
+    pub fn fills(&self, register: usize) -> bool {
+        self.relations.iter().any(|it| it.registers.contains(&register))
+            || self.aggregates.iter().any(|it| it.register == register)
+    }
+}
+
+/// A resolved statement.
+#[derive(Debug, Default)]
+pub(super) struct Resolved {
+    pub select: Select,
+    pub subqueries: Subqueries,
+    pub n_registers: usize,
+    /// See `RowPlan::expressions`.
+    pub expressions: Vec<ScalarExpr>,
+    pub tables: Vec<Arc<TableDescriptor>>,
+    pub has_effects: bool,
+    pub has_locks: bool,
+    pub is_target: bool,
+}
+
+pub(super) fn resolve(shape: &Shape) -> Option<Resolved> {
+    let mut resolver = Resolver::default();
+    let select = resolver.select(shape)?;
+    let resolved = Resolved { select, is_target: shape.is_target, ..resolver.resolved };
+    // A subquery can end the row executor after a volatile function has had its effect.
+    let is_subquery = |register: usize| resolved.subqueries.0.contains_key(&register);
+    let has_subquery = resolved.select.outputs.iter().flat_map(columns_of).any(is_subquery);
+    (!(resolved.has_effects && has_subquery)).then_some(resolved)
+}
+
+/// What the columns of a relation are.
+enum Columns {
+    /// Registers from this one on.
+    Registers(usize),
+    /// The resolved items of a merged subquery.
+    Items(Vec<TypedExpr>),
+}
+
+#[derive(Default)]
+struct Resolver {
+    resolved: Resolved,
+    /// By `ColumnRef::instance`. A WITH query that is used twice replaces its earlier entries.
+    columns: HashMap<usize, Columns>,
+    /// The aggregates of the query that is being resolved.
+    aggregates: Vec<Aggregate<ScalarExpr>>,
+    allows_effects: bool,
+    nesting: usize,
+    n_nodes: usize,
+}
+
+impl Resolver {
+    fn allocate(&mut self, count: usize) -> Range<usize> {
+        let first = self.resolved.n_registers;
+        self.resolved.n_registers += count;
+        first..first + count
+    }
+
+    fn nested<T>(&mut self, work: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        self.nesting += 1;
+        let allows_effects = std::mem::take(&mut self.allows_effects);
+        let done = (self.nesting <= NESTING_MAX).then(|| work(self)).flatten();
+        self.allows_effects = allows_effects;
+        self.nesting -= 1;
+        done
+    }
+
+    fn select(&mut self, shape: &Shape) -> Option<Select> {
+        let around = std::mem::take(&mut self.aggregates);
+        let mut select = Select { is_distinct: shape.is_distinct, ..Select::default() };
+        self.add_from(shape, &mut select)?;
+        if let Some(groups) = &shape.groups {
+            select.groups = Some(groups.iter().map(|it| self.key(it)).collect::<Option<_>>()?);
+        }
+        select.having = self.terms(&shape.having)?;
+        for key in &shape.order_by {
+            let order = KeyOrder { descending: !key.ascending, nulls_first: key.nulls_first };
+            select.order_by.push((self.key(&key.expr)?, order));
+        }
+        select.limit = self.optional(shape.limit.as_ref())?;
+        select.offset = self.optional(shape.offset.as_ref())?;
+        if shape.is_target {
+            let key = select.relations.first()?.registers.end - 2;
+            select.outputs.extend(self.identity(key));
+        }
+        self.allows_effects = shape.is_target;
+        for item in &shape.items {
+            let output = if shape.is_distinct { self.key(item) } else { self.scalar(item) };
+            select.outputs.push(output?);
+        }
+        self.allows_effects = false;
+        select.aggregates = std::mem::replace(&mut self.aggregates, around);
+        Some(select)
+    }
+
+    /// Returns the row key in the register `key` and the version after it.
+    fn identity(&mut self, key: usize) -> [ScalarExpr; 2] {
+        let column = |position, ty| ScalarExpr::Column { position, ty: TypeMod::plain(ty) };
+        let identity = [column(key, SqlType::Bytea), column(key + 1, SqlType::Int8)];
+        self.resolved.expressions.extend(identity.clone());
+        identity
+    }
+
+    /// Adds the relations and the filter of `shape` to `select`.
+    fn add_from(&mut self, shape: &Shape, select: &mut Select) -> Option<()> {
+        for relation in &shape.from {
+            let (registers, rows) = match &relation.source {
+                ShapeSource::Query(query) if relation.outer_on.is_none() && can_merge(query) => {
+                    let items = self.nested(|this| {
+                        this.add_from(query, select)?;
+                        query.items.iter().map(|item| this.typed(item)).collect()
+                    })?;
+                    self.columns.insert(relation.instance, Columns::Items(items));
+                    continue;
+                }
+                ShapeSource::Query(query) => {
+                    let inner = self.nested(|this| this.select(query))?;
+                    let rows = Rows::Query(self.resolved.subqueries.nest(inner));
+                    (self.allocate(query.items.len()), rows)
+                }
+                ShapeSource::Table(table) => {
+                    let table = table.descriptor.clone();
+                    let registers = self.allocate(table.columns.len() + 2);
+                    if let Some((strength, wait)) = relation.lock {
+                        // A WITH query must lock once, however often it is named.
+                        (!self.columns.contains_key(&relation.instance)).then_some(())?;
+                        let key = registers.end - 2;
+                        self.identity(key);
+                        self.resolved.has_locks = true;
+                        select.locks.push(Lock { table: table.clone(), key, strength, wait });
+                    }
+                    self.resolved.tables.push(table.clone());
+                    (registers, Rows::Table(table))
+                }
+            };
+            self.columns.insert(relation.instance, Columns::Registers(registers.start));
+            let outer_on = match &relation.outer_on {
+                Some(terms) => Some(self.terms(terms)?),
+                None => None,
+            };
+            select.relations.push(Relation { registers, rows, outer_on });
+        }
+        let terms = self.terms(&shape.filter)?;
+        select.filter.extend(terms);
+        (select.relations.len() <= RELATIONS_MAX).then_some(())
+    }
+
+    /// Returns the conjuncts of conditions.
+    fn terms(&mut self, conditions: &[TypedExpr]) -> Option<Vec<ScalarExpr>> {
+        fn add(term: ScalarExpr, terms: &mut Vec<ScalarExpr>) {
+            match term {
+                ScalarExpr::And(parts) => parts.into_iter().for_each(|part| add(part, terms)),
+                term => terms.push(term),
+            }
+        }
+        let mut terms = Vec::new();
+        for condition in conditions {
+            add(self.scalar(condition)?, &mut terms);
+        }
+        Some(terms)
+    }
+
+    /// Resolves an expression by which rows are sorted or grouped.
+    fn key(&mut self, expr: &TypedExpr) -> Option<ScalarExpr> {
+        let typed = self.typed(expr)?;
+        // An order by distance belongs to the vector search, which also defines the order of ties.
+        let mut is_vector = |node: &TypedExpr| {
+            use SqlType::{Bit, Halfvec, Sparsevec, Vector};
+            matches!(node.ty.ty, Bit | Halfvec | Sparsevec | Vector)
+        };
+        (is_keyed(typed.ty.ty) && !typed.any(&mut is_vector)).then(|| self.record(&typed))?
+    }
+
+    fn optional(&mut self, expr: Option<&TypedExpr>) -> Option<Option<ScalarExpr>> {
+        match expr {
+            Some(expr) => self.scalar(expr).map(Some),
+            None => Some(None),
+        }
+    }
+
+    fn scalar(&mut self, expr: &TypedExpr) -> Option<ScalarExpr> {
+        let typed = self.typed(expr)?;
+        self.record(&typed)
+    }
+
+    fn record(&mut self, resolved: &TypedExpr) -> Option<ScalarExpr> {
+        let scalar = resolved.to_row_scalar()?;
+        self.resolved.expressions.push(scalar.clone());
+        Some(scalar)
+    }
+
+    /// Returns the expression with registers in place of its columns, aggregates and subqueries.
+    fn typed(&mut self, expr: &TypedExpr) -> Option<TypedExpr> {
+        let mut expr = expr.clone();
+        self.replace(&mut expr)?;
+        is_shallow(&expr).then_some(expr)
+    }
+
+    fn replace(&mut self, expr: &mut TypedExpr) -> Option<()> {
+        self.n_nodes += 1;
+        if self.n_nodes > NODES_MAX {
+            return None;
+        }
+        expr.kind = match &expr.kind {
+            Kind::Column { column, .. } => match self.columns.get(&column.instance)? {
+                Columns::Registers(first) => register(first + column.position),
+                Columns::Items(items) => {
+                    let item = items.get(column.position)?;
+                    item.any(&mut |_| {
+                        self.n_nodes += 1;
+                        false
+                    });
+                    *expr = item.clone();
+                    return Some(());
+                }
+            },
+            Kind::Aggregate(call) => register(self.aggregate(call)?),
+            Kind::Subquery(subquery) => self.subquery(subquery)?,
+            kind => {
+                if matches!(kind, Kind::Call { call, .. } if call.volatility == Volatility::Volatile)
+                {
+                    self.allows_effects.then_some(())?;
+                    self.resolved.has_effects = true;
+                }
+                return expr.children_mut().into_iter().try_for_each(|child| self.replace(child));
+            }
+        };
+        Some(())
+    }
+
+    fn aggregate(&mut self, call: &AggregateCall) -> Option<usize> {
+        let function = aggregates::function(call)?;
+        let argument = self.optional(call.args.first())?;
+        let argument = argument.map(|value| aggregates::argument(call, &function, value));
+        let filter = self.optional(call.filter.as_ref())?;
+        let (register, is_distinct) = (self.allocate(1).start, call.distinct);
+        self.aggregates.push(Aggregate { register, function, argument, filter, is_distinct });
+        Some(register)
+    }
+
+    fn subquery(&mut self, subquery: &SubqueryExpr) -> Option<Kind> {
+        let shape = subquery.shape.as_deref()?;
+        match &subquery.kind {
+            SubqueryKind::Scalar => self.add_subquery(SubqueryResult::Scalar, shape),
+            SubqueryKind::Exists => {
+                let mut shape = shape.clone();
+                // Constants stay, because the plan cache has to find each of them in the plan.
+                let is_constant =
+                    |item: &TypedExpr| matches!(item.kind, Kind::Literal(_) | Kind::Parameter(_));
+                if shape.items.iter().any(TypedExpr::has_set) {
+                    return None;
+                } else if !shape.is_distinct {
+                    shape.items.retain(is_constant);
+                }
+                self.add_subquery(SubqueryResult::Exists, &shape)
+            }
+            SubqueryKind::Quantified { left, comparisons, right, all } => {
+                let ([left], [call], [right]) = (&left[..], &comparisons[..], &right[..]) else {
+                    return None;
+                };
+                let mut shape = shape.clone();
+                let is_converted = !matches!(right.kind, Kind::Plan(_));
+                if !is_keyed(right.ty.ty) || is_converted && shape.is_distinct {
+                    return None;
+                }
+                shape.items = vec![with_item(right.clone(), shape.items.first()?)];
+                let array = self.add_subquery(SubqueryResult::Array(right.ty.ty), &shape)?;
+                Some(Kind::Quantified {
+                    left: Box::new(self.typed(left)?),
+                    array: Box::new(TypedExpr::new(array, right.ty.ty.array()?)),
+                    call: call.clone(),
+                    all: *all,
+                })
+            }
+            SubqueryKind::Array | SubqueryKind::Field(_) => None,
+        }
+    }
+
+    fn add_subquery(&mut self, result: SubqueryResult, shape: &Shape) -> Option<Kind> {
+        let mut select = self.nested(|this| this.select(shape))?;
+        if result == SubqueryResult::Exists && select.limit.is_none() {
+            select.limit = Some(one_row());
+        }
+        let (nested, index) = (self.resolved.subqueries.nest(select), self.allocate(1).start);
+        self.resolved.subqueries.0.insert(index, (result, nested));
+        Some(register(index))
+    }
+}
+
+/// Returns the value of `LIMIT 1`.
+pub(super) fn one_row() -> ScalarExpr {
+    ScalarExpr::literal(Datum::Int8(1), SqlType::Int8)
+}
+
+/// True if a subquery of FROM only joins, filters and projects.
+fn can_merge(query: &Shape) -> bool {
+    query.groups.is_none()
+        && !query.is_distinct
+        && query.order_by.is_empty()
+        && query.limit.is_none()
+        && query.offset.is_none()
+        && query.from.iter().all(|relation| relation.lock.is_none())
+        && !query.items.iter().any(|item| item.has_set() || item.has_window())
+}
+
+/// Puts the item of a subquery in place of its plan column.
+fn with_item(mut expr: TypedExpr, item: &TypedExpr) -> TypedExpr {
+    if matches!(expr.kind, Kind::Plan(_)) {
+        return item.clone();
+    }
+    for child in expr.children_mut() {
+        *child = with_item(child.clone(), item);
+    }
+    expr
+}
+
+/// Returns a column that `TypedExpr::to_scalar` turns into a register.
+fn register(position: usize) -> Kind {
+    let column = ColumnRef {
+        instance: usize::MAX,
+        position,
+        relation: String::new(),
+        name: String::new(),
+        column: Column::from_name(""),
+        table: None,
+        system: None,
+    };
+    Kind::Column { column: Arc::new(column), level: 0 }
+}

@@ -1,0 +1,182 @@
+//! The clauses of a bound query as typed expressions, before DataFusion's plan replaces them.
+
+use std::{collections::HashSet, sync::Arc};
+
+use cortex_shard_api::SqlType;
+use datafusion::common::JoinType;
+use sqlparser::ast::{JoinConstraint, JoinOperator, TableFactor, TableWithJoins};
+
+use crate::{
+    bind::{
+        Binder, Scope,
+        names::{Joined, ScopeRelation},
+        typed::{SortKey, TypedExpr},
+        types::Target,
+    },
+    catalog::Table,
+    lower::{LockStrength, LockWait, Locking},
+};
+
+/// Deeper expressions are left to DataFusion, so that no recursion here needs a larger stack.
+const DEPTH_MAX: usize = 48;
+
+/// Without statistics, the join order of more relations would be a guess.
+pub(super) const RELATIONS_MAX: usize = 16;
+
+/// A SELECT whose joins are inner joins, or left joins with one relation on the nullable side.
+#[derive(Clone, Debug, Default)]
+pub struct Shape {
+    pub(crate) from: Vec<ShapeRelation>,
+    /// The terms of WHERE and of the conditions of inner joins.
+    pub(crate) filter: Vec<TypedExpr>,
+    /// `None` if the query has no groups and no aggregates.
+    pub(crate) groups: Option<Vec<TypedExpr>>,
+    pub(crate) having: Vec<TypedExpr>,
+    pub(crate) items: Vec<TypedExpr>,
+    pub(crate) is_distinct: bool,
+    pub(crate) order_by: Vec<SortKey>,
+    pub(crate) limit: Option<TypedExpr>,
+    pub(crate) offset: Option<TypedExpr>,
+    /// True for UPDATE and DELETE: the row key and version of the first relation precede the items.
+    pub(crate) is_target: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ShapeRelation {
+    /// `ColumnRef::instance` of the relation's columns.
+    pub instance: usize,
+    pub source: ShapeSource,
+    /// The condition of the left join that makes the relation nullable.
+    pub outer_on: Option<Vec<TypedExpr>>,
+    pub lock: Option<(LockStrength, LockWait)>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum ShapeSource {
+    Table(Arc<Table>),
+    Query(Arc<Shape>),
+}
+
+impl Shape {
+    /// Returns the shape, unless an expression is nested too deeply.
+    pub(crate) fn checked(self) -> Option<Shape> {
+        let outer = self.from.iter().flat_map(|it| it.outer_on.iter().flatten());
+        let lists = [&self.filter, &self.having, &self.items].into_iter().chain(&self.groups);
+        let keys = self.order_by.iter().map(|key| &key.expr);
+        let counts = self.limit.iter().chain(&self.offset);
+        let is_fit = outer.chain(lists.flatten()).chain(keys).chain(counts).all(is_shallow);
+        is_fit.then_some(self)
+    }
+}
+
+pub(super) fn is_shallow(expr: &TypedExpr) -> bool {
+    fn fits(expr: &TypedExpr, depth: usize) -> bool {
+        depth > 0 && expr.children().into_iter().all(|child| fits(child, depth - 1))
+    }
+    fits(expr, DEPTH_MAX)
+}
+
+impl Binder<'_> {
+    /// Returns the relations and join conditions of a FROM clause. `target` replaces the first
+    /// relation of the scope, which may be a view of it.
+    pub(crate) fn shape_of_from(
+        &self,
+        from: &[TableWithJoins],
+        scope: &Scope,
+        target: Option<&ScopeRelation>,
+    ) -> Option<Shape> {
+        if !self.records_shapes || scope.relations.len() > RELATIONS_MAX {
+            return None;
+        }
+        let others = scope.relations.iter().skip(usize::from(target.is_some()));
+        let relations = target.into_iter().chain(others).map(|it| self.shape_relation(it));
+        let mut shape = Shape { from: relations.collect::<Option<_>>()?, ..Shape::default() };
+        let is_here = |instance: &usize| shape.from.iter().any(|it| it.instance == *instance);
+        let lateral = self.lateral_joins.iter().filter(|it| it.right.iter().any(is_here));
+        let is_cross = |join: &&Joined| join.kind == JoinType::Inner && join.on.is_empty();
+        let joins: Vec<_> = scope.joins.iter().chain(lateral).filter(|it| !is_cross(it)).collect();
+        // The alias of `USING (...) AS name` is a relation with the instance of another one.
+        let instances: HashSet<usize> = shape.from.iter().map(|it| it.instance).collect();
+        if instances.len() != shape.from.len() {
+            return None;
+        }
+        // A join that the binder has not recorded would lose its condition.
+        if from.iter().map(count_conditions).sum::<Option<usize>>()? != joins.len() {
+            return None;
+        }
+        for join in joins {
+            match (join.kind, join.right.as_slice()) {
+                (JoinType::Inner, _) => shape.filter.extend(join.on.iter().cloned()),
+                (JoinType::Left, [right]) => {
+                    let relation = shape.from.iter_mut().find(|it| it.instance == *right)?;
+                    relation.outer_on = Some(join.on.clone());
+                }
+                _ => return None,
+            }
+        }
+        shape.is_target = target.is_some();
+        Some(shape)
+    }
+
+    fn shape_relation(&self, relation: &ScopeRelation) -> Option<ShapeRelation> {
+        let instance = relation.instance()?;
+        let source = match &relation.table {
+            Some(table) => ShapeSource::Table(table.clone()),
+            None => ShapeSource::Query(self.shapes.get(&instance)?.clone()),
+        };
+        Some(ShapeRelation { instance, source, outer_on: None, lock: None })
+    }
+
+    /// Adds the locks of a query, and gives its untyped items their types.
+    pub(crate) fn complete_shape(
+        &mut self,
+        mut shape: Shape,
+        targets: Option<&[Target<'_>]>,
+        locking: &[Locking],
+    ) -> Option<Arc<Shape>> {
+        let targets = targets.filter(|_| !shape.is_distinct).unwrap_or_default();
+        for (index, item) in shape.items.iter_mut().enumerate() {
+            *item = match targets.get(index) {
+                Some(target) if item.ty.ty == SqlType::Unknown => {
+                    self.assign(item.clone(), *target)
+                }
+                _ => self.default_to_text(item.clone()),
+            }
+            .ok()?;
+        }
+        for lock in locking {
+            // Each table of the FROM clause has two identity columns after the items.
+            let number = (lock.key_column - shape.items.len()) / 2;
+            let mut tables = shape.from.iter_mut();
+            let is_table = |it: &&mut ShapeRelation| matches!(it.source, ShapeSource::Table(_));
+            tables.by_ref().filter(is_table).nth(number)?.lock = Some((lock.strength, lock.wait));
+        }
+        shape.checked().map(Arc::new)
+    }
+}
+
+/// Returns the number of joins with a condition, or `None` if a shape cannot express the item.
+fn count_conditions(item: &TableWithJoins) -> Option<usize> {
+    let inside = |factor: &TableFactor| match factor {
+        TableFactor::Table { args: None, sample: None, .. }
+        | TableFactor::Derived { sample: None, .. } => Some(0),
+        TableFactor::NestedJoin { table_with_joins, alias: None } => {
+            count_conditions(table_with_joins)
+        }
+        _ => None,
+    };
+    let mut count = inside(&item.relation)?;
+    for join in &item.joins {
+        count += inside(&join.relation)?;
+        count += match &join.join_operator {
+            JoinOperator::Join(constraint)
+            | JoinOperator::Inner(constraint)
+            | JoinOperator::CrossJoin(constraint) => {
+                usize::from(!matches!(constraint, JoinConstraint::None))
+            }
+            JoinOperator::Left(_) | JoinOperator::LeftOuter(_) => 1,
+            _ => return None,
+        };
+    }
+    Some(count)
+}
