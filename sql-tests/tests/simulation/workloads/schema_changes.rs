@@ -128,6 +128,8 @@ impl Workload for SchemaChanges {
     }
 
     async fn check(&self, client: &mut Client) -> Result<()> {
+        // A gateway that was just paused may have an old catalog. Any DDL loads the current one.
+        client.run("DROP TABLE IF EXISTS absent").await?;
         let tables = self.tables.borrow().clone();
         for table in tables {
             self.check_table(client, table).await?;
