@@ -125,15 +125,39 @@ fn rejoins(raft: &mut RaftCluster, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
+/// Waits until the processes are idle. After a load or a new replica they compact for seconds,
+/// which would count as a cost of the next run.
+fn await_idle(cluster: &ClusterServer) -> Result<()> {
+    const IDLE_CORES: f64 = 0.1;
+    const WAIT_MAX: Duration = Duration::from_secs(120);
+    let cpu_seconds = || -> Result<f64> {
+        let of_node = |node| Ok(Times::of(cluster.process_id(node)?.context("it runs")?)?.own);
+        cluster.nodes().map(of_node).sum()
+    };
+    let begun = Instant::now();
+    loop {
+        let before = cpu_seconds()?;
+        thread::sleep(Duration::from_secs(1));
+        if cpu_seconds()? - before < IDLE_CORES {
+            return Ok(());
+        }
+        ensure!(begun.elapsed() < WAIT_MAX, "the cluster is still busy after {WAIT_MAX:?}");
+    }
+}
+
 fn transactions(binary: &Path, pgbench: &Path, plan: &Plan) -> Result<()> {
-    let (_cluster, target) = start(binary, REPLICAS as u32)?;
+    let (cluster, target) = start(binary, REPLICAS as u32)?;
     let mut client = Client::connect(&target)?;
     pgbench::fill(pgbench, &target, plan.scale)?;
     let mut rates = [Vec::new(), Vec::new()];
+    let measure = || {
+        await_idle(&cluster)?;
+        pgbench::tpcb(pgbench, &target, plan.clients, plan.seconds)
+    };
     for _ in 0..plan.runs {
-        rates[0].push(pgbench::tpcb(pgbench, &target, plan.clients, plan.seconds)?);
+        rates[0].push(measure()?);
         replicate(&mut client)?;
-        rates[1].push(pgbench::tpcb(pgbench, &target, plan.clients, plan.seconds)?);
+        rates[1].push(measure()?);
         client.simple("SELECT cortex.set_replication(1, 'async')")?;
         let leader = client.simple("SELECT leader FROM cortex.shards WHERE shard_id = 1")?.text();
         ensure!(leader == [[Some("1".to_owned())]], "another one leads: {leader:?}");
