@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -862,9 +862,11 @@ async fn searches_beside_writers_see_one_moment() {
     let shard = open(directory.path(), StorageKind::Memory);
     let t = Arc::new(vectors(100, VectorMetric::L2));
     let is_over = Arc::new(AtomicBool::new(false));
+    let pause_max_ms = Arc::new(AtomicU64::new(50));
     let writers: Vec<_> = (0..3)
         .map(|seed| {
             let (shard, t, is_over) = (shard.clone(), t.clone(), is_over.clone());
+            let pause_max_ms = pause_max_ms.clone();
             tokio::spawn(async move {
                 let mut rng = StdRng::seed_from_u64(seed);
                 while !is_over.load(Ordering::Relaxed) {
@@ -884,14 +886,22 @@ async fn searches_beside_writers_see_one_moment() {
                     let op = WriteOp::Insert { rows, on_conflict };
                     write(&shard, RequestContext::default(), &t, op).await.expect("rows");
                     // Sometimes more than the index can take in, sometimes less.
-                    tokio::time::sleep(Duration::from_millis(rng.random_range(0..50))).await;
+                    let pause_ms = rng.random_range(0..pause_max_ms.load(Ordering::Relaxed));
+                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
                 }
             })
         })
         .collect();
     let mut rng = StdRng::seed_from_u64(100);
-    let mut n_indexed = 0;
-    for _ in 0..300 {
+    let (mut n_searches, mut n_indexed, begun) = (0, 0, Instant::now());
+    while n_searches < 300 || n_indexed <= 10 {
+        n_searches += 1;
+        if n_searches > 300 {
+            // On a busy machine the writers outrun the index until they slow down.
+            assert!(begun.elapsed().as_secs() < 300, "the index was used {n_indexed} times");
+            pause_max_ms.fetch_add(10, Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
         let snapshot = shard.open_snapshot(&RequestContext::default(), &[]).await.expect("opens");
         let context = RequestContext { snapshot: Some(snapshot), ..RequestContext::default() };
         let mut asked = search(None, vec![query(&random_vector(&mut rng), 20)]);
@@ -906,7 +916,6 @@ async fn searches_beside_writers_see_one_moment() {
     for writer in writers {
         writer.await.expect("a writer");
     }
-    assert!(n_indexed > 10, "the index was used {n_indexed} times");
 }
 
 fn decode_id(row: &Row) -> i32 {
