@@ -35,6 +35,7 @@ use super::{
     query::{Batches, collect, physical_plan, query_error},
     scope::lock_error,
     session::Session,
+    write::RETRIES_MAX,
 };
 use crate::{
     error::{PgError, SqlState},
@@ -43,9 +44,6 @@ use crate::{
 
 /// Rows that one statement may lock: their keys are held in memory until the transaction ends.
 const LOCKED_ROWS_MAX: usize = 1_000_000;
-
-/// See `write::RETRIES_MAX`.
-const RETRIES_MAX: usize = 200;
 
 /// Retries after which SKIP LOCKED skips changed rows. In a busy queue every attempt meets a row
 /// that another worker held a moment ago, and the statement would never end.

@@ -258,7 +258,7 @@ impl Session {
             Plan::FastSearch(search) => Some(search.fast.columns.clone()),
             Plan::Query(query) => Some(query.columns.clone()),
             Plan::Write(write) => write.bound.result_columns().cloned(),
-            Plan::Administration(plan) => Some(plan.query.bound.columns.clone().into()),
+            Plan::Administration(plan) => Some(plan.query.columns.clone()),
             Plan::Ddl(_) | Plan::Use(_) | Plan::Declare(_) => None,
             Plan::Explain(_) => match &*plan.parsed.ast {
                 Ast::Explain { options, .. } => Some(explain::columns(options.format)),

@@ -20,14 +20,11 @@ use cortex_shard_api::{Datum, ShardError, ValueError, client::Row, descriptor::P
 
 pub(super) use self::block::identity;
 use self::run::{Options, Run};
-use super::{plan::QueryPlan, session::Session, settings::RowExecutor};
+use super::{plan::QueryPlan, session::Session, settings::RowExecutor, write::RETRIES_MAX};
 use crate::error::{PgError, SqlState};
 
 /// Rows of a table at most that the executor reads without a key or an index.
 const SMALL_TABLE_ROWS: usize = 512;
-
-/// See `write::RETRIES_MAX`.
-const RETRIES_MAX: usize = 200;
 
 /// A plan that keeps reaching the work limit is tried once in 2 to the power of this executions.
 const FAILURES_MAX: u32 = 6;

@@ -60,7 +60,7 @@ use crate::{
 
 /// How often a statement runs again because rows changed under it. Each round waits for a lock
 /// holder to finish, so only a pathological schedule gets here; then 40001 tells the client.
-const RETRIES_MAX: usize = 200;
+pub(super) const RETRIES_MAX: usize = 200;
 
 impl Session {
     pub async fn run_write(
