@@ -163,7 +163,7 @@ pub struct BoundQuery {
     pub collated: Vec<Collated>,
     /// FOR UPDATE and FOR SHARE: rows to lock, before LIMIT is to be trusted.
     pub locking: Vec<Locking>,
-    /// The same query for the row executor. Whoever changes `plan` must drop it.
+    /// The same query for the row executor. Code that changes `plan` must drop it.
     pub shape: Option<Arc<Shape>>,
 }
 
