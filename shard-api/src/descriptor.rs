@@ -320,6 +320,14 @@ impl IndexDescriptor {
 }
 
 impl TableDescriptor {
+    /// Returns the positions of the shard key's columns. Home and reference tables have none.
+    pub fn shard_key(&self) -> &[usize] {
+        match &self.placement {
+            Placement::Home(_) | Placement::Reference(_) => &[],
+            Placement::Hash { key, .. } | Placement::Range { key, .. } => key,
+        }
+    }
+
     /// Indexes that find rows by the values of their columns, with their positions.
     pub fn ordered_indexes(&self) -> impl Iterator<Item = (usize, &IndexDescriptor)> {
         let all = self.indexes.iter().enumerate();

@@ -135,7 +135,7 @@ impl Run<'_> {
             bounds.get_or_insert_with(Vec::new).extend(more);
         }
         let mut shard_key = Vec::new();
-        for (part, position) in probe.shard_key.iter().flatten().zip(shard_key_of(table)) {
+        for (part, position) in probe.shard_key.iter().flatten().zip(table.shard_key()) {
             if let ShardKeyValue::Value(value) = part {
                 let ty = table.columns[*position].ty.ty;
                 let Some(value) = equal_key(self.value(value).await?, ty) else { return Ok(None) };
@@ -180,13 +180,6 @@ impl Run<'_> {
     }
 }
 
-fn shard_key_of(table: &TableDescriptor) -> &[usize] {
-    match &table.placement {
-        Placement::Hash { key, .. } | Placement::Range { key, .. } => key,
-        Placement::Home(_) | Placement::Reference(_) => &[],
-    }
-}
-
 /// Returns the shard of a prefix, with its slot in a hash table, if the shard key is known.
 fn locate(
     table: &TableDescriptor,
@@ -195,7 +188,7 @@ fn locate(
     others: &[Datum],
 ) -> Option<(ShardId, Option<Slot>)> {
     let (mut others, mut values) = (others.iter(), Vec::new());
-    for (part, position) in probe.shard_key.as_ref()?.iter().zip(shard_key_of(table)) {
+    for (part, position) in probe.shard_key.as_ref()?.iter().zip(table.shard_key()) {
         let value = match part {
             ShardKeyValue::Prefix(at) => prefix[*at],
             ShardKeyValue::Value(_) => others.next()?,

@@ -12,7 +12,7 @@ use super::{
     Ddl, Work,
     alter_column::TypeChanges,
     constraint::columns_of,
-    placement::{check_keys, check_options, is_same_kind, same_columns, shard_key},
+    placement::{check_keys, check_options, is_same_kind, same_columns},
     remove::remove_index,
     table::column_position,
     vector_index::{check_metric, columns_of_index},
@@ -284,7 +284,7 @@ impl Ddl<'_> {
             }
             return Err(PlanError::new(PlanErrorKind::UndefinedColumn, message));
         };
-        if shard_key(&table.descriptor).contains(&position)
+        if table.descriptor.shard_key().contains(&position)
             && (table.option("shard_by").is_some()
                 || !table.descriptor.primary_key.contains(&position))
         {

@@ -11,7 +11,7 @@ use super::{
     constraint::check_key_defaults,
     domain::is_of_domain,
     generated::generated_from,
-    placement::{same_columns, shard_key},
+    placement::same_columns,
     sequence::{identity_sequence, nextval, nextval_sequence},
     table::{check_identity_type, check_ordered, column_position, qualified},
     ttl::check_type,
@@ -245,7 +245,7 @@ impl Ddl<'_> {
         if is_same_stored(old, new) {
             return Ok(());
         }
-        if shard_key(&table.descriptor).contains(&position) {
+        if table.descriptor.shard_key().contains(&position) {
             return Err(PlanError::unsupported(
                 "cannot alter the type of a shard key",
                 "Bring the table home first: ALTER TABLE ... SET (shard_by = 'none').",

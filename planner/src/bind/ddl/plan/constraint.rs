@@ -390,7 +390,7 @@ fn check_actions(table: &TableDescriptor, key: &ForeignKeyDescriptor) -> Result<
             );
             return Err(PlanError::new(PlanErrorKind::Syntax, message));
         }
-        let shard_key = super::placement::shard_key(table);
+        let shard_key = table.shard_key();
         if resets && key.set_columns(is_delete).iter().any(|column| shard_key.contains(column)) {
             return Err(PlanError::unsupported(
                 "SET NULL and SET DEFAULT cannot change a shard key",

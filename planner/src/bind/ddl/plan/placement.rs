@@ -42,14 +42,6 @@ enum ShardBy {
     Reference,
 }
 
-/// Positions of a table's shard key.
-pub(crate) fn shard_key(table: &TableDescriptor) -> &[usize] {
-    match &table.placement {
-        Placement::Home(_) | Placement::Reference(_) => &[],
-        Placement::Hash { key, .. } | Placement::Range { key, .. } => key,
-    }
-}
-
 /// 22023 for a storage parameter that neither we nor Postgres have.
 pub(super) fn check_options(options: &[(String, String)]) -> Result<(), PlanError> {
     for (position, (name, value)) in options.iter().enumerate() {
@@ -536,7 +528,7 @@ pub(super) fn is_same_kind(from: &TableDescriptor, to: &TableDescriptor, splits:
 
 /// Primary key and unique constraints must contain the shard key, or no shard could enforce them alone.
 pub(super) fn check_keys(table: &TableDescriptor) -> Result<(), PlanError> {
-    let key = shard_key(table);
+    let key = table.shard_key();
     if let Some(column) = key.iter().find(|column| table.generation(**column).is_some())
         && !matches!(table.placement, Placement::Home(_) | Placement::Reference(_))
     {
