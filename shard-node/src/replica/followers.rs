@@ -17,7 +17,11 @@ use cortex_shard_api::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::{now_micros, replica::clock::Clock, txn::snapshot::Published};
+use crate::{
+    now_micros,
+    replica::{clock::Clock, pacing::Pacing},
+    txn::snapshot::Published,
+};
 
 /// The log that is kept for a follower that is away or slow. One that needs more copies anew.
 const LOG_KEPT_BYTES: u64 = 1 << 30;
@@ -46,6 +50,7 @@ pub(crate) struct Followers {
     known: Mutex<Known>,
     /// Counts what followers say.
     heard: watch::Sender<u64>,
+    pub pacing: Pacing,
 }
 
 #[derive(Default)]

@@ -1,8 +1,8 @@
 //! Replicas of a shard, of which one leads.
 //!
 //! This file has the replica's role and term (`Standing`). The leader's side is in `followers`
-//! (progress, log retention) and `source` (answers to followers). The follower's side is in
-//! `follow`, `diverged` and `install`. Both write the log through `tail`. Raft is in `election`,
+//! (progress, log retention), `source` (answers to followers) and `pacing`. The follower's side is
+//! in `follow`, `diverged` and `install`. Both write the log through `tail`. Raft is in `election`,
 //! `quorum` and `barrier`. The meta shard records which replica leads.
 //!
 //! ```text
@@ -32,6 +32,8 @@ pub(crate) mod followers;
 pub(crate) mod install;
 
 pub(crate) mod logged_meta;
+
+pub(crate) mod pacing;
 
 pub(crate) mod quorum;
 

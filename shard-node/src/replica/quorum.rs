@@ -156,7 +156,7 @@ impl Quorum {
 
     /// Returns the last entry that a majority has stored, and when a majority last answered.
     /// `None`: the leader commits alone.
-    fn majority(&self, followers: &Followers) -> Option<(LogIndex, Option<Instant>)> {
+    pub(crate) fn majority(&self, followers: &Followers) -> Option<(LogIndex, Option<Instant>)> {
         let voters = self.voters.lock();
         let voters = voters.as_ref().filter(|voters| !voters.others.is_empty())?;
         let mut stored: Vec<_> = voters.others.iter().map(|it| followers.flushed(*it)).collect();

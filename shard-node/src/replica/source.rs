@@ -60,6 +60,11 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
     if core.log.first_index().0 > after.0 + 1 {
         return Ok(LogAnswer::Apart);
     }
+    let pacing = &core.followers.pacing;
+    let is_spare = !request.is_heartbeat
+        && core.quorum.majority(&core.followers).is_some_and(|(by_majority, _)| {
+            pacing.acknowledge(request.follower, after, by_majority)
+        });
     core.followers.hear(&request, core.published.load().lsn, || check_leading().is_ok());
     if let Some(followed) = core.quorum.renew(|node| core.followers.promised(node)) {
         core.barrier.follow(followed);
@@ -67,7 +72,7 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
     let wait = if core.quorum.is_on() { request.wait.min(HEARTBEAT) } else { request.wait };
     if !request.is_heartbeat {
         // After a timeout the answer is a heartbeat.
-        let _ = tokio::time::timeout(wait, await_news(core, &request)).await;
+        let _ = tokio::time::timeout(wait, await_news(core, &request, is_spare)).await;
     }
     await_disk(core, wait).await?;
     let leader = core.published.load().place();
@@ -76,6 +81,14 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
         false => (leader.index, None),
     };
     let end = if request.is_heartbeat { after } else { end };
+    let committed = committed.map(|newest| match request.committed {
+        Some(known)
+            if end > after && !wait.is_zero() && !pacing.is_commit_due(request.follower) =>
+        {
+            known.min(newest)
+        }
+        _ => newest,
+    });
     let range = LogIndex(after.0 + 1)..LogIndex(end.0 + 1);
     let entries = match core.tail.cached(range.clone()) {
         Some(entries) => Ok(entries),
@@ -99,7 +112,7 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
 }
 
 /// Waits until there is something to send to a follower.
-async fn await_news(core: &Core, request: &LogRequest) {
+async fn await_news(core: &Core, request: &LogRequest, is_spare: bool) {
     let after = request.progress.flushed.index;
     let is_raft = core.quorum.is_on();
     let mut newest = if is_raft { core.tail.logged.subscribe() } else { core.applied.subscribe() };
@@ -111,11 +124,21 @@ async fn await_news(core: &Core, request: &LogRequest) {
         let _ = core.tail.committed.subscribe().wait_for(|committed| *committed > known).await;
         tokio::time::sleep(COMMIT_DELAY).await;
     };
+    let news = async {
+        tokio::select! {
+            biased;
+            _ = newest.wait_for(|newest| *newest > after) => {}
+            () = commit => {}
+        }
+        if is_spare {
+            let (end, stored) = (core.tail.flushed().place, request.progress.flushed);
+            core.followers.pacing.delay_spare(end.lsn.0.saturating_sub(stored.lsn.0)).await;
+        }
+    };
     let answered = core.followers.promised(request.follower);
     tokio::select! {
         biased;
-        _ = newest.wait_for(|newest| *newest > after) => {}
-        () = commit => {}
+        () = news => {}
         () = core.quorum.switched() => {}
         () = core.barrier.wanted_since(answered) => {}
     }
@@ -124,7 +147,9 @@ async fn await_news(core: &Core, request: &LogRequest) {
 /// Stops a leader that lacks entries of its own term. It wrote them, so it has lost data since.
 fn stop_outdated(core: &Core, request: &LogRequest) -> ShardError {
     let reason = format!(
-        "node {} has log entry {} of term {}, which this replica wrote and no longer has: its data          directory is outdated or was replaced. Put the current directory back, or promote          another replica",
+        "node {} has log entry {} of term {}, which this replica wrote and no longer has: its data \
+         directory is outdated or was replaced. Put the current directory back, or promote \
+         another replica",
         request.follower, request.progress.flushed.index, request.last_term
     );
     core.stop_writes(&reason);
@@ -198,6 +223,7 @@ pub(crate) fn read_page(core: &Core, request: &PageRequest) -> Result<Page, Shar
 pub(crate) async fn confirm(core: &Core, request: ConfirmRequest) -> Result<bool, ShardError> {
     let index = core.published.load().applied;
     let mut changes = core.followers.subscribe();
+    let _waiter = core.followers.pacing.suspend();
     let confirmed = async {
         while !core.followers.have(index, &request) {
             // The sender is the shard's.
