@@ -36,6 +36,11 @@ const KEEP_ALIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2
 #[cfg(target_os = "linux")]
 const HOST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(6);
 
+/// Interval of TCP keepalive probes on an idle connection. After a partition the peer may have
+/// closed the connection without a trace. HTTP/2 sends nothing while a ping is unanswered, so only
+/// a probe detects that before `KEEP_ALIVE_TIMEOUT`.
+const PROBE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+
 pub use client::{ClientConfig, Endpoint, LinkState, RemoteShard};
 pub use server::{Server, ServerConfig};
 pub use service::{CallError, Service, ServiceClient};

@@ -84,6 +84,9 @@ const UNDO_TRIES_MAX: usize = 50;
 /// How long clean-up waits for a schema change under way.
 const TIDY_WAIT: Duration = Duration::from_secs(60);
 
+/// How long a statement with an unknown name waits for the meta shard before it fails.
+const RELOAD_WAIT: Duration = Duration::from_secs(2);
+
 /// The catalog of this gateway.
 #[derive(Debug)]
 pub struct CatalogStore {
@@ -261,6 +264,15 @@ impl CatalogStore {
             self.adopt(catalog);
         }
         Ok(self.current())
+    }
+
+    /// Loads a version that this gateway has missed, for example during a pause. Returns true if
+    /// there is a newer version than `known`.
+    pub(crate) async fn reload_after(&self, known: u64) -> bool {
+        if let Ok(Err(error)) = tokio::time::timeout(RELOAD_WAIT, self.refresh()).await {
+            tracing::debug!(%error, "could not reload the catalog");
+        }
+        self.version() > known
     }
 
     /// Waits until there is a version other than `known`, at most `limit`.

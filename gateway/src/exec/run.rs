@@ -87,7 +87,14 @@ impl SqlSession for Session {
             return Ok(prepared.clone());
         }
         let types = parameter_types(parameter_oids, &self.shared_catalog())?;
+        let version = self.gateway.store.version();
         let mut prepared = self.prepare_now(parsed, types.clone());
+        if prepared.as_ref().is_err_and(names_unknown_object)
+            && self.gateway.store.reload_after(version).await
+        {
+            self.see_published()?;
+            prepared = self.prepare_now(parsed, types.clone());
+        }
         // Only who misses a table, or looks for it later, can want the keyspace that comes by
         // itself.
         let may_want = match &prepared {
@@ -228,6 +235,12 @@ impl SqlSession for Session {
     fn take_parameter_changes(&mut self) -> Vec<(String, String)> {
         self.settings.take_changes()
     }
+}
+
+/// Returns true if a schema change on another gateway could resolve this error.
+fn names_unknown_object(error: &PgError) -> bool {
+    use SqlState as Code;
+    [Code::UNDEFINED_TABLE, Code::UNDEFINED_COLUMN, Code::UNDEFINED_OBJECT].contains(&error.code)
 }
 
 /// The types that a client gives to parameters; `None` are found from context.

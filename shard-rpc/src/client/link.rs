@@ -166,6 +166,8 @@ pub(crate) fn connector() -> Connector {
     // TLS comes on top.
     connector.enforce_http(false);
     connector.set_nodelay(true);
+    connector.set_keepalive(Some(crate::PROBE_INTERVAL));
+    connector.set_keepalive_interval(Some(crate::PROBE_INTERVAL));
     #[cfg(target_os = "linux")]
     connector.set_tcp_user_timeout(Some(crate::HOST_TIMEOUT));
     Connector::new(connector)

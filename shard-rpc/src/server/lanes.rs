@@ -7,8 +7,7 @@
 use std::{io, net::TcpStream, num::NonZero, thread, time::Duration};
 
 use futures::{StreamExt, future::join_all};
-#[cfg(target_os = "linux")]
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::TcpListener,
     runtime::Builder,
@@ -18,7 +17,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport;
 
 use super::{Dispatch, ServerError, handshake::Handshakes};
-use crate::network::{Accepted, Incoming};
+use crate::{
+    PROBE_INTERVAL,
+    network::{Accepted, Incoming},
+};
 
 /// Threads at the most; a shard that has more cores needs them for queries.
 const LANES_MAX: usize = 16;
@@ -157,6 +159,8 @@ impl Lanes {
 async fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
     let (connection, _peer) = listener.accept().await?;
     connection.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL);
+    SockRef::from(&connection).set_tcp_keepalive(&probes)?;
     #[cfg(target_os = "linux")]
     SockRef::from(&connection).set_tcp_user_timeout(Some(crate::HOST_TIMEOUT))?;
     connection.into_std()

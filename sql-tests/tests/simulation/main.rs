@@ -13,6 +13,7 @@ mod directory_faults;
 mod faults;
 mod runner;
 mod scenario;
+mod stale_catalogs;
 mod workloads;
 mod world;
 
@@ -45,7 +46,16 @@ fn seeds() -> Result<Vec<u64>> {
 fn cluster_under_faults_keeps_its_invariants() -> Result<()> {
     let seeds = seeds()?;
     ensure!(!seeds.is_empty(), "{SEEDS_VARIABLE} names no seed");
-    let runs = runner::run(&seeds, seeds.len() == 1)?;
+    check(scenario::run, &seeds)
+}
+
+#[test]
+fn gateway_loads_schema_changes_that_it_missed() -> Result<()> {
+    check(stale_catalogs::run, &[0, 1])
+}
+
+fn check(scenario: impl runner::Scenario, seeds: &[u64]) -> Result<()> {
+    let runs = runner::run(scenario, seeds, seeds.len() == 1)?;
     if let Some(shown) = runs.first() {
         println!("history of seed {}:\n{}", shown.seed, shown.history);
     }
@@ -65,7 +75,8 @@ fn cluster_under_faults_keeps_its_invariants() -> Result<()> {
 
 #[test]
 fn same_seed_repeats_its_history() -> Result<()> {
-    let (first, again) = (runner::run(&[1, 2], true)?, runner::run(&[2], true)?);
+    let first = runner::run(scenario::run, &[1, 2], true)?;
+    let again = runner::run(scenario::run, &[2], true)?;
     ensure!(first[0].history != first[1].history, "two seeds have the same history");
     let (first, again) = (&first[1].history, &again[0].history);
     let difference = first.lines().zip(again.lines()).find(|(first, again)| first != again);

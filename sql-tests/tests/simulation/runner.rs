@@ -20,7 +20,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::{
-    cluster, scenario,
+    cluster,
     world::{
         self,
         disk::copy_tree,
@@ -40,6 +40,11 @@ const FAILURES_MAX: usize = 50;
 /// Directory of the cluster that all seeds begin with.
 const TEMPLATE: &str = "template";
 
+/// The faults, statements and checks of one run.
+pub trait Scenario: AsyncFn() -> Result<()> + Copy + Send + Sync + 'static {}
+
+impl<T: AsyncFn() -> Result<()> + Copy + Send + Sync + 'static> Scenario for T {}
+
 /// What happened under one seed.
 pub struct Run {
     pub seed: u64,
@@ -53,15 +58,15 @@ impl Run {
 }
 
 /// Runs the seeds on all cores. Returns the runs that failed, or all runs with `keeps_all`.
-pub fn run(seeds: &[u64], keeps_all: bool) -> Result<Vec<Run>> {
+pub fn run(scenario: impl Scenario, seeds: &[u64], keeps_all: bool) -> Result<Vec<Run>> {
     let in_memory = tempfile::tempdir_in("/dev/shm");
     let root = in_memory.or_else(|_| tempfile::tempdir())?;
     let root = root.path();
     // A new thread has not drawn the keys of its hash maps yet.
     let status = thread::scope(|scope| {
-        let forking = thread::Builder::new()
-            .stack_size(STACK_BYTES)
-            .spawn_scoped(scope, || wait(fork(|| set_up_and_run(root, seeds, keeps_all))?))?;
+        let forking = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || {
+            wait(fork(|| set_up_and_run(root, scenario, seeds, keeps_all))?)
+        })?;
         forking.join().map_err(|_| anyhow!("the forking thread panicked"))?
     })?
     .1;
@@ -74,7 +79,12 @@ pub fn run(seeds: &[u64], keeps_all: bool) -> Result<Vec<Run>> {
     Ok(seeds.iter().filter_map(read).collect())
 }
 
-fn set_up_and_run(root: &Path, seeds: &[u64], keeps_all: bool) -> Result<()> {
+fn set_up_and_run(
+    root: &Path,
+    scenario: impl Scenario,
+    seeds: &[u64],
+    keeps_all: bool,
+) -> Result<()> {
     let n_workers = thread::available_parallelism().map_or(1, NonZero::get);
     fs::create_dir(root.join(TEMPLATE))?;
     // All paths of the simulation are relative, so a seed's process can move to its own copy.
@@ -89,7 +99,7 @@ fn set_up_and_run(root: &Path, seeds: &[u64], keeps_all: bool) -> Result<()> {
             && n_failed < FAILURES_MAX
             && let Some(seed) = waiting.next()
         {
-            running.insert(fork(|| run_seed(root, seed))?, seed);
+            running.insert(fork(|| run_seed(root, scenario, seed))?, seed);
         }
         if running.is_empty() {
             return Ok(());
@@ -110,7 +120,7 @@ fn set_up_and_run(root: &Path, seeds: &[u64], keeps_all: bool) -> Result<()> {
     }
 }
 
-fn run_seed(root: &Path, seed: u64) -> Result<()> {
+fn run_seed(root: &Path, scenario: impl Scenario, seed: u64) -> Result<()> {
     let limit = libc::rlimit { rlim_cur: CPU_SECONDS_MAX, rlim_max: CPU_SECONDS_MAX };
     // SAFETY: `limit` is a valid `rlimit`.
     ensure!(unsafe { libc::setrlimit(libc::RLIMIT_CPU, &limit) } == 0, "could not limit CPU time");
@@ -119,7 +129,7 @@ fn run_seed(root: &Path, seed: u64) -> Result<()> {
     env::set_current_dir(directory)?;
     history::begin()?;
     world::random::reseed(seed)?;
-    world::get().run(scenario::run());
+    world::get().run(async move { scenario().await });
     ensure!(!history::has_violation(), "the seed has failed");
     Ok(())
 }

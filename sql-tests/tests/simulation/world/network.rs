@@ -2,6 +2,7 @@
 //!
 //! Blocked packets are delivered when the path is open again. A sender that gets nothing through
 //! for `HOST_TIMEOUT` drops the connection, as the kernel does for production's sockets.
+//! Its peer is not told, and finds out with its next packet or keepalive probe.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -28,6 +29,9 @@ use super::{
 /// The `TCP_USER_TIMEOUT` of production's sockets.
 const HOST_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// The keepalive interval of production's sockets.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// One packet in so many is delayed, by so many milliseconds.
 const DELAYED_ONE_IN: u64 = 40;
 const DELAY: std::ops::Range<u64> = 5..80;
@@ -41,6 +45,8 @@ pub(super) struct Network {
     sockets: Vec<Socket>,
     /// Sockets that have packets in flight.
     sending: Vec<usize>,
+    /// Sockets whose peer has vanished, each with the time of its next keepalive probe.
+    half_open: VecDeque<(Duration, usize)>,
     /// The accept queue of each process.
     listeners: BTreeMap<usize, mpsc::UnboundedSender<usize>>,
     /// Until when packets from one process to another are blocked.
@@ -75,6 +81,7 @@ enum Packet {
     Syn,
     SynAck,
     Data(Bytes),
+    Probe,
     Fin,
 }
 
@@ -157,6 +164,11 @@ impl Network {
     /// Delivers the packets that are due. Returns whether there were any.
     pub fn deliver(&mut self) -> bool {
         let (now, mut has_delivered) = (clock::now(), false);
+        while let Some((_, id)) = self.half_open.pop_front_if(|(due, _)| *due <= now) {
+            if self.sockets[id].state == State::Open {
+                self.send(id, Packet::Probe);
+            }
+        }
         for id in self.sending.clone() {
             let (from, to) = (self.sockets[id].process, self.sockets[id ^ 1].process);
             let shard = self.sockets[id & !1].raft_shard;
@@ -164,9 +176,9 @@ impl Network {
             let path = self.blocked.get(&(from.index, to.index));
             let is_blocked = raft.into_iter().chain([path]).flatten().any(|until| *until > now);
             if is_blocked || !to.has_power() {
-                let socket = &mut self.sockets[id];
-                if socket.outgoing.front().is_some_and(|(due, _)| *due + HOST_TIMEOUT < now) {
-                    socket.reset();
+                let oldest = self.sockets[id].outgoing.front();
+                if oldest.is_some_and(|(due, _)| *due + HOST_TIMEOUT < now) {
+                    self.vanish(id);
                 }
                 continue;
             }
@@ -199,6 +211,12 @@ impl Network {
         }
     }
 
+    /// Drops a socket without a packet to its peer.
+    fn vanish(&mut self, id: usize) {
+        self.sockets[id].reset();
+        self.half_open.push_back((clock::now() + PROBE_INTERVAL, id ^ 1));
+    }
+
     fn close(&mut self, id: usize) {
         let state = std::mem::replace(&mut self.sockets[id].state, State::Closed);
         if state != State::Closed {
@@ -210,11 +228,11 @@ impl Network {
     pub fn close_all(&mut self, process: &Process, has_power: bool) {
         self.listeners.remove(&process.index);
         for id in 0..self.sockets.len() {
-            let socket = &mut self.sockets[id];
+            let socket = &self.sockets[id];
             if socket.process.index != process.index || socket.state == State::Unborn {
                 continue;
             }
-            if has_power { self.close(id) } else { socket.reset() }
+            if has_power { self.close(id) } else { self.vanish(id) }
         }
     }
 }
