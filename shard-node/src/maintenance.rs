@@ -228,6 +228,11 @@ impl Maintenance {
         core.vectors.drop_storage(storage);
         for keyspace in [Keyspace::Rows, Keyspace::Index] {
             let mut left = storage_range(storage);
+            let has_dropped_files = core.storage.drop_files(keyspace, &left.start);
+            if has_dropped_files.map_err(|error| core.storage_error(error))? {
+                // Publishes the state without them. Only keys in shared files need tombstones.
+                self.ask(|reply| Request::Clean { ops: Vec::new(), reply }).await?;
+            }
             loop {
                 if core.is_stopping.load(Ordering::Acquire) {
                     // The list of dropped storages is durable: the next open continues.

@@ -26,7 +26,9 @@ use parking_lot::Mutex;
 
 use super::{
     Ahead, Entries, FlushToken, KEY_BYTES_MAX, KeyRange, Keyspace, Op, Storage, StorageError,
-    StorageSnapshot, Versions, Visitor, hot_keys::HotKeys,
+    StorageSnapshot, Versions, Visitor,
+    gaps::{Batches, Gaps, Skipping, Span},
+    hot_keys::HotKeys,
 };
 
 /// Background threads for flushes and compactions of one shard. The first only flushes, and puts
@@ -75,6 +77,7 @@ pub(crate) struct DiskStorage {
     is_compacting: AtomicBool,
     /// Of each keyspace; taken by the writer alone.
     hot_keys: Mutex<[HotKeys; 4]>,
+    gaps: Arc<Gaps>,
 }
 
 /// What there must be of a state.
@@ -155,6 +158,7 @@ impl DiskStorage {
             database,
             is_compacting: AtomicBool::new(false),
             hot_keys: Mutex::default(),
+            gaps: Arc::default(),
         })
     }
 
@@ -250,9 +254,8 @@ fn empty_journals(path: &Path) -> std::io::Result<()> {
     fs::File::open(path)?.sync_all()
 }
 
-impl Storage for DiskStorage {
-    fn apply(&self, ops: Vec<Op>) -> Result<(), StorageError> {
-        self.wait_for_workers()?;
+impl DiskStorage {
+    fn commit(&self, ops: Vec<Op>) -> Result<(), StorageError> {
         let mut batch = fjall::OwnedWriteBatch::with_capacity(self.database.clone(), ops.len());
         let mut hot_keys = self.hot_keys.lock();
         for op in ops {
@@ -271,6 +274,13 @@ impl Storage for DiskStorage {
         }
         Ok(())
     }
+}
+
+impl Storage for DiskStorage {
+    fn apply(&self, ops: Vec<Op>) -> Result<(), StorageError> {
+        self.wait_for_workers()?;
+        self.gaps.apply(ops, |ops| self.commit(ops))
+    }
 
     fn ingest(
         &self,
@@ -285,15 +295,32 @@ impl Storage for DiskStorage {
                 None => ingestion.write_tombstone(op.key)?,
             }
         }
-        ingestion.finish()?;
-        Ok(())
+        // No snapshot has the new keys before this call returns.
+        let finished = ingestion.finish();
+        self.gaps.forget(keyspace);
+        Ok(finished?)
+    }
+
+    fn drop_files(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<bool, StorageError> {
+        let (tree, range) = (&self.keyspace(keyspace).tree, KeyRange::prefix(prefix));
+        // `drop_range` waits for all compactions and syncs a manifest, even without a file to drop.
+        let has_files = tree.current_version().iter_tables().any(|file| {
+            let keys = &file.metadata.key_range;
+            keys.min().starts_with(prefix) && keys.max().starts_with(prefix)
+        });
+        if has_files {
+            let end = range.end.map_or(Bound::Unbounded, Bound::Excluded);
+            let dropped = tree.drop_range::<Bytes, _>((Bound::Included(range.start), end));
+            self.gaps.forget(keyspace);
+            dropped.map_err(fjall::Error::from)?;
+        }
+        Ok(has_files)
     }
 
     fn snapshot(&self) -> Arc<dyn StorageSnapshot> {
-        Arc::new(DiskSnapshot {
-            snapshot: self.database.snapshot(),
-            keyspaces: self.keyspaces.clone(),
-        })
+        let (snapshot, batches) = self.gaps.snapshot(|| self.database.snapshot());
+        let trees = Arc::new(Trees { snapshot, keyspaces: self.keyspaces.clone() });
+        Arc::new(DiskSnapshot { trees, gaps: self.gaps.clone(), batches })
     }
 
     fn begin_flush(&self) -> Result<FlushToken, StorageError> {
@@ -351,11 +378,34 @@ impl Storage for DiskStorage {
 }
 
 struct DiskSnapshot {
+    trees: Arc<Trees>,
+    gaps: Arc<Gaps>,
+    batches: Batches,
+}
+
+struct Trees {
     snapshot: fjall::Snapshot,
     keyspaces: [fjall::Keyspace; 4],
 }
 
-impl DiskSnapshot {
+impl Trees {
+    fn entries(
+        &self,
+        keyspace: Keyspace,
+        range: KeyRange,
+        reverse: bool,
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StorageError>> + use<> {
+        let mut iterator = self.iterator(keyspace, range);
+        let guards =
+            std::iter::from_fn(
+                move || if reverse { iterator.next_back() } else { iterator.next() },
+            );
+        guards.map(|guard| {
+            let (key, value) = guard.into_inner()?;
+            Ok((Bytes::from(key), Bytes::from(value)))
+        })
+    }
+
     fn iterator(&self, keyspace: Keyspace, range: KeyRange) -> fjall::Iter {
         let keyspace = self.keyspace(keyspace);
         // No stored key is between a bound that is too long and its beginning.
@@ -386,19 +436,22 @@ impl StorageSnapshot for DiskSnapshot {
         if key.len() > KEY_BYTES_MAX {
             return Ok(None);
         }
-        Ok(self.snapshot.get(self.keyspace(keyspace), key)?.map(Bytes::from))
+        Ok(self.trees.snapshot.get(self.trees.keyspace(keyspace), key)?.map(Bytes::from))
     }
 
     fn range(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Entries {
         if range.is_empty() {
             return Box::new(std::iter::empty());
         }
-        let iterator = self.iterator(keyspace, range);
-        let read = |guard: fjall::Guard| {
-            let (key, value) = guard.into_inner()?;
-            Ok((Bytes::from(key), Bytes::from(value)))
+        let Some(end) = range.end else {
+            return Box::new(self.trees.entries(keyspace, range, reverse));
         };
-        if reverse { Box::new(iterator.rev().map(read)) } else { Box::new(iterator.map(read)) }
+        let trees = self.trees.clone();
+        let open = move |(start, end): Span| {
+            trees.entries(keyspace, KeyRange { start, end: Some(end) }, reverse)
+        };
+        let (source, span) = ((keyspace, self.batches), (range.start, end));
+        Box::new(Skipping::new(self.gaps.clone(), source, (span, reverse), open))
     }
 
     fn visit(
@@ -410,7 +463,7 @@ impl StorageSnapshot for DiskSnapshot {
         if range.is_empty() {
             return Ok(());
         }
-        for guard in self.iterator(keyspace, range) {
+        for guard in self.trees.iterator(keyspace, range) {
             let (key, value) = &guard.into_inner()?;
             if visitor(key, value).is_break() {
                 break;
@@ -484,6 +537,29 @@ mod tests {
         assert!(most < 8 << 20, "{most} bytes of memtables");
         let snapshot = storage.snapshot();
         assert!(snapshot.range(Keyspace::Rows, KeyRange::prefix(&[]), false).next().is_none());
+    }
+
+    #[test]
+    fn dropping_files_spares_other_prefixes_and_open_snapshots() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
+        for prefix in [b'a', b'b', b'c'] {
+            let put = |n: u8| Op {
+                keyspace: Keyspace::Rows,
+                key: Bytes::from(vec![prefix, n]),
+                value: Some(Bytes::from_static(b"row")),
+            };
+            storage.ingest(Keyspace::Rows, &mut (0..100).map(put).map(Ok)).expect("a file");
+        }
+        let before = storage.snapshot();
+        assert!(storage.drop_files(Keyspace::Rows, b"b").expect("dropped"));
+        assert!(!storage.drop_files(Keyspace::Rows, b"b").expect("nothing to drop"));
+        let counts = |snapshot: Arc<dyn StorageSnapshot>| {
+            [b"a", b"b", b"c"]
+                .map(|it| snapshot.range(Keyspace::Rows, KeyRange::prefix(it), false).count())
+        };
+        assert_eq!(counts(storage.snapshot()), [100, 0, 100]);
+        assert_eq!(counts(before), [100, 100, 100]);
     }
 
     #[test]

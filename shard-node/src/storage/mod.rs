@@ -7,6 +7,8 @@
 
 pub(crate) mod disk;
 
+mod gaps;
+
 mod hot_keys;
 
 pub(crate) mod memory;
@@ -157,6 +159,13 @@ pub(crate) trait Storage: Send + Sync {
         keyspace: Keyspace,
         ops: &mut dyn Iterator<Item = Result<Op, StorageError>>,
     ) -> Result<(), StorageError>;
+
+    /// Deletes the files that contain only keys with this prefix, and returns whether there were
+    /// any. Deleted keys with the prefix may reappear. Any thread may call this.
+    fn drop_files(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<bool, StorageError> {
+        let _ = (keyspace, prefix);
+        Ok(false)
+    }
 
     /// The state as it is now.
     fn snapshot(&self) -> Arc<dyn StorageSnapshot>;
