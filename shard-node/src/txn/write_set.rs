@@ -177,9 +177,11 @@ impl WriteSet {
 
     /// Moves the set to disk if it outgrew its budget.
     pub(crate) fn maybe_spill(&mut self) -> Result<(), StorageError> {
-        if self.bytes < self.budget {
-            return Ok(());
-        }
+        if self.bytes < self.budget { Ok(()) } else { self.spill() }
+    }
+
+    /// Moves the set to disk. Ascending keys are then appended without a search.
+    pub(crate) fn spill(&mut self) -> Result<(), StorageError> {
         let n_keys = self.maps.iter().map(WriteMap::len).sum();
         let mut writer = RunWriter::create(&self.directory, n_keys)?;
         for keyspace in WRITTEN_KEYSPACES {
@@ -307,26 +309,19 @@ type SourceItem = (Keyspace, Bytes, Written);
 type Source<'a> = Box<dyn Iterator<Item = Result<SourceItem, StorageError>> + Send + 'a>;
 
 /// Merges ordered sources, older first; a key in several comes out once, with all its versions in order.
-///
-/// Runs of a load in key order follow one another, so the source with the least key is read on without looking at the
-/// others, up to the first key of theirs.
 struct Merge<'a> {
     sources: Vec<(Option<SourceItem>, Source<'a>)>,
-    ahead: Option<Ahead>,
-}
-
-/// The one source that has keys below `until`; without a limit, the last one left.
-struct Ahead {
-    source: usize,
-    until: Option<(Keyspace, Bytes)>,
+    /// Positions of the sources that have a head, by descending key and then by ascending age.
+    order: Vec<usize>,
 }
 
 impl<'a> Merge<'a> {
     fn new(sources: Vec<Source<'a>>) -> Result<Merge<'a>, StorageError> {
-        let mut merge = Merge { sources: Vec::new(), ahead: None };
-        for mut source in sources {
+        let mut merge = Merge { sources: Vec::new(), order: Vec::new() };
+        for (position, mut source) in sources.into_iter().enumerate() {
             let head = source.next().transpose()?;
             merge.sources.push((head, source));
+            merge.enqueue(position);
         }
         Ok(merge)
     }
@@ -336,40 +331,38 @@ impl<'a> Merge<'a> {
         self.sources.into_iter().map(|(head, _)| head).collect()
     }
 
-    fn take_least(&mut self) -> Result<Option<SourceItem>, StorageError> {
-        if let Some(Ahead { source, until }) = &self.ahead {
-            let (head, source) = &mut self.sources[*source];
-            if let Some((keyspace, key, _)) = head
-                && until.as_ref().is_none_or(|(at, end)| (*keyspace, &*key) < (*at, end))
-            {
-                let next = source.next().transpose()?;
-                return Ok(std::mem::replace(head, next));
-            }
-            self.ahead = None;
-        }
-        let key = |(head, _): &(Option<SourceItem>, Source<'_>)| {
-            head.as_ref().map(|(keyspace, key, _)| (*keyspace, key.clone()))
+    fn rank(&self, source: usize) -> Option<((Keyspace, &Bytes), usize)> {
+        self.sources[source].0.as_ref().map(|(keyspace, key, _)| ((*keyspace, key), source))
+    }
+
+    fn enqueue(&mut self, source: usize) {
+        let Some(rank) = self.rank(source) else { return };
+        let is_later = |other: &usize| self.rank(*other) > Some(rank);
+        // In a load in key order, the same source stays first.
+        let position = match self.order.last().is_none_or(is_later) {
+            true => self.order.len(),
+            false => self.order.partition_point(is_later),
         };
-        let keys: Vec<Option<(Keyspace, Bytes)>> = self.sources.iter().map(key).collect();
-        let Some(least) = keys.iter().flatten().min() else { return Ok(None) };
-        let mut merged: Option<SourceItem> = None;
-        for (position, (head, source)) in self.sources.iter_mut().enumerate() {
-            if keys[position].as_ref() != Some(least) {
-                continue;
-            }
-            let Some(item) = head.take() else { continue };
-            *head = source.next().transpose()?;
-            match &mut merged {
-                Some((_, _, written)) => written.versions.extend(item.2.versions),
-                None => {
-                    merged = Some(item);
-                    let others = keys.iter().enumerate().filter(|(other, _)| *other != position);
-                    let until = others.filter_map(|(_, key)| key.clone()).min();
-                    self.ahead = Some(Ahead { source: position, until });
-                }
-            }
+        self.order.insert(position, source);
+    }
+
+    fn take_first(&mut self) -> Result<Option<SourceItem>, StorageError> {
+        let Some(position) = self.order.pop() else { return Ok(None) };
+        let (head, source) = &mut self.sources[position];
+        let item = std::mem::replace(head, source.next().transpose()?);
+        self.enqueue(position);
+        Ok(item)
+    }
+
+    fn take_least(&mut self) -> Result<Option<SourceItem>, StorageError> {
+        let Some((keyspace, key, mut written)) = self.take_first()? else { return Ok(None) };
+        while let Some((next, _)) = self.order.last().and_then(|first| self.rank(*first))
+            && next == (keyspace, &key)
+            && let Some((_, _, newer)) = self.take_first()?
+        {
+            written.versions.extend(newer.versions);
         }
-        Ok(merged)
+        Ok(Some((keyspace, key, written)))
     }
 }
 

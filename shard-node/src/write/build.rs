@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cortex_functions::session::EvalContext;
+use cortex_functions::{scalar::columns_of, session::EvalContext};
 use cortex_shard_api::{
     Datum, ShardError, TableDescriptor,
     client::RequestContext,
@@ -16,7 +16,9 @@ use cortex_shard_api::{
 };
 
 use super::{
-    constraints::{check_row, describe_index_key, describe_key, entries, entry, unique_violation},
+    constraints::{
+        IndexEntry, check_row, describe_index_key, describe_key, entries, entry, unique_violation,
+    },
     statement::{Statement, Undo, internal},
 };
 use crate::{
@@ -28,6 +30,9 @@ use crate::{
 
 /// Rows between two chances to spill and to let others run.
 const STEP_ROWS: usize = 4096;
+
+/// Memory of the index entries that are sorted at a time.
+const SORT_BYTES: usize = 16 << 20;
 
 /// Fills `table.indexes[position]` from the table's rows.
 pub(crate) async fn build_index(
@@ -51,27 +56,72 @@ pub(crate) async fn build_index(
     statement.delete_expired_before_build(table, position).await?;
     let published = shard.core.published.load_full();
     let view = ReadView::pin(published, Some(&txn), context.statement_micros);
-    let live = statement.view();
     let rows = view.stored_rows(KeyRange::prefix(&key::storage_prefix(table.storage)), false);
+    let (columns, mut row) = (columns_read(index), vec![Datum::Null; table.columns.len()]);
+    let (mut batch, mut n_bytes) = (Vec::new(), 0);
     for (n, stored) in rows.enumerate() {
         step(&statement, n).await?;
         let stored = statement.storage(stored)?;
-        if is_owned(table, &stored.key, shard.core.id) {
-            let row = statement.decode(table, &stored)?;
-            if let Some(entry) = entry(table, position, &row, &stored.key, &statement.eval)? {
-                let is_taken =
-                    entry.is_unique() && statement.storage(live.index_entry(&entry.key))?.is_some();
-                if is_taken {
-                    return Err(duplicated(table, index, &row, &statement.eval));
-                }
-                statement.put(Keyspace::Index, entry.key, Some(entry.value), None)?;
-            }
+        if !is_owned(table, &stored.key, shard.core.id) {
+            continue;
+        }
+        for (position, value) in
+            columns.iter().zip(row::decode_columns(table, &stored.value, &columns)?)
+        {
+            row[*position] = value;
+        }
+        let Some(mut entry) = entry(table, position, &row, &stored.key, &statement.eval)? else {
+            continue;
+        };
+        // The value is a slice of a storage block, which the batch must not keep.
+        entry.value = Bytes::copy_from_slice(&entry.value);
+        n_bytes += entry.key.len() + entry.value.len() + size_of::<IndexEntry>();
+        batch.push(entry);
+        if n_bytes >= SORT_BYTES {
+            put_sorted(&statement, index, std::mem::take(&mut batch)).await?;
+            statement.storage(txn.writes.write().spill())?;
+            n_bytes = 0;
         }
     }
+    put_sorted(&statement, index, batch).await?;
     if index.is_deferrable() {
         statement.refuse_all_alike(table, position).await?;
     }
     undo.is_armed = false;
+    Ok(())
+}
+
+/// Returns the positions of the columns from which the entries of an index are computed.
+fn columns_read(index: &IndexDescriptor) -> Vec<usize> {
+    let exprs = index.expressions.iter().map(|it| &it.expr).chain(&index.predicate);
+    let plain = index.columns.iter().filter_map(|column| column.column);
+    plain.chain(exprs.flat_map(columns_of)).collect()
+}
+
+/// Adds entries to the write set in key order, which saves a tree search for each.
+async fn put_sorted(
+    statement: &Statement<'_>,
+    index: &IndexDescriptor,
+    mut entries: Vec<IndexEntry>,
+) -> Result<(), ShardError> {
+    entries.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+    let (table, live) = (statement.table, statement.view());
+    for (n, entry) in entries.into_iter().enumerate() {
+        step(statement, n).await?;
+        if entry.is_unique() && statement.storage(live.index_entry(&entry.key))?.is_some() {
+            let row_key = key::row_key_of_entry(table, index, &entry.key, &entry.value)?;
+            let stored = statement.storage(live.stored_row(&row_key))?;
+            let stored =
+                stored.ok_or_else(|| internal(statement.shard, "an indexed row is missing"))?;
+            return Err(duplicated(
+                table,
+                index,
+                &statement.decode(table, &stored)?,
+                &statement.eval,
+            ));
+        }
+        statement.put(Keyspace::Index, entry.key, Some(entry.value), None)?;
+    }
     Ok(())
 }
 

@@ -120,7 +120,8 @@ impl Session {
             for mut values in rows {
                 let (key, version) = identity(&values)?;
                 values.drain(..IDENTITY_COLUMNS);
-                if !seen_keys.insert(key.clone()) {
+                // Shards skip repeated rows, but joined values need one answer for each row sent.
+                if run.joined > 0 && !seen_keys.insert(key.clone()) {
                     continue;
                 }
                 let shard = key::shard_of_key(&run.table, &key);
