@@ -3,9 +3,11 @@
 //! The plan cache (`repeated`) binds a statement twice: as written, and with parameters in place of
 //! its literals. The two plans must be equal, except that a parameter stands where the binder put
 //! the value of the literal. A literal that is more than a value (a column position, a type
-//! modifier, an array that becomes an IN list) makes the plans differ, so they are not cached.
+//! modifier) makes the plans differ, so they are not cached.
 
-use cortex_functions::{lower, scalar, session::EvalContext};
+use std::borrow::Cow;
+
+use cortex_functions::{lower, registry::compared_with_any, scalar, session::EvalContext};
 use cortex_planner::bind::{
     OutputColumn,
     fast::{FastRow, FastSelect},
@@ -15,7 +17,10 @@ use cortex_planner::bind::{
     },
 };
 use cortex_planner::explain::{Detail, Observed, explain_rows};
-use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, value::text};
+use cortex_shard_api::{
+    Datum, ScalarExpr, SqlType, TypeMod,
+    value::{ArrayValue, text},
+};
 use datafusion::{
     common::tree_node::{Transformed, TreeNode, TreeNodeRecursion},
     logical_expr::{Expr, LogicalPlan},
@@ -90,7 +95,7 @@ impl Conversion {
         let values = conversion.values(constants.iter().copied(), sql, eval)?;
         for site in &matcher.sites {
             let value = scalar::evaluate(site.generic, &[], &values, eval).ok()?;
-            require(ScalarExpr::Literal { value, ty: site.generic.ty() }.is_same(site.literal))?;
+            require(ScalarExpr::Literal { value, ty: site.generic.ty() }.is_same(&site.literal))?;
         }
         Some(conversion)
     }
@@ -160,7 +165,7 @@ fn outline(plan: &LogicalPlan, values: &[Expr]) -> Option<Vec<String>> {
 struct Site<'p> {
     parameter: usize,
     generic: &'p ScalarExpr,
-    literal: &'p ScalarExpr,
+    literal: Cow<'p, ScalarExpr>,
 }
 
 /// Compares two fast plans. The generic plan is always the left one.
@@ -363,10 +368,35 @@ impl<'p> Matcher<'p> {
         }
         require(left.ty() == right.ty())?;
         if let (Some(parameter), ScalarExpr::Literal { .. }) = (cast_parameter(left), right) {
-            self.sites.push(Site { parameter, generic: left, literal: right });
+            self.sites.push(Site { parameter, generic: left, literal: Cow::Borrowed(right) });
             return require(self.slots.is_none());
         }
         self.nodes(left, right)
+    }
+
+    /// Compares `value = ANY($1)` with the comparisons into which the binder expands a literal array.
+    fn any(
+        &mut self,
+        function: &str,
+        args: &'p [ScalarExpr],
+        terms: &'p [ScalarExpr],
+    ) -> Option<()> {
+        let ([value, array], comparison) = (args, compared_with_any(function)?) else {
+            return None;
+        };
+        let (parameter, ty) = (cast_parameter(array)?, array.ty());
+        let mut elements = Vec::with_capacity(terms.len());
+        for term in terms {
+            let ScalarExpr::Call { function, args, .. } = term else { return None };
+            let [left, ScalarExpr::Literal { value: element, .. }] = &args[..] else { return None };
+            require(**function == *comparison)?;
+            self.exprs(value, left)?;
+            elements.push(element.clone());
+        }
+        let value = Datum::Array(Box::new(ArrayValue::flat(ty.ty.element()?, elements)));
+        let literal = Cow::Owned(ScalarExpr::Literal { value, ty });
+        self.sites.push(Site { parameter, generic: array, literal });
+        require(self.slots.is_none())
     }
 
     fn nodes(&mut self, left: &'p ScalarExpr, right: &'p ScalarExpr) -> Option<()> {
@@ -379,6 +409,7 @@ impl<'p> Matcher<'p> {
                 require(function == other)?;
                 self.all(args, others)
             }
+            (Call { function, args, .. }, Or(terms)) => self.any(function, args, terms),
             (Cast { arg, explicit, .. }, Cast { arg: other, explicit: is_explicit, .. }) => {
                 require(explicit == is_explicit)?;
                 self.exprs(arg, other)

@@ -139,6 +139,9 @@ impl Generator {
             5 => format!("{x} {order} {key}"),
             6 => format!("{key} BETWEEN {x} AND {y}"),
             7 => format!("{key} IN ({x}, {y}, {z})"),
+            8 if self.one_in(2) => {
+                format!("{t}.k = ANY ('{{{}, NULL, {}}}')", self.value("k"), self.value("k"))
+            }
             8 => format!("{t}.a = ANY (ARRAY[{}, NULL, {}])", self.value("a"), self.value("a")),
             9 => format!("{key} IS {}", self.pick(&["NULL", "NOT NULL"])),
             10 => format!("{t}.s LIKE '{}'", self.pick(&["a%", "ab_", "a\\%", "%b", "b", "é%"])),
