@@ -45,6 +45,9 @@ pub mod table_scan;
 /// Rows sent along with a fragment.
 pub mod broadcast_rows;
 
+/// Hash joins whose small side drives key and index lookups.
+pub mod lookup_join;
+
 /// Plans for shards.
 pub mod fragment;
 

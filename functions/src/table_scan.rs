@@ -18,7 +18,7 @@ use std::{
 use arrow::datatypes::SchemaRef;
 use cortex_shard_api::{
     ShardId,
-    client::{ScanSource, ScanSpec},
+    client::{BatchStream, ScanSource, ScanSpec},
 };
 use datafusion::{
     common::{
@@ -37,9 +37,9 @@ use datafusion::{
         stream::RecordBatchStreamAdapter,
     },
 };
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::leaf;
+use crate::{leaf, lookup_join::Lookup};
 
 /// The `SessionConfig` extension under which a shard offers its rows to the fragment it runs.
 #[derive(Clone)]
@@ -68,6 +68,8 @@ pub struct TableScanExec {
     ordering: Option<LexOrdering>,
     /// About how many rows all partitions yield together.
     rows: Option<usize>,
+    /// Joins above the scan that may narrow it, the outermost first.
+    lookups: Vec<Arc<Lookup>>,
     /// What EXPLAIN says, made by the planner: opaque here.
     note: Arc<dyn Any + Send + Sync>,
     properties: Arc<PlanProperties>,
@@ -89,6 +91,7 @@ impl TableScanExec {
             replicas: Arc::from([]),
             ordering,
             rows: None,
+            lookups: Vec::new(),
             note,
             properties,
             metrics: ExecutionPlanMetricsSet::new(),
@@ -105,6 +108,21 @@ impl TableScanExec {
     pub fn with_rows(mut self, rows: Option<usize>) -> TableScanExec {
         self.rows = rows;
         self
+    }
+
+    /// Returns the expected number of rows.
+    pub fn rows(&self) -> Option<usize> {
+        self.rows
+    }
+
+    pub(crate) fn with_lookup(&self, lookup: Lookup) -> TableScanExec {
+        let mut scan = self.clone();
+        scan.lookups.push(Arc::new(lookup));
+        scan
+    }
+
+    pub(crate) fn lookups(&self) -> &[Arc<Lookup>] {
+        &self.lookups
     }
 
     pub fn partitions(&self) -> &[ScanPartition] {
@@ -139,7 +157,7 @@ impl TableScanExec {
             }
             None => return None,
         };
-        let ordering = self.ordering.clone();
+        let (partition, ordering) = (narrowed(partition, &self.lookups), self.ordering.clone());
         let scan =
             TableScanExec::new(self.schema.clone(), vec![partition], ordering, self.note.clone());
         Some(TableScanExec { replicas: self.replicas.clone(), ..scan })
@@ -215,7 +233,15 @@ impl ExecutionPlan for TableScanExec {
             .get_extension::<FragmentSource>()
             .ok_or_else(|| internal_datafusion_err!("a table scan was run outside of a shard"))?;
         let copied = Arc::<AtomicU64>::default();
-        let mut batches = source.0.scan_counted(&scan.spec, &copied).map_err(external)?;
+        let mut batches: BatchStream = if self.lookups.is_empty() {
+            source.0.scan_counted(&scan.spec, &copied).map_err(external)?
+        } else {
+            let (scan, lookups, copied) = (scan.clone(), self.lookups.clone(), copied.clone());
+            // The joins have read their build sides before they poll this stream.
+            let open =
+                async move { source.0.scan_counted(&narrowed(scan, &lookups).spec, &copied) };
+            Box::pin(stream::once(open).try_flatten())
+        };
         let baseline = BaselineMetrics::new(&self.metrics, partition);
         let all_copied = MetricBuilder::new(&self.metrics).counter(COPIED_ROWS, partition);
         let schema = self.schema.clone();
@@ -250,6 +276,14 @@ impl ExecutionPlan for TableScanExec {
         }
         Ok(Arc::new(statistics))
     }
+}
+
+/// Applies the first lookup whose keys are complete and few.
+fn narrowed(mut partition: ScanPartition, lookups: &[Arc<Lookup>]) -> ScanPartition {
+    if let Some(access) = lookups.iter().find_map(|lookup| lookup.access(&partition)) {
+        partition.spec.access = access;
+    }
+    partition
 }
 
 fn external(error: cortex_shard_api::ShardError) -> DataFusionError {

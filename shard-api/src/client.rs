@@ -176,6 +176,57 @@ pub enum Access {
     /// As `IndexRanges`, without reading the rows: `StoredRow::value` is the key of the entry. Only
     /// for `scan_rows` on a table without TTL, from protocol version 11 on.
     IndexEntries { index: usize, ranges: Vec<(Bytes, Bytes)> },
+    /// Counts up to `ScanSpec::limit` row keys or index entries, and returns one `Counted` as a
+    /// row. Only for `scan_rows` on a table without TTL.
+    Count { index: Option<usize>, ranges: Vec<(Bytes, Bytes)> },
+    /// Rows of a hash table in the order of their primary keys. The ranges are over row keys
+    /// without the slot, and the shard searches each of its slots. Only for `scan_rows`.
+    AcrossSlots(Vec<(Bytes, Bytes)>),
+    /// As `IndexRanges`, but in the order of the row keys. Only for fragments.
+    IndexLookups { index: usize, ranges: Vec<(Bytes, Bytes)> },
+}
+
+impl Access {
+    /// Protocol version that has `IndexEntries` and the variants after it.
+    pub const LATER_VARIANTS_SINCE: u32 = 11;
+
+    /// Returns the position of the index that is read.
+    pub fn index(&self) -> Option<usize> {
+        match self {
+            Access::IndexRanges { index, .. }
+            | Access::IndexEntries { index, .. }
+            | Access::IndexLookups { index, .. } => Some(*index),
+            Access::Count { index, .. } => *index,
+            Access::Full
+            | Access::KeyRanges(_)
+            | Access::KeySkips { .. }
+            | Access::AcrossSlots(_)
+            | Access::Empty => None,
+        }
+    }
+}
+
+/// The result of `Access::Count`.
+#[derive(Clone, Debug, Default)]
+pub struct Counted {
+    pub n_keys: u64,
+    /// The last key that was counted, if the count has reached its limit.
+    pub last: Bytes,
+}
+
+impl From<Counted> for StoredRow {
+    fn from(Counted { n_keys, last }: Counted) -> StoredRow {
+        let value = Bytes::copy_from_slice(&n_keys.to_be_bytes());
+        StoredRow { key: last, value, version: LogIndex(0) }
+    }
+}
+
+impl Counted {
+    /// Returns `None` unless the rows are the answer to `Access::Count`.
+    pub fn from_rows(rows: Vec<StoredRow>) -> Option<Counted> {
+        let [row] = <[StoredRow; 1]>::try_from(rows).ok()?;
+        Some(Counted { n_keys: u64::from_be_bytes(row.value[..].try_into().ok()?), last: row.key })
+    }
 }
 
 /// Rows of a short scan, without Arrow.
@@ -236,8 +287,15 @@ impl fmt::Debug for FragmentRequest {
 
 /// What a running fragment reads from: implemented by the shard, found by the scan operator in its task context.
 pub trait ScanSource: Send + Sync {
-    /// Batches of the rows in key order (index order for `IndexRanges`), on the request's snapshot.
+    /// Batches of the rows in key order (any order for `IndexRanges`), on the request's snapshot. If
+    /// an index selects much of the table, the whole table may be returned instead.
     fn scan(&self, spec: &ScanSpec) -> Result<BatchStream, ShardError>;
+
+    /// Returns the approximate number of a table's rows in this shard.
+    fn count_rows(&self, table: &TableDescriptor) -> Option<u64> {
+        let _ = table;
+        None
+    }
 
     /// The same, which adds to `copied` the rows that it had as columns and did not read.
     fn scan_counted(
@@ -440,3 +498,6 @@ pub const SCAN_ROWS_MAX: usize = 1000;
 
 /// Bytes of the rows that `scan_rows` returns.
 pub const SCAN_BYTES_MAX: usize = 16 << 20;
+
+/// Keys that one `Access::Count` counts at most: a few milliseconds of work.
+pub const COUNT_KEYS_MAX: usize = 1 << 15;

@@ -404,12 +404,14 @@ impl TableDescriptor {
 
     /// Every shard that may hold rows of the table, ascending, each once.
     pub fn shards(&self) -> Vec<ShardId> {
-        let mut shards = match &self.placement {
-            Placement::Home(shard) => vec![*shard],
-            Placement::Hash { map, .. } => map.owner.clone(),
-            Placement::Range { map, .. } => map.owner.clone(),
-            Placement::Reference(shards) => shards.clone(),
+        let owners = match &self.placement {
+            Placement::Home(shard) => std::slice::from_ref(shard),
+            Placement::Hash { map, .. } => &map.owner,
+            Placement::Range { map, .. } => &map.owner,
+            Placement::Reference(shards) => shards,
         };
+        // Every write asks this, and most of the 1,024 slots have the owner of their neighbor.
+        let mut shards: Vec<ShardId> = owners.chunk_by(|a, b| a == b).map(|run| run[0]).collect();
         shards.sort_unstable();
         shards.dedup();
         shards

@@ -157,16 +157,42 @@ pub fn row_key_of_entry(
     key: &[u8],
     value: &[u8],
 ) -> Result<Bytes, ValueError> {
-    let tail = if value.is_empty() {
-        let (end, _) = end_of_columns(table, index, key)?;
-        key.get(end..).filter(|tail| !tail.is_empty()).ok_or_else(malformed)?
-    } else {
-        value
-    };
+    let tail = tail_of_entry(table, index, key, value)?;
     let mut row_key = Vec::with_capacity(STORAGE_LEN + tail.len());
     row_key.extend_from_slice(&storage_prefix(table.storage));
     row_key.extend_from_slice(tail);
     Ok(row_key.into())
+}
+
+/// Returns the row key of an index entry without its storage.
+fn tail_of_entry<'a>(
+    table: &TableDescriptor,
+    index: &IndexDescriptor,
+    key: &'a [u8],
+    value: &'a [u8],
+) -> Result<&'a [u8], ValueError> {
+    if !value.is_empty() {
+        return Ok(value);
+    }
+    let (end, _) = end_of_columns(table, index, key)?;
+    key.get(end..).filter(|tail| !tail.is_empty()).ok_or_else(malformed)
+}
+
+/// Returns whether the row of an index entry belongs to a shard.
+pub fn is_entry_owned(
+    table: &TableDescriptor,
+    index: &IndexDescriptor,
+    (key, value): (&[u8], &[u8]),
+    shard: ShardId,
+) -> Result<bool, ValueError> {
+    Ok(table.shard_key().is_empty()
+        || shard_of_tail(table, tail_of_entry(table, index, key, value)?) == shard)
+}
+
+/// Returns the row key of a hash table without its slot. Such keys sort by the primary key.
+pub fn without_slot(key: &[u8]) -> Bytes {
+    let (storage, tail) = (key.get(..STORAGE_LEN), key.get(STORAGE_LEN + SLOT_LEN..));
+    [storage.unwrap_or(key), tail.unwrap_or_default()].concat().into()
 }
 
 /// What an index entry's key begins with: all up to the row key's tail. `None` where a column is
@@ -243,7 +269,10 @@ pub fn is_owned(table: &TableDescriptor, key: &[u8], shard: ShardId) -> bool {
 
 /// The shard that owns a row key.
 pub fn shard_of_key(table: &TableDescriptor, key: &[u8]) -> ShardId {
-    let tail = key.get(STORAGE_LEN..).unwrap_or_default();
+    shard_of_tail(table, key.get(STORAGE_LEN..).unwrap_or_default())
+}
+
+fn shard_of_tail(table: &TableDescriptor, tail: &[u8]) -> ShardId {
     match &table.placement {
         Placement::Home(_) | Placement::Reference(_) => unsharded_owner(table),
         Placement::Hash { map, .. } => {

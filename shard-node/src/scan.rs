@@ -3,6 +3,10 @@
 //! Lives here: how each `Access` finds its rows, and the ownership filter (before any limit). Not here: what a snapshot is
 //! (`txn::snapshot`) and what is computed from the rows (`exec`).
 
+mod count;
+mod index_probe;
+mod slots;
+
 use std::{
     collections::HashMap,
     sync::{Arc, Weak, atomic::AtomicU64},
@@ -89,9 +93,7 @@ fn check(
 ) -> Result<(), ShardError> {
     fences.check_view(shard, view.applied(), &spec.table)?;
     dropped.check(view, &spec.table, spec.table.storage, shard)?;
-    if let Access::IndexRanges { index, .. } | Access::IndexEntries { index, .. } = spec.access
-        && let Some(index) = spec.table.indexes.get(index)
-    {
+    if let Some(index) = spec.access.index().and_then(|index| spec.table.indexes.get(index)) {
         dropped.check(view, &spec.table, index.storage, shard)?;
     }
     Ok(())
@@ -138,6 +140,17 @@ pub(crate) fn rows(
         Access::IndexEntries { index, ranges } => {
             let ranges = in_order(key_ranges(ranges), reverse);
             by_index(view, &spec.table, *index, (ranges, reverse), shard, entry_as_row)?
+        }
+        Access::Count { index, ranges } => {
+            let index = index.map(|index| usable_index(&spec.table, index, shard)).transpose()?;
+            let ranges = in_order(key_ranges(ranges), reverse);
+            let counted = count::count(view, spec, index, (ranges, reverse), shard)?;
+            return Ok(Box::new(std::iter::once(Ok(counted.into()))));
+        }
+        Access::AcrossSlots(ranges) => slots::merge(view, &spec.table, ranges, reverse, shard)?,
+        Access::IndexLookups { .. } => {
+            let what = "index lookups were requested outside of a fragment".to_owned();
+            return Err(ShardError::Internal { shard, what });
         }
     };
     let table = spec.table.clone();
@@ -261,6 +274,18 @@ type ReadEntry = fn(
     ShardId,
 ) -> Result<Option<StoredRow>, ShardError>;
 
+fn usable_index(
+    table: &TableDescriptor,
+    index: usize,
+    shard: ShardId,
+) -> Result<&IndexDescriptor, ShardError> {
+    let usable = table.indexes.get(index).filter(|index| index.state == IndexState::Public);
+    usable.ok_or_else(|| {
+        let what = format!("table {} has no usable index {index}", table.qualified_name());
+        ShardError::Internal { shard, what }
+    })
+}
+
 fn by_index(
     view: &ReadView,
     table: &Arc<TableDescriptor>,
@@ -269,11 +294,7 @@ fn by_index(
     shard: ShardId,
     read: ReadEntry,
 ) -> Result<Rows, ShardError> {
-    let usable = table.indexes.get(index).filter(|index| index.state == IndexState::Public);
-    if usable.is_none() {
-        let what = format!("table {} has no usable index {index}", table.qualified_name());
-        return Err(ShardError::Internal { shard, what });
-    }
+    usable_index(table, index, shard)?;
     let entries_view = view.clone();
     let entries = ranges.flat_map(move |range| entries_view.index_entries(range, reverse));
     let (view, table) = (view.clone(), table.clone());
@@ -307,9 +328,20 @@ pub(crate) fn row_of_entry(
     entry: &MergedEntry,
     shard: ShardId,
 ) -> Result<Option<StoredRow>, ShardError> {
-    let failed = |error| storage_error(shard, error);
     let row_key = key::row_key_of_entry(table, index, &entry.key, &entry.value)?;
-    let row = view.stored_row(&row_key).map_err(failed)?.ok_or_else(|| ShardError::Corrupt {
+    indexed_row(view, table, index, &row_key, shard)
+}
+
+/// Returns the row to which an index refers; `None` if it has expired.
+fn indexed_row(
+    view: &ReadView,
+    table: &TableDescriptor,
+    index: &IndexDescriptor,
+    row_key: &Bytes,
+    shard: ShardId,
+) -> Result<Option<StoredRow>, ShardError> {
+    let failed = |error| storage_error(shard, error);
+    let row = view.stored_row(row_key).map_err(failed)?.ok_or_else(|| ShardError::Corrupt {
         shard,
         what: format!("index {} has an entry without a row", index.name),
     })?;
@@ -373,14 +405,35 @@ impl ScanSource for ShardScan {
         copied: &Arc<AtomicU64>,
     ) -> Result<BatchStream, ShardError> {
         self.check(spec)?;
+        match &spec.access {
+            Access::IndexRanges { .. } if spec.limit.is_some() => self.read(spec, copied),
+            Access::IndexRanges { index, ranges } | Access::IndexLookups { index, ranges } => {
+                Ok(index_probe::scan(self.clone(), spec, (*index, ranges), copied.clone()))
+            }
+            _ => self.read(spec, copied),
+        }
+    }
+
+    fn count_rows(&self, table: &TableDescriptor) -> Option<u64> {
+        Some(self.core.upgrade()?.counters.lock().get(table.storage).rows)
+    }
+}
+
+impl ShardScan {
+    /// Reads exactly the rows that `spec` names.
+    fn read(&self, spec: &ScanSpec, copied: &Arc<AtomicU64>) -> Result<BatchStream, ShardError> {
         if let Some(batches) = self.columns(spec, (0, &Bytes::new()), copied) {
             return Ok(Box::pin(futures::stream::iter(batches)));
         }
+        let rows = rows(&self.view, spec, false, self.shard, &self.fences, &self.dropped)?;
+        Ok(self.batches(rows, spec, copied))
+    }
+
+    fn batches(&self, rows: Rows, spec: &ScanSpec, copied: &Arc<AtomicU64>) -> BatchStream {
         let batch_rows = if spec.batch_rows == 0 { BATCH_ROWS_DEFAULT } else { spec.batch_rows };
         let batch_rows = spec.limit.map_or(batch_rows, |limit| batch_rows.min(limit.max(1)));
         let builder =
             RowBatchBuilder::new(&spec.table, &spec.columns, spec.with_identity, batch_rows);
-        let rows = rows(&self.view, spec, false, self.shard, &self.fences, &self.dropped)?;
         let mut rows = Batches { rows, builder, batch_rows, n_rows: 0, next: Some(Bytes::new()) };
         let (source, spec, copied) = (self.clone(), spec.clone(), copied.clone());
         let mut columns = None;
@@ -390,7 +443,7 @@ impl ScanSource for ShardScan {
             }
             columns.as_mut().map_or_else(|| rows.read_next().transpose(), CopyScan::next)
         });
-        Ok(Box::pin(futures::stream::iter(batches)))
+        Box::pin(futures::stream::iter(batches))
     }
 }
 

@@ -140,11 +140,13 @@ impl Scan {
             return Err(malformed("a scan of a column that its table does not have"));
         }
         let has_index = match &self.access {
-            Access::IndexRanges { index, .. } => *index < table.indexes.len(),
+            Access::IndexRanges { index, .. } | Access::IndexLookups { index, .. } => {
+                *index < table.indexes.len()
+            }
             Access::KeySkips { columns, .. } => *columns <= table.primary_key.len(),
             Access::Full | Access::KeyRanges(_) | Access::Empty => true,
             // A fragment reads rows.
-            Access::IndexEntries { .. } => false,
+            Access::IndexEntries { .. } | Access::Count { .. } | Access::AcrossSlots(_) => false,
         };
         if !has_index || self.batch_rows > BATCH_ROWS_MAX {
             return Err(malformed("a scan by an index that its table does not have"));

@@ -308,12 +308,15 @@ pub(crate) async fn physical_plan(
         with_parameters(run, optimized, types, parameters)?
     };
     let bound = compute_row_counts(bound, RowCounts::All, &run.state)?;
-    if !has_joins(&bound).map_err(query_error)? {
+    let has_joins = has_joins(&bound).map_err(query_error)?;
+    if !has_joins {
         run.context.plan_without_counts();
     }
     let local = tables_read(&bound).is_empty().then(|| operators::without_shards(&run.state));
     let state = local.as_ref().unwrap_or(&run.state);
-    state.query_planner().create_physical_plan(&bound, state).await.map_err(query_error)
+    let plan = state.query_planner().create_physical_plan(&bound, state).await;
+    if has_joins && local.is_none() { plan.and_then(operators::add_lookups) } else { plan }
+        .map_err(query_error)
 }
 
 /// The physical planner takes no placeholders; what their values make constant is folded again, but in plans over catalogs,

@@ -2,7 +2,9 @@
 
 use std::{cell::Cell, sync::Arc, time::Duration};
 
-use cortex_functions::{broadcast_rows::BroadcastRowsExec, table_scan::TableScanExec};
+use cortex_functions::{
+    broadcast_rows::BroadcastRowsExec, lookup_join::KeyTapExec, table_scan::TableScanExec,
+};
 use cortex_shard_api::{ShardId, report::OperatorCounts};
 use datafusion::{
     common::JoinType,
@@ -143,6 +145,7 @@ fn build(plan: &Arc<dyn ExecutionPlan>, counted: Counted<'_>, names: &Names) -> 
     let mut children: Vec<Node> =
         plan.children().into_iter().map(|child| build(child, counted, names)).collect();
     let is_silent = plan.is::<CooperativeExec>()
+        || plan.is::<KeyTapExec>()
         || plan.downcast_ref::<OnceExec>().is_some_and(|once| !once.is_shared());
     if is_silent && let Some(only) = children.pop() {
         return only;

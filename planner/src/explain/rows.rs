@@ -147,6 +147,7 @@ fn table(access: &TableAccess, shards: Option<&[ShardId]>) -> Node {
     let key = |path: &Path| match path.index {
         Some(index) => format!("index {}", access.table.indexes[index].name),
         None if path.n_skipped > 0 => route::Path::KeySkips.to_string(),
+        None if path.merges_slots => "key, merging slots".to_owned(),
         None if path.is_points => "key".to_owned(),
         None if is_whole(path) => "full scan".to_owned(),
         None => "key range".to_owned(),

@@ -36,6 +36,9 @@ pub mod partial;
 /// What a plan reads, opened on all shards at a time.
 mod open;
 
+/// Hash joins whose small side drives lookups.
+mod lookup_joins;
+
 /// Partitions one after the other.
 mod in_order;
 
@@ -53,6 +56,7 @@ mod failure;
 
 pub use failure::{Failure, find_error};
 pub use in_order::InOrderExec;
+pub use lookup_joins::add_lookups;
 pub use open::open_shards;
 pub use row_wise::RowWiseExec;
 pub use scatter::ShardFragmentExec;

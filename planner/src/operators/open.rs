@@ -103,7 +103,7 @@ impl<'a> Read<'a> {
 
 /// Whether an operator is known to run its inputs at most once. Others are not: recursive queries, and joins that begin anew
 /// when their memory does not suffice.
-fn runs_inputs_once(plan: &dyn ExecutionPlan) -> bool {
+pub(super) fn runs_inputs_once(plan: &dyn ExecutionPlan) -> bool {
     plan.is::<CoalescePartitionsExec>()
         || plan.is::<SortPreservingMergeExec>()
         || plan.is::<CooperativeExec>()

@@ -19,8 +19,8 @@ use std::{
 };
 
 use cortex_functions::{
-    broadcast_rows::BroadcastRowsExec, fragment::PlanFragment, leaf, session,
-    table_scan::TableScanExec,
+    broadcast_rows::BroadcastRowsExec, fragment::PlanFragment, leaf, lookup_join::lookups_of,
+    session, table_scan::TableScanExec,
 };
 use cortex_shard_api::{
     ShardError, ShardId,
@@ -345,7 +345,7 @@ impl ExecutionPlan for ShardFragmentExec {
             .session_config()
             .get_extension::<StatementContext>()
             .ok_or_else(|| internal_datafusion_err!("the statement has no shards"))?;
-        if !self.broadcasts.is_empty() {
+        if !self.broadcasts.is_empty() || !lookups_of(&self.fragment).is_empty() {
             return self.execute_around(partition, context);
         }
         self.execute_slice(partition, &[], context, statement)
@@ -379,7 +379,7 @@ impl ExecutionPlan for ShardFragmentExec {
 }
 
 impl ShardFragmentExec {
-    /// Computes the broadcasts first, the first partition for all.
+    /// Waits for the keys of lookups, and computes the broadcasts once for all partitions.
     fn execute_around(
         &self,
         partition: usize,
@@ -388,6 +388,9 @@ impl ShardFragmentExec {
         let run = Arc::new(self.shared());
         let output = self.schema();
         let answers = stream::once(async move {
+            for lookup in lookups_of(&run.fragment) {
+                lookup.wait().await;
+            }
             let gathered = run
                 .gathered
                 .get_or_try_init(|| gather(&run.fragment, &run.shards, &run.broadcasts, &context))

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, ops::Range};
 use cortex_functions::scalar::{columns_of, is_immutable, replace_columns};
 use cortex_shard_api::{
     ScalarExpr, SqlType, TableDescriptor,
+    client::Access,
     descriptor::{IndexKey, IndexState, Placement},
     key::{KeyOrder, has_shard_key_prefix, row_key_columns},
     version::is_spoken_by_all,
@@ -31,9 +32,6 @@ pub(super) const TABLE_ROWS: f64 = 1e9;
 
 /// Assumed length of an array.
 const ELEMENTS: f64 = 10.0;
-
-/// Protocol version that has `Access::IndexEntries`.
-const INDEX_ONLY_SINCE: u32 = 11;
 
 /// A table at one place of a join order.
 pub(super) struct Table<'a> {
@@ -61,13 +59,15 @@ struct Key {
     has_slot: bool,
     /// Columns of the row key before `parts`.
     n_skipped: usize,
+    /// True for the row key of a hash table that is searched in every slot.
+    merges_slots: bool,
 }
 
 /// The conditions that a probe of one key uses.
 #[derive(Clone, Debug)]
 struct Lookup {
     prefix: Vec<Condition>,
-    bounds: Vec<Test>,
+    bounds: Vec<Condition>,
     /// For each column of the shard key: a position in `prefix`, or a value.
     shard_key: Option<Vec<Result<usize, ScalarExpr>>>,
     rows: f64,
@@ -108,6 +108,7 @@ impl Table<'_> {
             candidates.extend(union.map(|paths| self.candidate(paths, &common)));
         }
         candidates.extend(self.skipping(&keys[0], &common));
+        candidates.extend(self.across_slots(&keys[0], &common));
         // Unions and index scans gain nothing if they cover the whole table.
         candidates.retain(|it| it.extent != Extent::Whole);
         let whole = Lookup { prefix: vec![], bounds: vec![], shard_key: None, rows: TABLE_ROWS };
@@ -126,11 +127,23 @@ impl Table<'_> {
         let key = Key { parts, is_unique: false, has_slot: false, n_skipped, ..row_key.clone() };
         let mut lookup = self.lookup(&key, common).filter(|_| !has_shard_key_prefix(self.table))?;
         // The search also returns rows outside of its ranges.
-        lookup.prefix.iter_mut().for_each(|condition| condition.exact_term = None);
+        lookup.prefix.iter_mut().chain(&mut lookup.bounds).for_each(|it| it.exact_term = None);
         (lookup.shard_key, lookup.rows) = (None, SKIPPED_ROWS);
         let is_ordered = self.order.is_some_and(<[_]>::is_empty);
         let (paths, extent) = (vec![(key, vec![lookup])], Extent::Narrow);
         Some(Candidate { paths, direction: None, rows: SKIPPED_ROWS, extent, is_ordered })
+    }
+
+    /// Returns a scan of a hash table in the order of its primary key. It needs a seek in every
+    /// slot, which only pays if a LIMIT ends it.
+    fn across_slots(&self, row_key: &Key, common: &[Condition]) -> Option<Candidate> {
+        let order = self.order.filter(|order| !order.is_empty() && self.is_limited)?;
+        (row_key.has_slot && is_spoken_by_all(Access::LATER_VARIANTS_SINCE)).then_some(())?;
+        let key = Key { is_unique: false, has_slot: false, merges_slots: true, ..row_key.clone() };
+        let lookup = self.lookup(&key, common).filter(|lookup| lookup.shard_key.is_none())?;
+        let direction = Some(self.direction(&key, std::slice::from_ref(&lookup), order, common)?);
+        let (paths, extent) = (vec![(key, vec![lookup])], Extent::Limited);
+        Some(Candidate { paths, direction, rows: 2.0 * LIMITED_ROWS, extent, is_ordered: true })
     }
 
     fn column(&self, position: usize) -> ScalarExpr {
@@ -153,6 +166,7 @@ impl Table<'_> {
             partial: None,
             has_slot: matches!(table.placement, Placement::Hash { .. }),
             n_skipped: 0,
+            merges_slots: false,
         }];
         for (number, index) in table.ordered_indexes() {
             let over_registers = |expr: &ScalarExpr| replace_columns(expr, &|at| self.column(at));
@@ -173,6 +187,7 @@ impl Table<'_> {
                 partial,
                 has_slot: index.has_slot(table),
                 n_skipped: 0,
+                merges_slots: false,
             });
         }
         keys
@@ -198,7 +213,7 @@ impl Table<'_> {
             let on_part = || conditions.iter().filter(|it| it.target.is_same(part));
             let listed = on_part().filter_map(|it| Some((it, count_values(&it.test)?)));
             let Some((best, _)) = listed.min_by(|a, b| a.1.total_cmp(&b.1)) else {
-                bounds = on_part().map(|it| it.test.clone()).collect();
+                bounds = on_part().cloned().collect();
                 break;
             };
             prefix.push(best.clone());
@@ -331,7 +346,12 @@ fn is_unique(key: &Key, prefix: &[Condition]) -> bool {
         && prefix.iter().all(|it| !matches!(it.test, Test::Null))
 }
 
-fn estimate(key: &Key, prefix: &[Condition], bounds: &[Test], conditions: &[Condition]) -> f64 {
+fn estimate(
+    key: &Key,
+    prefix: &[Condition],
+    bounds: &[Condition],
+    conditions: &[Condition],
+) -> f64 {
     let n_prefixes: f64 = prefix.iter().filter_map(|it| count_values(&it.test)).product();
     let is_selective =
         |it: &&Condition| !matches!(it.test, Test::Null) && it.target.ty().ty != SqlType::Bool;
@@ -345,7 +365,7 @@ fn estimate(key: &Key, prefix: &[Condition], bounds: &[Test], conditions: &[Cond
     let n_selective =
         prefix.iter().chain(conditions.iter().filter(is_implied)).filter(is_selective).count();
     let limits = |sides: [Comparison; 2]| {
-        bounds.iter().any(|test| match test {
+        bounds.iter().any(|bound| match &bound.test {
             Test::Compare(comparison, _) => sides.contains(comparison),
             test => matches!(test, Test::Like(_) | Test::StartsWith(_)),
         })
@@ -368,7 +388,9 @@ impl Candidate {
     pub fn answered_terms(&self) -> Vec<usize> {
         let mut lookups = self.paths.iter().flat_map(|(_, lookups)| lookups);
         let answered = |lookup: &Lookup| -> Vec<usize> {
-            lookup.prefix.iter().filter_map(|it| it.exact_term).collect()
+            let is_exact = |it: &&Condition| matches!(it.test, Test::Compare(..) | Test::NotNull);
+            let exact = lookup.prefix.iter().chain(lookup.bounds.iter().filter(is_exact));
+            exact.filter_map(|it| it.exact_term).collect()
         };
         let mut terms = lookups.next().map(answered).unwrap_or_default();
         for others in lookups.map(answered) {
@@ -406,12 +428,13 @@ impl Candidate {
             let is_index_only = key.index.is_some()
                 && table.ttl.is_none()
                 && read.iter().all(is_stored)
-                && is_spoken_by_all(INDEX_ONLY_SINCE);
+                && is_spoken_by_all(Access::LATER_VARIANTS_SINCE);
             let is_points =
                 key.index.is_none() && lookups.iter().all(|it| is_unique(&key, &it.prefix));
             paths.push(Path {
                 index: key.index,
                 n_skipped: key.n_skipped,
+                merges_slots: key.merges_slots,
                 columns: key.parts.iter().map(|(part, order)| (part.ty().ty, *order)).collect(),
                 probes: lookups.into_iter().map(|lookup| lookup.into_probe(expr)).collect(),
                 is_points,
@@ -426,7 +449,7 @@ impl Candidate {
 impl Lookup {
     fn into_probe(self, expr: &mut dyn FnMut(&ScalarExpr) -> Expr) -> Probe {
         let (mut prefix, mut bounds) = (Vec::new(), Vec::new());
-        for test in self.prefix.into_iter().map(|it| it.test).chain(self.bounds) {
+        for test in self.prefix.into_iter().chain(self.bounds).map(|it| it.test) {
             match test {
                 Test::Equal(values) => {
                     prefix.push(Values::List(values.iter().map(&mut *expr).collect()));

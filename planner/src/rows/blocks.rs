@@ -43,6 +43,7 @@ pub(super) fn plan(resolved: Resolved) -> Option<RowPlan> {
     let is_one_lookup = resolved.tables.len() == 1
         && planner.subqueries.0.is_empty()
         && !planner.has_union
+        && resolved.select.offset.is_none()
         && !resolved.has_locks;
     (!resolved.tables.is_empty()).then_some(RowPlan {
         variants,

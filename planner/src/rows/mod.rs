@@ -70,6 +70,17 @@ pub struct Block {
     pub outputs: Outputs,
 }
 
+impl Block {
+    /// Returns the block's only step if each row that the step reads is a row of the join.
+    pub fn unfiltered_scan(&self) -> Option<(&Step, &TableAccess)> {
+        let [step @ Step { source: Source::Table(access), .. }] = &self.steps[..] else {
+            return None;
+        };
+        let is_plain = step.on.is_empty() && step.filter.is_empty() && !step.is_outer;
+        (is_plain && access.extent != Extent::Whole).then_some((step, access))
+    }
+}
+
 /// The columns of a block's rows.
 #[derive(Debug)]
 pub enum Outputs {
@@ -132,6 +143,8 @@ pub struct Path {
     pub index: Option<usize>,
     /// Leading columns of the row key that may have any value; see `Access::KeySkips`.
     pub n_skipped: usize,
+    /// True if the keys omit the slot of a hash table; see `Access::AcrossSlots`.
+    pub merges_slots: bool,
     /// Type and order of each key column after the skipped ones.
     pub columns: Vec<(SqlType, KeyOrder)>,
     pub probes: Vec<Probe>,

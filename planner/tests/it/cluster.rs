@@ -129,9 +129,11 @@ impl ScanSource for Keys {
         let range = |start: &Bytes, end: &Bytes| self.0.range(start.clone()..end.clone());
         match &spec.access {
             Access::Empty => {}
-            Access::IndexEntries { .. } => panic!("a fragment reads rows"),
+            Access::IndexEntries { .. } | Access::Count { .. } | Access::AcrossSlots(_) => {
+                panic!("a fragment reads rows")
+            }
             // More than it asks for, as is allowed.
-            Access::Full | Access::KeySkips { .. } => {
+            Access::Full | Access::KeySkips { .. } | Access::IndexLookups { .. } => {
                 let start = Bytes::copy_from_slice(&key::storage_prefix(table.storage));
                 let end = key::prefix_end(&start).expect("an end");
                 rows.extend(range(&start, &end).map(|(key, value)| (key.clone(), value.clone())));

@@ -109,7 +109,11 @@ fn is_visited(table: &TableDescriptor, row: &Row, hidden: u64, route: &route::Ro
         if route.replicas.is_empty() { key::shard_of_row(table, row) } else { route.replicas[0] };
     route.scans.iter().filter(|scan| scan.shard == shard).any(|scan| match &scan.access {
         Access::Full => true,
-        Access::Empty | Access::IndexEntries { .. } => false,
+        Access::Empty
+        | Access::IndexEntries { .. }
+        | Access::Count { .. }
+        | Access::AcrossSlots(_)
+        | Access::IndexLookups { .. } => false,
         Access::KeyRanges(ranges) => {
             ranges.iter().any(|(start, end)| *start <= row_key && row_key < *end)
         }

@@ -170,6 +170,12 @@ impl ColumnCopies {
         Some(scan)
     }
 
+    /// Returns the number of a table's rows that are cached.
+    pub(crate) fn n_rows(&self, storage: StorageId) -> u64 {
+        let copy = self.copies.read().get(&storage).cloned();
+        copy.map_or(0, |copy| copy.status().rows)
+    }
+
     /// `ColumnConfig::rows_min`
     pub(crate) fn rows_min(&self) -> u64 {
         self.config.rows_min

@@ -13,6 +13,7 @@ use cortex_functions::{
     codec,
     failure::shard_error,
     fragment::PlanFragment,
+    lookup_join::{KeyTapExec, Site, add_lookups},
     table_scan::{COPIED_ROWS, FragmentSource, TableScanExec},
 };
 use cortex_shard_api::{
@@ -27,7 +28,7 @@ use datafusion::{
         memory_pool::FairSpillPool,
         runtime_env::{RuntimeEnv, RuntimeEnvBuilder},
     },
-    physical_plan::{ExecutionPlan, metrics::MetricsSet},
+    physical_plan::{ExecutionPlan, joins::NestedLoopJoinExec, metrics::MetricsSet},
 };
 use futures::{StreamExt, stream};
 
@@ -60,6 +61,7 @@ impl FragmentRunner {
         source: Arc<dyn ScanSource>,
         report: Option<Arc<FragmentReport>>,
     ) -> Result<BatchStream, ShardError> {
+        let plan = add_lookups(plan, &InShard(&*source)).map_err(|error| shard_error(&error))?;
         // The gateway chooses the batch size of the scans by its memory; sorts must not exceed it.
         let mut batch_rows = BATCH_ROWS;
         each_scan(&plan, &mut |scan| {
@@ -99,6 +101,19 @@ impl FragmentRunner {
     }
 }
 
+struct InShard<'a>(&'a dyn ScanSource);
+
+impl Site for InShard<'_> {
+    fn table_rows(&self, scan: &TableScanExec) -> Option<usize> {
+        usize::try_from(self.0.count_rows(&scan.partitions().first()?.spec.table)?).ok()
+    }
+
+    /// A nested loop join starts again when it runs out of memory.
+    fn runs_inputs_once(&self, node: &dyn ExecutionPlan) -> bool {
+        !node.is::<NestedLoopJoinExec>()
+    }
+}
+
 /// The plan of a fragment, whichever way it came.
 pub fn plan_of(fragment: &Fragment) -> Result<Arc<dyn ExecutionPlan>, ShardError> {
     match fragment {
@@ -130,6 +145,11 @@ fn counts(plan: &Arc<dyn ExecutionPlan>) -> Vec<OperatorCounts> {
     while let Some(operator) = left.pop()
         && counts.len() < OPERATORS_REPORTED_MAX
     {
+        left.extend(operator.children().into_iter().rev());
+        // The gateway's plan does not have this operator.
+        if operator.is::<KeyTapExec>() {
+            continue;
+        }
         let metrics: MetricsSet = operator.metrics().unwrap_or_default();
         let of = |count: Option<usize>| count.and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
         counts.push(OperatorCounts {
@@ -137,7 +157,6 @@ fn counts(plan: &Arc<dyn ExecutionPlan>) -> Vec<OperatorCounts> {
             nanos: of(metrics.elapsed_compute()),
             copied: of(metrics.sum_by_name(COPIED_ROWS).map(|sum| sum.as_usize())),
         });
-        left.extend(operator.children().into_iter().rev());
     }
     counts
 }

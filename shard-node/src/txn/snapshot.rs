@@ -20,7 +20,7 @@ use super::{
 use crate::{
     expiry::{Expiry, has_expired},
     now_micros,
-    storage::{Entries, KeyRange, Keyspace, StorageError, StorageSnapshot, after},
+    storage::{Entries, KeyRange, Keyspace, StorageError, StorageSnapshot, Visitor, after},
 };
 
 /// The state after an applied group.
@@ -279,6 +279,21 @@ impl ReadView {
     /// Index entries of a key range.
     pub(crate) fn index_entries(&self, range: KeyRange, reverse: bool) -> Merged {
         self.merged(Keyspace::Index, range, reverse)
+    }
+
+    /// Passes the stored keys of a range to a visitor. The values of rows are in no fixed form.
+    pub(crate) fn visit(
+        &self,
+        keyspace: Keyspace,
+        range: KeyRange,
+        reverse: bool,
+        visitor: Visitor<'_>,
+    ) -> Result<(), StorageError> {
+        let mut entries = self.merged(keyspace, range, reverse);
+        while let Some(entry) = entries.read_next()?
+            && visitor(&entry.key, &entry.value).is_continue()
+        {}
+        Ok(())
     }
 
     fn merged(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Merged {

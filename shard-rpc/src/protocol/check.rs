@@ -76,13 +76,10 @@ pub(crate) fn index(table: &TableDescriptor, index: usize) -> Result<(), Wrong> 
 pub(crate) fn scan(spec: &ScanSpec) -> Result<(), Wrong> {
     all_below(&spec.columns, spec.table.columns.len(), "a column that the table does not have")?;
     match &spec.access {
-        Access::Full | Access::KeyRanges(_) | Access::Empty => Ok(()),
-        Access::IndexRanges { index: position, .. }
-        | Access::IndexEntries { index: position, .. } => index(&spec.table, *position),
         Access::KeySkips { columns, .. } if *columns > spec.table.primary_key.len() => {
             Err("more columns than the primary key has")
         }
-        Access::KeySkips { .. } => Ok(()),
+        access => access.index().map_or(Ok(()), |position| index(&spec.table, position)),
     }
 }
 

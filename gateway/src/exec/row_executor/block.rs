@@ -53,19 +53,32 @@ impl Run<'_> {
 
     /// Returns the saved registers of each result row.
     pub async fn select(&mut self, block: &Block) -> Result<Vec<Row>, Halt> {
-        let offset = self.count(block.offset.as_ref()).await?.unwrap_or(0);
+        let mut offset = self.count(block.offset.as_ref()).await?.unwrap_or(0);
         let limit = self.count(block.limit.as_ref()).await?;
         if limit == Some(0) {
             return Ok(Vec::new());
         }
-        let n_wanted = limit.map_or(usize::MAX, |limit| limit.saturating_add(offset));
+        let mut n_wanted = limit.map_or(usize::MAX, |limit| limit.saturating_add(offset));
         let streams = block.sort.is_empty() && block.grouping.is_none();
         let mut groups = block.grouping.as_ref().map(Groups::new);
         let (mut cursors, mut collected) = (Vec::new(), Collected::default());
         let mut rows = Vec::new();
         let mut has_row = self.holds(&block.filter).await?;
+        if has_row && let Some(groups) = &mut groups {
+            has_row = !groups.count_in_shards(self, block).await?;
+        }
         if has_row && let Some(first) = block.steps.first() {
-            cursors.push(self.open(first, limit.filter(|_| streams).map(|_| n_wanted)).await?);
+            let guess = limit.filter(|_| streams).map(|_| n_wanted);
+            let skips = streams && offset > 0 && block.distinct.is_none() && block.locks.is_empty();
+            cursors.push(match block.unfiltered_scan().filter(|_| skips) {
+                Some((_, access)) => {
+                    let (register, rows) = (first.registers.start, (offset, guess));
+                    let scan = Box::pin(Scan::open_after(self, access, register, rows)).await?;
+                    (n_wanted, offset) = (limit.unwrap_or(usize::MAX), 0);
+                    Cursor { rows: Rows::Scan(scan), has_matched: false }
+                }
+                None => self.open(first, guess).await?,
+            });
             has_row = self.advance(&block.steps, &mut cursors).await?;
         }
         while has_row {

@@ -3,14 +3,14 @@
 use std::collections::{HashMap, HashSet};
 
 use cortex_functions::scalar;
-use cortex_planner::rows::{Aggregate, Expr, Function, Grouping};
+use cortex_planner::rows::{Aggregate, Block, Expr, Function, Grouping};
 use cortex_shard_api::{
     Datum,
     client::Row,
     key::{KeyOrder, encode_datum},
 };
 
-use super::{Halt, block::copy_work, run::Run};
+use super::{Halt, block::copy_work, run::Run, scan::Scan};
 
 /// The groups of a block, in the order of their first rows.
 pub(super) struct Groups<'p> {
@@ -46,6 +46,27 @@ impl<'p> Groups<'p> {
     fn push(&mut self, saved: Row) {
         let states = vec![State::default(); self.grouping.aggregates.len()];
         self.groups.push(Group { saved, states });
+    }
+
+    /// Answers a block whose only aggregate is `count(*)` without reading rows, if that is possible.
+    pub async fn count_in_shards(
+        &mut self,
+        run: &mut Run<'_>,
+        block: &Block,
+    ) -> Result<bool, Halt> {
+        let counts_rows = |it: &Aggregate<Expr>| it.argument.is_none() && it.filter.is_none();
+        let is_count =
+            self.grouping.keys.is_empty() && self.grouping.aggregates.iter().all(counts_rows);
+        let Some((step, access)) = block.unfiltered_scan().filter(|_| is_count) else {
+            return Ok(false);
+        };
+        let Some(n_rows) = Scan::count(run, access, step.registers.start).await? else {
+            return Ok(false);
+        };
+        for state in &mut self.groups[0].states {
+            state.count = i64::try_from(n_rows).map_err(|_| Halt::TooLarge)?;
+        }
+        Ok(true)
     }
 
     /// Adds the row in the registers to its group.

@@ -143,6 +143,10 @@ impl<'a> Run<'a> {
         if self.work > self.work_max { Err(Halt::TooLarge) } else { Ok(()) }
     }
 
+    pub fn work_left(&self) -> usize {
+        self.work_max.saturating_sub(self.work)
+    }
+
     /// Fails if so much more work would exceed the limit.
     pub fn expect(&self, work: usize) -> Result<(), Halt> {
         if self.work.saturating_add(work) > self.work_max { Err(Halt::TooLarge) } else { Ok(()) }

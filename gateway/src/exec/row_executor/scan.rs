@@ -11,11 +11,13 @@ use cortex_planner::rows::{Direction, Path, TableAccess};
 use cortex_shard_api::{
     Datum, ShardId, TableDescriptor,
     client::{
-        Access, GetRequest, RequestContext, SCAN_ROWS_MAX, ScanRowsRequest, ScanSpec, ShardClient,
-        StoredRow,
+        Access, COUNT_KEYS_MAX, Counted, GetRequest, RequestContext, SCAN_ROWS_MAX,
+        ScanRowsRequest, ScanSpec, ShardClient, StoredRow,
     },
+    descriptor::SLOTS,
     key::{self, KeyOrder, datum_len, decode_datum},
     row,
+    version::is_spoken_by_all,
 };
 use futures::future::try_join_all;
 
@@ -33,6 +35,12 @@ const SKIP_RANGES_MAX: usize = 16;
 
 /// Stored bytes that count as one unit of work.
 const BYTES_PER_UNIT: usize = 1_024;
+
+/// Work of a request that seeks in all slots of a table, divided among its shards.
+const SLOTS_WORK: usize = 4 * SLOTS as usize;
+
+/// Reading fewer rows is cheaper than a request that skips them.
+const SKIPPED_ROWS_MIN: usize = 32;
 
 /// The rows of one path on one shard.
 struct Stream<'p> {
@@ -62,6 +70,80 @@ impl<'p> Scan<'p> {
         first_register: usize,
         n_wanted: Option<usize>,
     ) -> Result<Scan<'p>, Halt> {
+        let mut scan = Scan::new(run, access, first_register, n_wanted).await?;
+        scan.start(run).await?;
+        Ok(scan)
+    }
+
+    /// Opens a scan after its first `offset` rows, which are not decoded.
+    pub async fn open_after(
+        run: &mut Run<'_>,
+        access: &'p TableAccess,
+        first_register: usize,
+        (offset, n_wanted): (usize, Option<usize>),
+    ) -> Result<Scan<'p>, Halt> {
+        run.expect(offset)?;
+        let mut scan = Scan::new(run, access, first_register, n_wanted).await?;
+        let mut n_left = offset;
+        if scan.streams.len() == 1 && offset >= SKIPPED_ROWS_MIN && is_countable(access) {
+            n_left -= scan.pass(run, 0, offset).await?;
+            scan.streams[0].page_rows =
+                n_wanted.map_or(PAGE_ROWS, |n| n - offset).clamp(1, SCAN_ROWS_MAX);
+        }
+        scan.start(run).await?;
+        while n_left > 0 && scan.next_row(run).await?.is_some() {
+            n_left -= 1;
+        }
+        Ok(scan)
+    }
+
+    /// Returns the number of rows without reading them, or `None` if the shards cannot count them.
+    pub async fn count(
+        run: &mut Run<'_>,
+        access: &'p TableAccess,
+        first_register: usize,
+    ) -> Result<Option<usize>, Halt> {
+        if !is_countable(access) {
+            return Ok(None);
+        }
+        let (mut scan, mut n_rows) = (Scan::new(run, access, first_register, None).await?, 0);
+        for position in 0..scan.streams.len() {
+            n_rows += scan.pass(run, position, usize::MAX).await?;
+        }
+        Ok(Some(n_rows))
+    }
+
+    /// Has a shard pass up to `n_max` rows of a stream. Returns their number.
+    async fn pass(&mut self, run: &mut Run<'_>, at: usize, n_max: usize) -> Result<usize, Halt> {
+        let (stream, mut n_passed) = (&mut self.streams[at], 0);
+        while n_passed < n_max && !stream.unread.is_empty() {
+            let (client, context) = run.reach(stream.shard).await?;
+            run.charge_round_trip(&*client)?;
+            let limit = COUNT_KEYS_MAX.min(n_max - n_passed).min(run.work_left().saturating_add(1));
+            let keys = Access::Count { index: stream.path.index, ranges: stream.unread.clone() };
+            let rows = client.scan_rows(stream.request(self.access, keys, limit, context)).await?;
+            let invalid = || PgError::internal("a shard has answered a count with rows");
+            let Counted { n_keys, last } = Counted::from_rows(rows).ok_or_else(invalid)?;
+            let n_keys = usize::try_from(n_keys).unwrap_or(limit).min(limit);
+            run.count_read(self.first_register, n_keys);
+            run.charge(n_keys)?;
+            n_passed += n_keys;
+            if n_keys < limit {
+                stream.unread.clear()
+            } else {
+                stream.skip_past(last)
+            }
+            run.cooperate().await;
+        }
+        Ok(n_passed)
+    }
+
+    async fn new(
+        run: &mut Run<'_>,
+        access: &'p TableAccess,
+        first_register: usize,
+        n_wanted: Option<usize>,
+    ) -> Result<Scan<'p>, Halt> {
         let (mut streams, n_wanted) = (Vec::new(), n_wanted.map(|n| n.min(u32::MAX as usize)));
         for path in &access.paths {
             let ranges = run.ranges(access, path).await?;
@@ -69,6 +151,10 @@ impl<'p> Scan<'p> {
                 _ if path.n_skipped > 0 => SMALL_TABLE_ROWS,
                 (None, _) => PAGE_ROWS,
                 (Some(n_wanted), 0 | 1) => n_wanted,
+                // Another page would repeat the seek in every slot.
+                (Some(n_wanted), n_shards) if path.merges_slots => {
+                    n_wanted.min(n_wanted / n_shards * 5 / 4 + 32)
+                }
                 // Shards hold about equal parts, and the one with more is asked again.
                 (Some(n_wanted), n_shards) => n_wanted.min(n_wanted / n_shards * 3 / 2 + 3),
             };
@@ -81,13 +167,15 @@ impl<'p> Scan<'p> {
                 head: None,
             }));
         }
-        let mut scan = Scan { access, first_register, streams, seen: HashSet::new() };
-        match scan.streams.len() {
-            0 => {}
-            1 => scan.refill(run, 0).await?,
-            _ => Box::pin(scan.fill_all(run)).await?,
+        Ok(Scan { access, first_register, streams, seen: HashSet::new() })
+    }
+
+    async fn start(&mut self, run: &mut Run<'_>) -> Result<(), Halt> {
+        match &self.streams[..] {
+            [only] if only.needs_page() => self.refill(run, 0).await,
+            [] | [_] => Ok(()),
+            _ => Box::pin(self.fill_all(run)).await,
         }
-        Ok(scan)
     }
 
     async fn fill_all(&mut self, run: &mut Run<'_>) -> Result<(), Halt> {
@@ -126,6 +214,9 @@ impl<'p> Scan<'p> {
         let n_bytes: usize = page.iter().map(|row| row.value.len()).sum();
         run.count_read(self.first_register, page.len());
         run.charge(page.len() * row_work + n_bytes / BYTES_PER_UNIT)?;
+        if stream.path.merges_slots {
+            run.charge(SLOTS_WORK / self.access.shards.len())?;
+        }
         match page.last().filter(|_| page.len() >= stream.page_rows) {
             _ if stream.path.is_points => drop(stream.unread.drain(stream.next_points())),
             // The skipped columns have many values, and such a search cannot be continued.
@@ -140,16 +231,20 @@ impl<'p> Scan<'p> {
 
     /// Puts the next row into the registers. Returns false at the end.
     pub async fn load(&mut self, run: &mut Run<'_>) -> Result<bool, Halt> {
+        let Some((path, stored)) = self.next_row(run).await? else { return Ok(false) };
+        decode(self.access, path, &stored, &mut run.registers[self.first_register..]).map(|()| true)
+    }
+
+    async fn next_row(&mut self, run: &mut Run<'_>) -> Result<Option<(&'p Path, StoredRow)>, Halt> {
         while let Some(position) = self.next_stream(run).await? {
             let stream = &mut self.streams[position];
-            let (path, Some(stored)) = (stream.path, stream.rows.pop_front()) else { continue };
+            let Some(stored) = stream.rows.pop_front() else { continue };
             stream.head = None;
             if self.access.paths.len() == 1 || self.seen.insert(stored.key.clone()) {
-                let registers = &mut run.registers[self.first_register..];
-                return decode(self.access, path, &stored, registers).map(|()| true);
+                return Ok(Some((stream.path, stored)));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Returns the position of the stream that has the next row.
@@ -200,7 +295,6 @@ impl Stream<'_> {
         client: &dyn ShardClient,
         context: RequestContext,
     ) -> Result<Vec<StoredRow>, Halt> {
-        let table = access.table.clone();
         if self.path.n_skipped > 0 && self.unread.len() > SKIP_RANGES_MAX {
             return Err(Halt::TooLarge);
         }
@@ -210,26 +304,39 @@ impl Stream<'_> {
             if self.is_backward() {
                 keys.reverse();
             }
-            let found = client.get(GetRequest { context, table, keys }).await?;
+            let found =
+                client.get(GetRequest { context, table: access.table.clone(), keys }).await?;
             return Ok(found.into_iter().flatten().collect());
         }
         let ranges = self.unread.clone();
+        let keys = match self.path.index {
+            None if self.path.n_skipped > 0 => {
+                Access::KeySkips { columns: self.path.n_skipped, ranges }
+            }
+            None if self.path.merges_slots => Access::AcrossSlots(ranges),
+            None => Access::KeyRanges(ranges),
+            Some(index) if self.path.is_index_only => Access::IndexEntries { index, ranges },
+            Some(index) => Access::IndexRanges { index, ranges },
+        };
+        Ok(client.scan_rows(self.request(access, keys, self.page_rows, context)).await?)
+    }
+
+    fn request(
+        &self,
+        access: &TableAccess,
+        keys: Access,
+        limit: usize,
+        context: RequestContext,
+    ) -> ScanRowsRequest {
         let spec = ScanSpec {
-            table,
+            table: access.table.clone(),
             columns: Vec::new(),
             with_identity: true,
-            access: match self.path.index {
-                None if self.path.n_skipped > 0 => {
-                    Access::KeySkips { columns: self.path.n_skipped, ranges }
-                }
-                None => Access::KeyRanges(ranges),
-                Some(index) if self.path.is_index_only => Access::IndexEntries { index, ranges },
-                Some(index) => Access::IndexRanges { index, ranges },
-            },
-            limit: Some(self.page_rows),
-            batch_rows: self.page_rows,
+            access: keys,
+            limit: Some(limit),
+            batch_rows: limit,
         };
-        Ok(client.scan_rows(ScanRowsRequest { context, spec, reverse: self.is_backward() }).await?)
+        ScanRowsRequest { context, spec, reverse: self.is_backward() }
     }
 
     /// Removes the keys up to and including `last` from the unread ranges.
@@ -247,6 +354,13 @@ impl Stream<'_> {
     }
 }
 
+/// True if `Access::Count` finds exactly the rows of a step.
+fn is_countable(access: &TableAccess) -> bool {
+    matches!(&access.paths[..], [Path { n_skipped: 0, merges_slots: false, is_points: false, .. }])
+        && access.table.ttl.is_none()
+        && is_spoken_by_all(Access::LATER_VARIANTS_SINCE)
+}
+
 /// Returns the key under which a path has found a row.
 fn key_of(
     run: &Run<'_>,
@@ -254,6 +368,9 @@ fn key_of(
     path: &Path,
     stored: &StoredRow,
 ) -> Result<Bytes, Halt> {
+    if path.merges_slots {
+        return Ok(key::without_slot(&stored.key));
+    }
     let Some(index) = path.index else { return Ok(stored.key.clone()) };
     if path.is_index_only {
         return Ok(stored.value.clone());

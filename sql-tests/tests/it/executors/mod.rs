@@ -2,6 +2,7 @@
 //!
 //! `CORTEX_TEST_SEED` and `CORTEX_TEST_STATEMENTS` as in `differential`.
 
+mod large_tables;
 mod rows_read;
 mod statements;
 

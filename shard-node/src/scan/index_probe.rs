@@ -1,0 +1,98 @@
+//! Index scans of fragments, which switch to a table scan if the index selects too many rows.
+//!
+//! The gateway chooses an index without knowing its selectivity. Reading an entry costs a small
+//! part of fetching its row, so the shard collects the row keys first and then decides. A fragment
+//! checks its conditions on every row, so additional rows do not change the result.
+
+use std::sync::{Arc, atomic::AtomicU64};
+
+use bytes::Bytes;
+use cortex_shard_api::{
+    ShardError,
+    client::{Access, BatchStream, ScanSpec},
+};
+use futures::{TryStreamExt, stream};
+
+use super::{ShardScan, indexed_row, rows, usable_index};
+
+/// Fewer entries always use the index. Other tasks also run after this many entries.
+const STEP_KEYS: usize = 2_048;
+
+/// Memory of the collected row keys at most.
+const KEYS_BYTES_MAX: usize = 16 << 20;
+
+/// Fetching one row costs as much as scanning this many rows from storage, or from the column cache.
+const STORED_ROWS_PER_FETCH: u64 = 8;
+const CACHED_ROWS_PER_FETCH: u64 = 64;
+
+enum Probed {
+    Keys(Vec<Bytes>),
+    /// The table scan is cheaper.
+    TooMany,
+    /// The index may still be cheaper, but the keys do not fit into memory.
+    TooLarge,
+}
+
+/// Answers `Access::IndexRanges` without a limit, and `Access::IndexLookups`.
+pub(super) fn scan(
+    source: ShardScan,
+    spec: &ScanSpec,
+    (index, ranges): (usize, &[(Bytes, Bytes)]),
+    copied: Arc<AtomicU64>,
+) -> BatchStream {
+    let with = |access| ScanSpec {
+        table: spec.table.clone(),
+        columns: spec.columns.clone(),
+        access,
+        ..*spec
+    };
+    let entries = with(Access::IndexEntries { index, ranges: ranges.to_vec() });
+    let (whole, spec) = (with(Access::Full), spec.clone());
+    let is_sorted = matches!(spec.access, Access::IndexLookups { .. });
+    let batches = async move {
+        let mut keys = match probe(&source, &entries).await? {
+            Probed::Keys(keys) => keys,
+            Probed::TooLarge if !is_sorted => return source.read(&spec, &copied),
+            Probed::TooMany | Probed::TooLarge => return source.read(&whole, &copied),
+        };
+        if is_sorted {
+            keys.sort_unstable();
+        }
+        let (view, table, shard) = (source.view.clone(), spec.table.clone(), source.shard);
+        let fetch = move |key: Bytes| {
+            indexed_row(&view, &table, usable_index(&table, index, shard)?, &key, shard)
+        };
+        let rows = keys.into_iter().map(fetch).filter_map(Result::transpose);
+        Ok(source.batches(Box::new(rows), &spec, &copied))
+    };
+    Box::pin(stream::once(batches).try_flatten())
+}
+
+async fn probe(source: &ShardScan, entries: &ScanSpec) -> Result<Probed, ShardError> {
+    let ShardScan { view, shard, fences, dropped, .. } = source;
+    let (mut keys, mut n_bytes, mut n_keys_max) = (Vec::new(), 0, None);
+    for entry in rows(view, entries, false, *shard, fences, dropped)? {
+        let key = entry?.key;
+        n_bytes += key.len() + size_of::<Bytes>();
+        keys.push(key);
+        if n_bytes > KEYS_BYTES_MAX {
+            return Ok(Probed::TooLarge);
+        }
+        if keys.len().is_multiple_of(STEP_KEYS) {
+            if keys.len() as u64 > *n_keys_max.get_or_insert_with(|| break_even(source, entries)) {
+                return Ok(Probed::TooMany);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(Probed::Keys(keys))
+}
+
+/// Returns the number of fetched rows that cost as much as a scan of the table.
+fn break_even(source: &ShardScan, spec: &ScanSpec) -> u64 {
+    let Some(core) = source.core.upgrade() else { return u64::MAX };
+    let n_rows = core.counters.lock().get(spec.table.storage).rows;
+    let is_cached = source.column_memory != Some(0)
+        && core.columns.n_rows(spec.table.storage).saturating_mul(2) > n_rows;
+    n_rows / if is_cached { CACHED_ROWS_PER_FETCH } else { STORED_ROWS_PER_FETCH }
+}
