@@ -70,10 +70,14 @@ impl Held {
 
     /// Entries of an index on all shards.
     pub fn index(&self, table: &Table, position: usize) -> Option<StorageStats> {
+        self.part(table.descriptor.oid, &table.descriptor.shards(), position + 1)
+    }
+
+    /// Returns the sum over some shards of a table's rows (part 0) or of one of its indexes.
+    pub fn part(&self, table: Oid, shards: &[ShardId], part: usize) -> Option<StorageStats> {
         let mut sum = StorageStats::default();
-        for shard in table.descriptor.shards() {
-            let parts = self.0.get(&shard)?.as_ref()?.get(&table.descriptor.oid)?;
-            let part = parts.get(position + 1)?;
+        for shard in shards {
+            let part = self.0.get(shard)?.as_ref()?.get(&table)?.get(part)?;
             sum.rows += part.rows;
             sum.bytes += part.bytes;
         }

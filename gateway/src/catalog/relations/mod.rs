@@ -36,6 +36,9 @@ mod rows;
 /// pg_class, pg_attribute and their like.
 mod classes;
 
+/// Row counts in pg_class.
+mod class_sizes;
+
 /// pg_index, access methods and operator classes.
 mod indexes;
 
@@ -395,10 +398,15 @@ impl TableProvider for SystemTable {
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let table_oid = filters.iter().find_map(table_oid);
-        let batch = self
+        let mut batch = self
             .batch(table_oid)
             .await
             .map_err(|error| DataFusionError::External(Box::new(error)))?;
+        let is_size =
+            |at: &usize| class_sizes::COLUMNS.contains(&self.schema.field(*at).name().as_str());
+        if self.facts.name == "pg_class" && projection.is_none_or(|it| it.iter().any(is_size)) {
+            batch = class_sizes::with_sizes(batch, &self.catalog, self.session.store()).await?;
+        }
         let exec = MemorySourceConfig::try_new_exec(
             &[vec![batch]],
             self.schema.clone(),
