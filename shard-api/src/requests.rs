@@ -178,7 +178,7 @@ macro_rules! shard_requests {
                 MetaWatch = quick fn meta_watch(after: LogIndex, wait: Duration) -> LogIndex;
 
                 /// Leader: what its log has behind a follower's. `ShardError::NotLeader` elsewhere.
-                ReadLog = long fn read_log(request: LogRequest) -> LogAnswer;
+                ReadLog = quick fn read_log(request: LogRequest) -> LogAnswer;
 
                 /// Leader: pins its state for a whole copy, and keeps the log behind it until the
                 /// follower comes for that.

@@ -3,7 +3,7 @@
 //! A simulation calls `enter` on its thread. Shards that open on that thread start no threads of
 //! their own, and their files go through the simulation's `Host`.
 
-use std::{cell::OnceCell, io, path::Path, rc::Rc, sync::Arc};
+use std::{cell::OnceCell, io, path::Path, rc::Rc, sync::Arc, time::Duration};
 
 use cortex_shard_api::ShardId;
 use tokio::task::JoinHandle;
@@ -26,6 +26,11 @@ pub trait Host {
 
     /// Returns the value that replaces `ShardConfig::checkpoint_log_bytes`.
     fn checkpoint_log_bytes(&self) -> u64;
+
+    /// Returns how long a leader's next log sync takes. Followers fetch the entries meanwhile.
+    fn sync_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Lets the simulation observe a shard that has opened.
     fn shard_opened(&self, shard: &Arc<Shard>);
@@ -50,6 +55,14 @@ pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
     match host() {
         Some(_) => tokio::spawn(async move { work() }),
         None => tokio::task::spawn_blocking(work),
+    }
+}
+
+/// Lets other tasks run for the time of a simulated sync, as other threads do during a real one.
+pub(crate) async fn await_sync() {
+    let time = host().map_or(Duration::ZERO, |host| host.sync_time());
+    if !time.is_zero() {
+        tokio::time::sleep(time).await;
     }
 }
 

@@ -48,7 +48,7 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
         false => Err(ShardError::NotLeader { shard: core.id }),
     };
     let after = request.progress.flushed.index;
-    let opening = (after <= core.tail.flushed().place.index).then(|| core.openings.of(after));
+    let opening = (after <= core.tail.offered()).then(|| core.openings.of(after));
     check_leading()?;
     if opening != Some(request.opening) {
         // An incarnation that is too old to be remembered has the mark 0, and proves nothing.
@@ -77,7 +77,7 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
     await_disk(core, wait).await?;
     let leader = core.published.load().place();
     let (end, committed) = match core.quorum.is_on() {
-        true => (core.tail.flushed().place.index, Some(core.tail.commit_index())),
+        true => (core.tail.offered(), Some(core.tail.commit_index())),
         false => (leader.index, None),
     };
     let end = if request.is_heartbeat { after } else { end };
@@ -93,6 +93,8 @@ pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAn
     let entries = match core.tail.cached(range.clone()) {
         Some(entries) => Ok(entries),
         None => {
+            let stored = end.min(core.tail.flushed().place.index).max(after);
+            let range = range.start..LogIndex(stored.0 + 1);
             let log = core.log.clone();
             let read = crate::blocking(move || log.read(range, LOG_BYTES));
             read.await.map_err(|_| shard.stopped())?

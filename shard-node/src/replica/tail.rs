@@ -49,7 +49,7 @@ pub(crate) struct Tail {
     /// The writer's lock, held during file operations.
     appended: Mutex<Place>,
     flushed: Mutex<LogEnd>,
-    /// The index of `flushed`, for waiters.
+    /// The last entry that followers may fetch. It is ahead of `flushed` during the leader's sync.
     pub logged: watch::Sender<LogIndex>,
     pub committed: watch::Sender<LogIndex>,
     /// The last entry that the sequencer has passed to the state.
@@ -108,6 +108,12 @@ impl Tail {
 
     pub(crate) fn flushed(&self) -> LogEnd {
         *self.flushed.lock()
+    }
+
+    /// Returns the last entry that followers may fetch.
+    pub(crate) fn offered(&self) -> LogIndex {
+        let logged = *self.logged.borrow();
+        logged.max(self.flushed().place.index)
     }
 
     pub(crate) fn stored_term(&self) -> Term {
@@ -212,6 +218,16 @@ impl LogWriter<'_> {
         self.write(|| core.log.append(entries).map(drop))?;
         *self.end = Place { index, lsn: Lsn(self.end.lsn.0 + n_bytes) };
         Ok(())
+    }
+
+    /// Lets followers fetch the appended entries during the sync. A commit still waits for the
+    /// sync, and a leader that loses the entries in a crash never resumes its term.
+    pub(crate) fn offer(&self) {
+        let (tail, end) = (&self.core.tail, self.end.index);
+        let first = tail.cache.lock().entries.front().map(|entry| entry.index);
+        if first.is_some_and(|first| first.0 <= tail.flushed().place.index.0 + 1) {
+            tail.logged.send_replace(end);
+        }
     }
 
     /// Makes the appended entries durable, and available to followers.

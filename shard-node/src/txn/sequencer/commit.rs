@@ -3,7 +3,7 @@
 use cortex_shard_api::{LogIndex, ShardError, replica::Place};
 
 use super::{Answer, Group, Sequencer};
-use crate::{entry::OpWriter, log::Entry, replica::tail::LogWriter};
+use crate::{entry::OpWriter, log::Entry, replica::tail::LogWriter, simulation};
 
 /// Under Raft, a large transaction is synced and shipped after this many chunks. Followers then
 /// store it while it is written, and no single sync is long enough to look like a stalled disk.
@@ -58,6 +58,10 @@ impl Sequencer {
         }
         let last = Place { index: LogIndex(self.next.0 - 1), lsn: self.end };
         let core = self.core.clone();
+        if core.quorum.is_on() {
+            self.log().inspect(LogWriter::offer).map_err(|_| unknown.clone())?;
+            simulation::await_sync().await;
+        }
         let is_synced = self.log().and_then(|mut log| log.sync()).is_ok();
         if !is_synced || !core.await_quorum(last.index, self.tenure).await {
             return Err(unknown);

@@ -11,6 +11,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use cortex_shard_api::ShardId;
@@ -107,6 +108,11 @@ impl cortex_shard_node::simulation::Host for Disks {
 
     fn checkpoint_log_bytes(&self) -> u64 {
         random::pick(&CHECKPOINT_LOG_BYTES)
+    }
+
+    /// A slow sync lets followers store entries that a power loss then takes from the leader.
+    fn sync_time(&self) -> Duration {
+        if random::one_in(3) { random::millis(4..20) } else { Duration::ZERO }
     }
 
     fn shard_opened(&self, shard: &Arc<Shard>) {
