@@ -9,7 +9,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::plan::PreparedPlan;
 use crate::{
-    parse::{Ast, Parsed},
+    parse::{self, Ast, Parsed},
     statement::{ParsedStatement, Prepared},
 };
 
@@ -24,7 +24,7 @@ pub(crate) struct Ground {
     pub catalog_version: u64,
 }
 
-/// The statements with parameters that a session sent last, oldest first.
+/// The statements with parameters or without constants that a session sent last, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct RecentStatements {
     /// All of them are of one, so that no old catalog is held for long.
@@ -89,7 +89,8 @@ impl RecentStatement {
     }
 }
 
-/// Whether the text has parameters and no constant in quotes. Double quotes are names in SQL and constants in CortexQL.
+/// Returns true if the text has no constant in quotes, and `repeated` does not cache its plan.
+/// Double quotes are names in SQL and constants in CortexQL.
 fn means_always_the_same(text: &str, parsed: &ParsedStatement) -> bool {
     let bytes = text.as_bytes();
     // `$$` and `$tag$` are quotes, too.
@@ -100,7 +101,7 @@ fn means_always_the_same(text: &str, parsed: &ParsedStatement) -> bool {
         parsed.is_some_and(|parsed| matches!(*parsed.ast, Ast::Sql(_)))
     };
     text.len() <= TEXT_MAX
-        && dollars.peek().is_some()
+        && (dollars.peek().is_some() || is_sql() && parse::template(text).is_none())
         && dollars.all(is_parameter)
         && memchr::memchr(b'\'', bytes).is_none()
         && (memchr::memchr(b'"', bytes).is_none() || is_sql())

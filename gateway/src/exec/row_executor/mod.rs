@@ -10,7 +10,7 @@ mod ranges;
 mod run;
 mod scan;
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use cortex_planner::{
     explain::StepCounts,
@@ -72,6 +72,8 @@ pub(crate) struct Compiled {
     pub plan: RowPlan,
     /// One for each variant of the plan.
     backoffs: Vec<Backoff>,
+    /// True if an execution may send a shard several requests, or has had to.
+    needs_snapshots: AtomicBool,
 }
 
 /// Skips a variant for exponentially more executions while it reaches the work limit.
@@ -101,7 +103,8 @@ impl Compiled {
     pub fn new(shape: &Shape) -> Option<Compiled> {
         let plan = RowPlan::compile(shape)?;
         let backoffs = plan.variants.iter().map(|_| Backoff::default()).collect();
-        Some(Compiled { plan, backoffs })
+        let needs_snapshots = AtomicBool::new(!plan.is_one_lookup);
+        Some(Compiled { plan, backoffs, needs_snapshots })
     }
 }
 
@@ -153,7 +156,7 @@ impl Session {
             if !backoff.is_due() {
                 continue;
             }
-            let result = self.run_variant(plan, block, parameters, explains).await;
+            let result = self.run_variant(compiled, block, parameters, explains).await;
             backoff.record(matches!(result, Err(Halt::TooLarge)));
             match result {
                 Ok(answer) => return Ok(Some(answer)),
@@ -179,17 +182,21 @@ impl Session {
     /// Runs one variant until no row changes before it is locked.
     async fn run_variant<'p>(
         &mut self,
-        plan: &RowPlan,
+        Compiled { plan, needs_snapshots, .. }: &Compiled,
         block: &'p Block,
         parameters: &[Datum],
         explains: bool,
     ) -> Result<Answer<'p>, Halt> {
-        let mut options = Options { opens_snapshots: !plan.is_one_lookup, explains, n_retries: 0 };
+        let opens_snapshots = needs_snapshots.load(Ordering::Relaxed);
+        let mut options = Options { opens_snapshots, explains, n_retries: 0 };
         while options.n_retries < RETRIES_MAX {
             let mut run = Run::new(self, plan, parameters, options);
             match run.statement(block).await {
                 Ok(rows) => return Ok(Answer { rows, block, counts: run.into_counts() }),
-                Err(Halt::NeedsSnapshots) => options.opens_snapshots = true,
+                Err(Halt::NeedsSnapshots) => {
+                    needs_snapshots.store(true, Ordering::Relaxed);
+                    options.opens_snapshots = true;
+                }
                 Err(Halt::Changed) => options.n_retries += 1,
                 Err(halt) => return Err(halt),
             }

@@ -174,5 +174,17 @@ fn simple_queries_by_key_share_a_plan() -> Result<()> {
         let reused = database.counters.reused_plans() - before;
         ensure!(reused == 3, "{form}: {reused} times");
     }
+    for (form, expected) in [
+        ("SELECT v FROM t WHERE id = ANY ('{#, 7}')", 3),
+        ("SELECT max(id) FROM t", 4),
+        ("SELECT v FROM t ORDER BY id LIMIT 2", 4),
+    ] {
+        let before = database.counters.reused_plans();
+        for n in 1..=5 {
+            client.simple(&form.replace('#', &n.to_string()))?;
+        }
+        let reused = database.counters.reused_plans() - before;
+        ensure!(reused == expected, "{form}: {reused} times");
+    }
     Ok(())
 }
