@@ -17,6 +17,9 @@ use crate::cluster::{
 /// How long a process waits for its twin to end: one whose host has vanished is given up by then.
 const TWIN_WAIT: Duration = Duration::from_secs(8);
 
+/// Reserved for the first shard, whichever process joins before it: schema `public` lives there.
+const HOME: u32 = ShardId::HOME.0;
+
 impl MetaSession {
     /// Waits until no other process with the same identity is up: one whose host has vanished is
     /// noticed a little later.
@@ -71,7 +74,9 @@ impl MetaSession {
             }
             None => {
                 let record = ShardRecord::new(join.node, join.address.clone());
-                (ShardId(records.head.next_shard), record)
+                let is_first =
+                    records.shards.is_empty() && !records.nodes.contains_key(&NodeId(HOME));
+                (ShardId(if is_first { HOME } else { records.head.next_shard }), record)
             }
         };
         let mut head = records.head.clone();
@@ -104,7 +109,7 @@ impl MetaSession {
                     join.member.unwrap_or_default()
                 )));
             }
-            None => NodeId(join.member.unwrap_or(records.head.next_shard)),
+            None => NodeId(join.member.unwrap_or(records.head.next_shard.max(HOME + 1))),
         };
         let mut head = records.head.clone();
         head.next_shard = head.next_shard.max(id.0 + 1);

@@ -1,5 +1,6 @@
 //! Several gateways over the same shards, in one process: schema changes in one, rows in another, and gateways that die.
 
+mod joins;
 mod mortal;
 mod releases;
 mod side_by_side;
