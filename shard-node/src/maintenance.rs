@@ -16,7 +16,7 @@ use futures::executor::block_on;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    apply::{next_deletes, storage_range},
+    apply::{dropping, next_deletes, storage_range},
     columns::Upkeep,
     core::Core,
     log::LogFiles,
@@ -223,16 +223,29 @@ impl Maintenance {
         Ok(())
     }
 
+    /// Deletes the files that hold only keys of a storage. Only the other keys need tombstones.
+    async fn drop_files(&self, storage: StorageId, keyspace: Keyspace) -> Result<(), ShardError> {
+        let (core, prefix) = (&self.core, storage_range(storage).start);
+        let failed = |error| core.storage_error(error);
+        // A follower may have deleted the keys already. Dropping their tombstones would bring them
+        // back, and no restart would delete them again.
+        let is_pending =
+            dropping(&*core.published.load().snapshot).map_err(failed)?.contains(&storage);
+        if is_pending && core.storage.drop_files(keyspace, &prefix).map_err(failed)? {
+            // Publishes the new state. fjall deletes a journal only when each keyspace has a file
+            // with a later write, and the dropped files may have been the newest ones.
+            let ops = vec![Op { keyspace, key: prefix, value: None }];
+            self.ask(|reply| Request::Clean { ops, reply }).await?;
+        }
+        Ok(())
+    }
+
     async fn clean(&self, storage: StorageId) -> Result<(), ShardError> {
         let core = &self.core;
         core.vectors.drop_storage(storage);
         for keyspace in [Keyspace::Rows, Keyspace::Index] {
             let mut left = storage_range(storage);
-            let has_dropped_files = core.storage.drop_files(keyspace, &left.start);
-            if has_dropped_files.map_err(|error| core.storage_error(error))? {
-                // Publishes the state without them. Only keys in shared files need tombstones.
-                self.ask(|reply| Request::Clean { ops: Vec::new(), reply }).await?;
-            }
+            self.drop_files(storage, keyspace).await?;
             loop {
                 if core.is_stopping.load(Ordering::Acquire) {
                     // The list of dropped storages is durable: the next open continues.
