@@ -89,7 +89,7 @@ impl Session {
 
     /// Undoes what a statement did, which was the first to write. Nothing of what came before it in
     /// the transaction is lost: tables that it has made, settings, advisory locks.
-    async fn take_back(&mut self, is_alone: bool) -> bool {
+    pub(super) async fn take_back(&mut self, is_alone: bool) -> bool {
         match &mut self.transaction {
             Some(transaction) if !is_alone => transaction.begin_anew(&self.gateway.shards).await,
             Some(_) => {

@@ -275,7 +275,17 @@ impl Session {
         let parameters: Arc<[Datum]> = parameters.into();
         let is_first = self.transaction.as_ref().is_none_or(|it| it.touched().is_empty());
         let is_alone = self.transaction.is_none();
+        let version = self.gateway.store.version();
         match self.run_once(prepared, parameters.clone(), autocommit).await {
+            // Names in strings, as in `nextval('s')`, are looked up only now.
+            Err(error)
+                if is_first
+                    && names_unknown_object(&error)
+                    && PreparedPlan::of(prepared)?.plan.can_run_again() =>
+            {
+                let run = Rerun { prepared, parameters, autocommit, is_alone };
+                Box::pin(self.run_after_reload(run, version, error)).await
+            }
             Err(error)
                 if is_first
                     && self.awaited_leader(&error).is_some()
@@ -286,6 +296,19 @@ impl Session {
             }
             done => done,
         }
+    }
+
+    /// Runs a statement again if this gateway has missed a schema change since `version`.
+    async fn run_after_reload(
+        &mut self,
+        run: Rerun<'_>,
+        version: u64,
+        error: PgError,
+    ) -> Result<Execution, PgError> {
+        if !self.gateway.store.reload_after(version).await || !self.take_back(run.is_alone).await {
+            return Err(error);
+        }
+        self.run_once(run.prepared, run.parameters, run.autocommit).await
     }
 
     pub(super) async fn run_once(

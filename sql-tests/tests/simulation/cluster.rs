@@ -29,7 +29,7 @@ const RETRY_PAUSE: Duration = millis(300);
 /// Starts the processes, makes all shards use Raft, and creates the tables.
 pub async fn set_up() -> Result<()> {
     process::of_kind(Kind::Shard)[2].replica_of.set(Some(1));
-    // The data shards get the IDs 1 and 2 only if they join before the other meta processes.
+    // The first shard gets ID 1 in any order. The second gets 2 only if it joins next.
     let (founder, followers) = process::all()[..3].split_at(1);
     for process in founder.iter().chain(&process::all()[3..]).chain(followers) {
         process.start_in(Duration::ZERO);

@@ -28,6 +28,9 @@ async fn after_pause(stale: &mut Client, other: &mut Client) -> Result<()> {
     stale.gateway.pause(Duration::from_secs(12));
     other.run("CREATE TABLE during_pause (id int PRIMARY KEY)").await?;
     stale.run("SELECT id FROM during_pause WHERE id = 1").await?;
+    stale.gateway.pause(Duration::from_secs(12));
+    other.run("CREATE TABLE in_string (id int)").await?;
+    stale.run("SELECT 'in_string'::regclass").await?;
     Ok(())
 }
 
