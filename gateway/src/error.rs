@@ -148,9 +148,9 @@ states! {
 }
 
 /// What to do about a meta process that cannot be reached.
-const META_DOWN_HINT: &str = "Reads and writes of rows go on. Bring the meta process back, or \
-    have one lead that follows it: SELECT cortex.promote(0). If the meta processes elect their \
-    leader and have permanently lost their quorum, run \"cortexdb recover\" on a survivor.";
+const META_DOWN_HINT: &str = "Rows can still be read and written. Restart the meta process. If \
+    it is permanently lost, promote an asynchronous follower with SELECT cortex.promote(0), or, \
+    if Raft has lost its quorum, run \"cortexdb recover\" on a survivor.";
 
 /// What to do about a shard that has lost more than half of the replicas that vote.
 pub const LOST_QUORUM_HINT: &str = "Bring one of them back. If they are gone for good, \
