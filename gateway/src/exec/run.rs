@@ -33,6 +33,7 @@ use super::{
     recent::Ground,
     rerun::{Attempts, RERUNS_MAX},
     session::Session,
+    settings::PlanCache,
     snapshots::schema_changed,
     transaction::Block,
 };
@@ -64,7 +65,9 @@ impl SqlSession for Session {
             .into_iter()
             .map(|it| ParsedStatement { sql: it.sql.clone(), offset: it.offset, ast: Arc::new(it) })
             .collect();
-        if let [one] = &statements[..] {
+        if let [one] = &statements[..]
+            && self.settings.plan_cache() != PlanCache::Off
+        {
             self.recent.keep(sql, one);
         }
         Ok(statements)
