@@ -68,6 +68,7 @@ fn follower_ahead_of_its_leader_keeps_its_commits_and_leads_by_force() -> Result
     replicate(&mut client, 1, &[2], "async")?;
     let directory = cluster.data_dir(Node::Shard(1));
     let mut checked = || {
+        client.simple("SET synchronous_standby_names = 'shard-1@node-2'")?;
         client.simple("SET synchronous_commit = remote_apply")?;
         client.simple("INSERT INTO t VALUES (1)")?;
         // Without the meta process no position is stored, so the older directory passes as current.

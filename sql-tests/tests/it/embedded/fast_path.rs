@@ -409,7 +409,7 @@ fn composite_keys_answer_alike_and_are_fast_as_expected() -> Result<()> {
 /// Statements over `t (k, l, n)` in the order of its key (k, l), and whether they are fast; `None` where that depends on the number
 /// for which # stands.
 const ORDERED: &[(&str, Option<bool>)] = &[
-    ("SELECT * FROM t WHERE k ^@ 'k#' ORDER BY k LIMIT 100", Some(true)),
+    ("SELECT k, n FROM t WHERE k ^@ 'k#' ORDER BY k LIMIT 100", Some(true)),
     ("SELECT l, k || '!' AS k2 FROM t WHERE k LIKE 'k#%' ORDER BY k DESC, l DESC", Some(true)),
     ("SELECT l FROM t WHERE k > 'k#' ORDER BY k, l, n LIMIT 40 OFFSET #", None),
     ("SELECT l FROM t WHERE k > 'k#' AND n % 7 = 1 ORDER BY k, l LIMIT 20 OFFSET 3", Some(true)),
