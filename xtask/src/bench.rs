@@ -19,8 +19,10 @@ use cortex_sql_tests::{
 };
 
 use crate::{
-    bench_analytics, bench_cluster, bench_cortexql, bench_elections, bench_replicas, bench_vector,
-    measure::median,
+    bench_analytics,
+    bench_applications::{bulk, transactions},
+    bench_cluster, bench_cortexql, bench_elections, bench_replicas, bench_vector,
+    measure::{ServerProcesses, median},
 };
 
 pub const POSTGRES_AND_US: [&str; 2] = ["PostgreSQL", "CortexDB"];
@@ -43,7 +45,11 @@ pub fn against_postgres(plan: &Plan) -> Result<()> {
     let cortex = CortexServer::start_binary(&measured_binary()?, 4)?;
     let postgres = Postgres::start_with(&bin, &[])?;
     let both = [("PostgreSQL", &postgres.target), ("CortexDB", &cortex.target)];
-    point_reads(&bin, &both, plan)?;
+    let servers = [
+        ServerProcesses::of_postgres(&mut postgres.connect()?)?,
+        ServerProcesses::of(cortex.process_id()),
+    ];
+    point_reads(&bin, &both, servers, plan)?;
     copies(&both, plan)
 }
 
@@ -95,6 +101,24 @@ pub fn of_analytics(plan: &bench_analytics::Plan) -> Result<()> {
     bench_analytics::run(&bin, &measured_binary()?, plan)
 }
 
+/// Short transactions of applications.
+pub fn of_transactions(plan: &transactions::Plan) -> Result<()> {
+    let Some(bin) = postgres::bin_dir() else {
+        println!("skipped: no PostgreSQL is installed");
+        return Ok(());
+    };
+    transactions::run(&bin, &measured_binary()?, plan)
+}
+
+/// Statements that write many rows.
+pub fn of_bulk_writes(plan: &bulk::Plan) -> Result<()> {
+    let Some(bin) = postgres::bin_dir() else {
+        println!("skipped: no PostgreSQL is installed");
+        return Ok(());
+    };
+    bulk::run(&bin, &measured_binary()?, plan)
+}
+
 /// The program that `CORTEX_TEST_BIN` names, or else a release build.
 fn measured_binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("CORTEX_TEST_BIN").map(PathBuf::from) {
@@ -110,11 +134,20 @@ fn measured_binary() -> Result<PathBuf> {
 
 type Both<'a> = [(&'static str, &'a Target); 2];
 
-fn point_reads(bin: &Path, both: &Both<'_>, plan: &Plan) -> Result<()> {
+fn point_reads(
+    bin: &Path,
+    both: &Both<'_>,
+    servers: [ServerProcesses; 2],
+    plan: &Plan,
+) -> Result<()> {
     let scale = plan.scale.to_string();
     for (name, target) in both {
         println!("pgbench -i -s {scale} on {name}");
         pgbench(bin, target, &["-i", "-q", "-I", "dtGvp", "-s", &scale])?;
+    }
+    // Adding the primary keys rewrites the tables, and the old rows are deleted in the background.
+    for server in servers {
+        server.wait_until_idle()?;
     }
     for protocol in ["prepared", "extended", "simple"] {
         let mut rates = [Vec::new(), Vec::new()];

@@ -4,16 +4,16 @@
 //! counts is the server's CPU time for each query at equal recall: it does not depend on the client, and little on what else the
 //! machine does. The exact answers are those of CortexDB before the table has an index.
 
-use std::{fs, path::Path, time::Instant};
+use std::{path::Path, time::Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{
     Client, CortexServer,
     client::{Parameter, Target},
     embeddings::{self, DIM, Data},
 };
 
-use crate::{bench::ratio, measure::Times};
+use crate::{bench::ratio, measure::ServerProcesses};
 
 const K: usize = 10;
 /// Queries whose exact answers are computed: each of them reads the whole table.
@@ -23,7 +23,7 @@ const EF: [usize; 7] = [10, 20, 40, 64, 100, 200, 400];
 const BUCKETS: [usize; 4] = [500, 100, 10, 1];
 /// What an answer is worth comparing at.
 const RECALL: f64 = 0.95;
-/// The recall at which searches without a filter are compared by the wire, in so many turns.
+/// The recall at which searches are compared by latency, and the number of alternating runs.
 const HIGH_RECALL: f64 = 0.99;
 const TURNS: usize = 5;
 /// Rows of one message of COPY.
@@ -34,6 +34,7 @@ pub struct Plan {
     pub shards: usize,
     pub seconds: f64,
     pub unfiltered: bool,
+    pub compare_only: bool,
     pub pgvector: Option<String>,
 }
 
@@ -71,6 +72,10 @@ pub fn run(binary: &Path, plan: &Plan) -> Result<()> {
             }
         }
         side.build(&mut client)?;
+        side.processes(&mut client)?.wait_until_idle()?;
+        if plan.compare_only {
+            continue;
+        }
         let mut of_side = Vec::new();
         for (filter, truth) in filters.iter().zip(&truth) {
             prepare(&mut client, *filter)?;
@@ -81,10 +86,7 @@ pub fn run(binary: &Path, plan: &Plan) -> Result<()> {
                 println!(
                     "{}, {}, ef {ef}: recall {:.3}, {:.0} queries/s, {:.0} us of CPU each, {} short answers",
                     side.name,
-                    filter.map_or("all rows".to_owned(), |n| format!(
-                        "{} % of rows",
-                        n as f64 / 10.0
-                    )),
+                    describe(*filter),
                     point.recall,
                     point.rate,
                     point.cpu_us,
@@ -101,8 +103,7 @@ pub fn run(binary: &Path, plan: &Plan) -> Result<()> {
     }
     if let [ours, theirs] = &best[..] {
         for ((filter, ours), theirs) in filters.iter().zip(ours).zip(theirs) {
-            let what =
-                filter.map_or("all rows".to_owned(), |n| format!("{} % of rows", n as f64 / 10.0));
+            let what = describe(*filter);
             match (ours, theirs) {
                 (Some(ours), Some(theirs)) => println!(
                     "{what}, recall {RECALL} or more: {ours:.0} us against {theirs:.0} us of CPU, {:.1} times as many queries",
@@ -112,26 +113,40 @@ pub fn run(binary: &Path, plan: &Plan) -> Result<()> {
             }
         }
     }
-    match &pgvector {
-        Some(pgvector) => in_turns([pgvector, &cortex], &data, &truth[0], plan.seconds),
-        None => Ok(()),
+    let Some(pgvector) = &pgvector else { return Ok(()) };
+    for (filter, truth) in filters.iter().zip(&truth) {
+        in_turns([pgvector, &cortex], &data, *filter, truth, plan.seconds)?;
     }
+    Ok(())
 }
 
-/// Searches in a second, each side with the least effort that reaches `HIGH_RECALL`.
-fn in_turns(sides: [&Side; 2], data: &Data, truth: &[Vec<u64>], seconds: f64) -> Result<()> {
-    let mut clients = [sides[0].tuned(data, truth)?, sides[1].tuned(data, truth)?];
+fn describe(filter: Option<usize>) -> String {
+    filter.map_or("all rows".to_owned(), |n| format!("{} % of rows", n as f64 / 10.0))
+}
+
+/// Compares the searches per second of one client, which is the inverse of their mean latency.
+/// Each side uses the least effort that reaches `HIGH_RECALL`.
+fn in_turns(
+    sides: [&Side; 2],
+    data: &Data,
+    filter: Option<usize>,
+    truth: &[Vec<u64>],
+    seconds: f64,
+) -> Result<()> {
+    let what = format!("{}, recall {HIGH_RECALL} (1/s)", describe(filter));
+    let tuned = (sides[0].tuned(data, filter, truth)?, sides[1].tuned(data, filter, truth)?);
+    let (Some(first), Some(second)) = tuned else {
+        println!("{what}: not both reach the recall");
+        return Ok(());
+    };
+    let mut clients = [first, second];
     let mut rates = [Vec::new(), Vec::new()];
     for _ in 0..TURNS {
         for ((side, client), rates) in sides.iter().zip(&mut clients).zip(&mut rates) {
             rates.push(side.measure(client, data, truth, seconds)?.rate);
         }
     }
-    ratio(
-        &format!("all rows, recall {HIGH_RECALL} (1/s)"),
-        sides.map(|side| side.name),
-        &mut rates,
-    );
+    ratio(&what, sides.map(|side| side.name), &mut rates);
     Ok(())
 }
 
@@ -180,25 +195,38 @@ impl Side {
         let copied = client.copy_done()?.n_rows();
         ensure!(copied == data.vectors.len() as u64, "{copied} rows were copied");
         println!("{}: {copied} rows copied in {:.1} s", self.name, since.elapsed().as_secs_f64());
+        // Users index the column that they filter by. A selective filter then needs no graph search.
+        if !plan.unfiltered {
+            client.simple("CREATE INDEX items_bucket ON items (bucket)")?;
+        }
         client.simple("ANALYZE items")?;
         self.setup.iter().try_for_each(|setting| client.simple(setting).map(drop))?;
         Ok(client)
     }
 
-    /// A session whose searches without a filter just reach `HIGH_RECALL`.
-    fn tuned(&self, data: &Data, truth: &[Vec<u64>]) -> Result<Client> {
+    /// Returns a session whose searches just reach `HIGH_RECALL`, if any `ef_search` does.
+    fn tuned(
+        &self,
+        data: &Data,
+        filter: Option<usize>,
+        truth: &[Vec<u64>],
+    ) -> Result<Option<Client>> {
         let mut client = Client::connect(&self.target)?;
         client.simple(&self.setup.join(";"))?;
-        prepare(&mut client, None)?;
+        // Under a filter, both servers may choose between the graph and an exact search.
+        if filter.is_some() && self.server.is_some() {
+            client.simple("RESET cortex.vector_exact_below")?;
+        }
+        prepare(&mut client, filter)?;
         for ef in (K..=EF[EF.len() - 1]).step_by(5) {
             client.simple(&format!("SET hnsw.ef_search = {ef}"))?;
             let recall = recall(&answers(&mut client, data)?, truth);
             if recall >= HIGH_RECALL {
                 println!("{}: recall {recall:.3} from ef {ef} on", self.name);
-                return Ok(client);
+                return Ok(Some(client));
             }
         }
-        bail!("{} does not reach recall {HIGH_RECALL}", self.name)
+        Ok(None)
     }
 
     fn build(&self, client: &mut Client) -> Result<()> {
@@ -246,26 +274,15 @@ impl Side {
         Ok(Point { recall, rate: n / since.elapsed().as_secs_f64(), cpu_us: cpu / n * 1e6, short })
     }
 
-    /// CPU time of the server so far: of our process, or of PostgreSQL's with all its children.
+    fn processes(&self, client: &mut Client) -> Result<ServerProcesses> {
+        match &self.server {
+            Some(server) => Ok(ServerProcesses::of(server.process_id())),
+            None => ServerProcesses::of_postgres(client),
+        }
+    }
+
     fn cpu_seconds(&self, client: &mut Client) -> Result<f64> {
-        if let Some(server) = &self.server {
-            return Ok(Times::of(server.process_id())?.own);
-        }
-        let pid = client.simple("SELECT pg_backend_pid()")?.text();
-        let pid = pid[0][0].as_deref().and_then(|pid| pid.parse().ok()).context("a process id")?;
-        let postmaster = Times::of(pid)?.parent;
-        let times = Times::of(postmaster)?;
-        let mut sum = times.own + times.ended_children;
-        for entry in fs::read_dir("/proc")? {
-            let id = entry?.file_name().to_str().and_then(|name| name.parse().ok());
-            // Processes come and go meanwhile.
-            if let Some(Ok(child)) = id.map(Times::of)
-                && child.parent == postmaster
-            {
-                sum += child.own;
-            }
-        }
-        Ok(sum)
+        self.processes(client)?.cpu_seconds()
     }
 }
 

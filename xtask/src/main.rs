@@ -1,6 +1,8 @@
 //! `cargo xtask`: the project's own commands, with nothing to install.
 //!
 //! - `bench pg`: point reads and COPY beside PostgreSQL, in alternating runs on the same machine.
+//! - `bench transactions`: workloads in the style of sysbench and TPC-C, and TPC-B, beside PostgreSQL.
+//! - `bench bulk`: COPY, CREATE INDEX and DELETE beside PostgreSQL.
 //! - `bench pgbench`: pgbench without an error in every protocol and placement, and balances that agree.
 //! - `bench cluster`: shards as processes beside embedded ones, and the longest write stall of a move.
 //! - `bench replicas`: what a follower costs a commit, how fast it catches up, how long a promotion
@@ -16,6 +18,7 @@
 
 mod bench;
 mod bench_analytics;
+mod bench_applications;
 mod bench_cluster;
 mod bench_cortexql;
 mod bench_elections;
@@ -73,6 +76,10 @@ enum ClusterCommand {
 enum Against {
     /// Scans, groups, joins and TPC-H's 22 queries beside PostgreSQL, by wall time and CPU time
     Analytics(bench_analytics::Plan),
+    /// Workloads in the style of sysbench and TPC-C, and TPC-B, beside PostgreSQL
+    Transactions(bench_applications::transactions::Plan),
+    /// COPY, CREATE INDEX and DELETE beside PostgreSQL
+    Bulk(bench_applications::bulk::Plan),
     /// Shards as processes beside embedded ones
     Cluster {
         /// Seconds of each pgbench run
@@ -146,6 +153,9 @@ enum Against {
         /// Without filters: their exact answers take long on many rows
         #[arg(long)]
         unfiltered: bool,
+        /// Skips the series of ef_search values, and runs only the comparison with pgvector
+        #[arg(long, requires = "pgvector")]
+        compare_only: bool,
         /// A PostgreSQL with pgvector on this machine: postgres://user@host:port/database
         #[arg(long)]
         pgvector: Option<String>,
@@ -165,6 +175,8 @@ enum Against {
 fn main() -> Result<()> {
     match Cli::parse().command {
         Command::Bench { against: Against::Analytics(plan) } => bench::of_analytics(&plan),
+        Command::Bench { against: Against::Transactions(plan) } => bench::of_transactions(&plan),
+        Command::Bench { against: Against::Bulk(plan) } => bench::of_bulk_writes(&plan),
         Command::Bench { against: Against::Pg { seconds, runs, scale, copies } } => {
             bench::against_postgres(&bench::Plan { seconds, runs, scale, copies })
         }
@@ -183,8 +195,15 @@ fn main() -> Result<()> {
             bench::of_languages(&bench_cortexql::Plan { seconds, runs, clients })
         }
         Command::Bench {
-            against: Against::Vector { rows, shards, seconds, unfiltered, pgvector },
-        } => bench::of_vectors(&bench_vector::Plan { rows, shards, seconds, unfiltered, pgvector }),
+            against: Against::Vector { rows, shards, seconds, unfiltered, compare_only, pgvector },
+        } => bench::of_vectors(&bench_vector::Plan {
+            rows,
+            shards,
+            seconds,
+            unfiltered,
+            compare_only,
+            pgvector,
+        }),
         Command::Cluster { command: ClusterCommand::Up(up) } => cluster::up(up),
         Command::Cluster { command: ClusterCommand::Status(of) } => cluster::status(of),
         Command::Cluster { command: ClusterCommand::Down(of) } => cluster::down(of),

@@ -1,13 +1,27 @@
 //! What several benchmarks measure alike: medians, and the CPU time of processes.
 
-use std::{collections::HashMap, fs, path::PathBuf};
+use std::{
+    collections::HashMap,
+    fs,
+    path::PathBuf,
+    thread,
+    time::{Duration, Instant},
+};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::Client;
 
 /// The kernel counts CPU time in these.
 const TICKS_PER_SECOND: f64 = 100.0;
 /// From so many seconds on, ticks are exact enough.
 const TICKS_MIN: f64 = 1.0;
+
+/// A server is idle if it uses at most `IDLE_CPU_SECONDS` in this time. The window is longer than
+/// the interval at which shards check for background work.
+const IDLE_WINDOW: Duration = Duration::from_secs(1);
+/// Two ticks, for timers and rounding.
+const IDLE_CPU_SECONDS: f64 = 0.025;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The one in the middle.
 pub fn median(values: &mut [f64]) -> f64 {
@@ -40,6 +54,63 @@ impl Times {
             own: seconds(11) + seconds(12),
             ended_children: seconds(13) + seconds(14),
         })
+    }
+}
+
+/// A server's main process and its children.
+#[derive(Clone, Copy)]
+pub struct ServerProcesses {
+    main: u32,
+}
+
+impl ServerProcesses {
+    pub fn of(main: u32) -> ServerProcesses {
+        ServerProcesses { main }
+    }
+
+    /// Finds the postmaster of a connection to a PostgreSQL on this machine.
+    pub fn of_postgres(client: &mut Client) -> Result<ServerProcesses> {
+        let rows = client.simple("SELECT pg_backend_pid()")?.text();
+        let backend = rows.first().and_then(|row| row.first()?.as_deref()?.parse().ok());
+        Ok(ServerProcesses::of(Times::of(backend.context("no backend process ID")?)?.parent))
+    }
+
+    /// Returns the CPU time so far, including that of children that have exited.
+    pub fn cpu_seconds(self) -> Result<f64> {
+        loop {
+            let before = Times::of(self.main)?;
+            let mut children = 0.0;
+            for entry in fs::read_dir("/proc")? {
+                let id = entry?.file_name().to_str().and_then(|name| name.parse().ok());
+                if let Some(Ok(child)) = id.map(Times::of)
+                    && child.parent == self.main
+                {
+                    children += child.own;
+                }
+            }
+            // A child that exits during the scan would be counted twice or not at all.
+            let after = Times::of(self.main)?;
+            if after.ended_children == before.ended_children {
+                return Ok(after.own + after.ended_children + children);
+            }
+        }
+    }
+
+    /// Waits for background work to end, and returns `cpu_seconds` as of that moment.
+    pub fn wait_until_idle(self) -> Result<f64> {
+        let (since, mut before) = (Instant::now(), self.cpu_seconds()?);
+        loop {
+            thread::sleep(IDLE_WINDOW);
+            let now = self.cpu_seconds()?;
+            if now - before <= IDLE_CPU_SECONDS {
+                return Ok(before);
+            }
+            ensure!(
+                since.elapsed() < IDLE_TIMEOUT,
+                "the server is still busy after {IDLE_TIMEOUT:?}"
+            );
+            before = now;
+        }
     }
 }
 

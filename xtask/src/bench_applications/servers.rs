@@ -1,0 +1,127 @@
+//! Starts PostgreSQL and CortexDB, and measures a run together with its background work.
+
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+use cortex_sql_tests::{Client, CortexServer, client::Target, postgres::Postgres};
+
+use super::report::Sample;
+use crate::measure::ServerProcesses;
+
+/// Memory as on a dedicated server, so that the tables and the sort of an index build fit.
+/// Parallel workers would only add CPU time. Durability keeps its defaults.
+const POSTGRES_SETTINGS: [&str; 5] = [
+    "shared_buffers=1GB",
+    "maintenance_work_mem=512MB",
+    "max_wal_size=8GB",
+    "max_parallel_workers_per_gather=0",
+    "max_parallel_maintenance_workers=0",
+];
+
+/// A statement that takes longer has hung.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1800);
+
+/// Placement of CortexDB's tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Placement {
+    Home,
+    Hash,
+}
+
+impl Placement {
+    pub fn name(self) -> &'static str {
+        match self {
+            Placement::Home => "home",
+            Placement::Hash => "hash",
+        }
+    }
+}
+
+/// The running servers. Dropping them stops them.
+pub struct Servers {
+    /// PostgreSQL, then CortexDB.
+    pub sides: [Side; 2],
+    _running: (Postgres, CortexServer),
+}
+
+pub struct Side {
+    pub name: &'static str,
+    pub target: Target,
+    is_cortex: bool,
+    processes: ServerProcesses,
+}
+
+impl Servers {
+    pub fn start(bin: &Path, binary: &Path, n_shards: usize, settings: &[&str]) -> Result<Servers> {
+        let settings = POSTGRES_SETTINGS.iter().chain(settings);
+        let options: Vec<&str> = settings.flat_map(|setting| ["-c", *setting]).collect();
+        let postgres = Postgres::start_with(bin, &options)?;
+        let cortex = CortexServer::start_binary(binary, n_shards)?;
+        let sides = [
+            Side {
+                name: "PostgreSQL",
+                target: postgres.target.clone(),
+                is_cortex: false,
+                processes: ServerProcesses::of_postgres(&mut postgres.connect()?)?,
+            },
+            Side {
+                name: "CortexDB",
+                target: cortex.target.clone(),
+                is_cortex: true,
+                processes: ServerProcesses::of(cortex.process_id()),
+            },
+        ];
+        Ok(Servers { sides, _running: (postgres, cortex) })
+    }
+
+    pub fn wait_until_idle(&self) -> Result<()> {
+        self.sides.iter().try_for_each(|side| side.processes.wait_until_idle().map(drop))
+    }
+}
+
+impl Side {
+    pub fn connect(&self) -> Result<Client> {
+        let client = Client::connect(&self.target)?;
+        client.set_read_timeout(STATEMENT_TIMEOUT)?;
+        Ok(client)
+    }
+
+    /// Runs each statement in its own transaction.
+    pub fn execute(&self, statements: &[impl AsRef<str>]) -> Result<()> {
+        let mut client = self.connect()?;
+        for sql in statements.iter().map(AsRef::as_ref) {
+            client.simple(sql).with_context(|| format!("{}: {sql}", self.name))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the WITH clause of CREATE TABLE. `options` apply only to hash tables of CortexDB.
+    pub fn with_clause(&self, placement: Placement, options: &str) -> String {
+        match placement {
+            Placement::Hash if self.is_cortex => format!("WITH ({options})"),
+            Placement::Hash | Placement::Home => String::new(),
+        }
+    }
+
+    /// Measures `work`, which returns its number of operations. The server must be idle before,
+    /// and is idle afterwards. The `maintenance` statements count as background work.
+    pub fn measure(
+        &self,
+        maintenance: &[&str],
+        work: impl FnOnce() -> Result<u64>,
+    ) -> Result<Sample> {
+        let (before, since) = (self.processes.cpu_seconds()?, Instant::now());
+        let n_operations = work().context(self.name)?;
+        let wall_seconds = since.elapsed().as_secs_f64();
+        let foreground_cpu_seconds = self.processes.cpu_seconds()? - before;
+        if !maintenance.is_empty() {
+            self.execute(maintenance)?;
+        }
+        let cpu_seconds = self.processes.wait_until_idle()? - before;
+        Ok(Sample { n_operations, wall_seconds, foreground_cpu_seconds, cpu_seconds })
+    }
+}
