@@ -1,11 +1,11 @@
 //! Entries of the meta shard: `[0x01][kind u8][oid u32 BE]...` → CBOR. Format: docs/format/catalog.md.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cortex_planner::catalog::{
-    Catalog, CommentKey, Database, Group, IdSource, Role, Schema, Sequence, SessionDefaults, Table,
-    UserType, View, edit::Grouped,
+    Catalog, CommentKey, Database, Group, IdSource, Objects, Role, Schema, Sequence,
+    SessionDefaults, Table, UserType, View, edit::Grouped,
 };
 use cortex_shard_api::{
     Oid, SqlType,
@@ -178,14 +178,9 @@ pub fn difference(old: &Catalog, new: &Catalog) -> Result<Vec<MetaWrite>, PgErro
             map: SlotMap::clone(&group.map),
         })
     })?;
-    for (comment, text) in &new.comments {
-        if old.comments.get(comment) != Some(text) {
-            let value = Some(text.as_bytes().to_vec());
-            writes.push(MetaWrite { key: comment_key(comment), value });
-        }
-    }
-    for comment in old.comments.keys().filter(|comment| !new.comments.contains_key(comment)) {
-        writes.push(MetaWrite { key: comment_key(comment), value: None });
+    for (comment, _, text) in old.comments.changes(&new.comments) {
+        let value = text.map(|text| text.as_bytes().to_vec());
+        writes.push(MetaWrite { key: comment_key(comment), value });
     }
     Ok(writes)
 }
@@ -193,17 +188,13 @@ pub fn difference(old: &Catalog, new: &Catalog) -> Result<Vec<MetaWrite>, PgErro
 fn map_difference<T>(
     writes: &mut Vec<MetaWrite>,
     kind: Kind,
-    old: &BTreeMap<Oid, Arc<T>>,
-    new: &BTreeMap<Oid, Arc<T>>,
+    old: &Objects<T>,
+    new: &Objects<T>,
     encode: impl Fn(&T) -> Result<Vec<u8>, PgError>,
 ) -> Result<(), PgError> {
-    for (oid, object) in new {
-        if !old.get(oid).is_some_and(|other| Arc::ptr_eq(object, other)) {
-            writes.push(MetaWrite { key: key(kind, *oid), value: Some(encode(object)?) });
-        }
-    }
-    for oid in old.keys().filter(|oid| !new.contains_key(oid)) {
-        writes.push(MetaWrite { key: key(kind, *oid), value: None });
+    for (oid, _, object) in old.changes(new) {
+        let value = object.map(|object| encode(object)).transpose()?;
+        writes.push(MetaWrite { key: key(kind, *oid), value });
     }
     Ok(())
 }
@@ -344,6 +335,8 @@ fn share_maps(catalog: &mut Catalog) -> Result<(), PgError> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use ciborium::Value;
     use cortex_planner::catalog::Deferral;
     use cortex_shard_api::{

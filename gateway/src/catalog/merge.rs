@@ -5,12 +5,9 @@
 //! same objects (`objects`); what a lost lock let through is found here, and costs the transaction
 //! (40001). Pure.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
-use cortex_planner::catalog::{Catalog, edit::Grouped};
+use cortex_planner::catalog::{Catalog, Objects, edit::Grouped};
 use cortex_shard_api::{Oid, descriptor::Placement};
 
 use super::format::{encode, encode_table};
@@ -44,19 +41,12 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
 
 /// Objects of one kind that we have made, changed or dropped.
 fn take<T>(
-    base: &BTreeMap<Oid, Arc<T>>,
-    ours: &BTreeMap<Oid, Arc<T>>,
-    merged: &mut BTreeMap<Oid, Arc<T>>,
+    base: &Objects<T>,
+    ours: &Objects<T>,
+    merged: &mut Objects<T>,
     encode: impl Fn(&T) -> Result<Vec<u8>, PgError>,
 ) -> Result<(), PgError> {
-    let oids: BTreeSet<Oid> = base.keys().chain(ours.keys()).copied().collect();
-    for oid in oids {
-        let (before, after) = (base.get(&oid), ours.get(&oid));
-        if let (Some(before), Some(after)) = (before, after)
-            && Arc::ptr_eq(before, after)
-        {
-            continue;
-        }
+    for (&oid, before, after) in base.changes(ours) {
         let is_untouched = match (before, merged.get(&oid)) {
             // A version that was loaded has other pointers.
             (Some(before), Some(found)) => {
@@ -80,17 +70,21 @@ fn take<T>(
 /// one says: then slots have moved under it.
 fn take_groups(ours: &Catalog, merged: &mut Catalog) -> Result<(), PgError> {
     for (oid, group) in &ours.groups {
-        merged.groups.entry(*oid).or_insert_with(|| group.clone());
+        if !merged.groups.contains_key(oid) {
+            merged.groups.insert(*oid, group.clone());
+        }
     }
     merged.drop_unused_groups();
-    for table in merged.tables.values_mut() {
+    for (oid, table) in &merged.tables.clone() {
         let group = table.descriptor.group().and_then(|group| merged.groups.get(&group));
         let Some(group) = group else { continue };
         let Placement::Hash { map, .. } = &table.descriptor.placement else { continue };
         if map.epoch != group.map.epoch {
             return Err(conflict());
         }
-        if !Arc::ptr_eq(map, &group.map) {
+        if !Arc::ptr_eq(map, &group.map)
+            && let Some(table) = merged.tables.get_mut(oid)
+        {
             let descriptor = Arc::make_mut(&mut Arc::make_mut(table).descriptor);
             if let Placement::Hash { map, .. } = &mut descriptor.placement {
                 *map = group.map.clone();

@@ -6,15 +6,12 @@
 //! make nothing safe: that is `merge`'s and the guard's. Tables have locks on their shards besides,
 //! for those who write them. Pure.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::BTreeSet;
 
 use cortex_planner::{
     bind::ddl::plan::nextval_sequence,
     catalog::{
-        Catalog, Table,
+        Catalog, Objects, Table,
         dependencies::Object,
         edit::{Grouped, SUPERUSER, class},
     },
@@ -157,8 +154,7 @@ pub(crate) fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLo
         locks.relation([old, new].map(|it| it.map(|it| (it.oid, it.schema, it.owner))));
         locks.names([old, new].map(|it| it.map(|it| vec![(it.schema, it.name.clone())])));
     }
-    let comments = before.comments.keys().chain(after.comments.keys());
-    for key in comments.filter(|key| before.comments.get(key) != after.comments.get(key)) {
+    for (key, ..) in before.comments.changes(&after.comments).filter(|(_, old, new)| old != new) {
         locks.own.insert(object(key.class, key.object, false));
     }
     locks.all(after)
@@ -218,17 +214,10 @@ impl Locks {
 
 /// Objects that differ, as they were and as they are.
 fn changed<'a, T>(
-    before: &'a BTreeMap<Oid, Arc<T>>,
-    after: &'a BTreeMap<Oid, Arc<T>>,
+    before: &'a Objects<T>,
+    after: &'a Objects<T>,
 ) -> impl Iterator<Item = (Option<&'a T>, Option<&'a T>)> {
-    let kept = before.iter().map(|(oid, old)| (Some(old), after.get(oid)));
-    let new = after.iter().filter(|(oid, _)| !before.contains_key(oid));
-    let all = kept.chain(new.map(|(_, new)| (None, Some(new))));
-    all.filter(|(old, new)| match (old, new) {
-        (Some(old), Some(new)) => !Arc::ptr_eq(old, new),
-        _ => true,
-    })
-    .map(|(old, new)| (old.map(|it| &**it), new.map(|it| &**it)))
+    before.changes(after).map(|(_, old, new)| (old.map(|it| &**it), new.map(|it| &**it)))
 }
 
 fn names_of(table: &Table) -> Vec<(Oid, String)> {

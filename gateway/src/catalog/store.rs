@@ -392,6 +392,8 @@ impl CatalogStore {
         writes.push(MetaWrite { key: key.clone(), value: Some(value) });
         writes.push(MetaWrite { key: author.clone(), value: Some(mark.clone()) });
         writes.extend(others);
+        // The watcher hears of the write before it is answered, and would decode the whole catalog.
+        let _adopted = self.loading.lock().await;
         match self.meta.meta_write((key, Some(old)), writes).await {
             Ok(_) => {}
             Err(ShardError::OutcomeUnknown { shard }) => {

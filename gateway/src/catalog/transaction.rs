@@ -247,8 +247,8 @@ impl CatalogTransaction {
         self.store.reserve_ids(&self.current.ids).await?;
         let (plan, shared, objects) = self.plan(command, temporary, &context).await?;
         refuse_waiting(command, &temporary.over(self.current.clone()), &plan, context.waiting)?;
-        let before = self.current.storages();
-        self.fresh.extend(shared.storages().difference(&before));
+        let [_, added] = self.current.changed_storages(&shared);
+        self.fresh.extend(added);
         work::expect_new_tables(&self.current, &shared, &self.store).await?;
         // Dropped with the command if it fails.
         let mut progress: Vec<_> =
@@ -382,9 +382,13 @@ impl CatalogTransaction {
     /// Writes and publishes the changes, after the shards have committed, and waits for the other gateways. Returns the
     /// version now in force.
     pub async fn commit(self) -> Result<Arc<Catalog>, PgError> {
-        let referenced = self.current.storages();
+        let [mut unused, added] = self.base.changed_storages(&self.current);
+        unused.extend(self.fresh.difference(&added));
+        if !unused.is_empty() {
+            unused = &unused - &self.current.storages();
+        }
         if !self.is_changed() {
-            self.store.drop_storages(self.fresh.difference(&referenced).copied().collect());
+            self.store.drop_storages(unused.into_iter().collect());
             return Ok(self.base);
         }
         let intents = self.intent.as_slice();
@@ -397,11 +401,9 @@ impl CatalogTransaction {
                 return Err(error);
             }
         };
-        let mut unused = self.base.storages();
-        unused.extend(&self.fresh);
-        let is_gone = |table: &&Oid| !self.current.tables.contains_key(table);
-        let gone = self.base.tables.keys().filter(is_gone).copied().collect();
-        store.drop_with_fences(unused.difference(&referenced).copied().collect(), gone);
+        let changes = self.base.tables.changes(&self.current.tables);
+        let gone = changes.filter(|(_, _, new)| new.is_none()).map(|(oid, ..)| *oid).collect();
+        store.drop_with_fences(unused.into_iter().collect(), gone);
         drop(self.publishing);
         store.await_gateways(published.version).await;
         Ok(published)
@@ -429,9 +431,9 @@ pub(super) fn notices_of(notices: Vec<DdlNotice>) -> Vec<Notice> {
 /// tell: shards look at nothing else, and a change that matters to them has a new one.
 fn changed_tables(base: &Catalog, current: &Catalog) -> Vec<(Arc<TableDescriptor>, u32)> {
     let mut changed = Vec::new();
-    for (oid, table) in &base.tables {
-        let old = &table.descriptor;
-        let version = match current.tables.get(oid) {
+    for (_, old, new) in base.tables.changes(&current.tables) {
+        let Some(old) = old.map(|table| &table.descriptor) else { continue };
+        let version = match new {
             Some(new) => new.descriptor.version,
             None => old.version + 1,
         };

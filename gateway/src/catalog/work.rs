@@ -127,10 +127,10 @@ pub async fn expect_new_tables(
     after: &Catalog,
     store: &CatalogStore,
 ) -> Result<(), PgError> {
-    let is_new = |table: &&Arc<TableDescriptor>| !before.tables.contains_key(&table.oid);
-    let tables = after.tables.values().map(|table| &table.descriptor);
+    let changes = before.tables.changes(&after.tables);
+    let created = changes.filter_map(|(_, old, new)| new.filter(|_| old.is_none()));
     let shards: BTreeSet<ShardId> =
-        tables.filter(is_new).flat_map(|table| table.written_shards()).collect();
+        created.flat_map(|table| table.descriptor.written_shards()).collect();
     let asked = shards.into_iter().map(|id| async move {
         match store.led_shard(id).await?.status().await?.poisoned {
             Some(reason) => Err(PgError::from(ShardError::Poisoned { shard: id, reason })),

@@ -27,15 +27,15 @@ impl Catalog {
             return;
         }
         let types = TypeNames::of(self);
-        for table in self.tables.values_mut() {
+        self.tables.change_each(|table| {
             let schema = table.schema;
             for expr in Arc::make_mut(table).expressions_mut() {
                 types.mark_casts(schema, expr);
             }
-        }
-        for ty in self.types.values_mut() {
+        });
+        self.types.change_each(|ty| {
             let UserType { schema, definition, .. } = Arc::make_mut(ty);
-            let TypeDefinition::Domain(domain) = definition else { continue };
+            let TypeDefinition::Domain(domain) = definition else { return };
             domain.expressions_mut().into_iter().for_each(|expr| types.mark_casts(*schema, expr));
             for check in domain.checks.iter_mut().filter(|_| types.has_hidden) {
                 if let Ok(mut expr) = parse_stored_expr(&check.sql)
@@ -44,14 +44,16 @@ impl Catalog {
                     check.sql = print_expr(&expr);
                 }
             }
-        }
-        for view in self.views.values_mut().filter(|view| types.has_hidden && view.uses.is_none()) {
-            if let Ok(mut query) = parse_stored_query(&view.sql)
+        });
+        self.views.change_each(|view| {
+            if types.has_hidden
+                && view.uses.is_none()
+                && let Ok(mut query) = parse_stored_query(&view.sql)
                 && types.qualify(view.schema, &mut *query)
             {
                 Arc::make_mut(view).sql = print_query(&query);
             }
-        }
+        });
     }
 }
 

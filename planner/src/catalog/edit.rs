@@ -220,6 +220,20 @@ impl Catalog {
         tables.chain(self.sequences.values().map(|sequence| sequence.spec.storage)).collect()
     }
 
+    /// Returns the storage ids that only this version has, and those that only `after` has.
+    pub fn changed_storages(&self, after: &Catalog) -> [BTreeSet<StorageId>; 2] {
+        let (mut old, mut new) = (BTreeSet::new(), BTreeSet::new());
+        for (_, before, after) in self.tables.changes(&after.tables) {
+            old.extend(before.into_iter().flat_map(|table| table.storages()));
+            new.extend(after.into_iter().flat_map(|table| table.storages()));
+        }
+        for (_, before, after) in self.sequences.changes(&after.sequences) {
+            old.extend(before.map(|sequence| sequence.spec.storage));
+            new.extend(after.map(|sequence| sequence.spec.storage));
+        }
+        [&old - &new, &new - &old]
+    }
+
     /// The table of an index with the index's position; `None` as position is the primary key.
     pub fn index(&self, oid: Oid) -> Option<(&Arc<Table>, Option<usize>)> {
         let table = self.tables.get(self.index_tables.get(&oid)?)?;

@@ -19,6 +19,10 @@ use serde::{Deserialize, Serialize};
 /// Which objects need which others.
 pub mod dependencies;
 
+mod shared_map;
+
+pub use shared_map::{Objects, Shared, SharedMap};
+
 /// Descriptions of objects in messages.
 pub mod describe;
 
@@ -80,24 +84,24 @@ pub struct Catalog {
     pub version: u64,
     /// The database whose sessions see this version, without the objects of others; `None`: it has all.
     pub view_of: Option<Oid>,
-    pub databases: BTreeMap<Oid, Arc<Database>>,
-    pub schemas: BTreeMap<Oid, Arc<Schema>>,
-    pub tables: BTreeMap<Oid, Arc<Table>>,
-    pub views: BTreeMap<Oid, Arc<View>>,
-    pub sequences: BTreeMap<Oid, Arc<Sequence>>,
-    pub roles: BTreeMap<Oid, Arc<Role>>,
-    pub types: BTreeMap<Oid, Arc<UserType>>,
+    pub databases: Objects<Database>,
+    pub schemas: Objects<Schema>,
+    pub tables: Objects<Table>,
+    pub views: Objects<View>,
+    pub sequences: Objects<Sequence>,
+    pub roles: Objects<Role>,
+    pub types: Objects<UserType>,
     /// The values of enum types, by which texts are read.
     pub enums: EnumTypes,
     /// What new sessions begin with, by whose settings they are (`SessionDefaults::of`).
-    pub session_defaults: BTreeMap<Oid, Arc<SessionDefaults>>,
+    pub session_defaults: Objects<SessionDefaults>,
     /// Co-location groups of hash tables.
-    pub groups: BTreeMap<Oid, Arc<Group>>,
-    pub comments: BTreeMap<CommentKey, Arc<str>>,
+    pub groups: Objects<Group>,
+    pub comments: SharedMap<CommentKey, Arc<str>>,
     /// (schema, name) → OID of a table, view, sequence or index: they share one name space.
-    pub names: BTreeMap<(Oid, String), Oid>,
+    pub names: SharedMap<(Oid, String), Oid>,
     /// Index (primary keys included) → its table.
-    pub index_tables: BTreeMap<Oid, Oid>,
+    pub index_tables: SharedMap<Oid, Oid>,
     /// Shared by all versions, so that an identity is never given twice.
     pub ids: Arc<IdSource>,
 }

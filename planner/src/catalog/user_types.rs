@@ -190,16 +190,16 @@ impl Catalog {
             let current = current.sql_type().ty;
             if ty.element().is_some() { current.array() } else { Some(current) }
         };
-        for table in self.tables.values_mut() {
+        self.tables.change_each(|table| {
             let columns = &table.descriptor.columns;
             if columns.iter().all(|column| named(column.ty.ty).is_none()) {
-                continue;
+                return;
             }
             let descriptor = Arc::make_mut(&mut Arc::make_mut(table).descriptor);
             for column in &mut descriptor.columns {
                 column.ty.ty = named(column.ty.ty).unwrap_or(column.ty.ty);
             }
-        }
+        });
     }
 }
 

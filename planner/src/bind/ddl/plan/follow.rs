@@ -124,18 +124,21 @@ fn changed_objects(before: &Catalog, after: &Catalog) -> BTreeSet<Oid> {
             changed.insert(*oid);
         }
     }
-    for (name, oid) in &before.names {
-        let is_renamed = after.names.get(name) != Some(oid) || renamed_schemas.contains(&name.0);
-        let is_same = match (before.tables.get(oid), after.tables.get(oid)) {
-            (Some(old), Some(new)) => Arc::ptr_eq(old, new),
-            _ => (before.views.get(oid).zip(after.views.get(oid)))
-                .is_none_or(|(old, new)| Arc::ptr_eq(old, new)),
-        };
-        let has_other_columns =
-            !is_same && before.relation_columns(*oid) != after.relation_columns(*oid);
-        if has_other_columns || (is_renamed && relation_parts(after, *oid).is_some()) {
-            changed.insert(*oid);
-        }
+    let mut renamed: Vec<Oid> =
+        before.names.changes(&after.names).filter_map(|(_, old, _)| old.copied()).collect();
+    if !renamed_schemas.is_empty() {
+        let moved = before.names.iter().filter(|(name, _)| renamed_schemas.contains(&name.0));
+        renamed.extend(moved.map(|(_, oid)| *oid));
     }
+    changed.extend(renamed.into_iter().filter(|oid| relation_parts(after, *oid).is_some()));
+    let tables = before
+        .tables
+        .changes(&after.tables)
+        .filter_map(|(oid, old, new)| old.and(new).map(|_| oid));
+    let views =
+        before.views.changes(&after.views).filter_map(|(oid, old, new)| old.and(new).map(|_| oid));
+    let has_other_columns =
+        |oid: &&Oid| before.relation_columns(**oid) != after.relation_columns(**oid);
+    changed.extend(tables.chain(views).filter(has_other_columns));
     changed
 }
