@@ -29,6 +29,7 @@ use super::{
     StorageSnapshot, Versions, Visitor,
     gaps::{Batches, Gaps, Skipping, Span},
     hot_keys::HotKeys,
+    row_cache::RowCache,
 };
 
 /// Background threads for flushes and compactions of one shard. The first only flushes, and puts
@@ -42,6 +43,9 @@ const ROWS_MEMTABLE_BYTES: u64 = 32 << 20;
 const INDEX_MEMTABLE_BYTES: u64 = 16 << 20;
 /// Small keyspaces with few keys.
 const SMALL_MEMTABLE_BYTES: u64 = 4 << 20;
+
+/// The row cache gets one of this many parts of the cache memory, and blocks get the rest.
+const CACHE_PARTS: u64 = 8;
 
 /// Where fjall's commits begin to wait for its workers: at 4 and 30.
 const SEALED_MEMTABLES_MAX: usize = 3;
@@ -78,6 +82,7 @@ pub(crate) struct DiskStorage {
     /// Of each keyspace; taken by the writer alone.
     hot_keys: Mutex<[HotKeys; 4]>,
     gaps: Arc<Gaps>,
+    rows: Arc<RowCache>,
 }
 
 /// What there must be of a state.
@@ -92,7 +97,7 @@ pub(crate) enum Expect {
 /// How to open a state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskOptions {
-    /// Memory for blocks read from disk.
+    /// Memory for blocks and rows read from disk.
     pub cache_bytes: u64,
     /// Tables that are kept open, at least 10.
     pub open_tables_max: usize,
@@ -124,7 +129,7 @@ impl DiskStorage {
         let DiskOptions { cache_bytes, open_tables_max, expect } = options;
         empty_journals(path)?;
         let database = Database::builder(path)
-            .cache_size(cache_bytes)
+            .cache_size(cache_bytes - cache_bytes / CACHE_PARTS)
             .max_cached_files(Some(open_tables_max.max(10)))
             .worker_threads(WORKER_THREADS)
             .manual_journal_persist(true)
@@ -159,6 +164,7 @@ impl DiskStorage {
             is_compacting: AtomicBool::new(false),
             hot_keys: Mutex::default(),
             gaps: Arc::default(),
+            rows: Arc::new(RowCache::new(cache_bytes / CACHE_PARTS)),
         })
     }
 
@@ -279,7 +285,11 @@ impl DiskStorage {
 impl Storage for DiskStorage {
     fn apply(&self, ops: Vec<Op>) -> Result<(), StorageError> {
         self.wait_for_workers()?;
-        self.gaps.apply(ops, |ops| self.commit(ops))
+        let rows = ops.iter().filter(|op| op.keyspace == Keyspace::Rows);
+        self.rows.begin_write(rows.map(|op| &op.key));
+        let committed = self.gaps.apply(ops, |ops| self.commit(ops));
+        self.rows.end_write();
+        committed
     }
 
     fn ingest(
@@ -295,8 +305,12 @@ impl Storage for DiskStorage {
                 None => ingestion.write_tombstone(op.key)?,
             }
         }
+        if keyspace == Keyspace::Rows {
+            self.rows.begin_bulk_write();
+        }
         // No snapshot has the new keys before this call returns.
         let finished = ingestion.finish();
+        self.rows.end_write();
         self.gaps.forget(keyspace);
         Ok(finished?)
     }
@@ -318,9 +332,10 @@ impl Storage for DiskStorage {
     }
 
     fn snapshot(&self) -> Arc<dyn StorageSnapshot> {
+        let rows = (self.rows.clone(), self.rows.n_applied());
         let (snapshot, batches) = self.gaps.snapshot(|| self.database.snapshot());
         let trees = Arc::new(Trees { snapshot, keyspaces: self.keyspaces.clone() });
-        Arc::new(DiskSnapshot { trees, gaps: self.gaps.clone(), batches })
+        Arc::new(DiskSnapshot { trees, gaps: self.gaps.clone(), batches, rows })
     }
 
     fn begin_flush(&self) -> Result<FlushToken, StorageError> {
@@ -381,6 +396,8 @@ struct DiskSnapshot {
     trees: Arc<Trees>,
     gaps: Arc<Gaps>,
     batches: Batches,
+    /// The row cache, and the number of its writes that the snapshot contains.
+    rows: (Arc<RowCache>, u64),
 }
 
 struct Trees {
@@ -436,7 +453,9 @@ impl StorageSnapshot for DiskSnapshot {
         if key.len() > KEY_BYTES_MAX {
             return Ok(None);
         }
-        Ok(self.trees.snapshot.get(self.trees.keyspace(keyspace), key)?.map(Bytes::from))
+        let (Trees { snapshot, .. }, (cache, n_applied)) = (&*self.trees, &self.rows);
+        let read = || Ok(snapshot.get(self.trees.keyspace(keyspace), key)?.map(Bytes::from));
+        if keyspace == Keyspace::Rows { cache.get(*n_applied, key, read) } else { read() }
     }
 
     fn range(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Entries {

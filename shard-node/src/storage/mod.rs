@@ -13,6 +13,8 @@ mod hot_keys;
 
 pub(crate) mod memory;
 
+mod row_cache;
+
 pub(crate) mod saved_memory;
 
 mod versions;
