@@ -124,6 +124,44 @@ pub struct StoredRow {
     pub version: LogIndex,
 }
 
+/// A plan of the row executor for one shard to run whole.
+#[derive(Clone, Debug)]
+pub struct ProgramRequest {
+    pub context: RequestContext,
+    pub tables: Vec<Arc<TableDescriptor>>,
+    pub call: ProgramCall,
+}
+
+/// A program with its inputs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ProgramCall {
+    /// See `cortex_row_executor::program`.
+    pub program: Bytes,
+    /// The registers with the constants of this execution.
+    pub registers: Vec<Datum>,
+    pub parameters: Vec<Datum>,
+    /// True if the first step reads only this shard's rows, because other shards read theirs.
+    pub is_part: bool,
+    /// True if this shard's copies of reference tables are new enough for the statement.
+    pub reads_copies: bool,
+    /// True for the higher work limit of `cortex.row_executor = always`.
+    pub is_forced: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ProgramOutcome {
+    Rows(Vec<Row>),
+    /// The program has reached its work limit.
+    TooLarge,
+    /// It needs another shard or has met a value error, so the gateway has to run it.
+    Declined,
+}
+
+impl ProgramRequest {
+    /// The protocol version that has this request.
+    pub const SINCE: u32 = 12;
+}
+
 /// Reads rows by full row key, in the order of `keys`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetRequest {
@@ -173,7 +211,7 @@ pub enum Access {
     KeySkips { columns: usize, ranges: Vec<(Bytes, Bytes)> },
     /// Nothing: the predicate can hold for no row of this shard.
     Empty,
-    /// As `IndexRanges`, without reading the rows: `StoredRow::value` is the key of the entry. Only
+    /// As `IndexRanges`, without reading the rows: `StoredRow::value` is `key::join_entry`. Only
     /// for `scan_rows` on a table without TTL, from protocol version 11 on.
     IndexEntries { index: usize, ranges: Vec<(Bytes, Bytes)> },
     /// Counts up to `ScanSpec::limit` row keys or index entries, and returns one `Counted` as a
@@ -368,6 +406,12 @@ pub enum WriteOp {
         key: Key,
         predicate: Option<ScalarExpr>,
         parameters: Arc<[Datum]>,
+    },
+    /// Adds the missing entries of these rows to the indexes that are `WriteOnly`. It waits for a
+    /// lock only if it has one key, so it causes no deadlock. It returns the keys that it has
+    /// skipped, each as a row of one bytea.
+    FillIndexes {
+        keys: Vec<Key>,
     },
 }
 

@@ -148,6 +148,9 @@ pub struct IndexDescriptor {
     /// True if the entries of an ordered index do not begin with the slot of a hash table.
     #[serde(default, with = "Since::<11>")]
     pub omits_slot: bool,
+    /// Positions of the INCLUDE columns, if the entries store them (docs/format/keys.md).
+    #[serde(default, with = "Since::<12>")]
+    pub included: Vec<usize>,
 }
 
 /// How an index finds rows.
@@ -161,6 +164,9 @@ pub enum IndexMethod {
     /// What has expired, for the shard itself: rows by the time until which they are there; a partial index, without those that
     /// have none. It belongs to the table's `ttl`, and users do not see it.
     Expiry,
+    /// The primary key of a hash table without its slot, which orders the rows of a whole shard.
+    /// Users do not see it.
+    KeyOrder,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,9 +275,12 @@ impl IndexDescriptor {
     /// Protocol version that has `omits_slot`.
     pub const OMITS_SLOT_SINCE: u32 = 11;
 
+    /// Protocol version that has `included`, `IndexMethod::KeyOrder` and `WriteOp::FillIndexes`.
+    pub const KEY_ORDER_SINCE: u32 = 12;
+
     /// True if each entry begins with the slot of its row, so that a search needs the shard key.
     pub fn has_slot(&self, table: &TableDescriptor) -> bool {
-        let omits_slot = self.omits_slot && matches!(self.method, IndexMethod::Ordered);
+        let omits_slot = self.omits_slot && !matches!(self.method, IndexMethod::Expiry);
         matches!(table.placement, Placement::Hash { .. }) && !omits_slot
     }
 
@@ -309,13 +318,18 @@ impl IndexDescriptor {
     pub fn vector(&self) -> Option<&Arc<VectorIndexSpec>> {
         match &self.method {
             IndexMethod::Vector(spec) => Some(spec),
-            IndexMethod::Ordered | IndexMethod::Expiry => None,
+            IndexMethod::Ordered | IndexMethod::Expiry | IndexMethod::KeyOrder => None,
         }
     }
 
-    /// Whether it belongs to an option of its table: it has no name that users could use.
+    /// True if users cannot name it: the table needs it, or it is being built to replace another.
     pub fn is_internal(&self) -> bool {
-        matches!(self.method, IndexMethod::Expiry)
+        matches!(self.method, IndexMethod::Expiry | IndexMethod::KeyOrder)
+            || self.state != IndexState::Public
+    }
+
+    pub fn is_key_order(&self) -> bool {
+        matches!(self.method, IndexMethod::KeyOrder)
     }
 }
 
@@ -331,13 +345,21 @@ impl TableDescriptor {
     /// Indexes that find rows by the values of their columns, with their positions.
     pub fn ordered_indexes(&self) -> impl Iterator<Item = (usize, &IndexDescriptor)> {
         let all = self.indexes.iter().enumerate();
-        all.filter(|(_, index)| matches!(index.method, IndexMethod::Ordered))
+        all.filter(|(_, index)| {
+            matches!(index.method, IndexMethod::Ordered) && !index.is_internal()
+        })
     }
 
     /// Indexes that have entries, which are written with their rows, with their positions.
     pub fn stored_indexes(&self) -> impl Iterator<Item = (usize, &IndexDescriptor)> {
         let all = self.indexes.iter().enumerate();
         all.filter(|(_, index)| !matches!(index.method, IndexMethod::Vector(_)))
+    }
+
+    /// Returns the complete index of method `KeyOrder`, with its position.
+    pub fn key_order_index(&self) -> Option<(usize, &IndexDescriptor)> {
+        let mut all = self.indexes.iter().enumerate();
+        all.find(|(_, index)| index.is_key_order() && index.state == IndexState::Public)
     }
 
     /// The index over `ttl`.

@@ -6,13 +6,14 @@
 //! storage]`, the last part left out of the key (and put into the value) when the index is unique and no indexed
 //! value is NULL.
 //!
-//! Lives here: whole keys, slots and the owners of keys. The bytes of single values are in `key::datum`.
+//! Lives here: whole keys, slots and the owners of keys. Single values are in `key::datum`, index entries in `key::entry`.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    descriptor::{IndexDescriptor, IndexKey, Placement, RangeMap, SLOTS, TableDescriptor},
+    descriptor::{IndexDescriptor, Placement, RangeMap, SLOTS, TableDescriptor},
     error::{ValueError, ValueErrorKind},
     ids::{ShardId, Slot, StorageId},
     types::SqlType,
@@ -21,6 +22,13 @@ use crate::{
 
 /// The bytes of one value.
 mod datum;
+
+mod entry;
+
+pub use entry::{
+    columns_of_entry, included_values, index_entry, is_entry_owned, is_unique_entry, join_entry,
+    row_key_of_entry, split_entry,
+};
 
 /// The bytes of an hstore value.
 mod hstore;
@@ -38,7 +46,7 @@ pub(crate) use datum::ordered_f32;
 pub use datum::{NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum};
 
 /// How a column of a key is ordered. The default is Postgres's: ascending, NULLs last.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyOrder {
     pub descending: bool,
     pub nulls_first: bool,
@@ -118,108 +126,10 @@ pub fn row_key_from_primary_key(table: &TableDescriptor, values: &[Datum]) -> By
     key.into()
 }
 
-/// The entry of a row in an index: key and value. `computed` are the values of the index's expressions for the row.
-pub fn index_entry(
-    table: &TableDescriptor,
-    index: &IndexDescriptor,
-    row: &[Datum],
-    computed: &[Datum],
-    row_key: &Bytes,
-) -> (Bytes, Bytes) {
-    let mut key = Vec::with_capacity(KEY_CAPACITY + row_key.len());
-    key.extend_from_slice(&storage_prefix(index.storage));
-    let tail = row_key.slice(STORAGE_LEN.min(row_key.len())..);
-    if index.has_slot(table) {
-        key.extend_from_slice(&tail[..SLOT_LEN.min(tail.len())]);
-    }
-    let (mut has_null, mut computed) = (false, computed.iter());
-    for (column, order) in index.keys() {
-        let value = match column {
-            IndexKey::Column(position) => value_at(row, position),
-            IndexKey::Expression(_) => computed.next().unwrap_or(&Datum::Null),
-        };
-        has_null |= matches!(value, Datum::Null);
-        if let Some(ty) = column.ty(table) {
-            encode_datum(&mut key, value, ty, order);
-        }
-    }
-    if index.unique && (!has_null || index.nulls_not_distinct) {
-        return (key.into(), tail);
-    }
-    key.extend_from_slice(&tail);
-    (key.into(), Bytes::new())
-}
-
-/// The row key behind an index entry.
-pub fn row_key_of_entry(
-    table: &TableDescriptor,
-    index: &IndexDescriptor,
-    key: &[u8],
-    value: &[u8],
-) -> Result<Bytes, ValueError> {
-    let tail = tail_of_entry(table, index, key, value)?;
-    let mut row_key = Vec::with_capacity(STORAGE_LEN + tail.len());
-    row_key.extend_from_slice(&storage_prefix(table.storage));
-    row_key.extend_from_slice(tail);
-    Ok(row_key.into())
-}
-
-/// Returns the row key of an index entry without its storage.
-fn tail_of_entry<'a>(
-    table: &TableDescriptor,
-    index: &IndexDescriptor,
-    key: &'a [u8],
-    value: &'a [u8],
-) -> Result<&'a [u8], ValueError> {
-    if !value.is_empty() {
-        return Ok(value);
-    }
-    let (end, _) = end_of_columns(table, index, key)?;
-    key.get(end..).filter(|tail| !tail.is_empty()).ok_or_else(malformed)
-}
-
-/// Returns whether the row of an index entry belongs to a shard.
-pub fn is_entry_owned(
-    table: &TableDescriptor,
-    index: &IndexDescriptor,
-    (key, value): (&[u8], &[u8]),
-    shard: ShardId,
-) -> Result<bool, ValueError> {
-    Ok(table.shard_key().is_empty()
-        || shard_of_tail(table, tail_of_entry(table, index, key, value)?) == shard)
-}
-
 /// Returns the row key of a hash table without its slot. Such keys sort by the primary key.
 pub fn without_slot(key: &[u8]) -> Bytes {
     let (storage, tail) = (key.get(..STORAGE_LEN), key.get(STORAGE_LEN + SLOT_LEN..));
     [storage.unwrap_or(key), tail.unwrap_or_default()].concat().into()
-}
-
-/// What an index entry's key begins with: all up to the row key's tail. `None` where a column is
-/// NULL, which equals nothing unless the index has NULLS NOT DISTINCT.
-pub fn columns_of_entry(
-    table: &TableDescriptor,
-    index: &IndexDescriptor,
-    key: &Bytes,
-) -> Result<Option<Bytes>, ValueError> {
-    let (end, has_null) = end_of_columns(table, index, key)?;
-    Ok((!has_null || index.nulls_not_distinct).then(|| key.slice(..end)))
-}
-
-/// Where the columns of an index end in an entry's key, and whether one of them is NULL.
-fn end_of_columns(
-    table: &TableDescriptor,
-    index: &IndexDescriptor,
-    key: &[u8],
-) -> Result<(usize, bool), ValueError> {
-    let mut at = entry_header(table, index);
-    let mut has_null = false;
-    for (column, order) in index.keys() {
-        let rest = key.get(at..).ok_or_else(malformed)?;
-        has_null |= datum::is_null(rest);
-        at += datum_len(rest, column.ty(table).ok_or_else(malformed)?, order)?;
-    }
-    Ok((at, has_null))
 }
 
 /// `[storage]`: all keys of a storage id.

@@ -31,6 +31,9 @@ macro_rules! shard_requests {
             /// every table's version has been taken, so that none is stale behind that.
             fn execute(request: FragmentRequest) -> BatchStream;
 
+            /// Runs a plan of the row executor on one view, as `execute` runs a fragment.
+            fn run_program(request: ProgramRequest) -> ProgramOutcome;
+
             /// The rows nearest to each query vector, in the order of the queries.
             fn nearest(request: NearestRequest) -> Vec<NearestRows>;
 

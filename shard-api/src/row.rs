@@ -312,6 +312,21 @@ pub fn decode_laid_out(
     positions.iter().map(|position| column(table, layout, &row, *position)).collect()
 }
 
+/// Decodes some columns into their positions in `out`, which must have all of these.
+pub fn decode_into(
+    table: &TableDescriptor,
+    layout: &RowLayout,
+    bytes: &[u8],
+    positions: &[usize],
+    out: &mut [Datum],
+) -> Result<(), ValueError> {
+    let row = layout.open(bytes)?;
+    for position in positions {
+        out[*position] = column(table, layout, &row, *position)?;
+    }
+    Ok(())
+}
+
 fn column(
     table: &TableDescriptor,
     layout: &RowLayout,

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use crate::{
     client::{
         BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
-        MetaWrite, RequestContext, ScanRowsRequest, SequenceSpec, SequenceState, SequenceValues,
-        ShardStatus, StorageStats, StoredRow, TableLock, WriteOutcome, WriteRequest,
+        MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
+        SequenceState, SequenceValues, ShardStatus, StorageStats, StoredRow, TableLock,
+        WriteOutcome, WriteRequest,
     },
     columns::ColumnCopyStatus,
     copies::{Changes, ChangesRequest},

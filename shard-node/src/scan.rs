@@ -209,7 +209,7 @@ impl Skips {
     /// Finds what the next value of the skipped columns has; `false` at the end.
     fn step(&mut self) -> Result<bool, ShardError> {
         let Some(start) = self.next.take() else { return Ok(false) };
-        let rest = KeyRange { start, end: self.end.clone() };
+        let rest = KeyRange { start: start.clone(), end: self.end.clone() };
         let group: Result<Vec<StoredRow>, _> =
             self.view.rows(&self.table, rest, false).take(GROUP_ROWS).collect();
         let group = group.map_err(|error| storage_error(self.shard, error))?;
@@ -218,10 +218,11 @@ impl Skips {
         if group.len() == GROUP_ROWS && last.key.starts_with(&prefix) {
             self.next = key::prefix_end(&prefix);
             let behind = |rest: &Bytes| Bytes::from([&prefix[..], &rest[..]].concat());
-            let ranges = self
-                .ranges
-                .iter()
-                .map(|(start, end)| KeyRange { start: behind(start), end: Some(behind(end)) });
+            // The step before may have returned the first rows of this value.
+            let ranges = self.ranges.iter().map(|(low, high)| KeyRange {
+                start: behind(low).max(start.clone()),
+                end: Some(behind(high)),
+            });
             self.found = by_key(&self.view, &self.table, ranges.collect(), false, self.shard);
             return Ok(true);
         }
@@ -295,8 +296,16 @@ fn by_index(
     read: ReadEntry,
 ) -> Result<Rows, ShardError> {
     usable_index(table, index, shard)?;
-    let entries_view = view.clone();
-    let entries = ranges.flat_map(move |range| entries_view.index_entries(range, reverse));
+    let (entries_view, entries_table) = (view.clone(), table.clone());
+    let entries = ranges.flat_map(move |range| {
+        // Filters let a lookup skip most files, but a seek has to search each of them.
+        let is_point = is_unique_key(&entries_table, &entries_table.indexes[index], &range);
+        let value = is_point.then(|| entries_view.index_entry(&range.start).transpose()).flatten();
+        let entry = |value| MergedEntry { key: range.start.clone(), value, is_own: false };
+        let point = value.map(|value| value.map(entry));
+        let scanned = (!is_point).then(|| entries_view.index_entries(range, reverse));
+        point.into_iter().chain(scanned.into_iter().flatten())
+    });
     let (view, table) = (view.clone(), table.clone());
     let rows = entries.map(move |entry| {
         let entry = entry.map_err(|error| storage_error(shard, error))?;
@@ -308,6 +317,14 @@ fn by_index(
     Ok(Box::new(rows.filter_map(Result::transpose)))
 }
 
+/// True if the range contains its start, and no other entry can be in it.
+fn is_unique_key(table: &TableDescriptor, index: &IndexDescriptor, range: &KeyRange) -> bool {
+    let is_whole = |columns: Option<Bytes>| columns.is_some_and(|it| it.len() == range.start.len());
+    index.unique
+        && key::columns_of_entry(table, index, &range.start).is_ok_and(is_whole)
+        && range.end == key::prefix_end(&range.start)
+}
+
 /// See `Access::IndexEntries`.
 fn entry_as_row(
     _: &ReadView,
@@ -317,7 +334,11 @@ fn entry_as_row(
     _: ShardId,
 ) -> Result<Option<StoredRow>, ShardError> {
     let key = key::row_key_of_entry(table, index, &entry.key, &entry.value)?;
-    Ok(Some(StoredRow { key, value: entry.key.clone(), version: LogIndex(0) }))
+    Ok(Some(StoredRow {
+        key,
+        value: key::join_entry(index, &entry.key, &entry.value),
+        version: LogIndex(0),
+    }))
 }
 
 /// The row behind an index entry; `None` if it has expired.

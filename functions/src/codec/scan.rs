@@ -87,18 +87,28 @@ pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), Code
     };
     let bytes = postcard::to_stdvec(&scan).map_err(|error| malformed(error.to_string()))?;
     out.extend_from_slice(&bytes);
-    // The descriptors of this format lack the field. Only a cluster that knows it has such indexes.
+    // The descriptors of this format lack these fields. Only a cluster that knows them has such
+    // indexes. An index with included columns also has `omits_slot`.
     if table.indexes.iter().any(|index| index.omits_slot) {
         out.extend(table.indexes.iter().map(|index| u8::from(index.omits_slot)));
+    }
+    if table.indexes.iter().any(|index| !index.included.is_empty()) {
+        let included: Vec<_> = table.indexes.iter().map(|index| &index.included).collect();
+        out.extend(postcard::to_stdvec(&included).map_err(|error| malformed(error.to_string()))?);
     }
     Ok(())
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<TableScanExec, CodecError> {
-    let (mut scan, omit_slot): (Scan, _) =
-        postcard::take_from_bytes(bytes).map_err(|error| malformed(format!("a scan: {error}")))?;
+    let unreadable = |error| malformed(format!("a scan: {error}"));
+    let (mut scan, rest): (Scan, _) = postcard::take_from_bytes(bytes).map_err(unreadable)?;
+    let (omit_slot, rest) = rest.split_at(rest.len().min(scan.table.indexes.len()));
     for (index, omits_slot) in scan.table.indexes.iter_mut().zip(omit_slot) {
         index.omits_slot = *omits_slot != 0;
+    }
+    if !rest.is_empty() {
+        let included: Vec<Vec<usize>> = postcard::from_bytes(rest).map_err(unreadable)?;
+        scan.table.indexes.iter_mut().zip(included).for_each(|(index, it)| index.included = it);
     }
     let schema = protobuf::Schema::decode(&scan.schema[..])
         .map_err(|error| malformed(format!("a schema: {error}")))?;

@@ -360,6 +360,7 @@ mod tests {
             method: IndexMethod::Ordered,
             nulls_not_distinct: false,
             omits_slot: false,
+            included: Vec::new(),
         };
         let descriptor = TableDescriptor {
             oid: Oid(20_000),
@@ -433,7 +434,9 @@ mod tests {
             "index_collations",
         ];
         for field in later {
-            assert_eq!(remove(&mut value, field), 1, "{field}");
+            // The table and its index both have a field `included`.
+            let n_places = if field == "included" { 2 } else { 1 };
+            assert_eq!(remove(&mut value, field), n_places, "{field}");
         }
         let read: Table = decode(&encode(&value).expect("encoded")).expect("an old table");
         let index = &read.descriptor.indexes[0];

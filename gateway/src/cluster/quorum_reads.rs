@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use cortex_shard_api::{
     ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
-        BatchStream, FragmentRequest, GetRequest, RequestContext, ScanRowsRequest, ShardClient,
-        StoredRow,
+        BatchStream, FragmentRequest, GetRequest, ProgramOutcome, ProgramRequest, RequestContext,
+        ScanRowsRequest, ShardClient, StoredRow,
     },
     cluster::Members,
     vector::{NearestRequest, NearestRows},
@@ -99,6 +99,11 @@ impl ShardClient for Certain {
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {
         self.make_sure().await?;
         self.leader.execute(request).await
+    }
+
+    async fn run_program(&self, request: ProgramRequest) -> Result<ProgramOutcome, ShardError> {
+        self.make_sure().await?;
+        self.leader.run_program(request).await
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {

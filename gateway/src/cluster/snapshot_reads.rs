@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use cortex_shard_api::{
     ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
-        BatchStream, FragmentRequest, GetRequest, RequestContext, ScanRowsRequest, ShardClient,
-        StoredRow,
+        BatchStream, FragmentRequest, GetRequest, ProgramOutcome, ProgramRequest, RequestContext,
+        ScanRowsRequest, ShardClient, StoredRow,
     },
     vector::{NearestRequest, NearestRows},
 };
@@ -98,6 +98,11 @@ impl ShardClient for Held {
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {
         let context = self.at_snapshot(request.context);
         self.shard.execute(FragmentRequest { context, ..request }).await
+    }
+
+    async fn run_program(&self, request: ProgramRequest) -> Result<ProgramOutcome, ShardError> {
+        let context = self.at_snapshot(request.context);
+        self.shard.run_program(ProgramRequest { context, ..request }).await
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {

@@ -70,6 +70,8 @@ mod commit;
 /// Constraints that are checked later.
 mod constraints;
 
+mod convert_indexes;
+
 /// Statements that met a schema change.
 mod rerun;
 

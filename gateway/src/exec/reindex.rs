@@ -1,17 +1,14 @@
 //! REINDEX rebuilds expression indexes and partial indexes, whose functions or time zone rules may
-//! have changed (`cortex_shard_api::revision`). It also converts the indexes of hash tables whose
-//! entries begin with the slot, unless they are unique. Other indexes cannot become outdated.
+//! have changed (`cortex_shard_api::revision`). It also converts the indexes of hash tables to the
+//! current format, online unless it runs in a transaction. Other indexes cannot become outdated.
 
+use cortex_planner::bind::ddl::plan::{can_omit_slot, needs_conversion};
 use cortex_planner::catalog::{
     Catalog, CommentKey, Relation, Table,
     deparse::{self, IndexPart, quote, quote_literal},
     edit::class,
 };
-use cortex_shard_api::{
-    Oid, TableDescriptor,
-    descriptor::{IndexDescriptor, IndexMethod},
-    version::is_spoken_by_all,
-};
+use cortex_shard_api::{Oid, TableDescriptor, descriptor::IndexDescriptor};
 use cortexql::Preference;
 
 use super::session::Session;
@@ -39,6 +36,23 @@ impl Session {
             })
         };
         let named: Vec<Oid> = names.iter().filter_map(object).collect();
+        let is_online = self.transaction.is_none() && !self.in_any_block();
+        let mut converted = Vec::new();
+        for table in
+            catalog.tables.values().filter(|it| is_online && needs_conversion(&it.descriptor))
+        {
+            if only_schema.is_none_or(|schema| *table.descriptor.schema == *schema)
+                && (names.is_empty()
+                    || table.relation_names().iter().any(|(oid, _)| named.contains(oid)))
+            {
+                converted.push(table.descriptor.oid);
+            }
+        }
+        for table in &converted {
+            self.convert_indexes(*table).await?;
+        }
+        let catalog = self.catalog();
+        let namespace = self.namespace_of(&catalog);
         let is_meant = |(table, position): &(&Table, usize)| {
             let oids = [table.descriptor.oid, table.descriptor.indexes[*position].oid];
             // The catalog also has the tables of other databases.
@@ -65,17 +79,15 @@ impl Session {
                 self.run_schema_changes(std::slice::from_ref(&**command), &parsed).await?;
             }
         }
-        Ok(texts.len())
+        Ok(converted.len() + texts.len())
     }
 }
 
 fn is_outdated(table: &TableDescriptor, index: &IndexDescriptor) -> bool {
-    let can_omit_slot = matches!(index.method, IndexMethod::Ordered)
-        && !index.is_distinct()
-        && is_spoken_by_all(IndexDescriptor::OMITS_SLOT_SINCE);
-    !index.expressions.is_empty()
-        || index.predicate.is_some()
-        || can_omit_slot && index.has_slot(table)
+    !index.is_internal()
+        && (!index.expressions.is_empty()
+            || index.predicate.is_some()
+            || can_omit_slot(table, index))
 }
 
 /// Returns the statements that rebuild an index with its comment and statistics targets.

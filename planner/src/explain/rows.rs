@@ -1,7 +1,8 @@
 //! The tree of a plan of the row executor.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+pub use cortex_row_executor::StepCounts;
 use cortex_shard_api::{ShardId, client::Access, descriptor::Placement};
 
 use super::{Actual, Explain, Node};
@@ -10,9 +11,6 @@ use crate::{
     route::{self, Route, ShardScan},
     rows::{Block, Direction, Expr, Outputs, Path, Source, Step, TableAccess},
 };
-
-/// The rows that were read for each table, by the first register of its step.
-pub type StepCounts = BTreeMap<usize, usize>;
 
 /// The part of an explanation that depends on the parameter values.
 #[derive(Debug, Default)]

@@ -136,6 +136,7 @@ mod equal_calls;
 use std::sync::Arc;
 
 use cortex_functions::lower::balanced;
+pub use cortex_row_executor::plan::{LockStrength, LockWait};
 use cortex_shard_api::TypeMod;
 use datafusion::{
     common::{Column, Dependency, FunctionalDependence},
@@ -188,19 +189,6 @@ pub struct Locking {
     pub version_column: usize,
     pub strength: LockStrength,
     pub wait: LockWait,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockStrength {
-    Update,
-    Share,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockWait {
-    Wait,
-    Nowait,
-    SkipLocked,
 }
 
 /// A column of a plan with what the user knows of it.

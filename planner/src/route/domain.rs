@@ -6,6 +6,8 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
+use cortex_row_executor::pattern::{above_prefix, like_prefix};
+pub use cortex_row_executor::plan::Comparison;
 use cortex_shard_api::{
     Datum, SqlType,
     key::{KeyOrder, encode_datum},
@@ -36,31 +38,6 @@ pub struct Domain {
     /// Ascending and disjoint.
     spans: Vec<Span>,
     nulls: bool,
-}
-
-/// A comparison with a constant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Comparison {
-    Equal,
-    NotEqual,
-    Less,
-    LessOrEqual,
-    Greater,
-    GreaterOrEqual,
-}
-
-impl Comparison {
-    /// The comparison with its sides swapped.
-    pub fn flipped(self) -> Comparison {
-        match self {
-            Comparison::Equal => Comparison::Equal,
-            Comparison::NotEqual => Comparison::NotEqual,
-            Comparison::Less => Comparison::Greater,
-            Comparison::LessOrEqual => Comparison::GreaterOrEqual,
-            Comparison::Greater => Comparison::Less,
-            Comparison::GreaterOrEqual => Comparison::LessOrEqual,
-        }
-    }
 }
 
 impl Cut {
@@ -161,20 +138,10 @@ impl Domain {
 
     /// The strings that `string LIKE pattern` can be true of: those with the pattern's beginning, up to its first wildcard.
     pub fn like(pattern: &str, ty: SqlType) -> Domain {
-        let mut beginning = String::with_capacity(pattern.len());
-        let mut chars = pattern.chars();
-        while let Some(char) = chars.next() {
-            match char {
-                '%' | '_' => return Domain::prefix(&beginning, ty),
-                '\\' => match chars.next() {
-                    Some(escaped) => beginning.push(escaped),
-                    // An error as soon as a string has all before it.
-                    None => return Domain::prefix(&beginning, ty),
-                },
-                plain => beginning.push(plain),
-            }
+        match like_prefix(pattern) {
+            (whole, true) => Domain::compare(Comparison::Equal, &Datum::Text(whole.into()), ty),
+            (prefix, false) => Domain::prefix(&prefix, ty),
         }
-        Domain::compare(Comparison::Equal, &Datum::Text(beginning.into()), ty)
     }
 
     /// The strings that begin with `prefix`.
@@ -265,19 +232,6 @@ impl Domain {
         }
         Domain { spans, nulls }
     }
-}
-
-/// The least string above all that begin with `prefix`, if there is one: its last character but the greatest counted up. UTF-8
-/// orders as the characters do.
-fn above_prefix(prefix: &str) -> Option<String> {
-    let mut chars: Vec<char> = prefix.chars().collect();
-    while let Some(last) = chars.pop() {
-        if let Some(next) = (last..=char::MAX).nth(1) {
-            chars.push(next);
-            return Some(chars.into_iter().collect());
-        }
-    }
-    None
 }
 
 /// What a predicate says about the columns of a row that satisfies it: each column's value is in its domain.

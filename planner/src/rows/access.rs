@@ -134,16 +134,21 @@ impl Table<'_> {
         Some(Candidate { paths, direction: None, rows: SKIPPED_ROWS, extent, is_ordered })
     }
 
-    /// Returns a scan of a hash table in the order of its primary key. It needs a seek in every
-    /// slot, which only pays if a LIMIT ends it.
+    /// Returns a scan in primary key order of a hash table that has no index for it yet. It needs
+    /// a seek in every slot, which only pays if a LIMIT ends it.
     fn across_slots(&self, row_key: &Key, common: &[Condition]) -> Option<Candidate> {
         let order = self.order.filter(|order| !order.is_empty() && self.is_limited)?;
         (row_key.has_slot && is_spoken_by_all(Access::LATER_VARIANTS_SINCE)).then_some(())?;
+        self.table.key_order_index().is_none().then_some(())?;
         let key = Key { is_unique: false, has_slot: false, merges_slots: true, ..row_key.clone() };
         let lookup = self.lookup(&key, common).filter(|lookup| lookup.shard_key.is_none())?;
         let direction = Some(self.direction(&key, std::slice::from_ref(&lookup), order, common)?);
         let (paths, extent) = (vec![(key, vec![lookup])], Extent::Limited);
         Some(Candidate { paths, direction, rows: 2.0 * LIMITED_ROWS, extent, is_ordered: true })
+    }
+
+    fn is_key_order(&self, key: &Key) -> bool {
+        key.index.is_some_and(|index| self.table.indexes[index].is_key_order())
     }
 
     fn column(&self, position: usize) -> ScalarExpr {
@@ -168,7 +173,7 @@ impl Table<'_> {
             n_skipped: 0,
             merges_slots: false,
         }];
-        for (number, index) in table.ordered_indexes() {
+        for (number, index) in table.ordered_indexes().chain(table.key_order_index()) {
             let over_registers = |expr: &ScalarExpr| replace_columns(expr, &|at| self.column(at));
             let partial = index.predicate.as_ref().map(|it| columns_of(&over_registers(it)));
             if index.state != IndexState::Public
@@ -219,7 +224,9 @@ impl Table<'_> {
             prefix.push(best.clone());
         }
         let shard_key = self.shard_key(&prefix, conditions);
-        if key.has_slot && shard_key.is_none() {
+        // With one shard key, the row key finds the same rows without a second lookup.
+        let has_one_slot = shard_key.is_some() && prefix.iter().all(|it| it.test.is_fixed());
+        if key.has_slot && shard_key.is_none() || has_one_slot && self.is_key_order(key) {
             return None;
         }
         let mut rows = estimate(key, &prefix, &bounds, conditions);
@@ -297,7 +304,7 @@ impl Table<'_> {
         }
         // Entries with equal values are ordered by their row key, which begins with the slot.
         let tail = if key.index.is_some() && is_one_slot { self.row_key() } else { Vec::new() };
-        let ends_with_row_key = key.index.is_none() || is_one_slot;
+        let ends_with_row_key = key.index.is_none() || is_one_slot || self.is_key_order(key);
         let mut parts = key.parts.iter().chain(&tail).filter(|(part, _)| !is_fixed(part));
         let mut is_backward = None;
         for (expr, wanted) in order {
@@ -422,8 +429,11 @@ impl Candidate {
             let parts = key.parts.iter().map(|(part, _)| part).filter(is_column);
             let in_key = row_key_columns(table).into_iter().map(|position| first + position);
             let stored: BTreeSet<usize> = parts.flat_map(columns_of).chain(in_key).collect();
+            let included = key.index.map_or(&[][..], |index| &table.indexes[index].included);
             let is_stored = |register: &usize| {
-                stored.contains(register) && is_exactly_keyed(table.columns[register - first].ty.ty)
+                included.contains(&(register - first))
+                    || stored.contains(register)
+                        && is_exactly_keyed(table.columns[register - first].ty.ty)
             };
             let is_index_only = key.index.is_some()
                 && table.ttl.is_none()

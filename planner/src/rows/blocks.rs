@@ -8,7 +8,7 @@ use std::{
 
 use cortex_functions::{
     registry::compared_with_any,
-    scalar::{children, children_mut, columns_of, is_volatile, repeated::is_again},
+    scalar::{children, children_mut, columns_of, is_volatile, repeated::is_again, runs_in_shard},
 };
 use cortex_shard_api::{ScalarExpr, key::KeyOrder};
 
@@ -45,7 +45,11 @@ pub(super) fn plan(resolved: Resolved) -> Option<RowPlan> {
         && !planner.has_union
         && resolved.select.offset.is_none()
         && !resolved.has_locks;
+    let runs_in_shard =
+        !resolved.has_locks && !resolved.has_effects && resolved.expressions.iter().all(can_travel);
     (!resolved.tables.is_empty()).then_some(RowPlan {
+        runs_in_shard,
+        first_owner: resolved.tables.first().and_then(|it| it.written_shards().first().copied()),
         variants,
         n_registers: planner.n_registers,
         constants: planner.constants,
@@ -55,6 +59,15 @@ pub(super) fn plan(resolved: Resolved) -> Option<RowPlan> {
         is_promising,
         is_one_lookup,
     })
+}
+
+/// True if a shard can evaluate an expression whose constants the gateway has computed.
+fn can_travel(expr: &ScalarExpr) -> bool {
+    // `runs_in_shard` takes a repeated value for a constant, which `extract_constants` does not.
+    fn repeats(expr: &ScalarExpr) -> bool {
+        is_again(expr) || children(expr).into_iter().any(repeats)
+    }
+    runs_in_shard(expr) && !repeats(expr) && !is_volatile(expr)
 }
 
 /// True unless the outermost loop reads a whole table.

@@ -384,6 +384,7 @@ impl TableBuilder {
             method: IndexMethod::Ordered,
             nulls_not_distinct: false,
             omits_slot: false,
+            included: Vec::new(),
         });
         self
     }

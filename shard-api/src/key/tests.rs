@@ -351,6 +351,7 @@ fn index_entries_lead_back_to_the_row() {
                 method: IndexMethod::Ordered,
                 nulls_not_distinct: false,
                 omits_slot: false,
+                included: Vec::new(),
             });
             for name in [Datum::Text("abc".into()), Datum::Null] {
                 let mut row = row(5, "", 1);

@@ -59,7 +59,11 @@ use parking_lot::RwLock;
 
 use self::copy::{ColumnCopy, Shape};
 pub(crate) use self::{changes::Feed, scan::CopyScan, upkeep::Upkeep};
-use crate::{core::Core, storage::KeyRange, txn::snapshot::ReadView};
+use crate::{
+    core::Core,
+    storage::{KeyRange, Keyspace},
+    txn::snapshot::ReadView,
+};
 
 /// Of a table with fewer rows a copy saves less than it costs to keep.
 const ROWS_MIN: u64 = 8192;
@@ -157,7 +161,7 @@ impl ColumnCopies {
         let storage = spec.table.storage;
         let all = KeyRange::prefix(&key::storage_prefix(storage));
         if core.counters.lock().get(storage).rows < copies.config.rows_min
-            || !view.is_free_of_own(&all.start, &all.end?)
+            || !view.is_free_of_own(Keyspace::Rows, &all.start, &all.end?)
         {
             return None;
         }

@@ -68,7 +68,10 @@ fn of_table(
             }
             let row = row::decode(table, &stored.value)?;
             for entry in entries(table, &row, &stored.key, true, &eval)? {
-                if view.index_entry(&entry.key).map_err(failed)?.as_ref() != Some(&entry.value) {
+                // An index that is being filled may lack entries.
+                if table.indexes[entry.index].state == IndexState::Public
+                    && view.index_entry(&entry.key).map_err(failed)?.as_ref() != Some(&entry.value)
+                {
                     return Err(differs(core, table, entry.index, "lacks an entry of a row"));
                 }
                 expected[entry.index] += 1;
@@ -77,7 +80,7 @@ fn of_table(
     }
     for (position, index) in table.indexes.iter().enumerate() {
         // Keys are distinct and all that rows need are there: if there are as many, there are no others.
-        if index.state != IndexState::DeleteOnly
+        if index.state == IndexState::Public
             && count(core, view, table, index, ranges)? != expected[position]
         {
             return Err(differs(core, table, position, "has an entry without a row"));

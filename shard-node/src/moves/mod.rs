@@ -60,6 +60,9 @@ const RANGES_VERSION: u8 = 2;
 /// cluster of that version has such an index.
 const RANGES_VERSION_11: u8 = 4;
 
+/// The same for protocol version 12.
+const RANGES_VERSION_12: u8 = 5;
+
 /// Version of positions: postcard behind it.
 const POSITION_VERSION: u8 = 3;
 
@@ -299,19 +302,31 @@ fn of_prefix(
 
 /// Returns the protocol version in which a record of this version holds types of `shard-api`.
 fn stored_as(version: u8) -> u32 {
-    if version == RANGES_VERSION_11 { 11 } else { STORED_AS }
+    match version {
+        RANGES_VERSION_12 => 12,
+        RANGES_VERSION_11 => 11,
+        _ => STORED_AS,
+    }
 }
 
 /// The cleanup computes the index entries to delete from these descriptors.
 fn encode_ranges(tables: &[TableRanges]) -> Result<Bytes, StorageError> {
-    let mut indexes = tables.iter().flat_map(|it| &it.table.indexes);
-    let needs_11 = indexes.any(|index| index.omits_slot || index.nulls_not_distinct);
-    encode(if needs_11 { RANGES_VERSION_11 } else { RANGES_VERSION }, tables)
+    let indexes = || tables.iter().flat_map(|it| &it.table.indexes);
+    let version = if indexes().any(|index| !index.included.is_empty()) {
+        RANGES_VERSION_12
+    } else if indexes().any(|index| index.omits_slot || index.nulls_not_distinct) {
+        RANGES_VERSION_11
+    } else {
+        RANGES_VERSION
+    };
+    encode(version, tables)
 }
 
 fn decode_ranges(bytes: &Bytes) -> Result<Vec<TableRanges>, StorageError> {
-    let is_11 = bytes.first() == Some(&RANGES_VERSION_11);
-    decode(if is_11 { RANGES_VERSION_11 } else { RANGES_VERSION }, bytes)
+    match bytes.first() {
+        Some(&later @ (RANGES_VERSION_11 | RANGES_VERSION_12)) => decode(later, bytes),
+        _ => decode(RANGES_VERSION, bytes),
+    }
 }
 
 fn encode<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Bytes, StorageError> {

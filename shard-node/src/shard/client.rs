@@ -11,7 +11,7 @@ use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{
         BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
-        MetaWrite, RequestContext, SCAN_BYTES_MAX, SCAN_ROWS_MAX, ScanRowsRequest, SequenceSpec,
+        MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
         SequenceState, SequenceValues, ShardStatus, StorageStats, StoredRow, TableLock, WaitPolicy,
         WriteOutcome, WriteRequest,
     },
@@ -20,7 +20,6 @@ use cortex_shard_api::{
     descriptor::Fence,
     expiry::{EXPIRING_TABLES_MAX, ExpiryStatus},
     ids::{NodeId, Term},
-    key::is_owned,
     moves::{
         ApplyMoving, HoldRanges, MovePosition, MovingRequest, MovingRows, RangeChecksum,
         TableRanges,
@@ -32,14 +31,14 @@ use cortex_shard_api::{
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 
-use super::{FENCES_MAX, SNAPSHOTS_MAX, Shard, gate::Admitted};
+use super::{FENCES_MAX, SNAPSHOTS_MAX, Shard, gate::Admitted, program, reads};
 use crate::{
     exec,
     fences::FenceKey,
     moves::{self, hold::Wanted},
     replica::{barrier, source},
     replication,
-    scan::{self, ShardScan},
+    scan::ShardScan,
     storage::{KeyRange, Keyspace, Op},
     txn::{
         locks::{LockKey, LockMode, LockRequest},
@@ -276,35 +275,22 @@ impl Admitted<'_> {
         &self,
         request: GetRequest,
     ) -> Result<Vec<Option<StoredRow>>, ShardError> {
-        let view = self.view(&request.context)?;
-        self.check_version(&view, &request.table)?;
-        let mut rows = Vec::with_capacity(request.keys.len());
-        for key in &request.keys {
-            let is_ours = is_owned(&request.table, key, self.core.id);
-            let row = if is_ours { view.row(&request.table, key) } else { Ok(None) };
-            rows.push(row.map_err(|error| self.core.storage_error(error))?);
-        }
-        Ok(rows)
+        reads::get(&self.core, &self.view(&request.context)?, &request)
     }
 
     pub(super) async fn scan_rows(
         &self,
         request: ScanRowsRequest,
     ) -> Result<Vec<StoredRow>, ShardError> {
+        reads::scan_rows(&self.core, &self.view(&request.context)?, &request)
+    }
+
+    pub(super) async fn run_program(
+        &self,
+        request: ProgramRequest,
+    ) -> Result<ProgramOutcome, ShardError> {
         let view = self.view(&request.context)?;
-        let (fences, dropped) = (&self.core.fences, &self.core.dropped);
-        let rows =
-            scan::rows(&view, &request.spec, request.reverse, self.core.id, fences, dropped)?;
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        for row in rows.take(SCAN_ROWS_MAX) {
-            let row = row?;
-            bytes += row.key.len() + row.value.len();
-            if bytes > SCAN_BYTES_MAX && !found.is_empty() {
-                return Err(Shard::limit("size of the rows of a scan", SCAN_BYTES_MAX));
-            }
-            found.push(row);
-        }
-        Ok(found)
+        program::run(self.core.clone(), view, request).await
     }
 
     pub(super) async fn execute(

@@ -17,8 +17,9 @@ use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{
         BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
-        MetaWrite, RequestContext, ScanRowsRequest, SequenceSpec, SequenceState, SequenceValues,
-        ShardClient, ShardStatus, StorageStats, StoredRow, TableLock, WriteOutcome, WriteRequest,
+        MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
+        SequenceState, SequenceValues, ShardClient, ShardStatus, StorageStats, StoredRow,
+        TableLock, WriteOutcome, WriteRequest,
     },
     columns::ColumnCopyStatus,
     copies::{Changes, ChangesRequest},
@@ -77,6 +78,9 @@ macro_rules! access {
         Access::read(&$request.context, Access::Leader)
     };
     (execute $request:ident) => {
+        Access::read(&$request.context, Access::Leader)
+    };
+    (run_program $request:ident) => {
         Access::read(&$request.context, Access::Leader)
     };
     (nearest $request:ident) => {

@@ -7,6 +7,10 @@ mod client;
 
 mod gate;
 
+mod program;
+
+mod reads;
+
 mod tenure;
 
 use std::{

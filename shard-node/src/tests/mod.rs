@@ -120,6 +120,7 @@ pub(crate) fn index(storage: u32, column: usize, unique: bool) -> IndexDescripto
         method: IndexMethod::Ordered,
         nulls_not_distinct: false,
         omits_slot: false,
+        included: Vec::new(),
     }
 }
 

@@ -23,6 +23,12 @@ use crate::{
     storage::{Entries, KeyRange, Keyspace, StorageError, StorageSnapshot, Visitor, after},
 };
 
+/// Fewer keys are looked up one by one.
+const SCANNED_KEYS_MIN: usize = 32;
+
+/// A scan passes this many rows in the time of one lookup.
+const SCANNED_ROWS_PER_KEY: usize = 8;
+
 /// The state after an applied group.
 pub(crate) struct Published {
     pub snapshot: Arc<dyn StorageSnapshot>,
@@ -234,20 +240,52 @@ impl ReadView {
         Ok(Some(keys))
     }
 
-    /// Whether no committed row has a key from `first` to `last`, both included.
+    /// True if no key from `first` to `last`, both included, is committed.
     pub(crate) fn is_free_of_committed(
         &self,
+        keyspace: Keyspace,
         first: &Bytes,
         last: &Bytes,
     ) -> Result<bool, StorageError> {
         let range = KeyRange { start: first.clone(), end: Some(after(last)) };
-        let mut rows = self.published.snapshot.range(Keyspace::Rows, range, false);
+        let mut rows = self.published.snapshot.range(keyspace, range, false);
         Ok(rows.next().transpose()?.is_none())
     }
 
-    /// Whether the transaction wrote no row with a key from `first` to `last`; false if finding out would be dear.
-    pub(crate) fn is_free_of_own(&self, first: &Bytes, last: &Bytes) -> bool {
-        self.own.as_ref().is_none_or(|(set, _)| set.read().is_free(Keyspace::Rows, first, last))
+    /// True if the transaction has written no key from `first` to `last`. False if that is unknown.
+    pub(crate) fn is_free_of_own(&self, keyspace: Keyspace, first: &Bytes, last: &Bytes) -> bool {
+        self.own.as_ref().is_none_or(|(set, _)| set.read().is_free(keyspace, first, last))
+    }
+
+    /// Returns the rows of these keys. Many ascending keys are read by a scan while they are dense.
+    pub(crate) fn rows_at(
+        &self,
+        table: &Arc<TableDescriptor>,
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<StoredRow>>, StorageError> {
+        let mut found = Vec::with_capacity(keys.len());
+        if let [first, .., last] = keys
+            && keys.len() >= SCANNED_KEYS_MIN
+            && keys.is_sorted_by(|left, right| left < right)
+        {
+            let range = KeyRange { start: first.clone(), end: Some(after(last)) };
+            for (n_read, row) in self.rows(table, range, false).enumerate() {
+                let row = row?;
+                while keys[found.len()] < row.key {
+                    found.push(None);
+                }
+                if keys[found.len()] == row.key {
+                    found.push(Some(row));
+                }
+                if n_read > SCANNED_KEYS_MIN + found.len() * SCANNED_ROWS_PER_KEY {
+                    break;
+                }
+            }
+        }
+        for key in &keys[found.len()..] {
+            found.push(self.row(table, key)?);
+        }
+        Ok(found)
     }
 
     /// The value of an index entry.

@@ -21,6 +21,7 @@ use std::{
 };
 
 use bytes::{Buf, BufMut, Bytes};
+use cortex_shard_api::StorageId;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -35,6 +36,9 @@ const BLOCK_BYTES: usize = 16 << 10;
 
 /// Blocks read at a time in order.
 const READ_AHEAD_BLOCKS: usize = 16;
+
+/// Each lookup checks all spans, so further tables of a run share one.
+const SPANS_MAX: usize = 32;
 
 /// Gives a false positive rate of about 1%.
 const BLOOM_BITS_PER_KEY: usize = 10;
@@ -147,7 +151,7 @@ impl Block {
     }
 }
 
-/// First and last key of a keyspace in a run.
+/// First and last key of a table or an index in a run.
 struct Span {
     keyspace: Keyspace,
     first: Bytes,
@@ -215,12 +219,20 @@ impl RunWriter {
         written: &Written,
     ) -> Result<(), StorageError> {
         if self.block.is_empty() {
-            let block = BlockStart { keyspace, first_key: key.clone(), offset: self.offset };
+            // A copy, because the key shares its allocation with many others.
+            let first_key = Bytes::copy_from_slice(key);
+            let block = BlockStart { keyspace, first_key, offset: self.offset };
             self.blocks.push(block);
         }
         self.bloom.insert(keyspace, key);
+        let is_full = self.spans.len() >= SPANS_MAX;
+        let storage = key.get(..size_of::<StorageId>()).unwrap_or_default();
         match self.spans.last_mut() {
-            Some(span) if span.keyspace == keyspace => span.last = key.clone(),
+            Some(span)
+                if span.keyspace == keyspace && (is_full || span.first.starts_with(storage)) =>
+            {
+                span.last = key.clone();
+            }
             Some(_) | None => {
                 self.spans.push(Span { keyspace, first: key.clone(), last: key.clone() });
             }

@@ -14,7 +14,7 @@
 
 use std::{collections::VecDeque, ops::Bound, path::PathBuf, sync::Arc};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parking_lot::RwLock;
 use smallvec::{SmallVec, smallvec};
 
@@ -29,6 +29,9 @@ pub(crate) const WRITE_SET_BYTES_MAX: usize = 48 << 20;
 
 /// What the maps cost per key besides its bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
+
+/// Keys share allocations, which grow with the set up to this size.
+const KEYS_BYTES_MAX: usize = 32 << 10;
 
 /// Entries that a cursor copies under the lock at a time.
 const CURSOR_ENTRIES: usize = 256;
@@ -72,6 +75,8 @@ pub(crate) struct WriteSet {
     maps: [WriteMap; 2],
     /// Versions in the order they were written, for `rollback_to`; those in runs are not in it.
     undo: Vec<(u32, Keyspace, Bytes)>,
+    /// Room for the next keys.
+    keys: BytesMut,
     epoch: u64,
     bytes: usize,
     budget: usize,
@@ -98,6 +103,7 @@ impl WriteSet {
         WriteSet {
             maps: Default::default(),
             undo: Vec::new(),
+            keys: BytesMut::new(),
             epoch: 0,
             bytes: 0,
             budget,
@@ -139,11 +145,40 @@ impl WriteSet {
         mark: u32,
         committed: Option<u64>,
     ) -> Result<(), StorageError> {
+        self.write((keyspace, &key), value, mark, |runs| {
+            for run in runs.iter().rev() {
+                if let Some(written) = run.get(keyspace, &key)? {
+                    return Ok(written.base);
+                }
+            }
+            Ok(committed)
+        })
+    }
+
+    /// Writes a key under which nothing is committed, so that no run has to be searched.
+    pub(crate) fn put_uncommitted(
+        &mut self,
+        keyspace: Keyspace,
+        key: &[u8],
+        value: Bytes,
+        mark: u32,
+    ) -> Result<(), StorageError> {
+        self.write((keyspace, key), Some(value), mark, |_| Ok(None))
+    }
+
+    /// `base` finds `Written::base` of a key that is not in memory.
+    fn write(
+        &mut self,
+        (keyspace, key): (Keyspace, &[u8]),
+        value: Option<Bytes>,
+        mark: u32,
+        base: impl FnOnce(&[Arc<Run>]) -> Result<Option<u64>, StorageError>,
+    ) -> Result<(), StorageError> {
         let n_bytes = value.as_ref().map_or(0, Bytes::len);
         let version = Version { epoch: self.epoch, mark, value };
         let [rows, index] = &mut self.maps;
         let map = if slot(keyspace) == 0 { rows } else { index };
-        match map.get_mut(&key) {
+        match map.get_mut(key) {
             Some(written) => {
                 self.bytes += n_bytes;
                 match written.versions.last_mut() {
@@ -153,21 +188,20 @@ impl WriteSet {
                     }
                     Some(_) | None => {
                         written.versions.push(version);
-                        self.undo.push((mark, keyspace, key));
+                        self.undo.push((mark, keyspace, Bytes::copy_from_slice(key)));
                     }
                 }
             }
             None => {
-                let mut base = committed;
-                for run in self.runs.iter().rev() {
-                    if let Some(written) = run.get(keyspace, &key)? {
-                        base = written.base;
-                        break;
-                    }
-                }
+                let base = base(&self.runs)?;
                 self.bytes += n_bytes + key.len() + ENTRY_OVERHEAD_BYTES;
-                // Alone: it may be a part of a block of the storage.
-                let key = Bytes::copy_from_slice(&key);
+                // A copy, because the key may be a slice of a storage block.
+                if self.keys.capacity() < key.len() {
+                    let bytes = (self.bytes / 2).min(KEYS_BYTES_MAX).max(key.len());
+                    self.keys = BytesMut::with_capacity(bytes);
+                }
+                self.keys.extend_from_slice(key);
+                let key = self.keys.split().freeze();
                 self.undo.push((mark, keyspace, key.clone()));
                 map.insert(key, Written { base, versions: smallvec![version] });
             }

@@ -95,7 +95,7 @@ pub(crate) async fn build_index(
 fn columns_read(index: &IndexDescriptor) -> Vec<usize> {
     let exprs = index.expressions.iter().map(|it| &it.expr).chain(&index.predicate);
     let plain = index.columns.iter().filter_map(|column| column.column);
-    plain.chain(exprs.flat_map(columns_of)).collect()
+    plain.chain(exprs.flat_map(columns_of)).chain(index.included.iter().copied()).collect()
 }
 
 /// Adds entries to the write set in key order, which saves a tree search for each.
@@ -120,7 +120,7 @@ async fn put_sorted(
                 &statement.eval,
             ));
         }
-        statement.put(Keyspace::Index, entry.key, Some(entry.value), None)?;
+        statement.put_uncommitted(Keyspace::Index, &entry.key, entry.value)?;
     }
     Ok(())
 }

@@ -225,13 +225,14 @@ pub(crate) struct IndexEntry {
     /// What is locked, so that no other transaction gives it to another row; `None` if any number
     /// of rows may have it.
     pub claim: Option<Bytes>,
+    is_unique: bool,
 }
 
 impl IndexEntry {
     /// Whether no other row may have the same key now: a NULL makes entries of unique indexes
     /// distinct.
     pub(super) fn is_unique(&self) -> bool {
-        !self.value.is_empty()
+        self.is_unique
     }
 }
 
@@ -264,9 +265,10 @@ pub(super) fn entry(
     let Some(index) = table.indexes.get(position) else { return Ok(None) };
     let entry = scalar::index_entry(table, index, row, row_key, eval)?;
     let Some((key, value)) = entry else { return Ok(None) };
+    let is_unique = key::is_unique_entry(index, &value);
     let claim = match index.is_deferrable() {
         true => key::columns_of_entry(table, index, &key)?,
-        false => (!value.is_empty()).then(|| key.clone()),
+        false => is_unique.then(|| key.clone()),
     };
-    Ok(Some(IndexEntry { index: position, key, value, claim }))
+    Ok(Some(IndexEntry { index: position, key, value, claim, is_unique }))
 }

@@ -10,6 +10,7 @@ use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ShardError, TableDescriptor,
     client::{Arbiter, OnConflict, Row, StoredRow, WriteOutcome},
+    descriptor::IndexDescriptor,
     key,
 };
 
@@ -17,10 +18,13 @@ use super::{
     constraints::{
         IndexEntry, check_row, entries, generate, index_violation, primary_key_violation,
     },
-    statement::{Effect, Statement},
+    statement::{Effect, Statement, encode_row},
     update,
 };
-use crate::txn::{locks::LockMode, snapshot::ReadView};
+use crate::{
+    storage::Keyspace,
+    txn::{locks::LockMode, snapshot::ReadView},
+};
 
 /// A conflicting row can vanish while its lock is waited for; so often, something else is wrong.
 const CONFLICT_ROUNDS_MAX: usize = 100;
@@ -58,7 +62,7 @@ impl Statement<'_> {
         returning: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
-        let new_rows = self.prepare(table, rows).await?;
+        let mut new_rows = self.prepare(table, rows).await?;
         if table.primary_key.is_empty() {
             // Nobody else can have these keys, so they are not locked; but a move may be waiting for them.
             let keys: Vec<Bytes> = new_rows.iter().map(|new| new.key.clone()).collect();
@@ -89,11 +93,20 @@ impl Statement<'_> {
             // A row that is updated instead may get the very key of a later one.
             OnConflict::DoUpdate { .. } => FreeGround::default(),
         };
+        let has_free_keys = free.of_committed && free.of_own;
+        let is_batch = has_free_keys && !table.indexes.iter().any(IndexDescriptor::is_distinct);
+        if is_batch {
+            self.put_batch(table, &mut new_rows)?;
+        }
         let follows = !table.foreign_keys.is_empty();
         let mut affected = 0;
         let mut returned = Vec::new();
         for new in new_rows {
-            let stored = match self.place(table, &view, free, &new, on_conflict).await? {
+            let placed = match is_batch {
+                true => Placed::Inserted,
+                false => self.place(table, &view, free, &new, on_conflict).await?,
+            };
+            let stored = match placed {
                 Placed::Inserted => None,
                 Placed::Skipped => {
                     if returning {
@@ -237,18 +250,32 @@ impl Statement<'_> {
         if rows.len() < FREE_GROUND_ROWS || table.primary_key.is_empty() {
             return Ok(FreeGround::default());
         }
-        let (mut first, mut last, mut is_ascending) = (&rows[0].key, &rows[0].key, true);
-        for pair in rows.windows(2) {
-            let key = &pair[1].key;
-            is_ascending &= pair[0].key < *key;
-            first = first.min(key);
-            last = last.max(key);
-        }
+        // The row keys of a hash table span all slots, but its primary keys often ascend.
+        let ordered = table.key_order_index().map(|(position, _)| position);
+        let keyspace = if ordered.is_some() { Keyspace::Index } else { Keyspace::Rows };
+        let mut keys: Vec<&Bytes> = match ordered {
+            Some(index) => {
+                let entries = rows.iter().flat_map(|row| &row.entries);
+                entries.filter(|entry| entry.index == index).map(|entry| &entry.key).collect()
+            }
+            None => rows.iter().map(|row| &row.key).collect(),
+        };
+        keys.sort_unstable();
+        let [first, .., last] = keys[..] else { return Ok(FreeGround::default()) };
         Ok(FreeGround {
-            of_committed: self.storage(view.is_free_of_committed(first, last))?,
+            of_committed: self.storage(view.is_free_of_committed(keyspace, first, last))?,
             // Equal keys inside the request meet only among the transaction's own rows.
-            of_own: is_ascending && view.is_free_of_own(first, last),
+            of_own: keys.is_sorted_by(|left, right| left < right)
+                && view.is_free_of_own(keyspace, first, last),
         })
+    }
+
+    /// Writes rows that cannot conflict with any other, and takes their index entries.
+    fn put_batch(&self, table: &TableDescriptor, rows: &mut [NewRow]) -> Result<(), ShardError> {
+        let encoded = rows.iter().map(|new| Ok((new.key.clone(), encode_row(table, &new.row)?)));
+        self.put_sorted(Keyspace::Rows, encoded.collect::<Result<_, ShardError>>()?)?;
+        let entries = rows.iter_mut().flat_map(|new| std::mem::take(&mut new.entries));
+        self.put_sorted(Keyspace::Index, entries.map(|entry| (entry.key, entry.value)).collect())
     }
 
     fn put_new(&self, table: &Arc<TableDescriptor>, new: &NewRow) -> Result<(), ShardError> {

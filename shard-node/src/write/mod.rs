@@ -18,6 +18,8 @@ mod distinct;
 
 mod expired;
 
+mod fill;
+
 mod foreign_keys;
 
 mod insert;
@@ -116,6 +118,7 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
             statement.update(&table, rows, &assigned, returning, &mut effects).await?
         }
         WriteOp::Delete { rows } => statement.delete(&table, rows, returning, &mut effects).await?,
+        WriteOp::FillIndexes { keys } => statement.fill_indexes(keys).await?,
         WriteOp::UpdateByKey { key, predicate, assignments, parameters } => {
             let change = update::KeyedUpdate {
                 key,

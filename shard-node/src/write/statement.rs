@@ -339,12 +339,7 @@ impl<'a> Statement<'a> {
         value: Option<Bytes>,
         committed: Option<u64>,
     ) -> Result<(), ShardError> {
-        if key.len() > KEY_BYTES_MAX {
-            return Err(ShardError::LimitExceeded {
-                what: format!("index row of {} bytes", key.len()),
-                limit: format!("{KEY_BYTES_MAX} bytes"),
-            });
-        }
+        check_key(&key)?;
         let mut writes = self.txn.writes.write();
         self.storage(writes.put(keyspace, key, value, self.context.mark, committed))
     }
@@ -357,14 +352,28 @@ impl<'a> Statement<'a> {
         new: &[Datum],
         replaced: Option<&StoredRow>,
     ) -> Result<(), ShardError> {
-        let value = row::encode(table, new);
-        if value.len() > ROW_BYTES_MAX {
-            return Err(ShardError::LimitExceeded {
-                what: format!("row of {} bytes", value.len()),
-                limit: format!("{ROW_BYTES_MAX} bytes"),
-            });
-        }
-        self.put(Keyspace::Rows, key, Some(Bytes::from(value)), replaced.map(row_size))
+        self.put(Keyspace::Rows, key, Some(encode_row(table, new)?), replaced.map(row_size))
+    }
+
+    /// Writes keys under which nothing is committed. In key order, each is found next to the last.
+    pub(super) fn put_sorted(
+        &self,
+        keyspace: Keyspace,
+        mut entries: Vec<(Bytes, Bytes)>,
+    ) -> Result<(), ShardError> {
+        entries.sort_unstable_by(|left, right| left.0.cmp(&right.0));
+        entries.into_iter().try_for_each(|(key, value)| self.put_uncommitted(keyspace, &key, value))
+    }
+
+    pub(super) fn put_uncommitted(
+        &self,
+        keyspace: Keyspace,
+        key: &[u8],
+        value: Bytes,
+    ) -> Result<(), ShardError> {
+        check_key(key)?;
+        let mut writes = self.txn.writes.write();
+        self.storage(writes.put_uncommitted(keyspace, key, value, self.context.mark))
     }
 
     pub(super) fn put_entry(
@@ -399,4 +408,25 @@ impl<'a> Statement<'a> {
 
 fn row_size(row: &StoredRow) -> u64 {
     stored_size(Keyspace::Rows, &row.key, &row.value)
+}
+
+fn check_key(key: &[u8]) -> Result<(), ShardError> {
+    if key.len() <= KEY_BYTES_MAX {
+        return Ok(());
+    }
+    Err(ShardError::LimitExceeded {
+        what: format!("index row of {} bytes", key.len()),
+        limit: format!("{KEY_BYTES_MAX} bytes"),
+    })
+}
+
+pub(super) fn encode_row(table: &TableDescriptor, row: &[Datum]) -> Result<Bytes, ShardError> {
+    let value = row::encode(table, row);
+    if value.len() <= ROW_BYTES_MAX {
+        return Ok(value.into());
+    }
+    Err(ShardError::LimitExceeded {
+        what: format!("row of {} bytes", value.len()),
+        limit: format!("{ROW_BYTES_MAX} bytes"),
+    })
 }

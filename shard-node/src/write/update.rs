@@ -19,7 +19,7 @@ use super::{
     },
     statement::{Effect, Statement},
 };
-use crate::txn::locks::LockMode;
+use crate::{storage::Keyspace, txn::locks::LockMode};
 
 /// A row with what it becomes; its lock is held and `old` is the newest state.
 pub(super) struct PlannedUpdate {
@@ -94,7 +94,7 @@ impl Statement<'_> {
     ) -> Result<WriteOutcome, ShardError> {
         let mode = lock_mode(table, assigned.iter().copied());
         let keys = rows.iter().map(|row| (row.key.clone(), row.seen)).collect();
-        let (rows, keys) = self.without_repeated(rows, keys, |row| &row.key)?;
+        let (rows, keys) = self.without_repeated(rows, keys)?;
         let Seen::Rows(stored) = self.lock_seen(table, &keys, mode).await? else {
             return Ok(WriteOutcome::Retry);
         };
@@ -146,15 +146,20 @@ impl Statement<'_> {
         &self,
         rows: Vec<T>,
         keys: Vec<(Bytes, LogIndex)>,
-        key_of: impl Fn(&T) -> &Bytes,
     ) -> Result<(Vec<T>, Vec<SeenKey>), ShardError> {
+        if let [(first, _), .., (last, _)] = &keys[..]
+            && keys.is_sorted_by(|left, right| left.0 < right.0)
+            && self.view().is_free_of_own(Keyspace::Rows, first, last)
+        {
+            return Ok((rows, keys));
+        }
         let mut seen = std::collections::HashSet::with_capacity(keys.len());
         let mut kept = Vec::with_capacity(rows.len());
         let mut kept_keys = Vec::with_capacity(keys.len());
         let may_be_written = self.txn.has_written();
         for (row, key) in rows.into_iter().zip(keys) {
             let is_first = seen.insert(key.0.clone());
-            if is_first && !(may_be_written && self.is_written_by_this_statement(key_of(&row))?) {
+            if is_first && !(may_be_written && self.is_written_by_this_statement(&key.0)?) {
                 kept.push(row);
                 kept_keys.push(key);
             }
@@ -165,19 +170,20 @@ impl Statement<'_> {
     /// Locks rows and compares them with what the statement saw.
     async fn lock_seen(
         &self,
-        table: &TableDescriptor,
+        table: &Arc<TableDescriptor>,
         rows: &[(Bytes, LogIndex)],
         mode: LockMode,
     ) -> Result<Seen, ShardError> {
         for (key, _) in rows {
             self.check_owner(table, key)?;
         }
-        let keys = rows.iter().map(|(key, _)| key.clone()).collect();
-        self.lock_keys(table.oid, keys, mode).await?;
-        let view = self.view();
+        let keys: Vec<Bytes> = rows.iter().map(|(key, _)| key.clone()).collect();
+        self.lock_keys(table.oid, keys.clone(), mode).await?;
         let mut stored = Vec::with_capacity(rows.len());
-        for (key, seen) in rows {
-            match self.read(&view, table, key)? {
+        for (found, (_, seen)) in
+            self.storage(self.view().rows_at(table, &keys))?.into_iter().zip(rows)
+        {
+            match found {
                 Some(row) if row.version == *seen => stored.push(row),
                 Some(_) | None => return Ok(Seen::Changed),
             }
@@ -265,7 +271,7 @@ impl Statement<'_> {
         returning: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
-        let (_, keys) = self.without_repeated(rows.clone(), rows, |(key, _)| key)?;
+        let (_, keys) = self.without_repeated(vec![(); rows.len()], rows)?;
         let Seen::Rows(stored) = self.lock_seen(table, &keys, LockMode::Update).await? else {
             return Ok(WriteOutcome::Retry);
         };
@@ -298,11 +304,10 @@ impl Statement<'_> {
         }
         // Who wants to insert one of these keys waits for us.
         self.lock_keys(table.oid, keys, LockMode::Update).await?;
+        let mut gone = Vec::new();
         for (old, row, entries) in removed {
             self.delete_row(&old)?;
-            for entry in entries {
-                self.delete_entry(table, entry)?;
-            }
+            gone.extend(entries);
             if returning {
                 returned.push(row.clone());
             }
@@ -310,6 +315,8 @@ impl Statement<'_> {
                 effects.push(Effect { table: table.clone(), old: Some(row), new: None });
             }
         }
+        gone.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+        gone.into_iter().try_for_each(|entry| self.delete_entry(table, entry))?;
         Ok(returned)
     }
 

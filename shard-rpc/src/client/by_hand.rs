@@ -10,8 +10,8 @@ use cortex_shard_api::{
     LogIndex, Oid, ShardError, SnapshotId, TableDescriptor, TxnId,
     client::{
         BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
-        MetaWrite, RequestContext, ScanRowsRequest, SequenceSpec, SequenceState, SequenceValues,
-        StoredRow, TableLock, WriteOutcome, WriteRequest,
+        MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
+        SequenceState, SequenceValues, StoredRow, TableLock, WriteOutcome, WriteRequest,
     },
     copies::{Changes, ChangesRequest},
     descriptor::Fence,
@@ -137,6 +137,19 @@ pub async fn execute(
     request: FragmentRequest,
 ) -> Result<BatchStream, ShardError> {
     execute::execute(shared, request).await
+}
+
+pub async fn run_program(
+    shared: &Arc<Shared>,
+    request: ProgramRequest,
+) -> Result<ProgramOutcome, ShardError> {
+    let ProgramRequest { context, tables: read, call } = request;
+    let build = |tables: &mut Tables<'_>| {
+        let context = shared.reading(&context, tables.epoch)?;
+        let tables = read.iter().map(|table| tables.number(table)).collect::<Result<_, _>>()?;
+        Ok(Call::RunProgram { context, tables, call })
+    };
+    shared.call(build).await
 }
 
 pub async fn nearest(

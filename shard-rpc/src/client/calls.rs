@@ -12,8 +12,9 @@ use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{
         BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
-        MetaWrite, RequestContext, ScanRowsRequest, SequenceSpec, SequenceState, SequenceValues,
-        ShardClient, ShardStatus, StorageStats, StoredRow, TableLock, WriteOutcome, WriteRequest,
+        MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
+        SequenceState, SequenceValues, ShardClient, ShardStatus, StorageStats, StoredRow,
+        TableLock, WriteOutcome, WriteRequest,
     },
     columns::ColumnCopyStatus,
     copies::{Changes, ChangesRequest},

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, TxnId,
     client::{
-        Access, Key, MetaWrite, RequestContext, RowLock, SequenceSpec, SequenceState, TableLock,
-        WaitPolicy, WriteOp,
+        Access, Key, MetaWrite, ProgramCall, RequestContext, RowLock, SequenceSpec, SequenceState,
+        TableLock, WaitPolicy, WriteOp,
     },
     copies::ChangesRequest,
     descriptor::Fence,
@@ -158,6 +158,12 @@ pub(crate) enum Call {
         constraints: Option<Vec<Oid>>,
     },
     Plain(Plain),
+    /// From version 12 on.
+    RunProgram {
+        context: RequestContext,
+        tables: Vec<TableNumber>,
+        call: ProgramCall,
+    },
 }
 
 /// What a request does to the transaction that it names.
@@ -188,6 +194,7 @@ impl Call {
             | Call::RewriteTable { context, .. }
             | Call::ChecksumRanges { context, .. }
             | Call::CheckDeferred { context, .. }
+            | Call::RunProgram { context, .. }
             | Call::Nearest { context, .. } => Some(context),
             Call::RollbackTo { .. }
             | Call::Validate(_)
@@ -239,12 +246,15 @@ impl Call {
             Call::Write { op, .. } => match op {
                 WriteOp::Insert { rows, .. } => rows.len() > INLINE_KEYS_MAX,
                 WriteOp::Update { rows, .. } => rows.len() > INLINE_KEYS_MAX,
+                WriteOp::FillIndexes { keys } => keys.len() > INLINE_KEYS_MAX,
                 WriteOp::Delete { rows } => rows.len() > INLINE_KEYS_MAX,
                 WriteOp::UpdateByKey { .. } | WriteOp::DeleteByKey { .. } => false,
             },
             Call::LockRows { rows, .. } => rows.len() > INLINE_KEYS_MAX,
             // Some are over in 50 microseconds, but nobody knows beforehand.
             Call::Nearest { .. } => true,
+            // It yields by itself if it takes long.
+            Call::RunProgram { .. } => false,
             Call::OpenSnapshot { .. }
             | Call::LockTable { .. }
             | Call::RollbackTo { .. }

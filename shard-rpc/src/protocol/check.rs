@@ -26,6 +26,7 @@ pub(crate) fn table(table: &TableDescriptor) -> Result<(), Wrong> {
         if index.columns.iter().filter_map(|column| column.column).any(|column| column >= n) {
             return Err("an index column that the table does not have");
         }
+        all_below(&index.included, n, "an included column that the table does not have")?;
         if index.keys().count() != index.columns.len() {
             return Err("an index without one of its expressions");
         }
@@ -139,5 +140,6 @@ pub(crate) fn write(request: &WriteRequest) -> Result<(), Wrong> {
             assigns(assignments)
         }
         WriteOp::DeleteByKey { key, .. } => keys([key]),
+        WriteOp::FillIndexes { keys: filled } => keys(filled),
     }
 }

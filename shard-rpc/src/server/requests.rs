@@ -16,7 +16,7 @@ use cortex_shard_api::{
     LogIndex, MoveId, ShardError, ShardId, StorageId, TableDescriptor,
     client::{
         BatchStream, CheckDeferredRequest, Fragment, FragmentRequest, GetRequest, LockRowsRequest,
-        ScanRowsRequest, ScanSpec, ShardClient, WriteOutcome, WriteRequest,
+        ProgramRequest, ScanRowsRequest, ScanSpec, ShardClient, WriteOutcome, WriteRequest,
     },
     copies::ChangesRequest,
     ids::{NodeId, Term},
@@ -374,6 +374,11 @@ fn work(session: &Arc<Session>, tables: &Tables, id: u64, call: Call) -> Result<
                 forget.runs();
                 Ok(())
             })
+        }
+        Call::RunProgram { context, tables: read, call } => {
+            let read: Result<_, _> = read.into_iter().map(|table| tables.get(table)).collect();
+            let request = ProgramRequest { context, tables: read?, call };
+            ask(session, |shard| async move { shard.run_program(request).await })
         }
         Call::Nearest { context, table, search } => {
             let table = tables.get(table)?;

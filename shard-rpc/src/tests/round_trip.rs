@@ -82,6 +82,7 @@ fn table_with_vectors() -> Arc<TableDescriptor> {
         method: IndexMethod::Vector(Arc::new(spec)),
         nulls_not_distinct: false,
         omits_slot: false,
+        included: Vec::new(),
     });
     Arc::new(table)
 }

@@ -400,6 +400,7 @@ fn shapes() -> String {
         "its errors" ClusterError,
     };
     answers.extend(plain_answers(&mut shapes));
+    shapes.add::<cortex_shard_api::client::ProgramOutcome>();
     shapes.add::<(Call, TableDescriptor)>();
     shapes.add::<(Join, Report, ClusterLock, ReplicaChange, LeaseRenewal, AdvisoryRequest)>();
     let answers = answers.iter().map(|(name, answer)| format!("  {name}: {answer}\n"));

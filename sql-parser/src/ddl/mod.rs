@@ -90,6 +90,15 @@ pub struct SourceExpr {
     pub sql: String,
 }
 
+/// See `DdlCommand::ConvertIndexes`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ConversionStep {
+    /// Adds the new indexes, which writers maintain from then on.
+    Begin,
+    /// Lets queries use the indexes that were filled under this epoch of the shard map.
+    Finish { filled: Vec<cortex_shard_api::StorageId>, epoch: u64 },
+}
+
 /// A statement that changes the catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DdlCommand {
@@ -145,6 +154,11 @@ pub enum DdlCommand {
         name: QualifiedName,
         with_data: bool,
         concurrently: bool,
+    },
+    /// A step of REINDEX, which converts the indexes of a hash table online. No text parses to it.
+    ConvertIndexes {
+        name: QualifiedName,
+        step: ConversionStep,
     },
     AlterTable(AlterTable),
     RenameSchema {
@@ -759,6 +773,7 @@ impl DdlCommand {
         match self {
             DdlCommand::InDatabase { command, .. } => command.tag(),
             DdlCommand::CreateTable(table) if table.materialized => "CREATE MATERIALIZED VIEW",
+            DdlCommand::ConvertIndexes { .. } => "REINDEX",
             DdlCommand::Refresh { .. } => "REFRESH MATERIALIZED VIEW",
             DdlCommand::CreateTable(table) if table.as_query.is_some() => "CREATE TABLE AS",
             DdlCommand::CreateTable(_) => "CREATE TABLE",

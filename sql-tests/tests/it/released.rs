@@ -145,6 +145,69 @@ fn a_released_data_directory_opens_whole() -> Result<()> {
     Ok(())
 }
 
+/// Returns true if a query of `hashed` reads this index.
+fn reads_index(client: &mut Client, clauses: &str, index: &str) -> Result<bool> {
+    let plan = client.simple(&format!("EXPLAIN SELECT * FROM hashed {clauses}"))?.text();
+    let lines: Vec<String> = plan.into_iter().flatten().flatten().collect();
+    Ok(lines[0].starts_with("RowExecutor") && lines.iter().any(|line| line.contains(index)))
+}
+
+#[test]
+fn reindex_converts_the_indexes_of_a_hash_table_while_it_is_written() -> Result<()> {
+    let directory = TempDir::new()?;
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(WITH_ROLES);
+    unpack(&released.join("embedded.tar.gz"), &directory.path().join("data"))?;
+    let server = CortexServer::open(directory, SHARDS)?;
+    let (mut client, mut converter) = (server.connect()?, server.connect()?);
+    let paged = [
+        ("ORDER BY note LIMIT 5", "hashed_note"),
+        ("ORDER BY tenant, id LIMIT 5", "primary key order"),
+    ];
+    client.simple("SET statement_timeout = '60s'; DROP INDEX hashed_partial")?;
+    // An interrupted conversion leaves indexes that no query may use, and that moves tolerate.
+    converter.simple("SET statement_timeout = '150ms'")?;
+    ensure!(
+        converter.simple("REINDEX TABLE hashed").is_err(),
+        "the conversion was not interrupted"
+    );
+    for (clauses, index) in paged {
+        ensure!(!reads_index(&mut client, clauses, index)?, "{index} is used too early");
+    }
+    client.simple("SELECT cortex.move_slots('hashed', 1, 2, '0-40')")?;
+    converter.simple("SET statement_timeout = '120s'")?;
+    let conversion = thread::spawn(move || converter.simple("REINDEX TABLE hashed").map(drop));
+    let mut n_writes = 0;
+    while !conversion.is_finished() {
+        n_writes += 1;
+        let (id, tenant) = (n_writes * 7 % 20_000, n_writes * 7 % 20_000 % 97);
+        client.simple(&match n_writes % 4 {
+            0 => format!("INSERT INTO hashed VALUES ({tenant}, {}, 0, 'new')", 30_000 + n_writes),
+            1 => {
+                format!("UPDATE hashed SET note = 'changed' WHERE tenant = {tenant} AND id = {id}")
+            }
+            2 => format!("UPDATE hashed SET id = -id WHERE tenant = {tenant} AND id = {id}"),
+            _ => format!("DELETE FROM hashed WHERE tenant = {tenant} AND id = {id}"),
+        })?;
+    }
+    conversion.join().map_err(|_| anyhow::anyhow!("the conversion panicked"))??;
+    // A conversion that blocked writers would let one or two of them through.
+    ensure!(n_writes > 5, "only {n_writes} writes ran during the conversion");
+    for (clauses, index) in paged {
+        ensure!(reads_index(&mut client, clauses, index)?, "{index} is not used");
+    }
+    let names = client.simple("SELECT count(*) FROM pg_indexes WHERE tablename = 'hashed'")?;
+    ensure!(names.text() == [[Some("2".to_owned())]], "{:?}", names.text());
+    // A move compares the entries of all indexes with the rows.
+    client.simple("SELECT cortex.move_slots('hashed', 1, 3, '41-300')")?;
+    client.simple("SET cortex.row_executor = always")?;
+    let all = client.simple("SELECT count(*) FROM hashed")?.text();
+    for condition in ["note >= ''", "tenant >= 0"] {
+        let indexed = client.simple(&format!("SELECT count(*) FROM hashed WHERE {condition}"))?;
+        ensure!(indexed.text() == all, "{condition}: {:?} of {all:?}", indexed.text());
+    }
+    Ok(())
+}
+
 #[test]
 fn a_released_cluster_opens_whole() -> Result<()> {
     for format in formats("cluster.tar.gz")? {

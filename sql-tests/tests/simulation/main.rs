@@ -27,9 +27,9 @@ const SEEDS_VARIABLE: &str = "CORTEX_CLUSTER_SEEDS";
 const FIXED_SEEDS: Range<u64> = 0..2;
 
 /// Seeds that failed when one protection was removed, in this order: the commit index of the meta
-/// shard, the check for a missing directory, the tenure of transactions, the committed reservation
+/// shard, the check for an outdated directory, the tenure of transactions, the committed reservation
 /// of row IDs, and the commit index under copies of reference tables.
-const REGRESSION_SEEDS: &[u64] = &[22140, 600, 385, 136, 437];
+const REGRESSION_SEEDS: &[u64] = &[592, 162, 301, 297, 219];
 
 fn seeds() -> Result<Vec<u64>> {
     let Ok(text) = std::env::var(SEEDS_VARIABLE) else {

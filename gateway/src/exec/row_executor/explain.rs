@@ -1,17 +1,12 @@
 //! EXPLAIN of statements that the row executor runs.
 
-use std::collections::BTreeSet;
-
 use cortex_planner::{
     explain::{Explain, Observed, explain_rows},
-    rows::{Block, Extent, Path, RowPlan, Source},
+    rows::{Block, Extent, Source},
 };
-use cortex_shard_api::{Datum, ShardId};
+use cortex_row_executor::SMALL_TABLE_ROWS;
+use cortex_shard_api::Datum;
 
-use super::{
-    SMALL_TABLE_ROWS,
-    run::{Options, Run},
-};
 use crate::{
     error::PgError,
     exec::{plan::QueryPlan, session::Session, settings::RowExecutor},
@@ -53,25 +48,5 @@ impl Session {
             }
         }
         Ok(false)
-    }
-
-    /// Returns the shards that the first step reads, if they are known without reading a row.
-    async fn first_shards(
-        &mut self,
-        plan: &RowPlan,
-        block: &Block,
-        parameters: &[Datum],
-    ) -> Option<Vec<ShardId>> {
-        let Source::Table(access) = &block.steps.first()?.source else { return None };
-        if access.paths.iter().flat_map(Path::exprs).any(|expr| !expr.subqueries.is_empty()) {
-            return None;
-        }
-        let options = Options { opens_snapshots: false, explains: true, n_retries: 0 };
-        let (mut run, mut shards) = (Run::new(self, plan, parameters, options), BTreeSet::new());
-        run.compute_constants().ok()?;
-        for path in &access.paths {
-            shards.extend(run.ranges(access, path).await.ok()?.into_keys());
-        }
-        Some(shards.into_iter().collect())
     }
 }

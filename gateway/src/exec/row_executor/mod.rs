@@ -1,70 +1,30 @@
-//! Runs the plans of `cortex_planner::rows`: statements that touch few rows (docs/adr/0019).
+//! Runs statements on the row executor: which variant of a plan is tried, and where (docs/adr/0019).
 //!
-//! An attempt has a work limit and returns all of its rows at once. If it reaches the limit or a
-//! value error, nothing has been sent to the client, and DataFusion runs the statement instead.
+//! If an attempt reaches its work limit or a value error, nothing has been sent to the client, and
+//! DataFusion runs the statement instead.
 
-mod block;
 mod explain;
-mod groups;
-mod ranges;
-mod run;
-mod scan;
+mod host;
+mod in_shards;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use cortex_planner::{
-    explain::StepCounts,
-    rows::{Block, RowPlan, Shape},
+use cortex_planner::rows::{Block, RowPlan, Shape};
+use cortex_row_executor::{Halt, Options, Run, StepCounts};
+use cortex_shard_api::{Datum, client::Row, descriptor::Placement};
+
+use self::{
+    host::{InGateway, Stop},
+    in_shards::Program,
 };
-use cortex_shard_api::{Datum, ShardError, ValueError, client::Row, descriptor::Placement};
-
-pub(super) use self::block::identity;
-use self::run::{Options, Run};
-use super::{plan::QueryPlan, session::Session, settings::RowExecutor, write::RETRIES_MAX};
+use super::{
+    locking::RECHECKS_MAX, plan::QueryPlan, session::Session, settings::RowExecutor,
+    write::RETRIES_MAX,
+};
 use crate::error::{PgError, SqlState};
-
-/// Rows of a table at most that the executor reads without a key or an index.
-const SMALL_TABLE_ROWS: usize = 512;
 
 /// A plan that keeps reaching the work limit is tried once in 2 to the power of this executions.
 const FAILURES_MAX: u32 = 6;
-
-/// Reason why an attempt ends without rows.
-#[derive(Debug)]
-enum Halt {
-    /// The statement reads too many rows for this plan.
-    TooLarge,
-    /// DataFusion decides whether the error counts: another condition may exclude the row.
-    Value(Box<ValueError>),
-    /// DataFusion reports an error that is not a value error, such as a negative LIMIT.
-    Invalid,
-    /// A second request to a shard must see the same state as the first one.
-    NeedsSnapshots,
-    /// A row changed before it was locked.
-    Changed,
-    Failed(Box<PgError>),
-}
-
-impl From<ValueError> for Halt {
-    fn from(error: ValueError) -> Halt {
-        Halt::Value(Box::new(error))
-    }
-}
-
-impl From<PgError> for Halt {
-    fn from(error: PgError) -> Halt {
-        Halt::Failed(Box::new(error))
-    }
-}
-
-impl From<ShardError> for Halt {
-    fn from(error: ShardError) -> Halt {
-        match error {
-            ShardError::LimitExceeded { .. } => Halt::TooLarge,
-            error => PgError::from(error).into(),
-        }
-    }
-}
 
 /// A compiled plan, with the outcome of its recent executions.
 #[derive(Debug)]
@@ -72,6 +32,7 @@ pub(crate) struct Compiled {
     pub plan: RowPlan,
     /// One for each variant of the plan.
     backoffs: Vec<Backoff>,
+    programs: Vec<Program>,
     /// True if an execution may send a shard several requests, or has had to.
     needs_snapshots: AtomicBool,
 }
@@ -104,7 +65,8 @@ impl Compiled {
         let plan = RowPlan::compile(shape)?;
         let backoffs = plan.variants.iter().map(|_| Backoff::default()).collect();
         let needs_snapshots = AtomicBool::new(!plan.is_one_lookup);
-        Some(Compiled { plan, backoffs, needs_snapshots })
+        let programs = plan.variants.iter().map(|_| Program::default()).collect();
+        Some(Compiled { plan, backoffs, programs, needs_snapshots })
     }
 }
 
@@ -152,16 +114,16 @@ impl Session {
         explains: bool,
     ) -> Result<Option<Answer<'p>>, PgError> {
         let plan = &compiled.plan;
-        for (block, backoff) in plan.variants.iter().zip(&compiled.backoffs) {
+        for (variant, backoff) in compiled.backoffs.iter().enumerate() {
             if !backoff.is_due() {
                 continue;
             }
-            let result = self.run_variant(compiled, block, parameters, explains).await;
-            backoff.record(matches!(result, Err(Halt::TooLarge)));
+            let result = self.run_variant(compiled, variant, parameters, explains).await;
+            backoff.record(matches!(result, Err(Stop::TooLarge)));
             match result {
                 Ok(answer) => return Ok(Some(answer)),
-                Err(Halt::TooLarge) => {}
-                Err(Halt::Failed(error)) if error.down.is_none() || !self.can_avoid_shard(plan) => {
+                Err(Stop::TooLarge) => {}
+                Err(Stop::Failed(error)) if error.down.is_none() || !self.can_avoid_shard(plan) => {
                     return Err(*error);
                 }
                 Err(_) => break,
@@ -182,23 +144,40 @@ impl Session {
     /// Runs one variant until no row changes before it is locked.
     async fn run_variant<'p>(
         &mut self,
-        Compiled { plan, needs_snapshots, .. }: &Compiled,
-        block: &'p Block,
+        Compiled { plan, needs_snapshots, programs, .. }: &'p Compiled,
+        variant: usize,
         parameters: &[Datum],
         explains: bool,
-    ) -> Result<Answer<'p>, Halt> {
-        let opens_snapshots = needs_snapshots.load(Ordering::Relaxed);
-        let mut options = Options { opens_snapshots, explains, n_retries: 0 };
-        while options.n_retries < RETRIES_MAX {
-            let mut run = Run::new(self, plan, parameters, options);
-            match run.statement(block).await {
-                Ok(rows) => return Ok(Answer { rows, block, counts: run.into_counts() }),
+    ) -> Result<Answer<'p>, Stop> {
+        let block = &plan.variants[variant];
+        let mut options = Options {
+            opens_snapshots: needs_snapshots.load(Ordering::Relaxed),
+            explains,
+            is_forced: self.settings.row_executor() == RowExecutor::Always,
+            ..Options::default()
+        };
+        if options.opens_snapshots && !explains && self.sends_programs(plan) {
+            let sent = self.run_in_shards((plan, block, &programs[variant]), parameters, options);
+            if let Some(rows) = Box::pin(sent).await? {
+                return Ok(Answer { rows, block, counts: StepCounts::new() });
+            }
+        }
+        let mut n_retries = 0;
+        while n_retries < RETRIES_MAX {
+            options.skips_changed = n_retries >= RECHECKS_MAX;
+            let statement = self.row_statement(plan, parameters)?;
+            let mut host = InGateway::new(self);
+            let mut run = Run::new(&mut host, statement, options);
+            let rows = run.rows(block, plan.has_effects).await;
+            let counts = run.into_counts();
+            match rows {
+                Ok(rows) => return Ok(Answer { rows, block, counts }),
                 Err(Halt::NeedsSnapshots) => {
                     needs_snapshots.store(true, Ordering::Relaxed);
                     options.opens_snapshots = true;
                 }
-                Err(Halt::Changed) => options.n_retries += 1,
-                Err(halt) => return Err(halt),
+                Err(Halt::Changed) => n_retries += 1,
+                Err(halt) => return Err(host.stop(halt)),
             }
         }
         let message = "could not serialize access due to concurrent update";

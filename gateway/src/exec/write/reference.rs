@@ -73,6 +73,7 @@ struct Touched<'a> {
 /// 0A000 for an operation that takes a key away which rows on other shards may refer to.
 fn keep_parents(run: &WriteRun, shard: ShardId, op: &WriteOp) -> Result<(), PgError> {
     let assigned = match op {
+        WriteOp::FillIndexes { .. } => return Ok(()),
         WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. } => None,
         WriteOp::Update { assigned, .. } => Some(assigned.clone()),
         WriteOp::UpdateByKey { assignments, .. }

@@ -6,6 +6,7 @@ use cortex_planner::{
     bind::write::{BoundDeleteByKey, BoundUpdate, BoundUpdateByKey},
     lower::target::IDENTITY_COLUMNS,
 };
+use cortex_row_executor::identity;
 use cortex_shard_api::{
     Datum, LogIndex, ShardId,
     client::{Key, RowUpdate, WriteOp, WriteOutcome},
@@ -21,7 +22,6 @@ use crate::{
     exec::{
         fast::primary_key,
         plan::{QueryPlan, WritePlan},
-        row_executor::identity,
         session::Session,
     },
 };
@@ -185,7 +185,8 @@ impl Session {
         part: Part,
         written: &mut Written,
     ) -> Result<bool, PgError> {
-        if run.returning {
+        // Ascending keys give RETURNING a fixed order, and the shard handles them faster.
+        if found.items.len() > 1 {
             found.sort_by_key();
         }
         let op = to_op(found.items);

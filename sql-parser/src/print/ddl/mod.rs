@@ -74,6 +74,7 @@ impl Printer {
                 self.text("REFRESH MATERIALIZED VIEW ").text_if(*concurrently, "CONCURRENTLY ");
                 self.qualified(name).text_if(!with_data, " WITH NO DATA")
             }
+            DdlCommand::ConvertIndexes { name, .. } => self.text("REINDEX TABLE ").qualified(name),
             DdlCommand::AlterTable(alter) => self.alter_table(alter),
             DdlCommand::RenameSchema { name, to } => {
                 self.text("ALTER SCHEMA ").label(name).text(" RENAME TO ").label(to)

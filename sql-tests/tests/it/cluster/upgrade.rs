@@ -62,7 +62,7 @@ fn a_cluster_is_upgraded_while_it_serves() -> Result<()> {
     // What only this release knows may be stored by now, so the one before is told to stay away.
     let refused = cluster.replace(Node::Shard(1), &before);
     let reason = format!("{:#}", refused.err().context("the release before has joined")?);
-    ensure!(reason.contains("the cluster is at version 11 of the shard protocol"), "{reason}");
+    ensure!(reason.contains("the cluster is at version 12 of the shard protocol"), "{reason}");
     cluster.replace(Node::Shard(1), &server::binary()?)?;
     await_value(&mut cluster.connect(1)?, LAGGING, "0").with_context(|| cluster.logs())
 }

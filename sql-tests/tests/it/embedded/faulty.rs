@@ -15,8 +15,9 @@ use cortex_shard_api::{
     LogIndex, Oid, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor, TxnId,
     client::{
         BatchStream, CheckDeferredRequest, Fragment, FragmentRequest, GetRequest, LockRowsRequest,
-        LockedRow, RequestContext, ScanRowsRequest, SequenceSpec, SequenceState, SequenceValues,
-        ShardClient, ShardStatus, StorageStats, StoredRow, TableLock, WriteOutcome, WriteRequest,
+        LockedRow, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
+        SequenceState, SequenceValues, ShardClient, ShardStatus, StorageStats, StoredRow,
+        TableLock, WriteOutcome, WriteRequest,
     },
     copies::{Changes, ChangesRequest},
     descriptor::Fence,
@@ -74,6 +75,8 @@ pub struct Faults {
     hold_changes: AtomicBool,
     /// No vector index is ever ready.
     hold_builds: AtomicBool,
+    /// The shards claim to be in other processes.
+    pub are_remote: AtomicBool,
     commits: AtomicU64,
     writes: AtomicU64,
     /// So many fragments are refused as if the schema had just changed, after the first `fresh` ones.
@@ -370,6 +373,16 @@ impl ShardClient for Faulty {
                 if breaks(n) { Err(lost.clone()) } else { batch }
             },
         )))
+    }
+
+    fn is_remote(&self) -> bool {
+        self.faults.are_remote.load(Ordering::SeqCst)
+    }
+
+    async fn run_program(&self, request: ProgramRequest) -> Result<ProgramOutcome, ShardError> {
+        self.arrive_in(request.context.txn).await?;
+        self.faults.ask("run_program");
+        self.answer(self.shard.run_program(request).await)
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {

@@ -88,10 +88,15 @@ fn a_statement_asks_each_shard_as_little_as_it_can() -> Result<()> {
 fn row_executor_opens_a_snapshot_only_for_several_requests_to_a_shard() -> Result<()> {
     let (database, mut client) = start()?;
     client.simple("RESET cortex.row_executor; CREATE INDEX ON t (v)")?;
-    let statements: [Expected; 4] = [
+    let statements: [Expected; 5] = [
         ("SELECT count(*) FROM t WHERE id = 5", &[("get", 1)]),
         ("SELECT k FROM t WHERE v = 5", &[("scan_rows", ALL)]),
-        ("SELECT k FROM t ORDER BY v LIMIT 1", &[("scan_rows", ALL)]),
+        ("SELECT id FROM t ORDER BY v LIMIT 1", &[("scan_rows", ALL)]),
+        // The first attempt finds that it has to fetch the row after the merge.
+        (
+            "SELECT k FROM t ORDER BY v LIMIT 1",
+            &[("get", 1), ("open_snapshot", ALL), ("scan_rows", 2 * ALL)],
+        ),
         ("SELECT w FROM t JOIN u USING (id) WHERE id = 5", &[("get", 2), ("open_snapshot", 1)]),
     ];
     for (sql, expected) in statements {
@@ -99,6 +104,56 @@ fn row_executor_opens_a_snapshot_only_for_several_requests_to_a_shard() -> Resul
         client.simple(sql).context(sql)?;
         let asked: Vec<_> = database.faults.asked().into_iter().collect();
         ensure!(asked == expected, "{sql}: {asked:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn row_executor_sends_a_plan_to_remote_shards_in_one_request() -> Result<()> {
+    let (database, mut client) = start()?;
+    client.simple(
+        "CREATE TABLE h (id int PRIMARY KEY, parent int); CREATE INDEX ON h (parent); \
+         INSERT INTO h SELECT g, g / 3 FROM generate_series(1, 900) g",
+    )?;
+    database.faults.are_remote.store(true, std::sync::atomic::Ordering::SeqCst);
+    // Each statement with its number of programs, and whether the gateway reads rows itself.
+    let statements = [
+        ("SELECT w FROM t JOIN u USING (id) WHERE id = 5", 1, false),
+        ("SELECT name FROM t JOIN r ON r.id = t.v WHERE t.id = 6", 1, false),
+        (
+            "SELECT (SELECT sum(c.id) FROM h c WHERE c.parent = h.id) FROM h WHERE parent = 7",
+            1,
+            false,
+        ),
+        ("SELECT min(parent), max(id) FROM h", 1, false),
+        ("SELECT w FROM t JOIN u USING (id) WHERE t.id BETWEEN 1 AND 40", ALL, false),
+        // The rows of several shards have to be counted together.
+        ("SELECT count(w) FROM t JOIN u USING (id) WHERE t.id BETWEEN 1 AND 40", 0, true),
+        // The join is not co-located, so the shards decline.
+        ("SELECT w FROM t JOIN u ON u.id = t.id + 50 WHERE t.id BETWEEN 1 AND 20", ALL, true),
+        // Only the gateway knows the session's time zone.
+        ("SELECT to_timestamp(w)::date FROM t JOIN u USING (id) WHERE id = 5", 0, true),
+    ];
+    for setup in ["BEGIN", "BEGIN; UPDATE u SET w = 9 WHERE id < 9; DELETE FROM h WHERE id = 900"] {
+        client.simple(setup)?;
+        for (sql, n_programs, reads_rows) in statements {
+            let mut expected = client.simple(sql).context(sql)?.text();
+            client.simple("SET cortex.row_executor = auto")?;
+            database.faults.asked();
+            let mut found = client.simple(sql).context(sql)?.text();
+            let asked = database.faults.asked();
+            client.simple("SET cortex.row_executor = off")?;
+            expected.sort();
+            found.sort();
+            ensure!(found == expected && !found.is_empty(), "{sql}: {found:?}");
+            let programs = asked.get("run_program").copied().unwrap_or(0);
+            let has_others = asked.keys().any(|name| *name != "run_program");
+            // A plan that was declined a moment ago may be skipped.
+            let is_skipped = reads_rows && programs == 0;
+            ensure!(programs == n_programs || is_skipped, "{sql}: {asked:?}");
+            ensure!(has_others == reads_rows, "{sql}: {asked:?}");
+        }
+        client.simple("ROLLBACK")?;
     }
     Ok(())
 }

@@ -121,3 +121,21 @@ fn lookups_in_a_home_table_match_a_scan() -> Result<()> {
 fn lookups_in_a_hash_table_match_a_scan() -> Result<()> {
     check_placement("WITH (shard_by = 'hash(id)')")
 }
+
+#[test]
+fn a_search_for_a_later_key_column_returns_each_row_once() -> Result<()> {
+    let database = Database::start(1)?;
+    let mut client = database.connect()?;
+    client.simple("CREATE TABLE t (k int, id int, PRIMARY KEY (k, id))")?;
+    // The shard reads 16 rows at a time, so these groups begin at every place of a batch.
+    for n_first in 1..=17 {
+        client.simple(&format!(
+            "DELETE FROM t; INSERT INTO t SELECT (i > {n_first})::int, i FROM generate_series(1, 60) i"
+        ))?;
+        for executor in ["auto", "off"] {
+            client.simple(&format!("SET cortex.row_executor = {executor}"))?;
+            check(&mut client, "SELECT * FROM t WHERE id# IN (2, 16, 17, 18, 33, 60)")?;
+        }
+    }
+    Ok(())
+}

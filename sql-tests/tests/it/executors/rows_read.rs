@@ -8,7 +8,9 @@ use crate::embedded::Database;
 const SMALL_USERS: usize = 600;
 
 /// Every user has three orders, so these statements return the same rows at both sizes.
-const QUERIES: [&str; 19] = [
+const QUERIES: [&str; 21] = [
+    "SELECT * FROM users WHERE id > 100 ORDER BY id LIMIT 20",
+    "SELECT * FROM users WHERE id BETWEEN 100 AND 120",
     "SELECT * FROM users WHERE email = 'user7'",
     "SELECT * FROM users WHERE lower(email) = 'user7'",
     "SELECT * FROM users WHERE email = 'user7' OR id = 9",

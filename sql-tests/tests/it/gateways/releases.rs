@@ -19,7 +19,7 @@ use cortex_shard_node::{Shard, ShardConfig, StorageKind};
 
 const BEFORE: Versions = Versions { oldest: 9, newest: 9 };
 const NEXT: Versions = Versions { oldest: 9, newest: 10 };
-const LATER: Versions = Versions { oldest: 12, newest: 13 };
+const LATER: Versions = Versions { oldest: 13, newest: 14 };
 
 /// The head of the members' records.
 const HEAD: [u8; 2] = [2, 0];
@@ -31,7 +31,7 @@ async fn serve(meta: &Arc<dyn ShardClient>) -> Result<Arc<MetaService>> {
 
 /// Makes a cluster that the release before has made.
 async fn make_before(meta: &Arc<dyn ShardClient>) -> Result<()> {
-    const VERSION: &[u8] = b"version\x0b";
+    const VERSION: &[u8] = b"version\x0c";
     MetaService::open(meta.clone()).await.map_err(|error| anyhow!("{error}"))?;
     let entries = meta.meta_scan(&HEAD).await?;
     let (_, head) = entries.first().context("there is no head")?;

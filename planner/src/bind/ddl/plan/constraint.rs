@@ -11,7 +11,7 @@ use cortex_shard_api::{
 use super::{
     Ddl, Violation, Work,
     foreign_key_types::check_key_types,
-    index::{included_columns, joined_names, set_null_treatment},
+    index::{include, included_columns, joined_names, set_null_treatment},
     table::{SYSTEM_COLUMNS, ascending, check_key_length, qualified},
     ttl::refers_to_expiring,
 };
@@ -46,7 +46,8 @@ impl Ddl<'_> {
         let name = self.index_constraint_name(table, name, None, "pkey")?;
         let (constraint, index) = (self.catalog.ids.oid()?, self.catalog.ids.oid()?);
         table.primary_key_oids = Some((constraint, index));
-        self.include(table, index, &name, included);
+        // The primary key leads to the whole row.
+        table.included.extend((!included.is_empty()).then_some((index, included)));
         let descriptor = Arc::make_mut(&mut table.descriptor);
         for position in &positions {
             descriptor.columns[*position].not_null = true;
@@ -71,7 +72,7 @@ impl Ddl<'_> {
         let mut index = self.new_index(name.clone(), deferral.is_none(), true, columns)?;
         set_null_treatment(&mut index, key.nulls_not_distinct)?;
         table.deferrable.extend(deferral.map(|deferral| (index.oid, deferral)));
-        self.include(table, index.oid, &index.name, included);
+        include(table, &mut index, included);
         let position = table.descriptor.indexes.len();
         Arc::make_mut(&mut table.descriptor).indexes.push(index);
         table.unique_constraints.push((self.catalog.ids.oid()?, name, position));

@@ -1,6 +1,7 @@
 //! CREATE TABLE.
 
 use cortex_shard_api::Oid;
+use cortex_shard_api::descriptor::IndexState;
 
 use super::{Ddl, Work, placement::check_options, table::empty_table, vector_index::check_metric};
 use crate::{
@@ -49,6 +50,7 @@ impl Ddl<'_> {
         self.create_constraints(&mut table, &constraints, &command.likes)?;
         self.settle_ttl(&mut table)?;
         self.place(&mut table)?;
+        self.add_key_order(&mut table, IndexState::Public)?;
         let parents: Vec<_> = table.descriptor.foreign_keys.iter().map(|key| key.parent).collect();
         self.catalog.put_table(table);
         for parent in parents {

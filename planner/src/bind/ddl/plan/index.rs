@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use cortex_functions::scalar::is_immutable;
 use cortex_shard_api::{
-    Oid, ScalarExpr, SqlType,
+    ScalarExpr, SqlType,
     descriptor::{IndexColumn, IndexDescriptor, IndexExpression},
+    version::is_spoken_by_all,
 };
 use sqlparser::ast::Expr;
 
@@ -34,6 +35,17 @@ use crate::{
 
 /// The first protocol version whose processes preserve `Table::written_predicates`.
 const WRITTEN_PREDICATES_SINCE: u32 = 11;
+
+/// Records the INCLUDE columns of a new index. Its entries store them if all processes can.
+pub(super) fn include(table: &mut Table, index: &mut IndexDescriptor, columns: Vec<usize>) {
+    if columns.is_empty() {
+        return;
+    }
+    if is_spoken_by_all(IndexDescriptor::KEY_ORDER_SINCE) {
+        index.included.clone_from(&columns);
+    }
+    table.included.insert(index.oid, columns);
+}
 
 impl Ddl<'_> {
     pub(super) fn create_index(&mut self, command: &CreateIndex) -> Result<(), PlanError> {
@@ -122,7 +134,7 @@ impl Ddl<'_> {
         if !collations.is_empty() && self.keeps_collations() {
             table.index_collations.insert(index.oid, collations);
         }
-        self.include(&mut table, index.oid, &index.name, included);
+        include(&mut table, &mut index, included);
         let before = table.descriptor.clone();
         let descriptor = Arc::make_mut(&mut table.descriptor);
         descriptor.indexes.push(index);
@@ -163,23 +175,6 @@ impl Ddl<'_> {
                 is_written: false,
             }),
         })
-    }
-
-    /// Notes what an index INCLUDEs. A query gains nothing from it: indexes lead to the keys of rows.
-    pub(super) fn include(
-        &mut self,
-        table: &mut Table,
-        index: Oid,
-        name: &str,
-        columns: Vec<usize>,
-    ) {
-        if !columns.is_empty() {
-            table.included.insert(index, columns);
-            let message = format!(
-                "INCLUDE of index \"{name}\" changes nothing here: rows are read by their keys"
-            );
-            self.notice("00000", message);
-        }
     }
 
     /// What an index of the table is over. 42P17 unless it is immutable.

@@ -201,6 +201,7 @@ impl Ddl<'_> {
         for column in &mut copy.columns {
             column.column = column.column.map(|position| source.positions[position]);
         }
+        copy.included.iter_mut().for_each(|position| *position = source.positions[*position]);
         let expressions = copy.expressions.iter_mut().map(|it| &mut it.expr);
         expressions.chain(&mut copy.predicate).for_each(|expr| *expr = source.moved(expr));
         if let IndexMethod::Vector(spec) = &mut copy.method {

@@ -104,6 +104,10 @@ mod domain;
 /// Columns that are computed from others.
 mod generated;
 
+mod hidden_indexes;
+
+pub use hidden_indexes::{can_omit_slot, needs_conversion};
+
 pub use constraint::columns_of;
 pub use create_table::table_for_query;
 pub use sequence::{check_counter, nextval_sequence};
@@ -315,6 +319,7 @@ pub fn plan(
         created: None,
     };
     ddl.command(command)?;
+    ddl.drop_obsolete_indexes(catalog);
     ddl.follow_changes(catalog)?;
     Ok(DdlPlan {
         catalog: Arc::new(ddl.catalog),
@@ -334,6 +339,7 @@ impl Ddl<'_> {
             DdlCommand::Refresh { name, with_data, concurrently } => {
                 self.refresh(name, *with_data, *concurrently)
             }
+            DdlCommand::ConvertIndexes { name, step } => self.convert_indexes(name, step),
             DdlCommand::CreateView(view) => self.create_view(view),
             DdlCommand::CreateSequence { name, if_not_exists, options } => {
                 self.create_sequence(name, *if_not_exists, options)

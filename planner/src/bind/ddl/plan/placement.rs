@@ -436,8 +436,8 @@ impl Ddl<'_> {
         let name = &table.descriptor.name;
         self.notice("00000", format!("table \"{name}\" moves to its home shard, {why}"));
         let from = table.descriptor.clone();
-        self.move_storage(&mut table)?;
         Arc::make_mut(&mut table.descriptor).placement = Placement::Home(home);
+        self.move_storage(&mut table)?;
         self.work.push(Work::Lock(from.clone()));
         self.work.push(Work::Convert {
             from,

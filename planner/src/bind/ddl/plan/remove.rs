@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cortex_shard_api::Oid;
+use cortex_shard_api::descriptor::IndexDescriptor;
 
 use super::{Ddl, Work};
 use crate::{
@@ -255,19 +256,24 @@ impl Ddl<'_> {
 
 /// Takes an index off a table and moves the positions behind it.
 pub(super) fn remove_index(table: &mut Table, position: usize) {
-    let descriptor = Arc::make_mut(&mut table.descriptor);
-    let removed = descriptor.indexes.remove(position);
-    descriptor.version += 1;
+    let removed = remove_from_list(table, position);
     table.index_options.remove(&removed.oid);
     table.deferrable.remove(&removed.oid);
     table.included.remove(&removed.oid);
     table.statistics_targets.retain(|(relation, _), _| *relation != removed.oid);
     table.index_collations.remove(&removed.oid);
     table.written_predicates.remove(&removed.oid);
+}
+
+/// Removes an index from the descriptor, and keeps what the table records under its OID.
+pub(super) fn remove_from_list(table: &mut Table, position: usize) -> IndexDescriptor {
     table.unique_constraints.retain(|(_, _, index)| *index != position);
     for (_, _, index) in &mut table.unique_constraints {
         if *index > position {
             *index -= 1;
         }
     }
+    let descriptor = Arc::make_mut(&mut table.descriptor);
+    descriptor.version += 1;
+    descriptor.indexes.remove(position)
 }

@@ -325,11 +325,13 @@ impl Ddl<'_> {
             method: IndexMethod::Ordered,
             nulls_not_distinct: false,
             omits_slot: is_spoken_by_all(IndexDescriptor::OMITS_SLOT_SINCE),
+            included: Vec::new(),
         })
     }
 
     /// The same table on fresh storage, indexes too: for rewrites and TRUNCATE.
     pub(super) fn move_storage(&self, table: &mut Table) -> Result<(), PlanError> {
+        self.add_key_order(table, IndexState::Public)?;
         table.move_storage(&self.catalog.ids)
     }
 }

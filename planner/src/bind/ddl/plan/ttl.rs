@@ -30,7 +30,8 @@ impl Ddl<'_> {
         if column == table.descriptor.ttl {
             return Ok(());
         }
-        let old = table.descriptor.indexes.iter().position(|index| index.is_internal());
+        let mut indexes = table.descriptor.indexes.iter();
+        let old = indexes.position(|index| matches!(index.method, IndexMethod::Expiry));
         if let Some(old) = old {
             remove_index(table, old);
         }

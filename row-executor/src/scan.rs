@@ -7,7 +7,6 @@ use std::{
 
 use bytes::Bytes;
 use cortex_functions::scalar;
-use cortex_planner::rows::{Direction, Path, TableAccess};
 use cortex_shard_api::{
     Datum, ShardId, TableDescriptor,
     client::{
@@ -21,8 +20,12 @@ use cortex_shard_api::{
 };
 use futures::future::try_join_all;
 
-use super::{Halt, SMALL_TABLE_ROWS, ranges::Ranges, run::Run};
-use crate::error::PgError;
+use crate::{
+    Halt, SMALL_TABLE_ROWS,
+    plan::{Direction, Path, TableAccess},
+    ranges::Ranges,
+    run::Run,
+};
 
 /// Size of the first page if nothing limits the rows.
 const PAGE_ROWS: usize = 256;
@@ -42,6 +45,9 @@ const SLOTS_WORK: usize = 4 * SLOTS as usize;
 /// Reading fewer rows is cheaper than a request that skips them.
 const SKIPPED_ROWS_MIN: usize = 32;
 
+/// A merge for more rows reads whole rows from the start.
+const FETCHED_ROWS_MAX: usize = 128;
+
 /// The rows of one path on one shard.
 struct Stream<'p> {
     path: &'p Path,
@@ -50,6 +56,8 @@ struct Stream<'p> {
     unread: Ranges,
     page_rows: usize,
     rows: VecDeque<StoredRow>,
+    /// True if the pages contain index entries instead of rows.
+    reads_entries: bool,
     /// The position of the first of `rows` in the merged order, once it is needed.
     head: Option<Bytes>,
 }
@@ -60,6 +68,7 @@ pub(super) struct Scan<'p> {
     streams: Vec<Stream<'p>>,
     /// Row keys that a union of paths has returned.
     seen: HashSet<Bytes>,
+    page_growth: usize,
 }
 
 impl<'p> Scan<'p> {
@@ -71,8 +80,53 @@ impl<'p> Scan<'p> {
         n_wanted: Option<usize>,
     ) -> Result<Scan<'p>, Halt> {
         let mut scan = Scan::new(run, access, first_register, n_wanted).await?;
-        scan.start(run).await?;
+        scan.begin(run, n_wanted).await?;
         Ok(scan)
+    }
+
+    /// Reads the first pages. A short merge uses few of their rows, so it begins with index entries
+    /// and fetches a row when it is next, unless each fetch would be a round trip.
+    async fn begin(&mut self, run: &mut Run<'_>, n_wanted: Option<usize>) -> Result<(), Halt> {
+        if self.merges_entries()
+            && n_wanted.is_some_and(|n_wanted| n_wanted <= FETCHED_ROWS_MAX)
+            && !run.host.shard(self.streams[0].shard)?.is_remote()
+        {
+            self.streams.iter_mut().for_each(|stream| stream.reads_entries = true);
+        }
+        self.start(run).await
+    }
+
+    /// True if the scan merges several shards in the order of an index, and can read its entries.
+    fn merges_entries(&self) -> bool {
+        self.streams.len() > 1
+            && matches!(&self.access.paths[..], [Path { index: Some(_), direction: Some(_), .. }])
+            && is_countable(self.access)
+    }
+
+    /// Skips the first rows of a merge by their index entries. Returns how many there were.
+    async fn pass_merged(&mut self, run: &mut Run<'_>, n_max: usize) -> Result<usize, Halt> {
+        let (access, first_register) = (self.access, self.first_register);
+        let mut entries = Scan::new(run, access, first_register, Some(n_max)).await?;
+        for stream in &mut entries.streams {
+            stream.reads_entries = true;
+            // Shards hold about equal parts, so two pages nearly always suffice.
+            stream.page_rows =
+                SCAN_ROWS_MAX.min(n_max / self.streams.len() * 9 / 16 + SKIPPED_ROWS_MIN / 2);
+        }
+        entries.page_growth = 1;
+        entries.start(run).await?;
+        let (mut n_passed, mut last) = (0, None);
+        while n_passed < n_max
+            && let Some(position) = entries.next_stream(run).await?
+        {
+            let stream = &mut entries.streams[position];
+            (last, n_passed) = (stream.head.take(), n_passed + 1);
+            stream.rows.pop_front();
+        }
+        if let Some(last) = last {
+            self.streams.iter_mut().for_each(|stream| stream.skip_past(last.clone()));
+        }
+        Ok(n_passed)
     }
 
     /// Opens a scan after its first `offset` rows, which are not decoded.
@@ -84,13 +138,18 @@ impl<'p> Scan<'p> {
     ) -> Result<Scan<'p>, Halt> {
         run.expect(offset)?;
         let mut scan = Scan::new(run, access, first_register, n_wanted).await?;
-        let mut n_left = offset;
-        if scan.streams.len() == 1 && offset >= SKIPPED_ROWS_MIN && is_countable(access) {
-            n_left -= scan.pass(run, 0, offset).await?;
-            scan.streams[0].page_rows =
-                n_wanted.map_or(PAGE_ROWS, |n| n - offset).clamp(1, SCAN_ROWS_MAX);
+        let (mut n_left, mut n_wanted) = (offset, n_wanted);
+        let is_single = scan.streams.len() == 1 && is_countable(access);
+        if offset >= SKIPPED_ROWS_MIN && (is_single || scan.merges_entries()) {
+            n_left -= match is_single {
+                true => scan.pass(run, 0, offset).await?,
+                false => scan.pass_merged(run, offset).await?,
+            };
+            n_wanted = n_wanted.map(|n_wanted| n_wanted - offset);
+            let page_rows = first_page(&access.paths[0], n_wanted, scan.streams.len());
+            scan.streams.iter_mut().for_each(|stream| stream.page_rows = page_rows);
         }
-        scan.start(run).await?;
+        scan.begin(run, n_wanted).await?;
         while n_left > 0 && scan.next_row(run).await?.is_some() {
             n_left -= 1;
         }
@@ -122,7 +181,7 @@ impl<'p> Scan<'p> {
             let limit = COUNT_KEYS_MAX.min(n_max - n_passed).min(run.work_left().saturating_add(1));
             let keys = Access::Count { index: stream.path.index, ranges: stream.unread.clone() };
             let rows = client.scan_rows(stream.request(self.access, keys, limit, context)).await?;
-            let invalid = || PgError::internal("a shard has answered a count with rows");
+            let invalid = || Halt::internal("a shard has answered a count with rows");
             let Counted { n_keys, last } = Counted::from_rows(rows).ok_or_else(invalid)?;
             let n_keys = usize::try_from(n_keys).unwrap_or(limit).min(limit);
             run.count_read(self.first_register, n_keys);
@@ -144,30 +203,24 @@ impl<'p> Scan<'p> {
         first_register: usize,
         n_wanted: Option<usize>,
     ) -> Result<Scan<'p>, Halt> {
-        let (mut streams, n_wanted) = (Vec::new(), n_wanted.map(|n| n.min(u32::MAX as usize)));
+        let mut streams = Vec::new();
         for path in &access.paths {
-            let ranges = run.ranges(access, path).await?;
-            let page_rows = match (n_wanted, ranges.len()) {
-                _ if path.n_skipped > 0 => SMALL_TABLE_ROWS,
-                (None, _) => PAGE_ROWS,
-                (Some(n_wanted), 0 | 1) => n_wanted,
-                // Another page would repeat the seek in every slot.
-                (Some(n_wanted), n_shards) if path.merges_slots => {
-                    n_wanted.min(n_wanted / n_shards * 5 / 4 + 32)
-                }
-                // Shards hold about equal parts, and the one with more is asked again.
-                (Some(n_wanted), n_shards) => n_wanted.min(n_wanted / n_shards * 3 / 2 + 3),
-            };
+            let mut ranges = run.ranges(access, path).await?;
+            if let Some((_, only)) = run.options.part.filter(|(step, _)| *step == first_register) {
+                ranges.retain(|shard, _| *shard == only);
+            }
+            let page_rows = first_page(path, n_wanted, ranges.len());
             streams.extend(ranges.into_iter().map(|(shard, unread)| Stream {
                 path,
                 shard,
                 unread,
-                page_rows: page_rows.clamp(1, SCAN_ROWS_MAX),
+                page_rows,
                 rows: VecDeque::new(),
+                reads_entries: path.is_index_only,
                 head: None,
             }));
         }
-        Ok(Scan { access, first_register, streams, seen: HashSet::new() })
+        Ok(Scan { access, first_register, streams, seen: HashSet::new(), page_growth: PAGE_GROWTH })
     }
 
     async fn start(&mut self, run: &mut Run<'_>) -> Result<(), Halt> {
@@ -195,7 +248,11 @@ impl<'p> Scan<'p> {
     }
 
     async fn refill(&mut self, run: &mut Run<'_>, position: usize) -> Result<(), Halt> {
-        let stream = &self.streams[position];
+        let stream = &mut self.streams[position];
+        // A filter may make the scan long, and then pages of rows are cheaper than single fetches.
+        if stream.page_rows > FETCHED_ROWS_MAX && self.page_growth > 1 {
+            stream.reads_entries = stream.path.is_index_only;
+        }
         let (client, context) = run.reach(stream.shard).await?;
         run.charge_round_trip(&*client)?;
         let page = stream.read(self.access, &*client, context).await?;
@@ -206,7 +263,7 @@ impl<'p> Scan<'p> {
     fn accept(&mut self, run: &mut Run<'_>, at: usize, page: Vec<StoredRow>) -> Result<(), Halt> {
         let stream = &mut self.streams[at];
         // A row of an index costs a second lookup.
-        let row_work = match (stream.path.index, stream.path.is_index_only) {
+        let row_work = match (stream.path.index, stream.reads_entries) {
             (Some(_), true) => 1,
             (None, _) => 2,
             (Some(_), false) => 4,
@@ -221,27 +278,50 @@ impl<'p> Scan<'p> {
             _ if stream.path.is_points => drop(stream.unread.drain(stream.next_points())),
             // The skipped columns have many values, and such a search cannot be continued.
             Some(_) if stream.path.n_skipped > 0 => return Err(Halt::TooLarge),
-            Some(last) => stream.skip_past(key_of(run, &self.access.table, stream.path, last)?),
+            Some(last) => stream.skip_past(stream.key_of(run, &self.access.table, last)?),
             None => stream.unread.clear(),
         }
-        stream.page_rows = SCAN_ROWS_MAX.min(stream.page_rows * PAGE_GROWTH);
+        stream.page_rows = SCAN_ROWS_MAX.min(stream.page_rows * self.page_growth);
         stream.rows = page.into();
         Ok(())
     }
 
     /// Puts the next row into the registers. Returns false at the end.
     pub async fn load(&mut self, run: &mut Run<'_>) -> Result<bool, Halt> {
-        let Some((path, stored)) = self.next_row(run).await? else { return Ok(false) };
-        decode(self.access, path, &stored, &mut run.registers[self.first_register..]).map(|()| true)
+        let Some((position, mut stored)) = self.next_row(run).await? else { return Ok(false) };
+        let (access, Stream { path, shard, reads_entries, .. }) =
+            (self.access, &self.streams[position]);
+        if *reads_entries && !path.is_index_only {
+            let (client, context) = run.reach(*shard).await?;
+            let request =
+                GetRequest { context, table: access.table.clone(), keys: vec![stored.key] };
+            let found = client.get(request).await?.pop().flatten();
+            stored = found.ok_or_else(|| Halt::internal("an index has an entry without a row"))?;
+            run.charge(stored.value.len() / BYTES_PER_UNIT)?;
+        }
+        let registers = &mut run.registers[self.first_register..];
+        if access.needs_identity {
+            let n_columns = access.table.columns.len();
+            registers[n_columns] = Datum::Bytea(stored.key[..].into());
+            registers[n_columns + 1] = Datum::Int8(stored.version.0.cast_signed());
+        }
+        match path.index.filter(|_| path.is_index_only) {
+            Some(index) => decode_entry(access, path, index, &stored, registers)?,
+            None => {
+                run.decode(&access.table, self.first_register, (&stored.value, &access.columns))?
+            }
+        }
+        Ok(true)
     }
 
-    async fn next_row(&mut self, run: &mut Run<'_>) -> Result<Option<(&'p Path, StoredRow)>, Halt> {
+    /// Returns the next row or entry, with the position of its stream.
+    async fn next_row(&mut self, run: &mut Run<'_>) -> Result<Option<(usize, StoredRow)>, Halt> {
         while let Some(position) = self.next_stream(run).await? {
             let stream = &mut self.streams[position];
             let Some(stored) = stream.rows.pop_front() else { continue };
             stream.head = None;
             if self.access.paths.len() == 1 || self.seen.insert(stored.key.clone()) {
-                return Ok(Some((stream.path, stored)));
+                return Ok(Some((position, stored)));
             }
         }
         Ok(None)
@@ -259,7 +339,7 @@ impl<'p> Scan<'p> {
             let Some(first) = stream.rows.front() else { continue };
             let Some(direction) = direction else { return Ok(Some(position)) };
             if stream.head.is_none() {
-                stream.head = Some(key_of(run, &self.access.table, stream.path, first)?);
+                stream.head = Some(stream.key_of(run, &self.access.table, first)?);
             }
             let is_before = |best: usize| {
                 let order = self.streams[position].head.cmp(&self.streams[best].head);
@@ -315,7 +395,7 @@ impl Stream<'_> {
             }
             None if self.path.merges_slots => Access::AcrossSlots(ranges),
             None => Access::KeyRanges(ranges),
-            Some(index) if self.path.is_index_only => Access::IndexEntries { index, ranges },
+            Some(index) if self.reads_entries => Access::IndexEntries { index, ranges },
             Some(index) => Access::IndexRanges { index, ranges },
         };
         Ok(client.scan_rows(self.request(access, keys, self.page_rows, context)).await?)
@@ -339,6 +419,28 @@ impl Stream<'_> {
         ScanRowsRequest { context, spec, reverse: self.is_backward() }
     }
 
+    /// Returns the key under which the stream has found a row.
+    fn key_of(
+        &self,
+        run: &Run<'_>,
+        table: &TableDescriptor,
+        stored: &StoredRow,
+    ) -> Result<Bytes, Halt> {
+        if self.path.merges_slots {
+            return Ok(key::without_slot(&stored.key));
+        }
+        let Some(index) = self.path.index else { return Ok(stored.key.clone()) };
+        if self.reads_entries {
+            let (entry, _) = key::split_entry(&table.indexes[index], &stored.value)?;
+            return Ok(stored.value.slice_ref(entry));
+        }
+        let row = row::decode(table, &stored.value)?;
+        let entry =
+            scalar::index_entry(table, &table.indexes[index], &row, &stored.key, &run.eval)?;
+        let missing = || Halt::internal("a partial index has an entry of a row that it excludes");
+        Ok(entry.ok_or_else(missing)?.0)
+    }
+
     /// Removes the keys up to and including `last` from the unread ranges.
     fn skip_past(&mut self, last: Bytes) {
         let is_backward = self.is_backward();
@@ -354,6 +456,20 @@ impl Stream<'_> {
     }
 }
 
+/// Returns the size of the first page on each of `n_shards` shards.
+fn first_page(path: &Path, n_wanted: Option<usize>, n_shards: usize) -> usize {
+    let n_rows = match n_wanted.map(|n_wanted| n_wanted.min(u32::MAX as usize)) {
+        _ if path.n_skipped > 0 => SMALL_TABLE_ROWS,
+        None => PAGE_ROWS,
+        Some(n_wanted) if n_shards <= 1 => n_wanted,
+        // Another page would repeat the seek in every slot.
+        Some(n_wanted) if path.merges_slots => n_wanted.min(n_wanted / n_shards * 5 / 4 + 32),
+        // Shards hold about equal parts, and the one with more is asked again.
+        Some(n_wanted) => n_wanted.min(n_wanted / n_shards * 3 / 2 + 3),
+    };
+    n_rows.clamp(1, SCAN_ROWS_MAX)
+}
+
 /// True if `Access::Count` finds exactly the rows of a step.
 fn is_countable(access: &TableAccess) -> bool {
     matches!(&access.paths[..], [Path { n_skipped: 0, merges_slots: false, is_points: false, .. }])
@@ -361,48 +477,30 @@ fn is_countable(access: &TableAccess) -> bool {
         && is_spoken_by_all(Access::LATER_VARIANTS_SINCE)
 }
 
-/// Returns the key under which a path has found a row.
-fn key_of(
-    run: &Run<'_>,
-    table: &TableDescriptor,
-    path: &Path,
-    stored: &StoredRow,
-) -> Result<Bytes, Halt> {
-    if path.merges_slots {
-        return Ok(key::without_slot(&stored.key));
-    }
-    let Some(index) = path.index else { return Ok(stored.key.clone()) };
-    if path.is_index_only {
-        return Ok(stored.value.clone());
-    }
-    let row = row::decode(table, &stored.value)?;
-    let entry = scalar::index_entry(table, &table.indexes[index], &row, &stored.key, &run.eval)?;
-    let missing = || PgError::internal("a partial index has an entry of a row that it excludes");
-    Ok(entry.ok_or_else(missing)?.0)
-}
-
-/// Writes the columns that the statement reads into the table's registers.
-fn decode(
+/// Writes the columns that the statement reads from an index entry into the table's registers.
+fn decode_entry(
     access: &TableAccess,
     path: &Path,
+    index: usize,
     stored: &StoredRow,
     registers: &mut [Datum],
 ) -> Result<(), Halt> {
     let table = &*access.table;
-    if access.needs_identity {
-        registers[table.columns.len()] = Datum::Bytea(stored.key[..].into());
-        registers[table.columns.len() + 1] = Datum::Int8(stored.version.0.cast_signed());
-    }
-    let Some(index) = path.index.filter(|_| path.is_index_only) else {
-        let values = row::decode_columns(table, &stored.value, &access.columns)?;
-        for (position, value) in access.columns.iter().zip(values) {
-            registers[*position] = value;
-        }
-        return Ok(());
-    };
     let index = &table.indexes[index];
+    let (entry, value) = key::split_entry(index, &stored.value)?;
+    if !index.included.is_empty() {
+        for (position, bytes) in index.included.iter().zip(key::included_values(index, value)?) {
+            if access.columns.contains(position) {
+                let ty = table.columns[*position].ty.ty;
+                registers[*position] =
+                    bytes.map_or(Ok(Datum::Null), |it| row::read_value(it, ty))?;
+            }
+        }
+    }
     let mut read = |bytes: &mut &[u8], position: Option<usize>, ty, order| {
-        let position = position.filter(|position| access.columns.contains(position));
+        // An included value is exact, but the key of a numeric has lost its scale.
+        let position =
+            position.filter(|at| access.columns.contains(at) && !index.included.contains(at));
         let length = match position {
             Some(position) => {
                 let (value, length) = decode_datum(bytes, ty, order)?;
@@ -414,7 +512,7 @@ fn decode(
         *bytes = &bytes[length..];
         Ok::<(), Halt>(())
     };
-    let mut entry = &stored.value[key::entry_header(table, index)..];
+    let mut entry = &entry[key::entry_header(table, index)..];
     for (column, (ty, order)) in index.columns.iter().zip(&path.columns) {
         read(&mut entry, column.column, *ty, *order)?;
     }

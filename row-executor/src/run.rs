@@ -1,20 +1,25 @@
 //! The state of one attempt: its registers, its work limit and its snapshots.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cortex_functions::{scalar, session::EvalContext};
-use cortex_planner::{
-    explain::StepCounts,
-    rows::{Block, Expr, RowPlan, Subquery, SubqueryResult},
-};
 use cortex_shard_api::{
-    Datum, ScalarExpr, ShardId, SnapshotId,
+    Datum, ScalarExpr, ShardId, SnapshotId, TableDescriptor, ValueError,
     client::{RequestContext, Row, ShardClient},
+    row::{self, RowLayout},
     value::ArrayValue,
 };
 
-use super::{Halt, SMALL_TABLE_ROWS};
-use crate::exec::{session::Session, settings::RowExecutor};
+use crate::{
+    Halt, Host, SMALL_TABLE_ROWS,
+    plan::{Block, Expr, Path, Source, Subquery, SubqueryResult},
+};
+
+/// Rows that each step has read, by the step's first register.
+pub type StepCounts = BTreeMap<usize, usize>;
 
 /// Work of one attempt at most. One unit is roughly half a microsecond, so an attempt that fails
 /// costs a few times as much as DataFusion's planning.
@@ -34,13 +39,28 @@ const NODES_PER_UNIT: usize = 8;
 /// Work after which other tasks get the thread, and a cancellation takes effect.
 const YIELD_WORK: usize = 2_048;
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Options {
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
     pub opens_snapshots: bool,
     /// EXPLAIN ANALYZE counts rows and takes no locks.
     pub explains: bool,
-    /// Attempts that ended because a row had changed.
-    pub n_retries: usize,
+    /// `cortex.row_executor = always`
+    pub is_forced: bool,
+    /// True if SKIP LOCKED also skips rows that have changed since they were read.
+    pub skips_changed: bool,
+    /// Reference tables are read from the copy on this shard, where there is one.
+    pub copies_on: Option<ShardId>,
+    /// The step with this first register reads only this shard.
+    pub part: Option<(usize, ShardId)>,
+}
+
+/// What an attempt needs to know of one execution of a statement.
+pub struct Statement<'a> {
+    pub registers: Vec<Datum>,
+    pub parameters: &'a [Datum],
+    pub eval: EvalContext,
+    /// The context of all requests.
+    pub base: RequestContext,
 }
 
 /// A shard that the attempt has read.
@@ -57,15 +77,16 @@ impl Drop for Visited {
     }
 }
 
-pub(super) struct Run<'a> {
-    pub session: &'a mut Session,
-    pub options: Options,
-    pub registers: Vec<Datum>,
-    pub eval: EvalContext,
+pub struct Run<'a> {
+    pub(crate) host: &'a mut dyn Host,
+    pub(crate) options: Options,
+    pub(crate) registers: Vec<Datum>,
+    pub(crate) eval: EvalContext,
     /// Rows that do not depend on the enclosing rows, by the first register of their step.
-    pub cached_rows: BTreeMap<usize, Arc<[Row]>>,
-    pub small_table_rows: usize,
-    plan: &'a RowPlan,
+    pub(crate) cached_rows: BTreeMap<usize, Arc<[Row]>>,
+    pub(crate) small_table_rows: usize,
+    /// The layout of the row that each step has decoded last, with the step's first register.
+    layouts: Vec<(usize, RowLayout)>,
     parameters: &'a [Datum],
     base: RequestContext,
     visited: BTreeMap<ShardId, Visited>,
@@ -78,82 +99,103 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub fn new(
-        session: &'a mut Session,
-        plan: &'a RowPlan,
-        parameters: &'a [Datum],
-        options: Options,
-    ) -> Run<'a> {
-        let is_forced = session.settings.row_executor() == RowExecutor::Always;
-        let factor = if is_forced { ALWAYS_FACTOR } else { 1 };
+    pub fn new(host: &'a mut dyn Host, statement: Statement<'a>, options: Options) -> Run<'a> {
+        let Statement { registers, parameters, eval, base } = statement;
+        let factor = if options.is_forced { ALWAYS_FACTOR } else { 1 };
         Run {
+            host,
             options,
-            registers: vec![Datum::Null; plan.n_registers],
-            eval: session.eval_context(),
+            registers,
+            eval,
             cached_rows: BTreeMap::new(),
             small_table_rows: SMALL_TABLE_ROWS * factor,
-            plan,
+            layouts: Vec::new(),
             parameters,
-            base: session.read_base(),
+            base,
             visited: BTreeMap::new(),
             computed: Vec::new(),
             counts: StepCounts::new(),
             work: 0,
             work_max: WORK_MAX * factor,
             next_yield: YIELD_WORK,
-            session,
         }
     }
 
-    /// Returns the rows of the statement's outermost block.
-    pub async fn statement(&mut self, block: &Block) -> Result<Vec<Row>, Halt> {
-        self.compute_constants()?;
+    /// Returns the rows of the statement's outermost block. `has_effects` is true if its outputs
+    /// call a volatile function.
+    pub async fn rows(&mut self, block: &Block, has_effects: bool) -> Result<Vec<Row>, Halt> {
         let rows = self.select(block).await?;
-        if !self.plan.has_effects {
+        if !has_effects {
             return self.project(block, rows).await;
         }
         // DataFusion would repeat the effects, so from here on the attempt cannot be given up.
         self.work_max = usize::MAX;
         self.project(block, rows).await.map_err(|halt| match halt {
-            Halt::Value(error) => Halt::Failed(Box::new((*error).into())),
+            Halt::Value(error) => Halt::Failed(error),
             halt => halt,
         })
     }
 
-    pub fn compute_constants(&mut self) -> Result<(), Halt> {
-        for (register, constant) in &self.plan.constants {
-            self.registers[*register] = self.evaluate(constant)?;
+    /// Returns the shards that the first step reads, if they are known without reading a row.
+    pub async fn first_shards(&mut self, block: &Block) -> Option<Vec<ShardId>> {
+        let Source::Table(access) = &block.steps.first()?.source else { return None };
+        if access.paths.iter().flat_map(Path::exprs).any(|expr| !expr.subqueries.is_empty()) {
+            return None;
         }
-        Ok(())
+        let mut shards = BTreeSet::new();
+        for path in &access.paths {
+            shards.extend(self.ranges(access, path).await.ok()?.into_keys());
+        }
+        Some(shards.into_iter().collect())
+    }
+
+    /// Decodes some columns of a stored row into the registers of its step.
+    pub(crate) fn decode(
+        &mut self,
+        table: &TableDescriptor,
+        first_register: usize,
+        (bytes, columns): (&[u8], &[usize]),
+    ) -> Result<(), ValueError> {
+        let version = row::version_of(bytes)?;
+        let known = self.layouts.iter().position(|(step, _)| *step == first_register);
+        let at = known.unwrap_or_else(|| {
+            self.layouts.push((first_register, RowLayout::new(table, version)));
+            self.layouts.len() - 1
+        });
+        let layout = &mut self.layouts[at].1;
+        if layout.version != version {
+            *layout = RowLayout::new(table, version);
+        }
+        row::decode_into(table, layout, bytes, columns, &mut self.registers[first_register..])
     }
 
     pub fn into_counts(self) -> StepCounts {
         self.counts
     }
 
-    pub fn count_read(&mut self, first_register: usize, n_rows: usize) {
+    pub(crate) fn count_read(&mut self, first_register: usize, n_rows: usize) {
         if self.options.explains {
             *self.counts.entry(first_register).or_default() += n_rows;
         }
     }
 
     /// Adds work, and fails once the attempt has reached its limit.
-    pub fn charge(&mut self, work: usize) -> Result<(), Halt> {
+    pub(crate) fn charge(&mut self, work: usize) -> Result<(), Halt> {
         self.work = self.work.saturating_add(work);
         if self.work > self.work_max { Err(Halt::TooLarge) } else { Ok(()) }
     }
 
-    pub fn work_left(&self) -> usize {
+    pub(crate) fn work_left(&self) -> usize {
         self.work_max.saturating_sub(self.work)
     }
 
     /// Fails if so much more work would exceed the limit.
-    pub fn expect(&self, work: usize) -> Result<(), Halt> {
+    pub(crate) fn expect(&self, work: usize) -> Result<(), Halt> {
         if self.work.saturating_add(work) > self.work_max { Err(Halt::TooLarge) } else { Ok(()) }
     }
 
     /// Lets other tasks run now and then. Requests to a shard in this process never do.
-    pub async fn cooperate(&mut self) {
+    pub(crate) async fn cooperate(&mut self) {
         if self.work >= self.next_yield {
             self.next_yield = self.work + YIELD_WORK;
             tokio::task::yield_now().await;
@@ -161,12 +203,12 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the client and the context for one request. All requests to a shard see one state.
-    pub async fn reach(
+    pub(crate) async fn reach(
         &mut self,
         shard: ShardId,
     ) -> Result<(Arc<dyn ShardClient>, RequestContext), Halt> {
         if !self.visited.contains_key(&shard) {
-            let client = self.session.readers().get(shard)?;
+            let client = self.host.shard(shard)?;
             let snapshot = match self.options.opens_snapshots {
                 true => Some(client.open_snapshot(&self.base, &[]).await?),
                 false => None,
@@ -181,7 +223,7 @@ impl<'a> Run<'a> {
     }
 
     /// Charges for requests that are sent together.
-    pub fn charge_round_trip(&mut self, client: &dyn ShardClient) -> Result<(), Halt> {
+    pub(crate) fn charge_round_trip(&mut self, client: &dyn ShardClient) -> Result<(), Halt> {
         self.charge(if client.is_remote() { ROUND_TRIP_WORK } else { 0 })
     }
 
@@ -227,13 +269,13 @@ impl<'a> Run<'a> {
         })
     }
 
-    pub async fn value(&mut self, expr: &Expr) -> Result<Datum, Halt> {
+    pub(crate) async fn value(&mut self, expr: &Expr) -> Result<Datum, Halt> {
         self.prepare(expr).await?;
         self.evaluate(&expr.scalar)
     }
 
     /// True if all terms hold for the current registers.
-    pub async fn holds(&mut self, terms: &[Expr]) -> Result<bool, Halt> {
+    pub(crate) async fn holds(&mut self, terms: &[Expr]) -> Result<bool, Halt> {
         for term in terms {
             self.prepare(term).await?;
             if !scalar::holds(&term.scalar, &self.registers, self.parameters, &self.eval)? {
@@ -243,11 +285,11 @@ impl<'a> Run<'a> {
         Ok(true)
     }
 
-    pub fn save(&self, registers: &[usize]) -> Row {
+    pub(crate) fn save(&self, registers: &[usize]) -> Row {
         registers.iter().map(|register| self.registers[*register].clone()).collect()
     }
 
-    pub fn restore(&mut self, registers: &[usize], values: Row) {
+    pub(crate) fn restore(&mut self, registers: &[usize], values: Row) {
         for (register, value) in registers.iter().zip(values) {
             self.registers[*register] = value;
         }

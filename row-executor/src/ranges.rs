@@ -3,10 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cortex_planner::{
-    route::domain::{Comparison, Cut, Domain},
-    rows::{Bound, Path, Probe, ShardKeyValue, TableAccess, Values},
-};
 use cortex_shard_api::{
     Datum, ShardId, SqlType, TableDescriptor,
     descriptor::Placement,
@@ -14,7 +10,12 @@ use cortex_shard_api::{
     key::{self, KeyOrder, NOT_NULL_MARKERS, encode_datum, prefix_end},
 };
 
-use super::{Halt, run::Run};
+use crate::{
+    Halt,
+    pattern::{above_prefix, like_prefix},
+    plan::{Bound, Comparison, Path, Probe, ShardKeyValue, TableAccess, Values},
+    run::Run,
+};
 
 /// Work of one seek.
 const RANGE_WORK: usize = 4;
@@ -64,12 +65,18 @@ struct Evaluated {
 }
 
 impl Run<'_> {
-    pub async fn ranges(
+    pub(crate) async fn ranges(
         &mut self,
         access: &TableAccess,
         path: &Path,
     ) -> Result<BTreeMap<ShardId, Ranges>, Halt> {
         let mut by_shard: BTreeMap<ShardId, Ranges> = BTreeMap::new();
+        // The identity of a row is that of its primary copy, on which it is locked and written.
+        let copy = self.options.copies_on.filter(|shard| {
+            let is_here =
+                matches!(&access.table.placement, Placement::Reference(all) if all.contains(shard));
+            is_here && !access.needs_identity
+        });
         for probe in &path.probes {
             let Some(values) = self.probe(&access.table, path, probe).await? else { continue };
             let n_prefixes = values.lists.iter().map(Vec::len).fold(1, usize::saturating_mul);
@@ -91,6 +98,7 @@ impl Run<'_> {
                 };
                 let shards = match &location {
                     Some((shard, _)) => std::slice::from_ref(shard),
+                    None if copy.is_some() => copy.as_slice(),
                     None => owners(access, path, &range),
                 };
                 self.charge(shards.len().saturating_sub(1) * RANGE_WORK)?;
@@ -151,7 +159,7 @@ impl Run<'_> {
         bound: &Bound,
         ty: SqlType,
     ) -> Result<Option<Vec<(Comparison, Datum)>>, Halt> {
-        let (pattern, domain): (_, fn(&str, SqlType) -> Domain) = match bound {
+        let (pattern, is_like) = match bound {
             Bound::NotNull => return Ok(Some(Vec::new())),
             Bound::Compare(comparison, value) => {
                 let is_upper = matches!(comparison, Comparison::Less | Comparison::LessOrEqual);
@@ -162,21 +170,18 @@ impl Run<'_> {
                     Fitted::Below => (!is_upper).then(Vec::new),
                 });
             }
-            Bound::Like(pattern) => (pattern, Domain::like),
-            Bound::StartsWith(start) => (start, Domain::prefix),
+            Bound::Like(pattern) => (pattern, true),
+            Bound::StartsWith(start) => (start, false),
         };
         let Datum::Text(pattern) = self.value(pattern).await? else { return Ok(None) };
-        let domain = domain(&pattern, ty);
-        let Some(span) = domain.spans().first() else { return Ok(None) };
-        let side = |cut: &Cut, before, behind| match cut {
-            Cut::At { value, after, .. } => {
-                Some((if *after { behind } else { before }, value.clone()))
-            }
-            Cut::Min | Cut::Max => None,
+        let (prefix, is_whole) =
+            if is_like { like_prefix(&pattern) } else { (pattern.into(), false) };
+        let high = match is_whole {
+            true => Some((Comparison::LessOrEqual, prefix.clone())),
+            false => above_prefix(&prefix).map(|end| (Comparison::Less, end)),
         };
-        let low = side(&span.low, Comparison::GreaterOrEqual, Comparison::Greater);
-        let high = side(&span.high, Comparison::Less, Comparison::LessOrEqual);
-        Ok(Some(low.into_iter().chain(high).collect()))
+        let both = [(Comparison::GreaterOrEqual, prefix)].into_iter().chain(high);
+        Ok(Some(both.map(|(comparison, text)| (comparison, Datum::Text(text.into()))).collect()))
     }
 }
 

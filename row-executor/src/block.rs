@@ -5,19 +5,20 @@ use std::{
     sync::Arc,
 };
 
-use cortex_planner::{
-    lower::LockWait,
-    rows::{Block, Expr, Extent, Outputs, Source, Step},
-};
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId,
+    Datum, LogIndex, ShardId, ValueError, ValueErrorKind,
     client::{Key, LockedRow, Row},
     key::{self, KeyOrder, encode_datum},
 };
 use futures::future::BoxFuture;
 
-use super::{Halt, groups::Groups, run::Run, scan::Scan};
-use crate::{error::PgError, exec::locking::RECHECKS_MAX};
+use crate::{
+    Halt,
+    groups::Groups,
+    plan::{Block, Expr, Extent, LockWait, Outputs, Source, Step},
+    run::Run,
+    scan::Scan,
+};
 
 /// Bytes of a value that count as one unit of work each time the value is copied.
 const BYTES_PER_UNIT: usize = 512;
@@ -44,7 +45,10 @@ struct Collected {
 
 impl Run<'_> {
     /// Returns the rows of a subquery.
-    pub fn nested<'r>(&'r mut self, block: &'r Block) -> BoxFuture<'r, Result<Vec<Row>, Halt>> {
+    pub(crate) fn nested<'r>(
+        &'r mut self,
+        block: &'r Block,
+    ) -> BoxFuture<'r, Result<Vec<Row>, Halt>> {
         Box::pin(async move {
             let rows = self.select(block).await?;
             self.project(block, rows).await
@@ -52,7 +56,7 @@ impl Run<'_> {
     }
 
     /// Returns the saved registers of each result row.
-    pub async fn select(&mut self, block: &Block) -> Result<Vec<Row>, Halt> {
+    pub(crate) async fn select(&mut self, block: &Block) -> Result<Vec<Row>, Halt> {
         let mut offset = self.count(block.offset.as_ref()).await?.unwrap_or(0);
         let limit = self.count(block.limit.as_ref()).await?;
         if limit == Some(0) {
@@ -112,7 +116,11 @@ impl Run<'_> {
     }
 
     /// Computes the select list from saved registers.
-    pub async fn project(&mut self, block: &Block, mut rows: Vec<Row>) -> Result<Vec<Row>, Halt> {
+    pub(crate) async fn project(
+        &mut self,
+        block: &Block,
+        mut rows: Vec<Row>,
+    ) -> Result<Vec<Row>, Halt> {
         for row in &mut rows {
             match &block.outputs {
                 Outputs::Saved(n_columns) => row.truncate(*n_columns),
@@ -239,7 +247,7 @@ impl Run<'_> {
     }
 
     /// Returns bytes that are equal for equal values.
-    pub async fn encode(&mut self, exprs: &[Expr]) -> Result<Vec<u8>, Halt> {
+    pub(crate) async fn encode(&mut self, exprs: &[Expr]) -> Result<Vec<u8>, Halt> {
         let mut key = Vec::new();
         for expr in exprs {
             encode_datum(
@@ -267,12 +275,10 @@ impl Run<'_> {
                     of_shard.1.push((key, version));
                 }
             }
-            let skips_changed =
-                lock.wait == LockWait::SkipLocked && self.options.n_retries >= RECHECKS_MAX;
+            let skips_changed = lock.wait == LockWait::SkipLocked && self.options.skips_changed;
             let mut is_kept = vec![true; rows.len()];
             for (shard, (positions, keys)) in by_shard {
-                let mode = (lock.strength, lock.wait);
-                let outcomes = self.session.lock_rows(shard, &lock.table, keys, mode).await?;
+                let outcomes = self.host.lock_rows(shard, lock, keys).await?;
                 for (position, outcome) in positions.into_iter().zip(outcomes) {
                     match outcome {
                         LockedRow::Same(_) => {}
@@ -289,12 +295,12 @@ impl Run<'_> {
 }
 
 /// Returns the row key and the version at the start of `values`.
-pub(in crate::exec) fn identity(values: &[Datum]) -> Result<(Key, LogIndex), PgError> {
+pub fn identity(values: &[Datum]) -> Result<(Key, LogIndex), ValueError> {
     match values {
         [Datum::Bytea(key), Datum::Int8(version), ..] => {
             Ok((Key::copy_from_slice(key), LogIndex(version.cast_unsigned())))
         }
-        _ => Err(PgError::internal("a row of the row executor has lost its identity")),
+        _ => Err(ValueError::new(ValueErrorKind::Internal, "a row has lost its identity")),
     }
 }
 

@@ -3,14 +3,19 @@
 use std::collections::{HashMap, HashSet};
 
 use cortex_functions::scalar;
-use cortex_planner::rows::{Aggregate, Block, Expr, Function, Grouping};
 use cortex_shard_api::{
     Datum,
     client::Row,
     key::{KeyOrder, encode_datum},
 };
 
-use super::{Halt, block::copy_work, run::Run, scan::Scan};
+use crate::{
+    Halt,
+    block::copy_work,
+    plan::{Aggregate, Block, Expr, Function, Grouping},
+    run::Run,
+    scan::Scan,
+};
 
 /// The groups of a block, in the order of their first rows.
 pub(super) struct Groups<'p> {

@@ -1,0 +1,90 @@
+//! The session as the host of the row executor.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use cortex_functions::scalar;
+use cortex_planner::rows::{Lock, RowPlan};
+use cortex_row_executor::{Halt, Host, Statement};
+use cortex_shard_api::{
+    Datum, LogIndex, ShardId,
+    client::{Key, LockedRow, ShardClient},
+};
+
+use crate::{error::PgError, exec::session::Session};
+
+/// Reason why a variant of a plan gives no rows.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// Another variant may read fewer rows.
+    TooLarge,
+    /// DataFusion has to run the statement.
+    Declined,
+    Failed(Box<PgError>),
+}
+
+impl From<PgError> for Stop {
+    fn from(error: PgError) -> Stop {
+        Stop::Failed(Box::new(error))
+    }
+}
+
+pub(super) struct InGateway<'a> {
+    session: &'a mut Session,
+    /// The reason for `Halt::Host`.
+    error: Option<Box<PgError>>,
+}
+
+impl InGateway<'_> {
+    pub fn new(session: &mut Session) -> InGateway<'_> {
+        InGateway { session, error: None }
+    }
+
+    pub fn stop(self, halt: Halt) -> Stop {
+        match halt {
+            Halt::TooLarge => Stop::TooLarge,
+            Halt::Failed(error) => PgError::from(*error).into(),
+            Halt::Shard(error) => PgError::from(*error).into(),
+            Halt::Host => self.error.map_or(Stop::Declined, Stop::Failed),
+            Halt::Value(_) | Halt::Invalid | Halt::NeedsSnapshots | Halt::Changed => Stop::Declined,
+        }
+    }
+
+    fn refuse(&mut self, error: PgError) -> Halt {
+        self.error = Some(Box::new(error));
+        Halt::Host
+    }
+}
+
+#[async_trait]
+impl Host for InGateway<'_> {
+    fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
+        self.session.readers().get(shard).map_err(|error| self.refuse(error))
+    }
+
+    async fn lock_rows(
+        &mut self,
+        shard: ShardId,
+        lock: &Lock,
+        rows: Vec<(Key, LogIndex)>,
+    ) -> Result<Vec<LockedRow>, Halt> {
+        let locked = self.session.lock_rows(shard, &lock.table, rows, (lock.strength, lock.wait));
+        locked.await.map_err(|error| self.refuse(error))
+    }
+}
+
+impl Session {
+    /// Returns the inputs of an attempt, with the plan's constants in their registers.
+    pub(super) fn row_statement<'a>(
+        &self,
+        plan: &RowPlan,
+        parameters: &'a [Datum],
+    ) -> Result<Statement<'a>, Stop> {
+        let (mut registers, eval) = (vec![Datum::Null; plan.n_registers], self.eval_context());
+        for (register, constant) in &plan.constants {
+            let value = scalar::evaluate(constant, &registers, parameters, &eval);
+            registers[*register] = value.map_err(|_| Stop::Declined)?;
+        }
+        Ok(Statement { registers, parameters, eval, base: self.read_base() })
+    }
+}

@@ -1,0 +1,85 @@
+//! Runs statements that touch few rows, as nested loops over keys and indexes (docs/adr/0019).
+//!
+//! The planner compiles a `plan`. A `Run` is one attempt to execute it, in a gateway or in a shard.
+//! An attempt has a work limit and returns all of its rows at once. If it halts, nothing has been
+//! sent to the client, so the caller can run the statement in another way.
+
+mod block;
+mod groups;
+pub mod pattern;
+pub mod plan;
+pub mod program;
+mod ranges;
+mod run;
+mod scan;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use cortex_shard_api::{
+    LogIndex, ShardError, ShardId, ValueError, ValueErrorKind,
+    client::{Key, LockedRow, ShardClient},
+};
+
+pub use self::{
+    block::identity,
+    run::{Options, Run, Statement, StepCounts},
+};
+
+/// Rows of a table at most that the executor reads without a key or an index.
+pub const SMALL_TABLE_ROWS: usize = 512;
+
+/// The process in which an attempt runs.
+#[async_trait]
+pub trait Host: Send {
+    fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt>;
+
+    /// Locks rows, each given with the version that was read.
+    async fn lock_rows(
+        &mut self,
+        shard: ShardId,
+        lock: &plan::Lock,
+        rows: Vec<(Key, LogIndex)>,
+    ) -> Result<Vec<LockedRow>, Halt>;
+}
+
+/// Reason why an attempt ends without rows.
+#[derive(Debug)]
+pub enum Halt {
+    /// The statement reads too many rows for this plan.
+    TooLarge,
+    /// DataFusion decides whether the error counts: another condition may exclude the row.
+    Value(Box<ValueError>),
+    /// DataFusion reports an error that is not a value error, such as a negative LIMIT.
+    Invalid,
+    /// A second request to a shard must see the same state as the first one.
+    NeedsSnapshots,
+    /// A row changed before it was locked.
+    Changed,
+    /// The statement fails with this error.
+    Failed(Box<ValueError>),
+    Shard(Box<ShardError>),
+    /// The host has refused a call, and knows why.
+    Host,
+}
+
+impl Halt {
+    fn internal(message: &str) -> Halt {
+        Halt::Failed(Box::new(ValueError::new(ValueErrorKind::Internal, message)))
+    }
+}
+
+impl From<ValueError> for Halt {
+    fn from(error: ValueError) -> Halt {
+        Halt::Value(Box::new(error))
+    }
+}
+
+impl From<ShardError> for Halt {
+    fn from(error: ShardError) -> Halt {
+        match error {
+            ShardError::LimitExceeded { .. } => Halt::TooLarge,
+            error => Halt::Shard(Box::new(error)),
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Plans: nested loops over keys and indexes, with open parameters.
+//!
+//! All expressions of a plan read one array of registers: `ScalarExpr::Column` names a register.
+//! A correlated subquery therefore needs no parameters.
+//!
+//! Plans travel to shards (`program`), so a change of these types is a change of the protocol.
+
+use std::{ops::Range, sync::Arc};
+
+use cortex_shard_api::{ScalarExpr, ShardId, SqlType, TableDescriptor, key::KeyOrder};
+use serde::{Deserialize, Serialize};
+
+/// One SELECT: nested loops over its relations, then grouping, sorting, locking and projection.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Block {
+    /// Conditions that read none of the block's relations.
+    pub filter: Vec<Expr>,
+    pub steps: Vec<Step>,
+    pub grouping: Option<Grouping>,
+    /// Values in which rows must differ; `None` without DISTINCT.
+    pub distinct: Option<Vec<Expr>>,
+    /// Empty if the first step delivers the rows in order.
+    pub sort: Vec<(Expr, KeyOrder)>,
+    pub limit: Option<Expr>,
+    pub offset: Option<Expr>,
+    pub locks: Vec<Lock>,
+    /// Registers that are saved for each row until the outputs are computed.
+    pub saved: Vec<usize>,
+    pub outputs: Outputs,
+}
+
+impl Block {
+    /// Returns the block's only step if each row that the step reads is a row of the join.
+    pub fn unfiltered_scan(&self) -> Option<(&Step, &TableAccess)> {
+        let [step @ Step { source: Source::Table(access), .. }] = &self.steps[..] else {
+            return None;
+        };
+        let is_plain = step.on.is_empty() && step.filter.is_empty() && !step.is_outer;
+        (is_plain && access.extent != Extent::Whole).then_some((step, access))
+    }
+
+    /// True if the block's rows are those that it has for each shard of its first step, in turn.
+    pub fn is_separable(&self) -> bool {
+        let Some(Step { source: Source::Table(first), is_outer: false, .. }) = self.steps.first()
+        else {
+            return false;
+        };
+        first.paths.iter().all(|path| path.direction.is_none())
+            && self.sort.is_empty()
+            && self.grouping.is_none()
+            && self.distinct.is_none()
+            && self.limit.is_none()
+            && self.offset.is_none()
+    }
+}
+
+/// The columns of a block's rows.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Outputs {
+    /// The first values of `Block::saved`.
+    Saved(usize),
+    /// Computed after the sort and the limit.
+    Computed(Vec<Expr>),
+}
+
+/// One relation of a join, which is read for each row of the steps before it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Step {
+    /// The relation's columns. A table has two more registers: its row key and the row's version.
+    pub registers: Range<usize>,
+    pub source: Source,
+    /// Conditions for a row to match.
+    pub on: Vec<Expr>,
+    /// True for the nullable side of a left join.
+    pub is_outer: bool,
+    /// Conditions that also see the NULL row of a left join.
+    pub filter: Vec<Expr>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Source {
+    Table(TableAccess),
+    Query {
+        #[serde(deserialize_with = "crate::program::nested")]
+        block: Box<Block>,
+        is_correlated: bool,
+    },
+}
+
+/// How a step finds the rows of a table.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TableAccess {
+    #[serde(with = "crate::program::table")]
+    pub table: Arc<TableDescriptor>,
+    /// All shards with rows; for a reference table only the shard with the primary copy.
+    pub shards: Vec<ShardId>,
+    /// Positions of the columns that the statement reads.
+    pub columns: Vec<usize>,
+    /// True if the statement reads the row key or the version.
+    pub needs_identity: bool,
+    pub extent: Extent,
+    /// The rows are the union of these paths.
+    pub paths: Vec<Path>,
+}
+
+/// Why a step is expected to read few rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Extent {
+    /// Conditions select a part of a key or an index.
+    Narrow,
+    /// LIMIT ends the scan.
+    Limited,
+    /// The table is read whole, which only a small table allows.
+    Whole,
+}
+
+/// Ranges of the row key or of one index.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Path {
+    /// Position in `TableDescriptor::indexes`; `None` for the row key.
+    pub index: Option<usize>,
+    /// Leading columns of the row key that may have any value; see `Access::KeySkips`.
+    pub n_skipped: usize,
+    /// True if the keys omit the slot of a hash table; see `Access::AcrossSlots`.
+    pub merges_slots: bool,
+    /// Type and order of each key column after the skipped ones.
+    pub columns: Vec<(SqlType, KeyOrder)>,
+    pub probes: Vec<Probe>,
+    /// True if each probe names whole primary keys.
+    pub is_points: bool,
+    /// True if the index entries contain every column that the statement reads.
+    pub is_index_only: bool,
+    /// `None` if the order of the rows does not matter.
+    pub direction: Option<Direction>,
+}
+
+impl Path {
+    /// Returns the expressions of all probes.
+    pub fn exprs(&self) -> Vec<&Expr> {
+        let mut exprs = Vec::new();
+        for probe in &self.probes {
+            exprs.extend(probe.prefix.iter().flat_map(|values| match values {
+                Values::Null => &[],
+                Values::List(list) => list.as_slice(),
+                Values::Elements(array) => std::slice::from_ref(array),
+            }));
+            exprs.extend(probe.bounds.iter().filter_map(|bound| match bound {
+                Bound::NotNull => None,
+                Bound::Compare(_, value) | Bound::Like(value) | Bound::StartsWith(value) => {
+                    Some(value)
+                }
+            }));
+            exprs.extend(probe.shard_key.iter().flatten().filter_map(|part| match part {
+                ShardKeyValue::Prefix(_) => None,
+                ShardKeyValue::Value(value) => Some(value),
+            }));
+        }
+        exprs
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Direction {
+    Forward,
+    Backward,
+}
+
+/// Values for the first columns of a key, and bounds for the next column.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Probe {
+    pub prefix: Vec<Values>,
+    pub bounds: Vec<Bound>,
+    /// The columns of the shard key; `None` unless all of them are known.
+    pub shard_key: Option<Vec<ShardKeyValue>>,
+}
+
+/// The values that a key column may have.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Values {
+    Null,
+    List(Vec<Expr>),
+    /// The elements of an array.
+    Elements(Expr),
+}
+
+/// A restriction of a key column. Every bound excludes NULL.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Bound {
+    NotNull,
+    Compare(Comparison, Expr),
+    Like(Expr),
+    StartsWith(Expr),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum ShardKeyValue {
+    /// Position in `Probe::prefix`.
+    Prefix(usize),
+    Value(Expr),
+}
+
+/// A scalar expression over registers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Expr {
+    pub scalar: ScalarExpr,
+    /// Subqueries that fill registers of `scalar` before it is evaluated.
+    pub subqueries: Vec<Arc<Subquery>>,
+    pub n_nodes: usize,
+    /// Array operands of `= ANY`, which is as expensive as the array is long.
+    pub arrays: Vec<ScalarExpr>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Subquery {
+    pub register: usize,
+    pub result: SubqueryResult,
+    #[serde(deserialize_with = "crate::program::nested")]
+    pub block: Block,
+    pub is_correlated: bool,
+}
+
+/// The value that a subquery stores in its register.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SubqueryResult {
+    Scalar,
+    Exists,
+    /// An array with elements of this type.
+    Array(SqlType),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Grouping {
+    /// Empty: all rows form one group, which also exists without rows.
+    pub keys: Vec<Expr>,
+    pub aggregates: Vec<Aggregate<Expr>>,
+    /// Registers that are saved from the first row of each group.
+    pub saved: Vec<usize>,
+    pub having: Vec<Expr>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Aggregate<E> {
+    pub register: usize,
+    pub function: Function,
+    /// `None` for `count(*)`.
+    pub argument: Option<E>,
+    pub filter: Option<E>,
+    pub is_distinct: bool,
+}
+
+/// How an aggregate combines its values that are not NULL.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Function {
+    Count,
+    Least,
+    Greatest,
+    /// `add` reads the sum and the next value. `divide` reads the sum and the count.
+    Sum {
+        add: ScalarExpr,
+        divide: Option<ScalarExpr>,
+    },
+}
+
+/// FOR UPDATE or FOR SHARE of one table.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Lock {
+    #[serde(with = "crate::program::table")]
+    pub table: Arc<TableDescriptor>,
+    /// Position of the row key in `Block::saved`. The version follows it.
+    pub key: usize,
+    pub strength: LockStrength,
+    pub wait: LockWait,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LockStrength {
+    Update,
+    Share,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LockWait {
+    Wait,
+    Nowait,
+    SkipLocked,
+}
+
+/// A comparison with a constant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Comparison {
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}
+
+impl Comparison {
+    /// The comparison with its sides swapped.
+    pub fn flipped(self) -> Comparison {
+        match self {
+            Comparison::Equal => Comparison::Equal,
+            Comparison::NotEqual => Comparison::NotEqual,
+            Comparison::Less => Comparison::Greater,
+            Comparison::LessOrEqual => Comparison::GreaterOrEqual,
+            Comparison::Greater => Comparison::Less,
+            Comparison::GreaterOrEqual => Comparison::LessOrEqual,
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Answers requests for stored rows from one view.
+
+use cortex_shard_api::{
+    ShardError,
+    client::{GetRequest, SCAN_BYTES_MAX, SCAN_ROWS_MAX, ScanRowsRequest, StoredRow},
+    key::is_owned,
+};
+
+use super::Shard;
+use crate::{core::Core, scan, txn::snapshot::ReadView};
+
+pub(super) fn get(
+    core: &Core,
+    view: &ReadView,
+    GetRequest { table, keys, .. }: &GetRequest,
+) -> Result<Vec<Option<StoredRow>>, ShardError> {
+    core.fences.check_view(core.id, view.applied(), table)?;
+    core.dropped.check(view, table, table.storage, core.id)?;
+    let mut rows = Vec::with_capacity(keys.len());
+    for key in keys {
+        let row = if is_owned(table, key, core.id) { view.row(table, key) } else { Ok(None) };
+        rows.push(row.map_err(|error| core.storage_error(error))?);
+    }
+    Ok(rows)
+}
+
+pub(super) fn scan_rows(
+    core: &Core,
+    view: &ReadView,
+    ScanRowsRequest { spec, reverse, .. }: &ScanRowsRequest,
+) -> Result<Vec<StoredRow>, ShardError> {
+    let rows = scan::rows(view, spec, *reverse, core.id, &core.fences, &core.dropped)?;
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for row in rows.take(SCAN_ROWS_MAX) {
+        let row = row?;
+        bytes += row.key.len() + row.value.len();
+        if bytes > SCAN_BYTES_MAX && !found.is_empty() {
+            return Err(Shard::limit("size of the rows of a scan", SCAN_BYTES_MAX));
+        }
+        found.push(row);
+    }
+    Ok(found)
+}
