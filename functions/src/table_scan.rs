@@ -68,6 +68,8 @@ pub struct TableScanExec {
     ordering: Option<LexOrdering>,
     /// About how many rows all partitions yield together.
     rows: Option<usize>,
+    /// Estimated distinct values of the first columns in the whole table.
+    distinct_counts: Vec<Option<usize>>,
     /// Joins above the scan that may narrow it, the outermost first.
     lookups: Vec<Arc<Lookup>>,
     /// What EXPLAIN says, made by the planner: opaque here.
@@ -91,6 +93,7 @@ impl TableScanExec {
             replicas: Arc::from([]),
             ordering,
             rows: None,
+            distinct_counts: Vec::new(),
             lookups: Vec::new(),
             note,
             properties,
@@ -107,6 +110,12 @@ impl TableScanExec {
     /// The same scan, expected to yield about so many rows: what the order of joins is chosen by.
     pub fn with_rows(mut self, rows: Option<usize>) -> TableScanExec {
         self.rows = rows;
+        self
+    }
+
+    /// Sets the distinct counts of the columns, from which DataFusion estimates joins and groups.
+    pub fn with_distinct_counts(mut self, counts: Vec<Option<usize>>) -> TableScanExec {
+        self.distinct_counts = counts;
         self
     }
 
@@ -272,7 +281,14 @@ impl ExecutionPlan for TableScanExec {
         if let Some(rows) = self.rows {
             let n_partitions =
                 if args.partition().is_some() { self.partitions.len().max(1) } else { 1 };
-            statistics.num_rows = Precision::Inexact(rows.div_ceil(n_partitions));
+            let rows = rows.div_ceil(n_partitions);
+            statistics.num_rows = Precision::Inexact(rows);
+            for (column, count) in
+                statistics.column_statistics.iter_mut().zip(&self.distinct_counts)
+            {
+                column.distinct_count =
+                    count.map_or(Precision::Absent, |count| Precision::Inexact(count.min(rows)));
+            }
         }
         Ok(Arc::new(statistics))
     }

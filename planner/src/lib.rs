@@ -14,6 +14,9 @@ pub mod lower;
 /// Predicates and shard maps to the shards that can hold matching rows.
 pub mod route;
 
+/// Statistics of tables, and the selectivity of conditions.
+pub mod statistics;
+
 pub mod rows;
 
 /// Rewrites of plans, in order.

@@ -27,6 +27,8 @@ pub struct Block {
     /// Registers that are saved for each row until the outputs are computed.
     pub saved: Vec<usize>,
     pub outputs: Outputs,
+    #[serde(skip)]
+    pub estimate: BlockEstimate,
 }
 
 impl Block {
@@ -75,6 +77,8 @@ pub struct Step {
     pub is_outer: bool,
     /// Conditions that also see the NULL row of a left join.
     pub filter: Vec<Expr>,
+    #[serde(skip)]
+    pub estimate: Estimate,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -307,5 +311,50 @@ impl Comparison {
             Comparison::Greater => Comparison::Less,
             Comparison::GreaterOrEqual => Comparison::LessOrEqual,
         }
+    }
+}
+
+/// The expected size and effort of a step or a block. All zero in a plan without an `Estimator`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Estimate {
+    /// Rows that result; for a step, from each row of the steps before it.
+    pub rows: f64,
+    /// Effort of producing `rows`, in rows read.
+    pub work: f64,
+    /// Effort that does not repeat, because the executor caches the rows.
+    pub setup: f64,
+    /// Bytes of a row.
+    pub width: f64,
+    /// True if a table is read whole that is too large for that.
+    pub is_too_large: bool,
+}
+
+/// The estimates for the stages of a block.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BlockEstimate {
+    /// Rows after GROUP BY.
+    pub groups: f64,
+    /// Rows after DISTINCT.
+    pub distinct: f64,
+    pub result: Estimate,
+    /// True if a LIMIT can end the loops.
+    pub stops_early: bool,
+}
+
+impl Estimate {
+    /// Returns the estimate of these loops with another one inside.
+    pub fn then(self, inner: Estimate) -> Estimate {
+        Estimate {
+            rows: self.rows * inner.rows,
+            work: self.work + self.rows * inner.work,
+            setup: self.setup + inner.setup,
+            width: self.width + inner.width,
+            is_too_large: self.is_too_large || inner.is_too_large,
+        }
+    }
+
+    /// Returns the effort until `n_wanted` rows are found.
+    pub fn work_for(self, n_wanted: Option<f64>) -> f64 {
+        self.setup + self.work * n_wanted.map_or(1.0, |n| (n / self.rows.max(1.0)).min(1.0))
     }
 }

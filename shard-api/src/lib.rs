@@ -59,6 +59,9 @@ pub mod expiry;
 /// Copies of tables as columns.
 pub mod columns;
 
+/// Samples of tables for the planner.
+pub mod statistics;
+
 /// What the operators of a fragment did.
 pub mod report;
 

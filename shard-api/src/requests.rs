@@ -225,6 +225,10 @@ macro_rules! shard_requests {
 
                 /// The tables of which this replica keeps columns.
                 ColumnCopies = quick fn column_copies() -> Vec<ColumnCopyStatus>;
+
+                /// Returns the summary of a sample of the table, or `None` if the caller has it
+                /// already. The shard reads a new sample if its cached one is outdated.
+                TableSample = long fn table_sample(table: Arc<TableDescriptor>, request: SampleRequest) -> Option<TableSample>;
             }
         }
     };

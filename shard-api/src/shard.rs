@@ -27,6 +27,7 @@ use crate::{
         StateChecksum, VoteRequest,
     },
     shard_requests,
+    statistics::{SampleRequest, TableSample},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 

@@ -80,6 +80,9 @@ mod storage;
 /// Exact counts by storage id.
 mod stats;
 
+/// Samples of tables for the planner.
+mod statistics;
+
 /// Shards without threads, for deterministic simulations.
 pub mod simulation;
 

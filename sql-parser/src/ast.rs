@@ -5,8 +5,8 @@ use std::sync::Arc;
 use sqlparser::ast::Statement;
 
 use super::{
-    CopyStatement, CursorOptions, DiscardTarget, ExplainOptions, FetchDirection, LockTable,
-    SetScope, SetValue, TransactionStatement, ddl::DdlCommand,
+    Analyze, CopyStatement, CursorOptions, DiscardTarget, ExplainOptions, FetchDirection,
+    LockTable, SetScope, SetValue, TransactionStatement, ddl::DdlCommand,
 };
 
 /// A parsed statement.
@@ -42,7 +42,9 @@ pub enum Ast {
         options: ExplainOptions,
         statement: Box<Ast>,
     },
-    /// `VACUUM [ANALYZE]`, ANALYZE and REINDEX: the tables and indexes named, none for all.
+    /// ANALYZE and VACUUM ANALYZE.
+    Analyze(Analyze),
+    /// VACUUM and REINDEX: the tables and indexes named, none for all.
     Maintenance {
         command: &'static str,
         tables: Vec<Vec<String>>,

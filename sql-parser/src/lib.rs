@@ -69,6 +69,9 @@ mod copy;
 /// LOCK TABLE.
 mod lock;
 
+/// ANALYZE and VACUUM.
+mod analyze;
+
 /// DECLARE, FETCH, MOVE, CLOSE.
 mod sql_cursor;
 
@@ -82,6 +85,7 @@ pub use cortex_shard_api::quoting::{in_quotes, quote_identifier, quote_literal};
 use sqlparser::ast::Ident;
 
 pub use self::{
+    analyze::{Analyze, AnalyzedTable},
     ast::{Ast, Parsed, ParsedText},
     constants::{Constant, Template, template},
     copy::{CopyDirection, CopyFormat, CopyOptions, CopySource, CopyStatement},

@@ -130,8 +130,8 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
             "reset" => reset,
             "discard" => discard,
             "explain" => explain,
-            "vacuum" => vacuum,
-            "analyze" | "analyse" => analyze,
+            "vacuum" => super::analyze::vacuum,
+            "analyze" | "analyse" => super::analyze::analyze,
             "reindex" => reindex,
             "checkpoint" => checkpoint,
             "lock" => super::lock::parse,
@@ -565,30 +565,6 @@ pub(super) fn parse_rest(cursor: &Cursor<'_>) -> Result<ParsedText, ParseError> 
     Ok(ParsedText { sql: cursor.sql.into(), ast })
 }
 
-fn vacuum(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
-    if cursor.take(&Token::LParen) {
-        cursor.parenthesized()?;
-    } else {
-        while ["full", "freeze", "verbose", "analyze", "analyse"]
-            .iter()
-            .any(|word| cursor.take_word(word))
-        {}
-    }
-    let tables = table_list(cursor)?;
-    Ok(Ast::Maintenance { command: "VACUUM", tables, schema: None, concurrently: false })
-}
-
-fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
-    cursor.advance();
-    if cursor.take(&Token::LParen) {
-        cursor.parenthesized()?;
-    } else {
-        cursor.take_word("verbose");
-    }
-    let tables = table_list(cursor)?;
-    Ok(Ast::Maintenance { command: "ANALYZE", tables, schema: None, concurrently: false })
-}
-
 /// `REINDEX [(options)] INDEX|TABLE [CONCURRENTLY] name`, and of all in a schema or database.
 fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let mut concurrently = false;
@@ -621,21 +597,6 @@ fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
         _ => (Vec::new(), None),
     };
     Ok(Ast::Maintenance { command: "REINDEX", tables, schema, concurrently })
-}
-
-/// `t [(columns)], ...`, possibly empty.
-fn table_list(cursor: &mut Cursor<'_>) -> Result<Vec<Vec<String>>, ParseError> {
-    let mut tables = Vec::new();
-    while !cursor.at_end() {
-        tables.push(cursor.qualified_name()?);
-        if cursor.take(&Token::LParen) {
-            cursor.parenthesized()?;
-        }
-        if !cursor.take(&Token::Comma) {
-            cursor.expect_end()?;
-        }
-    }
-    Ok(tables)
 }
 
 fn checkpoint(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {

@@ -135,7 +135,13 @@ impl DB for Session {
             Protocol::Extended => self.client.extended(sql, &[], false),
         }?;
         self.count_table(sql);
-        Ok(output(&reply))
+        let mut output = output(&reply);
+        if let DBOutput::Rows { rows, .. } = &mut output
+            && reply.tag == "EXPLAIN"
+        {
+            rows.iter_mut().flatten().for_each(remove_costs);
+        }
+        Ok(output)
     }
 
     fn engine_name(&self) -> &str {
@@ -144,6 +150,15 @@ impl DB for Session {
 
     fn error_sql_state(error: &ClientError) -> Option<String> {
         error.code().map(Into::into)
+    }
+}
+
+/// Removes the estimates from a line of a plan. They depend on when the statistics arrive.
+fn remove_costs(line: &mut String) {
+    if let Some(start) = line.rfind("  (cost=")
+        && let Some(length) = line[start..].find(')')
+    {
+        line.replace_range(start..=start + length, "");
     }
 }
 

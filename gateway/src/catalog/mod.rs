@@ -46,6 +46,9 @@ pub mod vector_indexes;
 /// Tables whose rows expire.
 pub mod expiring;
 
+/// The cache of table statistics.
+pub(crate) mod statistics;
+
 /// What system relations and functions ask of the session they run in.
 pub mod session_info;
 

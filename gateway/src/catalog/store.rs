@@ -31,6 +31,7 @@ use super::{
     expiring,
     format::{self, Intent},
     objects,
+    statistics::StatisticsCache,
 };
 use crate::{
     advisory::{
@@ -102,6 +103,7 @@ pub struct CatalogStore {
     locks: TableLocks,
     advisory: Arc<AdvisoryLocks>,
     views: SyncMutex<Views>,
+    statistics: Arc<StatisticsCache>,
 }
 
 /// The catalog for who moves rows to other shards, or deletes what nothing refers to: no
@@ -141,6 +143,7 @@ impl CatalogStore {
         let store = Arc::new(CatalogStore {
             versions: watch::Sender::new(catalog.version),
             advisory: AdvisoryLocks::new(cluster.clone()),
+            statistics: StatisticsCache::new(cluster.shards.clone()),
             cluster,
             meta,
             current: ArcSwap::from_pointee(catalog),
@@ -215,6 +218,10 @@ impl CatalogStore {
 
     pub(crate) fn advisory(&self) -> &Arc<AdvisoryLocks> {
         &self.advisory
+    }
+
+    pub(crate) fn statistics(&self) -> &Arc<StatisticsCache> {
+        &self.statistics
     }
 
     /// Data shards, ascending.

@@ -1,6 +1,7 @@
 //! EXPLAIN: the plan of a statement as text or JSON; ANALYZE runs it and adds what each shard did.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -14,13 +15,14 @@ use cortex_planner::{
     explain::{self, Detail, Explain},
     lower::locked::without_locks,
     route::for_scalar,
+    statistics::{Statistics, TableStatistics, type_width},
 };
 use cortex_shard_api::{
-    Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod, vector::VectorEngine,
+    Datum, Oid, ScalarExpr, SqlType, TableDescriptor, TypeMod, vector::VectorEngine,
 };
 use datafusion::physical_plan::ExecutionPlan;
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all, try_join_all};
 
 use super::{
     fast_search,
@@ -29,6 +31,7 @@ use super::{
     session::Session,
 };
 use crate::{
+    clock::{ANSWER_WAIT, now_micros},
     error::{PgError, SqlState},
     parse::{Ast, ExplainFormat, ExplainOptions},
     statement::{Execution, RowSource, RowsTag},
@@ -72,11 +75,25 @@ impl Session {
                 };
                 return self.run_explain(&ast, PreparedPlan::of(query)?, parameters).await;
             }
+            let shows_costs = options.costs != Some(false);
+            let tables = match inner.plan.query().filter(|_| shows_costs) {
+                Some(query) => self.explained_statistics(query.tables_read()).await,
+                None if shows_costs && matches!(*inner.plan, Plan::FastSearch(_)) => {
+                    self.explained_statistics(&inner.plan.tables_read()).await
+                }
+                None => Statistics::new(),
+            };
             let begun = Instant::now();
             let mut shown = match &*inner.plan {
                 Plan::Query(query) => {
-                    self.explain_query(query, &inner.parameters, &parameters, options.analyze)
-                        .await?
+                    self.explain_query(
+                        query,
+                        &inner.parameters,
+                        &parameters,
+                        options.analyze,
+                        &tables,
+                    )
+                    .await?
                 }
                 Plan::FastRow(_) => {
                     Shown { plan: Explain::one_row(), planning: begun.elapsed(), execution: None }
@@ -95,10 +112,12 @@ impl Session {
                     }
                 }
                 Plan::FastSearch(search) => {
-                    self.explain_search(inner, search, &parameters, options.analyze).await?
+                    self.explain_search(inner, search, &parameters, options.analyze, &tables)
+                        .await?
                 }
                 Plan::Write(write) => {
-                    let plan = self.explain_write(write, &inner.parameters, &parameters).await?;
+                    let plan =
+                        self.explain_write(write, &inner.parameters, &parameters, &tables).await?;
                     Shown { plan, planning: begun.elapsed(), execution: None }
                 }
                 Plan::Ddl(_)
@@ -136,8 +155,31 @@ impl Session {
                 let message = format!("EXPLAIN option \"{option}\" shows nothing here");
                 self.notice(message, "It counts pages and log records of PostgreSQL.", None);
             }
+            if shows_costs {
+                shown.plan.add_costs(&tables, result_width(&inner.plan));
+            }
             Ok(answer(&shown, options))
         })
+    }
+
+    /// Returns the cached statistics of some tables with their current row counts. Tools estimate
+    /// the size of a result by EXPLAIN, so the counts must not wait for a sample.
+    async fn explained_statistics(&self, tables: &BTreeSet<Oid>) -> Statistics {
+        let (catalog, store) = (self.catalog(), &self.gateway.store);
+        let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
+        let statistics = tables.map(|table| async move {
+            let table = &table.descriptor;
+            let cached = store.statistics().for_plan(table, now_micros()).unwrap_or_default();
+            let counts = table.written_shards().into_iter().map(|shard| async move {
+                Ok::<_, PgError>(store.shard(shard)?.storage_stats(table.storage).await?.rows)
+            });
+            let n_rows = match tokio::time::timeout(ANSWER_WAIT, try_join_all(counts)).await {
+                Ok(Ok(counts)) => counts.iter().sum::<u64>() as f64,
+                _ => cached.n_rows,
+            };
+            (table.storage, Arc::new(TableStatistics { n_rows, ..TableStatistics::clone(&cached) }))
+        });
+        join_all(statistics.collect::<Vec<_>>()).await.into_iter().collect()
     }
 
     async fn explain_query(
@@ -146,9 +188,10 @@ impl Session {
         types: &[SqlType],
         parameters: &[Datum],
         analyze: bool,
+        tables: &Statistics,
     ) -> Result<Shown, PgError> {
         let begun = Instant::now();
-        if let Some(plan) = self.explain_rows(query, parameters, analyze).await? {
+        if let Some(plan) = self.explain_rows(query, parameters, analyze, tables).await? {
             let execution = analyze.then(|| begun.elapsed());
             return Ok(Shown { plan, planning: Duration::ZERO, execution });
         }
@@ -164,6 +207,7 @@ impl Session {
         search: &SearchPlan,
         parameters: &[Datum],
         analyze: bool,
+        tables: &Statistics,
     ) -> Result<Shown, PgError> {
         let begun = Instant::now();
         let prepared = fast_search::prepare(&search.fast, parameters, &self.eval_context())?;
@@ -174,7 +218,9 @@ impl Session {
                 || self.search_rows(&search.fast, parameters, &mut asked).await?.is_some());
         let Some(prepared) = prepared.filter(|_| is_answered) else {
             let sorted = self.spare_query(&search.sorted, &inner.parameters)?;
-            return self.explain_query(sorted, &inner.parameters, parameters, analyze).await;
+            return self
+                .explain_query(sorted, &inner.parameters, parameters, analyze, tables)
+                .await;
         };
         let execution = analyze.then(|| running.elapsed());
         let (table, filter) = (&search.fast.table.descriptor, search.fast.filter.as_ref());
@@ -229,6 +275,7 @@ impl Session {
         write: &WritePlan,
         types: &[SqlType],
         parameters: &[Datum],
+        tables: &Statistics,
     ) -> Result<Explain, PgError> {
         let name = &write.bound.table().descriptor.name;
         let stage = match &write.bound {
@@ -255,9 +302,21 @@ impl Session {
             BoundWrite::Update(_) => "Update",
             BoundWrite::Delete(_) => "Delete",
         };
-        let shown = self.explain_query(write.read()?, types, parameters, false).await?;
+        let shown = self.explain_query(write.read()?, types, parameters, false, tables).await?;
         Ok(shown.plan.below(stage, name))
     }
+}
+
+/// Returns the assumed width of a statement's result in bytes.
+fn result_width(plan: &Plan) -> f64 {
+    let columns: &[OutputColumn] = match plan {
+        Plan::FastRow(fast) => &fast.columns,
+        Plan::FastSelect(fast) => &fast.columns,
+        Plan::FastSearch(search) => &search.fast.columns,
+        Plan::Query(query) => &query.columns,
+        _ => &[],
+    };
+    columns.iter().map(|column| type_width(column.ty.ty)).sum()
 }
 
 /// `key column = value AND ...`, as the router takes it.

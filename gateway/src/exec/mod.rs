@@ -145,3 +145,6 @@ mod set;
 
 /// Everything else that runs from its AST.
 mod utility;
+
+/// ANALYZE.
+mod analyze;

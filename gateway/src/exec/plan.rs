@@ -21,7 +21,10 @@ use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
 use datafusion::logical_expr::LogicalPlan;
 use sqlparser::ast::Query;
 
-use super::{administration::AdministrationPlan, row_executor::Compiled};
+use super::{
+    administration::AdministrationPlan,
+    row_executor::{Compiled, CostedPlans},
+};
 use crate::{
     error::PgError,
     parse::{Ast, DiscardTarget, Parsed, TransactionStatement},
@@ -59,15 +62,20 @@ pub(crate) struct QueryPlan {
     pub locked: Box<[LockedSubquery]>,
     /// The plan of the row executor, which is tried before DataFusion.
     pub rows: Option<Compiled>,
+    /// The plans that replace `rows` once there are statistics.
+    pub costed: Option<CostedPlans>,
     pub columns: Arc<[OutputColumn]>,
     tables_read: OnceLock<BTreeSet<Oid>>,
 }
 
 impl QueryPlan {
     pub fn new(mut bound: BoundQuery) -> QueryPlan {
+        let shape = bound.shape.take();
+        let rows = shape.as_deref().and_then(Compiled::new);
         QueryPlan {
+            costed: shape.filter(|_| rows.is_some()).map(CostedPlans::new),
             locked: LockedSubquery::all_in(&bound.plan).into(),
-            rows: bound.shape.take().and_then(|shape| Compiled::new(&shape)),
+            rows,
             columns: bound.columns.clone().into(),
             bound,
             optimized: OnceLock::new(),

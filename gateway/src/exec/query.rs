@@ -41,6 +41,7 @@ use super::{
     settings::Settings, shared::Gateway,
 };
 use crate::{
+    clock::now_micros,
     cluster::Shards,
     error::{PgError, SqlState},
     statement::{Execution, Notice, RowSource, RowsTag},
@@ -73,7 +74,9 @@ impl QueryRun {
     ) -> Result<QueryRun, PgError> {
         let find = move |shard| shards.get(shard).ok();
         let context = StatementContext::new(Arc::new(find), base);
+        let statistics = gateway.store.statistics().clone();
         let context = context
+            .with_statistics(Box::new(move |table| statistics.for_plan(table, now_micros())))
             .with_copies(copies)
             .without(left_out)
             .with_column_memory(settings.column_memory())

@@ -54,7 +54,7 @@ pub(crate) struct Session {
     activity: Arc<ActivityHandle>,
     /// When the running statement began, or the last one: rows that had expired by then are not
     /// there for it.
-    statement_micros: i64,
+    pub(super) statement_micros: i64,
     /// Commits whose followers the next answer waits for.
     pub(super) unconfirmed: Vec<Unconfirmed>,
     /// Whom the running statement reads from, if not from the shards' leaders.
@@ -321,6 +321,12 @@ impl Session {
             detail: Some(detail.to_owned()),
             hint: hint.map(str::to_owned),
         });
+    }
+
+    /// Sends an INFO message.
+    pub fn info(&mut self, message: String) {
+        let (severity, code) = ("INFO", "00000");
+        self.notices.push(Notice { severity, code, message, detail: None, hint: None });
     }
 
     /// A WARNING.

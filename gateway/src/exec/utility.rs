@@ -31,6 +31,7 @@ impl Session {
             Ast::Maintenance { command: word, tables, schema, concurrently } => {
                 self.run_maintenance(word, tables, schema.as_deref(), *concurrently).await
             }
+            Ast::Analyze(statement) => self.run_analyze(statement).await,
             Ast::Checkpoint => Ok(Execution::command("CHECKPOINT")),
             Ast::LockTable(lock) => self.run_lock_table(lock).await,
             Ast::Prepare { name, types, statement } => {
@@ -88,8 +89,8 @@ impl Session {
         Ok(Execution::command(tag))
     }
 
-    /// VACUUM, ANALYZE and REINDEX: storage compacts itself, shards mend their indexes, and there are no statistics to gather; but
-    /// what is named must exist.
+    /// VACUUM and REINDEX. Storage compacts itself and shards repair their indexes, but the named
+    /// objects must exist.
     async fn run_maintenance(
         &mut self,
         word: &'static str,

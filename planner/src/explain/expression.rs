@@ -218,7 +218,7 @@ fn collated(call: &ScalarFunctionExpr) -> Option<(&Arc<dyn PhysicalExpr>, Collat
     Collation::by_name(name.trim_matches('"')).filter(|_| is_key).map(|it| (value, it))
 }
 
-fn comparison_key_type(function: &ScalarUDF) -> Option<SqlType> {
+pub(super) fn comparison_key_type(function: &ScalarUDF) -> Option<SqlType> {
     let call = function.call(vec![Expr::Literal(ScalarValue::Null, None)]);
     comparison_key_argument(&call).map(|(_, ty)| ty)
 }

@@ -11,14 +11,21 @@ use cortex_shard_api::{ShardId, TableDescriptor};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use serde_json::{Value, json};
 
-use self::search::Searched;
+use self::{
+    costs::{Cost, Known},
+    search::Searched,
+};
 use crate::route::Route;
+
+mod costs;
 
 /// Expressions as text.
 mod expression;
 
 /// Physical operators as nodes of the tree.
 mod nodes;
+
+mod operator_rows;
 
 mod rows;
 
@@ -65,6 +72,11 @@ struct Node {
     /// Of an operator inside a fragment: what it did on each shard.
     parts: Vec<(ShardId, Actual)>,
     children: Vec<Node>,
+    /// The DataFusion operator that the node shows.
+    operator: Option<Arc<dyn ExecutionPlan>>,
+    known: Known,
+    /// `None` with COSTS OFF.
+    cost: Option<Cost>,
 }
 
 /// What really happened, with ANALYZE.
@@ -184,6 +196,10 @@ impl Node {
             }
             line.push_str(value);
         }
+        if let Some(cost @ Cost { startup, total, .. }) = &self.cost {
+            let (rows, width) = cost.rounded();
+            let _ = write!(line, "  (cost={startup:.2}..{total:.2} rows={rows} width={width})");
+        }
         if let Some(actual) = &self.actual {
             let _ = write!(line, " ({})", actual.text(detail));
         }
@@ -210,9 +226,12 @@ impl Node {
         for (key, value) in &self.details {
             node[json_key(self.node_type, key)] = json!(value);
         }
-        // Viewers read these; we estimate nothing.
-        for key in ["Startup Cost", "Total Cost", "Plan Rows", "Plan Width"] {
-            node[key] = json!(0);
+        if let Some(cost) = &self.cost {
+            let (rows, width) = cost.rounded();
+            node["Startup Cost"] = json!((cost.startup * 100.0).round() / 100.0);
+            node["Total Cost"] = json!((cost.total * 100.0).round() / 100.0);
+            node["Plan Rows"] = json!(rows);
+            node["Plan Width"] = json!(width);
         }
         if let Some(actual) = &self.actual {
             actual.write_json(&mut node, detail);

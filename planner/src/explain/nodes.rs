@@ -88,7 +88,7 @@ impl Reports<'_> {
     }
 }
 
-fn as_projection(plan: &dyn ExecutionPlan) -> Option<&ProjectionExec> {
+pub(super) fn as_projection(plan: &dyn ExecutionPlan) -> Option<&ProjectionExec> {
     plan.downcast_ref().or_else(|| plan.downcast_ref().map(RowWiseExec::projection))
 }
 
@@ -154,7 +154,8 @@ fn build(plan: &Arc<dyn ExecutionPlan>, counted: Counted<'_>, names: &Names) -> 
     if let Some((copied, read)) = copied {
         details.extend([("from columns", copied.to_string()), ("from rows", read.to_string())]);
     }
-    Node { name, node_type, details, actual, parts, children, ..Node::default() }
+    let operator = Some(plan.clone());
+    Node { name, node_type, details, actual, parts, children, operator, ..Node::default() }
 }
 
 fn in_shard(counts: &OperatorCounts) -> Actual {

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 pub use cortex_row_executor::StepCounts;
 use cortex_shard_api::{ShardId, client::Access, descriptor::Placement};
 
-use super::{Actual, Explain, Node};
+use super::{Actual, Explain, Node, costs::Known};
 use crate::{
     lower::{LockStrength, LockWait},
     route::{self, Route, ShardScan},
-    rows::{Block, Direction, Expr, Outputs, Path, Source, Step, TableAccess},
+    rows::{Block, Direction, Estimate, Expr, Outputs, Path, Source, Step, TableAccess},
 };
 
 /// The part of an explanation that depends on the parameter values.
@@ -52,13 +52,15 @@ struct Tree<'a> {
 
 impl Tree<'_> {
     fn block(&mut self, block: &Block) -> Node {
-        let mut joined: Option<Node> = None;
+        let (mut joined, mut rows, mut width) = (None, 1.0, 0.0);
         for step in &block.steps {
             let read = self.step(step);
+            (rows, width) = (rows * step.estimate.rows, width + step.estimate.width);
             joined = Some(match joined {
                 None => read,
                 Some(left) => {
-                    let join = node("LookupJoin", "Nested Loop", vec![left, read]);
+                    let mut join = node("LookupJoin", "Nested Loop", vec![left, read]);
+                    (join.known.rows, join.known.width) = (Some(rows), Some(width));
                     with(join, if step.is_outer { "left" } else { "inner" })
                 }
             });
@@ -67,12 +69,14 @@ impl Tree<'_> {
         self.add_subqueries(&mut top, &block.filter);
         if let Some(grouping) = &block.grouping {
             top = node("Aggregate", "Aggregate", vec![top]);
+            top.known.rows = Some(block.estimate.groups);
             let inputs =
                 grouping.aggregates.iter().flat_map(|it| it.argument.iter().chain(&it.filter));
             self.add_subqueries(&mut top, inputs.chain(&grouping.keys).chain(&grouping.having));
         }
         if block.distinct.is_some() {
             top = node("Distinct", "Unique", vec![top]);
+            top.known.rows = Some(block.estimate.distinct);
         }
         if !block.sort.is_empty() {
             top = node("Sort", "Sort", vec![top]);
@@ -90,11 +94,13 @@ impl Tree<'_> {
         }
         if block.limit.is_some() || block.offset.is_some() {
             top = node("Limit", "Limit", vec![top]);
+            top.known.rows = Some(block.estimate.result.rows.max(1.0));
             self.add_subqueries(&mut top, block.limit.iter().chain(&block.offset));
         }
         if let Outputs::Computed(outputs) = &block.outputs {
             self.add_subqueries(&mut top, outputs);
         }
+        top.known.width = Some(block.estimate.result.width);
         top
     }
 
@@ -113,6 +119,9 @@ impl Tree<'_> {
                 read
             }
         };
+        let Estimate { rows, width, work, setup, .. } = step.estimate;
+        let n_read = if matches!(step.source, Source::Table(_)) { work + setup } else { 0.0 };
+        read.known = Known { rows: Some(rows.max(1.0)), width: Some(width), n_read };
         if !step.on.is_empty() || !step.filter.is_empty() {
             read.details.push(("filter", "on the row".to_owned()));
         }

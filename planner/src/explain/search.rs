@@ -15,6 +15,7 @@ use datafusion::physical_plan::placeholder_row::PlaceholderRowExec;
 
 use super::{
     Actual, Explain, Node,
+    costs::Known,
     expression::{Names, expression},
 };
 use crate::{
@@ -126,7 +127,10 @@ fn search(told: Told<'_>, children: Vec<Node>) -> Node {
     details.extend(told.filter.map(|filter| ("filter", filter)));
     let searches: Vec<Searched> = by_shard(told.asked).into_values().map(searched).collect();
     let rows = |searches: &[Searched]| searches.iter().map(|it| it.actual.rows).sum();
+    // `k` is an expression if it depends on another row.
+    let k: f64 = told.k.split(" + ").map(|it| it.parse().unwrap_or(1.0)).sum();
     let top_k = Node {
+        known: Known { rows: Some(k), width: None, n_read: k.max(told.effort.ef as f64) },
         name: "VectorTopK".to_owned(),
         node_type: "Index Scan",
         details,

@@ -24,11 +24,17 @@ use futures::future::{join, try_join_all};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use crate::statistics::TableStatistics;
+
 /// Finds the client of a shard; `None` if there is no such shard.
 pub type Shards = dyn Fn(ShardId) -> Option<Arc<dyn ShardClient>> + Send + Sync;
 
 /// How hard each of so many shards searches for the nearest rows, by an index of this engine.
 pub type Effort = dyn Fn(VectorEngine, usize) -> SearchEffort + Send + Sync;
+
+/// Returns the cached statistics of a table without waiting.
+pub type FindStatistics =
+    dyn Fn(&Arc<TableDescriptor>) -> Option<Arc<TableStatistics>> + Send + Sync;
 
 /// How far copies of reference tables are.
 #[async_trait]
@@ -74,6 +80,7 @@ pub struct StatementContext {
     wants_reports: AtomicBool,
     /// Whether how many rows a table has makes a difference to the plan.
     counts_rows: AtomicBool,
+    statistics: Option<Box<FindStatistics>>,
     /// `FragmentRequest::column_memory`
     column_memory: Option<u64>,
     /// How hard shards search by vector indexes.
@@ -109,6 +116,7 @@ impl StatementContext {
             is_opened: AtomicBool::new(false),
             wants_reports: AtomicBool::new(false),
             counts_rows: AtomicBool::new(true),
+            statistics: None,
             column_memory: None,
             effort: Arc::new(|_, _| SearchEffort::default()),
             cut_short: Mutex::default(),
@@ -123,6 +131,16 @@ impl StatementContext {
     /// The same, whose shards may take so many bytes for copies of tables as columns; with 0 they read rows.
     pub fn with_column_memory(self, bytes: u64) -> StatementContext {
         StatementContext { column_memory: Some(bytes), ..self }
+    }
+
+    /// Sets the source of the statistics with which joins are planned.
+    pub fn with_statistics(self, find: Box<FindStatistics>) -> StatementContext {
+        StatementContext { statistics: Some(find), ..self }
+    }
+
+    /// Returns the statistics of a table, if they can make a difference to the plan.
+    pub(super) fn statistics(&self, table: &Arc<TableDescriptor>) -> Option<Arc<TableStatistics>> {
+        self.statistics.as_ref().filter(|_| self.counts_rows())?(table)
     }
 
     pub(super) fn column_memory(&self) -> Option<u64> {

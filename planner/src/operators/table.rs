@@ -34,6 +34,7 @@ use crate::{
     catalog,
     lower::locked::LockedSubquery,
     route::{self, Path, Route},
+    statistics::LARGE_TABLE_ROWS,
 };
 
 /// The hidden column that holds a row's key.
@@ -156,7 +157,8 @@ impl TableProvider for ShardedTable {
         let note = Arc::new(ScanNote { route, filters: filters.len() });
         let scan = TableScanExec::new(shape.schema.clone(), partitions, ordering, note)
             .with_replicas(replicas)
-            .with_rows(rows);
+            .with_rows(rows)
+            .with_distinct_counts(self.distinct_counts(state, &shape, rows).unwrap_or_default());
         let shards = scan.partitions().iter().map(|partition| partition.shard).collect();
         let fragment = reordered(Arc::new(scan), &shape.reorder)?;
         Ok(Arc::new(ShardFragmentExec::try_new(fragment, shards)?))
@@ -164,6 +166,23 @@ impl TableProvider for ShardedTable {
 }
 
 impl ShardedTable {
+    /// Returns the distinct counts of the columns of a scan that yields many rows.
+    fn distinct_counts(
+        &self,
+        state: &dyn Session,
+        shape: &ScanShape,
+        rows: Option<usize>,
+    ) -> Option<Vec<Option<usize>>> {
+        rows.filter(|rows| *rows as f64 >= LARGE_TABLE_ROWS)?;
+        let table = &self.table.descriptor;
+        let statistics = state.config().get_extension::<StatementContext>()?.statistics(table)?;
+        let count = |position: &usize| {
+            let column = statistics.column(*position, table.columns[*position].ty.ty)?;
+            Some(column.n_distinct as usize).filter(|count| *count > 0)
+        };
+        Some(shape.columns.iter().map(count).collect())
+    }
+
     /// Which copies of a reference table will do: rows that are to be written or locked are those of the primary copy.
     fn choose_copies(&self, state: &dyn Session, shape: &ScanShape, route: &mut Route) {
         let statement = state.config().get_extension::<StatementContext>();

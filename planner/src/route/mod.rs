@@ -26,7 +26,7 @@ mod hash;
 mod indexed;
 
 /// DataFusion's expressions as constraints.
-mod predicate;
+pub(crate) mod predicate;
 
 /// Constraint and placement to a route.
 mod prune;

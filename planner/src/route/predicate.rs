@@ -249,7 +249,7 @@ fn boolean(filters: &Filters<'_>, expr: &Expr, value: bool) -> Option<Constraint
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other operators compare nothing")]
-pub(super) fn comparison(operator: Operator) -> Option<Comparison> {
+pub(crate) fn comparison(operator: Operator) -> Option<Comparison> {
     Some(match operator {
         Operator::Eq => Comparison::Equal,
         Operator::NotEq => Comparison::NotEqual,
@@ -291,6 +291,15 @@ fn literal(expr: &Expr) -> Option<(&ScalarValue, bool)> {
             Expr::Literal(value, _) => Some((value, true)),
             _ => None,
         },
+    }
+}
+
+/// Returns the value of a constant that is compared with a column of this type. An integer keeps
+/// the widest type.
+pub(crate) fn compared_value(value: &ScalarValue, ty: SqlType) -> Option<Datum> {
+    match integer(value) {
+        Some(value) if ty.is_integer() => Some(Datum::Int8(value)),
+        _ => datum_of_key(value, ty).or_else(|| datum(value, ty)),
     }
 }
 

@@ -1,7 +1,9 @@
 //! Chooses the keys and indexes through which a table is read.
 //!
-//! Shards keep no statistics, so the estimates only rank the kinds of conditions. The executor's
-//! work limit corrects a wrong guess.
+//! The fixed estimates here rank the kinds of conditions while there are no statistics. `cost` has
+//! the estimates from statistics. The executor's work limit corrects a wrong guess.
+
+mod cost;
 
 use std::{collections::BTreeSet, ops::Range};
 

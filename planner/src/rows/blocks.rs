@@ -1,6 +1,8 @@
 //! Chooses the join order of each SELECT, and puts every condition at the first step that can check
 //! it.
 
+mod cost;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -13,27 +15,39 @@ use cortex_functions::{
 use cortex_shard_api::{ScalarExpr, key::KeyOrder};
 
 use super::{
-    Aggregate, Block, Expr, Extent, Function, Grouping, Lock, Outputs, RowPlan, Source, Step,
-    Subquery, SubqueryResult, TableAccess,
+    Aggregate, Block, Estimate, Expr, Extent, Function, Grouping, Lock, Outputs, RowPlan, Source,
+    Step, Subquery, SubqueryResult, TableAccess,
     access::{Candidate, TABLE_ROWS, Table},
     conditions::Finder,
+    estimate::{Estimator, Sensitivity},
     resolve::{Relation, Resolved, Rows, Select, Subqueries, one_row},
 };
 
 /// Assumed rows of a subquery in FROM that reads a part of a key.
 const SUBQUERY_ROWS: f64 = 10.0;
 
-pub(super) fn plan(resolved: Resolved) -> Option<RowPlan> {
+/// `was_promising` is the verdict without statistics, for an estimator that decides.
+pub(super) fn plan(
+    resolved: Resolved,
+    estimator: Option<Estimator>,
+    was_promising: bool,
+) -> Option<(RowPlan, Sensitivity)> {
     let mut planner = Planner {
+        estimator,
         subqueries: resolved.subqueries.clone(),
         read: resolved.expressions.iter().flat_map(columns_of).collect(),
         n_registers: resolved.n_registers,
         ..Planner::default()
     };
     let first = planner.block(&resolved.select);
-    // An UPDATE or DELETE of a small table is common, and planning would dominate its time.
-    let is_promising = is_selective(&first) && planner.has_lookup
-        || resolved.is_target && resolved.tables.len() == 1;
+    let is_promising = if planner.estimator.as_ref().is_some_and(|it| it.decides) {
+        planner.is_promising_by_cost(&first).unwrap_or(was_promising)
+    } else {
+        // An UPDATE or DELETE of a small table is common, and planning would dominate its time.
+        is_selective(&first) && planner.has_lookup
+            || resolved.is_target && resolved.tables.len() == 1
+    };
+    let wants_statistics = planner.has_guess && (is_promising || resolved.tables.len() > 1);
     let mut variants = vec![first];
     if planner.has_passed_order {
         (planner.prefers_order, planner.subqueries) = (true, resolved.subqueries);
@@ -47,7 +61,8 @@ pub(super) fn plan(resolved: Resolved) -> Option<RowPlan> {
         && !resolved.has_locks;
     let runs_in_shard =
         !resolved.has_locks && !resolved.has_effects && resolved.expressions.iter().all(can_travel);
-    (!resolved.tables.is_empty()).then_some(RowPlan {
+    let sensitivity = planner.estimator.map(|it| it.take_sensitivity()).unwrap_or_default();
+    let plan = RowPlan {
         runs_in_shard,
         first_owner: resolved.tables.first().and_then(|it| it.written_shards().first().copied()),
         variants,
@@ -58,7 +73,9 @@ pub(super) fn plan(resolved: Resolved) -> Option<RowPlan> {
         has_effects: resolved.has_effects,
         is_promising,
         is_one_lookup,
-    })
+        wants_statistics,
+    };
+    (!plan.tables.is_empty()).then_some((plan, sensitivity))
 }
 
 /// True if a shard can evaluate an expression whose constants the gateway has computed.
@@ -92,6 +109,9 @@ struct Planner {
     has_passed_order: bool,
     has_lookup: bool,
     has_union: bool,
+    /// True if a table is read in another way than by a unique key.
+    has_guess: bool,
+    estimator: Option<Estimator>,
 }
 
 /// A relation as the next step of a join.
@@ -100,6 +120,7 @@ struct Choice {
     /// `None` for a subquery.
     candidate: Option<Candidate>,
     rows: f64,
+    estimate: Estimate,
 }
 
 /// A join whose order is being chosen.
@@ -121,6 +142,7 @@ impl Join<'_> {
 
 impl Planner {
     fn block(&mut self, select: &Select) -> Block {
+        self.add_tables(select);
         if let Some(select) = self.extremes_by_index(select) {
             return self.block(&select);
         }
@@ -137,7 +159,7 @@ impl Planner {
         }
         let filter = self.take_ready(&mut join);
         let (mut steps, mut is_ordered) = (Vec::new(), select.relations.is_empty());
-        while let Some(choice) = self.choose(&join) {
+        while let Some(choice) = self.choose(&mut join) {
             is_ordered |= choice.candidate.as_ref().is_some_and(|it| it.is_ordered);
             steps.extend(self.step(&mut join, choice));
         }
@@ -145,6 +167,7 @@ impl Planner {
         let sort = sort.iter().map(|(key, order)| (self.expr(key), *order)).collect();
         let (saved, outputs, locks) = self.outputs(select);
         Block {
+            estimate: self.estimate_block(select, &steps, is_ordered),
             filter,
             steps,
             grouping: select.groups.as_ref().map(|keys| self.grouping(select, keys)),
@@ -180,8 +203,8 @@ impl Planner {
                 ..Select::default()
             };
             let terms = first.filter.iter().enumerate().collect();
-            let join = Join { select: &first, open: vec![0], terms, blocks: BTreeMap::new() };
-            let candidate = self.choose(&join)?.candidate?;
+            let mut join = Join { select: &first, open: vec![0], terms, blocks: BTreeMap::new() };
+            let candidate = self.choose(&mut join)?.candidate?;
             (candidate.is_ordered && candidate.extent != Extent::Whole).then_some(())?;
             firsts.push((aggregate.register, self.subqueries.nest(first)));
         }
@@ -196,8 +219,8 @@ impl Planner {
         })
     }
 
-    /// Returns the relation with the fewest estimated rows among those whose inputs are available.
-    fn choose(&mut self, join: &Join<'_>) -> Option<Choice> {
+    /// Returns the ways to read the relations whose inputs are available.
+    fn choices(&self, join: &Join<'_>) -> Vec<Choice> {
         let mut choices: Vec<Choice> = Vec::new();
         for position in &join.open {
             let relation = &join.select.relations[*position];
@@ -211,6 +234,15 @@ impl Planner {
                 self.add_choices(join, *position, &mut choices);
             }
         }
+        choices
+    }
+
+    /// Returns the choice with the fewest estimated rows.
+    fn choose(&mut self, join: &mut Join<'_>) -> Option<Choice> {
+        if let Some(estimator) = self.estimator.as_ref().filter(|it| it.decides) {
+            return self.choose_by_cost(estimator, join);
+        }
+        let mut choices = self.choices(join);
         let stops_early = |choice: &Choice| {
             join.select.limit.is_some()
                 && !join.select.order_by.is_empty()
@@ -233,7 +265,8 @@ impl Planner {
         let Rows::Table(table) = &relation.rows else {
             let is_small = join.blocks.get(&position).is_some_and(is_selective);
             let rows = penalty * if is_small { SUBQUERY_ROWS } else { TABLE_ROWS };
-            choices.push(Choice { relation: position, candidate: None, rows });
+            let estimate = self.estimate_query(join, position);
+            choices.push(Choice { relation: position, candidate: None, rows, estimate });
             return;
         };
         let outer_on: Option<Vec<_>> =
@@ -253,11 +286,13 @@ impl Planner {
             order: may_order.then_some(&select.order_by[..]),
             is_limited: select.limit.is_some(),
         };
-        for candidate in table.candidates() {
+        let candidates = table.candidates();
+        let estimates = self.estimate_table(join, position, &table, &candidates);
+        for (candidate, estimate) in candidates.into_iter().zip(estimates) {
             // A lookup by the current row avoids a cross product.
             let is_joined = candidate.values().flat_map(inputs).any(|it| select.fills(it));
             let rows = penalty * candidate.rows * if is_joined { 0.5 } else { 1.0 };
-            choices.push(Choice { relation: position, candidate: Some(candidate), rows });
+            choices.push(Choice { relation: position, candidate: Some(candidate), rows, estimate });
         }
     }
 
@@ -273,6 +308,7 @@ impl Planner {
             },
             Rows::Table(table) => {
                 let (candidate, first) = (choice.candidate?, registers.start);
+                self.has_guess |= !candidate.is_unique();
                 let read: BTreeSet<usize> = self.read.range(registers.clone()).copied().collect();
                 let columns = read.iter().map(|register| register - first);
                 let (extent, mut expr) = (candidate.extent, |it: &ScalarExpr| self.expr(it));
@@ -299,7 +335,8 @@ impl Planner {
                 (self.take_ready(join), Vec::new())
             }
         };
-        Some(Step { registers, source, on, is_outer: relation.outer_on.is_some(), filter })
+        let is_outer = relation.outer_on.is_some();
+        Some(Step { registers, source, on, is_outer, filter, estimate: choice.estimate })
     }
 
     /// Removes and returns the terms that read no open relation.

@@ -84,7 +84,8 @@ impl Finder<'_> {
         }
     }
 
-    fn condition(&self, term: &ScalarExpr) -> Option<Condition> {
+    /// Returns the condition that a term is, if it is one.
+    pub fn condition(&self, term: &ScalarExpr) -> Option<Condition> {
         let boolean =
             |value| Test::Equal(vec![ScalarExpr::literal(Datum::Bool(value), SqlType::Bool)]);
         match term {

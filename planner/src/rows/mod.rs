@@ -2,13 +2,15 @@
 //!
 //! The binder records the `Shape` of a query beside its DataFusion plan. `resolve` gives each column
 //! a register, and `blocks` chooses the join order and, through `access`, the keys and indexes. A
-//! plan does not depend on parameter values, so it is compiled once for a statement.
+//! plan is correct for all parameter values. With statistics (`estimate`) it is tuned to some.
 
 use std::sync::Arc;
 
+pub use cortex_row_executor::SMALL_TABLE_ROWS;
 pub use cortex_row_executor::plan::{
-    Aggregate, Block, Bound, Direction, Expr, Extent, Function, Grouping, Lock, Outputs, Path,
-    Probe, ShardKeyValue, Source, Step, Subquery, SubqueryResult, TableAccess, Values,
+    Aggregate, Block, BlockEstimate, Bound, Direction, Estimate, Expr, Extent, Function, Grouping,
+    Lock, Outputs, Path, Probe, ShardKeyValue, Source, Step, Subquery, SubqueryResult, TableAccess,
+    Values,
 };
 use cortex_shard_api::{ScalarExpr, ShardId, SqlType, TableDescriptor};
 
@@ -16,9 +18,11 @@ mod access;
 mod aggregates;
 mod blocks;
 mod conditions;
+mod estimate;
 mod resolve;
 pub(crate) mod shape;
 
+pub use estimate::{Estimator, Sensitivity};
 pub use shape::Shape;
 
 /// A statement for the row executor.
@@ -42,12 +46,29 @@ pub struct RowPlan {
     pub runs_in_shard: bool,
     /// A shard of the first table.
     pub first_owner: Option<ShardId>,
+    /// True if statistics could change the plan, or the executor.
+    pub wants_statistics: bool,
 }
 
 impl RowPlan {
     /// Returns `None` if the row executor lacks an operator or a function of the query.
     pub fn compile(shape: &Shape) -> Option<RowPlan> {
-        blocks::plan(resolve::resolve(shape)?)
+        Some(blocks::plan(resolve::resolve(shape)?, None, false)?.0)
+    }
+
+    /// Returns the same plan as `compile`, with estimates.
+    pub fn estimate(shape: &Shape, estimator: Estimator) -> Option<RowPlan> {
+        Some(blocks::plan(resolve::resolve(shape)?, Some(estimator), false)?.0)
+    }
+
+    /// Returns the plan with the least estimated effort. `self` is the result of `compile`.
+    pub fn recompile(
+        &self,
+        shape: &Shape,
+        mut estimator: Estimator,
+    ) -> Option<(RowPlan, Sensitivity)> {
+        estimator.decides = true;
+        blocks::plan(resolve::resolve(shape)?, Some(estimator), self.is_promising)
     }
 }
 

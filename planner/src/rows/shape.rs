@@ -20,7 +20,7 @@ use crate::{
 /// Deeper expressions are left to DataFusion, so that no recursion here needs a larger stack.
 const DEPTH_MAX: usize = 48;
 
-/// Without statistics, the join order of more relations would be a guess.
+/// With more relations, the errors of the estimates would make the join order a guess.
 pub(super) const RELATIONS_MAX: usize = 16;
 
 /// A SELECT whose joins are inner joins, or left joins with one relation on the nullable side.

@@ -28,6 +28,7 @@ use cortex_shard_api::{
         ConfirmRequest, CopyStart, LogAnswer, LogRequest, Page, PageRequest, ReplicaRole,
         ReplicaStatus, StateChecksum, VoteRequest,
     },
+    statistics::{SampleRequest, TableSample},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 
@@ -39,6 +40,7 @@ use crate::{
     replica::{barrier, source},
     replication,
     scan::ShardScan,
+    statistics,
     storage::{KeyRange, Keyspace, Op},
     txn::{
         locks::{LockKey, LockMode, LockRequest},
@@ -543,6 +545,15 @@ impl Admitted<'_> {
         storage: StorageId,
     ) -> Result<StorageStats, ShardError> {
         Ok(self.core.counters.lock().get(storage))
+    }
+
+    pub(super) async fn table_sample(
+        &self,
+        table: Arc<TableDescriptor>,
+        request: SampleRequest,
+    ) -> Result<Option<TableSample>, ShardError> {
+        self.check_open()?;
+        statistics::table_sample(self.core.clone(), table, request).await
     }
 
     pub(super) async fn storages(&self) -> Result<Vec<StorageId>, ShardError> {

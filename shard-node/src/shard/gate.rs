@@ -35,6 +35,7 @@ use cortex_shard_api::{
         ReplicaStatus, StateChecksum, VoteRequest,
     },
     shard_requests,
+    statistics::{SampleRequest, TableSample},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 use tokio::time::Instant;
@@ -143,6 +144,9 @@ macro_rules! access {
         Access::AnyReplica
     };
     (storage_stats $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (table_sample $($_:ident)*) => {
         Access::AnyReplica
     };
     (expiry $($_:ident)*) => {

@@ -180,6 +180,7 @@ impl Shard {
             published: Readers::new(published),
             locks: LockManager::default(),
             counters: Mutex::new(recovered.counters),
+            samples: Default::default(),
             fences,
             dropped: DroppedStorages::default(),
             openings,

@@ -30,6 +30,7 @@ use cortex_shard_api::{
         StateChecksum, VoteRequest,
     },
     shard_requests,
+    statistics::{SampleRequest, TableSample},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 

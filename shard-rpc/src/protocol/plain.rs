@@ -9,6 +9,7 @@ use cortex_shard_api::{
     moves::{HoldRanges, TableRanges},
     replica::{ConfirmRequest, LogRequest, PageRequest, VoteRequest},
     shard_requests,
+    statistics::SampleRequest,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -60,6 +61,7 @@ travel_as_they_are!(
     MoveId,
     NodeId,
     PageRequest,
+    SampleRequest,
     ShardId,
     StorageId,
     Term,
@@ -117,7 +119,7 @@ impl Argument for HoldRanges {
 
 /// How many requests earlier versions of the protocol have. The newest has all of them: new ones
 /// stand at the end.
-const REQUESTS: [(u32, usize); 1] = [(9, 23)];
+const REQUESTS: [(u32, usize); 3] = [(9, 23), (10, 25), (11, 25)];
 
 /// Whether a version has the request with this number, counted from 0.
 pub(crate) fn is_known(version: u32, number: usize) -> bool {

@@ -24,6 +24,7 @@ use cortex_shard_api::{
     replica::{ConfirmRequest, LogRequest, PageRequest, VoteRequest},
     report::FragmentReport,
     shard_requests,
+    statistics::SampleRequest,
     vector::NearestRequest,
 };
 use futures::{FutureExt, StreamExt, future::BoxFuture};

@@ -22,6 +22,7 @@ use cortex_shard_api::{
     moves::{MovePosition, MovingRows, RangeChecksum},
     replica::{CopyStart, LogAnswer, Page, ReplicaStatus, StateChecksum},
     shard_requests,
+    statistics::TableSample,
     vector::{NearestRows, VectorIndexStatus},
     version::{VERSION, VERSION_MIN, in_version},
 };

@@ -144,5 +144,6 @@ fn a_process_that_joins_is_understood_by_the_release_before() {
 #[test]
 fn requests_that_came_later_are_not_sent_to_the_release_before() {
     assert!(is_known(9, 22) && !is_known(9, 23));
-    assert!(is_known(10, 23));
+    assert!(is_known(10, 24) && !is_known(10, 25));
+    assert!(!is_known(11, 25) && is_known(12, 25));
 }

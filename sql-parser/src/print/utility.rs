@@ -4,8 +4,8 @@ use sqlparser::ast::Expr;
 
 use super::Printer;
 use crate::{
-    ALL_ROWS, Ast, CursorOptions, DiscardTarget, ExplainFormat, ExplainOptions, FetchDirection,
-    LockTable, SetScope, SetValue, TransactionModes, TransactionStatement,
+    ALL_ROWS, Analyze, Ast, CursorOptions, DiscardTarget, ExplainFormat, ExplainOptions,
+    FetchDirection, LockTable, SetScope, SetValue, TransactionModes, TransactionStatement,
 };
 
 impl Printer {
@@ -45,6 +45,13 @@ impl Printer {
             }
             Ast::Maintenance { command, tables, .. } => {
                 self.text(command).list_clause(" ", tables, |it, name| it.dotted(name))
+            }
+            Ast::Analyze(Analyze { is_vacuum, is_verbose, tables }) => {
+                self.text(if *is_vacuum { "VACUUM" } else { "ANALYZE" });
+                self.text_if(*is_verbose, " VERBOSE").text_if(*is_vacuum, " ANALYZE");
+                self.list_clause(" ", tables, |it, table| {
+                    it.dotted(&table.name).labels_clause(" ", &table.columns)
+                })
             }
             Ast::Checkpoint => self.text("CHECKPOINT"),
             Ast::LockTable(LockTable { tables, mode, nowait }) => {

@@ -196,6 +196,11 @@ fn examples_of_the_settings_run() -> Result<()> {
 }
 
 #[test]
+fn statistics_examples_match_their_output() -> Result<()> {
+    examples_run("docs/statistics.md")
+}
+
+#[test]
 fn examples_of_migrating_run() -> Result<()> {
     examples_run("docs/migrating.md")
 }

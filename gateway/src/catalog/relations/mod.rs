@@ -39,6 +39,9 @@ mod classes;
 /// Row counts in pg_class.
 mod class_sizes;
 
+/// pg_stats.
+mod column_statistics;
+
 /// pg_index, access methods and operator classes.
 mod indexes;
 
@@ -123,6 +126,8 @@ enum Content {
     /// Counted on the shards.
     Shards,
     TableStatistics,
+    /// Sampled by the shards.
+    ColumnStatistics,
     /// Of each table, or of the one that a query asks for, asked of its shards.
     Tables(TablesView),
     /// Asked of the meta process.
@@ -201,6 +206,7 @@ static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = Lazy
     contents.insert(("pg_catalog", "pg_stat_replication"), Content::Replication);
     contents.insert(("pg_catalog", "pg_stat_user_tables"), Content::TableStatistics);
     contents.insert(("pg_catalog", "pg_stat_all_tables"), Content::TableStatistics);
+    contents.insert(("pg_catalog", "pg_stats"), Content::ColumnStatistics);
     contents.insert(("pg_catalog", "pg_locks"), Content::Locks);
     contents.insert(("pg_catalog", "pg_sequences"), Content::Sequences);
     contents.insert(("pg_catalog", "pg_stat_progress_create_index"), Content::IndexProgress);
@@ -282,8 +288,9 @@ struct SystemTable {
 }
 
 impl SystemTable {
-    /// All rows; of views over tables those of one table, if it is given.
-    async fn batch(&self, table_oid: Option<Oid>) -> std::result::Result<RecordBatch, ValueError> {
+    /// Returns the rows. A view over tables leaves out the tables that the filters exclude.
+    async fn batch(&self, filters: &[Expr]) -> std::result::Result<RecordBatch, ValueError> {
+        let table_oid = filters.iter().find_map(table_oid);
         let key = (self.facts.schema, self.facts.name);
         let content = CONTENTS.get(&key).copied().unwrap_or(Content::Empty);
         let mut rows = Rows::new(self.facts, &self.catalog);
@@ -314,6 +321,9 @@ impl SystemTable {
                 }
             }
             Content::TableStatistics => views::pg_stat_user_tables(&source, &mut rows).await,
+            Content::ColumnStatistics => {
+                column_statistics::pg_stats(&source, filters, &mut rows).await;
+            }
             Content::Locks => locks::pg_locks(&*self.session, &mut rows).await?,
             Content::Gateways => cluster::gateways(self.session.store(), &mut rows).await?,
             Content::Nodes => cluster::nodes(self.session.store(), &mut rows).await?,
@@ -383,7 +393,11 @@ impl TableProvider for SystemTable {
     ) -> Result<Vec<TableProviderFilterPushDown>> {
         let content = CONTENTS.get(&(self.facts.schema, self.facts.name));
         let is_of_tables = matches!(content, Some(Content::Tables(_)));
+        let is_sampled = matches!(content, Some(Content::ColumnStatistics));
         let support = |filter: &&Expr| match table_oid(filter) {
+            _ if is_sampled && column_statistics::name_filter(filter).is_some() => {
+                TableProviderFilterPushDown::Inexact
+            }
             Some(_) if is_of_tables => TableProviderFilterPushDown::Inexact,
             _ => TableProviderFilterPushDown::Unsupported,
         };
@@ -397,9 +411,8 @@ impl TableProvider for SystemTable {
         filters: &[Expr],
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let table_oid = filters.iter().find_map(table_oid);
         let mut batch = self
-            .batch(table_oid)
+            .batch(filters)
             .await
             .map_err(|error| DataFusionError::External(Box::new(error)))?;
         let is_size =

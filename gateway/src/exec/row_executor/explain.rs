@@ -2,7 +2,8 @@
 
 use cortex_planner::{
     explain::{Explain, Observed, explain_rows},
-    rows::{Block, Extent, Source},
+    rows::{Block, Estimator, Extent, RowPlan, Source},
+    statistics::Statistics,
 };
 use cortex_row_executor::SMALL_TABLE_ROWS;
 use cortex_shard_api::Datum;
@@ -13,23 +14,34 @@ use crate::{
 };
 
 impl Session {
-    /// Explains a query, or returns `None` if DataFusion would run it.
+    /// Explains a query, or returns `None` if DataFusion would run it. `tables` are the statistics
+    /// for the estimates of a fixed plan.
     pub(in crate::exec) async fn explain_rows(
         &mut self,
         query: &QueryPlan,
         parameters: &[Datum],
         analyze: bool,
+        tables: &Statistics,
     ) -> Result<Option<Explain>, PgError> {
-        let Some(compiled) = self.row_plan(query) else { return Ok(None) };
-        let (mut block, mut actual) = (&compiled.plan.variants[0], None);
+        let Some(attempts) = self.row_attempts(query, parameters) else { return Ok(None) };
+        let (mut attempt, mut actual) = (0, None);
         if analyze {
-            let answer = self.run_variants(compiled, parameters, true).await?;
+            let answer = self.run_variants(&attempts, parameters, true).await?;
             let Some(answer) = answer else { return Ok(None) };
-            (block, actual) = (answer.block, Some((answer.rows.len(), answer.counts)));
-        } else if self.scans_large_table(block).await? {
+            (attempt, actual) = (answer.attempt, Some((answer.rows.len(), answer.counts)));
+        }
+        let Some((compiled, variant)) = attempts.get(attempt) else { return Ok(None) };
+        let is_fixed = attempts.costed.is_none() || attempt > 0;
+        let estimated = query.costed.as_ref().filter(|_| is_fixed).and_then(|plans| {
+            let estimator = Estimator::new(tables.clone(), parameters, self.eval_context());
+            RowPlan::estimate(&plans.shape, estimator)
+        });
+        let plan = estimated.as_ref().unwrap_or(&compiled.plan);
+        let block = &plan.variants[variant];
+        if !analyze && self.scans_large_table(block).await? {
             return Ok(None);
         }
-        let shards = self.first_shards(&compiled.plan, block, parameters).await;
+        let shards = self.first_shards(plan, block, parameters).await;
         Ok(Some(explain_rows(block, &Observed { shards, actual })))
     }
 

@@ -3,17 +3,23 @@
 //! If an attempt reaches its work limit or a value error, nothing has been sent to the client, and
 //! DataFusion runs the statement instead.
 
+mod costed;
 mod explain;
 mod host;
 mod in_shards;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU32, Ordering},
+};
 
-use cortex_planner::rows::{Block, RowPlan, Shape};
+use cortex_planner::rows::{RowPlan, Shape};
 use cortex_row_executor::{Halt, Options, Run, StepCounts};
 use cortex_shard_api::{Datum, client::Row, descriptor::Placement};
 
+pub(super) use self::costed::CostedPlans;
 use self::{
+    costed::Costed,
     host::{InGateway, Stop},
     in_shards::Program,
 };
@@ -62,29 +68,53 @@ impl Backoff {
 
 impl Compiled {
     pub fn new(shape: &Shape) -> Option<Compiled> {
-        let plan = RowPlan::compile(shape)?;
+        RowPlan::compile(shape).map(Compiled::from)
+    }
+}
+
+impl From<RowPlan> for Compiled {
+    fn from(plan: RowPlan) -> Compiled {
         let backoffs = plan.variants.iter().map(|_| Backoff::default()).collect();
         let needs_snapshots = AtomicBool::new(!plan.is_one_lookup);
         let programs = plan.variants.iter().map(|_| Program::default()).collect();
-        Some(Compiled { plan, backoffs, programs, needs_snapshots })
+        Compiled { plan, backoffs, programs, needs_snapshots }
+    }
+}
+
+/// The plans that one execution tries.
+struct Attempts<'q> {
+    fixed: &'q Compiled,
+    costed: Option<Arc<Costed>>,
+}
+
+impl Attempts<'_> {
+    /// Returns the plan and the variant of an attempt, counted from 0.
+    fn get(&self, number: usize) -> Option<(&Compiled, usize)> {
+        match (&self.costed, number) {
+            (Some(costed), 0) => Some((&costed.compiled, 0)),
+            (Some(costed), _) => Some((self.fixed, *costed.fallbacks.get(number - 1)?)),
+            (None, _) => (number < self.fixed.backoffs.len()).then_some((self.fixed, number)),
+        }
     }
 }
 
 /// The result of the variant that has answered a statement.
-struct Answer<'p> {
+struct Answer {
     rows: Vec<Row>,
-    block: &'p Block,
+    /// See `Attempts::get`.
+    attempt: usize,
     counts: StepCounts,
 }
 
 impl Session {
-    /// Returns the plan that the row executor would try.
-    pub(super) fn row_plan<'q>(&self, query: &'q QueryPlan) -> Option<&'q Compiled> {
-        match self.settings.row_executor() {
-            RowExecutor::Off => None,
-            RowExecutor::Auto => query.rows.as_ref().filter(|it| it.plan.is_promising),
-            RowExecutor::Always => query.rows.as_ref(),
-        }
+    /// Returns the plans that the row executor would try.
+    fn row_attempts<'q>(&self, query: &'q QueryPlan, parameters: &[Datum]) -> Option<Attempts<'q>> {
+        let mode = self.settings.row_executor();
+        let fixed = query.rows.as_ref().filter(|_| mode != RowExecutor::Off)?;
+        let costed = self.costed_plan(query.costed.as_ref()?, &fixed.plan, parameters);
+        let first = costed.as_ref().map_or(fixed, |it| &it.compiled);
+        let is_tried = first.plan.is_promising || mode == RowExecutor::Always;
+        is_tried.then_some(Attempts { fixed, costed })
     }
 
     /// Returns the rows of a query, or `None` if DataFusion has to run it. The rows of an UPDATE or
@@ -94,34 +124,36 @@ impl Session {
         query: &QueryPlan,
         parameters: &[Datum],
     ) -> Result<Option<Vec<Row>>, PgError> {
-        let Some(compiled) = self.row_plan(query) else { return Ok(None) };
+        let Some(attempts) = self.row_attempts(query, parameters) else { return Ok(None) };
         if query.locks_rows() {
             self.refuse_in_read_only("SELECT FOR UPDATE")?;
             self.ensure_transaction();
         }
         // Boxed, so that the futures of all other statements stay small.
-        let answer = Box::pin(self.run_variants(compiled, parameters, false)).await?;
+        let answer = Box::pin(self.run_variants(&attempts, parameters, false)).await?;
         if answer.is_some() {
             self.gateway.counters.count_fast_statement();
         }
         Ok(answer.map(|answer| answer.rows))
     }
 
-    async fn run_variants<'p>(
+    async fn run_variants(
         &mut self,
-        compiled: &'p Compiled,
+        attempts: &Attempts<'_>,
         parameters: &[Datum],
         explains: bool,
-    ) -> Result<Option<Answer<'p>>, PgError> {
-        let plan = &compiled.plan;
-        for (variant, backoff) in compiled.backoffs.iter().enumerate() {
+    ) -> Result<Option<Answer>, PgError> {
+        for attempt in 0.. {
+            let Some((compiled, variant)) = attempts.get(attempt) else { break };
+            let plan = &compiled.plan;
+            let backoff = &compiled.backoffs[variant];
             if !backoff.is_due() {
                 continue;
             }
             let result = self.run_variant(compiled, variant, parameters, explains).await;
             backoff.record(matches!(result, Err(Stop::TooLarge)));
             match result {
-                Ok(answer) => return Ok(Some(answer)),
+                Ok((rows, counts)) => return Ok(Some(Answer { rows, attempt, counts })),
                 Err(Stop::TooLarge) => {}
                 Err(Stop::Failed(error)) if error.down.is_none() || !self.can_avoid_shard(plan) => {
                     return Err(*error);
@@ -142,13 +174,13 @@ impl Session {
     }
 
     /// Runs one variant until no row changes before it is locked.
-    async fn run_variant<'p>(
+    async fn run_variant(
         &mut self,
-        Compiled { plan, needs_snapshots, programs, .. }: &'p Compiled,
+        Compiled { plan, needs_snapshots, programs, .. }: &Compiled,
         variant: usize,
         parameters: &[Datum],
         explains: bool,
-    ) -> Result<Answer<'p>, Stop> {
+    ) -> Result<(Vec<Row>, StepCounts), Stop> {
         let block = &plan.variants[variant];
         let mut options = Options {
             opens_snapshots: needs_snapshots.load(Ordering::Relaxed),
@@ -159,7 +191,7 @@ impl Session {
         if options.opens_snapshots && !explains && self.sends_programs(plan) {
             let sent = self.run_in_shards((plan, block, &programs[variant]), parameters, options);
             if let Some(rows) = Box::pin(sent).await? {
-                return Ok(Answer { rows, block, counts: StepCounts::new() });
+                return Ok((rows, StepCounts::new()));
             }
         }
         let mut n_retries = 0;
@@ -171,7 +203,7 @@ impl Session {
             let rows = run.rows(block, plan.has_effects).await;
             let counts = run.into_counts();
             match rows {
-                Ok(rows) => return Ok(Answer { rows, block, counts }),
+                Ok(rows) => return Ok((rows, counts)),
                 Err(Halt::NeedsSnapshots) => {
                     needs_snapshots.store(true, Ordering::Relaxed);
                     options.opens_snapshots = true;

@@ -19,7 +19,7 @@ fn queries_say_what_they_took_from_columns() -> Result<()> {
         let lines = plan.into_iter().flatten().flatten();
         let mut found = lines.filter_map(|line| {
             let (_, copied) = line.split_once("from columns=")?;
-            Some(copied.split(" (").next().unwrap_or_default().to_owned())
+            Some(copied.split(" (").next().unwrap_or_default().trim_end().to_owned())
         });
         Ok(found.next())
     };

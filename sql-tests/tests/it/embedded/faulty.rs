@@ -22,6 +22,7 @@ use cortex_shard_api::{
     copies::{Changes, ChangesRequest},
     descriptor::Fence,
     expiry::ExpiryStatus,
+    statistics::{SampleRequest, TableSample},
     vector::{BuildPhase, NearestRequest, NearestRows, VectorIndexStatus},
 };
 use futures::StreamExt;
@@ -79,6 +80,7 @@ pub struct Faults {
     pub are_remote: AtomicBool,
     commits: AtomicU64,
     writes: AtomicU64,
+    samples: AtomicU64,
     /// So many fragments are refused as if the schema had just changed, after the first `fresh` ones.
     stale: Mutex<(u64, u64)>,
     /// Reading requests by name, since they were read last.
@@ -171,6 +173,11 @@ impl Faults {
         while self.together.load(Ordering::SeqCst) > 0 {
             tokio::time::sleep(LOOK).await;
         }
+    }
+
+    /// Returns the number of requests for samples. They run in the background, so `asked` omits them.
+    pub fn samples(&self) -> u64 {
+        self.samples.load(Ordering::SeqCst)
     }
 
     /// Counts anew; the commits with these numbers meet these faults.
@@ -470,6 +477,16 @@ impl ShardClient for Faulty {
         self.arrive().await?;
         self.faults.ask("storage_stats");
         self.answer(self.shard.storage_stats(storage).await)
+    }
+
+    async fn table_sample(
+        &self,
+        table: Arc<TableDescriptor>,
+        request: SampleRequest,
+    ) -> Result<Option<TableSample>, ShardError> {
+        self.faults.samples.fetch_add(1, Ordering::SeqCst);
+        self.arrive().await?;
+        self.answer(self.shard.table_sample(table, request).await)
     }
 
     async fn storages(&self) -> Result<Vec<StorageId>, ShardError> {

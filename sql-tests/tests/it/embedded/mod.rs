@@ -20,6 +20,7 @@ mod repeated;
 mod requests;
 mod simulation;
 mod stale;
+mod statistics;
 
 use std::{
     sync::{Arc, mpsc},

@@ -200,8 +200,17 @@ impl Round<'_> {
 
 #[test]
 fn generated_statements_return_the_same_rows_on_both_executors() -> Result<()> {
-    let mut seed = number("CORTEX_TEST_SEED").unwrap_or(20_261_226);
-    let n_statements = number("CORTEX_TEST_STATEMENTS").unwrap_or(STATEMENTS);
+    let seed = number("CORTEX_TEST_SEED").unwrap_or(20_261_226);
+    check_rounds(seed, number("CORTEX_TEST_STATEMENTS").unwrap_or(STATEMENTS))
+}
+
+/// The tables of an odd seed are large enough for plans by cost.
+#[test]
+fn statistics_do_not_change_any_rows() -> Result<()> {
+    check_rounds(number("CORTEX_TEST_SEED").unwrap_or(20_261_226) | 1, STATEMENTS / 2)
+}
+
+fn check_rounds(mut seed: u64, n_statements: u64) -> Result<()> {
     let (server, postgres) = (Server::start()?, Postgres::find()?);
     let (mut total, mut differences) = (Counts::default(), Vec::new());
     while total.statements < n_statements {

@@ -85,6 +85,11 @@ fn rows_read_do_not_grow_with_ten_times_the_rows() -> Result<()> {
             let slack = if is_hashed && sql.contains("LIMIT 20") { 40 } else { 0 };
             ensure!(large <= small + slack && large < 150, "{small}, then {large} rows: {sql}");
         }
+        client.simple("ANALYZE")?;
+        for sql in QUERIES {
+            let n_read = rows_read(&mut client, sql)?;
+            ensure!(n_read < 150, "{n_read} rows with statistics: {sql}");
+        }
     }
     Ok(())
 }

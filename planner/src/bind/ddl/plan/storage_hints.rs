@@ -99,7 +99,7 @@ impl Ddl<'_> {
             let target = target.min(STATISTICS_TARGET_MAX) as i32;
             table.statistics_targets.insert((relation, position), target);
         }
-        self.notice("00000", "SET STATISTICS has no effect: ANALYZE collects no statistics");
+        self.notice("00000", "SET STATISTICS has no effect: the statistics target is 100");
         self.catalog.put_table(table);
         Ok(())
     }
