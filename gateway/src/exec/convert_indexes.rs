@@ -55,6 +55,9 @@ impl Session {
                 Err(error) => return Err(error),
             }
         }
+        if self.unconverted(oid).is_none() {
+            return Ok(());
+        }
         Err(PgError::schema_changed("The table kept changing while its indexes were converted."))
     }
 

@@ -176,6 +176,8 @@ fn reindex_converts_the_indexes_of_a_hash_table_while_it_is_written() -> Result<
     client.simple("SELECT cortex.move_slots('hashed', 1, 2, '0-40')")?;
     converter.simple("SET statement_timeout = '120s'")?;
     let conversion = thread::spawn(move || converter.simple("REINDEX TABLE hashed").map(drop));
+    let mut rival = server.connect()?;
+    let second = thread::spawn(move || rival.simple("REINDEX TABLE hashed").map(drop));
     let mut n_writes = 0;
     while !conversion.is_finished() {
         n_writes += 1;
@@ -189,7 +191,9 @@ fn reindex_converts_the_indexes_of_a_hash_table_while_it_is_written() -> Result<
             _ => format!("DELETE FROM hashed WHERE tenant = {tenant} AND id = {id}"),
         })?;
     }
-    conversion.join().map_err(|_| anyhow::anyhow!("the conversion panicked"))??;
+    for conversion in [conversion, second] {
+        conversion.join().map_err(|_| anyhow::anyhow!("a conversion panicked"))??;
+    }
     // A conversion that blocked writers would let one or two of them through.
     ensure!(n_writes > 5, "only {n_writes} writes ran during the conversion");
     for (clauses, index) in paged {

@@ -83,7 +83,7 @@ impl Ddl<'_> {
         }
     }
 
-    /// Plans one step of an online conversion. Its lock only waits for the table's writers.
+    /// Plans one step of an online conversion. It locks the table, and does no work on its rows.
     pub(super) fn convert_indexes(
         &mut self,
         name: &QualifiedName,
@@ -96,6 +96,13 @@ impl Ddl<'_> {
             // Rows that moved during the fill may have been passed on neither shard.
             ConversionStep::Finish { epoch, .. } if *epoch != before.epoch() => return Ok(()),
             ConversionStep::Finish { filled, .. } => publish(&mut table, filled),
+        }
+        // Another conversion may have taken this step. A new version would interrupt its fill.
+        let states = |table: &TableDescriptor| -> Vec<_> {
+            table.indexes.iter().map(|index| (index.storage, index.state)).collect()
+        };
+        if states(&before) == states(&table.descriptor) {
+            return Ok(());
         }
         self.work.push(Work::Lock(before));
         self.catalog.put_table(table);
