@@ -71,7 +71,8 @@ async fn without_a_server_requests_fail_at_once_and_later_go_through() {
         caller: "a test".to_owned(),
     };
     let shard = RemoteShard::connect_lazy(endpoint, quick());
-    assert_eq!(shard.state(), LinkState::Connecting);
+    // The first attempt runs in the background and may have been refused already.
+    assert!(matches!(shard.state(), LinkState::Connecting | LinkState::Down { .. }));
     for _ in 0..3 {
         let began = Instant::now();
         let error = shard.status().await.expect_err("nobody there");
