@@ -93,6 +93,7 @@ pub(crate) mod expr;
 
 /// IN lists beside each other.
 mod in_lists;
+mod list_merging;
 
 /// What is computed row by row.
 mod row_by_row;

@@ -19,6 +19,7 @@ use super::{
     filter_pushdown::FilterPushdown,
     held_conditions::{HoldConditions, KeepWhole},
     late_projections::LateProjections,
+    list_merging::GuardLists,
     long_conjunctions::{Rebalanced, stack_needed},
     volatile::OnlyReader,
 };
@@ -41,6 +42,7 @@ pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
                 *rule = Arc::new(Rebalanced(Arc::new(pushdown)));
             }
             "common_sub_expression_eliminate" => *rule = Arc::new(KeepWhole(rule.clone())),
+            "simplify_expressions" => *rule = Arc::new(GuardLists(rule.clone())),
             _ => {}
         }
     }
