@@ -159,8 +159,8 @@ fn upgrade(before: &Path, order: &[Node], mode: &str) -> Result<ClusterServer> {
     })?;
     let mut client = cluster.connect(1)?;
     await_value(&mut client, "SELECT count(*) FROM t", &written.to_string())?;
-    let agreed = "SELECT count(*) FROM cortex.nodes WHERE newest_protocol = 11 AND \
-                  cluster_protocol = 11 AND state = 'up'";
+    let agreed = "SELECT count(*) FROM cortex.nodes WHERE newest_protocol = 12 AND \
+                  cluster_protocol = 12 AND state = 'up'";
     await_value(&mut client, agreed, &order.len().to_string()).with_context(|| cluster.logs())?;
     for (shard, followers) in (1..).zip(FOLLOWERS) {
         let equal = format!("SELECT count(*) FROM cortex.verify_replicas({shard}) WHERE is_equal");
