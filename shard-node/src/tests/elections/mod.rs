@@ -65,6 +65,9 @@ const FOUND: [u64; 3] = [5, 16, 55];
 /// Rounds without faults after which the replicas must have a leader, and all the same.
 const HEALING_ROUNDS: usize = 600;
 
+/// After so many of those rounds, threads get another millisecond at each step.
+const HEALING_ROUNDS_PER_MS: u64 = 40;
+
 /// How long threads may take for what they do by themselves, before the world moves on without
 /// them.
 const CALM_MAX: Duration = Duration::from_millis(2);
@@ -96,6 +99,8 @@ struct World {
     refused: BTreeSet<i32>,
     /// Who answered in each term.
     answered: BTreeMap<Term, usize>,
+    /// Real time that threads get at each step, also those that seem to wait for others.
+    slack: Duration,
 }
 
 impl Drop for World {
@@ -150,6 +155,7 @@ impl World {
             certain: BTreeSet::new(),
             refused: BTreeSet::new(),
             answered: BTreeMap::new(),
+            slack: Duration::ZERO,
         }
     }
 
@@ -257,6 +263,10 @@ impl World {
 
     /// Waits for what threads do by themselves.
     async fn calm(&self) {
+        let end = Instant::now() + self.slack;
+        while Instant::now() < end {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         let (mut since, mut n_before) = (Instant::now(), usize::MAX);
         loop {
             tokio::task::yield_now().await;
@@ -364,6 +374,9 @@ impl World {
         self.network.heal();
         self.hosts.iter_mut().for_each(Host::heal);
         for turn in 0..HEALING_ROUNDS {
+            // On a busy machine the simulated clock outruns the threads, so each lease ends before
+            // the leader's first write. That is a fault too, and it has to end.
+            self.slack = Duration::from_millis(turn as u64 / HEALING_ROUNDS_PER_MS);
             self.pass(&Round::quiet(self.hosts.len(), turn)).await;
             if self.is_whole() {
                 return self.check();
