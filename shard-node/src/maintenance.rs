@@ -84,6 +84,7 @@ impl Maintenance {
             }
             block_on(self.checkpoint_if_due());
             block_on(self.make_room(&mut tried));
+            block_on(self.follow_layout());
             self.warn_of_snapshots(&mut warned);
             columns.round(&self.core, || {
                 block_on(self.checkpoint_if_due());
@@ -131,6 +132,14 @@ impl Maintenance {
             && let Err(error) = self.checkpoint().await
         {
             tracing::warn!(shard = %self.core.id, %error, "no checkpoint was taken");
+        }
+    }
+
+    /// Publishes the state again after a flush or a compaction, in case no commit follows.
+    async fn follow_layout(&self) {
+        if self.core.storage.has_new_layout() {
+            // It fails only on a shard that has stopped and has reported why.
+            let _ = self.ask(|reply| Request::Clean { ops: Vec::new(), reply }).await;
         }
     }
 

@@ -75,7 +75,7 @@ pub struct ShardConfig {
     pub id: ShardId,
     pub directory: PathBuf,
     pub storage: StorageKind,
-    /// Memory for blocks read from disk.
+    /// Memory for blocks read from disk. The shards of a process pool it.
     pub cache_bytes: u64,
     /// Tables of the state that are kept open, at least 10. Each takes a file descriptor.
     pub open_tables_max: usize,

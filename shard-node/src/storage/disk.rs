@@ -18,6 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use either::Either;
 use fjall::{
     AbstractTree, CompressionType, Database, KeyspaceCreateOptions, PersistMode, Readable,
 };
@@ -29,7 +30,7 @@ use super::{
     StorageSnapshot, Versions, Visitor,
     gaps::{Batches, Gaps, Skipping, Span},
     hot_keys::HotKeys,
-    row_cache::RowCache,
+    sources::{Layout, PageCache, Sources, Tracker},
 };
 
 /// Background threads for flushes and compactions of one shard. The first only flushes, and puts
@@ -44,8 +45,11 @@ const INDEX_MEMTABLE_BYTES: u64 = 16 << 20;
 /// Small keyspaces with few keys.
 const SMALL_MEMTABLE_BYTES: u64 = 4 << 20;
 
-/// The row cache gets one of this many parts of the cache memory, and blocks get the rest.
-const CACHE_PARTS: u64 = 8;
+/// fjall's block cache gets one of this many parts of the cache memory, and pages get the rest.
+const CACHE_PARTS: u64 = 16;
+
+/// A snapshot is taken again if a flush or a compaction ends at the same moment.
+const SNAPSHOT_ATTEMPTS: usize = 3;
 
 /// Where fjall's commits begin to wait for its workers: at 4 and 30.
 const SEALED_MEMTABLES_MAX: usize = 3;
@@ -79,10 +83,17 @@ pub(crate) struct DiskStorage {
     database: Database,
     /// By `compact`, which fjall does not count.
     is_compacting: AtomicBool,
-    /// Of each keyspace; taken by the writer alone.
-    hot_keys: Mutex<[HotKeys; 4]>,
+    writer: Mutex<Writer>,
     gaps: Arc<Gaps>,
-    rows: Arc<RowCache>,
+}
+
+/// What changes with each write.
+struct Writer {
+    hot_keys: [HotKeys; 4],
+    /// For all keyspaces but `Meta`, which is rarely read.
+    trackers: [Tracker; 3],
+    /// The layouts that the last snapshot has.
+    layouts: Option<[Layout; 3]>,
 }
 
 /// What there must be of a state.
@@ -97,7 +108,7 @@ pub(crate) enum Expect {
 /// How to open a state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskOptions {
-    /// Memory for blocks and rows read from disk.
+    /// Memory for blocks read from disk.
     pub cache_bytes: u64,
     /// Tables that are kept open, at least 10.
     pub open_tables_max: usize,
@@ -129,7 +140,7 @@ impl DiskStorage {
         let DiskOptions { cache_bytes, open_tables_max, expect } = options;
         empty_journals(path)?;
         let database = Database::builder(path)
-            .cache_size(cache_bytes - cache_bytes / CACHE_PARTS)
+            .cache_size(cache_bytes / CACHE_PARTS)
             .max_cached_files(Some(open_tables_max.max(10)))
             .worker_threads(WORKER_THREADS)
             .manual_journal_persist(true)
@@ -157,14 +168,15 @@ impl DiskStorage {
             open(Keyspace::Kv)?,
             open(Keyspace::Meta)?,
         ];
+        let pages = Arc::new(PageCache::new(cache_bytes - cache_bytes / CACHE_PARTS));
+        let trackers = [0, 1, 2].map(|at| Tracker::new(keyspaces[at].tree.clone(), pages.clone()));
         Ok(DiskStorage {
             path: path.to_owned(),
             keyspaces,
             database,
             is_compacting: AtomicBool::new(false),
-            hot_keys: Mutex::default(),
+            writer: Mutex::new(Writer { hot_keys: Default::default(), trackers, layouts: None }),
             gaps: Arc::default(),
-            rows: Arc::new(RowCache::new(cache_bytes / CACHE_PARTS)),
         })
     }
 
@@ -261,18 +273,37 @@ fn empty_journals(path: &Path) -> std::io::Result<()> {
 }
 
 impl DiskStorage {
+    fn trees(&self) -> Trees {
+        let (writer, mut n_attempts) = (&mut *self.writer.lock(), 0);
+        loop {
+            let layouts = writer.trackers.each_ref().map(Tracker::layout);
+            let snapshot = self.database.snapshot();
+            let sources =
+                [0, 1, 2].map(|at| writer.trackers[at].sources(layouts[at], snapshot.seqno()));
+            (writer.layouts, n_attempts) = (Some(layouts), n_attempts + 1);
+            if sources.iter().all(Option::is_some) || n_attempts == SNAPSHOT_ATTEMPTS {
+                return Trees { snapshot, keyspaces: self.keyspaces.clone(), sources };
+            }
+        }
+    }
+
     fn commit(&self, ops: Vec<Op>) -> Result<(), StorageError> {
         let mut batch = fjall::OwnedWriteBatch::with_capacity(self.database.clone(), ops.len());
-        let mut hot_keys = self.hot_keys.lock();
+        let Writer { hot_keys, trackers, .. } = &mut *self.writer.lock();
         for op in ops {
-            hot_keys[op.keyspace.position()].note(&op.key);
+            hot_keys[op.keyspace.position()].note(&op.key, op.value.is_none());
+            if let Some(tracker) = trackers.get_mut(op.keyspace.position()) {
+                tracker.begin_write(&op.key);
+            }
             let keyspace = self.keyspace(op.keyspace);
             match op.value {
                 Some(value) => batch.insert(keyspace, op.key, value),
                 None => batch.remove(keyspace, op.key),
             }
         }
-        batch.commit()?;
+        let committed = batch.commit();
+        trackers.iter_mut().for_each(Tracker::end_write);
+        committed?;
         for (hot_keys, keyspace) in hot_keys.iter_mut().zip(&self.keyspaces) {
             if hot_keys.take_due() {
                 keyspace.rotate_memtable()?;
@@ -285,11 +316,7 @@ impl DiskStorage {
 impl Storage for DiskStorage {
     fn apply(&self, ops: Vec<Op>) -> Result<(), StorageError> {
         self.wait_for_workers()?;
-        let rows = ops.iter().filter(|op| op.keyspace == Keyspace::Rows);
-        self.rows.begin_write(rows.map(|op| &op.key));
-        let committed = self.gaps.apply(ops, |ops| self.commit(ops));
-        self.rows.end_write();
-        committed
+        self.gaps.apply(ops, |ops| self.commit(ops))
     }
 
     fn ingest(
@@ -305,12 +332,8 @@ impl Storage for DiskStorage {
                 None => ingestion.write_tombstone(op.key)?,
             }
         }
-        if keyspace == Keyspace::Rows {
-            self.rows.begin_bulk_write();
-        }
         // No snapshot has the new keys before this call returns.
         let finished = ingestion.finish();
-        self.rows.end_write();
         self.gaps.forget(keyspace);
         Ok(finished?)
     }
@@ -332,10 +355,13 @@ impl Storage for DiskStorage {
     }
 
     fn snapshot(&self) -> Arc<dyn StorageSnapshot> {
-        let rows = (self.rows.clone(), self.rows.n_applied());
-        let (snapshot, batches) = self.gaps.snapshot(|| self.database.snapshot());
-        let trees = Arc::new(Trees { snapshot, keyspaces: self.keyspaces.clone() });
-        Arc::new(DiskSnapshot { trees, gaps: self.gaps.clone(), batches, rows })
+        let (trees, batches) = self.gaps.snapshot(|| self.trees());
+        Arc::new(DiskSnapshot { trees: Arc::new(trees), gaps: self.gaps.clone(), batches })
+    }
+
+    fn has_new_layout(&self) -> bool {
+        let writer = self.writer.lock();
+        writer.layouts != Some(writer.trackers.each_ref().map(Tracker::layout))
     }
 
     fn begin_flush(&self) -> Result<FlushToken, StorageError> {
@@ -396,16 +422,46 @@ struct DiskSnapshot {
     trees: Arc<Trees>,
     gaps: Arc<Gaps>,
     batches: Batches,
-    /// The row cache, and the number of its writes that the snapshot contains.
-    rows: (Arc<RowCache>, u64),
 }
 
 struct Trees {
     snapshot: fjall::Snapshot,
     keyspaces: [fjall::Keyspace; 4],
+    /// See `Writer::trackers`. fjall reads whatever they cannot.
+    sources: [Option<Sources>; 3],
 }
 
 impl Trees {
+    fn sources(&self, keyspace: Keyspace) -> Option<&Sources> {
+        self.sources.get(keyspace.position())?.as_ref()
+    }
+
+    fn sources_for(&self, keyspace: Keyspace, (start, end): &Span) -> Option<&Sources> {
+        self.sources(keyspace).filter(|_| start.len().max(end.len()) <= KEY_BYTES_MAX)
+    }
+
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        match self.sources(keyspace) {
+            Some(sources) => sources.get(key),
+            None => Ok(self.snapshot.get(self.keyspace(keyspace), key)?.map(Bytes::from)),
+        }
+    }
+
+    fn span(
+        &self,
+        keyspace: Keyspace,
+        span: Span,
+        reverse: bool,
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StorageError>> + use<> {
+        match self.sources_for(keyspace, &span) {
+            Some(sources) => Either::Left(sources.entries(span, reverse)),
+            None => {
+                let range = KeyRange { start: span.0, end: Some(span.1) };
+                Either::Right(self.entries(keyspace, range, reverse))
+            }
+        }
+    }
+
     fn entries(
         &self,
         keyspace: Keyspace,
@@ -453,9 +509,7 @@ impl StorageSnapshot for DiskSnapshot {
         if key.len() > KEY_BYTES_MAX {
             return Ok(None);
         }
-        let (Trees { snapshot, .. }, (cache, n_applied)) = (&*self.trees, &self.rows);
-        let read = || Ok(snapshot.get(self.trees.keyspace(keyspace), key)?.map(Bytes::from));
-        if keyspace == Keyspace::Rows { cache.get(*n_applied, key, read) } else { read() }
+        self.trees.get(keyspace, key)
     }
 
     fn range(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Entries {
@@ -466,9 +520,7 @@ impl StorageSnapshot for DiskSnapshot {
             return Box::new(self.trees.entries(keyspace, range, reverse));
         };
         let trees = self.trees.clone();
-        let open = move |(start, end): Span| {
-            trees.entries(keyspace, KeyRange { start, end: Some(end) }, reverse)
-        };
+        let open = move |span: Span| trees.span(keyspace, span, reverse);
         let (source, span) = ((keyspace, self.batches), (range.start, end));
         Box::new(Skipping::new(self.gaps.clone(), source, (span, reverse), open))
     }
@@ -481,6 +533,11 @@ impl StorageSnapshot for DiskSnapshot {
     ) -> Result<(), StorageError> {
         if range.is_empty() {
             return Ok(());
+        }
+        if let Some(span) = range.end.clone().map(|end| (range.start.clone(), end))
+            && let Some(sources) = self.trees.sources_for(keyspace, &span)
+        {
+            return sources.entries(span, false).visit(visitor);
         }
         for guard in self.trees.iterator(keyspace, range) {
             let (key, value) = &guard.into_inner()?;
@@ -582,19 +639,24 @@ mod tests {
     }
 
     #[test]
-    fn old_versions_of_a_counter_do_not_pile_up() {
+    fn deleted_jobs_of_a_queue_do_not_pile_up() {
         let directory = tempfile::tempdir().expect("a directory");
         let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
-        for n in 0..50_000u32 {
-            let value = Some(Bytes::copy_from_slice(&n.to_be_bytes()));
-            let op = Op { keyspace: Keyspace::Rows, key: Bytes::from_static(b"counter"), value };
-            storage.apply(vec![op]).expect("written");
+        let op = |n: u32, is_put: bool| Op {
+            keyspace: Keyspace::Rows,
+            key: Bytes::copy_from_slice(&u64::from(n).to_be_bytes()),
+            value: is_put.then(|| Bytes::from_static(b"job")),
+        };
+        for n in 0..50_000 {
+            storage.apply(vec![op(n, false), op(n + 1, true)]).expect("written");
         }
         let rows = &storage.keyspaces[0].tree;
-        assert!(rows.active_memtable().len() < 5_000, "{}", rows.active_memtable().len());
-        let snapshot = storage.snapshot();
-        let found = snapshot.get(Keyspace::Rows, b"counter").expect("a read");
-        assert_eq!(found.as_deref(), Some(&49_999u32.to_be_bytes()[..]));
+        assert!(rows.active_memtable().len() < 10_000, "{}", rows.active_memtable().len());
+        let jobs = storage.snapshot().range(Keyspace::Rows, KeyRange::prefix(&[0; 4]), false);
+        assert_eq!(
+            jobs.map(|job| job.expect("a job").0).collect::<Vec<_>>(),
+            [op(50_000, true).key]
+        );
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! Notices when a memtable is mostly old versions of a few keys.
+//! Notices when a memtable is mostly keys that came and went.
 //!
-//! A memtable has every version of a key until it is flushed, and a scan passes them all: a counter
-//! or a queue with ten rows was read as slowly as a table with a million. So a memtable is flushed
-//! early once enough in it has been written over. New keys alone never cause that.
+//! A memtable keeps a deleted key until it is flushed, and a scan passes them all, so a queue with
+//! ten rows can be as slow as a table with a million. Such a memtable is flushed early. Updates never
+//! cause that: scans seek past old versions, and each flush leads to compactions.
 
-/// Versions written over before a flush: some hundred microseconds for whoever scans past them, and
-/// a few small flushes each second under the fastest writers.
+/// Recent keys that are deleted before a flush: some hundred microseconds for a scan, and a few
+/// small flushes each second under the fastest writers.
 const REWRITES_MAX: u32 = 4_000;
 
 /// Keys remembered, each at the place that its checksum says. A queue that is longer than this is
@@ -26,10 +26,10 @@ impl Default for HotKeys {
 
 impl HotKeys {
     /// Takes note of a write.
-    pub fn note(&mut self, key: &[u8]) {
+    pub fn note(&mut self, key: &[u8], is_delete: bool) {
         let checksum = crc32fast::hash(key);
         let last = &mut self.last[checksum as usize % PLACES];
-        self.n_rewrites += u32::from(*last == checksum);
+        self.n_rewrites += u32::from(is_delete && *last == checksum);
         *last = checksum;
     }
 
@@ -48,15 +48,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_that_are_written_again_count_and_new_ones_do_not() {
+    fn only_deletes_of_recent_keys_count() {
         let mut keys = HotKeys::default();
-        (0..10 * REWRITES_MAX).for_each(|n| keys.note(&n.to_be_bytes()));
+        (0..10 * REWRITES_MAX).for_each(|n| keys.note(&n.to_be_bytes(), n % 2 == 0));
+        (0..=REWRITES_MAX).for_each(|_| keys.note(b"counter", false));
         assert!(!keys.take_due());
         // A queue of 100: each key comes and goes.
-        let queue = (0..REWRITES_MAX / 4 * 5).flat_map(|n| [n + 100, n]);
-        queue.for_each(|n| keys.note(&(n + (1 << 30)).to_be_bytes()));
-        assert!(keys.take_due());
-        (0..=REWRITES_MAX).for_each(|_| keys.note(b"counter"));
+        let queue = (0..REWRITES_MAX / 4 * 5).flat_map(|n| [(n + 100, false), (n, true)]);
+        queue.for_each(|(n, is_delete)| keys.note(&(n + (1 << 30)).to_be_bytes(), is_delete));
         assert!(keys.take_due() && !keys.take_due());
     }
 }

@@ -13,9 +13,9 @@ mod hot_keys;
 
 pub(crate) mod memory;
 
-mod row_cache;
-
 pub(crate) mod saved_memory;
+
+mod sources;
 
 mod versions;
 
@@ -171,6 +171,12 @@ pub(crate) trait Storage: Send + Sync {
 
     /// The state as it is now.
     fn snapshot(&self) -> Arc<dyn StorageSnapshot>;
+
+    /// True if a flush or a compaction has ended since the last snapshot. A new snapshot then reads
+    /// faster, and releases the memtables and files that were replaced.
+    fn has_new_layout(&self) -> bool {
+        false
+    }
 
     /// Starts writing everything applied so far to disk.
     fn begin_flush(&self) -> Result<FlushToken, StorageError>;

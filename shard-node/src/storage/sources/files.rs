@@ -1,0 +1,229 @@
+//! The files of one version of a tree, by the storages whose keys they contain.
+//!
+//! All tables of a shard share one tree, so the key range of a file often covers storages of which
+//! it has no key. Reads of those storages leave the file out.
+
+use std::{hash::Hash, ops::Range, sync::Arc};
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use lsm_tree::{Error, Table, TableId, table::block::BlockType};
+use parking_lot::{Mutex, RwLock};
+use smallvec::SmallVec;
+
+use super::{
+    Prefix, Scan,
+    file::{File, FileOpener},
+    page::Page,
+    prefix_of,
+};
+use crate::storage::gaps::Span;
+
+/// Storages that a map remembers. A full map is cleared, and reads fill it again.
+const STORAGES_MAX: usize = 4_096;
+
+fn remember<K: Eq + Hash, T>(map: &mut HashMap<K, T>, prefix: K, value: T) {
+    if map.len() >= STORAGES_MAX {
+        map.clear();
+    }
+    map.insert(prefix, value);
+}
+
+/// The keys that a file has of one storage, tombstones included.
+#[derive(Clone)]
+struct Extent {
+    file: Arc<File>,
+    first: Bytes,
+    last: Bytes,
+}
+
+/// A file with its extents. They stay valid in later versions, because a file never changes.
+struct Known {
+    whole: Extent,
+    extents: Mutex<HashMap<Prefix, Option<Extent>>>,
+}
+
+impl Known {
+    fn new(table: &Table, opener: &Arc<FileOpener>) -> Known {
+        let keys = &table.metadata.key_range;
+        let (first, last) = (keys.min().clone().into(), keys.max().clone().into());
+        let file = Arc::new(File::new(table.clone(), opener.clone()));
+        Known { whole: Extent { file, first, last }, extents: Mutex::default() }
+    }
+
+    fn extent(&self, prefix: Option<Prefix>) -> Result<Option<Extent>, Error> {
+        let Some(prefix) = prefix else { return Ok(Some(self.whole.clone())) };
+        let (first, last) = (prefix_of(&self.whole.first), prefix_of(&self.whole.last));
+        if first.is_some_and(|first| first > prefix) || last.is_some_and(|last| last < prefix) {
+            return Ok(None);
+        }
+        let next = prefix.checked_add(1).filter(|_| first != last || first.is_none());
+        let Some(next) = next else { return Ok(Some(self.whole.clone())) };
+        if let Some(known) = self.extents.lock().get(&prefix) {
+            return Ok(known.clone());
+        }
+        let [start, end] = [prefix, next].map(|it| Bytes::copy_from_slice(&it.to_be_bytes()));
+        let outermost = |reverse| {
+            let scan = Scan { span: (start.clone(), end.clone()), reverse };
+            let mut cursor = FileCursor::new(Arc::new([self.whole.clone()]), 0..1);
+            let is_found = cursor.advance(&scan)?;
+            // A copy, because the extent outlives the page.
+            Ok::<_, Error>(is_found.then(|| Bytes::copy_from_slice(cursor.key())))
+        };
+        let extent = outermost(false)?.zip(outermost(true)?);
+        let extent =
+            extent.map(|(first, last)| Extent { file: self.whole.file.clone(), first, last });
+        remember(&mut self.extents.lock(), prefix, extent.clone());
+        Ok(extent)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Files {
+    pub version: Option<u64>,
+    /// The newest run first. The files of a run are sorted and disjoint.
+    runs: Vec<Vec<Arc<Known>>>,
+    by_storage: RwLock<HashMap<Option<Prefix>, Arc<[Run]>>>,
+}
+
+impl Files {
+    /// Returns the files of another version.
+    pub(super) fn next<'a>(
+        &self,
+        version: u64,
+        runs: impl Iterator<Item = &'a [Table]>,
+        opener: &Arc<FileOpener>,
+    ) -> Files {
+        let known: HashMap<TableId, &Arc<Known>> =
+            self.runs.iter().flatten().map(|it| (it.whole.file.table.id(), it)).collect();
+        let file = |table: &Table| match known.get(&table.id()) {
+            Some(known) => Arc::clone(known),
+            None => Arc::new(Known::new(table, opener)),
+        };
+        let runs = runs.map(|run| run.iter().map(file).collect()).collect();
+        Files { version: Some(version), runs, by_storage: RwLock::default() }
+    }
+
+    /// Returns the runs that have keys of a storage, or all runs. The newest comes first.
+    pub(super) fn of(&self, prefix: Option<Prefix>) -> Result<Arc<[Run]>, Error> {
+        if let Some(known) = self.by_storage.read().get(&prefix) {
+            return Ok(known.clone());
+        }
+        let mut runs = Vec::new();
+        for run in &self.runs {
+            let extents = run.iter().filter_map(|file| file.extent(prefix).transpose());
+            let extents = extents.collect::<Result<Vec<Extent>, Error>>()?;
+            runs.extend((!extents.is_empty()).then(|| Run(extents.into())));
+        }
+        let runs: Arc<[Run]> = runs.into();
+        remember(&mut self.by_storage.write(), prefix, runs.clone());
+        Ok(runs)
+    }
+}
+
+/// The files of a run that have keys of one storage.
+pub(super) struct Run(Arc<[Extent]>);
+
+impl Run {
+    /// Returns the position of the first file that does not end before the key.
+    fn position(&self, key: &[u8]) -> usize {
+        self.0.partition_point(|extent| extent.last[..] < *key)
+    }
+
+    pub(super) fn containing(&self, key: &[u8]) -> Option<&File> {
+        let extent = self.0.get(self.position(key))?;
+        (extent.first[..] <= *key).then_some(&extent.file)
+    }
+
+    /// Returns `None` if the run has no key in the span.
+    pub(super) fn cursor(&self, (start, end): &Span) -> Option<FileCursor> {
+        let unread = self.position(start)..self.0.partition_point(|extent| extent.first < *end);
+        (!unread.is_empty()).then(|| FileCursor::new(self.0.clone(), unread))
+    }
+}
+
+/// Visits the newest version of each key in the files of a run.
+pub(super) struct FileCursor {
+    extents: Arc<[Extent]>,
+    unread: Range<usize>,
+    current: usize,
+    /// The pages from the root of the current file down, each with a position. A position outside
+    /// of its page means that the page is done.
+    path: SmallVec<[(Arc<Page>, usize); 3]>,
+}
+
+impl FileCursor {
+    fn new(extents: Arc<[Extent]>, unread: Range<usize>) -> FileCursor {
+        FileCursor { extents, unread, current: 0, path: SmallVec::new() }
+    }
+
+    /// Returns the page and the position of the current entry.
+    #[inline]
+    pub(super) fn entry(&self) -> (&Page, usize) {
+        let (page, at) = &self.path[self.path.len() - 1];
+        (page, *at)
+    }
+
+    #[inline]
+    pub(super) fn key(&self) -> &[u8] {
+        let (page, at) = self.entry();
+        page.key(at)
+    }
+
+    #[inline]
+    fn step(&mut self, scan: &Scan) {
+        if let Some((_, at)) = self.path.last_mut() {
+            *at = at.wrapping_add_signed(if scan.reverse { -1 } else { 1 });
+        }
+    }
+
+    /// Moves to the first or the next entry. Returns false at the end of the scan.
+    #[inline]
+    pub(super) fn advance(&mut self, scan: &Scan) -> Result<bool, Error> {
+        self.step(scan);
+        let is_inside = self.path.last().is_some_and(|(page, at)| (1..page.len()).contains(at));
+        Ok((is_inside || self.descend(scan)?) && !scan.is_beyond(self.key()))
+    }
+
+    /// Completes the path to an entry. Returns false after the last file.
+    fn descend(&mut self, scan: &Scan) -> Result<bool, Error> {
+        loop {
+            let Some((page, at)) = self.path.last() else {
+                let next = if scan.reverse { self.unread.next_back() } else { self.unread.next() };
+                let Some(next) = next else { return Ok(false) };
+                self.current = next;
+                self.enter(self.extents[next].file.root()?, BlockType::Index, scan);
+                continue;
+            };
+            let file = &self.extents[self.current].file;
+            if *at >= page.len() {
+                self.path.pop();
+                self.step(scan);
+            } else if self.path.len() <= file.n_index_levels() {
+                let is_data = self.path.len() == file.n_index_levels();
+                let kind = if is_data { BlockType::Data } else { BlockType::Index };
+                self.enter(file.page(page.handle(*at), kind)?, kind, scan);
+            } else if *at == 0 && self.end_of_previous_page() == Some(page.key(0)) {
+                // The previous page has a newer version of this key.
+                self.step(scan);
+            } else {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Adds a page to the path, at the first of its entries that the scan can need.
+    fn enter(&mut self, page: Arc<Page>, kind: BlockType, scan: &Scan) {
+        let at = match (scan.reverse, kind) {
+            (false, _) => page.position(&scan.span.0),
+            (true, BlockType::Data) => page.position(&scan.span.1).wrapping_sub(1),
+            (true, _) => page.position(&scan.span.1).min(page.len().wrapping_sub(1)),
+        };
+        self.path.push((page, at));
+    }
+
+    fn end_of_previous_page(&self) -> Option<&[u8]> {
+        let (index, at) = self.path.iter().rev().skip(1).find(|(_, at)| *at > 0)?;
+        Some(index.key(at - 1))
+    }
+}

@@ -1,0 +1,165 @@
+//! A memtable with a filter of its keys, and a cursor over the versions that a snapshot sees.
+
+use std::{
+    collections::VecDeque,
+    ops::Bound,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, ValueType};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Scan;
+
+/// Words of a filter: 256 kB. With the keys of a full memtable, about one lookup in ten passes.
+const FILTER_WORDS: usize = 1 << 15;
+
+/// Versions of one key that a cursor passes before it searches for the one that it needs.
+const VERSIONS_MAX: usize = 8;
+
+/// Keys that a cursor copies at once. Most scans are short, so the first batch is.
+const FIRST_BATCH_KEYS: usize = 8;
+const BATCH_KEYS_MAX: usize = 256;
+
+pub(super) fn hash(key: &[u8]) -> u64 {
+    xxh3_64(key)
+}
+
+/// Returns the word of a filter, and the bits in it, that stand for a hash.
+fn place(hash: u64) -> (usize, u64) {
+    let bit = |shift: u32| 1 << (hash >> shift & 63);
+    (hash as usize % FILTER_WORDS, bit(40) | bit(46) | bit(52))
+}
+
+/// A value, or `None` for a tombstone.
+fn value_of(kind: ValueType, value: &Slice) -> Option<Bytes> {
+    (!kind.is_tombstone()).then(|| value.clone().into())
+}
+
+pub(super) struct Recent {
+    memtable: Arc<Memtable>,
+    /// A Bloom filter of keys and storage ids: a search of the skip list misses the CPU cache at
+    /// each level.
+    filter: OnceLock<Box<[AtomicU64]>>,
+}
+
+impl Recent {
+    pub(super) fn new(memtable: Arc<Memtable>) -> Recent {
+        Recent { memtable, filter: OnceLock::new() }
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.memtable.id()
+    }
+
+    /// Adds hashes to the filter. One thread writes, and the next snapshot publishes the bits.
+    pub(super) fn note(&self, hashes: &[u64]) {
+        let empty = || (0..FILTER_WORDS).map(|_| AtomicU64::new(0)).collect();
+        let filter = self.filter.get_or_init(empty);
+        for (word, bits) in hashes.iter().map(|hash| place(*hash)) {
+            filter[word].store(filter[word].load(Ordering::Relaxed) | bits, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn may_contain(&self, hash: u64) -> bool {
+        let (word, bits) = place(hash);
+        self.filter.get().is_some_and(|it| it[word].load(Ordering::Relaxed) & bits == bits)
+    }
+
+    /// Returns the newest version below `seqno`: `Some(None)` is a tombstone.
+    pub(super) fn get(&self, key: &[u8], seqno: SeqNo) -> Option<Option<Bytes>> {
+        let found = self.may_contain(hash(key)).then(|| self.memtable.get(key, seqno))??;
+        Some(value_of(found.key.value_type, &found.value))
+    }
+}
+
+pub(super) struct MemoryCursor {
+    recent: Arc<Recent>,
+    seqno: SeqNo,
+    /// The current entry and those after it.
+    batch: VecDeque<(Bytes, Option<Bytes>)>,
+    n_keys: usize,
+    /// The last key that a batch has covered.
+    passed: Option<Slice>,
+    is_last_batch: bool,
+}
+
+impl MemoryCursor {
+    pub(super) fn new(recent: Arc<Recent>, seqno: SeqNo) -> MemoryCursor {
+        let (batch, n_keys) = (VecDeque::new(), FIRST_BATCH_KEYS);
+        MemoryCursor { recent, seqno, batch, n_keys, passed: None, is_last_batch: false }
+    }
+
+    #[inline]
+    pub(super) fn entry(&self) -> &(Bytes, Option<Bytes>) {
+        &self.batch[0]
+    }
+
+    /// Moves to the first or the next entry. Returns false at the end of the scan.
+    pub(super) fn advance(&mut self, scan: &Scan) -> bool {
+        self.batch.pop_front();
+        while self.batch.is_empty() && !self.is_last_batch {
+            self.is_last_batch = !self.refill(scan);
+            self.n_keys = BATCH_KEYS_MAX.min(4 * self.n_keys);
+        }
+        !self.batch.is_empty()
+    }
+
+    /// Copies the next entries, because an iterator of the skip list would borrow it. Returns
+    /// whether there may be more.
+    fn refill(&mut self, scan: &Scan) -> bool {
+        // The versions of a key are sorted from the newest to the oldest.
+        let version = |key: Slice, seqno| {
+            InternalValue::from_components(key, Slice::empty(), seqno, ValueType::Value).key
+        };
+        let (start, end) = &scan.span;
+        let bounds = match (scan.reverse, self.passed.take()) {
+            (false, None) if start.is_empty() => (Bound::Unbounded, Bound::Unbounded),
+            (false, None) => {
+                (Bound::Included(version(start.clone().into(), SeqNo::MAX)), Bound::Unbounded)
+            }
+            (false, Some(key)) => (Bound::Excluded(version(key, 0)), Bound::Unbounded),
+            (true, key) => {
+                let key = key.unwrap_or_else(|| end.clone().into());
+                (Bound::Unbounded, Bound::Excluded(version(key, SeqNo::MAX)))
+            }
+        };
+        let mut entries = self.recent.memtable.items.range(bounds);
+        let (mut n_versions, mut is_taken) = (0, false);
+        while let Some(entry) = if scan.reverse { entries.next_back() } else { entries.next() } {
+            let key = &entry.key().user_key;
+            if self.passed.as_ref() != Some(key) {
+                if scan.is_beyond(key) {
+                    return false;
+                } else if self.batch.len() >= self.n_keys {
+                    return true;
+                }
+                (self.passed, n_versions, is_taken) = (Some(key.clone()), 0, false);
+            }
+            n_versions += 1;
+            // A counter has a version for each update since the last flush.
+            let is_hot = n_versions > VERSIONS_MAX;
+            let found = match entry.key().seqno < self.seqno {
+                _ if is_hot => self.recent.get(key, self.seqno),
+                true if scan.reverse || !is_taken => {
+                    Some(value_of(entry.key().value_type, entry.value()))
+                }
+                _ => None,
+            };
+            if let Some(value) = found {
+                if std::mem::replace(&mut is_taken, true) {
+                    self.batch.pop_back();
+                }
+                self.batch.push_back((key.clone().into(), value));
+            }
+            if is_hot {
+                return true;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,153 @@
+//! A block of a file, decoded so that a binary search finds a key and no read has to copy it.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock, IndexBlock, util::SliceIndexes};
+
+/// Memory of a cached page besides its entries.
+const OVERHEAD_BYTES: usize = 192;
+
+/// Marks a tombstone in `Page::ends`.
+const DELETED: u32 = 1 << 31;
+
+/// Sorted keys with values. The entries of an index page are the last keys of other blocks, with
+/// their handles.
+pub(super) struct Page {
+    /// All keys, then all values.
+    data: Bytes,
+    /// 0, then the end of each key in `data`, then the end of each value.
+    ends: Box<[u32]>,
+}
+
+/// Collects the entries of a block.
+struct Builder {
+    keys: Vec<u8>,
+    ends: Vec<u32>,
+}
+
+impl Builder {
+    fn new(n_entries: usize, n_bytes: usize) -> Builder {
+        let mut ends = Vec::with_capacity(2 * n_entries + 1);
+        ends.push(0);
+        Builder { keys: Vec::with_capacity(n_bytes), ends }
+    }
+
+    fn push_key(&mut self, block: &[u8], prefix: Option<&SliceIndexes>, rest: &SliceIndexes) {
+        if let Some(prefix) = prefix {
+            self.keys.extend_from_slice(&block[prefix.0..prefix.1]);
+        }
+        self.keys.extend_from_slice(&block[rest.0..rest.1]);
+        self.ends.push(self.keys.len() as u32);
+    }
+
+    /// Removes the last key if it equals the one before, and returns whether it did.
+    fn pop_repeated(&mut self) -> bool {
+        let [.., first, middle, last] = self.ends[..] else { return false };
+        let (before, key) =
+            self.keys[first as usize..last as usize].split_at((middle - first) as usize);
+        let is_repeated = before.last() == key.last() && before == key;
+        if is_repeated {
+            self.keys.truncate(middle as usize);
+            self.ends.pop();
+        }
+        is_repeated
+    }
+
+    /// Adds one value for each key; `None` is a tombstone.
+    fn finish<'v>(mut self, values: impl Iterator<Item = Option<&'v [u8]>> + Clone) -> Page {
+        let n_bytes: usize = values.clone().flatten().map(<[u8]>::len).sum();
+        let mut data = Vec::with_capacity(self.keys.len() + n_bytes);
+        data.extend_from_slice(&self.keys);
+        for value in values {
+            data.extend_from_slice(value.unwrap_or_default());
+            self.ends.push(data.len() as u32 | if value.is_some() { 0 } else { DELETED });
+        }
+        Page { data: data.into(), ends: self.ends.into() }
+    }
+}
+
+impl Page {
+    /// Keeps only the newest version of each key.
+    pub(super) fn of_data(block: Block) -> Page {
+        let block = DataBlock::new(block);
+        let bytes = &block.as_slice()[..];
+        let mut builder = Builder::new(block.len(), 2 * bytes.len().min(8 << 10));
+        let mut values = Vec::with_capacity(block.len());
+        for item in block.iter() {
+            builder.push_key(bytes, item.prefix.as_ref(), &item.key);
+            if !builder.pop_repeated() {
+                values.push(item.value.map(|value| &bytes[value.0..value.1]));
+            }
+        }
+        builder.finish(values.iter().copied())
+    }
+
+    pub(super) fn of_index(block: Block) -> Page {
+        let block = IndexBlock::new(block);
+        let bytes = &block.as_slice()[..];
+        let mut builder = Builder::new(block.len(), bytes.len());
+        let mut handles = Vec::with_capacity(block.len());
+        for item in block.iter() {
+            builder.push_key(bytes, item.prefix.as_ref(), &item.end_key);
+            let mut handle = [0; 12];
+            handle[..8].copy_from_slice(&item.offset.0.to_le_bytes());
+            handle[8..].copy_from_slice(&item.size.to_le_bytes());
+            handles.push(handle);
+        }
+        builder.finish(handles.iter().map(|handle| Some(&handle[..])))
+    }
+
+    /// Returns a page without entries that only holds the block's bytes.
+    pub(super) fn of_filter(block: Block) -> Page {
+        Page { data: block.data.into(), ends: Box::new([0]) }
+    }
+
+    pub(super) fn data(&self) -> &Bytes {
+        &self.data
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        OVERHEAD_BYTES + self.data.len() + size_of_val(&*self.ends)
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.ends.len() / 2
+    }
+
+    #[inline]
+    pub(super) fn key_range(&self, at: usize) -> Range<usize> {
+        self.ends[at] as usize..self.ends[at + 1] as usize
+    }
+
+    #[inline]
+    pub(super) fn key(&self, at: usize) -> &[u8] {
+        &self.data[self.key_range(at)]
+    }
+
+    /// Returns `None` for a tombstone.
+    #[inline]
+    pub(super) fn value_range(&self, at: usize) -> Option<Range<usize>> {
+        let (start, end) = (self.ends[self.len() + at], self.ends[self.len() + at + 1]);
+        (end & DELETED == 0).then_some((start & !DELETED) as usize..end as usize)
+    }
+
+    /// Returns the block that an entry of an index page names.
+    pub(super) fn handle(&self, at: usize) -> BlockHandle {
+        let mut handle = [0; 16];
+        handle[..12].copy_from_slice(&self.data[self.value_range(at).unwrap_or_default()]);
+        let handle = u128::from_le_bytes(handle);
+        BlockHandle::new(BlockOffset(handle as u64), (handle >> 64) as u32)
+    }
+
+    /// Returns the number of keys below `key`.
+    pub(super) fn position(&self, key: &[u8]) -> usize {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.key(middle) < key { low = middle + 1 } else { high = middle }
+        }
+        low
+    }
+}
