@@ -1,5 +1,7 @@
 //! `cortexdb`: flags → config → run.
 
+mod allocator;
+
 use std::{io::IsTerminal, process::ExitCode, time::Duration};
 
 use anyhow::Result;
@@ -22,10 +24,9 @@ const STACK_BYTES: usize = 32 << 20;
 /// Threads that are stuck (a disk that hangs) do not keep the process from ending.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Every statement allocates and frees small pieces on whichever thread it meets; measured against glibc's allocator, a
-/// COPY takes a fifth less CPU time.
+/// With mimalloc, a COPY takes a fifth less CPU time than with the allocator of glibc.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 /// A database cluster that any Postgres client can use.
 #[derive(Parser)]
@@ -114,6 +115,8 @@ fn serve(process: impl Future<Output = Result<()>>) -> Result<()> {
         .enable_all()
         .thread_name("cortexdb")
         .thread_stack_size(STACK_BYTES)
+        .on_thread_start(allocator::begin_thread)
+        .on_thread_stop(allocator::end_thread)
         .build()?;
     let result = runtime.block_on(process);
     runtime.shutdown_timeout(END_TIMEOUT);

@@ -1,0 +1,186 @@
+//! The allocator of the binary: mimalloc behind a small stack of free blocks for each thread.
+//!
+//! A statement allocates and frees hundreds of small blocks. mimalloc reuses a freed block only
+//! after the rest of its page, when the block has left the CPU cache. The stacks return the block
+//! that was freed last, which saves about 8 % of the CPU time of short statements.
+
+#![expect(unsafe_code, reason = "an allocator hands out raw memory")]
+
+use std::{
+    alloc::{GlobalAlloc, Layout},
+    cell::Cell,
+    ptr,
+};
+
+use mimalloc::MiMalloc;
+
+/// All blocks on the stacks have this alignment.
+const ALIGN: usize = 16;
+
+/// Sizes are rounded up to `ALIGN` up to the first limit, and to `LARGE_STEP` up to the second.
+const SMALL_BYTES_MAX: usize = 1 << 10;
+const LARGE_BYTES_MAX: usize = 16 << 10;
+const LARGE_STEP: usize = 512;
+
+const CLASSES: usize = SMALL_BYTES_MAX / ALIGN + (LARGE_BYTES_MAX - SMALL_BYTES_MAX) / LARGE_STEP;
+
+/// Bytes on one stack at most. A thread keeps up to 3 MB.
+const STACK_BYTES_MAX: u32 = 32 << 10;
+
+/// Free blocks of one size. Each block begins with the address of the next.
+struct Stack {
+    top: Cell<*mut u8>,
+    /// Bytes that may still be added. It stays 0 on a thread that would not give them back.
+    room: Cell<u32>,
+}
+
+thread_local! {
+    // It has no destructor, because registering one may allocate.
+    static STACKS: [Stack; CLASSES] =
+        const { [const { Stack { top: Cell::new(ptr::null_mut()), room: Cell::new(0) } }; CLASSES] };
+}
+
+/// Returns the position of the stack for a layout, and the size of its blocks.
+#[inline]
+fn class_of(size: usize, align: usize) -> Option<(usize, u32)> {
+    let (first, step) = match size {
+        _ if align > ALIGN || size > LARGE_BYTES_MAX => return None,
+        ..=SMALL_BYTES_MAX => (0, ALIGN),
+        _ => (SMALL_BYTES_MAX / ALIGN - SMALL_BYTES_MAX / LARGE_STEP, LARGE_STEP),
+    };
+    let n_steps = size.div_ceil(step);
+    Some((first + n_steps - 1, (n_steps * step) as u32))
+}
+
+impl Stack {
+    #[inline]
+    fn pop(&self, size: u32) -> Option<*mut u8> {
+        let block = Some(self.top.get()).filter(|top| !top.is_null())?;
+        // SAFETY: `dealloc` has written the next address into the block, which nobody else owns.
+        self.top.set(unsafe { block.cast::<*mut u8>().read() });
+        self.room.set(self.room.get() + size);
+        Some(block)
+    }
+}
+
+/// Lets the calling thread keep free blocks. It must call `end_thread` before it ends.
+pub fn begin_thread() {
+    STACKS.with(|stacks| stacks.iter().for_each(|stack| stack.room.set(STACK_BYTES_MAX)));
+}
+
+/// Returns the calling thread's free blocks to mimalloc.
+pub fn end_thread() {
+    STACKS.with(|stacks| {
+        for stack in stacks {
+            while let Some(block) = stack.pop(0) {
+                // SAFETY: the block is free and came from mimalloc, which does not need its layout.
+                unsafe { MiMalloc.dealloc(block, Layout::new::<u8>()) };
+            }
+            stack.room.set(0);
+        }
+    });
+}
+
+pub struct Allocator;
+
+// SAFETY: every block comes from mimalloc. A layout with a class always gets a block of the full
+// size of that class, so any block of a class serves any layout of it, on any thread.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the size is not 0, and the alignment is a power of two.
+        unsafe {
+            let Some((at, size)) = class_of(layout.size(), layout.align()) else {
+                return MiMalloc.alloc(layout);
+            };
+            let fresh = || MiMalloc.alloc(Layout::from_size_align_unchecked(size as usize, ALIGN));
+            STACKS.with(|stacks| stacks[at].pop(size)).unwrap_or_else(fresh)
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        let is_kept = class_of(layout.size(), layout.align()).is_some_and(|(at, size)| {
+            STACKS.with(|stacks| {
+                let Stack { top, room } = &stacks[at];
+                let Some(left) = room.get().checked_sub(size) else { return false };
+                room.set(left);
+                // SAFETY: the caller gives up the block, which has at least `ALIGN` aligned bytes.
+                unsafe { block.cast::<*mut u8>().write(top.replace(block)) };
+                true
+            })
+        });
+        if !is_kept {
+            // SAFETY: the caller gives up the block.
+            unsafe { MiMalloc.dealloc(block, layout) };
+        }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: only the bytes of a block that was allocated for this layout are written.
+        unsafe {
+            if class_of(layout.size(), layout.align()).is_none() {
+                return MiMalloc.alloc_zeroed(layout);
+            }
+            let block = self.alloc(layout);
+            if !block.is_null() {
+                block.write_bytes(0, layout.size());
+            }
+            block
+        }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        let classes = (class_of(layout.size(), layout.align()), class_of(size, layout.align()));
+        // SAFETY: the caller guarantees a valid new size, and the copy fits both blocks.
+        unsafe {
+            match classes {
+                (None, None) => MiMalloc.realloc(block, layout, size),
+                (old, new) if old == new => block,
+                _ => {
+                    let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                    if !new.is_null() {
+                        new.copy_from_nonoverlapping(block, size.min(layout.size()));
+                        self.dealloc(block, layout);
+                    }
+                    new
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_class_has_one_size_that_fits_all_of_its_layouts() {
+        let mut sizes = [None; CLASSES];
+        for size in 1..=LARGE_BYTES_MAX {
+            let (at, block) = class_of(size, ALIGN).expect("a class");
+            assert!(block as usize >= size.max(ALIGN));
+            assert_eq!(*sizes[at].get_or_insert(block), block);
+        }
+        assert_eq!((class_of(LARGE_BYTES_MAX + 1, 1), class_of(1, 2 * ALIGN)), (None, None));
+    }
+
+    /// The test binary allocates through `Allocator`.
+    #[test]
+    fn reused_blocks_are_zeroed_and_growing_ones_keep_their_bytes() {
+        begin_thread();
+        for size in (1..2 * LARGE_BYTES_MAX).step_by(37) {
+            drop(std::hint::black_box(vec![0xff_u8; size]));
+            let mut bytes = vec![0_u8; size];
+            assert!(bytes.iter().all(|byte| *byte == 0));
+            bytes.fill(1);
+            bytes.reserve_exact(size);
+            bytes.truncate(size / 2);
+            bytes.shrink_to_fit();
+            assert!(bytes.iter().all(|byte| *byte == 1));
+        }
+        end_thread();
+        drop(std::hint::black_box(vec![1_u8; 8]));
+        STACKS.with(|stacks| assert!(stacks.iter().all(|stack| stack.top.get().is_null())));
+    }
+}
