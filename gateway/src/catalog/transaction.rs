@@ -385,7 +385,7 @@ impl CatalogTransaction {
         let [mut unused, added] = self.base.changed_storages(&self.current);
         unused.extend(self.fresh.difference(&added));
         if !unused.is_empty() {
-            unused = &unused - &self.current.storages();
+            self.current.keep_unused(&mut unused);
         }
         if !self.is_changed() {
             self.store.drop_storages(unused.into_iter().collect());

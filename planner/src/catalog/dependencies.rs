@@ -13,8 +13,8 @@ use cortex_shard_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Catalog, Namespace, Table, UserType, View, deparse::parse_view, domain_casts::DomainCast,
-    expressions::index_expressions,
+    Catalog, Namespace, Sequence, Table, UserType, View, deparse::parse_view,
+    domain_casts::DomainCast, expressions::index_expressions,
 };
 use crate::{
     PlanError,
@@ -122,34 +122,73 @@ impl View {
 
 impl Graph {
     pub fn new(namespace: &Namespace, settings: &ValueSettings) -> Graph {
-        let catalog = &*namespace.catalog;
+        let Catalog { tables, types, sequences, views, .. } = &*namespace.catalog;
+        let all = tables.keys().chain(types.keys()).chain(sequences.keys()).chain(views.keys());
+        Graph::of_records(namespace, settings, all.copied().collect())
+    }
+
+    /// Returns a part of the graph that has everything that depends on `targets`, also indirectly.
+    pub fn around(namespace: &Namespace, settings: &ValueSettings, targets: &[Object]) -> Graph {
+        let records = namespace.catalog.users.reach(&namespace.catalog, targets);
+        let graph = Graph::of_records(namespace, settings, records);
+        let found = |graph: &Graph| graph.cascade(targets).into_iter().map(|it| it.object);
+        debug_assert!(found(&graph).eq(found(&Graph::new(namespace, settings))), "{targets:?}");
+        graph
+    }
+
+    /// Returns the edges that start at these tables, types, sequences and views.
+    fn of_records(namespace: &Namespace, settings: &ValueSettings, oids: BTreeSet<Oid>) -> Graph {
         let mut graph = Graph::default();
-        catalog.tables.values().for_each(|table| graph.add_table(catalog, table));
-        catalog.types.values().for_each(|ty| graph.add_type(catalog, ty));
-        for sequence in catalog.sequences.values() {
-            let this = Object::Relation(sequence.oid);
-            graph.add(this, Kind::Normal, [Object::Schema(sequence.schema)]);
-            let Some((table, position)) = sequence.owned_by else { continue };
-            let column = catalog.tables.get(&table).and_then(|it| it.columns.get(position));
-            let is_identity = column.is_some_and(|column| column.identity.is_some());
-            let kind = if is_identity { Kind::Internal } else { Kind::Automatic };
-            graph.add(this, kind, [Object::Column(table, position)]);
-        }
-        for view in catalog.views.values() {
-            let (this, rule) = (Object::Relation(view.oid), Object::Rule(view.oid));
-            graph.add(this, Kind::Normal, [Object::Schema(view.schema)]);
-            graph.add(rule, Kind::Internal, [this]);
-            let uses = view.used_objects(namespace, settings);
-            // An edge to a column implies the edge to its relation.
-            let by_column: BTreeSet<Object> = (uses.iter())
-                .filter(|it| matches!(it, Object::Column(..)))
-                .map(|it| Object::Relation(it.owner()))
-                .collect();
-            graph.add(rule, Kind::Normal, uses.into_iter().filter(|it| !by_column.contains(it)));
+        for oid in oids {
+            graph
+                .add_record(&namespace.catalog, oid, |view| view.used_objects(namespace, settings));
         }
         graph.edges.sort_unstable();
         graph.edges.dedup();
         graph
+    }
+
+    /// Adds the edges of everything with this OID. A materialized view is a table and a view.
+    pub(super) fn add_record(
+        &mut self,
+        catalog: &Catalog,
+        oid: Oid,
+        uses: impl FnOnce(&View) -> Vec<Object>,
+    ) {
+        if let Some(table) = catalog.tables.get(&oid) {
+            self.add_table(catalog, table);
+        }
+        if let Some(ty) = catalog.types.get(&oid) {
+            self.add_type(catalog, ty);
+        }
+        if let Some(sequence) = catalog.sequences.get(&oid) {
+            self.add_sequence(catalog, sequence);
+        }
+        if let Some(view) = catalog.views.get(&oid) {
+            self.add_view(view, uses(view));
+        }
+    }
+
+    fn add_sequence(&mut self, catalog: &Catalog, sequence: &Sequence) {
+        let this = Object::Relation(sequence.oid);
+        self.add(this, Kind::Normal, [Object::Schema(sequence.schema)]);
+        let Some((table, position)) = sequence.owned_by else { return };
+        let column = catalog.tables.get(&table).and_then(|it| it.columns.get(position));
+        let is_identity = column.is_some_and(|column| column.identity.is_some());
+        let kind = if is_identity { Kind::Internal } else { Kind::Automatic };
+        self.add(this, kind, [Object::Column(table, position)]);
+    }
+
+    fn add_view(&mut self, view: &View, uses: Vec<Object>) {
+        let (this, rule) = (Object::Relation(view.oid), Object::Rule(view.oid));
+        self.add(this, Kind::Normal, [Object::Schema(view.schema)]);
+        self.add(rule, Kind::Internal, [this]);
+        // An edge to a column implies the edge to its relation.
+        let by_column: BTreeSet<Object> = (uses.iter())
+            .filter(|it| matches!(it, Object::Column(..)))
+            .map(|it| Object::Relation(it.owner()))
+            .collect();
+        self.add(rule, Kind::Normal, uses.into_iter().filter(|it| !by_column.contains(it)));
     }
 
     pub fn edges(&self) -> &[Dependency] {

@@ -220,6 +220,16 @@ impl Catalog {
         tables.chain(self.sequences.values().map(|sequence| sequence.spec.storage)).collect()
     }
 
+    /// Removes the storage ids that this version refers to.
+    pub fn keep_unused(&self, storages: &mut BTreeSet<StorageId>) {
+        let descriptors = self.tables.values().map(|table| &table.descriptor);
+        let tables =
+            descriptors.flat_map(|it| it.indexes.iter().map(|it| it.storage).chain([it.storage]));
+        for used in tables.chain(self.sequences.values().map(|sequence| sequence.spec.storage)) {
+            storages.remove(&used);
+        }
+    }
+
     /// Returns the storage ids that only this version has, and those that only `after` has.
     pub fn changed_storages(&self, after: &Catalog) -> [BTreeSet<StorageId>; 2] {
         let (mut old, mut new) = (BTreeSet::new(), BTreeSet::new());

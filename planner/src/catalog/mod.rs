@@ -21,7 +21,10 @@ pub mod dependencies;
 
 mod shared_map;
 
+mod users;
+
 pub use shared_map::{Objects, Shared, SharedMap};
+pub use users::Users;
 
 /// Descriptions of objects in messages.
 pub mod describe;
@@ -104,6 +107,8 @@ pub struct Catalog {
     pub index_tables: SharedMap<Oid, Oid>,
     /// Shared by all versions, so that an identity is never given twice.
     pub ids: Arc<IdSource>,
+    /// Shared by all versions too.
+    pub users: Arc<Users>,
 }
 
 /// What a comment is on, as `pg_description` names it: the OID of the system catalog that lists the object, the object,

@@ -18,8 +18,8 @@ use crate::{
 const DEPENDENTS_SHOWN_MAX: usize = 100;
 
 impl Ddl<'_> {
-    pub(super) fn dependency_graph(&self) -> Graph {
-        Graph::new(&self.namespace(), &self.env.eval.settings)
+    pub(super) fn dependency_graph(&self, targets: &[Object]) -> Graph {
+        Graph::around(&self.namespace(), &self.env.eval.settings, targets)
     }
 
     /// Fails with 2BP01 if other objects need `targets`, or drops these objects with CASCADE.
@@ -34,7 +34,7 @@ impl Ddl<'_> {
         if targets.is_empty() {
             return Ok(());
         }
-        let graph = self.dependency_graph();
+        let graph = self.dependency_graph(targets);
         self.refuse_internal(&graph, targets)?;
         let dependents = graph.cascade(targets);
         let reported: Vec<&Dependent> = dependents.iter().filter(|it| !it.is_automatic).collect();

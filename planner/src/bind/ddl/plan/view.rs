@@ -131,8 +131,9 @@ impl Ddl<'_> {
         position: usize,
         message: &str,
     ) -> Result<(), PlanError> {
-        let graph = self.dependency_graph();
-        let mut dependents = graph.dependents(Object::Column(table.descriptor.oid, position));
+        let column = Object::Column(table.descriptor.oid, position);
+        let graph = self.dependency_graph(&[column]);
+        let mut dependents = graph.dependents(column);
         let Some(edge) = dependents.find(|edge| matches!(edge.dependent, Object::Rule(_))) else {
             return Ok(());
         };
