@@ -33,7 +33,7 @@ impl Session {
         {
             // A COMMIT that is cancelled meanwhile ends the transaction, too.
             transaction.block = Block::Implicit;
-            if let Err(error) = self.finish_statements(&holdable).await {
+            if let Err(error) = Box::pin(self.finish_statements(&holdable)).await {
                 self.rollback().await;
                 return Err(error);
             }
@@ -53,7 +53,7 @@ impl Session {
         // From here on the client gets the outcome, whoever would cancel the statement.
         let _shield = self.shield.raise();
         if let Some(ddl) = &mut ddl
-            && let Err(error) = self.fence_changed_tables(ddl, &mut transaction).await
+            && let Err(error) = Box::pin(self.fence_changed_tables(ddl, &mut transaction)).await
         {
             self.abandon(transaction).await;
             return Err(error);
@@ -111,7 +111,7 @@ impl Session {
         // Whatever became of it: who looks for it by way of a copy must find it.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
         let result = match (committed, ddl) {
-            (Ok(()), Some(ddl)) => ddl.commit().await.map(drop),
+            (Ok(()), Some(ddl)) => Box::pin(ddl.commit()).await.map(drop),
             (Err(error), Some(ddl)) => {
                 ddl.failed();
                 Err(error)

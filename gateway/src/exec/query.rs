@@ -208,8 +208,10 @@ impl Session {
                 rows: RowSource::Rows(rows.into_iter()),
                 tag: RowsTag::Select,
             }),
-            None if query.locks_rows() => self.run_locking_query(query, types, parameters).await,
-            None => self.run_query(query, types, parameters).await,
+            None if query.locks_rows() => {
+                Box::pin(self.run_locking_query(query, types, parameters)).await
+            }
+            None => Box::pin(self.run_query(query, types, parameters)).await,
         }
     }
 

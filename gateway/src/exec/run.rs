@@ -107,7 +107,7 @@ impl SqlSession for Session {
             ),
             Err(error) => error.code == SqlState::UNDEFINED_TABLE,
         };
-        if may_want && self.ensure_default_keyspace(parsed).await? {
+        if may_want && Box::pin(self.ensure_default_keyspace(parsed)).await? {
             prepared = self.prepare_now(parsed, types);
         }
         let prepared = Arc::new(prepared?);
@@ -339,8 +339,7 @@ impl Session {
         self.begin_statement(&plan.parsed.sql);
         self.share_read_tables(&plan.plan);
         self.choose_readers(&plan.plan, &plan.parsed.ast).await;
-        let run = self.dispatch(&prepared, plan, parameters, autocommit);
-        let execution = Box::pin(run).await?;
+        let execution = self.dispatch(&prepared, plan, parameters, autocommit).await?;
         let transaction = self.transaction.as_mut();
         if let Some(transaction) = transaction.filter(|it| it.block == Block::Implicit)
             && autocommit
@@ -426,7 +425,7 @@ impl Session {
         })
     }
 
-    /// Runs a bound statement by its kind.
+    /// Runs a bound statement by its kind. Large futures are boxed: each statement copies this one.
     async fn dispatch_once(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -438,13 +437,21 @@ impl Session {
         match &*plan.plan {
             Plan::FastRow(fast) => self.run_fast_row(fast, &parameters),
             Plan::FastSelect(fast) => self.run_fast_select(fast, &parameters).await,
-            Plan::FastSearch(search) => self.run_fast_search(search, types, &parameters).await,
+            Plan::FastSearch(search) => {
+                Box::pin(self.run_fast_search(search, types, &parameters)).await
+            }
             Plan::Query(query) => self.run_select(query, types, &parameters).await,
-            Plan::Write(write) => self.run_write(write, types, parameters, autocommit).await,
-            Plan::Ddl(commands) => self.run_schema_changes(commands, &plan.parsed).await,
+            Plan::Write(write) => {
+                Box::pin(self.run_write(write, types, parameters, autocommit)).await
+            }
+            Plan::Ddl(commands) => Box::pin(self.run_schema_changes(commands, &plan.parsed)).await,
             Plan::Use(keyspace) => self.run_use(keyspace),
-            Plan::Administration(call) => self.run_administration(call, types, &parameters).await,
-            Plan::Explain(inner) => self.run_explain(&plan.parsed.ast, inner, parameters).await,
+            Plan::Administration(call) => {
+                Box::pin(self.run_administration(call, types, &parameters)).await
+            }
+            Plan::Explain(inner) => {
+                Box::pin(self.run_explain(&plan.parsed.ast, inner, parameters)).await
+            }
             Plan::Declare(query) => {
                 self.run_declare(&plan.parsed, query, parameters, autocommit).await
             }
@@ -456,7 +463,7 @@ impl Session {
                 Ast::Fetch { cursor, direction, discard } => {
                     self.run_fetch(cursor, *direction, *discard).await
                 }
-                _ => self.run_utility(prepared, &plan.parsed, autocommit).await,
+                _ => Box::pin(self.run_utility(prepared, &plan.parsed, autocommit)).await,
             },
         }
     }

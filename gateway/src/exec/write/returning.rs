@@ -39,7 +39,7 @@ impl Session {
     pub(super) async fn open_returning(
         &mut self,
         returning: Option<&Returning>,
-    ) -> Result<Option<QueryRun>, PgError> {
+    ) -> Result<Option<Box<QueryRun>>, PgError> {
         let Some(query) = returning.and_then(|it| it.query.as_ref()) else { return Ok(None) };
         let catalog = self.catalog();
         let tables = tables_read(&query.query.plan);
@@ -54,7 +54,7 @@ impl Session {
             (self.readers().clone(), BTreeSet::new()),
         )?;
         try_join_all(shards.into_iter().map(|shard| run.context.context(shard))).await?;
-        Ok(Some(run))
+        Ok(Some(Box::new(run)))
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn answer(
     returning: Option<&Returning>,
     run: &WriteRun,
     written: Written,
-    subqueries: Option<QueryRun>,
+    subqueries: Option<Box<QueryRun>>,
 ) -> Result<Execution, PgError> {
     let prefix = if verb == "INSERT" { "INSERT 0" } else { verb };
     let tag_only = || Ok(Execution::Command(format!("{prefix} {}", written.affected)));
@@ -79,8 +79,9 @@ pub(super) async fn answer(
     let rows = match returning.query.as_ref().zip(subqueries) {
         None => RowSource::Rows(checked.rows(rows)?.into_iter()),
         Some((query, subqueries)) => {
-            let (n_rows, query) = (rows.len(), QueryPlan::new(query.over(rows)?));
-            let physical = physical_plan(&subqueries, &query, &run.types, &run.parameters).await?;
+            let (n_rows, query) = (rows.len(), Box::new(QueryPlan::new(query.over(rows)?)));
+            let physical = physical_plan(&subqueries, &query, &run.types, &run.parameters);
+            let physical = Box::pin(physical).await?;
             let batches = checked.batches(collect(subqueries.stream(physical), n_rows).await?)?;
             RowSource::Batches(Box::pin(futures::stream::iter(batches.into_iter().map(Ok))))
         }

@@ -59,10 +59,12 @@ impl Session {
             return Ok(Source::Rows(Some(rows)));
         }
         let batches = if query.locks_rows() {
-            self.locked_rows(query, &run.types, &run.parameters).await?
+            Box::pin(self.locked_rows(query, &run.types, &run.parameters)).await?
         } else {
             let query_run = self.query_run(self.read_base())?;
-            query_run.stream(physical_plan(&query_run, query, &run.types, &run.parameters).await?)
+            query_run.stream(
+                Box::pin(physical_plan(&query_run, query, &run.types, &run.parameters)).await?,
+            )
         };
         let identity = [SqlType::Bytea, SqlType::Int8].into_iter().filter(|_| has_identity);
         let types = identity.chain(query.columns.iter().map(|column| column.ty.ty)).collect();
