@@ -1,9 +1,6 @@
 //! Runs one SELECT: nested loops, then DISTINCT, ORDER BY, locks, LIMIT and the select list.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_shard_api::{
     Datum, LogIndex, ShardId, ValueError, ValueErrorKind,
@@ -11,6 +8,7 @@ use cortex_shard_api::{
     key::{self, KeyOrder, encode_datum},
 };
 use futures::future::BoxFuture;
+use hashbrown::HashSet;
 
 use crate::{
     Halt,
@@ -240,7 +238,16 @@ impl Run<'_> {
         for (expr, order) in &block.sort {
             encode_datum(&mut key, &self.value(expr).await?, expr.scalar.ty().ty, *order);
         }
-        let row = self.save(&block.saved);
+        // The next row of the innermost loop replaces these registers, so they need no copy.
+        let innermost = block.steps.last().filter(|_| block.grouping.is_none());
+        let innermost = innermost.filter(|_| block.saved.is_sorted_by(|left, right| left < right));
+        let value = |register: &usize| match innermost {
+            Some(step) if step.registers.contains(register) => {
+                std::mem::take(&mut self.registers[*register])
+            }
+            _ => self.registers[*register].clone(),
+        };
+        let row: Row = block.saved.iter().map(value).collect();
         self.charge(copy_work(&row) + key.len() / BYTES_PER_UNIT)?;
         collected.rows.push((key, row));
         Ok(())

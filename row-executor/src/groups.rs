@@ -1,13 +1,12 @@
 //! GROUP BY and aggregates.
 
-use std::collections::{HashMap, HashSet};
-
 use cortex_functions::scalar;
 use cortex_shard_api::{
     Datum,
     client::Row,
     key::{KeyOrder, encode_datum},
 };
+use hashbrown::{HashMap, HashSet};
 
 use crate::{
     Halt,

@@ -1,9 +1,6 @@
 //! Reads the rows of one table page by page, and merges ordered shards.
 
-use std::{
-    collections::{HashSet, VecDeque},
-    ops::Range,
-};
+use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
 use cortex_functions::scalar;
@@ -19,6 +16,7 @@ use cortex_shard_api::{
     version::is_spoken_by_all,
 };
 use futures::future::try_join_all;
+use hashbrown::HashSet;
 
 use crate::{
     Halt, SMALL_TABLE_ROWS,
@@ -103,12 +101,38 @@ impl<'p> Scan<'p> {
             && is_countable(self.access)
     }
 
+    /// Skips up to `n_max` first rows of a merge without reading them, and returns their number.
+    ///
+    /// Shards hold about equal parts. So the first shard passes a little less than its part, and
+    /// the others count their keys up to the same key.
+    async fn pass_counted(&mut self, run: &mut Run<'_>, n_max: usize) -> Result<usize, Halt> {
+        let part = n_max / self.streams.len() * 7 / 8;
+        if part < SKIPPED_ROWS_MIN {
+            return Ok(0);
+        }
+        let Counted { n_keys, last } = self.count_keys(run, 0, None, part).await?;
+        let mut n_passed = n_keys as usize;
+        if n_passed < part {
+            return Ok(0);
+        }
+        for at in 1..self.streams.len() {
+            let limit = COUNT_KEYS_MAX.min(n_max - n_passed + 1);
+            let n_keys = self.count_keys(run, at, Some(&last), limit).await?.n_keys as usize;
+            if n_keys == limit {
+                return Ok(0);
+            }
+            n_passed += n_keys;
+        }
+        self.streams.iter_mut().for_each(|stream| stream.skip_past(last.clone()));
+        Ok(n_passed)
+    }
+
     /// Skips the first rows of a merge by their index entries. Returns how many there were.
     async fn pass_merged(&mut self, run: &mut Run<'_>, n_max: usize) -> Result<usize, Halt> {
         let (access, first_register) = (self.access, self.first_register);
         let mut entries = Scan::new(run, access, first_register, Some(n_max)).await?;
-        for stream in &mut entries.streams {
-            stream.reads_entries = true;
+        for (stream, own) in entries.streams.iter_mut().zip(&self.streams) {
+            (stream.reads_entries, stream.unread) = (true, own.unread.clone());
             // Shards hold about equal parts, so two pages nearly always suffice.
             stream.page_rows =
                 SCAN_ROWS_MAX.min(n_max / self.streams.len() * 9 / 16 + SKIPPED_ROWS_MIN / 2);
@@ -141,10 +165,12 @@ impl<'p> Scan<'p> {
         let (mut n_left, mut n_wanted) = (offset, n_wanted);
         let is_single = scan.streams.len() == 1 && is_countable(access);
         if offset >= SKIPPED_ROWS_MIN && (is_single || scan.merges_entries()) {
-            n_left -= match is_single {
-                true => scan.pass(run, 0, offset).await?,
-                false => scan.pass_merged(run, offset).await?,
-            };
+            if is_single {
+                n_left -= scan.pass(run, 0, offset).await?;
+            } else {
+                n_left -= scan.pass_counted(run, offset).await?;
+                n_left -= scan.pass_merged(run, n_left).await?;
+            }
             n_wanted = n_wanted.map(|n_wanted| n_wanted - offset);
             let page_rows = first_page(&access.paths[0], n_wanted, scan.streams.len());
             scan.streams.iter_mut().for_each(|stream| stream.page_rows = page_rows);
@@ -174,27 +200,45 @@ impl<'p> Scan<'p> {
 
     /// Has a shard pass up to `n_max` rows of a stream. Returns their number.
     async fn pass(&mut self, run: &mut Run<'_>, at: usize, n_max: usize) -> Result<usize, Halt> {
-        let (stream, mut n_passed) = (&mut self.streams[at], 0);
-        while n_passed < n_max && !stream.unread.is_empty() {
-            let (client, context) = run.reach(stream.shard).await?;
-            run.charge_round_trip(&*client)?;
-            let limit = COUNT_KEYS_MAX.min(n_max - n_passed).min(run.work_left().saturating_add(1));
-            let keys = Access::Count { index: stream.path.index, ranges: stream.unread.clone() };
-            let rows = client.scan_rows(stream.request(self.access, keys, limit, context)).await?;
-            let invalid = || Halt::internal("a shard has answered a count with rows");
-            let Counted { n_keys, last } = Counted::from_rows(rows).ok_or_else(invalid)?;
-            let n_keys = usize::try_from(n_keys).unwrap_or(limit).min(limit);
-            run.count_read(self.first_register, n_keys);
-            run.charge(n_keys)?;
-            n_passed += n_keys;
-            if n_keys < limit {
-                stream.unread.clear()
+        let mut n_passed = 0;
+        while n_passed < n_max && !self.streams[at].unread.is_empty() {
+            let limit = COUNT_KEYS_MAX.min(n_max - n_passed);
+            let Counted { n_keys, last } = self.count_keys(run, at, None, limit).await?;
+            n_passed += n_keys as usize;
+            if (n_keys as usize) < limit {
+                self.streams[at].unread.clear()
             } else {
-                stream.skip_past(last)
+                self.streams[at].skip_past(last)
             }
-            run.cooperate().await;
         }
         Ok(n_passed)
+    }
+
+    /// Counts up to `limit` unread keys of a stream, up to and including the key `until`.
+    async fn count_keys(
+        &self,
+        run: &mut Run<'_>,
+        at: usize,
+        until: Option<&Bytes>,
+        limit: usize,
+    ) -> Result<Counted, Halt> {
+        let stream = &self.streams[at];
+        let mut ranges = stream.unread.clone();
+        if let Some(until) = until {
+            cut(&mut ranges, &stream.edge(until.clone()), !stream.is_backward());
+        }
+        let (client, context) = run.reach(stream.shard).await?;
+        run.charge_round_trip(&*client)?;
+        // If this shortens the limit and the shard reaches it, `charge` fails below.
+        let limit = limit.min(run.work_left().saturating_add(1));
+        let keys = Access::Count { index: stream.path.index, ranges };
+        let rows = client.scan_rows(stream.request(self.access, keys, limit, context)).await?;
+        let counted = Counted::from_rows(rows).filter(|it| it.n_keys <= limit as u64);
+        let counted = counted.ok_or_else(|| Halt::internal("a shard has sent an invalid count"))?;
+        run.count_read(self.first_register, counted.n_keys as usize);
+        run.charge(counted.n_keys as usize)?;
+        run.cooperate().await;
+        Ok(counted)
     }
 
     async fn new(
@@ -441,19 +485,28 @@ impl Stream<'_> {
         Ok(entry.ok_or_else(missing)?.0)
     }
 
+    /// Returns the bound between a key and those that the stream reads after it.
+    fn edge(&self, last: Bytes) -> Bytes {
+        if self.is_backward() { last } else { Bytes::from([&last[..], &[0]].concat()) }
+    }
+
     /// Removes the keys up to and including `last` from the unread ranges.
     fn skip_past(&mut self, last: Bytes) {
-        let is_backward = self.is_backward();
-        let edge = if is_backward { last } else { Bytes::from([&last[..], &[0]].concat()) };
-        self.unread.retain_mut(|(start, end)| {
-            if is_backward && *end > edge {
-                *end = edge.clone();
-            } else if !is_backward && *start < edge {
-                *start = edge.clone();
-            }
-            start < end
-        });
+        let (edge, is_backward) = (self.edge(last), self.is_backward());
+        cut(&mut self.unread, &edge, is_backward);
     }
+}
+
+/// Keeps the keys below `edge`, or the others.
+fn cut(ranges: &mut Ranges, edge: &Bytes, keeps_lower: bool) {
+    ranges.retain_mut(|(start, end)| {
+        if keeps_lower && *end > *edge {
+            *end = edge.clone();
+        } else if !keeps_lower && *start < *edge {
+            *start = edge.clone();
+        }
+        start < end
+    });
 }
 
 /// Returns the size of the first page on each of `n_shards` shards.

@@ -177,8 +177,9 @@ fn interval_total(interval: &Interval) -> i128 {
 }
 
 pub(super) fn encode_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.reserve(bytes.len() + 2);
     let mut rest = bytes;
-    while let Some(zero) = rest.iter().position(|byte| *byte == 0) {
+    while let Some(zero) = memchr::memchr(0, rest) {
         out.extend_from_slice(&rest[..=zero]);
         out.push(ZERO_ESCAPED);
         rest = &rest[zero + 1..];
