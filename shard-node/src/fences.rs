@@ -15,7 +15,7 @@
 //! nothing of what the newer one does (the rows that a move brought, the entries of a new index).
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -24,6 +24,7 @@ use std::{
 
 use bytes::{BufMut, Bytes};
 use cortex_shard_api::{LogIndex, Oid, ShardError, ShardId, TableDescriptor, descriptor::Fence};
+use hashbrown::HashMap;
 use parking_lot::RwLock;
 
 use crate::storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot};

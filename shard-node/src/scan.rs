@@ -7,10 +7,7 @@ mod count;
 mod index_probe;
 mod slots;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Weak, atomic::AtomicU64},
-};
+use std::sync::{Arc, Weak, atomic::AtomicU64};
 
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -22,6 +19,7 @@ use cortex_shard_api::{
     row,
     value::arrow::RowBatchBuilder,
 };
+use hashbrown::HashMap;
 use parking_lot::RwLock;
 
 use crate::{

@@ -11,8 +11,8 @@ use super::recovery::SPARE_PREFIX;
 use super::segmented::Inner;
 use super::{LogError, Prefill};
 
-/// One write of a prefill.
-const FILL_BYTES: usize = 1 << 20;
+/// One write of a prefill. Linux may cache it as one piece, whose blocks each commit then walks.
+const FILL_BYTES: usize = 32 << 10;
 
 /// A file that can become a segment with a rename.
 pub(super) struct Spare {

@@ -8,7 +8,6 @@
 //! those commit who wrote other parts of the tables (`seal`): nothing that moved can be theirs.
 
 use std::{
-    collections::{HashMap, HashSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -20,6 +19,7 @@ use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, MoveId, Oid, ShardError, TableDescriptor, TxnId, moves::HoldRanges,
 };
+use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 

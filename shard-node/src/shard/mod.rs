@@ -14,7 +14,6 @@ mod reads;
 mod tenure;
 
 use std::{
-    collections::HashMap,
     fmt,
     path::{Path, PathBuf},
     sync::{
@@ -32,6 +31,7 @@ use cortex_shard_api::{
     replica::ReplicaRole,
 };
 use crossbeam_channel::Sender;
+use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 

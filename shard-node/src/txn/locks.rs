@@ -7,7 +7,7 @@
 //! of it may pass. A request that closes a cycle in the wait-for graph is the deadlock's victim.
 
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::VecDeque,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -17,6 +17,7 @@ use cortex_shard_api::{
     Oid, ShardError, TableMode, TxnId,
     client::{RowLock, WaitPolicy},
 };
+use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;

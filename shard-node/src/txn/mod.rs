@@ -28,12 +28,13 @@ mod write_map;
 pub(crate) mod write_set;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::Arc,
 };
 
 use cortex_shard_api::{LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId};
+use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 

@@ -1,7 +1,7 @@
 //! Sorted runs: the part of a big write set that is on disk until its commit.
 //!
 //! Lives here: writing a run, looking a key up in it, reading it in order. A run is private scratch, not a format: it
-//! dies with its transaction or, after a crash, with the next open. Its memory is one index entry per block and ten
+//! dies with its transaction or, after a crash, with the next open. Its memory is one index entry per block and twelve
 //! bits per key.
 //!
 //! ```text
@@ -41,8 +41,8 @@ const READ_AHEAD_BLOCKS: usize = 16;
 const SPANS_MAX: usize = 32;
 
 /// Gives a false positive rate of about 1%.
-const BLOOM_BITS_PER_KEY: usize = 10;
-const BLOOM_HASHES: u64 = 7;
+const BLOOM_BITS_PER_KEY: usize = 12;
+const BLOOM_HASHES: u32 = 5;
 
 /// Numbers the files of this process.
 static NEXT_RUN: AtomicU64 = AtomicU64::new(0);
@@ -64,26 +64,21 @@ impl Bloom {
         Bloom(vec![0; (n_keys * BLOOM_BITS_PER_KEY).div_ceil(64).max(1)])
     }
 
-    fn bits(&self, keyspace: Keyspace, key: &[u8]) -> impl Iterator<Item = (usize, u64)> + use<> {
+    /// All bits of a key are in one word, so a key costs one cache miss.
+    fn bits(&self, keyspace: Keyspace, key: &[u8]) -> (usize, u64) {
         let hash = xxh3_64_with_seed(key, keyspace as u64);
-        let step = hash.rotate_left(32) | 1;
-        let n_bits = self.0.len() as u64 * 64;
-        (0..BLOOM_HASHES).map(move |i| {
-            let bit = hash.wrapping_add(i.wrapping_mul(step)) % n_bits;
-            ((bit / 64) as usize, 1 << (bit % 64))
-        })
+        let word = ((hash >> 32) * self.0.len() as u64) >> 32;
+        (word as usize, (0..BLOOM_HASHES).fold(0, |bits, n| bits | 1 << (hash >> (6 * n) & 63)))
     }
 
     fn insert(&mut self, keyspace: Keyspace, key: &[u8]) {
-        for (word, bit) in self.bits(keyspace, key) {
-            if let Some(word) = self.0.get_mut(word) {
-                *word |= bit;
-            }
-        }
+        let (word, bits) = self.bits(keyspace, key);
+        self.0[word] |= bits;
     }
 
     fn may_contain(&self, keyspace: Keyspace, key: &[u8]) -> bool {
-        self.bits(keyspace, key).all(|(word, bit)| self.0.get(word).is_some_and(|w| w & bit != 0))
+        let (word, bits) = self.bits(keyspace, key);
+        self.0[word] & bits == bits
     }
 }
 
@@ -154,8 +149,8 @@ impl Block {
 /// First and last key of a table or an index in a run.
 struct Span {
     keyspace: Keyspace,
-    first: Bytes,
-    last: Bytes,
+    first: Vec<u8>,
+    last: Vec<u8>,
 }
 
 struct Content {
@@ -215,8 +210,19 @@ impl RunWriter {
     pub(crate) fn push(
         &mut self,
         keyspace: Keyspace,
-        key: &Bytes,
+        key: &[u8],
         written: &Written,
+    ) -> Result<(), StorageError> {
+        let versions = written.versions.iter().map(|it| (it.epoch, it.mark, it.value.as_deref()));
+        self.push_versions((keyspace, key), written.base, versions)
+    }
+
+    /// Adds a key with the epoch, the mark and the value of each version.
+    pub(crate) fn push_versions<'v>(
+        &mut self,
+        (keyspace, key): (Keyspace, &[u8]),
+        base: Option<u64>,
+        versions: impl ExactSizeIterator<Item = (u64, u32, Option<&'v [u8]>)>,
     ) -> Result<(), StorageError> {
         if self.block.is_empty() {
             // A copy, because the key shares its allocation with many others.
@@ -231,10 +237,10 @@ impl RunWriter {
             Some(span)
                 if span.keyspace == keyspace && (is_full || span.first.starts_with(storage)) =>
             {
-                span.last = key.clone();
+                key.clone_into(&mut span.last);
             }
             Some(_) | None => {
-                self.spans.push(Span { keyspace, first: key.clone(), last: key.clone() });
+                self.spans.push(Span { keyspace, first: key.to_vec(), last: key.to_vec() });
             }
         }
         // A block ends with the entry that reaches its size, so all begin within it.
@@ -243,15 +249,15 @@ impl RunWriter {
         self.block.put_u32(key.len() as u32);
         self.block.extend_from_slice(key);
         // 0 is "nothing committed", so that a size is shifted by one.
-        put_varint(&mut self.block, written.base.map_or(0, |base| base + 1));
-        put_varint(&mut self.block, written.versions.len() as u64);
-        for version in &written.versions {
-            self.first_mark = self.first_mark.min(version.mark);
-            self.last_mark = self.last_mark.max(version.mark);
-            put_varint(&mut self.block, version.epoch);
-            self.block.put_u32(version.mark);
-            self.block.push(u8::from(version.value.is_some()));
-            if let Some(value) = &version.value {
+        put_varint(&mut self.block, base.map_or(0, |base| base + 1));
+        put_varint(&mut self.block, versions.len() as u64);
+        for (epoch, mark, value) in versions {
+            self.first_mark = self.first_mark.min(mark);
+            self.last_mark = self.last_mark.max(mark);
+            put_varint(&mut self.block, epoch);
+            self.block.put_u32(mark);
+            self.block.push(u8::from(value.is_some()));
+            if let Some(value) = value {
                 put_bytes(&mut self.block, value);
             }
         }

@@ -7,6 +7,8 @@
 //!
 //! Loads, rewritten tables and keys from sequences bring each key above the last: it costs one comparison instead of a way
 //! down the tree. A key between those of the tail moves the tail into the tree, which each key goes through once at most.
+//!
+//! Each index, and each slot of a hash table, has its own tree and tail, because keys often ascend within each of them.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -14,22 +16,76 @@ use bytes::Bytes;
 
 use super::write_set::Written;
 
+/// Keys that share so many leading bytes share a part: the storage id and the slot.
+const PART_BYTES: usize = 6;
+
+/// Parts are in the order of their keys.
+fn part_of(key: &[u8]) -> u64 {
+    let mut head = [0; 8];
+    head.iter_mut().zip(key).take(PART_BYTES).for_each(|(head, byte)| *head = *byte);
+    u64::from_be_bytes(head)
+}
+
 #[derive(Default)]
 pub(super) struct WriteMap {
-    tree: BTreeMap<Bytes, Written>,
-    tail: Vec<(Bytes, Written)>,
+    parts: BTreeMap<u64, Part>,
+    n_keys: usize,
 }
 
 impl WriteMap {
     pub(super) fn len(&self) -> usize {
-        self.tree.len() + self.tail.len()
+        self.n_keys
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.tree.is_empty() && self.tail.is_empty()
+        self.n_keys == 0
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Written> {
+        self.parts.get(&part_of(key))?.get(key)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Written> {
+        self.parts.get_mut(&part_of(key))?.get_mut(key)
+    }
+
+    /// Adds a key that is not there.
+    pub(super) fn insert(&mut self, key: Bytes, written: Written) {
+        self.n_keys += 1;
+        self.parts.entry(part_of(&key)).or_default().insert(key, written);
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        let is_removed = self.parts.get_mut(&part_of(key)).is_some_and(|part| part.remove(key));
+        self.n_keys -= usize::from(is_removed);
+    }
+
+    /// In key order. The bounds must not be upside down.
+    pub(super) fn range<'a>(
+        &'a self,
+        start: Bound<&Bytes>,
+        end: Bound<&Bytes>,
+    ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a Written)> {
+        let part = |bound: Bound<&Bytes>| match bound {
+            Bound::Included(key) | Bound::Excluded(key) => Bound::Included(part_of(key)),
+            Bound::Unbounded => Bound::Unbounded,
+        };
+        self.parts.range((part(start), part(end))).flat_map(move |(_, part)| part.range(start, end))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Written)> {
+        self.parts.values().flat_map(|part| part.range(Bound::Unbounded, Bound::Unbounded))
+    }
+}
+
+#[derive(Default)]
+struct Part {
+    tree: BTreeMap<Bytes, Written>,
+    tail: Vec<(Bytes, Written)>,
+}
+
+impl Part {
+    fn get(&self, key: &[u8]) -> Option<&Written> {
         if self.is_below_tail(key) {
             return self.tree.get(key);
         }
@@ -37,7 +93,7 @@ impl WriteMap {
         self.tail.get(position).map(|(_, written)| written)
     }
 
-    pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Written> {
+    fn get_mut(&mut self, key: &[u8]) -> Option<&mut Written> {
         if self.is_below_tail(key) {
             return self.tree.get_mut(key);
         }
@@ -45,8 +101,7 @@ impl WriteMap {
         self.tail.get_mut(position).map(|(_, written)| written)
     }
 
-    /// Adds a key that is not there.
-    pub(super) fn insert(&mut self, key: Bytes, written: Written) {
+    fn insert(&mut self, key: Bytes, written: Written) {
         let greatest = match self.tail.last() {
             Some((last, _)) => Some(last),
             None => self.tree.last_key_value().map(|(last, _)| last),
@@ -61,17 +116,15 @@ impl WriteMap {
         self.tree.insert(key, written);
     }
 
-    pub(super) fn remove(&mut self, key: &[u8]) {
+    fn remove(&mut self, key: &[u8]) -> bool {
         if self.is_below_tail(key) {
-            self.tree.remove(key);
-        } else if let Some(position) = self.position(key) {
-            // Undone is what came last, and that is at the end.
-            self.tail.remove(position);
+            return self.tree.remove(key).is_some();
         }
+        // Undone is what came last, and that is at the end.
+        self.position(key).map(|position| self.tail.remove(position)).is_some()
     }
 
-    /// In key order. The bounds must not be upside down.
-    pub(super) fn range(
+    fn range(
         &self,
         start: Bound<&Bytes>,
         end: Bound<&Bytes>,
@@ -89,10 +142,6 @@ impl WriteMap {
         let tail = self.tail.get(first..last).unwrap_or_default();
         let tree = self.tree.range::<Bytes, _>((start, end));
         tree.chain(tail.iter().map(|(key, written)| (key, written)))
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Written)> {
-        self.range(Bound::Unbounded, Bound::Unbounded)
     }
 
     /// Whether a key, if it is there, is in the tree.
@@ -137,6 +186,11 @@ mod tests {
         ]
     }
 
+    /// The keys fall into four parts.
+    fn key_of(n: u8) -> Bytes {
+        Bytes::from(vec![0, 0, 0, 0, 0, n / 64, n])
+    }
+
     fn written(base: u64) -> Written {
         Written { base: Some(base), versions: SmallVec::new() }
     }
@@ -156,13 +210,13 @@ mod tests {
                     Step::Append | Step::Insert(_) => None,
                 };
                 if let Some(key) = gone {
-                    map.remove(&[key]);
-                    tree.remove(&Bytes::from(vec![key]));
+                    map.remove(&key_of(key));
+                    tree.remove(&key_of(key));
                     continue;
                 }
-                let next = tree.last_key_value().map_or(0, |(key, _): (&Bytes, _)| key[0].saturating_add(1));
+                let next = tree.last_key_value().map_or(0, |(key, _): (&Bytes, _)| key[PART_BYTES].saturating_add(1));
                 let key = if let Step::Insert(key) = step { key } else { next };
-                let (bytes, value) = (Bytes::from(vec![key]), n as u64);
+                let (bytes, value) = (key_of(key), n as u64);
                 match map.get_mut(&bytes) {
                     Some(known) => known.base = Some(value),
                     None => {
@@ -177,11 +231,11 @@ mod tests {
             prop_assert_eq!(map.iter().map(plain).collect::<Vec<_>>(), expected);
             prop_assert_eq!((map.len(), map.is_empty()), (tree.len(), tree.is_empty()));
             for key in 0..=u8::MAX {
-                let found = map.get(&[key]).and_then(|written| written.base);
-                prop_assert_eq!(found, tree.get(&Bytes::from(vec![key])).copied());
+                let found = map.get(&key_of(key)).and_then(|written| written.base);
+                prop_assert_eq!(found, tree.get(&key_of(key)).copied());
             }
             let (low, high) = (ends.0.min(ends.1), ends.0.max(ends.1));
-            let (low, high) = (Bytes::from(vec![low]), Bytes::from(vec![high]));
+            let (low, high) = (key_of(low), key_of(high));
             for (start, end) in [
                 (Bound::Included(&low), Bound::Included(&high)),
                 (Bound::Included(&low), Bound::Excluded(&high)),

@@ -166,6 +166,27 @@ impl WriteSet {
         self.write((keyspace, key), Some(value), mark, |_| Ok(None))
     }
 
+    /// Writes ascending keys under which nothing is committed straight to disk.
+    pub(crate) fn put_run<'e>(
+        &mut self,
+        keyspace: Keyspace,
+        entries: impl ExactSizeIterator<Item = (&'e [u8], &'e [u8])>,
+        mark: u32,
+    ) -> Result<(), StorageError> {
+        // Whatever is in memory counts as newer than all runs.
+        if !self.maps.iter().all(WriteMap::is_empty) {
+            self.spill()?;
+        }
+        let mut writer = RunWriter::create(&self.directory, entries.len())?;
+        for (key, value) in entries {
+            let version = (self.epoch, mark, Some(value));
+            writer.push_versions((keyspace, key), None, [version].into_iter())?;
+        }
+        self.runs.push(Arc::new(writer.finish()?));
+        self.generation += 1;
+        Ok(())
+    }
+
     /// `base` finds `Written::base` of a key that is not in memory.
     fn write(
         &mut self,
@@ -214,8 +235,7 @@ impl WriteSet {
         if self.bytes < self.budget { Ok(()) } else { self.spill() }
     }
 
-    /// Moves the set to disk. Ascending keys are then appended without a search.
-    pub(crate) fn spill(&mut self) -> Result<(), StorageError> {
+    fn spill(&mut self) -> Result<(), StorageError> {
         let n_keys = self.maps.iter().map(WriteMap::len).sum();
         let mut writer = RunWriter::create(&self.directory, n_keys)?;
         for keyspace in WRITTEN_KEYSPACES {

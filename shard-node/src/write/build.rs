@@ -6,20 +6,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cortex_functions::{scalar::columns_of, session::EvalContext};
+use cortex_functions::{
+    scalar::{self, columns_of},
+    session::EvalContext,
+};
 use cortex_shard_api::{
     Datum, ShardError, TableDescriptor,
     client::RequestContext,
     descriptor::{IndexDescriptor, IndexState},
     key::{self, is_owned},
-    row,
+    row::{self, RowLayout},
 };
 
 use super::{
-    constraints::{
-        IndexEntry, check_row, describe_index_key, describe_key, entries, entry, unique_violation,
-    },
-    statement::{Statement, Undo, internal},
+    constraints::{check_row, describe_index_key, describe_key, entries, unique_violation},
+    entry_batch::EntryBatch,
+    statement::{Statement, Undo, check_key, internal},
 };
 use crate::{
     moves::hold::Wanted,
@@ -32,7 +34,10 @@ use crate::{
 const STEP_ROWS: usize = 4096;
 
 /// Memory of the index entries that are sorted at a time.
-const SORT_BYTES: usize = 16 << 20;
+const SORT_BYTES: usize = 32 << 20;
+
+/// A smaller batch of entries stays in memory.
+const RUN_BYTES_MIN: usize = 1 << 20;
 
 /// Fills `table.indexes[position]` from the table's rows.
 pub(crate) async fn build_index(
@@ -58,32 +63,27 @@ pub(crate) async fn build_index(
     let view = ReadView::pin(published, Some(&txn), context.statement_micros);
     let rows = view.stored_rows(KeyRange::prefix(&key::storage_prefix(table.storage)), false);
     let (columns, mut row) = (columns_read(index), vec![Datum::Null; table.columns.len()]);
-    let (mut batch, mut n_bytes) = (Vec::new(), 0);
+    let (mut batch, mut layout) = (EntryBatch::default(), RowLayout::new(table, table.version));
     for (n, stored) in rows.enumerate() {
         step(&statement, n).await?;
         let stored = statement.storage(stored)?;
         if !is_owned(table, &stored.key, shard.core.id) {
             continue;
         }
-        for (position, value) in
-            columns.iter().zip(row::decode_columns(table, &stored.value, &columns)?)
-        {
-            row[*position] = value;
+        let version = row::version_of(&stored.value)?;
+        if layout.version != version {
+            layout = RowLayout::new(table, version);
         }
-        let Some(mut entry) = entry(table, position, &row, &stored.key, &statement.eval)? else {
-            continue;
-        };
-        // The value is a slice of a storage block, which the batch must not keep.
-        entry.value = Bytes::copy_from_slice(&entry.value);
-        n_bytes += entry.key.len() + entry.value.len() + size_of::<IndexEntry>();
-        batch.push(entry);
-        if n_bytes >= SORT_BYTES {
-            put_sorted(&statement, index, std::mem::take(&mut batch)).await?;
-            statement.storage(txn.writes.write().spill())?;
-            n_bytes = 0;
+        row::decode_into(table, &layout, &stored.value, &columns, &mut row)?;
+        let entry = scalar::index_entry(table, index, &row, &stored.key, &statement.eval)?;
+        let Some((key, value)) = entry else { continue };
+        check_key(&key)?;
+        batch.push(&key, &value);
+        if batch.memory() >= SORT_BYTES {
+            put_sorted(&statement, index, &mut batch).await?;
         }
     }
-    put_sorted(&statement, index, batch).await?;
+    put_sorted(&statement, index, &mut batch).await?;
     if index.is_deferrable() {
         statement.refuse_all_alike(table, position).await?;
     }
@@ -98,29 +98,52 @@ fn columns_read(index: &IndexDescriptor) -> Vec<usize> {
     plain.chain(exprs.flat_map(columns_of)).chain(index.included.iter().copied()).collect()
 }
 
-/// Adds entries to the write set in key order, which saves a tree search for each.
+/// Moves a batch into the write set in key order, which saves a tree search for each entry.
 async fn put_sorted(
     statement: &Statement<'_>,
     index: &IndexDescriptor,
-    mut entries: Vec<IndexEntry>,
+    batch: &mut EntryBatch,
 ) -> Result<(), ShardError> {
-    entries.sort_unstable_by(|left, right| left.key.cmp(&right.key));
-    let (table, live) = (statement.table, statement.view());
-    for (n, entry) in entries.into_iter().enumerate() {
+    batch.sort();
+    if index.unique {
+        refuse_duplicates(statement, index, batch).await?;
+    }
+    if batch.memory() >= RUN_BYTES_MIN {
+        let mark = statement.context.mark;
+        statement.storage(statement.txn.writes.write().put_run(
+            Keyspace::Index,
+            batch.iter(),
+            mark,
+        ))?;
+    } else {
+        for (key, value) in batch.iter() {
+            statement.put_uncommitted(Keyspace::Index, key, Bytes::copy_from_slice(value))?;
+        }
+    }
+    batch.clear();
+    rest(statement).await
+}
+
+/// Fails if a key of a sorted batch repeats, or is in an earlier batch.
+async fn refuse_duplicates(
+    statement: &Statement<'_>,
+    index: &IndexDescriptor,
+    batch: &EntryBatch,
+) -> Result<(), ShardError> {
+    let (table, live, mut previous) = (statement.table, statement.view(), None);
+    for (n, (key, value)) in batch.iter().enumerate() {
         step(statement, n).await?;
-        if entry.is_unique() && statement.storage(live.index_entry(&entry.key))?.is_some() {
-            let row_key = key::row_key_of_entry(table, index, &entry.key, &entry.value)?;
+        let is_repeated = previous.replace(key) == Some(key);
+        if key::is_unique_entry(index, value)
+            && (is_repeated || statement.storage(live.index_entry(key))?.is_some())
+        {
+            let row_key = key::row_key_of_entry(table, index, key, value)?;
             let stored = statement.storage(live.stored_row(&row_key))?;
             let stored =
                 stored.ok_or_else(|| internal(statement.shard, "an indexed row is missing"))?;
-            return Err(duplicated(
-                table,
-                index,
-                &statement.decode(table, &stored)?,
-                &statement.eval,
-            ));
+            let row = statement.decode(table, &stored)?;
+            return Err(duplicated(table, index, &row, &statement.eval));
         }
-        statement.put_uncommitted(Keyspace::Index, &entry.key, entry.value)?;
     }
     Ok(())
 }

@@ -16,6 +16,8 @@ mod deferred;
 
 mod distinct;
 
+mod entry_batch;
+
 mod expired;
 
 mod fill;

@@ -410,7 +410,7 @@ fn row_size(row: &StoredRow) -> u64 {
     stored_size(Keyspace::Rows, &row.key, &row.value)
 }
 
-fn check_key(key: &[u8]) -> Result<(), ShardError> {
+pub(super) fn check_key(key: &[u8]) -> Result<(), ShardError> {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(());
     }
