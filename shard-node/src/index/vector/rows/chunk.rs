@@ -29,6 +29,8 @@ pub(super) struct Chunk {
 pub(super) struct Tail {
     pub keys: Keys,
     pub since: Vec<u64>,
+    /// No value of `since` is greater.
+    pub newest: u64,
     pub columns: ColumnsBuilder,
     ended: Ended,
 }
@@ -65,6 +67,7 @@ impl Tail {
         Tail {
             keys: Keys::default(),
             since: Vec::new(),
+            newest: 0,
             columns: ColumnsBuilder::new(table),
             ended: Vec::new(),
         }
@@ -76,8 +79,12 @@ impl Tail {
 
     /// As `Chunk::select_visible`.
     pub fn select_visible(&self, at: u64, selected: &mut [u64]) {
-        let came = self.since.iter().enumerate().filter(|(_, since)| **since <= at);
-        came.for_each(|(row, _)| numbers::insert(selected, row));
+        if self.newest <= at {
+            numbers::fill(selected, self.since.len());
+        } else {
+            let came = self.since.iter().enumerate().filter(|(_, since)| **since <= at);
+            came.for_each(|(row, _)| numbers::insert(selected, row));
+        }
         remove_ended(&self.ended, at, selected);
     }
 

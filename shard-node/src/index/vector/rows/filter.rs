@@ -19,6 +19,7 @@ use arrow::{
 use cortex_functions::{lower, registry, scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TableDescriptor, TypeMod,
+    descriptor::ColumnDescriptor,
     value::{arrow::field, numeric::SCALE_BYTES},
 };
 use datafusion::{
@@ -30,6 +31,7 @@ use datafusion::{
     },
     physical_expr::{PhysicalExpr, create_physical_expr},
 };
+use parking_lot::Mutex;
 
 use super::{
     codes::{self, Bound, Codes},
@@ -63,11 +65,49 @@ struct Condition {
     bound: Option<Bound>,
 }
 
+/// The filter of the last search. Compiling takes as long as a search among few rows, and clients
+/// often repeat a filter.
+#[derive(Debug, Default)]
+pub(super) struct LastFilter(Mutex<Option<Compiled>>);
+
+/// A condition, the columns of its table, and the result of compiling both.
+type Compiled = (ScalarExpr, Vec<ColumnDescriptor>, Arc<Filter>);
+
+/// A table version does not tell: after a rollback, another change gets the same one.
+fn are_same(left: &[ColumnDescriptor], right: &[ColumnDescriptor]) -> bool {
+    let is_same = |(left, right): (&ColumnDescriptor, &ColumnDescriptor)| {
+        (left.ty, left.dropped) == (right.ty, right.dropped)
+            && left.missing.is_identical(&right.missing)
+    };
+    left.len() == right.len() && left.iter().zip(right).all(is_same)
+}
+
+impl LastFilter {
+    /// Returns the filter with the values of one query's parameters.
+    pub fn compile(
+        &self,
+        filter: &ScalarExpr,
+        parameters: &[Datum],
+        table: &TableDescriptor,
+    ) -> Arc<Filter> {
+        let settled = scalar::settle(filter, parameters, &EvalContext::default());
+        if let Some((last, columns, filter)) = &*self.0.lock()
+            && are_same(columns, &table.columns)
+            && last.is_same(&settled)
+        {
+            return filter.clone();
+        }
+        let filter = Arc::new(Filter::new(&settled, table));
+        *self.0.lock() = Some((settled, table.columns.clone(), filter.clone()));
+        filter
+    }
+}
+
 impl Filter {
-    /// The filter with the values of one query's parameters.
-    pub fn new(filter: &ScalarExpr, parameters: &[Datum], table: &TableDescriptor) -> Filter {
+    /// `filter` has no parameters.
+    fn new(filter: &ScalarExpr, table: &TableDescriptor) -> Filter {
         let mut found = Filter::default();
-        found.add(&scalar::settle(filter, parameters, &EvalContext::default()), table);
+        found.add(filter, table);
         found.conditions.sort_by_key(|condition| !condition.is_native);
         found
     }

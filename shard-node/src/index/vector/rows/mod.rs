@@ -57,7 +57,7 @@ mod tests;
 
 use chunk::{Chunk, Tail};
 use columns::Columns;
-use filter::Filter;
+use filter::LastFilter;
 use numbers::NumberSet;
 pub(crate) use refill::{NumberingError, Refill};
 
@@ -72,6 +72,7 @@ pub(crate) struct RowVersions {
     prefix: [u8; 4],
     state: RwLock<State>,
     foreign: Mutex<Foreign>,
+    last_filter: LastFilter,
 }
 
 #[derive(Debug)]
@@ -135,7 +136,12 @@ impl View {
 
 impl RowVersions {
     fn with(state: State) -> RowVersions {
-        RowVersions { prefix: state.prefix(), state: RwLock::new(state), foreign: Mutex::default() }
+        RowVersions {
+            prefix: state.prefix(),
+            state: RwLock::new(state),
+            foreign: Mutex::default(),
+            last_filter: LastFilter::default(),
+        }
     }
 
     /// Gives a row version the next number and ends the one before it. `table` must be at least as new as the row; a row that is newer
@@ -216,7 +222,7 @@ impl RowVersions {
         foreign.iter().for_each(|number| set.remove(*number as usize));
         let mut is_decided = true;
         if let Some((filter, parameters)) = filter {
-            let filter = Filter::new(filter, parameters, table);
+            let filter = self.last_filter.compile(filter, parameters, table);
             let mut start = 0;
             for columns in chunks.iter().map(|chunk| &chunk.columns).chain(&tail) {
                 let end = start + columns.len();
@@ -337,6 +343,7 @@ impl State {
         let number = self.len();
         self.tail.keys.push(key);
         self.tail.since.push(since);
+        self.tail.newest = self.tail.newest.max(since);
         let short = u32::try_from(number).expect("memory ends before numbers of 32 bits do");
         let State { chunks, tail, open, .. } = self;
         open.insert_unique(xxh3_64(key), short, |it| xxh3_64(key_of(chunks, tail, *it as usize)));

@@ -157,6 +157,7 @@ impl Refill {
             chunk.since = Since::new(&[at.0; CHUNK_ROWS]);
         }
         self.state.tail.since.fill(at.0);
+        self.state.tail.newest = at.0;
     }
 
     /// Ends with the numbers whose rows did not come: nobody will see them.

@@ -6,7 +6,7 @@ use cortex_shard_api::{Datum, LogIndex, TableDescriptor, key, row};
 use rand::{SeedableRng, rngs::StdRng};
 
 use super::{HERE, SEED, filters, item, items, no_rows};
-use crate::index::vector::rows::{RowVersions, filter::Filter};
+use crate::index::vector::rows::{RowVersions, filter::LastFilter};
 
 /// A typical row: bigint key, integer, numeric, short text, float8; no long text.
 fn typical(n_rows: i64) -> (Arc<TableDescriptor>, RowVersions) {
@@ -48,7 +48,7 @@ fn filters_in_figures() {
         let whole = started.elapsed() / TIMES;
         let started = Instant::now();
         (0..TIMES).for_each(|_| {
-            black_box(Filter::new(&filter, &parameters, &table));
+            black_box(LastFilter::default().compile(&filter, &parameters, &table));
         });
         println!("{whole:>10.1?} of it {:>8.1?} to compile: {filter:?}", started.elapsed() / TIMES);
     }
