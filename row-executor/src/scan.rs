@@ -106,8 +106,9 @@ impl<'p> Scan<'p> {
     /// Shards hold about equal parts. So the first shard passes a little less than its part, and
     /// the others count their keys up to the same key.
     async fn pass_counted(&mut self, run: &mut Run<'_>, n_max: usize) -> Result<usize, Halt> {
-        let part = n_max / self.streams.len() * 7 / 8;
-        if part < SKIPPED_ROWS_MIN {
+        let part = COUNT_KEYS_MAX.min(n_max / self.streams.len() * 7 / 8);
+        // With uneven parts the count is wasted, and the rows must still be skipped after it.
+        if part < SKIPPED_ROWS_MIN || run.work_left() < 3 * n_max {
             return Ok(0);
         }
         let Counted { n_keys, last } = self.count_keys(run, 0, None, part).await?;
