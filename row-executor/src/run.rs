@@ -90,6 +90,7 @@ pub struct Run<'a> {
     parameters: &'a [Datum],
     base: RequestContext,
     visited: BTreeMap<ShardId, Visited>,
+    has_revisited: bool,
     /// Registers of the uncorrelated subqueries that have run.
     computed: Vec<usize>,
     counts: StepCounts,
@@ -113,6 +114,7 @@ impl<'a> Run<'a> {
             parameters,
             base,
             visited: BTreeMap::new(),
+            has_revisited: false,
             computed: Vec::new(),
             counts: StepCounts::new(),
             work: 0,
@@ -169,6 +171,11 @@ impl<'a> Run<'a> {
         row::decode_into(table, layout, bytes, columns, &mut self.registers[first_register..])
     }
 
+    /// True if a shard has received several requests, which needs a snapshot.
+    pub fn has_revisited(&self) -> bool {
+        self.has_revisited
+    }
+
     pub fn into_counts(self) -> StepCounts {
         self.counts
     }
@@ -214,7 +221,9 @@ impl<'a> Run<'a> {
                 false => None,
             };
             self.visited.insert(shard, Visited { client, snapshot });
-        } else if !self.options.opens_snapshots {
+        } else if self.options.opens_snapshots {
+            self.has_revisited = true;
+        } else {
             return Err(Halt::NeedsSnapshots);
         }
         let Visited { client, snapshot } = &self.visited[&shard];

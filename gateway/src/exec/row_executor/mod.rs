@@ -10,7 +10,7 @@ mod in_shards;
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, AtomicU32, Ordering},
+    atomic::{AtomicU32, Ordering},
 };
 
 use cortex_planner::rows::{RowPlan, Shape};
@@ -32,6 +32,10 @@ use crate::error::{PgError, SqlState};
 /// A plan that keeps reaching the work limit is tried once in 2 to the power of this executions.
 const FAILURES_MAX: u32 = 6;
 
+/// After so many executions that did not need their snapshots, the next one opens none. A snapshot
+/// in another process costs two more messages.
+const SNAPSHOT_RUNS: u32 = 4;
+
 /// A compiled plan, with the outcome of its recent executions.
 #[derive(Debug)]
 pub(crate) struct Compiled {
@@ -39,8 +43,8 @@ pub(crate) struct Compiled {
     /// One for each variant of the plan.
     backoffs: Vec<Backoff>,
     programs: Vec<Program>,
-    /// True if an execution may send a shard several requests, or has had to.
-    needs_snapshots: AtomicBool,
+    /// The next executions that open snapshots, because they may send a shard several requests.
+    n_with_snapshots: AtomicU32,
 }
 
 /// Skips a variant for exponentially more executions while it reaches the work limit.
@@ -75,9 +79,9 @@ impl Compiled {
 impl From<RowPlan> for Compiled {
     fn from(plan: RowPlan) -> Compiled {
         let backoffs = plan.variants.iter().map(|_| Backoff::default()).collect();
-        let needs_snapshots = AtomicBool::new(!plan.is_one_lookup);
+        let n_with_snapshots = AtomicU32::new(if plan.is_one_lookup { 0 } else { SNAPSHOT_RUNS });
         let programs = plan.variants.iter().map(|_| Program::default()).collect();
-        Compiled { plan, backoffs, programs, needs_snapshots }
+        Compiled { plan, backoffs, programs, n_with_snapshots }
     }
 }
 
@@ -176,14 +180,14 @@ impl Session {
     /// Runs one variant until no row changes before it is locked.
     async fn run_variant(
         &mut self,
-        Compiled { plan, needs_snapshots, programs, .. }: &Compiled,
+        Compiled { plan, n_with_snapshots, programs, .. }: &Compiled,
         variant: usize,
         parameters: &[Datum],
         explains: bool,
     ) -> Result<(Vec<Row>, StepCounts), Stop> {
         let block = &plan.variants[variant];
         let mut options = Options {
-            opens_snapshots: needs_snapshots.load(Ordering::Relaxed),
+            opens_snapshots: n_with_snapshots.load(Ordering::Relaxed) > 0,
             explains,
             is_forced: self.settings.row_executor() == RowExecutor::Always,
             ..Options::default()
@@ -201,11 +205,17 @@ impl Session {
             let mut host = InGateway::new(self);
             let mut run = Run::new(&mut host, statement, options);
             let rows = run.rows(block, plan.has_effects).await;
+            // A plan that runs in a shard has no locks and no effects, so it can safely run again.
+            if options.opens_snapshots && plan.runs_in_shard && rows.is_ok() {
+                let n_left = n_with_snapshots.load(Ordering::Relaxed).saturating_sub(1);
+                let n_left = if run.has_revisited() { SNAPSHOT_RUNS } else { n_left };
+                n_with_snapshots.store(n_left, Ordering::Relaxed);
+            }
             let counts = run.into_counts();
             match rows {
                 Ok(rows) => return Ok((rows, counts)),
                 Err(Halt::NeedsSnapshots) => {
-                    needs_snapshots.store(true, Ordering::Relaxed);
+                    n_with_snapshots.store(SNAPSHOT_RUNS, Ordering::Relaxed);
                     options.opens_snapshots = true;
                 }
                 Err(Halt::Changed) => n_retries += 1,
