@@ -56,7 +56,7 @@ impl Stack {
     #[inline]
     fn pop(&self, size: u32) -> Option<*mut u8> {
         let block = Some(self.top.get()).filter(|top| !top.is_null())?;
-        // SAFETY: `dealloc` has written the next address into the block, which nobody else owns.
+        // SAFETY: `dealloc` has written the next address into the block, and the stack owns it.
         self.top.set(unsafe { block.cast::<*mut u8>().read() });
         self.room.set(self.room.get() + size);
         Some(block)
