@@ -383,10 +383,13 @@ impl CatalogTransaction {
     /// version now in force.
     pub async fn commit(self) -> Result<Arc<Catalog>, PgError> {
         let [mut unused, added] = self.base.changed_storages(&self.current);
-        unused.extend(self.fresh.difference(&added));
-        if !unused.is_empty() {
-            self.current.keep_unused(&mut unused);
+        // A storage belongs to one object, so the unchanged objects need no visit.
+        debug_assert!(unused.is_disjoint(&self.current.storages()));
+        let mut abandoned: BTreeSet<_> = self.fresh.difference(&added).copied().collect();
+        if !abandoned.is_empty() {
+            self.current.keep_unused(&mut abandoned);
         }
+        unused.append(&mut abandoned);
         if !self.is_changed() {
             self.store.drop_storages(unused.into_iter().collect());
             return Ok(self.base);

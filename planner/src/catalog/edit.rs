@@ -115,8 +115,12 @@ impl Catalog {
             .map(|(relation, _)| relation)
             .chain(table.constraint_oids())
             .collect();
-        self.comments.retain(|key, _| !related.contains(&key.object));
-        self.drop_unused_groups();
+        related.into_iter().for_each(|object| self.remove_comments(object));
+        if let Some(group) = table.descriptor.group()
+            && !self.tables.values().any(|other| other.descriptor.group() == Some(group))
+        {
+            self.groups.remove(&group);
+        }
     }
 
     /// Forgets the names of a table that is about to move to another schema.
@@ -159,6 +163,18 @@ impl Catalog {
         self.groups.retain(|group, _| used.contains(group));
     }
 
+    /// Removes the comments on an object and its columns, with one seek for each class of objects.
+    pub(crate) fn remove_comments(&mut self, object: Oid) {
+        let first_of = |class| CommentKey { class, object, column: i32::MIN };
+        let mut from = first_of(Oid(0));
+        while let Some(&key) = self.comments.first_key_from(&from) {
+            if key.object == object {
+                self.comments.remove(&key);
+            }
+            from = first_of(if key.object > object { Oid(key.class.0 + 1) } else { key.class });
+        }
+    }
+
     pub fn put_sequence(&mut self, sequence: Sequence) {
         if let Some(old) = self.sequences.get(&sequence.oid) {
             self.names.remove(&(old.schema, old.name.clone()));
@@ -170,7 +186,7 @@ impl Catalog {
     pub fn remove_sequence(&mut self, oid: Oid) {
         if let Some(sequence) = self.sequences.remove(&oid) {
             self.names.remove(&(sequence.schema, sequence.name.clone()));
-            self.comments.retain(|key, _| key.object != oid);
+            self.remove_comments(oid);
         }
     }
 
@@ -185,7 +201,7 @@ impl Catalog {
     pub fn remove_view(&mut self, oid: Oid) {
         if let Some(view) = self.views.remove(&oid) {
             self.names.remove(&(view.schema, view.name.clone()));
-            self.comments.retain(|key, _| key.object != oid);
+            self.remove_comments(oid);
         }
     }
 

@@ -66,6 +66,11 @@ impl<K: Ord + Clone, V: Shared> SharedMap<K, V> {
         self.0.get_mut(key).map(|value| &mut value.0)
     }
 
+    /// Returns the first key that is not less than `key`.
+    pub fn first_key_from(&self, key: &K) -> Option<&K> {
+        self.0.get_next(key).map(|(key, _)| key)
+    }
+
     pub fn contains_key(&self, key: &K) -> bool {
         self.0.contains_key(key)
     }

@@ -100,7 +100,7 @@ impl Ddl<'_> {
         table.deferrable.remove(&key);
         table.not_valid.remove(&key);
         self.catalog.put_table(table);
-        self.catalog.comments.retain(|comment, _| comment.object != key);
+        self.catalog.remove_comments(key);
         if let Some(parent) = parent {
             self.catalog.refresh_referenced_by(parent);
         }
