@@ -25,6 +25,12 @@ const VERSIONS_MAX: usize = 8;
 const FIRST_BATCH_KEYS: usize = 8;
 const BATCH_KEYS_MAX: usize = 256;
 
+#[cfg(test)]
+thread_local! {
+    /// Entries of memtables that this thread's cursors have visited.
+    pub(super) static N_VISITED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 pub(super) fn hash(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
@@ -131,6 +137,8 @@ impl MemoryCursor {
         let mut entries = self.recent.memtable.items.range(bounds);
         let (mut n_versions, mut is_taken) = (0, false);
         while let Some(entry) = if scan.reverse { entries.next_back() } else { entries.next() } {
+            #[cfg(test)]
+            N_VISITED.set(N_VISITED.get() + 1);
             let key = &entry.key().user_key;
             if self.passed.as_ref() != Some(key) {
                 if scan.is_beyond(key) {

@@ -144,6 +144,21 @@ fn old_and_new_snapshots_find_their_version_of_a_counter() {
     }
 }
 
+#[test]
+fn scan_of_a_counter_does_not_visit_its_old_versions() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let disk = open(&directory);
+    for number in 0..2_000_u32 {
+        perform(&disk, &Step::Write(vec![(key(1, 4), true)]), number as u8);
+    }
+    for reverse in [false, true] {
+        super::memtable::N_VISITED.set(0);
+        let range = KeyRange::prefix(&1_u32.to_be_bytes());
+        assert_eq!(disk.snapshot().range(Keyspace::Index, range, reverse).count(), 1);
+        assert!((1..20).contains(&super::memtable::N_VISITED.get()));
+    }
+}
+
 /// A compaction into the last level gives a file two levels of index and of filters.
 #[test]
 fn large_files_are_read_in_both_directions() {
