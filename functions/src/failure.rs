@@ -25,6 +25,8 @@ pub fn find<E: Error + 'static>(error: &DataFusionError) -> Option<&E> {
         } else if let Some(ArrowError::ExternalError(inner)) = current.downcast_ref::<ArrowError>()
         {
             Some(inner.as_ref())
+        } else if let Some(error) = current.downcast_ref::<std::io::Error>() {
+            error.get_ref().map(|inner| inner as _)
         } else {
             current.source()
         };
@@ -54,11 +56,9 @@ pub fn shard_error(error: &DataFusionError) -> ShardError {
     if let Some(found) = find::<ValueError>(error) {
         return ShardError::Value(found.clone());
     }
-    if let DataFusionError::ResourcesExhausted(_) = error.find_root() {
-        return ShardError::LimitExceeded {
-            what: "memory that the query takes".to_owned(),
-            limit: "a shard".to_owned(),
-        };
+    if let DataFusionError::ResourcesExhausted(what) = error.find_root() {
+        let error = ValueError::from(cortex_limits::Interrupt::QueryMemory);
+        return ShardError::Value(ValueError { detail: Some(what.clone()), ..error });
     }
     ShardError::Execution(error.strip_backtrace())
 }

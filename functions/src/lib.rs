@@ -48,6 +48,12 @@ pub mod broadcast_rows;
 /// Hash joins whose small side drives key and index lookups.
 pub mod lookup_join;
 
+/// Operators that spill to disk and that a cancel interrupts.
+pub mod bounded;
+
+/// `generate_series` as a stream.
+pub mod series;
+
 /// Plans for shards.
 pub mod fragment;
 

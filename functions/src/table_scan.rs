@@ -261,7 +261,9 @@ impl ExecutionPlan for TableScanExec {
             let n_copied = copied.swap(0, Ordering::Relaxed);
             all_copied.add(usize::try_from(n_copied).unwrap_or(usize::MAX));
             let Some(batch) = batch else { return Poll::Ready(None) };
-            let batch = batch.map_err(external).and_then(|batch| leaf::rename(&batch, &schema));
+            let batch = crate::bounded::check()
+                .and(batch.map_err(external))
+                .and_then(|batch| leaf::rename(&batch, &schema));
             Poll::Ready(Some(batch.inspect(|batch| baseline.record_output(batch.num_rows()))))
         });
         let stream = RecordBatchStreamAdapter::new(self.schema.clone(), stream);

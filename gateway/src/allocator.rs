@@ -3,6 +3,8 @@
 //! A statement allocates and frees hundreds of small blocks. mimalloc reuses a freed block only
 //! after the rest of its page, when the block has left the CPU cache. The stacks return the block
 //! that was freed last, which saves about 8 % of the CPU time of short statements.
+//!
+//! Blocks are charged to the running statement when they come from mimalloc or return to it.
 
 #![expect(unsafe_code, reason = "an allocator hands out raw memory")]
 
@@ -12,6 +14,7 @@ use std::{
     ptr,
 };
 
+use cortex_limits::count_bytes;
 use mimalloc::MiMalloc;
 
 /// All blocks on the stacks have this alignment.
@@ -81,6 +84,14 @@ pub fn end_thread() {
     });
 }
 
+/// Returns the free memory of mimalloc to the system.
+pub fn purge() {
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(true);
+}
+
 pub struct Allocator;
 
 // SAFETY: every block comes from mimalloc. A layout with a class always gets a block of the full
@@ -91,9 +102,13 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the size is not 0, and the alignment is a power of two.
         unsafe {
             let Some((at, size)) = class_of(layout.size(), layout.align()) else {
+                count_bytes(layout.size().cast_signed());
                 return MiMalloc.alloc(layout);
             };
-            let fresh = || MiMalloc.alloc(Layout::from_size_align_unchecked(size as usize, ALIGN));
+            let fresh = || {
+                count_bytes(layout.size().cast_signed());
+                MiMalloc.alloc(Layout::from_size_align_unchecked(size as usize, ALIGN))
+            };
             STACKS.with(|stacks| stacks[at].pop(size)).unwrap_or_else(fresh)
         }
     }
@@ -111,6 +126,7 @@ unsafe impl GlobalAlloc for Allocator {
             })
         });
         if !is_kept {
+            count_bytes(-layout.size().cast_signed());
             // SAFETY: the caller gives up the block.
             unsafe { MiMalloc.dealloc(block, layout) };
         }
@@ -120,6 +136,7 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: only the bytes of a block that was allocated for this layout are written.
         unsafe {
             if class_of(layout.size(), layout.align()).is_none() {
+                count_bytes(layout.size().cast_signed());
                 return MiMalloc.alloc_zeroed(layout);
             }
             let block = self.alloc(layout);
@@ -135,7 +152,10 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller guarantees a valid new size, and the copy fits both blocks.
         unsafe {
             match classes {
-                (None, None) => MiMalloc.realloc(block, layout, size),
+                (None, None) => {
+                    count_bytes(size.cast_signed() - layout.size().cast_signed());
+                    MiMalloc.realloc(block, layout, size)
+                }
                 (old, new) if old == new => block,
                 _ => {
                     let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));

@@ -9,13 +9,14 @@ use anyhow::{Context, Result, anyhow, bail};
 use cortex_shard_api::{ShardId, client::ShardClient};
 use cortex_shard_node::{Follower, Shard, ShardConfig, Sweeper};
 use futures::FutureExt;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Handle, Runtime};
 
 use crate::{
     catalog::CatalogStore,
     cluster::Cluster,
     exec::gateway::{DATABASE, Gateway, Service},
     open_files::tables_of_each_shard,
+    process::{self, Subject},
     roles::temporary,
     run::{OpenRequest, Opened, say},
     statement::SqlService,
@@ -23,13 +24,6 @@ use crate::{
 
 /// Replaying fewer entries than this is not worth a line.
 const REPLAY_WORTH_SAYING: u64 = 1;
-
-/// Planning of nested queries recurses; unused stack costs nothing.
-const QUERY_STACK_BYTES: usize = 32 << 20;
-
-/// Threads of the query runtime, beside its workers: functions that wait take one each, such as
-/// `pg_sleep` and `pg_advisory_lock`. They are started when they are needed.
-const QUERY_THREADS_MAX: usize = 2048;
 
 /// A query that does not end with its connection is left behind after this.
 const QUERIES_END_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,7 +39,8 @@ pub async fn open(request: OpenRequest) -> Result<Opened> {
     let clients = shards.iter().map(|shard| shard.clone() as Arc<dyn ShardClient>).collect();
     let cluster = Cluster::embedded(clients).await.map_err(|error| anyhow!("{error}"))?;
     cluster.follow(|_, _| {});
-    cluster.shards.set_temporary(temporary::below(request.data_dir.path.join("temporary")));
+    let temp_dir = process::temp_dir().unwrap_or_else(|| request.data_dir.path.join("temporary"));
+    cluster.shards.set_temporary(temporary::below(temp_dir));
     let store = CatalogStore::open(cluster).await.map_err(|error| anyhow!("{error}"))?;
     let queries = query_runtime()?;
     let gateway = Arc::new(Gateway::new(store, queries.handle.clone()));
@@ -55,6 +50,7 @@ pub async fn open(request: OpenRequest) -> Result<Opened> {
     if let Some(password) = &request.initial_verifier {
         set_initial_password(&service, password).await?;
     }
+    process::report_health(Subject::Gateway(service.0.store.clone()));
     let data_dir = request.data_dir;
     let close = move || {
         async move {
@@ -151,12 +147,7 @@ pub(crate) fn query_runtime() -> Result<Queries> {
     if crate::simulation::system().is_some() {
         return Ok(Queries { handle: Handle::current(), runtime: None });
     }
-    let runtime = Builder::new_multi_thread()
-        .enable_all()
-        .thread_name("cortexdb-query")
-        .max_blocking_threads(QUERY_THREADS_MAX)
-        .thread_stack_size(QUERY_STACK_BYTES)
-        .build()?;
+    let runtime = cortex_limits::threads::runtime("cortexdb-query").build()?;
     Ok(Queries { handle: runtime.handle().clone(), runtime: Some(runtime) })
 }
 

@@ -408,6 +408,8 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::ReadOnlyTransaction => SqlState::READ_ONLY_SQL_TRANSACTION,
         ValueErrorKind::Deadlock => SqlState::DEADLOCK_DETECTED,
         ValueErrorKind::OutOfMemory => SqlState::OUT_OF_MEMORY,
+        ValueErrorKind::QueryCanceled => SqlState::QUERY_CANCELED,
+        ValueErrorKind::DiskFull => SqlState::DISK_FULL,
     }
 }
 
@@ -468,6 +470,17 @@ impl From<ValueError> for PgError {
         out.detail = error.detail;
         out.hint = error.hint;
         out
+    }
+}
+
+impl From<cortex_limits::Interrupt> for PgError {
+    fn from(reason: cortex_limits::Interrupt) -> PgError {
+        use cortex_limits::Interrupt::{Canceled, Timeout};
+        match reason {
+            // The kind of a `ValueError` depends on the cluster's protocol version.
+            Canceled | Timeout => PgError::new(SqlState::QUERY_CANCELED, reason.to_string()),
+            _ => ValueError::from(reason).into(),
+        }
     }
 }
 

@@ -26,8 +26,8 @@ pub mod tls;
 /// Accepting connections.
 pub mod listener;
 
-/// What load balancers ask over HTTP.
-mod health;
+/// Limits, reload, health checks and shutdown.
+pub mod process;
 
 /// One connection: messages, authentication, protocols.
 pub mod session;

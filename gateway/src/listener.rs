@@ -4,7 +4,7 @@
 //! here and nowhere else, and `serve` returns only when the last one has ended.
 
 use std::{
-    io,
+    fmt, io,
     net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -14,14 +14,13 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream, lookup_host},
-    sync::Semaphore,
     task::JoinSet,
 };
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    session::{self, cancel::Registry},
+    session::{self, registry::Registry},
     statement::SqlService,
 };
 
@@ -34,16 +33,33 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
+/// How long sessions get to end after they were terminated.
+const TERMINATE_WAIT: Duration = Duration::from_secs(5);
+
+/// The settings of the SQL port, which a reload can replace.
+#[derive(Clone)]
+pub(crate) struct PortSettings {
+    pub tls: Option<TlsAcceptor>,
+    /// The hash of the certificate for channel binding (`tls::end_point`).
+    pub end_point: Option<Vec<u8>>,
+    pub connections_max: usize,
+    /// The last so many connections are for superusers.
+    pub n_reserved: usize,
+    /// How long running statements may go on at shutdown.
+    pub grace: Duration,
+}
+
+impl fmt::Debug for PortSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PortSettings").finish_non_exhaustive()
+    }
+}
+
 /// What all connections of a server share.
 pub(crate) struct Shared {
     /// Empty while the shards are opening: clients read 57P03.
     pub(crate) service: OnceLock<Arc<dyn SqlService>>,
-    pub(crate) tls: Option<TlsAcceptor>,
-    /// What logins over TLS are bound to, if anything (`tls::end_point`).
-    pub(crate) end_point: OnceLock<Vec<u8>>,
     pub(crate) registry: Arc<Registry>,
-    /// One for each session.
-    pub(crate) places: Arc<Semaphore>,
     /// The server stops; nobody new is let in.
     pub(crate) stopping: CancellationToken,
 }
@@ -52,8 +68,6 @@ pub(crate) struct Shared {
 pub struct Server {
     listeners: Vec<TcpListener>,
     shared: Arc<Shared>,
-    connections_max: usize,
-    grace: Duration,
 }
 
 /// Lets the SQL side be handed in once it is ready, while `serve` is already running.
@@ -61,6 +75,10 @@ pub struct Server {
 pub struct Gate(Arc<Shared>);
 
 impl Gate {
+    pub(crate) fn configure(&self, settings: PortSettings) {
+        self.0.registry.configure(settings);
+    }
+
     /// From now on connections are let in.
     pub fn open(&self, service: Arc<dyn SqlService>) {
         service.attach(self.0.registry.clone());
@@ -93,21 +111,19 @@ impl Server {
         if listeners.is_empty() {
             return Err(refused.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()));
         }
+        let settings = PortSettings { tls, end_point: None, connections_max, n_reserved: 0, grace };
         let shared = Arc::new(Shared {
             service: OnceLock::new(),
-            tls,
-            end_point: OnceLock::new(),
-            registry: Arc::new(Registry::new(connections_max)),
-            places: Arc::new(Semaphore::new(connections_max)),
+            registry: Arc::new(Registry::new(settings)),
             stopping: CancellationToken::new(),
         });
-        Ok(Server { listeners, shared, connections_max, grace })
+        Ok(Server { listeners, shared })
     }
 
     /// Clients may bind their logins to the certificate that has this hash (`tls::end_point`).
     pub fn offer_channel_binding(&self, end_point: Vec<u8>) {
-        // There is one certificate.
-        let _ = self.shared.end_point.set(end_point);
+        let settings = PortSettings::clone(&self.shared.registry.settings());
+        self.gate().configure(PortSettings { end_point: Some(end_point), ..settings });
     }
 
     pub fn gate(&self) -> Gate {
@@ -123,13 +139,14 @@ impl Server {
 
     /// Accepts until `stop`, then lets running statements finish within the grace time, ends the rest, and returns.
     pub async fn serve(self, stop: CancellationToken) {
-        let Server { listeners, shared, connections_max, grace } = self;
+        let Server { listeners, shared } = self;
+        let sockets_max = || shared.registry.settings().connections_max + STARTUP_EXTRA;
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
                 accepted = accept_any(&listeners) => match accepted {
-                    Ok((stream, peer)) if connections.len() < connections_max + STARTUP_EXTRA => {
+                    Ok((stream, peer)) if connections.len() < sockets_max() => {
                         set_up(&stream);
                         connections.spawn(session::run(stream, peer, shared.clone()));
                     }
@@ -146,11 +163,12 @@ impl Server {
         drop(listeners);
         shared.stopping.cancel();
         shared.registry.drain();
+        let grace = shared.registry.settings().grace;
         let all_ended = async { while connections.join_next().await.is_some() {} };
         if tokio::time::timeout(grace, all_ended).await.is_err() {
             shared.registry.terminate_all();
             let all_ended = async { while connections.join_next().await.is_some() {} };
-            if tokio::time::timeout(grace, all_ended).await.is_err() {
+            if tokio::time::timeout(TERMINATE_WAIT, all_ended).await.is_err() {
                 tracing::warn!(n = connections.len(), "connections did not end and are dropped");
                 connections.shutdown().await;
             }

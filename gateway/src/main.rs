@@ -10,17 +10,18 @@ use cortex_functions::version;
 use cortex_gateway::{
     backup,
     config::{
-        BackupConfig, BackupFlags, CertsFlags, Config, Flags, GatewayConfig, GatewayFlags,
-        MetaFlags, NodeConfig, ReadyConfig, ReadyFlags, RecoverFlags, RestoreConfig, RestoreFlags,
-        ShardFlags, with_short_help, without_empty_variables, wrong_variable,
+        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, Config, GatewayConfig, MetaFlags,
+        NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags, RecoverFlags, RestoreConfig,
+        RestoreFlags, SessionFlags, ShardFlags, StartFlags, with_short_help,
+        without_empty_variables, wrong_variable,
     },
-    embedded, roles,
+    embedded,
+    process::{self, Settings},
+    roles,
     run::{self, say},
 };
 use tracing_subscriber::EnvFilter;
 
-/// Binding and planning recurse over the statement. Only what is used of a stack takes memory.
-const STACK_BYTES: usize = 32 << 20;
 /// Threads that are stuck (a disk that hangs) do not keep the process from ending.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -36,19 +37,19 @@ struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    flags: Flags,
+    flags: StartFlags,
 }
 
 #[derive(Subcommand)]
 enum Command {
     /// Starts a gateway with embedded shards; this is also what happens without a command
-    Start(Flags),
+    Start(StartFlags),
     /// Starts the process of a cluster that knows its members, its catalog and where rows are
-    Meta(MetaFlags),
+    Meta(NodeFlags<MetaFlags>),
     /// Starts a process of a cluster that holds rows
-    Shard(ShardFlags),
+    Shard(NodeFlags<ShardFlags>),
     /// Starts a process of a cluster that clients connect to
-    Gateway(GatewayFlags),
+    Gateway(AllGatewayFlags),
     /// Exits with 0 if the process at an address serves
     Ready(ReadyFlags),
     /// Makes a cluster's authority and certificates for its processes
@@ -62,6 +63,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    process::keep_files_private();
     version::built_from(cortex_commit::commit!());
     let shown: &str = version::program().leak();
     let command = without_empty_variables(Cli::command().version(shown));
@@ -92,10 +94,12 @@ fn main() -> ExitCode {
 
 fn run_command(command: Command) -> Result<ExitCode> {
     match command {
-        Command::Start(flags) => serve(run::run(Config::load(flags)?, embedded::open))?,
-        Command::Meta(flags) => serve(roles::meta::run(NodeConfig::meta(flags)?))?,
-        Command::Shard(flags) => serve(roles::shard::run(NodeConfig::shard(flags)?))?,
-        Command::Gateway(flags) => serve(roles::gateway::run(GatewayConfig::load(flags)?))?,
+        Command::Start(flags) => {
+            serve(controlled(flags, load_start, |config| run::run(config, embedded::open)))?
+        }
+        Command::Meta(flags) => serve(controlled(flags, load_meta, roles::meta::run))?,
+        Command::Shard(flags) => serve(controlled(flags, load_shard, roles::shard::run))?,
+        Command::Gateway(flags) => serve(controlled(flags, load_gateway, roles::gateway::run))?,
         Command::Certs(flags) => roles::certs::run(&flags)?,
         Command::Backup(flags) => serve(backup::save::run(BackupConfig::load(flags)?))?,
         Command::Restore(flags) => serve(backup::restore::run(RestoreConfig::new(flags)))?,
@@ -109,15 +113,50 @@ fn run_command(command: Command) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Runs a server whose configuration `load` reads, at the start and for each reload.
+async fn controlled<F: Clone + Send + Sync + 'static, C: 'static>(
+    flags: F,
+    load: fn(F) -> Result<(C, Settings)>,
+    run: impl AsyncFnOnce(C) -> Result<()>,
+) -> Result<()> {
+    let (config, _) = load(flags.clone())?;
+    process::start(move || Ok(load(flags.clone())?.1)).await?;
+    run(config).await
+}
+
+fn load_start(flags: StartFlags) -> Result<(Config, Settings)> {
+    let file = flags.own.config.as_deref();
+    let process = ProcessConfig::load(flags.process, flags.health.health, flags.sessions, file)?;
+    let config = Config::load(flags.own)?;
+    Ok((config.clone(), Settings::of_start(&config, process)))
+}
+
+fn load_gateway(flags: AllGatewayFlags) -> Result<(GatewayConfig, Settings)> {
+    let (health, file) = (flags.own.health.clone(), flags.own.cluster.config.as_deref());
+    let process = ProcessConfig::load(flags.process, health, flags.sessions, file)?;
+    let config = GatewayConfig::load(flags.own)?;
+    Ok((config.clone(), Settings::of_gateway(&config, process)))
+}
+
+fn load_meta(flags: NodeFlags<MetaFlags>) -> Result<(NodeConfig, Settings)> {
+    let (health, file) = (flags.health.health, flags.own.cluster.config.as_deref());
+    let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
+    let config = NodeConfig::meta(flags.own)?;
+    Ok((config.clone(), Settings::of_node(&config, process)))
+}
+
+fn load_shard(flags: NodeFlags<ShardFlags>) -> Result<(NodeConfig, Settings)> {
+    let (health, file) = (flags.health.health, flags.own.cluster.config.as_deref());
+    let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
+    let config = NodeConfig::shard(flags.own)?;
+    Ok((config.clone(), Settings::of_node(&config, process)))
+}
+
 /// Runs a process from start to stop.
 fn serve(process: impl Future<Output = Result<()>>) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .thread_name("cortexdb")
-        .thread_stack_size(STACK_BYTES)
-        .on_thread_start(allocator::begin_thread)
-        .on_thread_stop(allocator::end_thread)
-        .build()?;
+    cortex_limits::threads::set_hooks(allocator::begin_thread, allocator::end_thread);
+    cortex_limits::process::set_purge(allocator::purge);
+    let runtime = cortex_limits::threads::runtime("cortexdb").build()?;
     let result = runtime.block_on(process);
     runtime.shutdown_timeout(END_TIMEOUT);
     result

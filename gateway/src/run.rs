@@ -22,9 +22,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::{Config, TlsFiles},
+    config::{Config, GatewayConfig, TlsFiles},
     data_dir::DataDir,
     listener::Server,
+    process,
     session::auth::scram_verifier,
     simulation,
     statement::SqlService,
@@ -67,18 +68,27 @@ pub struct SqlPort {
     pub tls: Option<TlsFiles>,
 }
 
+impl From<&Config> for SqlPort {
+    fn from(config: &Config) -> SqlPort {
+        let Config { listen, connections_max, shutdown_grace, tls, .. } = config.clone();
+        SqlPort { listen, connections_max, shutdown_grace, tls }
+    }
+}
+
+impl From<&GatewayConfig> for SqlPort {
+    fn from(config: &GatewayConfig) -> SqlPort {
+        let GatewayConfig { listen, connections_max, shutdown_grace, tls, .. } = config.clone();
+        SqlPort { listen, connections_max, shutdown_grace, tls }
+    }
+}
+
 /// Runs an embedded database until Ctrl-C or SIGTERM. An error is one line for the user.
 pub async fn run<F, Opening>(config: Config, open: F) -> Result<()>
 where
     F: FnOnce(OpenRequest) -> Opening,
     Opening: Future<Output = Result<Opened>>,
 {
-    let port = SqlPort {
-        listen: config.listen.clone(),
-        connections_max: config.connections_max,
-        shutdown_grace: config.shutdown_grace,
-        tls: config.tls.clone(),
-    };
+    let port = SqlPort::from(&config);
     serve_sql(port, |_| {
         let data_dir = DataDir::open(&config.data_dir, config.shards)?;
         let (n_shards, shown) = (data_dir.shards, config.data_dir.display().to_string());
@@ -111,6 +121,7 @@ where
     }
     let address = server.address()?;
     let gate = server.gate();
+    process::control_port(&gate)?;
     let opening = begin(address)?;
 
     let stop = CancellationToken::new();
@@ -127,7 +138,7 @@ where
     say(format_args!("ready in {:.1} s on {address}", begun.elapsed().as_secs_f64()));
     say(format_args!("\n  {}\n", psql_line(address)));
 
-    signals.next().await;
+    signals.shutdown().await;
     say("stopping: no new connections, running statements may finish (again to stop at once)");
     (opened.stopping)().await;
     stop.cancel();
@@ -185,12 +196,30 @@ impl Signals {
     }
 
     pub(crate) async fn next(&mut self) {
+        self.next_is_terminate().await;
+    }
+
+    /// Waits for a signal, and then fails the health checks. After SIGTERM the process goes on
+    /// serving for the shutdown delay, unless another signal arrives.
+    pub(crate) async fn shutdown(&mut self) {
+        let is_terminate = self.next_is_terminate().await;
+        tokio::select! {
+            biased;
+            () = process::announce_shutdown(is_terminate) => {}
+            () = self.next() => {}
+        }
+    }
+
+    async fn next_is_terminate(&mut self) -> bool {
         match self {
             Signals::Real { interrupt, terminate } => tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
+                _ = interrupt.recv() => false,
+                _ = terminate.recv() => true,
             },
-            Signals::Simulated(terminate) => terminate.notified().await,
+            Signals::Simulated(terminate) => {
+                terminate.notified().await;
+                true
+            }
         }
     }
 }

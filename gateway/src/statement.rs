@@ -16,6 +16,7 @@ use std::{
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
+use cortex_limits::Monitor;
 use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::{Datum, SqlType, client::Row, value::ValueSettings};
 use futures::Stream;
@@ -121,8 +122,9 @@ pub trait CopySink: Send {
 /// what has been committed, so the SQL side raises the shield around its commits, and the wire
 /// looks at it before it drops a future. By it the SQL side also ends the whole session, whatever
 /// that is doing.
-#[derive(Default)]
 pub struct CommitShield {
+    /// Interrupts computations on the session's task, except during and after a commit.
+    monitor: Arc<Monitor>,
     state: AtomicU8,
     /// Whether what the statement has done is committed: who gets its answer late still has to get
     /// it.
@@ -131,6 +133,19 @@ pub struct CommitShield {
     cancel: Mutex<CancellationToken>,
     is_ended: AtomicBool,
     end: OnceLock<Box<dyn Fn(PgError) + Send + Sync>>,
+}
+
+impl Default for CommitShield {
+    fn default() -> CommitShield {
+        CommitShield {
+            monitor: Monitor::new(Monitor::DEFAULT_BUDGET),
+            state: AtomicU8::default(),
+            is_settled: AtomicBool::default(),
+            cancel: Mutex::default(),
+            is_ended: AtomicBool::default(),
+            end: OnceLock::new(),
+        }
+    }
 }
 
 impl std::fmt::Debug for CommitShield {
@@ -153,6 +168,15 @@ pub enum Shielded {
 }
 
 impl CommitShield {
+    pub fn monitor(&self) -> &Arc<Monitor> {
+        &self.monitor
+    }
+
+    fn update_monitor(&self) {
+        let is_settled = self.is_settled.load(Ordering::Acquire);
+        self.monitor.shield(is_settled || self.state() == Shielded::Yes);
+    }
+
     /// Raised around a commit, until the returned value is dropped.
     pub fn raise(self: &Arc<CommitShield>) -> RaisedShield {
         self.raise_as(Shielded::Yes)
@@ -172,6 +196,7 @@ impl CommitShield {
 
     fn raise_as(self: &Arc<CommitShield>, how: Shielded) -> RaisedShield {
         let before = self.state.swap(how as u8, Ordering::AcqRel);
+        self.update_monitor();
         RaisedShield { shield: self.clone(), before }
     }
 
@@ -184,11 +209,13 @@ impl CommitShield {
     /// What the statement has done is committed. Cancelling it would say that it is not.
     pub fn settle(&self) {
         self.is_settled.store(true, Ordering::Release);
+        self.update_monitor();
     }
 
     /// Another statement begins.
     pub fn begin_statement(&self) {
         self.is_settled.store(false, Ordering::Release);
+        self.update_monitor();
     }
 
     /// Whether cancelling the statement is too late.
@@ -234,6 +261,7 @@ pub struct RaisedShield {
 impl Drop for RaisedShield {
     fn drop(&mut self) {
         self.shield.state.store(self.before, Ordering::Release);
+        self.shield.update_monitor();
     }
 }
 
@@ -334,6 +362,11 @@ pub trait SqlSession: Send {
     /// `statement_timeout`; `None` is no limit.
     fn statement_timeout(&self) -> Option<std::time::Duration>;
 
+    /// `cortex.query_memory` in bytes.
+    fn query_memory(&self) -> usize {
+        Monitor::DEFAULT_BUDGET
+    }
+
     /// How long the client may be silent from now on, and the error that ends the session then.
     /// `None` is no limit.
     fn idle_limit(&self) -> Option<(std::time::Duration, PgError)> {
@@ -373,6 +406,34 @@ pub trait Connections: Send + Sync + std::fmt::Debug {
 
     /// How many there may be.
     fn max(&self) -> usize;
+
+    /// Returns how many of `max` only superusers may use.
+    fn reserved(&self) -> usize {
+        0
+    }
+
+    /// Like `cancel`, if the secret key is the session's.
+    fn cancel_with_key(&self, _process_id: i32, _secret: i32) -> bool {
+        false
+    }
+
+    /// Returns true if the server accepts TLS.
+    fn offers_tls(&self) -> bool {
+        false
+    }
+
+    /// Returns the TLS parameters of a session, or `None` if it is not encrypted.
+    fn encryption(&self, _process_id: i32) -> Option<Encryption> {
+        None
+    }
+}
+
+/// The TLS parameters of a connection, as `pg_stat_ssl` shows them.
+#[derive(Clone, Debug)]
+pub struct Encryption {
+    pub version: &'static str,
+    pub cipher: String,
+    pub bits: i32,
 }
 
 /// Makes the SQL side of connections: the rest of the gateway, as the wire sees it.
@@ -380,6 +441,19 @@ pub trait Connections: Send + Sync + std::fmt::Debug {
 pub trait SqlService: Send + Sync {
     /// Told once, before the first `open`: the connections that sessions belong to.
     fn attach(&self, _connections: Arc<dyn Connections>) {}
+
+    /// Returns the high bits of this gateway's process IDs.
+    fn process_prefix(&self) -> i32 {
+        0
+    }
+
+    /// Forwards a CancelRequest that names no session of this gateway.
+    async fn forward_cancel(&self, _process_id: i32, _secret: i32) {}
+
+    /// Returns true if the role may use the reserved connections.
+    fn may_use_reserve(&self, _user: &str) -> bool {
+        true
+    }
 
     /// What authentication needs: `None` if there is no such role that may log in.
     fn login(&self, user: &str) -> Option<LoginRole>;

@@ -4,11 +4,14 @@ use std::{path::Path, sync::Arc};
 
 use anyhow::{Context, Result, bail};
 use ring::digest;
-use rustls::ServerConfig;
+use rustls::{
+    CommonState, ProtocolVersion, ServerConfig,
+    sign::{CertifiedKey, SingleCertAndKey},
+};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio_rustls::TlsAcceptor;
 
-use crate::config::TlsFiles;
+use crate::{config::TlsFiles, statement::Encryption};
 
 /// Reads both files; clients are not asked for certificates of their own.
 pub fn acceptor(files: &TlsFiles) -> Result<TlsAcceptor> {
@@ -16,11 +19,16 @@ pub fn acceptor(files: &TlsFiles) -> Result<TlsAcceptor> {
     let chain = chain(files)?;
     let key = PrivateKeyDer::from_pem_file(&files.key).with_context(|| describe(&files.key))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let key = provider.key_provider.load_private_key(key).with_context(|| describe(&files.key))?;
+    // rustls would compare them too, but it cannot parse the version 1 certificates that
+    // `openssl x509 -req` creates.
+    if key.public_key().is_some_and(|public| memchr::memmem::find(&chain[0], &public).is_none()) {
+        bail!("the TLS certificate and its key do not fit");
+    }
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .context("the TLS certificate and its key do not fit")?;
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
@@ -31,6 +39,14 @@ pub fn end_point(files: &TlsFiles) -> Result<Option<Vec<u8>>> {
     let chain = chain(files)?;
     let own = chain.first().and_then(|own| Some((own, signature_hash(own)?)));
     Ok(own.map(|(own, hash)| digest::digest(hash, own).as_ref().to_vec()))
+}
+
+/// Returns the parameters of a connection whose handshake is complete.
+pub(crate) fn encryption(connection: &CommonState) -> Option<Encryption> {
+    let is_13 = connection.protocol_version()? == ProtocolVersion::TLSv1_3;
+    let cipher = connection.negotiated_cipher_suite()?.suite().as_str()?.replace("TLS13_", "TLS_");
+    let bits = if cipher.contains("_128_") { 128 } else { 256 };
+    Some(Encryption { version: if is_13 { "TLSv1.3" } else { "TLSv1.2" }, cipher, bits })
 }
 
 fn chain(files: &TlsFiles) -> Result<Vec<CertificateDer<'static>>> {

@@ -36,3 +36,6 @@ pub mod error;
 
 pub use cortex_sql_parser::dialect::{self, CortexDialect};
 pub use error::{PlanError, PlanErrorKind};
+
+/// Cancellation between optimizer rules.
+mod interruptible;

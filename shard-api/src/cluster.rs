@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
+    backend::{BackendSignal, QueuedSignal},
     error::ShardError,
     ids::{NodeId, ShardId, Term},
     position::{LogPosition, PositionReport},
@@ -372,6 +373,21 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
     /// Advisory locks of all gateways.
     async fn advisory_locks(&self) -> Result<Vec<AdvisoryEntry>, ClusterError> {
         Err(no_advisory_locks())
+    }
+
+    /// Forwards a signal to the gateway of its session. Returns false if there is no such session.
+    async fn signal_backend(&self, _signal: BackendSignal) -> Result<bool, ClusterError> {
+        Ok(false)
+    }
+
+    /// Reports for earlier signals whether their sessions exist, and returns the next signals for
+    /// this gateway, or none after `wait`. Since version 13.
+    async fn take_signals(
+        &self,
+        _answers: Vec<(u64, bool)>,
+        _wait: Duration,
+    ) -> Result<Vec<QueuedSignal>, ClusterError> {
+        Err(ClusterError::Refused { message: "this meta process forwards no signals".to_owned() })
     }
 
     /// Returns once all other gateways that are up have reported this version of the catalog or a newer one, or after `wait`,

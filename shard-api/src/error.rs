@@ -2,6 +2,7 @@
 //!
 //! A variant for each thing a caller can do something about. SQLSTATEs are the gateway's (`gateway/src/error.rs`).
 
+use cortex_limits::Interrupt;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::ShardId;
@@ -126,6 +127,10 @@ pub enum ValueErrorKind {
     ReadOnlyTransaction,
     /// 2200C. Since protocol version 11.
     InvalidEscapeUse,
+    /// 57014. Since protocol version 13.
+    QueryCanceled,
+    /// 53100: a temporary file. Since protocol version 13.
+    DiskFull,
 }
 
 impl ValueErrorKind {
@@ -135,7 +140,42 @@ impl ValueErrorKind {
     }
 }
 
+impl From<Interrupt> for ValueError {
+    fn from(reason: Interrupt) -> ValueError {
+        let (detail, hint) = match reason {
+            Interrupt::Canceled | Interrupt::Timeout => {
+                let kind = ValueErrorKind::QueryCanceled.or_before(13, ValueErrorKind::Internal);
+                return ValueError::new(kind, reason.to_string());
+            }
+            Interrupt::QueryMemory => (
+                "Planning the statement or computing one batch of its values exceeds its budget.",
+                "Raise cortex.query_memory, lower cortex.batch_rows, or compute smaller values.",
+            ),
+            Interrupt::ProcessMemory => (
+                "The server process is near its memory limit, and this is one of its largest \
+                 statements.",
+                "Retry later, lower cortex.query_memory, or start the server with a larger --memory.",
+            ),
+        };
+        let error = ValueError::new(ValueErrorKind::OutOfMemory, reason.to_string());
+        ValueError { detail: Some(detail.to_owned()), ..error }.with_hint(hint)
+    }
+}
+
 impl ValueError {
+    /// Returns the error for a temporary file that cannot be written or read.
+    pub fn temporary_file(error: &std::io::Error) -> ValueError {
+        use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+        let kind = match error.kind() {
+            StorageFull | QuotaExceeded => {
+                ValueErrorKind::DiskFull.or_before(13, ValueErrorKind::LimitExceeded)
+            }
+            _ => ValueErrorKind::ShardUnavailable,
+        };
+        ValueError::new(kind, format!("could not use a temporary file: {error}"))
+            .with_hint("Free disk space, or start the server with --temp-dir on another volume.")
+    }
+
     /// An error without detail or hint.
     pub fn new(kind: ValueErrorKind, message: impl Into<String>) -> ValueError {
         ValueError { kind, message: message.into(), detail: None, hint: None }

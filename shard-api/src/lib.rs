@@ -83,6 +83,9 @@ pub mod cluster;
 /// Advisory locks of a cluster.
 pub mod advisory;
 
+/// Process IDs of sessions, and signals to them.
+pub mod backend;
+
 /// Value and shard errors.
 pub mod error;
 

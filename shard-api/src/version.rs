@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The newest version that this release speaks. It counts up when a type of this crate or a message
 /// changes.
-pub const VERSION: u32 = 12;
+pub const VERSION: u32 = 13;
 
 /// The oldest version that this release speaks.
 pub const VERSION_MIN: u32 = 9;

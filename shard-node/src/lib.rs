@@ -62,9 +62,6 @@ mod moves;
 /// Whether there is room for what is to be written.
 mod space;
 
-/// The machine's memory.
-mod machine;
-
 /// Work behind the scenes: checkpoints, deletion of what is dropped or moved away.
 mod maintenance;
 

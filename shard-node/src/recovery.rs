@@ -36,7 +36,7 @@ use crate::{
     columns::ColumnConfig,
     entry::{Begun, Entry, EntryError},
     log::{DiskFiles, LogError, LogFiles, LogOptions, SegmentedLog, ShardLog},
-    machine, openings,
+    openings,
     replica::{clock::Clock, commit_file::CommitFile},
     simulation,
     stats::Counters,
@@ -57,6 +57,8 @@ const FORMAT_FILE: &str = "FORMAT";
 const CACHE_PART: u64 = 64;
 const CACHE_BYTES_MIN: u64 = 64 << 20;
 const CACHE_BYTES_MAX: u64 = 1 << 30;
+/// The lower bound is at most this part of the memory.
+const SMALL_CACHE_PART: u64 = 32;
 
 /// How a shard keeps its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +83,7 @@ pub struct ShardConfig {
     pub open_tables_max: usize,
     /// Memory of one transaction's writes, before they go to disk.
     pub write_set_bytes: usize,
-    /// Memory of all fragments that run at the same time.
+    /// Memory of a fragment whose statement has sent no budget.
     pub fragment_memory_bytes: usize,
     /// Log bytes after which a checkpoint is taken.
     pub checkpoint_log_bytes: u64,
@@ -108,9 +110,9 @@ impl ShardConfig {
 
 /// A part of the memory: a process has several shards, and their columns and vector indexes.
 fn default_cache_bytes() -> u64 {
-    machine::memory().map_or(CACHE_BYTES_MIN, |memory| {
-        (memory / CACHE_PART).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX)
-    })
+    let Some(memory) = cortex_limits::process::limit() else { return CACHE_BYTES_MIN };
+    let least = CACHE_BYTES_MIN.min(memory as u64 / SMALL_CACHE_PART);
+    (memory as u64 / CACHE_PART).clamp(least, CACHE_BYTES_MAX)
 }
 
 /// Why a shard does not open.

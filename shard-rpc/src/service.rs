@@ -39,6 +39,7 @@ use tonic::{
 use crate::{
     client::{ClientConfig, chain, connector, endpoint, reason_of},
     protocol::{codec::BytesCodec, frame, no_common_version},
+    tls::Renewable,
 };
 
 /// Bytes of a question or an answer: lists of members, not data.
@@ -253,10 +254,15 @@ impl ServerStreamingService<Bytes> for AnswerMany {
 #[derive(Clone)]
 pub struct ServiceClient {
     address: Arc<str>,
-    channel: Channel,
+    config: Arc<ClientConfig>,
+    channel: Arc<Renewable<Channel>>,
     versions: Versions,
     /// In which the node has answered last; the newest of this process before it has.
     version: Arc<AtomicU32>,
+}
+
+fn lazy_channel(address: &str, config: &ClientConfig) -> Result<Channel, String> {
+    Ok(endpoint(address, config)?.connect_with_connector_lazy(connector()))
 }
 
 impl fmt::Debug for ServiceClient {
@@ -269,11 +275,17 @@ impl ServiceClient {
     /// For a node at `host:port`. Needs a tokio runtime around it.
     pub fn new(address: &str, config: &ClientConfig) -> Result<ServiceClient, CallError> {
         let unavailable = |reason| CallError::Unavailable { address: address.to_owned(), reason };
-        let channel = endpoint(address, config).map_err(unavailable)?;
-        let channel = channel.connect_with_connector_lazy(connector());
+        let channel =
+            Arc::new(Renewable::new(|| lazy_channel(address, config)).map_err(unavailable)?);
         let versions = config.versions;
         let version = Arc::new(AtomicU32::new(versions.newest));
-        Ok(ServiceClient { address: address.into(), channel, versions, version })
+        Ok(ServiceClient {
+            address: address.into(),
+            config: Arc::new(config.clone()),
+            channel,
+            versions,
+            version,
+        })
     }
 
     pub fn address(&self) -> &str {
@@ -302,8 +314,9 @@ impl ServiceClient {
     }
 
     async fn grpc(&self) -> Result<client::Grpc<Channel>, CallError> {
-        let mut grpc =
-            client::Grpc::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let channel = self.channel.get(|| lazy_channel(&self.address, &self.config));
+        let channel = channel.map_err(|reason| self.unavailable(reason))?;
+        let mut grpc = client::Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         grpc.ready().await.map_err(|error| self.unavailable(chain(&error)))?;
         Ok(grpc)
     }

@@ -3,8 +3,13 @@
 //! A certificate is good when the cluster's authority signed it and it names `NODE_NAME`: addresses of nodes change, and whoever
 //! holds such a certificate is a node.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
+use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
@@ -43,15 +48,49 @@ impl std::fmt::Debug for TlsConfig {
     }
 }
 
+/// The certificates that replace those that the process started with.
+static RENEWED: Mutex<Option<Arc<TlsConfig>>> = Mutex::new(None);
+
+/// A value that is built from the certificates, and built again after they are renewed.
+#[derive(Debug)]
+pub(crate) struct Renewable<T>(Mutex<(Option<Arc<TlsConfig>>, T)>);
+
+impl<T: Clone> Renewable<T> {
+    pub fn new<E>(build: impl FnOnce() -> Result<T, E>) -> Result<Renewable<T>, E> {
+        let used = RENEWED.lock().clone();
+        Ok(Renewable(Mutex::new((used, build()?))))
+    }
+
+    pub fn get<E>(&self, build: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        let (mut built, now) = (self.0.lock(), RENEWED.lock().clone());
+        if built.0.as_ref().map(Arc::as_ptr) != now.as_ref().map(Arc::as_ptr) {
+            *built = (now, build()?);
+        }
+        Ok(built.1.clone())
+    }
+}
+
 impl TlsConfig {
+    /// Checks these certificates, and makes all later connections of the process use them.
+    pub fn renew_process(self) -> Result<(), String> {
+        self.own_acceptor()?;
+        *RENEWED.lock() = Some(Arc::new(self));
+        Ok(())
+    }
+
+    fn current(&self) -> Arc<TlsConfig> {
+        RENEWED.lock().clone().unwrap_or_else(|| Arc::new(self.clone()))
+    }
+
     fn identity(&self) -> Identity {
         Identity::from_pem(&self.certificate, &self.key)
     }
 
     pub(crate) fn client(&self) -> ClientTlsConfig {
+        let current = self.current();
         ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&self.ca))
-            .identity(self.identity())
+            .ca_certificate(Certificate::from_pem(&current.ca))
+            .identity(current.identity())
             .domain_name(NODE_NAME)
     }
 
@@ -76,6 +115,10 @@ impl TlsConfig {
 
     /// Lets nodes of the cluster in.
     pub(crate) fn acceptor(&self) -> Result<TlsAcceptor, String> {
+        self.current().own_acceptor()
+    }
+
+    fn own_acceptor(&self) -> Result<TlsAcceptor, String> {
         let (roots, own, key) = self.read()?;
         let provider = provider();
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
@@ -92,7 +135,7 @@ impl TlsConfig {
 
     /// The same as `client`, for a look at a node without HTTP/2.
     pub(crate) fn connector(&self) -> Result<TlsConnector, String> {
-        let (roots, own, key) = self.read()?;
+        let (roots, own, key) = self.current().read()?;
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .and_then(|config| {
@@ -159,6 +202,15 @@ impl std::fmt::Debug for CertificatePair {
 #[error("making a certificate failed: {0}")]
 pub struct CertificateError(#[from] rcgen::Error);
 
+/// Days for which certificates are valid by default.
+pub const NODE_DAYS: u32 = 1826;
+const AUTHORITY_DAYS: u32 = 7305;
+
+fn expire_after(parameters: &mut CertificateParams, days: u32) {
+    let validity = Duration::from_secs(u64::from(days) * 24 * 60 * 60);
+    parameters.not_after = (SystemTime::now() + validity).into();
+}
+
 fn authority_parameters(cluster: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = DistinguishedName::new();
@@ -171,7 +223,9 @@ fn authority_parameters(cluster: &str) -> CertificateParams {
 /// A new authority for a cluster, named after it. Its key signs the certificates of nodes and is needed for nothing else.
 pub fn new_authority(cluster: &str) -> Result<CertificatePair, CertificateError> {
     let key = KeyPair::generate()?;
-    let certificate = authority_parameters(cluster).self_signed(&key)?;
+    let mut parameters = authority_parameters(cluster);
+    expire_after(&mut parameters, AUTHORITY_DAYS);
+    let certificate = parameters.self_signed(&key)?;
     Ok(CertificatePair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
@@ -182,6 +236,16 @@ pub fn new_node(
     authority_key: &str,
     name: &str,
 ) -> Result<CertificatePair, CertificateError> {
+    new_node_for_days(cluster, authority_key, name, NODE_DAYS)
+}
+
+/// Like `new_node`, with a certificate that expires after so many days.
+pub fn new_node_for_days(
+    cluster: &str,
+    authority_key: &str,
+    name: &str,
+    days: u32,
+) -> Result<CertificatePair, CertificateError> {
     let issuer = Issuer::new(authority_parameters(cluster), KeyPair::from_pem(authority_key)?);
     let key = KeyPair::generate()?;
     let mut parameters = CertificateParams::new(vec![NODE_NAME.to_owned()])?;
@@ -190,6 +254,7 @@ pub fn new_node(
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    expire_after(&mut parameters, days);
     let certificate = parameters.signed_by(&key, &issuer)?;
     Ok(CertificatePair { certificate: certificate.pem(), key: key.serialize_pem() })
 }

@@ -143,6 +143,7 @@ pub(crate) fn check(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseErro
     let mut levels = Levels::default();
     let mut is_name = false;
     for token in tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_))) {
+        cortex_limits::poll();
         levels.count(token, is_name);
         is_name = token.token == Token::Period || is_word(token, "as");
         if levels.parentheses >= NESTING_MAX

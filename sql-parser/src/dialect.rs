@@ -67,6 +67,8 @@ impl Dialect for CortexDialect {
     }
 
     fn is_identifier_start(&self, ch: char) -> bool {
+        // The tokenizer calls this for most tokens.
+        cortex_limits::poll();
         BASE.is_identifier_start(ch)
     }
 
@@ -166,6 +168,7 @@ impl Dialect for CortexDialect {
     }
 
     fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
+        cortex_limits::poll();
         let token = parser.peek_token_ref();
         let precedence = match &token.token {
             // No expression goes on with a string; sqlparser would take it for an alias.

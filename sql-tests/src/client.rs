@@ -196,7 +196,12 @@ impl CancelKey {
     /// Sends a CancelRequest on a connection of its own. The server answers with nothing but its
     /// end.
     pub fn cancel(&self) -> Result<()> {
-        let mut stream = TcpStream::connect(self.address.as_str())?;
+        self.cancel_at(&self.address)
+    }
+
+    /// Sends the request to another server, as a load balancer may do.
+    pub fn cancel_at(&self, address: &str) -> Result<()> {
+        let mut stream = TcpStream::connect(address)?;
         let mut packet = BytesMut::new();
         CancelRequest::new(self.process_id, self.secret.clone()).encode(&mut packet)?;
         stream.write_all(&packet)?;

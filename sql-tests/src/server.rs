@@ -28,6 +28,7 @@ pub struct CortexServer {
     pub target: Target,
     binary: PathBuf,
     n_shards: usize,
+    flags: Vec<String>,
     data: TempDir,
 }
 
@@ -36,17 +37,26 @@ impl CortexServer {
         Self::start_binary(&binary()?, n_shards)
     }
 
+    /// Starts the server with more flags.
+    pub fn start_with(n_shards: usize, flags: &[&str]) -> Result<Self> {
+        Self::start_new(&binary()?, n_shards, flags.iter().map(|it| (*it).to_owned()).collect())
+    }
+
     pub fn start_binary(binary: &Path, n_shards: usize) -> Result<Self> {
+        Self::start_new(binary, n_shards, Vec::new())
+    }
+
+    fn start_new(binary: &Path, n_shards: usize, flags: Vec<String>) -> Result<Self> {
         let data = tempfile::Builder::new().prefix("cortex-test").tempdir()?;
-        let (child, target) = launch(binary, data.path(), n_shards)?;
-        Ok(Self { child, target, binary: binary.into(), n_shards, data })
+        let (child, target) = launch(binary, data.path(), n_shards, &flags)?;
+        Ok(Self { child, target, binary: binary.into(), n_shards, flags, data })
     }
 
     /// Starts over a data directory that is there already, `data` below the given one.
     pub fn open(directory: TempDir, n_shards: usize) -> Result<Self> {
         let binary = binary()?;
-        let (child, target) = launch(&binary, directory.path(), n_shards)?;
-        Ok(Self { child, target, binary, n_shards, data: directory })
+        let (child, target) = launch(&binary, directory.path(), n_shards, &[])?;
+        Ok(Self { child, target, binary, n_shards, flags: Vec::new(), data: directory })
     }
 
     pub fn connect(&self) -> Result<Client> {
@@ -62,7 +72,7 @@ impl CortexServer {
 
     /// Starts again over the same data, after `kill`.
     pub fn restart(&mut self) -> Result<()> {
-        let (child, target) = launch(&self.binary, self.data.path(), self.n_shards)?;
+        let (child, target) = launch(&self.binary, self.data.path(), self.n_shards, &self.flags)?;
         self.child = child;
         self.target = target;
         Ok(())
@@ -118,7 +128,12 @@ impl Drop for CortexServer {
     }
 }
 
-fn launch(binary: &Path, data: &Path, n_shards: usize) -> Result<(Child, Target)> {
+fn launch(
+    binary: &Path,
+    data: &Path,
+    n_shards: usize,
+    flags: &[String],
+) -> Result<(Child, Target)> {
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let log = File::options().create(true).append(true).open(data.join("stderr"))?;
     let mut child = Command::new(binary)
@@ -126,6 +141,7 @@ fn launch(binary: &Path, data: &Path, n_shards: usize) -> Result<(Child, Target)
         .arg("--data-dir")
         .arg(data.join("data"))
         .args(["--shards", &n_shards.to_string()])
+        .args(flags)
         // A configuration file where the tests happen to run must not change their meaning.
         .current_dir(data)
         .stdin(Stdio::null())

@@ -147,6 +147,7 @@ fn flat<'a>(value: &'a Datum, doing: &str) -> Result<&'a ArrayValue> {
 
 /// Equality as IS NOT DISTINCT FROM.
 fn same(call: &Call<'_>, ty: SqlType, left: &Datum, right: &Datum) -> bool {
+    cortex_limits::poll();
     compare(left, ty, right, ty, call.context).is_eq()
 }
 
@@ -369,7 +370,9 @@ fn array_fill(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         lower_bound,
     };
     let dimensions: Vec<_> = lengths.into_iter().zip(lower_bounds).map(dimension).collect();
-    ArrayValue::shaped(element_type(call), &dimensions, vec![args[0].clone(); n]).map(made)
+    cortex_limits::reserve(n * size_of::<Datum>());
+    let elements = (0..n).inspect(|_| cortex_limits::poll()).map(|_| args[0].clone());
+    ArrayValue::shaped(element_type(call), &dimensions, elements.collect()).map(made)
 }
 
 /// What `array_fill` is told of dimensions: one number for each.

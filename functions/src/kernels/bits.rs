@@ -180,7 +180,10 @@ fn position(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let found = match (string.is_empty(), wanted.is_empty()) {
         (true, _) => None,
         (false, true) => Some(0),
-        (false, false) => string.windows(wanted.len()).position(|window| window == wanted),
+        (false, false) => string.windows(wanted.len()).position(|window| {
+            cortex_limits::poll();
+            window == wanted
+        }),
     };
     Ok(Datum::Int4(found.map_or(0, |at| at as i32 + 1)))
 }

@@ -5,7 +5,8 @@ use base64::{
     alphabet::BCRYPT,
     engine::{GeneralPurpose, general_purpose::NO_PAD},
 };
-use cortex_shard_api::{Datum, SqlType, ValueErrorKind};
+use blowfish::Blowfish;
+use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Digest;
 
@@ -127,6 +128,15 @@ fn gen_salt(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 /// The hash of a password by a salt, or by a hash that was made with it.
 fn crypt(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let (password, salt) = (text(&args[0])?, text(&args[1])?);
+    // An MD5 hash begins with `$1$`, an extended DES hash with `_`, and a DES hash with its salt.
+    let is_des_digit = |c: u8| c.is_ascii_alphanumeric() || c == b'.' || c == b'/';
+    let is_des = salt.len() >= 2 && salt.bytes().take(2).all(is_des_digit);
+    if salt.starts_with("$1$") || salt.starts_with('_') || is_des {
+        let message = "crypt does not support MD5 and DES hashes, because they are weak";
+        return Err(ValueError::new(ValueErrorKind::Unsupported, message).with_hint(
+            "Check such passwords in the application, and store them again with gen_salt('bf').",
+        ));
+    }
     let parts = parse_salt(salt);
     let Some((version, cost, salt)) = parts else { return invalid_parameter("invalid salt") };
     if i64::from(cost) > COST_MAX {
@@ -135,11 +145,26 @@ fn crypt(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     // As in C, the zero byte behind a string belongs to it, unless it is too long.
     let mut key = [password.as_bytes(), &[0]].concat();
     key.truncate(KEY_BYTES_MAX);
-    let hash = bcrypt::bcrypt(cost, salt, &key);
+    let hash = bcrypt(cost, &salt, &key);
     let base_64 = in_base_64();
     // The last byte has never been part of it.
     let (salt, hash) = (base_64.encode(salt), base_64.encode(&hash[..23]));
     Ok(Datum::Text(format!("${version}${cost:02}${salt}{hash}").into()))
+}
+
+/// Computes bcrypt over the cipher, so that a cancel can end it between rounds.
+fn bcrypt(cost: u32, salt: &[u8], key: &[u8]) -> Vec<u8> {
+    let mut state = Blowfish::bc_init_state();
+    state.salted_expand_key(salt, key);
+    for _ in 0..1_u64 << cost {
+        cortex_limits::poll();
+        state.bc_expand_key(key);
+        state.bc_expand_key(salt);
+    }
+    let (words, _) = b"OrpheanBeholderScryDoubt".as_chunks::<4>();
+    let blocks = words.chunks(2).map(|pair| [pair[0], pair[1]].map(u32::from_be_bytes));
+    let encrypted = blocks.flat_map(|block| (0..64).fold(block, |it, _| state.bc_encrypt(it)));
+    encrypted.flat_map(u32::to_be_bytes).collect()
 }
 
 fn parse_salt(text: &str) -> Option<(&str, u32, [u8; SALT_BYTES])> {

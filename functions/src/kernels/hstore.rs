@@ -156,7 +156,10 @@ fn values_of(_: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let values: HashMap<Cow<'_, str>, Option<Cow<'_, str>>> = set(&args[0])?.collect();
     let value = |key: &Datum| match key {
         Datum::Null => Ok(Datum::Null),
-        key => Ok(maybe_text(values.get(text(key)?).cloned().flatten())),
+        key => {
+            cortex_limits::poll();
+            Ok(maybe_text(values.get(text(key)?).cloned().flatten()))
+        }
     };
     let elements = wanted.elements.iter().map(value).collect::<Result<_>>()?;
     Ok(Datum::Array(Box::new(wanted.with_elements(SqlType::Text, elements))))

@@ -1,7 +1,7 @@
 //! Functions on json and jsonb. Access works on slices of the text (jsonb's is canonical, json's stays as it was given); changes
 //! go through the tree `shard_api::value::json::Json`.
 
-use std::{cmp::Ordering, fmt::Write};
+use std::{cmp::Ordering, collections::BTreeSet, fmt::Write};
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError, ValueErrorKind,
@@ -230,6 +230,7 @@ impl<'a> Scanner<'a> {
 
     /// The next value's text; the scanner stands behind it.
     fn value(&mut self) -> &'a str {
+        cortex_limits::poll();
         self.blank();
         let start = self.at;
         let bytes = self.text.as_bytes();
@@ -603,14 +604,16 @@ fn object_of_arrays(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 fn contains(outer: &Json, inner: &Json, top: bool) -> bool {
     match (outer, inner) {
         (Json::Object(outer), Json::Object(inner)) => inner.iter().all(|(key, wanted)| {
+            cortex_limits::poll();
             outer
                 .iter()
                 .find(|(name, _)| name == key)
                 .is_some_and(|(_, value)| contains(value, wanted, false))
         }),
-        (Json::Array(outer), Json::Array(inner)) => {
-            inner.iter().all(|wanted| outer.iter().any(|element| contains(element, wanted, false)))
-        }
+        (Json::Array(outer), Json::Array(inner)) => inner.iter().all(|wanted| {
+            cortex_limits::poll();
+            outer.iter().any(|element| contains(element, wanted, false))
+        }),
         (Json::Array(outer), scalar) if top && !matches!(scalar, Json::Object(_)) => {
             outer.iter().any(|element| element == scalar)
         }
@@ -620,6 +623,7 @@ fn contains(outer: &Json, inner: &Json, top: bool) -> bool {
 
 /// `?`: a key of an object, a string in an array, or the string itself.
 fn exists(value: &Json, key: &str) -> bool {
+    cortex_limits::poll();
     match value {
         Json::Object(members) => members.iter().any(|(name, _)| &**name == key),
         Json::Array(elements) => {
@@ -687,14 +691,15 @@ fn delete(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         Datum::Array(_) => flat_keys(&args[1])?,
         key => vec![text(key)?],
     };
+    let wanted: BTreeSet<&str> = wanted.into_iter().collect();
     make(match value {
         Json::Object(mut members) => {
-            members.retain(|(name, _)| !wanted.contains(&&**name));
+            members.retain(|(name, _)| !wanted.contains(&**name));
             Json::Object(members)
         }
         Json::Array(mut elements) => {
             elements.retain(
-                |element| !matches!(element, Json::String(text) if wanted.contains(&&**text)),
+                |element| !matches!(element, Json::String(text) if wanted.contains(&**text)),
             );
             Json::Array(elements)
         }
@@ -912,6 +917,7 @@ fn insert(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn pretty(value: &Json, depth: usize, out: &mut String) {
+    cortex_limits::poll();
     let indent = |out: &mut String, depth: usize| {
         out.push('\n');
         out.push_str(&"    ".repeat(depth));

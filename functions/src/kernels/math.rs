@@ -264,6 +264,7 @@ fn gcd(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         let scale = left.scale().max(right.scale());
         let zero = Numeric::from_i64(0);
         while right != zero {
+            cortex_limits::poll();
             (left, right) = (right.clone(), left.rem(&right)?);
         }
         return Ok(Datum::Numeric(left.abs().round(i32::from(scale))));
@@ -305,7 +306,10 @@ fn factorial(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if n > FACTORIAL_MAX {
         return error(ValueErrorKind::OutOfRange, "value overflows numeric format");
     }
-    let product = (2..=n).fold(num_bigint::BigInt::from(1), |product, factor| product * factor);
+    let product = (2..=n).fold(num_bigint::BigInt::from(1), |product, factor| {
+        cortex_limits::poll();
+        product * factor
+    });
     Numeric::parse(&product.to_string()).map(Datum::Numeric)
 }
 

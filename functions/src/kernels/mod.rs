@@ -38,7 +38,8 @@ pub(crate) mod math;
 pub(crate) mod money;
 mod records;
 pub(crate) mod regex;
-pub(crate) mod sets;
+pub(crate) mod series;
+mod sets;
 pub(crate) mod strings;
 pub(crate) mod system;
 mod uuids;
@@ -60,9 +61,6 @@ pub(crate) type Kernel = fn(&Call<'_>, &[Datum]) -> Result<Datum>;
 
 /// A set-returning function's body.
 pub(crate) type SetKernel = fn(&Call<'_>, &[Datum]) -> Result<Vec<Row>>;
-
-/// Rows that a set-returning function may yield at the most: memory has a bound.
-pub(crate) const SET_ROWS_MAX: usize = 50_000_000;
 
 /// Longest string a function may make, as in Postgres.
 pub(crate) const STRING_BYTES_MAX: usize = 0x3fff_ffff;
@@ -314,6 +312,7 @@ pub(crate) fn output(value: &Datum, ty: SqlType, call: &Call<'_>) -> Result<Stri
 }
 
 fn output_in(value: &Datum, ty: SqlType, context: &EvalContext) -> Result<String> {
+    cortex_limits::poll();
     if ty.names_object() {
         return system::object_name(value, ty, context);
     }

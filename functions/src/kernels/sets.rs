@@ -1,16 +1,15 @@
 //! Set-returning functions: each yields rows of one or more columns.
 
-use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, client::Row, value::Numeric};
+use cortex_shard_api::{Datum, SqlType, client::Row};
 
 use super::{
-    Call, Result, SET_ROWS_MAX, SetKernel, array, array::dimension, compare::compare, datetime,
-    error, int, int4, interval, invalid_parameter, json, make_text, micros, numeric, regex,
-    strings, text,
+    Call, Result, SetKernel, array, array::dimension, int4, invalid_parameter, json, make_text,
+    regex, series, strings, text,
 };
 
 pub(super) fn find(name: &str) -> Option<SetKernel> {
     Some(match name {
-        "generate_series" => generate_series,
+        "generate_series" => series::collect,
         "generate_subscripts" => generate_subscripts,
         // No table is a partition: psql asks this of every table it describes.
         "pg_partition_ancestors" | "pg_partition_tree" => |_, _| Ok(Vec::new()),
@@ -58,7 +57,8 @@ pub(super) fn find(name: &str) -> Option<SetKernel> {
 }
 
 fn column(values: Vec<Datum>) -> Vec<Row> {
-    values.into_iter().map(|value| vec![value]).collect()
+    cortex_limits::reserve(values.len() * (size_of::<Row>() + size_of::<Datum>()));
+    values.into_iter().inspect(|_| cortex_limits::poll()).map(|value| vec![value]).collect()
 }
 
 fn document(slice: &str, ty: SqlType) -> Datum {
@@ -86,111 +86,6 @@ fn each(call: &Call<'_>, args: &[Datum], value: fn(&str, SqlType) -> Datum) -> R
             invalid_parameter("cannot call jsonb_each on a non-object")
         }
         None => invalid_parameter("cannot deconstruct a scalar"),
-    }
-}
-
-fn zero_step<T>() -> Result<T> {
-    invalid_parameter("step size cannot equal zero")
-}
-
-fn bounded(rows: &[Row]) -> Result<()> {
-    if rows.len() >= SET_ROWS_MAX {
-        return Err(ValueError::new(
-            ValueErrorKind::InvalidParameter,
-            format!("a function may not yield more than {SET_ROWS_MAX} rows"),
-        ));
-    }
-    Ok(())
-}
-
-fn generate_series(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
-    series_prefix(call, args, usize::MAX)
-}
-
-/// Returns the first `rows_max` rows of `generate_series`.
-pub(crate) fn series_prefix(call: &Call<'_>, args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
-    match call.args[0] {
-        SqlType::Numeric => numeric_series(args, rows_max),
-        SqlType::Timestamp | SqlType::Timestamptz => time_series(call, args, rows_max),
-        _ => integer_series(call, args, rows_max),
-    }
-}
-
-fn integer_series(call: &Call<'_>, args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
-    let (start, stop) = (i128::from(int(&args[0])?), i128::from(int(&args[1])?));
-    let step = i128::from(args.get(2).map_or(Ok(1), int)?);
-    if step == 0 {
-        return zero_step();
-    }
-    let count = ((stop - start) / step + 1).clamp(0, rows_max as i128);
-    if (stop - start).signum() * step.signum() < 0 {
-        return Ok(Vec::new());
-    }
-    if count > SET_ROWS_MAX as i128 {
-        return invalid_parameter(format!(
-            "a function may not yield more than {SET_ROWS_MAX} rows"
-        ));
-    }
-    (0..count)
-        .map(|n| Ok(vec![super::make_int((start + n * step) as i64, call.returns)?]))
-        .collect()
-}
-
-fn numeric_series(args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
-    let one = Numeric::from_i64(1);
-    let (start, stop) = (numeric(&args[0])?, numeric(&args[1])?);
-    let step = args.get(2).map_or(Ok(&one), numeric)?;
-    for (value, what) in [(start, "start"), (stop, "stop"), (step, "step size")] {
-        if !value.is_finite() {
-            let kind = if value.to_f64().is_nan() { "NaN" } else { "infinity" };
-            return invalid_parameter(format!("{what} value cannot be {kind}"));
-        }
-    }
-    let zero = Numeric::from_i64(0);
-    if *step == zero {
-        return zero_step();
-    }
-    let mut rows = Vec::new();
-    let mut current = start.clone();
-    while rows.len() < rows_max && if *step > zero { current <= *stop } else { current >= *stop } {
-        bounded(&rows)?;
-        let next = current.add(step);
-        rows.push(vec![Datum::Numeric(current)]);
-        // A number that overflows lies beyond the end.
-        let Ok(next) = next else { break };
-        current = next;
-    }
-    Ok(rows)
-}
-
-fn time_series(call: &Call<'_>, args: &[Datum], rows_max: usize) -> Result<Vec<Row>> {
-    let step = interval(&args[2])?;
-    let zero = Datum::Interval(Default::default());
-    let direction = compare(&args[2], SqlType::Interval, &zero, SqlType::Interval, call.context);
-    if direction.is_eq() {
-        return zero_step();
-    }
-    let stop = micros(&args[1])?;
-    let is_endless = stop == if direction.is_gt() { i64::MAX } else { i64::MIN };
-    if is_endless && rows_max > SET_ROWS_MAX {
-        // The series could only end with this error, after millions of rows.
-        return Err(ValueError::new(ValueErrorKind::DatetimeOverflow, "timestamp out of range")
-            .with_hint("Give generate_series a finite end, or put a LIMIT directly on its rows."));
-    }
-    let mut current = args[0].clone();
-    let mut rows = Vec::new();
-    loop {
-        let at = micros(&current)?;
-        if rows.len() >= rows_max || if direction.is_gt() { at > stop } else { at < stop } {
-            return Ok(rows);
-        }
-        bounded(&rows)?;
-        let next = datetime::shift(call, &current, step)?;
-        rows.push(vec![current]);
-        if micros(&next)? == at {
-            return error(ValueErrorKind::DatetimeOverflow, "timestamp out of range");
-        }
-        current = next;
     }
 }
 

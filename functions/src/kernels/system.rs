@@ -103,6 +103,7 @@ pub const SESSION_FUNCTIONS: &[&str] = &[
     "pg_relation_is_publishable",
     "pg_relation_is_updatable",
     "pg_relation_size",
+    "pg_reload_conf",
     "pg_sequence_last_value",
     "pg_stat_get_numscans",
     "pg_statistics_obj_is_visible",

@@ -14,7 +14,7 @@ use datafusion::{
         sum::sum_udaf,
     },
     logical_expr::{
-        AggregateUDF, Expr, WindowFunctionDefinition, cast as native_cast,
+        AggregateUDF, Case, Expr, WindowFunctionDefinition, cast as native_cast,
         expr::{AggregateFunction, WindowFunction, WindowFunctionParams},
         lit,
     },
@@ -60,6 +60,16 @@ pub(super) enum Place {
 
 impl Place {
     fn part(&self, function: Arc<AggregateUDF>, args: Vec<Expr>) -> Expr {
+        // These functions ignore NULL. Without a FILTER, a whole partition can be read in passes.
+        if let Place::Window { filter: Some(filter), spec } = self
+            && spec.frame.end_bound.is_unbounded()
+            && let [arg] = &args[..]
+        {
+            let branch = (Box::new(filter.clone()), Box::new(arg.clone()));
+            let args = vec![Expr::Case(Case::new(None, vec![branch], None))];
+            return Place::Window { filter: None, spec: spec.clone() }
+                .part_with(function, args, true);
+        }
         self.part_with(function, args, true)
     }
 

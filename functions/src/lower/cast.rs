@@ -18,6 +18,7 @@ use datafusion::{
 };
 
 use super::udf::{Columns, external, schema_name};
+use crate::bounded::guard;
 use crate::{scalar, session};
 
 /// A value of `from` as a value of `to`. A constant of type unknown is read by the target's input function.
@@ -184,26 +185,28 @@ impl ScalarUDFImpl for CastUdf {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let context = session::installed(&args.config_options);
-        let columns = Columns::new(&args.args, &[self.from.ty])?;
-        let n_rows = if columns.is_constant() { 1 } else { args.number_rows };
-        let mut row_values = columns.buffer();
-        let mut results = Vec::with_capacity(n_rows);
-        for row in 0..n_rows {
-            columns.read(row, &mut row_values)?;
-            let value = std::mem::take(&mut row_values[0]);
-            if columns.is_constant() {
-                row_values[0] = value.clone();
+        guard(|| {
+            let context = session::installed(&args.config_options);
+            let columns = Columns::new(&args.args, &[self.from.ty])?;
+            let n_rows = if columns.is_constant() { 1 } else { args.number_rows };
+            let mut row_values = columns.buffer();
+            let mut results = Vec::with_capacity(n_rows);
+            for row in 0..n_rows {
+                columns.read(row, &mut row_values)?;
+                let value = std::mem::take(&mut row_values[0]);
+                if columns.is_constant() {
+                    row_values[0] = value.clone();
+                }
+                results.push(
+                    scalar::cast(value, self.from, self.to, self.explicit, &context)
+                        .map_err(external)?,
+                );
             }
-            results.push(
-                scalar::cast(value, self.from, self.to, self.explicit, &context)
-                    .map_err(external)?,
-            );
-        }
-        let result = array_from_datums(self.to.ty, &results).map_err(external)?;
-        if columns.is_constant() {
-            return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?));
-        }
-        Ok(ColumnarValue::Array(result))
+            let result = array_from_datums(self.to.ty, &results).map_err(external)?;
+            if columns.is_constant() {
+                return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?));
+            }
+            Ok(ColumnarValue::Array(result))
+        })
     }
 }

@@ -26,6 +26,7 @@ use datafusion::{
 };
 
 use super::udf::external;
+use crate::bounded::guard;
 
 /// `[a, b, ...]` of each row. `nests`: they are arrays, and become one array with a dimension more.
 pub fn list(elements: Vec<Expr>, nests: bool) -> Expr {
@@ -81,25 +82,27 @@ impl ScalarUDFImpl for MakeList {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        // Rows, even if all elements are constants.
-        let elements: Vec<ArrayRef> = (args.args.into_iter())
-            .map(|element| element.into_array(args.number_rows))
-            .collect::<Result<_>>()?;
-        if let Some(DataType::List(_)) = elements.first().map(|array| array.data_type()) {
-            return nested(&elements, args.number_rows).map(ColumnarValue::Array);
-        }
-        let of_rows: Vec<(usize, usize)> = (0..args.number_rows)
-            .flat_map(|row| (0..elements.len()).map(move |element| (element, row)))
-            .collect();
-        let parts: Vec<&dyn Array> = elements.iter().map(AsRef::as_ref).collect();
-        let values = match parts.is_empty() {
-            true => new_empty_array(&DataType::Null),
-            false => interleave(&parts, &of_rows)?,
-        };
-        let field = Arc::new(Field::new_list_field(values.data_type().clone(), true));
-        let offsets = OffsetBuffer::from_repeated_length(elements.len(), args.number_rows);
-        let lists = ListArray::try_new(field, offsets, values, None)?;
-        Ok(ColumnarValue::Array(arrays_of_lists(lists).map_err(external)?))
+        guard(|| {
+            // Rows, even if all elements are constants.
+            let elements: Vec<ArrayRef> = (args.args.into_iter())
+                .map(|element| element.into_array(args.number_rows))
+                .collect::<Result<_>>()?;
+            if let Some(DataType::List(_)) = elements.first().map(|array| array.data_type()) {
+                return nested(&elements, args.number_rows).map(ColumnarValue::Array);
+            }
+            let of_rows: Vec<(usize, usize)> = (0..args.number_rows)
+                .flat_map(|row| (0..elements.len()).map(move |element| (element, row)))
+                .collect();
+            let parts: Vec<&dyn Array> = elements.iter().map(AsRef::as_ref).collect();
+            let values = match parts.is_empty() {
+                true => new_empty_array(&DataType::Null),
+                false => interleave(&parts, &of_rows)?,
+            };
+            let field = Arc::new(Field::new_list_field(values.data_type().clone(), true));
+            let offsets = OffsetBuffer::from_repeated_length(elements.len(), args.number_rows);
+            let lists = ListArray::try_new(field, offsets, values, None)?;
+            Ok(ColumnarValue::Array(arrays_of_lists(lists).map_err(external)?))
+        })
     }
 }
 
@@ -152,17 +155,19 @@ impl ScalarUDFImpl for ArrayOfList {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let arrays = |lists: &ArrayRef| match lists.as_list_opt::<i32>() {
-            Some(lists) => arrays_of_lists(lists.clone()).map_err(external),
-            None => exec_err!("an array is made of a list, not of {}", lists.data_type()),
-        };
-        match args.args.as_slice() {
-            [ColumnarValue::Array(lists)] => arrays(lists).map(ColumnarValue::Array),
-            [ColumnarValue::Scalar(list)] => {
-                let array = arrays(&list.to_array_of_size(1)?)?;
-                ScalarValue::try_from_array(&array, 0).map(ColumnarValue::Scalar)
+        guard(|| {
+            let arrays = |lists: &ArrayRef| match lists.as_list_opt::<i32>() {
+                Some(lists) => arrays_of_lists(lists.clone()).map_err(external),
+                None => exec_err!("an array is made of a list, not of {}", lists.data_type()),
+            };
+            match args.args.as_slice() {
+                [ColumnarValue::Array(lists)] => arrays(lists).map(ColumnarValue::Array),
+                [ColumnarValue::Scalar(list)] => {
+                    let array = arrays(&list.to_array_of_size(1)?)?;
+                    ScalarValue::try_from_array(&array, 0).map(ColumnarValue::Scalar)
+                }
+                _ => exec_err!("an array is made of one list"),
             }
-            _ => exec_err!("an array is made of one list"),
-        }
+        })
     }
 }

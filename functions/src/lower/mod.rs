@@ -15,6 +15,7 @@ use datafusion::{
     logical_expr::{BinaryExpr, Expr, Like, Operator, ScalarUDF, Volatility, cast as native_cast},
 };
 
+use crate::series::Bounds;
 use crate::{
     kernels::{Comparison, Implementation, cursor::CURSOR_KEY},
     registry::{self, BoundCall, ResolvedCall, bound_call},
@@ -43,7 +44,6 @@ mod record_set;
 mod row_by_row;
 mod row_count;
 mod scalar;
-mod series;
 mod shifted;
 mod single_value;
 mod udf;
@@ -66,9 +66,9 @@ pub use record_set::record_set;
 pub use row_by_row::row_by_row;
 pub use row_count::{row_count, row_count_of};
 pub use scalar::scalar;
-pub use series::limited_series;
 pub use single_value::single_value;
 pub use udf::value_error;
+pub(crate) use udf::{Columns, KernelUdf, external, list_array};
 pub use window::{WindowSpec, window};
 
 /// What `codec` names functions by.
@@ -101,6 +101,9 @@ pub fn runs_in_shard(function: &ScalarUDF) -> bool {
     if let Some(kernel) = inner.downcast_ref::<udf::KernelUdf>() {
         return kernel.runs_in_shard();
     }
+    if inner.is::<Bounds>() {
+        return false;
+    }
     match inner.downcast_ref::<cast::CastUdf>() {
         Some(cast) => cast.runs_in_shard(),
         None => function.signature().volatility != Volatility::Volatile,
@@ -121,7 +124,9 @@ pub(crate) fn is_volatile_function(function: &ScalarUDF) -> bool {
     let inner: &dyn std::any::Any = function.inner().as_ref();
     match inner.downcast_ref::<udf::KernelUdf>() {
         Some(kernel) => kernel.call.volatility == registry::Volatility::Volatile,
-        None if inner.is::<cast::CastUdf>() || is_outer_value(function) => false,
+        None if inner.is::<cast::CastUdf>() || inner.is::<Bounds>() || is_outer_value(function) => {
+            false
+        }
         None => !runs_in_shard(function),
     }
 }
@@ -247,7 +252,12 @@ fn native_like(call: &BoundCall, args: &[Expr]) -> Option<Expr> {
     };
     let [subject, Expr::Literal(ScalarValue::Utf8(Some(pattern)), _)] = args else { return None };
     // A pattern that ends in an open escape is an error in Postgres; case folding beyond ASCII is the kernel's.
-    if pattern.contains('\\') || (case_insensitive && !pattern.is_ascii()) {
+    // Arrow's time grows with the product of both lengths, and it cannot be interrupted.
+    const PATTERN_BYTES_MAX: usize = 256;
+    if pattern.len() > PATTERN_BYTES_MAX
+        || pattern.contains('\\')
+        || (case_insensitive && !pattern.is_ascii())
+    {
         return None;
     }
     Some(Expr::Like(Like::new(

@@ -18,6 +18,7 @@ use datafusion::{
     },
 };
 
+use crate::bounded::guard;
 use crate::{
     registry::ResolvedCall,
     scalar,
@@ -67,31 +68,33 @@ impl ScalarUDFImpl for Quantified {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        if let [left, ColumnarValue::Scalar(list)] = &args.args[..]
-            && let Some(set) = self.set_of(list)?
-        {
-            let left = left.to_array(args.number_rows)?;
-            return Ok(ColumnarValue::Array(Arc::new(self.among(&left, &set)?)));
-        }
-        let arrays = ColumnarValue::values_to_arrays(&args.args)?;
-        let [left, array] = arrays.as_slice() else {
-            return exec_err!("{} wants two arguments", self.name);
-        };
-        let context = session::installed(&args.config_options);
-        let mut out = BooleanBuilder::with_capacity(left.len());
-        for row in 0..left.len() {
-            let value = arrow_values::datum_at(left, row, self.left).map_err(fail)?;
-            let elements = match arrow_values::datum_at(array, row, self.array).map_err(fail)? {
-                Datum::Array(array) => array.elements,
-                _ => {
-                    out.append_null();
-                    continue;
-                }
+        guard(|| {
+            if let [left, ColumnarValue::Scalar(list)] = &args.args[..]
+                && let Some(set) = self.set_of(list)?
+            {
+                let left = left.to_array(args.number_rows)?;
+                return Ok(ColumnarValue::Array(Arc::new(self.among(&left, &set)?)));
+            }
+            let arrays = ColumnarValue::values_to_arrays(&args.args)?;
+            let [left, array] = arrays.as_slice() else {
+                return exec_err!("{} wants two arguments", self.name);
             };
-            let answer = self.quantify(value, elements, &context).map_err(fail)?;
-            out.append_option(answer);
-        }
-        Ok(ColumnarValue::Array(Arc::new(out.finish())))
+            let context = session::installed(&args.config_options);
+            let mut out = BooleanBuilder::with_capacity(left.len());
+            for row in 0..left.len() {
+                let value = arrow_values::datum_at(left, row, self.left).map_err(fail)?;
+                let elements = match arrow_values::datum_at(array, row, self.array).map_err(fail)? {
+                    Datum::Array(array) => array.elements,
+                    _ => {
+                        out.append_null();
+                        continue;
+                    }
+                };
+                let answer = self.quantify(value, elements, &context).map_err(fail)?;
+                out.append_option(answer);
+            }
+            Ok(ColumnarValue::Array(Arc::new(out.finish())))
+        })
     }
 }
 

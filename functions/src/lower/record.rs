@@ -15,6 +15,7 @@ use datafusion::{
 };
 
 use super::udf::{Columns, external};
+use crate::bounded::guard;
 use crate::session;
 
 /// Returns the output text of a row with these fields.
@@ -68,20 +69,22 @@ impl ScalarUDFImpl for Record {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let context = session::installed(&args.config_options);
-        let columns = Columns::new(&args.args, &self.types)?;
-        let mut fields = columns.buffer();
-        let mut rows = Vec::with_capacity(args.number_rows);
-        for place in 0..args.number_rows {
-            columns.read(place, &mut fields)?;
-            let row = match self.is_key {
-                true => self.key(&fields),
-                false => self.text(&fields, &context.settings),
-            };
-            rows.push(Datum::Text(row.into()));
-        }
-        let rows = array_from_datums(SqlType::Record, &rows).map_err(external)?;
-        Ok(ColumnarValue::Array(rows))
+        guard(|| {
+            let context = session::installed(&args.config_options);
+            let columns = Columns::new(&args.args, &self.types)?;
+            let mut fields = columns.buffer();
+            let mut rows = Vec::with_capacity(args.number_rows);
+            for place in 0..args.number_rows {
+                columns.read(place, &mut fields)?;
+                let row = match self.is_key {
+                    true => self.key(&fields),
+                    false => self.text(&fields, &context.settings),
+                };
+                rows.push(Datum::Text(row.into()));
+            }
+            let rows = array_from_datums(SqlType::Record, &rows).map_err(external)?;
+            Ok(ColumnarValue::Array(rows))
+        })
     }
 }
 

@@ -21,6 +21,7 @@ use datafusion::{
     },
 };
 
+use crate::bounded::guard;
 use crate::{registry, scalar, session};
 
 /// The call of a set-returning function whose rows have these columns.
@@ -79,39 +80,42 @@ impl ScalarUDFImpl for RecordSet {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let context = session::installed(&args.config_options);
-        let fail = |error: ValueError| DataFusionError::External(Box::new(error));
-        let arrays = args
-            .args
-            .iter()
-            .map(|arg| arg.to_array(args.number_rows))
-            .collect::<Result<Vec<ArrayRef>>>()?;
-        let mut columns: Vec<Vec<Datum>> = vec![Vec::new(); self.columns.len()];
-        let mut lengths = Vec::with_capacity(args.number_rows);
-        for row in 0..args.number_rows {
-            let values = arrays
+        guard(|| {
+            let context = session::installed(&args.config_options);
+            let fail = |error: ValueError| DataFusionError::External(Box::new(error));
+            let arrays = args
+                .args
                 .iter()
-                .zip(&self.args)
-                .map(|(array, ty)| datum_at(array, row, *ty))
-                .collect::<std::result::Result<Vec<Datum>, ValueError>>()
-                .map_err(fail)?;
-            let rows = scalar::set_returning(&self.function, &values, &context).map_err(fail)?;
-            lengths.push(rows.len());
-            for row in rows {
-                for (column, value) in columns.iter_mut().zip(row) {
-                    column.push(value);
+                .map(|arg| arg.to_array(args.number_rows))
+                .collect::<Result<Vec<ArrayRef>>>()?;
+            let mut columns: Vec<Vec<Datum>> = vec![Vec::new(); self.columns.len()];
+            let mut lengths = Vec::with_capacity(args.number_rows);
+            for row in 0..args.number_rows {
+                let values = arrays
+                    .iter()
+                    .zip(&self.args)
+                    .map(|(array, ty)| datum_at(array, row, *ty))
+                    .collect::<std::result::Result<Vec<Datum>, ValueError>>()
+                    .map_err(fail)?;
+                let rows =
+                    scalar::set_returning(&self.function, &values, &context).map_err(fail)?;
+                lengths.push(rows.len());
+                for row in rows {
+                    for (column, value) in columns.iter_mut().zip(row) {
+                        column.push(value);
+                    }
                 }
             }
-        }
-        let arrays = columns
-            .iter()
-            .zip(&self.columns)
-            .map(|(values, (_, ty))| array_from_datums(*ty, values))
-            .collect::<std::result::Result<Vec<ArrayRef>, ValueError>>()
-            .map_err(fail)?;
-        let rows = StructArray::try_new(self.fields.clone(), arrays, None)?;
-        let offsets = OffsetBuffer::<i32>::from_lengths(lengths);
-        let list = ListArray::try_new(self.item(), offsets, Arc::new(rows), None)?;
-        Ok(ColumnarValue::Array(Arc::new(list)))
+            let arrays = columns
+                .iter()
+                .zip(&self.columns)
+                .map(|(values, (_, ty))| array_from_datums(*ty, values))
+                .collect::<std::result::Result<Vec<ArrayRef>, ValueError>>()
+                .map_err(fail)?;
+            let rows = StructArray::try_new(self.fields.clone(), arrays, None)?;
+            let offsets = OffsetBuffer::<i32>::from_lengths(lengths);
+            let list = ListArray::try_new(self.item(), offsets, Arc::new(rows), None)?;
+            Ok(ColumnarValue::Array(Arc::new(list)))
+        })
     }
 }

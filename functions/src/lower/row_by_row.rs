@@ -19,6 +19,7 @@ use datafusion::{
 };
 
 use super::udf::{Columns, external};
+use crate::bounded::guard;
 use crate::{scalar, session};
 
 /// The value of `expr` for each row, whose columns are `inputs`.
@@ -69,15 +70,17 @@ impl ScalarUDFImpl for RowByRow {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let context = session::installed(&args.config_options);
-        let columns = Columns::new(&args.args, &self.args)?;
-        let mut row = columns.buffer();
-        let mut values = Vec::with_capacity(args.number_rows);
-        for place in 0..args.number_rows {
-            columns.read(place, &mut row)?;
-            values.push(scalar::evaluate(&self.expr, &row, &[], &context).map_err(external)?);
-        }
-        let values = array_from_datums(self.expr.ty().ty, &values).map_err(external)?;
-        Ok(ColumnarValue::Array(values))
+        guard(|| {
+            let context = session::installed(&args.config_options);
+            let columns = Columns::new(&args.args, &self.args)?;
+            let mut row = columns.buffer();
+            let mut values = Vec::with_capacity(args.number_rows);
+            for place in 0..args.number_rows {
+                columns.read(place, &mut row)?;
+                values.push(scalar::evaluate(&self.expr, &row, &[], &context).map_err(external)?);
+            }
+            let values = array_from_datums(self.expr.ty().ty, &values).map_err(external)?;
+            Ok(ColumnarValue::Array(values))
+        })
     }
 }

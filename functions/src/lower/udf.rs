@@ -23,6 +23,7 @@ use datafusion::{
     },
 };
 
+use crate::bounded::guard;
 use crate::{
     kernels::Implementation,
     registry::{BoundCall, Volatility},
@@ -156,13 +157,15 @@ impl ScalarUDFImpl for KernelUdf {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let context = session::installed(&args.config_options);
-        let columns = Columns::new(&args.args, &self.call.args)?;
-        let constant = columns.is_constant() && self.call.volatility != Volatility::Volatile;
-        let n_rows = if constant { 1 } else { args.number_rows };
-        let mut values = columns.buffer();
-        let result: ArrayRef =
-            if let Some(distances) = super::distance::compute(&self.call, &args.args, n_rows) {
+        guard(|| {
+            let context = session::installed(&args.config_options);
+            let columns = Columns::new(&args.args, &self.call.args)?;
+            let constant = columns.is_constant() && self.call.volatility != Volatility::Volatile;
+            let n_rows = if constant { 1 } else { args.number_rows };
+            let mut values = columns.buffer();
+            let result: ArrayRef = if let Some(distances) =
+                super::distance::compute(&self.call, &args.args, n_rows)
+            {
                 distances?
             } else if let Some(numbers) = super::numeric::compute(&self.call, &args.args, n_rows) {
                 numbers?
@@ -183,10 +186,11 @@ impl ScalarUDFImpl for KernelUdf {
                 }
                 array_from_datums(self.call.returns, &results).map_err(external)?
             };
-        if constant {
-            return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?));
-        }
-        Ok(ColumnarValue::Array(result))
+            if constant {
+                return Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?));
+            }
+            Ok(ColumnarValue::Array(result))
+        })
     }
 }
 
@@ -196,7 +200,7 @@ pub(super) fn schema_name(signature: &str, args: &[Expr]) -> Result<String> {
     Ok(format!("{signature}({})", args.join(",")))
 }
 
-pub(super) fn list_array(element: SqlType, lists: Vec<Vec<Datum>>) -> Result<ArrayRef> {
+pub(crate) fn list_array(element: SqlType, lists: Vec<Vec<Datum>>) -> Result<ArrayRef> {
     let lengths = lists.iter().map(Vec::len).collect::<Vec<_>>();
     let flat = lists.into_iter().flatten().collect::<Vec<_>>();
     let values = array_from_datums(element, &flat).map_err(external)?;
@@ -206,7 +210,7 @@ pub(super) fn list_array(element: SqlType, lists: Vec<Vec<Datum>>) -> Result<Arr
 }
 
 /// The arguments of a call; constants are decoded once.
-pub(super) struct Columns {
+pub(crate) struct Columns {
     columns: Vec<Column>,
 }
 
@@ -216,7 +220,7 @@ enum Column {
 }
 
 impl Columns {
-    pub(super) fn new(args: &[ColumnarValue], types: &[SqlType]) -> Result<Columns> {
+    pub(crate) fn new(args: &[ColumnarValue], types: &[SqlType]) -> Result<Columns> {
         let columns = args
             .iter()
             .zip(types)
@@ -240,7 +244,7 @@ impl Columns {
     }
 
     /// Room for one row, constants filled in.
-    pub(super) fn buffer(&self) -> Vec<Datum> {
+    pub(crate) fn buffer(&self) -> Vec<Datum> {
         self.columns
             .iter()
             .map(|column| match column {
@@ -250,7 +254,8 @@ impl Columns {
             .collect()
     }
 
-    pub(super) fn read(&self, row: usize, values: &mut [Datum]) -> Result<()> {
+    pub(crate) fn read(&self, row: usize, values: &mut [Datum]) -> Result<()> {
+        cortex_limits::poll_at(row);
         for (column, value) in self.columns.iter().zip(values) {
             if let Column::Values(array, ty) = column {
                 *value = datum_at(array, row, *ty).map_err(external)?;

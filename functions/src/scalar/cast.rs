@@ -38,7 +38,7 @@ pub fn cast(
         (Datum::Text(text), SqlType::Interval) if from.ty == SqlType::Unknown => {
             parse_for(to, text, &context.settings)?
         }
-        _ => cast_value(value, from.ty, to.ty, explicit, context)?,
+        _ => cortex_limits::guard(|| cast_value(value, from.ty, to.ty, explicit, context))??,
     };
     if to.typmod < 0 || from == to {
         return Ok(value);

@@ -171,6 +171,15 @@ pub(crate) fn dispatch(
     if call.strict && args.iter().any(|arg| matches!(arg, Datum::Null)) {
         return Ok(Datum::Null);
     }
+    cortex_limits::guard(|| call_kernel(call, args, context))?
+}
+
+#[inline]
+fn call_kernel(
+    call: &BoundCall,
+    args: &[Datum],
+    context: &EvalContext,
+) -> Result<Datum, ValueError> {
     let kernel_call = Call { context, args: &call.args, returns: call.returns };
     match call.implementation {
         Implementation::Scalar(kernel) => kernel(&kernel_call, args),
@@ -307,7 +316,9 @@ pub(crate) fn set_rows(
     if call.strict && args.iter().any(|arg| matches!(arg, Datum::Null)) {
         return Ok(Vec::new());
     }
-    kernel(&Call { context, args: &call.args, returns: call.returns }, args)
+    cortex_limits::guard(|| {
+        kernel(&Call { context, args: &call.args, returns: call.returns }, args)
+    })?
 }
 
 /// A value cast to a type without modifier by the rules of implicit casts.

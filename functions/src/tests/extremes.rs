@@ -16,7 +16,7 @@ use crate::{
 /// Calls of each function: enough to meet most pairs of values.
 const CALLS: usize = 200;
 
-fn extremes(ty: SqlType) -> &'static [&'static str] {
+pub(super) fn extremes(ty: SqlType) -> &'static [&'static str] {
     match ty {
         SqlType::Bool => &["t", "f"],
         SqlType::Int2 => &["0", "1", "-1", "32767", "-32768"],

@@ -5,6 +5,7 @@ mod answers;
 mod conditions;
 mod expression;
 mod extremes;
+mod large;
 mod vectorized;
 
 use cortex_shard_api::SqlType;

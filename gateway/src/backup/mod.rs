@@ -20,6 +20,9 @@ mod manifest;
 /// A connection to a cluster that is copied.
 mod source;
 
+/// The check of a gateway's certificate.
+mod verifier;
+
 /// `cortexdb backup`
 pub mod save;
 

@@ -5,7 +5,7 @@ use std::{error::Error as _, io::ErrorKind, path::Path, sync::Arc, time::Duratio
 
 use anyhow::{Context, Result, anyhow, bail};
 use cortex_shard_api::{ShardId, cluster::Report};
-use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
+use rustls_pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -148,21 +148,18 @@ async fn encrypt(
     address: &str,
     ca: &Path,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>> {
-    let describe = || format!("cannot read {}", ca.display());
-    let mut roots = rustls::RootCertStore::empty();
-    for authority in CertificateDer::pem_file_iter(ca).with_context(describe)? {
-        roots.add(authority.with_context(describe)?).with_context(describe)?;
-    }
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = super::verifier::Verifier::read(ca, provider.clone())?;
     stream.write_all(&SSL_REQUEST).await?;
     if stream.read_u8().await? != b'S' {
         bail!(
             "it does not offer TLS: start it with --tls-cert and --tls-key, or leave out --tls-ca"
         );
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();

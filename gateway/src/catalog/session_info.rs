@@ -111,4 +111,5 @@ pub struct ActivityRow {
     pub awaits_followers: bool,
     /// Where it comes from.
     pub client: Option<SocketAddr>,
+    pub encryption: Option<crate::statement::Encryption>,
 }

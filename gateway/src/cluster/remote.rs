@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use cortex_shard_api::{
     ShardError, ShardId,
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
+    backend::{BackendSignal, QueuedSignal},
     cluster::{
         ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, ReplicaChange, Report,
     },
@@ -222,6 +223,15 @@ pub fn serve_seat(seat: Seat) -> Service {
     );
     let methods =
         method!(methods, "advisory_locks", (), |session, _ask| session.advisory_locks().await);
+    let methods = method!(without_lease: methods, "signal_backend", BackendSignal, |session, ask| {
+        session.signal_backend(ask).await
+    });
+    let methods = method!(
+        without_lease: methods,
+        "take_signals",
+        (Vec<(u64, bool)>, Duration),
+        |session, ask| session.take_signals(ask.0, ask.1.min(WAIT_MAX)).await
+    );
     let methods = method!(methods, "set_draining", (ShardId, bool), |session, ask| {
         session.set_draining(ask.0, ask.1).await
     });
@@ -463,6 +473,18 @@ impl MetaClient for RemoteMeta {
         // Nobody may know yet who holds what: then it is waited for as long as a lease lasts.
         let longest = wait.unwrap_or(LEASE);
         self.ask("lock_advisory", (lease, request, wait), longest).await
+    }
+
+    async fn signal_backend(&self, signal: BackendSignal) -> Result<bool, ClusterError> {
+        self.ask("signal_backend", signal, Duration::ZERO).await
+    }
+
+    async fn take_signals(
+        &self,
+        answers: Vec<(u64, bool)>,
+        wait: Duration,
+    ) -> Result<Vec<QueuedSignal>, ClusterError> {
+        self.ask("take_signals", (answers, wait), wait).await
     }
 
     async fn advisory_locks(&self) -> Result<Vec<AdvisoryEntry>, ClusterError> {

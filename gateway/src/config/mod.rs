@@ -9,10 +9,16 @@ mod node;
 /// Backups.
 mod backup;
 
+/// Settings of every server process.
+mod process;
+
 pub use backup::{BackupConfig, BackupFlags, Login, Reached, RestoreConfig, RestoreFlags};
 pub use node::{
     CertsFlags, GatewayConfig, GatewayFlags, MetaFlags, NodeConfig, NodeTls, ReadyConfig,
     ReadyFlags, RecoverFlags, ShardFlags, addresses,
+};
+pub use process::{
+    AllGatewayFlags, HealthFlag, NodeFlags, ProcessConfig, ProcessFlags, SessionFlags, StartFlags,
 };
 
 use std::{
@@ -40,8 +46,8 @@ pub const SHARDS_MAX: u32 = 64;
 /// As Postgres's default is 100, but our sessions are tasks and not processes.
 const CONNECTIONS_DEFAULT: usize = 500;
 const CONNECTIONS_MAX: usize = 100_000;
-/// How long running statements may go on after Ctrl-C.
-const GRACE: Duration = Duration::from_secs(5);
+/// How long running statements may go on at shutdown. Docker Compose and Kubernetes wait 30 s.
+const GRACE: Duration = Duration::from_secs(20);
 
 /// Everything a process knows when it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,6 +112,12 @@ struct File {
     cluster_ca: Option<PathBuf>,
     cluster_cert: Option<PathBuf>,
     cluster_key: Option<PathBuf>,
+    memory: Option<String>,
+    temp_dir: Option<PathBuf>,
+    health: Option<String>,
+    drain_delay: Option<u64>,
+    drain_timeout: Option<u64>,
+    reserved_slots: Option<usize>,
 }
 
 /// Variables that are set to nothing count as not set: compose files pass on what nobody has given.
@@ -124,6 +136,8 @@ pub fn with_short_help(command: clap::Command) -> clap::Command {
         .get_arguments()
         .find_map(|arg| Some(format!("{} for --{}", arg.get_env()?.display(), arg.get_long()?)));
     let command = command.mut_args(|arg| arg.hide_env(true));
+    let command =
+        command.help_template("{about}\n{usage-heading} {usage}\n\n{all-args}{after-help}");
     match example {
         Some(example) => command.after_help(format!("Variables stand for flags: {example}, ...")),
         None => command,

@@ -102,7 +102,7 @@ pub struct GatewayFlags {
     /// A standby: reads from followers, and refuses writes
     #[arg(long, env = "CORTEX_READ_ONLY")]
     pub read_only: bool,
-    /// Address for health checks over HTTP: /primary, /replica, /health
+    /// Address for health checks over HTTP, with the paths of Patroni
     #[arg(long, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
     pub health: Option<String>,
     /// Connections at the same time [default: 500]
@@ -134,6 +134,9 @@ pub struct CertsFlags {
     /// Where the files go; an authority there is used again
     #[arg(long, value_name = "DIR", default_value = "cortex-certs")]
     pub dir: PathBuf,
+    /// Days until the processes' certificates expire [default: 1826]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=7305))]
+    pub days: Option<u32>,
     /// Processes to make a certificate for: NAME.crt and NAME.key each
     #[arg(value_name = "NAME", default_value = "node")]
     pub names: Vec<String>,

@@ -9,12 +9,12 @@ use arrow::{
     datatypes::{DataType, Field, Schema},
     record_batch::{RecordBatch, RecordBatchOptions},
 };
+use cortex_functions::bounded::Spool;
 use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::{Datum, client::Row, value::arrow::array_from_datums};
 use futures::stream;
 
-use super::spilled::SpilledRows;
-use crate::{error::PgError, statement::RowSource};
+use crate::{error::PgError, exec::query::query_error, statement::RowSource};
 
 /// Memory for the rows of one cursor: PostgreSQL's own `work_mem`. A session may have a thousand.
 const MEMORY_BYTES_MAX: usize = 4 << 20;
@@ -26,7 +26,7 @@ pub(crate) struct KeptRows {
     first: u64,
     pieces: Vec<Piece>,
     memory_bytes: usize,
-    spilled: Option<SpilledRows>,
+    spilled: Option<Spool>,
     /// The batch that was last read from disk, and which piece it is.
     loaded: Option<(usize, RecordBatch)>,
 }
@@ -39,8 +39,8 @@ struct Piece {
 
 enum PieceRows {
     InMemory(RecordBatch),
-    /// Where they are among the spilled bytes.
-    OnDisk(Range<u64>),
+    /// The position of the batch in `spilled`.
+    OnDisk(usize),
 }
 
 impl KeptRows {
@@ -69,11 +69,9 @@ impl KeptRows {
             self.memory_bytes += bytes_of(&batch);
             PieceRows::InMemory(batch)
         } else {
-            let spilled = match &mut self.spilled {
-                Some(spilled) => spilled,
-                none => none.insert(SpilledRows::create()?),
-            };
-            PieceRows::OnDisk(spilled.write(&batch)?)
+            let spilled = self.spilled.get_or_insert_with(|| Spool::new(Default::default()));
+            spilled.push(batch).map_err(query_error)?;
+            PieceRows::OnDisk(spilled.n_batches() - 1)
         };
         self.pieces.push(Piece { end, rows });
         Ok(())
@@ -106,7 +104,7 @@ impl KeptRows {
         }
         let spilled = self.spilled.as_ref();
         let spilled = spilled.ok_or_else(|| PgError::internal("spilled rows without a file"))?;
-        let batch = spilled.read(place)?;
+        let batch = spilled.get(*place).map_err(query_error)?;
         self.loaded = Some((index, batch.clone()));
         Ok(batch)
     }

@@ -23,9 +23,6 @@ use crate::{
 /// Rows that can be read again.
 mod kept;
 
-/// Those of them that are on disk.
-mod spilled;
-
 pub(crate) use kept::KeptRows;
 
 /// Whether a cursor can go back.

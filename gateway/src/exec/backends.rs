@@ -9,6 +9,7 @@ use std::{
 use cortex_functions::session::Stop;
 use cortex_shard_api::{
     Datum, ShardId, SqlType, TxnId, ValueError, ValueErrorKind,
+    backend::{BackendSignal, SignalKind},
     value::{ArrayValue, inet::Inet},
 };
 
@@ -17,6 +18,7 @@ use crate::{
     catalog::{functions::wait_for, lsn_text},
     clock::ANSWER_WAIT,
     in_place::in_place,
+    process,
     statement::Notice,
 };
 
@@ -49,8 +51,13 @@ impl SessionHandle {
             "current_query" => Ok(Datum::Text(self.running().query().into())),
             "txid_current" => Ok(shown(self.running().transaction(|| gateway.next_txn()))),
             "txid_current_if_assigned" => Ok(self.running().assigned().map_or(Datum::Null, shown)),
-            "pg_postmaster_start_time" | "pg_conf_load_time" => {
-                Ok(Datum::Timestamptz(gateway.started_micros))
+            "pg_postmaster_start_time" => Ok(Datum::Timestamptz(gateway.started_micros)),
+            "pg_conf_load_time" => {
+                Ok(Datum::Timestamptz(process::reloaded_micros().max(gateway.started_micros)))
+            }
+            "pg_reload_conf" => {
+                let reloaded = in_place(process::reload);
+                Ok(Datum::Bool(reloaded.map_err(|error| self.warn(format!("{error:#}"))).is_ok()))
             }
             "pg_is_in_recovery" => Ok(Datum::Bool(gateway.store.cluster().is_standby())),
             "pg_is_wal_replay_paused" => self.check_standby().map(|()| Datum::Bool(false)),
@@ -70,10 +77,9 @@ impl SessionHandle {
                     }
                 }))
             }
-            "pg_cancel_backend" => {
-                let found = gateway.connections().is_some_and(|it| it.cancel(process_id));
-                Ok(self.found(process_id, found))
-            }
+            "pg_cancel_backend" => self
+                .signal(process_id, SignalKind::Cancel)
+                .map(|found| self.found(process_id, found)),
             "pg_terminate_backend" => self.terminate(process_id, args.get(1)),
             "pg_blocking_pids" => Ok(Datum::Array(Box::new(ArrayValue::flat(
                 SqlType::Int4,
@@ -146,7 +152,6 @@ impl SessionHandle {
             // Holders of a lock come first, then those who wait in front.
             found.extend(entries[..position].iter().filter_map(|other| {
                 let (wanted, has) = (waiter.request.lock, other.request.lock);
-                // A session of another gateway may have the same number.
                 let is_same = (other.gateway, other.request.session)
                     == (waiter.gateway, waiter.request.session);
                 let is_in_the_way =
@@ -155,6 +160,18 @@ impl SessionHandle {
             }));
         }
         found
+    }
+
+    /// Signals a session of any gateway, and returns whether it exists.
+    fn signal(&self, process_id: i32, kind: SignalKind) -> Result<bool, ValueError> {
+        let gateway = self.gateway.clone();
+        let sent = async move { gateway.signal(BackendSignal { process_id, kind }).await };
+        let found = wait_for(sent, None, &Stop::default()).unwrap_or(Ok(false));
+        found.map_err(|error| {
+            let message = format!("could not signal PID {process_id}: {error}");
+            ValueError::new(ValueErrorKind::ShardUnavailable, message)
+                .with_hint("Retry, or connect to the gateway of that session.")
+        })
     }
 
     fn found(&self, process_id: i32, is_found: bool) -> Datum {
@@ -176,24 +193,21 @@ impl SessionHandle {
                 format!("\"timeout\" must be between 0 and {TERMINATE_WAIT_MAX} milliseconds"),
             ));
         }
-        let connections = self.gateway.connections();
-        let Some(connections) = connections.filter(|it| it.terminate(process_id)) else {
+        if !self.signal(process_id, SignalKind::Terminate)? {
             return Ok(self.found(process_id, false));
-        };
+        }
         if timeout == 0 {
             return Ok(Datum::Bool(true));
         }
         let until = Instant::now() + Duration::from_millis(timeout.unsigned_abs());
-        let wait = || {
-            while connections.addresses(process_id).is_some() {
-                if Instant::now() >= until {
-                    return false;
-                }
-                std::thread::sleep(TERMINATE_SLICE);
+        let has_ended = loop {
+            let exists = self.signal(process_id, SignalKind::Probe)?;
+            if !exists || Instant::now() >= until {
+                break !exists;
             }
-            true
+            cortex_limits::check()?;
+            in_place(|| std::thread::sleep(TERMINATE_SLICE));
         };
-        let has_ended = in_place(wait);
         if !has_ended {
             self.warn(format!(
                 "backend with PID {process_id} did not terminate within {timeout} milliseconds"

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cortex_shard_api::Oid;
+use cortex_shard_api::{
+    Oid,
+    backend::{BackendSignal, SignalKind},
+};
 
 pub use super::shared::Gateway;
 use super::{session::Session, settings::Settings};
@@ -23,6 +26,22 @@ pub struct Service(pub Arc<Gateway>);
 impl SqlService for Service {
     fn attach(&self, connections: Arc<dyn Connections>) {
         self.0.attach(connections);
+    }
+
+    fn process_prefix(&self) -> i32 {
+        self.0.process_prefix()
+    }
+
+    async fn forward_cancel(&self, process_id: i32, secret: i32) {
+        let kind = SignalKind::CancelWithKey(secret);
+        if let Err(error) = self.0.signal(BackendSignal { process_id, kind }).await {
+            tracing::warn!(%error, process_id, "could not forward a cancel request");
+        }
+    }
+
+    /// Every role is a superuser so far, so the reserve is for the role that the cluster began with.
+    fn may_use_reserve(&self, user: &str) -> bool {
+        user == "postgres"
     }
 
     fn login(&self, user: &str) -> Option<LoginRole> {
@@ -54,6 +73,8 @@ impl SqlService for Service {
         settings.tell("lc_ctype", ctype.to_owned());
         if let Some(connections) = self.0.connections() {
             settings.tell("max_connections", connections.max().to_string());
+            settings.tell("superuser_reserved_connections", connections.reserved().to_string());
+            settings.tell("ssl", if connections.offers_tls() { "on" } else { "off" }.to_owned());
         }
         if self.0.store.cluster().is_standby() {
             settings.stand_by();

@@ -31,6 +31,9 @@ mod session_functions;
 /// Functions about sessions, this one and others.
 mod backends;
 
+/// Cancel and terminate across gateways.
+mod signals;
+
 /// Statements that come again and again.
 mod recent;
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use cortex_limits::guard;
 use cortex_planner::{
     PlanError, PlanErrorKind,
     bind::{Binder, OutputColumn, write::is_write},
@@ -41,7 +42,7 @@ impl Session {
         parameters: Vec<Option<SqlType>>,
     ) -> Result<Prepared, PgError> {
         self.look_at_catalog();
-        self.bind(parsed, parameters).map_err(|error| error.shifted(parsed.offset))
+        guard(|| self.bind(parsed, parameters))?.map_err(|error| error.shifted(parsed.offset))
     }
 
     /// A plan made for an older catalog or another search path is made again.
@@ -223,7 +224,7 @@ impl Session {
         let (plan, parameters) = match query {
             Ast::Sql(statement) => {
                 let namespace = self.namespace_of(&self.statement_catalog());
-                self.bind_sql(&namespace, sql, statement, Vec::new())?
+                guard(|| self.bind_sql(&namespace, sql, statement, Vec::new()))??
             }
             Ast::CortexQl(statement) => self.bind_cortexql(sql, statement, Vec::new())?,
             _ => return Err(PgError::internal("COPY of something that is no query")),
@@ -247,7 +248,8 @@ impl Session {
         if let Some(plan) = spare.get() {
             return Ok(plan);
         }
-        spare.bind(&self.namespace_of(&spare.catalog), &self.eval_context().settings, types)
+        let (namespace, context) = (self.namespace_of(&spare.catalog), self.eval_context());
+        guard(|| spare.bind(&namespace, &context.settings, types))?
     }
 
     /// Columns of the answer; `None` for statements without rows.

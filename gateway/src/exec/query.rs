@@ -12,11 +12,16 @@ use std::{
 };
 
 use arrow::record_batch::RecordBatch;
-use cortex_functions::session::{self as eval_context, EvalContext, Stop};
+use cortex_functions::{
+    bounded::{self, batch_bytes},
+    session::{self as eval_context, EvalContext, Stop},
+};
+use cortex_limits::{Interrupt, Monitor};
 use cortex_planner::{
     bind::parameters::param_values,
     lower::{
         cursor_key::compute_cursor_keys,
+        distinct_groups::group_distinct_values,
         optimizer::{optimize, verify},
         row_count::{RowCounts, compute_row_counts},
     },
@@ -61,6 +66,7 @@ pub(crate) struct QueryRun {
     queries: Handle,
     counters: Arc<Counters>,
     stop: Stop,
+    monitor: Arc<Monitor>,
 }
 
 impl QueryRun {
@@ -83,14 +89,15 @@ impl QueryRun {
             .with_effort(Arc::new(settings.search_efforts()));
         let context = Arc::new(context);
         let batch_rows = usize::try_from(settings.integer("cortex.batch_rows")).unwrap_or(8192);
-        let mut config = operators::session_config(batch_rows, settings.query_memory());
+        let monitor = Monitor::new(settings.query_memory());
+        let mut config = operators::session_config(batch_rows, monitor.budget());
         let stop = eval.stop.clone();
         eval_context::install(config.options_mut(), eval);
         config.set_extension(context.clone());
-        let runtime = operators::runtime(settings.query_memory()).map_err(query_error)?;
+        let runtime = bounded::runtime(monitor.clone()).map_err(query_error)?;
         let state = operators::session_state(config);
         let (queries, counters) = (gateway.queries.clone(), gateway.counters.clone());
-        Ok(QueryRun { context, state, runtime, queries, counters, stop })
+        Ok(QueryRun { context, state, runtime, queries, counters, stop, monitor })
     }
 
     /// Runs a physical plan, up to its first rows: a statement that met a schema change, or a shard without a leader, is told so
@@ -113,7 +120,9 @@ impl QueryRun {
     /// Has every shard take its part of a plan, on the query runtime. Errors: one for each shard that does not.
     pub async fn open(&self, physical: &Arc<dyn ExecutionPlan>) -> Result<(), Vec<PgError>> {
         let (physical, task) = (physical.clone(), self.task());
-        let opening = self.queries.spawn(async move { open_shards(&physical, &task).await });
+        let opening = self
+            .queries
+            .spawn(self.monitor.over(async move { open_shards(&physical, &task).await }));
         match AbortOnDropHandle::new(opening).await {
             Ok(opened) => opened.map_err(|errors| errors.into_iter().map(query_error).collect()),
             Err(_) => Err(vec![PgError::internal("opening the shards of a query panicked")]),
@@ -135,33 +144,38 @@ impl QueryRun {
         let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
         // Keeps the snapshots open until the last batch is computed.
         let context = self.context.clone();
+        let monitor = self.monitor.clone();
         let worker = self.queries.spawn(async move {
             let _context = context;
-            let opened = open_shards(&physical, &task).await;
-            let opened = opened.map_err(|errors| errors.into_iter().next().map(query_error));
-            let batches = match opened {
-                Ok(()) => execute_stream(physical, task).map_err(query_error),
-                Err(error) => {
-                    Err(error.unwrap_or_else(|| PgError::internal("a shard failed without saying")))
-                }
-            };
-            let mut batches = match batches {
-                Ok(batches) => batches,
-                Err(error) => {
-                    // Nobody listens any more, or somebody is told.
-                    let _ = sender.send(Err(error)).await;
-                    return;
-                }
-            };
-            while let Some(batch) = batches.next().await {
-                let failed = batch.is_err();
-                if sender.send(batch.map_err(query_error)).await.is_err() || failed {
-                    return;
-                }
+            let sent = monitor.until_stopped(send_batches(physical, task, &sender)).await;
+            if let Err(error) = sent.unwrap_or_else(|reason| Err(reason.into())) {
+                // The receiver may be gone.
+                let _ = sender.send(Err(error)).await;
             }
         });
-        Box::pin(Received { receiver, worker, stop: self.stop.clone(), is_over: false })
+        let (stop, monitor) = (self.stop.clone(), self.monitor.clone());
+        Box::pin(Received { receiver, worker, stop, monitor, is_over: false })
     }
+}
+
+async fn send_batches(
+    physical: Arc<dyn ExecutionPlan>,
+    task: Arc<TaskContext>,
+    sender: &mpsc::Sender<Result<RecordBatch, PgError>>,
+) -> Result<(), PgError> {
+    open_shards(&physical, &task).await.map_err(|errors| match errors.into_iter().next() {
+        Some(error) => query_error(error),
+        None => PgError::internal("a shard failed without an error"),
+    })?;
+    let mut batches = execute_stream(physical, task).map_err(query_error)?;
+    while let Some(batch) = batches.next().await {
+        let batch = batch.map_err(query_error)?;
+        cortex_limits::count_bytes(-batch_bytes(&batch).cast_signed());
+        if sender.send(Ok(batch)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 impl Session {
@@ -244,6 +258,7 @@ struct Received {
     receiver: mpsc::Receiver<Result<RecordBatch, PgError>>,
     worker: JoinHandle<()>,
     stop: Stop,
+    monitor: Arc<Monitor>,
     is_over: bool,
 }
 
@@ -256,6 +271,9 @@ impl Stream for Received {
         }
         let next = self.poll_receiver(cx);
         self.is_over = matches!(next, Poll::Ready(None));
+        if let Poll::Ready(Some(Ok(batch))) = &next {
+            cortex_limits::count_bytes(batch_bytes(batch).cast_signed());
+        }
         next
     }
 }
@@ -283,6 +301,7 @@ impl Drop for Received {
     fn drop(&mut self) {
         if !self.worker.is_finished() {
             self.stop.set();
+            self.monitor.stop(Interrupt::Canceled);
             self.worker.abort();
         }
     }
@@ -290,6 +309,15 @@ impl Drop for Received {
 
 /// Optimizes (once for each prepared statement) and plans a query with its parameters.
 pub(crate) async fn physical_plan(
+    run: &QueryRun,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Arc<dyn ExecutionPlan>, PgError> {
+    cortex_limits::guard_future(plan_query(run, query, types, parameters)).await?
+}
+
+async fn plan_query(
     run: &QueryRun,
     query: &QueryPlan,
     types: &[SqlType],
@@ -313,6 +341,8 @@ pub(crate) async fn physical_plan(
         with_parameters(run, optimized, types, parameters)?
     };
     let bound = compute_row_counts(bound, RowCounts::All, &run.state)?;
+    let budget = run.monitor.budget();
+    let bound = group_distinct_values(bound, &run.context, budget).map_err(query_error)?;
     let has_joins = has_joins(&bound).map_err(query_error)?;
     if !has_joins {
         run.context.plan_without_counts();
@@ -321,6 +351,7 @@ pub(crate) async fn physical_plan(
     let state = local.as_ref().unwrap_or(&run.state);
     let plan = state.query_planner().create_physical_plan(&bound, state).await;
     if has_joins && local.is_none() { plan.and_then(operators::add_lookups) } else { plan }
+        .and_then(bounded::bound)
         .map_err(query_error)
 }
 
@@ -368,17 +399,11 @@ pub(crate) fn query_error(error: DataFusionError) -> PgError {
         Failure::Plan(error) => error.into(),
         Failure::Shard(error) => error.into(),
         Failure::Value(error) => error.into(),
-        Failure::OutOfMemory(what) => {
-            PgError::new(SqlState::OUT_OF_MEMORY, "out of memory").with_detail(what).with_hint(
-                "Raise cortex.query_memory, join on the columns by which the tables are sharded, or filter so that less is held at once.",
-            )
-        }
+        Failure::OutOfMemory(what) => PgError::new(SqlState::OUT_OF_MEMORY, "out of memory")
+            .with_detail(what)
+            .with_hint("Raise cortex.query_memory, or filter so that fewer rows are held at once."),
         Failure::Unsupported(what) => {
             PgError::unsupported(what, "Write it with joins, or in steps with a temporary table.")
-        }
-        // Arrow makes a regular expression of a LIKE pattern, and bounds what it compiles to.
-        Failure::Other(what) if what.contains("Compiled regex exceeds size limit") => {
-            PgError::new(SqlState::PROGRAM_LIMIT_EXCEEDED, "the pattern is too long")
         }
         Failure::Other(what) => PgError::internal(what),
     }

@@ -56,11 +56,12 @@ impl SqlSession for Session {
         if let Some(known) = self.recent.parsed(sql, ground) {
             return Ok(vec![known]);
         }
-        let parsed = parse::parse(sql, self.settings.language()).or_else(|error| {
-            let is_restore = is_restore_path(self.settings.search_path());
-            let view = is_restore.then(|| parse::parse_dumped_view(sql)).flatten();
-            view.map(|view| vec![view]).ok_or(error)
-        })?;
+        let parsed = cortex_limits::guard(|| parse::parse(sql, self.settings.language()))?
+            .or_else(|error| {
+                let is_restore = is_restore_path(self.settings.search_path());
+                let view = is_restore.then(|| parse::parse_dumped_view(sql)).flatten();
+                view.map(|view| vec![view]).ok_or(error)
+            })?;
         let statements: Vec<ParsedStatement> = parsed
             .into_iter()
             .map(|it| ParsedStatement { sql: it.sql.clone(), offset: it.offset, ast: Arc::new(it) })
@@ -129,6 +130,10 @@ impl SqlSession for Session {
 
     fn repeated(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
         self.repeated_query(sql)
+    }
+
+    fn query_memory(&self) -> usize {
+        self.settings.query_memory()
     }
 
     fn log_settings(&self) -> LogSettings {

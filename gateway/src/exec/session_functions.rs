@@ -301,6 +301,10 @@ impl SessionInfo for SessionHandle {
             index: activity.index,
             txn: activity.txn,
             awaits_followers: activity.awaits_followers,
+            encryption: self
+                .gateway
+                .connections()
+                .and_then(|it| it.encryption(activity.process_id)),
             client: self
                 .gateway
                 .connections()

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use cortex_shard_rpc::tls::{new_authority, new_node};
+use cortex_shard_rpc::tls::{NODE_DAYS, new_authority, new_node_for_days};
 
 use crate::{config::CertsFlags, run::say};
 
@@ -41,7 +41,7 @@ pub fn run(flags: &CertsFlags) -> Result<()> {
         if name.is_empty() || name == AUTHORITY || !is_plain {
             bail!("\"{name}\" cannot name a certificate: use letters, digits, - and _");
         }
-        let node = new_node(CLUSTER, &key, name)?;
+        let node = new_node_for_days(CLUSTER, &key, name, flags.days.unwrap_or(NODE_DAYS))?;
         write(&dir.join(format!("{name}.crt")), &node.certificate)?;
         write(&dir.join(format!("{name}.key")), &node.key)?;
     }

@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use anyhow::Result;
 use cortex_shard_api::cluster::{Joined, Report};
 use futures::FutureExt;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{RemoteShards, advertised, join, temporary};
 use crate::{
@@ -13,8 +14,8 @@ use crate::{
     config::GatewayConfig,
     embedded::{query_runtime, set_initial_password},
     exec::gateway::{Gateway, Service},
-    health,
     open_files::tables_of_each_shard,
+    process::{self, Subject},
     run::{self, Opened, SqlPort, say},
 };
 
@@ -22,12 +23,7 @@ use crate::{
 pub async fn run(config: GatewayConfig) -> Result<()> {
     // It has no shards, but connections.
     tables_of_each_shard(config.connections_max, 0);
-    let port = SqlPort {
-        listen: config.listen.clone(),
-        connections_max: config.connections_max,
-        shutdown_grace: config.shutdown_grace,
-        tls: config.tls.clone(),
-    };
+    let port = SqlPort::from(&config);
     run::serve_sql(port, |listening| Ok(open(config, listening))).await
 }
 
@@ -40,18 +36,16 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
     let caller = format!("gateway {}", joined.member);
     let remote = RemoteShards::new(joined.cluster, caller, config.node_tls.as_ref());
     let cluster = follow_cluster(remote, meta, joined, config.read_only).await?;
-    cluster.shards.set_temporary(temporary::below(std::env::temp_dir()));
+    cluster.shards.set_temporary(temporary::below(cortex_limits::spill::directory()));
     let store = retry_at_start(|| CatalogStore::open(cluster.clone())).await?;
-    let health = match &config.health {
-        Some(listen) => Some(health::serve(listen, store.clone()).await?),
-        None => None,
-    };
     let queries = query_runtime()?;
     let service = Service(Arc::new(Gateway::new(store, queries.handle.clone())));
     if let Some(password) = config.initial_password.as_deref() {
         set_initial_password(&service, &crate::session::auth::scram_verifier(password)).await?;
     }
+    let signals = AbortOnDropHandle::new(tokio::spawn(service.0.clone().receive_signals()));
     retry_at_start(|| cluster.report(Report::Up)).await?;
+    process::report_health(Subject::Gateway(service.0.store.clone()));
     let stopping = move || {
         async move {
             if let Err(error) = cluster.report(Report::Leaving).await {
@@ -63,7 +57,7 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
     let close = move || {
         async move {
             queries.end();
-            drop(health);
+            drop(signals);
             Ok(())
         }
         .boxed()

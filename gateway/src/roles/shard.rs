@@ -25,6 +25,7 @@ use crate::{
     config::NodeConfig,
     data_dir::{NodeDir, Owner},
     embedded::query_runtime,
+    process::{self, Subject},
     run::{Signals, say},
 };
 
@@ -145,11 +146,14 @@ pub async fn run(config: NodeConfig) -> Result<()> {
             return Ok(());
         }
     }
+    let reported = host.clone();
+    let replicas = move || reported.open.lock().values().map(|it| it.clone() as _).collect();
+    process::report_health(Subject::Node(Arc::new(replicas)));
     let holding = AbortOnDropHandle::new(tokio::spawn(host.clone().run()));
     let telling = AbortOnDropHandle::new(tokio::spawn(up(meta.clone())));
     let stopping = async {
         tokio::select! {
-            () = signals.next() => {}
+            () = signals.shutdown() => {}
             never = reporter.run(&host) => match never {},
         }
         say("stopping");

@@ -1,39 +1,36 @@
 //! Cancellation: what may end a running statement from outside, and how it does.
 //!
-//! Lives here: the registry that CancelRequests look into, the handle each session listens to, and `Guard`, which runs a
+//! Lives here: the handle each session listens to, and `Guard`, which runs a
 //! statement's future next to everything that may end it: cancel, statement_timeout, shutdown, a client that has gone.
 //! Ending a statement is dropping its future; only a write that may be committing is asked to stop,
 //! and says what became of it.
 
 use std::{
-    collections::HashMap,
     future::Future,
-    net::SocketAddr,
     pin::{Pin, pin},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicI32, AtomicU8, Ordering},
+        atomic::{AtomicU8, Ordering},
     },
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
+use cortex_limits::{Interrupt, Monitor};
 use futures::task::AtomicWaker;
-use parking_lot::Mutex;
 use tokio::time::Sleep;
 
 use super::framing::Wire;
 use crate::{
     error::{PgError, SqlState},
-    statement::{CommitShield, Connections, Shielded},
+    statement::{CommitShield, Shielded, SqlSession},
 };
 
 /// A statement shall end.
-const CANCEL: u8 = 1;
+pub(super) const CANCEL: u8 = 1;
 /// The server stops: end the connection when it is idle.
-const DRAIN: u8 = 2;
+pub(super) const DRAIN: u8 = 2;
 /// The server stops: end the connection now.
-const TERMINATE: u8 = 4;
+pub(super) const TERMINATE: u8 = 4;
 
 /// What a session listens to.
 #[derive(Debug, Default)]
@@ -42,12 +39,27 @@ pub(crate) struct Signal {
     /// Why this session ends, if it is not the server's stop.
     reason: OnceLock<PgError>,
     waker: AtomicWaker,
+    /// Reaches a session that is computing and cannot be woken.
+    monitor: OnceLock<Arc<Monitor>>,
 }
 
 impl Signal {
-    fn raise(&self, bit: u8) {
-        self.bits.fetch_or(bit, Ordering::AcqRel);
+    pub(super) fn raise(&self, bit: u8) {
+        self.bits.fetch_or(bit, Ordering::SeqCst);
+        self.interrupt();
         self.waker.wake();
+    }
+
+    fn interrupt(&self) {
+        if let Some(monitor) = self.monitor.get().filter(|_| self.has(CANCEL | TERMINATE)) {
+            monitor.stop(Interrupt::Canceled);
+        }
+    }
+
+    /// Clears the monitor, except for a signal that is still pending.
+    fn restart_monitor(&self) {
+        self.monitor.get().inspect(|monitor| monitor.restart());
+        self.interrupt();
     }
 
     /// Ends the session now, whatever it is doing.
@@ -62,13 +74,14 @@ impl Signal {
     }
 
     fn has(&self, bits: u8) -> bool {
-        self.bits.load(Ordering::Acquire) & bits != 0
+        self.bits.load(Ordering::SeqCst) & bits != 0
     }
 
     /// A cancel that found no statement running is forgotten, as in Postgres.
     pub(crate) fn forget_cancel(&self) {
         if self.has(CANCEL) {
-            self.bits.fetch_and(!CANCEL, Ordering::AcqRel);
+            self.bits.fetch_and(!CANCEL, Ordering::SeqCst);
+            self.restart_monitor();
         }
     }
 
@@ -96,102 +109,6 @@ pub(crate) fn admin_shutdown() -> PgError {
     PgError::fatal(SqlState::ADMIN_SHUTDOWN, "terminating connection due to administrator command")
 }
 
-/// The client's address and ours.
-pub(crate) type Addresses = (SocketAddr, SocketAddr);
-
-/// A session as others reach it.
-#[derive(Debug)]
-struct Entry {
-    /// What its client was told.
-    secret: i32,
-    signal: Arc<Signal>,
-    addresses: Addresses,
-}
-
-/// All sessions by process id.
-#[derive(Debug)]
-pub(crate) struct Registry {
-    sessions: Mutex<HashMap<i32, Entry>>,
-    last_id: AtomicI32,
-    max: usize,
-}
-
-/// A session's place in the registry; dropping it gives it up.
-pub(crate) struct Registration {
-    registry: Arc<Registry>,
-    pub(crate) process_id: i32,
-    pub(crate) secret: i32,
-    pub(crate) signal: Arc<Signal>,
-}
-
-impl Registry {
-    pub(crate) fn new(max: usize) -> Registry {
-        Registry { sessions: Mutex::default(), last_id: AtomicI32::new(0), max }
-    }
-
-    pub(crate) fn register(self: &Arc<Registry>, addresses: Addresses) -> Registration {
-        let signal = Arc::new(Signal::default());
-        let secret: i32 = rand::random();
-        let mut sessions = self.sessions.lock();
-        let process_id = loop {
-            let id = self.last_id.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
-            if id > 0 && !sessions.contains_key(&id) {
-                break id;
-            }
-        };
-        sessions.insert(process_id, Entry { secret, signal: signal.clone(), addresses });
-        Registration { registry: self.clone(), process_id, secret, signal }
-    }
-
-    /// A CancelRequest. A wrong key does nothing and says nothing.
-    pub(crate) fn request_cancel(&self, process_id: i32, secret: i32) {
-        let is_right = |entry: &Entry| entry.secret == secret;
-        if self.sessions.lock().get(&process_id).is_some_and(is_right) {
-            self.raise(process_id, CANCEL);
-        }
-    }
-
-    /// Whether there is such a session.
-    fn raise(&self, process_id: i32, bit: u8) -> bool {
-        let signal = self.sessions.lock().get(&process_id).map(|entry| entry.signal.clone());
-        signal.inspect(|signal| signal.raise(bit)).is_some()
-    }
-
-    /// Idle connections end now, busy ones when they are idle.
-    pub(crate) fn drain(&self) {
-        self.sessions.lock().values().for_each(|entry| entry.signal.raise(DRAIN));
-    }
-
-    /// All connections end now.
-    pub(crate) fn terminate_all(&self) {
-        self.sessions.lock().values().for_each(|entry| entry.signal.raise(TERMINATE));
-    }
-}
-
-impl Connections for Registry {
-    fn cancel(&self, process_id: i32) -> bool {
-        self.raise(process_id, CANCEL)
-    }
-
-    fn terminate(&self, process_id: i32) -> bool {
-        self.raise(process_id, TERMINATE)
-    }
-
-    fn addresses(&self, process_id: i32) -> Option<Addresses> {
-        self.sessions.lock().get(&process_id).map(|entry| entry.addresses)
-    }
-
-    fn max(&self) -> usize {
-        self.max
-    }
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        self.registry.sessions.lock().remove(&self.process_id);
-    }
-}
-
 /// Runs futures of statements next to everything that may end them.
 pub(crate) struct Guard {
     signal: Arc<Signal>,
@@ -201,13 +118,28 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn new(signal: Arc<Signal>, shield: Arc<CommitShield>) -> Guard {
+        signal.monitor.get_or_init(|| shield.monitor().clone());
         Guard { signal, shield, deadline: None }
     }
 
-    /// A statement begins: `statement_timeout` counts from here.
-    pub(crate) fn begin(&mut self, timeout: Option<Duration>) {
-        self.deadline = timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout)));
+    /// Begins a statement: `statement_timeout` counts from here.
+    pub(crate) fn begin(&mut self, sql: &dyn SqlSession) {
+        self.end();
+        if let Some(timeout) = sql.statement_timeout() {
+            self.deadline = Some(Box::pin(tokio::time::sleep(timeout)));
+            // The monitor's clock is real even in a simulation.
+            self.shield
+                .monitor()
+                .set_timeout(crate::simulation::system().is_none().then_some(timeout));
+        }
+        self.shield.monitor().set_budget(sql.query_memory());
+    }
+
+    /// Ends a statement and its timeout.
+    pub(crate) fn end(&mut self) {
+        self.deadline = None;
         self.shield.begin_statement();
+        self.signal.restart_monitor();
     }
 
     /// The statement's result, or the error that ended it. A statement that is committing is not dropped: its outcome counts,
@@ -223,7 +155,9 @@ impl Guard {
             if let Poll::Ready(done) = work.as_mut().poll(cx) {
                 return Poll::Ready(match (done, interruption.take()) {
                     // It ended because it was told to; why, we know better.
-                    (Err(error), Some(why)) if error.code == SqlState::QUERY_CANCELED => Err(why),
+                    (Err(error), why) if error.code == SqlState::QUERY_CANCELED => {
+                        Err(why.or_else(|| self.interrupted(cx)).unwrap_or(error))
+                    }
                     (done, _) => done,
                 });
             }
@@ -293,19 +227,13 @@ impl Guard {
                 return Some(self.signal.reason());
             }
             self.signal.forget_cancel();
-            return Some(PgError::new(
-                SqlState::QUERY_CANCELED,
-                "canceling statement due to user request",
-            ));
+            return Some(Interrupt::Canceled.into());
         }
-        if self.deadline.as_mut()?.as_mut().poll(cx).is_ready() {
+        if self.deadline.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
             self.deadline = None;
-            return Some(PgError::new(
-                SqlState::QUERY_CANCELED,
-                "canceling statement due to statement timeout",
-            ));
+            return Some(Interrupt::Timeout.into());
         }
-        None
+        cortex_limits::check().err().map(PgError::from)
     }
 }
 

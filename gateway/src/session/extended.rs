@@ -37,14 +37,13 @@ impl Session {
             self.names.check_new_statement(&name)?;
         }
         let text = message.sql.read(encoding)?;
-        let statements = self.sql.parse(&text)?;
+        self.guard.begin(&*self.sql);
+        let statements = self.parse_text(&text).await?;
         let statement = match statements.as_slice() {
             [] => Statement::new(None, (*text).into(), false),
             [one] => {
-                self.guard.begin(self.sql.statement_timeout());
                 let work = self.sql.prepare(one, &message.parameter_oids);
                 let prepared = self.guard.run(&mut self.wire, work).await;
-                self.guard.begin(None);
                 Statement::new(Some(prepared?), one.sql.clone(), false)
             }
             _ => {
@@ -54,6 +53,7 @@ impl Session {
                 ));
             }
         };
+        self.guard.end();
         self.names.keep_statement(&name, statement)?;
         self.tell();
         encode::bare(&mut self.wire.out, Bare::ParseComplete);
@@ -144,9 +144,9 @@ impl Session {
         let mut portal = self.names.portal_to_run(&name).ok_or_else(|| no_portal(&name))?;
         self.log.run(&portal.sql);
         let before = self.sql.transaction_status();
-        self.guard.begin(self.sql.statement_timeout());
+        self.guard.begin(&*self.sql);
         let result = self.run_portal(&mut portal, message.rows_max).await;
-        self.guard.begin(None);
+        self.guard.end();
         result?;
         self.forget_deallocated();
         let after = self.sql.transaction_status();

@@ -178,6 +178,11 @@ impl Wire {
         matches!(self.stream, Stream::Tls(_))
     }
 
+    pub(crate) fn encryption(&self) -> Option<crate::statement::Encryption> {
+        let Stream::Tls(stream) = &self.stream else { return None };
+        crate::tls::encryption(stream.get_ref().1)
+    }
+
     /// Whether bytes are waiting that no message has claimed.
     pub(crate) fn has_unread(&self) -> bool {
         !self.inbound.is_empty()

@@ -8,13 +8,17 @@ use std::{borrow::Cow, net::SocketAddr, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 
-use crate::{error::PgError, statement::LogSettings};
+use crate::{
+    error::{PgError, SqlState},
+    statement::LogSettings,
+};
 
 /// Bytes of a statement that are logged.
 const STATEMENT_BYTES_MAX: usize = 8 << 10;
 
 /// What stands in the place of a password.
 const MASK: &str = "********";
+const PASSWORD: &str = "password";
 
 /// Who is connected, and what they said last.
 pub(super) struct SessionLog {
@@ -79,10 +83,18 @@ impl SessionLog {
 
     pub fn failed(&self, settings: LogSettings, error: &PgError) {
         if settings.failures {
+            let (mut statement, mut message) = (self.statement(), error.message.as_str());
+            // In a mistyped statement, anything after the word may be the password.
+            if error.code == SqlState::SYNTAX_ERROR
+                && let Some(at) = statement.to_ascii_lowercase().find(PASSWORD)
+            {
+                statement.replace_range(at + PASSWORD.len().., &format!(" {MASK}"));
+                message = "syntax error";
+            }
             tracing::warn!(
-                target: "statements", code = error.code.0, error = error.message,
+                target: "statements", code = error.code.0, error = message,
                 detail = error.detail, process = self.process_id, user = self.user,
-                database = self.database, client = %self.client, statement = self.statement(),
+                database = self.database, client = %self.client, statement,
                 "a statement failed"
             );
         }
@@ -132,13 +144,12 @@ fn logged(sql: &str) -> String {
 /// Masks what follows the word "password": a literal of any kind, or a word behind `=` as
 /// connection strings have it.
 fn without_passwords(sql: &str) -> Cow<'_, str> {
-    const WORD: &str = "password";
     let lower = sql.to_ascii_lowercase();
     let mut masked = String::new();
     let mut copied = 0;
     let mut from = 0;
-    while let Some(at) = lower[from..].find(WORD) {
-        let word_end = from + at + WORD.len();
+    while let Some(at) = lower[from..].find(PASSWORD) {
+        let word_end = from + at + PASSWORD.len();
         from = word_end;
         let rest = &sql[word_end..];
         let value = rest.trim_start();

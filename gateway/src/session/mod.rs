@@ -20,7 +20,7 @@ use crate::{
     error::{PgError, SqlState},
     listener::Shared,
     names::Names,
-    statement::SqlSession,
+    statement::{Connections, SqlSession},
 };
 
 /// Passwords.
@@ -50,15 +50,19 @@ pub(crate) mod message;
 /// Rows of a portal.
 mod portal;
 
+/// Sessions by process ID.
+pub(crate) mod registry;
+
 /// Query.
 mod simple;
 
 /// TLS, startup packet, authentication.
 mod startup;
 
-use cancel::{Addresses, Guard, Registration, Signal};
+use cancel::{Guard, Signal};
 use framing::{Frame, Phase, Stream, Wire};
 use log::SessionLog;
+use registry::{Addresses, Client, Registration};
 use startup::{Parameters, Start};
 
 /// From accept to the first ReadyForQuery; who takes longer holds a place that others want.
@@ -106,9 +110,10 @@ pub(crate) async fn run(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>
         Ok(Err(error)) => Some(error),
         Err(panic) => Some(panicked(panic.as_ref())),
     };
-    // Who waits for a server to start asks it again and again.
+    // Health checks ask again and again, and close when they are asked for a password.
     let is_worth_a_word = |error: &&PgError| {
-        ![SqlState::CANNOT_CONNECT_NOW, SqlState::ADMIN_SHUTDOWN].contains(&error.code)
+        ![SqlState::CANNOT_CONNECT_NOW, SqlState::ADMIN_SHUTDOWN, SqlState::CONNECTION_FAILURE]
+            .contains(&error.code)
     };
     if let Some(error) = error.as_ref().filter(is_worth_a_word) {
         let (code, why) = (error.code.0, error.message.as_str());
@@ -159,9 +164,9 @@ async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> R
         })?,
         () = shared.stopping.cancelled() => return Err(cancel::admin_shutdown()),
     };
-    let Some(Started { sql, registration, place, log }) = started else { return Ok(()) };
+    let Some(Started { sql, registration, log }) = started else { return Ok(()) };
     let signal = registration.signal.clone();
-    let ended = signal.clone();
+    let (ended, monitor) = (signal.clone(), sql.shield().monitor().clone());
     sql.shield().on_end(move |reason| ended.end(reason));
     let mut session = Session {
         wire: std::mem::replace(wire, Wire::new(Stream::Closed)),
@@ -176,7 +181,7 @@ async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> R
         is_ready: true,
     };
     session.log.connected(session.sql.log_settings());
-    let result = AssertUnwindSafe(session.serve()).catch_unwind().await;
+    let result = AssertUnwindSafe(monitor.over(session.serve())).catch_unwind().await;
     let error = match result {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error),
@@ -189,7 +194,7 @@ async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> R
         panicked(panic.as_ref());
     }
     // Its place is free once the SQL side has let go, not when a slow client has read its last message.
-    drop((registration, place));
+    drop(registration);
     end(&mut session.wire, error).await;
     Ok(())
 }
@@ -198,7 +203,6 @@ async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> R
 struct Started {
     sql: Box<dyn SqlSession>,
     registration: Registration,
-    place: tokio::sync::OwnedSemaphorePermit,
     log: SessionLog,
 }
 
@@ -208,10 +212,16 @@ async fn start(
     addresses: Addresses,
     shared: &Arc<Shared>,
 ) -> Result<Option<Started>, PgError> {
-    let parameters: Parameters = match startup::negotiate(wire, shared.tls.as_ref()).await? {
+    let settings = shared.registry.settings();
+    let parameters: Parameters = match startup::negotiate(wire, settings.tls.as_ref()).await? {
         Start::Session(parameters) => parameters,
         Start::Cancel { process_id, secret } => {
-            shared.registry.request_cancel(process_id, secret);
+            // A load balancer may have sent it to another gateway than the session's.
+            if !shared.registry.cancel_with_key(process_id, secret)
+                && let Some(service) = shared.service.get()
+            {
+                service.forward_cancel(process_id, secret).await;
+            }
             return Ok(None);
         }
         Start::Gone => return Ok(None),
@@ -222,18 +232,13 @@ async fn start(
             "the database system is starting up",
         ));
     };
-    let end_point = shared.end_point.get().map(Vec::as_slice);
+    let end_point = settings.end_point.as_deref();
     let service = service.as_ref();
     startup::authenticate(wire, service, &parameters, addresses.0.ip(), end_point).await?;
     // After the password, so that nobody without one takes a place away.
-    let Ok(place) = shared.places.clone().try_acquire_owned() else {
-        return Err(PgError::fatal(
-            SqlState::TOO_MANY_CONNECTIONS,
-            "sorry, too many clients already",
-        )
-        .with_hint("Close connections, use a pool, or start with a larger --max-connections."));
-    };
-    let registration = shared.registry.register(addresses);
+    let may_use_reserve = service.may_use_reserve(&parameters.user);
+    let client = Client { addresses, encryption: wire.encryption(), may_use_reserve };
+    let registration = shared.registry.register(service.process_prefix(), client)?;
     let Parameters { user, database, options, .. } = &parameters;
     let process_id = registration.process_id;
     let mut sql = service.open(user, database, process_id, options).await?;
@@ -245,7 +250,7 @@ async fn start(
     encode::ready_for_query(&mut wire.out, sql.transaction_status());
     wire.flush().await;
     let log = SessionLog::new(user, database, addresses.0, process_id);
-    Ok(Some(Started { sql, registration, place, log }))
+    Ok(Some(Started { sql, registration, log }))
 }
 
 /// Sends the settings that have changed. From a new `client_encoding` on the connection speaks it.
@@ -331,7 +336,7 @@ impl Session {
                 self.log.hear(frame.kind, &frame.body);
                 self.parse(frame.body).await?;
             }
-            b'B' => self.bind(frame.body)?,
+            b'B' => cortex_limits::guard(|| self.bind(frame.body))??,
             b'D' => self.describe(frame.body)?,
             b'E' => {
                 let begun = self.begun();
@@ -368,7 +373,7 @@ impl Session {
     /// Sends an error and tells the SQL side that its transaction has failed.
     async fn report(&mut self, error: &PgError) {
         self.log.failed(self.sql.log_settings(), error);
-        self.guard.begin(None);
+        self.guard.end();
         self.sql.failed().await;
         self.drop_portals_outside_transaction();
         self.tell();

@@ -65,16 +65,17 @@ impl Session {
         self.names.drop_statement("");
         drop(self.names.take_portal(""));
         let text = text.read(self.wire.encoding())?;
+        self.guard.begin(&*self.sql);
         if let Some((prepared, values)) = self.sql.repeated(&text) {
-            self.guard.begin(self.sql.statement_timeout());
             let done = self.run_prepared(&prepared, values, true).await?;
             self.end_implicit().await?;
             self.tell();
             done.write(&mut self.wire.out);
             return Ok(());
         }
-        let statements = self.sql.parse(&text)?;
+        let statements = self.parse_text(&text).await?;
         let Some((last, others)) = statements.split_last() else {
+            self.guard.end();
             self.end_implicit().await?;
             Completion::Empty.write(&mut self.wire.out);
             return Ok(());
@@ -86,6 +87,7 @@ impl Session {
             let done = self.run_statement(statement, false).await?;
             self.tell();
             done.write(&mut self.wire.out);
+            self.guard.begin(&*self.sql);
         }
         let done = self.run_statement(last, others.is_empty()).await?;
         self.end_implicit().await?;
@@ -94,12 +96,16 @@ impl Session {
         Ok(())
     }
 
+    /// Parses a query text as part of its first statement, which may be cancelled meanwhile.
+    pub(super) async fn parse_text(&mut self, text: &str) -> Result<Vec<ParsedStatement>, PgError> {
+        self.guard.run(&mut self.wire, async { self.sql.parse(text) }).await
+    }
+
     async fn run_statement(
         &mut self,
         statement: &ParsedStatement,
         autocommit: bool,
     ) -> Result<Completion, PgError> {
-        self.guard.begin(self.sql.statement_timeout());
         let Session { wire, guard, sql, .. } = self;
         let prepared = guard.run(wire, sql.prepare(statement, &[])).await?;
         self.run_prepared(&prepared, Vec::new(), autocommit).await
@@ -114,7 +120,7 @@ impl Session {
         let Session { wire, guard, sql, .. } = self;
         let execution = guard.run(wire, sql.execute(prepared, values, autocommit)).await?;
         let done = self.deliver(execution, autocommit).await?;
-        self.guard.begin(None);
+        self.guard.end();
         self.forget_deallocated();
         Ok(done)
     }

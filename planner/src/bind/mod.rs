@@ -228,6 +228,7 @@ impl<'a> Binder<'a> {
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, PlanError>,
     ) -> Result<T, PlanError> {
+        cortex_limits::poll();
         self.nodes += 1;
         if self.nodes > NODES_MAX {
             return Err(PlanError::new(

@@ -29,6 +29,7 @@ const STACK_SEGMENT: usize = 4 * 1024 * 1024;
 
 /// The expression over the plan whose columns it names.
 pub(crate) fn lower(expr: &TypedExpr) -> Result<Expr, PlanError> {
+    cortex_limits::poll();
     stacker::maybe_grow(STACK_RED_ZONE, STACK_SEGMENT, || lower_form(expr))
         .map_err(|error| error.at(expr.position))
 }

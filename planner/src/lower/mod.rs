@@ -85,6 +85,9 @@ mod correlated;
 /// Correlated subqueries of any other shape.
 mod dependent;
 
+/// DISTINCT aggregates of large inputs.
+pub mod distinct_groups;
+
 /// Columns whose computation is more than their value.
 mod volatile;
 

@@ -23,7 +23,7 @@ use super::{
     long_conjunctions::{Rebalanced, stack_needed},
     volatile::OnlyReader,
 };
-use crate::{PlanError, PlanErrorKind, operators::tables_read};
+use crate::{PlanError, PlanErrorKind, interruptible::Interruptible, operators::tables_read};
 
 /// No analyzer rule runs: types, names and casts are ours.
 pub fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
@@ -50,7 +50,7 @@ pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     rules.insert(common.unwrap_or(rules.len()), Arc::new(EqualCalls));
     let filters = rules.iter().position(|rule| rule.name() == "push_down_filter");
     rules.insert(filters.unwrap_or(0), Arc::new(LateProjections));
-    rules
+    rules.into_iter().map(|rule| Arc::new(Interruptible(rule)) as _).collect()
 }
 
 /// Optimizes a plan by the rules that may change it: each of them walks the whole plan.
@@ -105,11 +105,15 @@ const FOR_CATALOGS: [&str; 15] = [
 /// As many as DataFusion makes of its own accord.
 const PASSES_MAX: usize = 3;
 
+/// More joins are done in the order in which they are written. Reordering takes cubic time and
+/// cannot be interrupted.
+const REORDERED_JOINS_MAX: usize = 100;
+
 /// What a plan has that only some rules are about. Those that unnest subqueries make all of it.
 #[derive(Default)]
 struct Parts {
     subqueries: bool,
-    joins: bool,
+    n_joins: usize,
     unions: bool,
     distinct: bool,
     groups: bool,
@@ -123,7 +127,7 @@ impl Parts {
         plan.apply(|node| {
             match node {
                 LogicalPlan::Subquery(_) => parts.subqueries = true,
-                LogicalPlan::Join(_) => parts.joins = true,
+                LogicalPlan::Join(_) => parts.n_joins += 1,
                 LogicalPlan::Union(_) => parts.unions = true,
                 LogicalPlan::Distinct(_) => parts.distinct = true,
                 LogicalPlan::Aggregate(_) => parts.groups = true,
@@ -135,13 +139,15 @@ impl Parts {
                 parts.subqueries |= expr.exists(|part| Ok(is_subquery(part)))?;
                 Ok(TreeNodeRecursion::Continue)
             })?;
-            let is_done = parts.subqueries;
-            Ok(if is_done { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+            Ok(TreeNodeRecursion::Continue)
         })?;
         Ok(parts)
     }
 
     fn may_need(&self, rule: &str) -> bool {
+        if rule == "eliminate_cross_join" && self.n_joins > REORDERED_JOINS_MAX {
+            return false;
+        }
         self.subqueries
             || match rule {
                 "rewrite_set_comparison"
@@ -152,7 +158,7 @@ impl Parts {
                 | "extract_equijoin_predicate"
                 | "eliminate_cross_join"
                 | "filter_null_join_keys"
-                | "eliminate_outer_join" => self.joins,
+                | "eliminate_outer_join" => self.n_joins > 0,
                 "optimize_unions" | "unions_to_filter" => self.unions,
                 "replace_distinct_aggregate" => self.distinct,
                 // DISTINCT becomes a group.

@@ -3,7 +3,10 @@
 //! Such a call is a List; an Unnest makes its elements rows. Several calls side by side run in step, the shorter ones padded with
 //! NULL, as Postgres does.
 
-use cortex_functions::{lower as functions, registry};
+use cortex_functions::{
+    lower as functions, registry,
+    series::{self, ORDINALITY_COLUMN, SERIES_COLUMN},
+};
 use cortex_shard_api::{SqlType, TypeMod};
 use datafusion::{
     common::{
@@ -58,9 +61,18 @@ pub(super) fn expand(
     }
     let collated: Vec<Collated> = calls.iter().map(|call| call.collation()).collect();
     let mut lists = Vec::new();
-    let mut found = Vec::new();
+    let (mut found, mut has_series) = (Vec::new(), false);
     for call in &calls {
         let (list, outputs) = call_list(call)?;
+        let (list, name) = match series::bounds(&list) {
+            Some(bounds) => (bounds, SERIES_COLUMN),
+            // An alias must not pass for a mark.
+            None if name.starts_with(SERIES_COLUMN) || name.starts_with(ORDINALITY_COLUMN) => {
+                (list, "set")
+            }
+            None => (list, name),
+        };
+        has_series |= name == SERIES_COLUMN;
         let column = binder.fresh(name);
         let is_set = call.has_set();
         exprs.push(list.clone().alias(&column));
@@ -78,7 +90,7 @@ pub(super) fn expand(
             *list = Expr::Column(column.clone());
         }
     }
-    let ordinal = binder.fresh("ordinality");
+    let ordinal = binder.fresh(if has_series { ORDINALITY_COLUMN } else { "ordinality" });
     if ordinality {
         let args = match lists.is_empty() {
             // One row, for a function that returns no set.
@@ -137,7 +149,9 @@ pub(super) fn expand(
     Ok((builder.build().map_err(engine_error)?, columns))
 }
 
-/// Cuts the series directly below a LIMIT after the rows that it reads, so a series may be endless.
+/// Cuts the series directly below a LIMIT after the rows that it reads.
+///
+/// A correlated LIMIT becomes a filter, which would read an endless series to its end.
 pub(super) fn limit_series(
     plan: LogicalPlan,
     limit: &Expr,
@@ -145,7 +159,7 @@ pub(super) fn limit_series(
 ) -> Result<LogicalPlan, PlanError> {
     let cut = |expr: Expr| {
         expr.transform_up(|expr| {
-            Ok(match functions::limited_series(&expr, limit, offset) {
+            Ok(match series::limited(&expr, limit, offset) {
                 Some(limited) => Transformed::yes(limited),
                 None => Transformed::no(expr),
             })

@@ -32,6 +32,7 @@ use super::{
     distinct_rows, engine_error,
     expr::{lower, lower_native_subquery, subquery_node},
     filtered, project,
+    set_returning::limit_series,
     volatile::is_volatile_plan,
 };
 use crate::{
@@ -205,7 +206,7 @@ impl Binder<'_> {
         let nested = self.bind_nested(query, scope, clause)?;
         let subquery = SubqueryExpr {
             kind: SubqueryKind::Exists,
-            plan: Arc::new(bare_rows(nested.relational.plan)?),
+            plan: Arc::new(limit_series(bare_rows(nested.relational.plan)?, &lit(1_i64), None)?),
             outer: nested.outer,
             shape: nested.relational.shape,
         };

@@ -16,6 +16,7 @@ use std::{
 };
 
 use cortex_functions::{
+    bounded::bound_partitions,
     broadcast_rows::{BROADCAST_BYTES_MAX, BroadcastRowsExec},
     leaf,
     table_scan::TableScanExec,
@@ -66,7 +67,7 @@ pub(super) async fn gather(
         return Ok(Gathered::Sent(sides.into_iter().map(|side| side.rows).collect()));
     }
     let mut sides: Vec<Option<Side>> = sides.into_iter().map(Some).collect();
-    Ok(Gathered::Here(here(fragment, shards, &mut sides)?))
+    Ok(Gathered::Here(bound_partitions(here(fragment, shards, &mut sides)?)?))
 }
 
 /// The rows of a small side: all, or the first ones and what comes behind them.
@@ -80,9 +81,9 @@ async fn collect(mut input: SendableRecordBatchStream, context: &TaskContext) ->
     let (mut rows, mut counter) = (Vec::new(), RecordBatchMemoryCounter::new());
     while let Some(batch) = input.next().await {
         let batch = batch?;
-        held.try_grow(counter.count_batch(&batch))?;
+        let fits = held.try_grow(counter.count_batch(&batch)).is_ok();
         rows.push(batch);
-        if held.size() > BROADCAST_BYTES_MAX {
+        if !fits || held.size() > BROADCAST_BYTES_MAX {
             return Ok(Side { rows, rest: Some(input) });
         }
     }

@@ -62,6 +62,7 @@ pub use row_wise::RowWiseExec;
 pub use scatter::ShardFragmentExec;
 pub use session::{runtime, session_config, session_state, task_context, without_shards};
 pub use statement::{Copies, CopyUse, StatementContext};
+pub(crate) use table::estimated_size;
 pub use table::{IDENTITY_KEY, IDENTITY_VERSION, has_joins, provider, tables_read};
 
 /// Splits a batch into a stream of batches with at most `n_rows_max` rows.

@@ -28,6 +28,7 @@ use datafusion::{
         projection::ProjectionExec,
         sorts::{sort::SortExec, sort_preserving_merge::SortPreservingMergeExec},
         union::UnionExec,
+        unnest::UnnestExec,
         windows::{BoundedWindowAggExec, WindowAggExec},
     },
 };
@@ -118,6 +119,7 @@ pub(super) fn runs_inputs_once(plan: &dyn ExecutionPlan) -> bool {
         || plan.is::<BoundedWindowAggExec>()
         || plan.is::<HashJoinExec>()
         || plan.is::<UnionExec>()
+        || plan.is::<UnnestExec>()
         || plan.is::<InOrderExec>()
 }
 

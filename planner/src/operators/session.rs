@@ -5,11 +5,12 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use cortex_limits::Monitor;
 use datafusion::{
     error::Result,
     execution::{
         SessionState, SessionStateBuilder, TaskContext, config::SessionConfig,
-        disk_manager::DiskManagerBuilder, memory_pool::FairSpillPool, runtime_env::RuntimeEnv,
+        runtime_env::RuntimeEnv,
     },
     functions_aggregate::first_last::first_value_udaf,
 };
@@ -20,12 +21,10 @@ use crate::{
     rules,
 };
 
-/// DataFusion's own number, 10 MB, would leave nothing of a small `cortex.query_memory`.
-const SORT_MERGE_PART: usize = 8;
-
 /// Memory of a query for each row of a batch. A merge holds a batch of every shard and cannot
 /// spill them, so batches shrink with `cortex.query_memory`.
 const MEMORY_PER_BATCH_ROW: usize = 4096;
+const BATCH_ROWS_MIN: usize = 64;
 
 /// Settings of every statement.
 ///
@@ -35,15 +34,13 @@ const MEMORY_PER_BATCH_ROW: usize = 4096;
 ///   of the gateway, which for the sizes that reach it costs more than it gives and would stand between a fragment and
 ///   the operators that belong into it.
 /// - No dynamic filters: they are shared state between a fragment and the gateway, which a remote shard could not see.
-/// - A sort keeps a part of the memory for merging what it wrote to disk: no more than `SORT_MERGE_PART` of it.
 /// - Statistics are not collected: we have none to give while planning.
 pub fn session_config(batch_rows: usize, memory_bytes: usize) -> SessionConfig {
     static COMMON: LazyLock<SessionConfig> = LazyLock::new(common_config);
-    let batch_rows = batch_rows.min(memory_bytes.div_ceil(MEMORY_PER_BATCH_ROW)).max(1);
+    let batch_rows =
+        batch_rows.min(memory_bytes.div_ceil(MEMORY_PER_BATCH_ROW).max(BATCH_ROWS_MIN)).max(1);
     let mut config = COMMON.clone().with_batch_size(batch_rows);
-    let execution = &mut config.options_mut().execution;
-    let merge_bytes = execution.sort_spill_reservation_bytes.min(memory_bytes / SORT_MERGE_PART);
-    execution.sort_spill_reservation_bytes = merge_bytes;
+    cortex_functions::bounded::limit_merge_reserve(&mut config, memory_bytes);
     config
 }
 
@@ -66,16 +63,9 @@ fn common_config() -> SessionConfig {
     config
 }
 
-/// Memory of queries, shared fairly among those of their operators that can spill. Exceeding it is
-/// `Failure::OutOfMemory`.
+/// Returns a runtime with its own memory budget. Exceeding it is `Failure::OutOfMemory`.
 pub fn runtime(memory_bytes: usize) -> Result<Arc<RuntimeEnv>> {
-    // Caches of files and of where they are, which nothing here has.
-    static COMMON: LazyLock<RuntimeEnv> = LazyLock::new(RuntimeEnv::default);
-    Ok(Arc::new(RuntimeEnv {
-        memory_pool: Arc::new(FairSpillPool::new(memory_bytes)),
-        disk_manager: Arc::new(DiskManagerBuilder::default().build()?),
-        ..COMMON.clone()
-    }))
+    cortex_functions::bounded::runtime(Monitor::new(memory_bytes))
 }
 
 /// A state that plans distributed statements: DataFusion's planner with our rules, logical and physical. Its plans run in a

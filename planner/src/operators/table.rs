@@ -67,6 +67,37 @@ pub fn tables_read(plan: &LogicalPlan) -> BTreeSet<Oid> {
     tables
 }
 
+/// Returns a generous estimate of the rows that a plan reads and of their bytes, or `None` if it
+/// has no statistics or creates rows.
+pub(crate) fn estimated_size(
+    plan: &LogicalPlan,
+    statement: &StatementContext,
+) -> Option<(f64, f64)> {
+    /// Joins rarely return more than this multiple of their inputs.
+    const JOIN_FACTOR: f64 = 4.0;
+    let factor = match plan {
+        LogicalPlan::Unnest(_) | LogicalPlan::RecursiveQuery(_) => return None,
+        LogicalPlan::TableScan(scan) => {
+            let provider = source_as_provider(&scan.source).ok()?;
+            let Some(table) = provider.downcast_ref::<ShardedTable>() else {
+                return Some((0.0, 0.0));
+            };
+            let statistics = statement.statistics(&table.table.descriptor)?;
+            let all: Vec<usize> = (0..table.positions.len()).collect();
+            let read = scan.projection.as_ref().unwrap_or(&all).iter();
+            let columns = read.filter_map(|at| statistics.columns.get(*table.positions.get(*at)?));
+            let width: f64 = columns.flatten().map(|column| column.width).sum();
+            return Some((statistics.n_rows, statistics.n_rows * width));
+        }
+        LogicalPlan::Join(_) => JOIN_FACTOR,
+        _ => 1.0,
+    };
+    plan.inputs().into_iter().try_fold((0.0, 0.0), |sum, input| {
+        let (n_rows, bytes) = estimated_size(input, statement)?;
+        Some((sum.0 + factor * n_rows, sum.1 + factor * bytes))
+    })
+}
+
 /// One version of a table.
 struct ShardedTable {
     table: Arc<catalog::Table>,

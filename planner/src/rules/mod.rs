@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use cortex_functions::series::StreamSeries;
 use datafusion::{
     error::Result,
     physical_optimizer::{PhysicalOptimizerRule, optimizer::PhysicalOptimizer},
     physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions},
 };
+
+use crate::interruptible::Interruptible;
 
 /// Where the rows of a fragment are: shards, copies, shard key.
 mod placement;
@@ -83,6 +86,7 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
         }
     }
     rules.insert(0, Arc::new(AskClosely));
+    rules.insert(0, Arc::new(StreamSeries));
     let position = |rules: &[Arc<dyn PhysicalOptimizerRule + Send + Sync>], name: &str| {
         rules.iter().position(|rule| rule.name() == name)
     };
@@ -98,12 +102,13 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules.insert(end + 3, Arc::new(KeepUnionOrder));
     rules.insert(end + 4, Arc::new(SortMergeInputs));
     rules.insert(end + 5, Arc::new(KeepCallOrder));
-    rules
+    rules.into_iter().map(|rule| Arc::new(Interruptible(rule)) as _).collect()
 }
 
 /// Those of the rules without which plans would be wrong, or would not run or end.
 pub fn local_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
-    const NEEDED: [&str; 9] = [
+    const NEEDED: [&str; 10] = [
+        "StreamSeries",
         "AskClosely",
         "OutputRequirements",
         "join_selection",

@@ -40,6 +40,7 @@ pub fn canonical(text: &str) -> Result<Box<str>, ValueError> {
 
 impl std::fmt::Display for Json {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        cortex_limits::poll();
         match self {
             Json::Null => f.write_str("null"),
             Json::Bool(true) => f.write_str("true"),
@@ -173,6 +174,7 @@ impl<'a> Parser<'a> {
     }
 
     fn value(&mut self) -> Result<Json, ValueError> {
+        cortex_limits::poll();
         let value = match self.token {
             Token::ObjectStart => return self.nested(Self::object),
             Token::ArrayStart => return self.nested(Self::array),

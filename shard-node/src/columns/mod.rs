@@ -49,6 +49,7 @@ use std::{
     time::Duration,
 };
 
+use cortex_limits::process;
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, SqlType, StorageId,
     client::{Access, ScanSpec},
@@ -70,6 +71,10 @@ const ROWS_MIN: u64 = 8192;
 
 /// A copy that was scanned within this time makes no room for others.
 const IDLE_MIN: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(30) };
+
+/// The column caches of all shards of a process take at most this part of its memory.
+const PROCESS_PART: usize = 5;
+static PROCESS_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// When a shard keeps columns.
 #[derive(Clone, Copy, Debug)]
@@ -225,7 +230,9 @@ impl Budget {
     fn reserve(&self, bytes: usize, copy: &ColumnCopy) -> Option<Reserved> {
         loop {
             let reserved = Reserved::new(&self.copies.bytes, bytes);
-            if self.copies.bytes.load(Ordering::Relaxed) <= self.memory_bytes {
+            if self.copies.bytes.load(Ordering::Relaxed) <= self.memory_bytes
+                && PROCESS_BYTES.load(Ordering::Relaxed) <= process::share(PROCESS_PART)
+            {
                 return Some(reserved);
             }
             drop(reserved);
@@ -248,20 +255,22 @@ struct Reserved {
 
 impl Reserved {
     fn new(all: &Arc<AtomicUsize>, bytes: usize) -> Reserved {
-        all.fetch_add(bytes, Ordering::Relaxed);
-        Reserved { all: all.clone(), bytes }
+        let mut reserved = Reserved { all: all.clone(), bytes: 0 };
+        reserved.resize(bytes);
+        reserved
     }
 
     /// From now on for so many bytes.
     fn resize(&mut self, bytes: usize) {
-        self.all.fetch_add(bytes, Ordering::Relaxed);
-        self.all.fetch_sub(std::mem::replace(&mut self.bytes, bytes), Ordering::Relaxed);
+        let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        self.all.fetch_add(change, Ordering::Relaxed);
+        PROCESS_BYTES.fetch_add(change, Ordering::Relaxed);
     }
 }
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.resize(0);
     }
 }
 

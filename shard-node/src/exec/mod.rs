@@ -10,24 +10,20 @@ use std::{
 };
 
 use cortex_functions::{
-    codec,
+    bounded, codec,
     failure::shard_error,
     fragment::PlanFragment,
     lookup_join::{KeyTapExec, Site, add_lookups},
     table_scan::{COPIED_ROWS, FragmentSource, TableScanExec},
 };
+use cortex_limits::Monitor;
 use cortex_shard_api::{
     ShardError,
     client::{BatchStream, Fragment, ScanSource, ScanSpec},
     report::{FragmentReport, OPERATORS_REPORTED_MAX, OperatorCounts},
 };
 use datafusion::{
-    execution::{
-        TaskContext,
-        config::SessionConfig,
-        memory_pool::FairSpillPool,
-        runtime_env::{RuntimeEnv, RuntimeEnvBuilder},
-    },
+    execution::{TaskContext, config::SessionConfig},
     physical_plan::{ExecutionPlan, joins::NestedLoopJoinExec, metrics::MetricsSet},
 };
 use futures::{StreamExt, stream};
@@ -35,22 +31,19 @@ use futures::{StreamExt, stream};
 /// Maximum number of rows in a batch of a fragment.
 const BATCH_ROWS: usize = 8192;
 
-/// Runs fragments within one memory bound, shared by all that run at the same time.
+/// Runs each fragment within the memory budget of its statement.
 pub struct FragmentRunner {
-    runtime: Arc<RuntimeEnv>,
+    /// The budget of a fragment that runs without a monitor.
+    memory_bytes: usize,
     /// The settings of every fragment.
     config: SessionConfig,
 }
 
 impl FragmentRunner {
-    /// Operators that can spill do so when their share of `memory_bytes` is used up; others fail with `LimitExceeded`.
+    /// Operators that can spill do so when the budget is used up; others fail with 53200.
     pub fn new(memory_bytes: usize) -> Result<FragmentRunner, ShardError> {
-        let runtime = RuntimeEnvBuilder::new()
-            .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes)))
-            .build_arc()
-            .map_err(|error| shard_error(&error))?;
         let config = SessionConfig::new().with_batch_size(BATCH_ROWS).with_target_partitions(1);
-        Ok(FragmentRunner { runtime, config })
+        Ok(FragmentRunner { memory_bytes, config })
     }
 
     /// Starts a plan over the rows of `source`. Nothing is read before the stream is polled. The report is filled before the
@@ -61,7 +54,8 @@ impl FragmentRunner {
         source: Arc<dyn ScanSource>,
         report: Option<Arc<FragmentReport>>,
     ) -> Result<BatchStream, ShardError> {
-        let plan = add_lookups(plan, &InShard(&*source)).map_err(|error| shard_error(&error))?;
+        let plan = add_lookups(plan, &InShard(&*source)).and_then(bounded::bound);
+        let plan = plan.map_err(|error| shard_error(&error))?;
         // The gateway chooses the batch size of the scans by its memory; sorts must not exceed it.
         let mut batch_rows = BATCH_ROWS;
         each_scan(&plan, &mut |scan| {
@@ -70,7 +64,9 @@ impl FragmentRunner {
             }
             Ok(())
         })?;
-        let config = self.config.clone().with_batch_size(batch_rows);
+        let monitor = Monitor::current().unwrap_or_else(|| Monitor::new(self.memory_bytes));
+        let mut config = self.config.clone().with_batch_size(batch_rows);
+        bounded::limit_merge_reserve(&mut config, monitor.budget());
         let config = config.with_extension(Arc::new(FragmentSource(source)));
         let context = TaskContext::new(
             None,
@@ -80,7 +76,7 @@ impl FragmentRunner {
             Default::default(),
             Default::default(),
             Default::default(),
-            self.runtime.clone(),
+            bounded::runtime(monitor).map_err(|error| shard_error(&error))?,
         );
         let mut batches =
             plan.execute(0, Arc::new(context)).map_err(|error| shard_error(&error))?;

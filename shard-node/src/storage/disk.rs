@@ -305,12 +305,19 @@ impl DiskStorage {
         trackers.iter_mut().for_each(Tracker::end_write);
         committed?;
         for (hot_keys, keyspace) in hot_keys.iter_mut().zip(&self.keyspaces) {
-            if hot_keys.take_due() {
+            let bytes = keyspace.tree.active_memtable().size();
+            if hot_keys.take_due() || (bytes >= SMALL_MEMTABLE_BYTES && is_over_share(bytes)) {
                 keyspace.rotate_memtable()?;
             }
         }
         Ok(())
     }
+}
+
+/// Returns true if a memtable of this size is too large for the memory of the process.
+fn is_over_share(bytes: u64) -> bool {
+    const MEMTABLE_PART: usize = 64;
+    bytes >= cortex_limits::process::share(MEMTABLE_PART) as u64
 }
 
 impl Storage for DiskStorage {

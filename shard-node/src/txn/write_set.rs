@@ -15,6 +15,7 @@
 use std::{collections::VecDeque, ops::Bound, path::PathBuf, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
+use cortex_limits::{Monitor, process};
 use parking_lot::RwLock;
 use smallvec::{SmallVec, smallvec};
 
@@ -230,9 +231,14 @@ impl WriteSet {
         Ok(())
     }
 
-    /// Moves the set to disk if it outgrew its budget.
+    /// Moves the set to disk if it exceeds its own budget or its statement's, or memory is short.
     pub(crate) fn maybe_spill(&mut self) -> Result<(), StorageError> {
-        if self.bytes < self.budget { Ok(()) } else { self.spill() }
+        /// A smaller set is not worth a run on disk.
+        const EARLY_BYTES_MIN: usize = 4 << 20;
+        let is_early = self.bytes >= EARLY_BYTES_MIN
+            && (Monitor::current().is_some_and(|it| self.bytes >= it.budget())
+                || process::is_short());
+        if is_early || self.bytes >= self.budget { self.spill() } else { Ok(()) }
     }
 
     fn spill(&mut self) -> Result<(), StorageError> {

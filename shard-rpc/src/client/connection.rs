@@ -20,8 +20,9 @@ use tokio::{
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use tonic::{Streaming, transport::Channel};
+use tonic::Streaming;
 
+use super::flight_channels::FlightChannels;
 use super::{Entered, Shared};
 use crate::protocol::{
     TABLES_MAX,
@@ -63,7 +64,7 @@ pub(super) struct Connection {
     /// What tickets name, once the server has said it.
     pub session: AtomicU64,
     /// Batches have a connection of their own, so that they do not hold up answers.
-    pub flight: Channel,
+    pub flight: FlightChannels,
     /// Cancelled by `close`. Ends the streams of batches, which a frozen shard would not end.
     pub closed: CancellationToken,
     out: Mutex<Out>,
@@ -149,7 +150,7 @@ impl Connection {
         shard: ShardId,
         epoch: u64,
         version: u32,
-        flight: Channel,
+        flight: FlightChannels,
         hello: Bytes,
     ) -> Connection {
         let mut out = Out::default();

@@ -15,6 +15,7 @@ use arrow_flight::{
     FlightData, Ticket as FlightTicket, decode::FlightRecordBatchStream, error::FlightError,
     flight_service_client::FlightServiceClient,
 };
+use cortex_limits::Monitor;
 use cortex_shard_api::{
     ShardError, ShardId,
     client::{BatchStream, Fragment, FragmentRequest},
@@ -41,19 +42,22 @@ pub(super) async fn execute(
         Fragment::Bytes { version, bytes } => (version, bytes),
     };
     let (report, column_memory) = (request.report, request.column_memory);
+    let query_memory = Monitor::current().map(|monitor| monitor.budget() as u64);
     let connection = shared.connection().await?;
     connection.room().await;
+    let channel = connection.flight.for_stream();
+    let channel = channel.map_err(|reason| ShardError::Unavailable { shard, reason })?;
     let sent = connection.send(shared, |tables| {
         let context = shared.reading(&request.context, tables.epoch)?;
         let report = report.is_some();
-        Ok(Call::Execute { context, version, fragment, report, column_memory })
+        Ok(Call::Execute { context, version, fragment, report, column_memory, query_memory })
     })?;
     let Some(mut sent) = sent else {
         return Err(ShardError::Internal { shard, what: "a fragment without a shard".to_owned() });
     };
     let (session, speaks) = (connection.session.load(Ordering::Acquire), connection.version);
-    let batches = do_get(connection.flight.clone(), Ticket { session, request: sent.id });
-    let mut guard = Guard { connection, id: sent.id, is_wanted: true };
+    let batches = do_get(Channel::clone(&channel), Ticket { session, request: sent.id });
+    let mut guard = Guard { connection, id: sent.id, is_wanted: true, _channel: channel };
     let mut opening: BoxFuture<'static, Opened> = Box::pin(batches);
     let mut opened = None;
     let answer = {
@@ -135,6 +139,7 @@ struct Guard {
     connection: Arc<Connection>,
     id: u64,
     is_wanted: bool,
+    _channel: Arc<Channel>,
 }
 
 impl Drop for Guard {

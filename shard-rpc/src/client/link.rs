@@ -14,6 +14,7 @@ use tonic::{Streaming, client::Grpc, transport::Channel};
 use super::{
     ClientConfig, Shared, State,
     connection::{Connection, Outgoing, reason_of},
+    flight_channels::FlightChannels,
     refused::refused,
 };
 use crate::{
@@ -194,7 +195,7 @@ async fn connect(
             caller: shared.endpoint.caller.clone(),
         };
         let hello = frame::encode(BEFORE_VERSIONS, &hello).map_err(|error| error.to_string())?;
-        let flight = endpoint.connect_with_connector_lazy(connector());
+        let flight = FlightChannels::new(address, &shared.config);
         let shard = shared.endpoint.shard;
         let connection = Connection::new(shard, epoch, version, flight, hello.freeze());
         let connection = Arc::new(connection);

@@ -30,6 +30,7 @@ mod by_hand;
 mod calls;
 mod connection;
 mod execute;
+mod flight_channels;
 mod link;
 mod refused;
 

@@ -67,6 +67,9 @@ pub(crate) enum Call {
         report: bool,
         #[serde(with = "Since::<10>")]
         column_memory: Option<u64>,
+        /// The memory budget of the fragment in bytes.
+        #[serde(with = "Since::<13>")]
+        query_memory: Option<u64>,
     },
     LockRows {
         context: RequestContext,
@@ -235,6 +238,11 @@ impl Call {
     /// Whether it goes on to its end once it is there, cancelled or not.
     pub fn is_uncancellable(&self) -> bool {
         matches!(self, Call::Commit(_) | Call::MetaWrite { .. } | Call::Rollback(_))
+    }
+
+    /// Returns true if the request evaluates expressions, whose cost no size predicts.
+    pub fn evaluates(&self) -> bool {
+        matches!(self, Call::Write { .. } | Call::RunProgram { .. })
     }
 
     /// Whether an answer at once, in the task that serves the whole connection, would hold up others for too long.

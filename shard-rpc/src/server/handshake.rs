@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
+use crate::tls::Renewable;
 use crate::tls::{TlsConfig, refusal};
 
 /// A TLS handshake takes at most so long.
@@ -37,13 +38,15 @@ const HTTP: u8 = b'P';
 /// How connections become TLS's, for all threads.
 #[derive(Clone)]
 pub(super) struct Handshakes {
-    acceptor: TlsAcceptor,
+    tls: TlsConfig,
+    acceptor: Arc<Renewable<TlsAcceptor>>,
     complaints: Arc<Complaints>,
 }
 
 impl Handshakes {
     pub fn new(tls: &TlsConfig) -> Result<Handshakes, String> {
-        Ok(Handshakes { acceptor: tls.acceptor()?, complaints: Arc::default() })
+        let acceptor = Arc::new(Renewable::new(|| tls.acceptor())?);
+        Ok(Handshakes { tls: tls.clone(), acceptor, complaints: Arc::default() })
     }
 
     /// Those of the connections whose peers have a certificate of the cluster.
@@ -63,7 +66,8 @@ impl Handshakes {
 
     async fn one(self, stream: TcpStream) -> Option<TlsStream<TcpStream>> {
         let peer = stream.peer_addr().ok()?;
-        let shaken = tokio::time::timeout(TLS_TIMEOUT, shake_hands(self.acceptor, stream)).await;
+        let acceptor = self.acceptor.get(|| self.tls.acceptor()).ok()?;
+        let shaken = tokio::time::timeout(TLS_TIMEOUT, shake_hands(acceptor, stream)).await;
         let late = || Err(Some("its TLS handshake takes too long".to_owned()));
         shaken.unwrap_or_else(|_| late()).map_err(|reason| self.complaints.say(peer, reason)).ok()
     }

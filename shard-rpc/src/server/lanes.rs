@@ -10,7 +10,6 @@ use futures::{StreamExt, future::join_all};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::TcpListener,
-    runtime::Builder,
     sync::{mpsc, oneshot, watch},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,9 +23,6 @@ use crate::{
 
 /// Threads at the most; a shard that has more cores needs them for queries.
 const LANES_MAX: usize = 16;
-
-/// What the stack may take: requests nest, and their trees are freed on the way out.
-const STACK_BYTES: usize = 32 << 20;
 
 /// Connections that were accepted and are not served yet, of a lane.
 const WAITING_MAX: usize = 128;
@@ -84,15 +80,14 @@ impl Lanes {
                 served,
                 hold: is_held,
             };
-            let runtime = Builder::new_current_thread().enable_all().build()?;
-            thread::Builder::new()
-                .name(format!("cortexdb-lane-{number}"))
-                .stack_size(STACK_BYTES)
-                .spawn(move || {
-                    runtime.block_on(run(start));
-                    drop(runtime);
-                    drop(ends);
-                })?;
+            // With one worker, which a request that turns out to be long can hand over.
+            let mut runtime = cortex_limits::threads::runtime(format!("cortexdb-lane-{number}"));
+            let runtime = runtime.worker_threads(1).build()?;
+            thread::Builder::new().name(format!("cortexdb-accept-{number}")).spawn(move || {
+                runtime.block_on(run(start));
+                drop(runtime);
+                drop(ends);
+            })?;
             Ok(Lane { connections, served: is_served, _hold: hold, ended })
         };
         let lanes: io::Result<Vec<Lane>> = (0..n_lanes).map(one).collect();

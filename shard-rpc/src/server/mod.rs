@@ -49,6 +49,9 @@ const SESSIONS_MAX: usize = 4096;
 /// Streams of one TCP connection at a time: as many fragments of one gateway run on a shard at once.
 const STREAMS_MAX: u32 = 4096;
 
+/// Reset streams after which a connection counts as hostile and is closed.
+const RESETS_MAX: usize = 1 << 20;
+
 /// Bytes of one stream, and of all streams of a connection, that may be under way to us.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
@@ -253,6 +256,9 @@ impl Server {
             .http2_keepalive_timeout(Some(self.config.keep_alive_timeout))
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            // A gateway resets one stream for each scan that timed out while this process stalled.
+            .http2_max_pending_accept_reset_streams(Some(RESETS_MAX))
+            .http2_max_local_error_reset_streams(Some(RESETS_MAX))
             .max_concurrent_streams(STREAMS_MAX);
         let handshakes = self.config.tls.as_ref().map(Handshakes::new).transpose();
         let handshakes = handshakes.map_err(ServerError::Tls)?;

@@ -12,6 +12,7 @@ use std::{
 
 use arrow::record_batch::RecordBatch;
 use bytes::BytesMut;
+use cortex_limits::{Monitor, StopOnDrop};
 use cortex_shard_api::{
     LogIndex, MoveId, ShardError, ShardId, StorageId, TableDescriptor,
     client::{
@@ -134,6 +135,14 @@ fn body<T: Serialize>(from: Answering, answer: &Result<T, ShardError>) -> BytesM
     })
 }
 
+/// A request that is ready to run.
+pub(super) struct Started {
+    pub work: Work,
+    pub cancelled_by: CancelledBy,
+    /// Interrupts the request while it computes. Short requests have none.
+    pub monitor: Option<Arc<Monitor>>,
+}
+
 /// Makes a request ready to run. Errors are answered at once.
 pub(super) fn start(
     session: &Arc<Session>,
@@ -141,7 +150,7 @@ pub(super) fn start(
     id: u64,
     begins: bool,
     mut call: Call,
-) -> Result<(Work, CancelledBy), ShardError> {
+) -> Result<Started, ShardError> {
     let shard = session.shard.id();
     let mut timeout = None;
     if let Some(context) = call.context() {
@@ -162,11 +171,18 @@ pub(super) fn start(
         cancelled_by = CancelledBy::Token(token.clone());
         cancel = Some(token);
     }
-    let (commits, is_long) = (call.commits(), call.is_long());
+    let (commits, has_own_task) = (call.commits(), call.is_long() || call.evaluates());
+    let budget = match &call {
+        Call::Execute { query_memory: Some(bytes), .. } => {
+            usize::try_from(*bytes).unwrap_or(usize::MAX)
+        }
+        _ => Monitor::DEFAULT_BUDGET,
+    };
+    let monitor = has_own_task.then(|| Monitor::new(budget));
     let Some(turn) = turn else {
         // A transaction that is over, or never was here, needs no rollback.
         let body = body(Answering::of(session), &Ok(()));
-        return Ok((Box::pin(std::future::ready(body)), cancelled_by));
+        return Ok(Started { work: Box::pin(std::future::ready(body)), cancelled_by, monitor });
     };
     let work = match work(session, tables, id, call) {
         Ok(work) => work,
@@ -177,7 +193,12 @@ pub(super) fn start(
         Err(NotStarted::Refused(error)) => return Err(error),
     };
     let limit = timeout.map(|timeout| Limit { timeout, cancel });
-    Ok((Box::pin(run(Answering::of(session), turn, is_long, limit, commits, work)), cancelled_by))
+    let work = run(Answering::of(session), turn, has_own_task, limit, commits, work);
+    let work: Work = match &monitor {
+        Some(monitor) => Box::pin(monitor.over(work)),
+        None => Box::pin(work),
+    };
+    Ok(Started { work, cancelled_by, monitor })
 }
 
 /// Whether a request belongs to a transaction, and the turn it then waits for. `None`: it has nothing to do.
@@ -229,7 +250,7 @@ impl Limit {
 async fn run(
     from: Answering,
     turn: Option<Turn>,
-    is_long: bool,
+    has_own_task: bool,
     limit: Option<Limit>,
     commits: bool,
     work: Work,
@@ -238,7 +259,7 @@ async fn run(
         Some(turn) => Some(turn.lock_owned().await),
         None => None,
     };
-    if is_long {
+    if has_own_task {
         // It has its place in the order; now let a task of its own go on.
         Later::default().await;
     }
@@ -361,7 +382,7 @@ fn work(session: &Arc<Session>, tables: &Tables, id: u64, call: Call) -> Result<
             let request = ScanRowsRequest { context, spec: tables.scan(scan)?, reverse };
             ask(session, |shard| async move { shard.scan_rows(request).await })
         }
-        Call::Execute { context, version, fragment, report, column_memory } => {
+        Call::Execute { context, version, fragment, report, column_memory, .. } => {
             let fragment = Fragment::Bytes { version, bytes: fragment };
             let report = report.then(Arc::<FragmentReport>::default);
             let request =
@@ -543,21 +564,30 @@ enum Made {
 fn ahead(shard: ShardId, batches: BatchStream) -> BatchStream {
     let (made, receiver) = mpsc::channel(BATCHES_AHEAD);
     let mut batches = AssertUnwindSafe(batches).catch_unwind();
+    let monitor = Monitor::current().unwrap_or_else(|| Monitor::new(Monitor::DEFAULT_BUDGET));
+    let stop = StopOnDrop(monitor.clone());
     let task = tokio::spawn(async move {
-        while let Some(batch) = batches.next().await {
-            let batch = batch.unwrap_or_else(|_panic| {
-                let what = "a fragment failed in a way it should not".to_owned();
-                Err(ShardError::Internal { shard, what })
-            });
-            let is_last = batch.is_err();
-            if made.send(Made::Batch(batch)).await.is_err() || is_last {
-                return;
+        let sender = &made;
+        let send_all = async move {
+            while let Some(batch) = batches.next().await {
+                let batch = batch.unwrap_or_else(|_panic| {
+                    let what = "a fragment failed in a way it should not".to_owned();
+                    Err(ShardError::Internal { shard, what })
+                })?;
+                // The connection's thread frees the batch.
+                cortex_limits::count_bytes(-batch.get_array_memory_size().cast_signed());
+                if sender.send(Made::Batch(Ok(batch))).await.is_err() {
+                    break;
+                }
             }
-        }
-        // Nobody listens any more, or everybody knows.
-        let _ = made.send(Made::End).await;
+            Ok(())
+        };
+        let sent = monitor.until_stopped(send_all).await;
+        let sent = sent.unwrap_or_else(|reason| Err(ShardError::Value(reason.into())));
+        // The receiver may be gone.
+        let _ = made.send(sent.map_or_else(|error| Made::Batch(Err(error)), |()| Made::End)).await;
     });
-    let running = AbortOnDropHandle::new(task);
+    let running = (stop, AbortOnDropHandle::new(task));
     let stream = futures::stream::unfold(Some((receiver, running)), move |state| async move {
         let (mut receiver, running) = state?;
         match receiver.recv().await {

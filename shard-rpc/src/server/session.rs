@@ -17,6 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use cortex_limits::{Interrupt, Monitor};
 use cortex_shard_api::{
     ShardError, SnapshotId, TxnId,
     client::{BatchStream, ShardClient},
@@ -34,7 +35,7 @@ use tonic::{Status, Streaming, server::StreamingService};
 
 use super::{
     SESSIONS_MAX, Shared,
-    requests::{self, Tables},
+    requests::{self, Started, Tables},
 };
 use crate::protocol::{
     BEFORE_VERSIONS, Hello, Refusal, Welcome,
@@ -58,7 +59,7 @@ const TRANSACTIONS_MAX: usize = 1 << 16;
 const SNAPSHOTS_MAX: usize = 1 << 16;
 
 /// Fragments whose batches nobody fetches yet.
-const FRAGMENTS_MAX: usize = 4096;
+const FRAGMENTS_MAX: usize = 1 << 16;
 
 /// The order of a transaction's requests: each holds it until it is answered or dropped. Fair.
 pub(super) type Turn = Arc<tokio::sync::Mutex<()>>;
@@ -101,6 +102,18 @@ struct State {
 struct Running {
     task: AbortHandle,
     cancelled_by: CancelledBy,
+    monitor: Option<Arc<Monitor>>,
+}
+
+impl Running {
+    /// Ends a computation, which neither an abort nor a token reaches.
+    fn interrupt(&self) {
+        if let Some(monitor) = &self.monitor
+            && !matches!(self.cancelled_by, CancelledBy::Nothing)
+        {
+            monitor.stop(Interrupt::Canceled);
+        }
+    }
 }
 
 /// What it takes to cancel a request.
@@ -256,7 +269,8 @@ impl Session {
     fn cancel(&self, id: u64) {
         let mut state = self.state.lock();
         let fragment = state.fragments.remove(&id);
-        match state.running.get(&id).map(|running| &running.cancelled_by) {
+        let running = state.running.get(&id).inspect(|running| running.interrupt());
+        match running.map(|running| &running.cancelled_by) {
             Some(CancelledBy::Dropping) => {
                 state.running.remove(&id).inspect(|running| running.task.abort());
             }
@@ -284,6 +298,7 @@ impl Session {
         self.ended.cancel();
         tracing::info!(caller = %self.caller, shard = %self.shard.id(), "client disconnected");
         for running in state.running.into_values() {
+            running.interrupt();
             if !matches!(running.cancelled_by, CancelledBy::Nothing) {
                 running.task.abort();
             }
@@ -542,7 +557,7 @@ impl SessionStream {
         }
         let begins = kind == Kind::Begin;
         let started = requests::start(&self.session, &self.tables, id, begins, call);
-        let (mut work, cancelled_by) = match started {
+        let Started { mut work, cancelled_by, monitor } = match started {
             Ok(started) => started,
             Err(error) => {
                 self.refuse(id, &error);
@@ -569,7 +584,7 @@ impl SessionStream {
             session.answer(id, &body, true);
             drop(leftover);
         });
-        let running = Running { task: task.abort_handle(), cancelled_by };
+        let running = Running { task: task.abort_handle(), cancelled_by, monitor };
         state.running.insert(id, running);
         Ok(())
     }

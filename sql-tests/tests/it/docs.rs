@@ -26,8 +26,8 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use cortex_gateway::config::{
-    BackupFlags, CertsFlags, Flags, GatewayFlags, MetaFlags, ReadyFlags, RecoverFlags,
-    RestoreFlags, ShardFlags,
+    AllGatewayFlags, BackupFlags, CertsFlags, MetaFlags, NodeFlags, ReadyFlags, RecoverFlags,
+    RestoreFlags, ShardFlags, StartFlags,
 };
 use cortex_sql_tests::{Client, ClientError, CortexServer, client::Target};
 
@@ -41,10 +41,10 @@ type GivesFlags = fn(clap::Command) -> clap::Command;
 
 /// Commands of the program, and what gives them their flags.
 pub(crate) const COMMANDS: [(&str, GivesFlags); 9] = [
-    ("start", Flags::augment_args),
-    ("meta", MetaFlags::augment_args),
-    ("shard", ShardFlags::augment_args),
-    ("gateway", GatewayFlags::augment_args),
+    ("start", StartFlags::augment_args),
+    ("meta", NodeFlags::<MetaFlags>::augment_args),
+    ("shard", NodeFlags::<ShardFlags>::augment_args),
+    ("gateway", AllGatewayFlags::augment_args),
     ("ready", ReadyFlags::augment_args),
     ("certs", CertsFlags::augment_args),
     ("backup", BackupFlags::augment_args),

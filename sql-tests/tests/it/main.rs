@@ -22,6 +22,7 @@ mod generator;
 mod identity;
 mod installed;
 mod kits;
+mod limits;
 mod locks;
 mod long_conditions;
 mod matrix;

@@ -314,8 +314,7 @@ fn expressions_of_20000_terms_do_not_end_the_server() -> Result<()> {
     let mut client = server.connect()?;
     let pattern = "%x".repeat(20_000);
     let sql = format!("SELECT x LIKE '{pattern}y' FROM repeat('x', 100) x");
-    let error = client.simple(&sql).err();
-    ensure!(error.is_some_and(|error| error.code() == Some("54000")), "a pattern without bounds");
+    assert_eq!(client.simple(&sql)?.text(), [[Some("f".to_owned())]]);
     for sql in &statements {
         for extended in [false, true] {
             let answer =

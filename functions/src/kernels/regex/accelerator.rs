@@ -15,11 +15,16 @@ const COMPILED_BYTES_MAX: usize = 1 << 20;
 /// Sets with more ranges, such as `\w`, compile slowly and are reduced to ASCII.
 const RANGES_MAX: usize = 32;
 
+/// The largest product of the lengths of pattern and text. The crate cannot be interrupted.
+const WORK_MAX: usize = 1 << 22;
+const SOURCE_BYTES_MAX: usize = 8 << 10;
+
 #[derive(Debug)]
 pub(super) struct Accelerator {
     regex: Regex,
     /// True if the translation is exact only for ASCII texts.
     needs_ascii: bool,
+    text_bytes_max: usize,
 }
 
 impl Accelerator {
@@ -27,13 +32,21 @@ impl Accelerator {
     pub fn new(syntax: &Syntax) -> Option<Accelerator> {
         let mut translation = Translation { syntax, source: String::new(), needs_ascii: false };
         translation.node(&syntax.root)?;
+        if translation.source.len() > SOURCE_BYTES_MAX {
+            return None;
+        }
         let regex = RegexBuilder::new(&translation.source).size_limit(COMPILED_BYTES_MAX).build();
-        Some(Accelerator { regex: regex.ok()?, needs_ascii: translation.needs_ascii })
+        Some(Accelerator {
+            regex: regex.ok()?,
+            needs_ascii: translation.needs_ascii,
+            text_bytes_max: WORK_MAX / translation.source.len().max(1),
+        })
     }
 
     /// Returns the translated pattern if it is exact for this text.
     pub fn for_text(&self, text: &str) -> Option<&Regex> {
-        (!self.needs_ascii || text.is_ascii()).then_some(&self.regex)
+        (text.len() <= self.text_bytes_max && (!self.needs_ascii || text.is_ascii()))
+            .then_some(&self.regex)
     }
 }
 

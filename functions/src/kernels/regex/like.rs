@@ -23,18 +23,22 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
 
 fn like_result(args: &[Datum], negated: bool) -> Result<Datum> {
     if let (Datum::Bytea(value), Datum::Bytea(pattern)) = (&args[0], &args[1]) {
-        let pattern = pattern.iter().map(|byte| char::from(*byte)).collect::<Vec<_>>();
-        let value = value.iter().map(|byte| char::from(*byte)).collect::<Vec<_>>();
-        return Ok(Datum::Bool(like(&value, &pattern)? != negated));
+        return Ok(Datum::Bool(like(value, pattern)? != negated));
     }
-    let chars = |value: &Datum| Ok(text(value)?.chars().collect::<Vec<_>>());
-    Ok(Datum::Bool(like(&chars(&args[0])?, &chars(&args[1])?)? != negated))
+    Ok(Datum::Bool(like_text(text(&args[0])?, text(&args[1])?)? != negated))
 }
 
 /// ILIKE: both sides in lower case, by the rule that is given.
 fn ilike(args: &[Datum], lower: fn(&str) -> String) -> Result<Datum> {
-    let chars = |value: &Datum| Ok(lower(text(value)?).chars().collect::<Vec<_>>());
-    Ok(Datum::Bool(like(&chars(&args[0])?, &chars(&args[1])?)?))
+    like_text(&lower(text(&args[0])?), &lower(text(&args[1])?)).map(Datum::Bool)
+}
+
+fn like_text(value: &str, pattern: &str) -> Result<bool> {
+    if value.is_ascii() && pattern.is_ascii() {
+        return like(value.as_bytes(), pattern.as_bytes());
+    }
+    cortex_limits::reserve((value.len() + pattern.len()) * size_of::<char>());
+    like(&value.chars().collect::<Vec<_>>(), &pattern.chars().collect::<Vec<_>>())
 }
 
 fn negated(answer: Datum) -> Result<Datum> {
@@ -56,13 +60,16 @@ pub(super) fn first_meaning(name: &str) -> Option<Kernel> {
 
 /// LIKE with backslash as the escape. A trailing escape is an error once matching gets there, as in
 /// Postgres.
-fn like(value: &[char], pattern: &[char]) -> Result<bool> {
+fn like<C: Copy + Into<char>>(value: &[C], pattern: &[C]) -> Result<bool> {
     let (mut v, mut p) = (0, 0);
     // Where to go on after the last %, with one more character swallowed.
     let mut retry: Option<(usize, usize)> = None;
+    let (at, mut step) = (|p: usize| pattern.get(p).map(|c| (*c).into()), 0);
     loop {
+        step += 1;
+        cortex_limits::poll_at(step);
         let matched = if v < value.len() {
-            match pattern.get(p) {
+            match at(p) {
                 Some('%') => {
                     retry = Some((v, p + 1));
                     p += 1;
@@ -72,7 +79,7 @@ fn like(value: &[char], pattern: &[char]) -> Result<bool> {
                     p += 1;
                     true
                 }
-                Some('\\') => match pattern.get(p + 1) {
+                Some('\\') => match at(p + 1) {
                     None => {
                         return error(
                             ValueErrorKind::InvalidEscape,
@@ -81,17 +88,17 @@ fn like(value: &[char], pattern: &[char]) -> Result<bool> {
                     }
                     Some(c) => {
                         p += 2;
-                        *c == value[v]
+                        c == value[v].into()
                     }
                 },
                 Some(c) => {
                     p += 1;
-                    *c == value[v]
+                    c == value[v].into()
                 }
                 None => false,
             }
         } else {
-            return Ok(pattern[p..].iter().all(|c| *c == '%'));
+            return Ok(pattern[p..].iter().all(|c| (*c).into() == '%'));
         };
         if matched {
             v += 1;

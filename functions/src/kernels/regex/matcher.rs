@@ -17,6 +17,9 @@ use super::{
 };
 use crate::kernels::{Result, strings::letters::lower_char};
 
+/// One charge can stand for a step of thousands of states.
+const CHARGES_PER_POLL: usize = 32;
+
 /// Steps allowed for one text, plus `STEPS_PER_BYTE` for each of its bytes.
 const STEPS_MAX: usize = 200_000_000;
 const STEPS_PER_BYTE: usize = 64;
@@ -106,6 +109,7 @@ impl Pattern {
         while from <= text.len()
             && let Some(whole) = search.find(from, needs_groups)?
         {
+            cortex_limits::poll();
             from = if whole.is_empty() { after(text, whole.end) } else { whole.end };
             if !visit(whole, &search.captures)? {
                 break;
@@ -182,6 +186,7 @@ struct Search<'a> {
     starts: Option<Positions>,
     captures: Captures,
     steps_max: usize,
+    n_charges: usize,
 }
 
 impl<'a> Search<'a> {
@@ -196,6 +201,7 @@ impl<'a> Search<'a> {
             starts: None,
             captures: vec![None; pattern.n_groups + 1],
             steps_max: text.len().saturating_mul(STEPS_PER_BYTE).saturating_add(STEPS_MAX),
+            n_charges: 0,
         };
         for (constraint, start) in pattern.constraints.iter().zip(&pattern.lookarounds) {
             let positions = match (constraint, *start) {
@@ -212,6 +218,10 @@ impl<'a> Search<'a> {
 
     #[inline]
     fn charge(&mut self, steps: usize) -> Result<()> {
+        self.n_charges += 1;
+        if self.n_charges.is_multiple_of(CHARGES_PER_POLL) {
+            cortex_limits::poll();
+        }
         self.automata.steps += steps;
         if self.automata.steps <= self.steps_max {
             return Ok(());

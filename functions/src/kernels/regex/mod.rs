@@ -279,6 +279,9 @@ fn expand(replacement: &str, value: &str, captures: &Captures, out: &mut String)
             Some(Some('\\') | None) => out.push('\\'),
             Some(Some(other)) => out.extend(['\\', other]),
         }
+        if c == '\\' {
+            cortex_limits::poll();
+        }
         if out.len() > STRING_BYTES_MAX {
             return error(ValueErrorKind::LimitExceeded, "requested length too large");
         }

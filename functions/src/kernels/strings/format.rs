@@ -101,6 +101,8 @@ pub(super) fn format(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         if padding > STRING_BYTES_MAX {
             return invalid_limit();
         }
+        cortex_limits::poll();
+        cortex_limits::reserve(2 * padding);
         let missing = " ".repeat(padding.saturating_sub(piece.chars().count()));
         if align_left || width < 0 {
             out.push_str(&piece);

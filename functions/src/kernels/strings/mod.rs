@@ -7,6 +7,11 @@ mod format;
 pub(super) mod letters;
 mod unicode;
 
+use std::{
+    borrow::{Borrow, Cow},
+    collections::{BTreeMap, BTreeSet},
+};
+
 use cortex_shard_api::{Datum, SqlType, ValueErrorKind};
 
 pub(crate) use self::encoding::{decode_hex, hex};
@@ -147,7 +152,7 @@ fn ascii_initcap(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 
 fn trim(args: &[Datum], start: bool, end: bool) -> Result<Datum> {
     if let Datum::Bytea(value) = &args[0] {
-        let set = bytes(&args[1])?;
+        let set: BTreeSet<&u8> = bytes(&args[1])?.iter().collect();
         let mut rest = &value[..];
         while start && rest.first().is_some_and(|byte| set.contains(byte)) {
             rest = &rest[1..];
@@ -161,12 +166,18 @@ fn trim(args: &[Datum], start: bool, end: bool) -> Result<Datum> {
         Some(set) => text(set)?,
         None => " ",
     };
+    let mut step = 0;
+    let mut is_trimmed = |c: char| {
+        step += 1;
+        cortex_limits::poll_at(step);
+        set.contains(c)
+    };
     let mut rest = text(&args[0])?;
     if start {
-        rest = rest.trim_start_matches(|c| set.contains(c));
+        rest = rest.trim_start_matches(&mut is_trimmed);
     }
     if end {
-        rest = rest.trim_end_matches(|c| set.contains(c));
+        rest = rest.trim_end_matches(&mut is_trimmed);
     }
     Ok(make_text(rest))
 }
@@ -232,7 +243,10 @@ fn pad(args: &[Datum], at_start: bool) -> Result<Datum> {
     if wanted <= count || fill.is_empty() {
         return Ok(make_text(value.chars().take(wanted).collect::<String>()));
     }
-    let padding = fill.chars().cycle().take(wanted - count).collect::<String>();
+    let (n_missing, n_fill) = (wanted - count, fill.chars().count());
+    cortex_limits::reserve(2 * (n_missing / n_fill + 1) * fill.len());
+    let mut padding = fill.repeat(n_missing / n_fill);
+    padding.extend(fill.chars().take(n_missing % n_fill));
     Ok(make_text(if at_start { format!("{padding}{value}") } else { format!("{value}{padding}") }))
 }
 
@@ -243,17 +257,33 @@ fn invalid_limit<T>() -> Result<T> {
 
 fn replace(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let (value, from, to) = (text(&args[0])?, text(&args[1])?, text(&args[2])?);
-    Ok(make_text(if from.is_empty() { value.to_owned() } else { value.replace(from, to) }))
+    if from.is_empty() {
+        return Ok(make_text(value));
+    }
+    let (mut out, mut at) = (String::with_capacity(value.len()), 0);
+    for (start, _) in value.match_indices(from) {
+        cortex_limits::poll();
+        if out.len() + to.len() > STRING_BYTES_MAX {
+            return invalid_limit();
+        }
+        out.extend([&value[at..start], to]);
+        at = start + from.len();
+    }
+    out.push_str(&value[at..]);
+    Ok(make_text(out))
 }
 
 fn translate(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let (value, from, to) = (text(&args[0])?, text(&args[1])?, text(&args[2])?);
+    let (mut replacements, mut to) = (BTreeMap::new(), to.chars());
+    for (step, c) in from.chars().enumerate() {
+        cortex_limits::poll_at(step);
+        replacements.entry(c).or_insert(to.next());
+    }
     let mut out = String::with_capacity(value.len());
-    for c in value.chars() {
-        match from.chars().position(|candidate| candidate == c) {
-            None => out.push(c),
-            Some(position) => out.extend(to.chars().nth(position)),
-        }
+    for (step, c) in value.chars().enumerate() {
+        cortex_limits::poll_at(step);
+        out.extend(replacements.get(&c).map_or(Some(c), |replacement| *replacement));
     }
     Ok(make_text(out))
 }
@@ -263,16 +293,13 @@ fn repeat(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if value.len().saturating_mul(n) > STRING_BYTES_MAX {
         return invalid_limit();
     }
+    cortex_limits::reserve(value.len() * n);
     Ok(make_text(value.repeat(n)))
 }
 
 fn position(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if let (Datum::Bytea(value), Datum::Bytea(wanted)) = (&args[0], &args[1]) {
-        let found = if wanted.is_empty() {
-            Some(0)
-        } else {
-            value.windows(wanted.len()).position(|window| window == &wanted[..])
-        };
+        let found = memchr::memmem::find(value, wanted);
         return Ok(Datum::Int4(found.map_or(0, |at| at as i32 + 1)));
     }
     let (value, wanted) = (text(&args[0])?, text(&args[1])?);
@@ -299,6 +326,10 @@ fn split_part(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn concatenate(left: &str, right: &str) -> Result<Datum> {
+    if left.len() + right.len() > STRING_BYTES_MAX {
+        return invalid_limit();
+    }
+    cortex_limits::reserve(left.len() + right.len());
     let mut out = String::with_capacity(left.len() + right.len());
     out.push_str(left);
     out.push_str(right);
@@ -325,7 +356,7 @@ fn concat_ws(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
             parts.push(output(value, *ty, call)?);
         }
     }
-    Ok(make_text(parts.join(text(&args[0])?)))
+    join(&parts, text(&args[0])?)
 }
 
 fn chr(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
@@ -378,18 +409,18 @@ pub(super) fn split_fields(args: &[Datum]) -> Result<Vec<Datum>> {
         None | Some(Datum::Null) => None,
         Some(null) => Some(text(null)?),
     };
-    let fields: Vec<String> = match &args[1] {
-        _ if value.is_empty() => Vec::new(),
-        Datum::Null => value.chars().map(String::from).collect(),
-        separator => match text(separator)? {
-            "" => vec![value.to_owned()],
-            separator => value.split(separator).map(str::to_owned).collect(),
-        },
+    let field = |field: &str| {
+        cortex_limits::poll();
+        if Some(field) == null { Datum::Null } else { make_text(field) }
     };
-    Ok(fields
-        .into_iter()
-        .map(|field| if Some(field.as_str()) == null { Datum::Null } else { make_text(field) })
-        .collect())
+    Ok(match &args[1] {
+        _ if value.is_empty() => Vec::new(),
+        Datum::Null => value.split_inclusive(|_| true).map(field).collect(),
+        separator => match text(separator)? {
+            "" => vec![field(value)],
+            separator => value.split(separator).map(field).collect(),
+        },
+    })
 }
 
 fn string_to_array(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
@@ -413,9 +444,18 @@ pub(super) fn array_to_string(call: &Call<'_>, args: &[Datum]) -> Result<Datum> 
     let mut parts = Vec::new();
     for element in &value.elements {
         match element {
-            Datum::Null => parts.extend(null.map(str::to_owned)),
-            element => parts.push(output(element, value.element, call)?),
+            Datum::Null => parts.extend(null.map(Cow::Borrowed)),
+            element => parts.push(output(element, value.element, call)?.into()),
         }
     }
+    join(&parts, separator)
+}
+
+fn join(parts: &[impl Borrow<str>], separator: &str) -> Result<Datum> {
+    let bytes = parts.iter().map(|part| part.borrow().len() + separator.len()).sum();
+    if bytes > STRING_BYTES_MAX {
+        return invalid_limit();
+    }
+    cortex_limits::reserve(bytes);
     Ok(make_text(parts.join(separator)))
 }

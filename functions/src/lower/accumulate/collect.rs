@@ -128,7 +128,10 @@ impl State for Rows {
             .collect::<Vec<_>>();
         // Stable, so that rows with equal keys stay as they came.
         if self.keyed || self.distinct {
-            rows.sort_by(|a, b| a.0.cmp(b.0).then_with(|| a.1.cmp(&b.1)));
+            rows.sort_by(|a, b| {
+                cortex_limits::poll();
+                a.0.cmp(b.0).then_with(|| a.1.cmp(&b.1))
+            });
         }
         if self.distinct {
             rows.dedup_by(|a, b| a.1 == b.1);
@@ -140,6 +143,7 @@ impl State for Rows {
             )
         })?;
         for (_, _, args) in rows {
+            cortex_limits::poll();
             inner.update(args)?;
         }
         inner.finish()

@@ -66,6 +66,7 @@ impl OrderedSet {
     fn sorted(&self) -> Vec<&Datum> {
         let mut values = self.values.iter().collect::<Vec<_>>();
         values.sort_by(|a, b| {
+            cortex_limits::poll();
             let order = compare(a, b, self.ty);
             if self.descending { order.reverse() } else { order }
         });

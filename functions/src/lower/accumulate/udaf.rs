@@ -33,7 +33,10 @@ use super::{
     numeric_sum::{self, NumericSum, NumericSums},
     saved::State,
 };
-use crate::lower::udf::{expected, external, schema_name};
+use crate::{
+    bounded::guard,
+    lower::udf::{expected, external, schema_name},
+};
 
 #[derive(Debug)]
 pub(crate) struct StateUdaf {
@@ -233,6 +236,7 @@ struct StateAccumulator {
 
 impl Accumulator for StateAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        crate::bounded::check()?;
         for row in self.reader.rows(values)? {
             self.state.update(&row).map_err(external)?;
         }
@@ -253,7 +257,7 @@ impl Accumulator for StateAccumulator {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        scalar(&self.state.finish().map_err(external)?, self.returns)
+        guard(|| scalar(&self.state.finish().map_err(external)?, self.returns))
     }
 
     fn size(&self) -> usize {
@@ -295,10 +299,13 @@ impl Accumulator for SlidingAccumulator {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let mut state = fresh(&self.spec)?;
-        for row in &self.rows {
-            state.update(row).map_err(external)?;
-        }
-        scalar(&state.finish().map_err(external)?, self.spec.returns)
+        guard(|| {
+            for (step, row) in self.rows.iter().enumerate() {
+                cortex_limits::poll_at(step);
+                state.update(row).map_err(external)?;
+            }
+            scalar(&state.finish().map_err(external)?, self.spec.returns)
+        })
     }
 
     fn size(&self) -> usize {

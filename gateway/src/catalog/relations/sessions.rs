@@ -17,6 +17,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_cursors", pg_cursors),
     ("pg_stat_activity", pg_stat_activity),
     ("pg_stat_database", pg_stat_database),
+    ("pg_stat_ssl", pg_stat_ssl),
     ("pg_stat_bgwriter", pg_stat_bgwriter),
     ("pg_timezone_names", pg_timezone_names),
 ];
@@ -116,24 +117,24 @@ fn pg_stat_database(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueErr
     Ok(())
 }
 
-/// Nobody writes buffers behind the backs of others, as there are none. Shards make checkpoints and
-/// do not count them.
+fn pg_stat_ssl(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    for activity in source.session.activities() {
+        let tls = activity.encryption.as_ref();
+        rows.push([
+            ("pid", Datum::Int4(activity.process_id)),
+            ("ssl", Datum::Bool(tls.is_some())),
+            ("version", maybe_text(tls.map(|tls| tls.version))),
+            ("cipher", maybe_text(tls.map(|tls| &tls.cipher))),
+            ("bits", tls.map_or(Datum::Null, |tls| Datum::Int4(tls.bits))),
+        ]);
+    }
+    Ok(())
+}
+
+/// The counters are NULL: there are no shared buffers, and shards do not count their checkpoints.
 fn pg_stat_bgwriter(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let started = source.session.call_other("pg_postmaster_start_time()", &[]).transpose()?;
-    let none = || Datum::Int8(0);
-    rows.push([
-        ("checkpoints_timed", none()),
-        ("checkpoints_req", none()),
-        ("checkpoint_write_time", Datum::Float8(0.0)),
-        ("checkpoint_sync_time", Datum::Float8(0.0)),
-        ("buffers_checkpoint", none()),
-        ("buffers_clean", none()),
-        ("maxwritten_clean", none()),
-        ("buffers_backend", none()),
-        ("buffers_backend_fsync", none()),
-        ("buffers_alloc", none()),
-        ("stats_reset", started.unwrap_or_default()),
-    ]);
+    rows.push([("stats_reset", started.unwrap_or_default())]);
     Ok(())
 }
 

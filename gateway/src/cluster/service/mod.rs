@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use cortex_shard_api::{
     ShardId,
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
+    backend::{BackendSignal, QueuedSignal},
     client::ShardClient,
     cluster::{
         ClusterError, ClusterLock, Identity, Join, Joined, LockId, MemberState, Members,
@@ -35,6 +36,9 @@ mod numbers;
 
 /// Log positions of replicas.
 mod positions;
+
+/// Cancel and terminate requests between gateways.
+mod signals;
 
 /// Members and what they have.
 mod state;
@@ -87,6 +91,7 @@ pub struct MetaService {
     /// Counts up with every change that anybody may wait for.
     changes: watch::Sender<u64>,
     advisory: Arc<Advisory>,
+    signals: signals::Signals,
     /// Gateways may have advisory locks from an earlier process.
     may_be_locked: bool,
 }
@@ -181,6 +186,7 @@ impl MetaService {
             meta,
             since: Instant::now(),
             advisory: Arc::default(),
+            signals: signals::Signals::default(),
             may_be_locked,
             records: AsyncMutex::new(records),
             state: Mutex::new(state),
@@ -566,6 +572,18 @@ impl MetaClient for MetaSession {
         wait: Option<Duration>,
     ) -> Result<AdvisoryAnswer, ClusterError> {
         Ok(self.service.advisory.lock(self.caller()?, lease, request, wait).await)
+    }
+
+    async fn signal_backend(&self, signal: BackendSignal) -> Result<bool, ClusterError> {
+        self.forward(signal).await
+    }
+
+    async fn take_signals(
+        &self,
+        answers: Vec<(u64, bool)>,
+        wait: Duration,
+    ) -> Result<Vec<QueuedSignal>, ClusterError> {
+        Ok(self.next_signals(answers, wait).await)
     }
 
     async fn advisory_locks(&self) -> Result<Vec<AdvisoryEntry>, ClusterError> {

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use cortex_shard_api::{
     ShardId,
+    backend::process_prefix,
     cluster::{ClusterError, Join, Role},
     ids::NodeId,
 };
@@ -124,7 +125,7 @@ impl MetaSession {
     /// A number that no other start of a gateway gets.
     pub(super) async fn number_gateway(&self, join: &Join) -> Result<u32, ClusterError> {
         let mut records = self.service.records.lock().await;
-        let next = records.head.next_gateway;
+        let mut next = records.head.next_gateway;
         match join.member {
             // It has one from before the connection was lost.
             Some(number) if number < next => return Ok(number),
@@ -133,12 +134,15 @@ impl MetaSession {
             }
             None => {}
         }
+        while next < GATEWAYS_MAX && self.has_gateway_with(process_prefix(next)) {
+            next += 1;
+        }
         if next >= GATEWAYS_MAX {
             let limit = format!("gateways were started more than {GATEWAYS_MAX} times");
             return Err(refused(limit));
         }
         let mut head = records.head.clone();
-        head.next_gateway += 1;
+        head.next_gateway = next + 1;
         records.change(&*self.service.meta, head, None).await?;
         Ok(next)
     }

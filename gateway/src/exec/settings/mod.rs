@@ -17,6 +17,7 @@ use std::{
 };
 
 use cortex_functions::encoding::Encoding;
+use cortex_limits::Monitor;
 use cortex_planner::catalog::{
     SessionDefaults,
     edit::{CLUSTER, DATABASE, EVERYBODY, TEMPORARY_SCHEMA},
@@ -84,6 +85,7 @@ struct Cached {
     plan_cache: PlanCache,
     row_executor: RowExecutor,
     allows_views: bool,
+    query_memory: usize,
     /// `cortex.keyspace`, folded as a name is.
     keyspace: String,
     search_path: Arc<[String]>,
@@ -535,7 +537,7 @@ impl Settings {
 
     /// `cortex.query_memory` in bytes.
     pub fn query_memory(&self) -> usize {
-        self.get("cortex.query_memory").and_then(|text| parse_bytes(&text, "B")).unwrap_or(1 << 30)
+        self.cached.query_memory
     }
 
     /// `session_replication_role = replica`
@@ -621,6 +623,10 @@ impl Settings {
                 Some("off") => PlanCache::Off,
                 _ => PlanCache::Auto,
             },
+            query_memory: self
+                .get("cortex.query_memory")
+                .and_then(|text| parse_bytes(&text, "B"))
+                .unwrap_or(Monitor::DEFAULT_BUDGET),
             allows_views: !split_list(
                 &self.get("restrict_nonsystem_relation_kind").unwrap_or_default(),
             )

@@ -32,6 +32,7 @@ impl Source {
             Source::Batches { batches, types, has_identity } => (batches, types, *has_identity),
         };
         let Some(batch) = batches.next().await.transpose()? else { return Ok(None) };
+        cortex_limits::check()?;
         let rows = BatchRows::new(&batch, types);
         let row = |index| {
             if !has_identity {

@@ -43,6 +43,7 @@ use crate::{
     data_dir::{NodeDir, Owner},
     error::PgError,
     open_files::tables_of_each_shard,
+    process::{Subject, report_health},
     run::{Signals, say},
     session::auth::scram_verifier,
 };
@@ -161,12 +162,15 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         "meta process of cluster {cluster}: ready in {:.1} s on {address}",
         begun.elapsed().as_secs_f64()
     ));
+    let reported = process.clone();
+    let replicas = move || reported.shard.lock().iter().map(|it| it.clone() as _).collect();
+    report_health(Subject::Node(Arc::new(replicas)));
     let mut holding = AbortOnDropHandle::new(tokio::spawn(process.clone().hold()));
     let mut failure = None;
     let stopping = async {
         tokio::select! {
             ended = &mut holding => failure = Some(ended.unwrap_or_else(anyhow::Error::from)),
-            () = signals.next() => {
+            () = signals.shutdown() => {
                 say("stopping");
                 if let Err(error) = process.hand_over().await {
                     tracing::warn!(error = format!("{error:#}"), "could not hand over the lead");

@@ -213,6 +213,7 @@ impl Numeric {
         let mut square = Float::from(self);
         let mut bits = magnitude;
         loop {
+            cortex_limits::poll();
             if bits & 1 == 1 {
                 result = result.mul(&square, significant);
             }
@@ -308,6 +309,7 @@ fn fixed_double_artanh(numerator: &BigInt, denominator: &BigInt, digits: usize) 
     let mut sum = BigInt::zero();
     let mut n = 1u32;
     while !power.is_zero() {
+        cortex_limits::poll();
         sum += &power / n;
         power = power * &square / &one;
         n += 2;
@@ -362,6 +364,7 @@ fn fixed_exp(x: BigInt, digits: usize) -> BigInt {
     let mut sum = one.clone();
     let mut n = 1u32;
     loop {
+        cortex_limits::poll();
         term = term * &x / &one / n;
         if term.is_zero() {
             break;
@@ -370,6 +373,7 @@ fn fixed_exp(x: BigInt, digits: usize) -> BigInt {
         n += 1;
     }
     for _ in 0..halvings {
+        cortex_limits::poll();
         sum = &sum * &sum / &one;
     }
     sum / pow10(working - digits)

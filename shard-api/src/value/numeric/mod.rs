@@ -286,6 +286,7 @@ impl fmt::Display for Numeric {
                 if unscaled.is_negative() {
                     f.write_str("-")?;
                 }
+                cortex_limits::poll();
                 write_scaled(f, &unscaled.magnitude().to_string(), *scale)
             }
             Repr::NaN => f.write_str("NaN"),

@@ -61,6 +61,7 @@ fn trim(text: &str) -> &str {
 
 /// Parses a type's text form, as the type's input function in Postgres does. No modifier is applied.
 pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
+    cortex_limits::poll();
     Ok(match ty {
         SqlType::Bool => Datum::Bool(parse_bool(text)?),
         SqlType::Int2 => Datum::Int2(parse_integer(text, "smallint")?),

@@ -1,11 +1,10 @@
 //! How much memory vector indexes may take: the process as a whole leaves a part of the machine to others.
 
+use cortex_limits::{machine, process};
 use cortex_shard_api::ShardError;
 
-use crate::machine::{memory, memory_used};
-
 /// Vector indexes grow until the process has this part of the memory there is.
-const PERCENT_MAX: u64 = 80;
+const PERCENT_MAX: usize = 80;
 
 /// What the indexes of a shard ask before they grow.
 #[derive(Debug, Default)]
@@ -28,10 +27,10 @@ impl Memory {
 
 /// Where nobody tells how much there is, it is enough.
 fn check(more: usize) -> Result<(), ShardError> {
-    let (Some(used), Some(total)) = (memory_used(), memory()) else {
+    let (Some(used), Some(total)) = (machine::resident(), process::limit()) else {
         return Ok(());
     };
-    if used.saturating_add(more as u64) <= total / 100 * PERCENT_MAX {
+    if used.saturating_add(more) <= total / 100 * PERCENT_MAX {
         return Ok(());
     }
     let what = "memory of the process, vector indexes included,".to_owned();

@@ -13,6 +13,7 @@ mod fencing;
 mod gateways;
 mod kills;
 mod led_moves;
+mod limits;
 mod manual;
 mod meta_elections;
 mod network;

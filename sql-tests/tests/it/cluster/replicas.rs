@@ -2,8 +2,6 @@
 //! is lost.
 
 use std::{
-    io::{Read, Write},
-    net::TcpStream,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
@@ -18,6 +16,7 @@ use cortex_sql_tests::{
 };
 
 use super::kills::eventually;
+use crate::limits::http_status as status;
 
 const BANK: Bank = Bank { branches: 30 };
 /// Load between two blows.
@@ -492,15 +491,4 @@ fn a_read_only_gateway_is_a_standby() -> Result<()> {
     // Without followers it reads from leaders.
     client.simple("SELECT cortex.remove_replica(1, 2)")?;
     await_value(&mut standby, "SELECT sum(w) FROM t", "200")
-}
-
-/// The status code of a GET.
-fn status(address: &str, path: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let code = answer.split(' ').nth(1).map(str::to_owned);
-    code.with_context(|| format!("{path}: {answer:?}"))
 }

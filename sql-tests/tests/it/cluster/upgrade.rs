@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
+use cortex_shard_api::version::VERSION;
 use cortex_sql_tests::{
     Client, ClusterServer,
     client::Target,
@@ -62,7 +63,10 @@ fn a_cluster_is_upgraded_while_it_serves() -> Result<()> {
     // What only this release knows may be stored by now, so the one before is told to stay away.
     let refused = cluster.replace(Node::Shard(1), &before);
     let reason = format!("{:#}", refused.err().context("the release before has joined")?);
-    ensure!(reason.contains("the cluster is at version 12 of the shard protocol"), "{reason}");
+    ensure!(
+        reason.contains(&format!("the cluster is at version {VERSION} of the shard protocol")),
+        "{reason}"
+    );
     cluster.replace(Node::Shard(1), &server::binary()?)?;
     await_value(&mut cluster.connect(1)?, LAGGING, "0").with_context(|| cluster.logs())
 }
@@ -159,8 +163,10 @@ fn upgrade(before: &Path, order: &[Node], mode: &str) -> Result<ClusterServer> {
     })?;
     let mut client = cluster.connect(1)?;
     await_value(&mut client, "SELECT count(*) FROM t", &written.to_string())?;
-    let agreed = "SELECT count(*) FROM cortex.nodes WHERE newest_protocol = 12 AND \
-                  cluster_protocol = 12 AND state = 'up'";
+    let agreed = &format!(
+        "SELECT count(*) FROM cortex.nodes WHERE newest_protocol = {VERSION} AND \
+         cluster_protocol = {VERSION} AND state = 'up'"
+    );
     await_value(&mut client, agreed, &order.len().to_string()).with_context(|| cluster.logs())?;
     for (shard, followers) in (1..).zip(FOLLOWERS) {
         let equal = format!("SELECT count(*) FROM cortex.verify_replicas({shard}) WHERE is_equal");

@@ -13,7 +13,7 @@ use cortex_shard_api::{
     client::{MetaWrite, ShardClient},
     cluster::{Identity, Join, MetaClient, Report, Role},
     ids::Term,
-    version::Versions,
+    version::{VERSION, Versions},
 };
 use cortex_shard_node::{Shard, ShardConfig, StorageKind};
 
@@ -31,13 +31,13 @@ async fn serve(meta: &Arc<dyn ShardClient>) -> Result<Arc<MetaService>> {
 
 /// Makes a cluster that the release before has made.
 async fn make_before(meta: &Arc<dyn ShardClient>) -> Result<()> {
-    const VERSION: &[u8] = b"version\x0c";
+    let field = [b"version".as_slice(), &[u8::try_from(VERSION)?]].concat();
     MetaService::open(meta.clone()).await.map_err(|error| anyhow!("{error}"))?;
     let entries = meta.meta_scan(&HEAD).await?;
     let (_, head) = entries.first().context("there is no head")?;
-    let at = head.windows(VERSION.len()).position(|it| it == VERSION);
+    let at = head.windows(field.len()).position(|it| it == field);
     let mut older = head.to_vec();
-    older[at.context("the head has no version")? + VERSION.len() - 1] = 9;
+    older[at.context("the head has no version")? + field.len() - 1] = 9;
     let write = MetaWrite { key: HEAD.to_vec(), value: Some(older) };
     meta.meta_write((HEAD.to_vec(), Some(head.to_vec())), vec![write]).await?;
     Ok(())

@@ -1,0 +1,168 @@
+//! Settings that every type of server process has: memory, temporary files, health checks, shutdown.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail};
+
+use super::{Flags, GatewayFlags, number, read_file};
+use crate::exec::settings::parse_bytes;
+
+/// Below this, the fixed buffers of the shards leave nothing to statements.
+const MEMORY_BYTES_MIN: usize = 256 << 20;
+
+const SECONDS_MAX: u64 = 24 * 60 * 60;
+
+/// Flags of `start`, `meta`, `shard` and `gateway`.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ProcessFlags {
+    /// Memory limit, such as 8GB [default: the cgroup's or the machine's]
+    #[arg(long, env = "CORTEX_MEMORY", value_name = "SIZE")]
+    pub memory: Option<String>,
+    /// Directory of spill files [default: the data directory, or TMPDIR]
+    #[arg(long, env = "CORTEX_TEMP_DIR", value_name = "DIR")]
+    pub temp_dir: Option<PathBuf>,
+    /// Pause between SIGTERM and draining [default: 0; with --health 3]
+    #[arg(long, env = "CORTEX_DRAIN_DELAY", value_name = "SECS", value_parser = number::<u64>)]
+    pub drain_delay: Option<u64>,
+}
+
+/// The flag for health checks, which `GatewayFlags` has by itself.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct HealthFlag {
+    /// Address for health checks over HTTP, with the paths of Patroni
+    #[arg(long, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
+    pub health: Option<String>,
+}
+
+/// Flags of the processes that have an SQL port.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct SessionFlags {
+    /// Connections that only role postgres may use [default: 3]
+    #[arg(long, env = "CORTEX_RESERVED_SLOTS", value_name = "N", value_parser = number::<usize>)]
+    pub reserved_slots: Option<usize>,
+    /// Time that running statements get at shutdown [default: 20]
+    #[arg(long, env = "CORTEX_DRAIN_TIMEOUT", value_name = "SECS", value_parser = number::<u64>)]
+    pub drain_timeout: Option<u64>,
+}
+
+/// All flags of `cortexdb start`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct StartFlags {
+    #[command(flatten)]
+    pub own: Flags,
+    #[command(flatten)]
+    pub sessions: SessionFlags,
+    #[command(flatten)]
+    pub health: HealthFlag,
+    #[command(flatten)]
+    pub process: ProcessFlags,
+}
+
+/// All flags of `cortexdb meta` or `cortexdb shard`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct NodeFlags<Own: clap::Args> {
+    #[command(flatten)]
+    pub own: Own,
+    #[command(flatten)]
+    pub health: HealthFlag,
+    #[command(flatten)]
+    pub process: ProcessFlags,
+}
+
+/// All flags of `cortexdb gateway`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct AllGatewayFlags {
+    #[command(flatten)]
+    pub own: GatewayFlags,
+    #[command(flatten)]
+    pub sessions: SessionFlags,
+    #[command(flatten)]
+    pub process: ProcessFlags,
+}
+
+/// The settings of these flags, completed from the configuration file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProcessConfig {
+    pub memory: Option<usize>,
+    pub temp_dir: Option<PathBuf>,
+    pub health: Option<String>,
+    pub drain_delay: Duration,
+    pub drain_timeout: Option<Duration>,
+    pub reserved_slots: Option<usize>,
+}
+
+impl ProcessConfig {
+    /// Long enough for a balancer that checks every two seconds, as HAProxy does.
+    const DELAY_WITH_HEALTH: Duration = Duration::from_secs(3);
+
+    pub fn load(
+        flags: ProcessFlags,
+        health: Option<String>,
+        sessions: SessionFlags,
+        file: Option<&Path>,
+    ) -> Result<ProcessConfig> {
+        let file = read_file(file)?;
+        let health = health.or(file.health);
+        let delay = seconds("drain_delay", flags.drain_delay.or(file.drain_delay))?;
+        let timeout = sessions.drain_timeout.or(file.drain_timeout);
+        Ok(ProcessConfig {
+            memory: flags.memory.or(file.memory).as_deref().map(memory).transpose()?,
+            temp_dir: flags.temp_dir.or(file.temp_dir),
+            drain_delay: delay
+                .or(health.as_ref().map(|_| Self::DELAY_WITH_HEALTH))
+                .unwrap_or_default(),
+            drain_timeout: seconds("drain_timeout", timeout)?,
+            reserved_slots: sessions.reserved_slots.or(file.reserved_slots),
+            health,
+        })
+    }
+
+    /// Returns how many of the connections are reserved. The default leaves a small limit usable.
+    pub fn n_reserved(&self, connections_max: usize) -> Result<usize> {
+        match self.reserved_slots {
+            Some(n) if n >= connections_max => {
+                bail!("reserved_slots ({n}) must be less than max_connections ({connections_max})")
+            }
+            n => Ok(n.unwrap_or((connections_max / 4).min(3))),
+        }
+    }
+}
+
+fn seconds(name: &str, value: Option<u64>) -> Result<Option<Duration>> {
+    if let Some(n) = value.filter(|n| *n > SECONDS_MAX) {
+        bail!("{name} must be at most {SECONDS_MAX} seconds, not {n}");
+    }
+    Ok(value.map(Duration::from_secs))
+}
+
+/// Reads a size as PostgreSQL, Docker, systemd or Kubernetes spell it. Units are powers of 1024.
+fn memory(text: &str) -> Result<usize> {
+    let upper = text.trim().to_ascii_uppercase();
+    let size = upper.trim_end_matches('B').trim_end_matches('I');
+    let size = format!("{}B", size.replace('K', "k"));
+    let bytes = parse_bytes(&size, "B");
+    let bytes =
+        bytes.with_context(|| format!("memory must be a size such as 8GB, not \"{text}\""))?;
+    if bytes < MEMORY_BYTES_MIN {
+        bail!("memory must be at least {}MB, not \"{text}\"", MEMORY_BYTES_MIN >> 20);
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_accepts_the_usual_spellings_of_a_size() {
+        for text in ["2GB", "2g", "2Gi", "2 GiB", " 2048mb", "2097152kB", "2147483648"] {
+            assert_eq!(memory(text).expect(text), 2 << 30);
+        }
+        for text in ["", "much", "512", "100MB", "-2GB"] {
+            memory(text).expect_err(text);
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! Limits on the time, memory and temporary disk space of statements.
+//!
+//! A task runs under a [`Monitor`]. Every loop whose length a user controls calls [`check`] or
+//! [`poll`], and code that is about to allocate a large buffer calls [`reserve`]. These calls end
+//! the statement after a cancel, after a timeout or when memory is short. They also move long work
+//! off the runtime's worker thread. Outside of a monitor they do nothing.
+
+mod clock;
+mod interrupt;
+mod monitor;
+mod scope;
+
+pub mod machine;
+pub mod process;
+pub mod spill;
+pub mod threads;
+
+pub use interrupt::Interrupt;
+pub use monitor::{Monitor, Reserved, StopOnDrop};
+pub use scope::{Monitored, check, count_bytes, guard, guard_future, poll, poll_at, reserve};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! Temporary files of queries and cursors.
+//!
+//! All files of a query are blocks of one unnamed file. So a query needs one file descriptor, and
+//! the kernel frees the space after a cancel or a crash.
+
+use std::{
+    fs::File,
+    io,
+    ops::Range,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+};
+
+use parking_lot::Mutex;
+
+const BLOCK_BYTES: u64 = 64 << 10;
+
+/// Free space is checked whenever the file has grown by so many blocks.
+const BLOCKS_PER_CHECK: u64 = 64;
+
+/// Free space that is left to logs and compactions: this much, or a part of a small volume.
+const KEPT_BYTES: u64 = 1 << 30;
+const KEPT_PART: u64 = 4;
+
+static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Sets the directory of the process's temporary files. It must exist before the first spill.
+pub fn set_directory(path: PathBuf) {
+    let _ = DIRECTORY.set(path);
+}
+
+/// Creates a directory for temporary files, and checks that files can be created in it.
+pub fn prepare_directory(path: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(path)?;
+    tempfile::tempfile_in(path).map(drop)
+}
+
+/// Returns the directory of temporary files, which is the system's unless another was set.
+pub fn directory() -> PathBuf {
+    DIRECTORY.get().cloned().unwrap_or_else(std::env::temp_dir)
+}
+
+/// The disk space of one query. Nothing is created before the first write.
+#[derive(Debug, Default)]
+pub struct Space {
+    file: OnceLock<File>,
+    blocks: Mutex<Blocks>,
+}
+
+#[derive(Debug, Default)]
+struct Blocks {
+    count: u64,
+    free: Vec<u64>,
+}
+
+impl Space {
+    fn file(&self) -> io::Result<&File> {
+        if let Some(file) = self.file.get() {
+            return Ok(file);
+        }
+        let file = tempfile::tempfile_in(directory())?;
+        Ok(self.file.get_or_init(|| file))
+    }
+
+    fn allocate(&self) -> io::Result<u64> {
+        let mut blocks = self.blocks.lock();
+        if let Some(block) = blocks.free.pop() {
+            return Ok(block);
+        }
+        if blocks.count.is_multiple_of(BLOCKS_PER_CHECK) {
+            let volume = rustix::fs::fstatvfs(self.file()?)?;
+            let kept = KEPT_BYTES.min(volume.f_blocks * volume.f_frsize / KEPT_PART);
+            if volume.f_bavail * volume.f_frsize < kept {
+                let cause = format!("the last {} MB of the volume are reserved", kept >> 20);
+                return Err(io::Error::new(io::ErrorKind::StorageFull, cause));
+            }
+        }
+        blocks.count += 1;
+        Ok(blocks.count - 1)
+    }
+}
+
+/// An append-only temporary file. Its blocks are reused after it is dropped.
+#[derive(Debug)]
+pub struct TempFile {
+    space: Arc<Space>,
+    blocks: Vec<u64>,
+    size: u64,
+}
+
+impl TempFile {
+    pub fn new(space: Arc<Space>) -> TempFile {
+        TempFile { space, blocks: Vec::new(), size: 0 }
+    }
+
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Appends bytes and returns their position.
+    pub fn append(&mut self, mut bytes: &[u8]) -> io::Result<Range<u64>> {
+        let start = self.size;
+        while !bytes.is_empty() {
+            if self.size == self.blocks.len() as u64 * BLOCK_BYTES {
+                self.blocks.push(self.space.allocate()?);
+            }
+            let (at, n) = self.locate(self.size, bytes.len());
+            self.space.file()?.write_all_at(&bytes[..n], at)?;
+            self.size += n as u64;
+            bytes = &bytes[n..];
+        }
+        Ok(start..self.size)
+    }
+
+    /// Reads bytes that were appended.
+    pub fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; (range.end.min(self.size).saturating_sub(range.start)) as usize];
+        let mut done = 0;
+        while done < bytes.len() {
+            let (at, n) = self.locate(range.start + done as u64, bytes.len() - done);
+            self.space.file()?.read_exact_at(&mut bytes[done..done + n], at)?;
+            done += n;
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the place of an offset in the shared file, and how many of `wanted` bytes follow it.
+    fn locate(&self, offset: u64, wanted: usize) -> (u64, usize) {
+        let (block, within) = (self.blocks[(offset / BLOCK_BYTES) as usize], offset % BLOCK_BYTES);
+        (block * BLOCK_BYTES + within, wanted.min((BLOCK_BYTES - within) as usize))
+    }
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        self.space.blocks.lock().free.append(&mut self.blocks);
+    }
+}
