@@ -289,10 +289,10 @@ impl Binder<'_> {
             groups.push(Expr::Column(column).alias(own));
         }
         let plan = LogicalPlanBuilder::from(joined)
-            .aggregate(groups, parts)
-            .and_then(|builder| builder.project(kept))
+            .aggregate(groups.into_iter().inspect(|_| cortex_limits::poll()), parts)
             .and_then(|builder| builder.build())
             .map_err(engine_error)?;
+        let plan = project(plan, kept)?;
         let value = substitute(outer_to_plain(substitute(value, &results)?)?, &further)?;
         Ok(Some((plan, value)))
     }

@@ -137,7 +137,7 @@ mod ties;
 /// Aggregates and window functions that are the same are computed once.
 mod equal_calls;
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use cortex_functions::lower::balanced;
 pub use cortex_row_executor::plan::{LockStrength, LockWait};
@@ -145,7 +145,10 @@ use cortex_shard_api::TypeMod;
 use datafusion::{
     common::{Column, Dependency, FunctionalDependence},
     error::DataFusionError,
-    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Operator},
+    logical_expr::{
+        Expr, LogicalPlan, LogicalPlanBuilder, Operator, expr_rewriter::normalize_col,
+        utils::columnize_expr,
+    },
 };
 
 pub use target::TargetQuery;
@@ -222,10 +225,19 @@ pub(crate) fn project(
     plan: LogicalPlan,
     exprs: impl IntoIterator<Item = Expr>,
 ) -> Result<LogicalPlan, PlanError> {
-    LogicalPlanBuilder::from(plan)
-        .project(exprs)
-        .and_then(|builder| builder.build())
-        .map_err(engine_error)
+    // DataFusion walks the whole plan to resolve each column, so exact names skip that step.
+    let known: HashSet<Column> = plan.schema().columns().into_iter().collect();
+    let resolve = |expr: Expr| {
+        cortex_limits::poll();
+        match expr.try_as_col().is_some_and(|column| known.contains(column)) {
+            true => Ok(expr),
+            false => columnize_expr(normalize_col(expr, &plan)?, &plan),
+        }
+    };
+    let exprs = exprs.into_iter().map(|expr| resolve(expr).map(|expr| (expr, false)));
+    let exprs = exprs.collect::<Result<_, _>>().map_err(engine_error)?;
+    let projected = LogicalPlanBuilder::from(plan).project_with_validation(exprs);
+    projected.and_then(|builder| builder.build()).map_err(engine_error)
 }
 
 /// The different rows of a plan. DataFusion leaves its own DISTINCT out where it takes the first

@@ -50,6 +50,12 @@ fn long_statements() -> Vec<String> {
         "SELECT count(*) FROM t a, t b, t c, t d WHERE a.id IN ({})",
         list.join(",")
     ));
+    for item in
+        ["(SELECT count(*) FROM t u WHERE u.id > t.id + N)", "sum(id) OVER (ORDER BY id + N)"]
+    {
+        let items: Vec<String> = (0..1000).map(|n| item.replace('N', &n.to_string())).collect();
+        statements.push(format!("SELECT {} FROM t", items.join(",")));
+    }
     statements
 }
 
