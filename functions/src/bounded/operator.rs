@@ -25,6 +25,7 @@ use futures::StreamExt;
 use super::{
     Demand, Plan, check, checked, join::HashJoin, slices, source::Batches, window, with_children,
 };
+use crate::series;
 
 /// A sort with a limit of so many rows always runs in memory.
 const SMALL_TOP_ROWS: usize = 1_000;
@@ -46,7 +47,7 @@ pub(super) fn wrap(inner: Plan, demand: Demand) -> Result<Plan> {
     } else if inner.is::<CrossJoinExec>() {
         Kind::Checked(slices::for_left_rows(&inner)?)
     } else if inner.is::<UnnestExec>() {
-        Kind::Checked(inner.clone())
+        Kind::Checked(series::in_batches(&inner).unwrap_or_else(|| inner.clone()))
     } else if inner.is::<WindowAggExec>() || inner.is::<BoundedWindowAggExec>() {
         Kind::Window
     } else if inner.is::<SortExec>() && inner.fetch().is_some_and(|it| it > SMALL_TOP_ROWS) {

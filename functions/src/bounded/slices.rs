@@ -5,22 +5,35 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use arrow::record_batch::RecordBatch;
+use arrow::{
+    array::{Array, ArrayRef, AsArray},
+    record_batch::RecordBatch,
+};
 use datafusion::{
     common::tree_node::{TreeNode, TreeNodeRecursion},
     error::Result,
-    physical_expr::expressions::Literal,
-    physical_plan::ExecutionPlan,
+    physical_expr::{
+        expressions::Literal,
+        window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr},
+    },
+    physical_plan::{ExecutionPlan, windows::BoundedWindowAggExec},
 };
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 
-use super::{Plan, batch_bytes, source::Source, with_children};
+use super::{
+    Plan, batch_bytes,
+    source::{Batches, Source},
+    with_children,
+};
 
 /// The copies in one batch take about this much.
 const COPIES_BYTES_MAX: usize = 4 << 20;
 
 /// Copies of a smaller constant are harmless at any batch size.
 const LARGE_CONSTANT_BYTES: usize = 2 << 10;
+
+/// Rows of a batch in which each row gets the result of a function such as `array_agg`.
+const COLLECTED_RESULT_ROWS: usize = 128;
 
 /// Returns the rows of a batch that has a copy of a value of this size in each row.
 pub(crate) fn rows_for(value_bytes: usize) -> usize {
@@ -43,6 +56,49 @@ pub(super) fn for_left_rows(join: &Plan) -> Result<Plan> {
         Ok(left.execute(partition, context)?.inspect_ok(measure).boxed())
     });
     with_children(join, vec![measured, sliced(join.children()[1].clone(), n_rows)])
+}
+
+/// Cuts the input of a running window into slices, because a function may return the widest
+/// value so far, or a collection of many values, for every row.
+pub(super) fn for_window_results(window: &BoundedWindowAggExec, batches: Batches) -> Batches {
+    let is_wide = |expr: &&Arc<dyn WindowExpr>| {
+        expr.field().is_ok_and(|field| !field.data_type().is_primitive())
+    };
+    let exprs: Vec<_> = window.window_expr().iter().filter(is_wide).collect();
+    if exprs.is_empty() {
+        return batches;
+    }
+    let collects = exprs.iter().any(|expr| is_collecting(expr.as_ref()));
+    let mut step = if collects { COLLECTED_RESULT_ROWS } else { usize::MAX };
+    let cut = move |batch: RecordBatch| {
+        step = batch.columns().iter().map(widest_value).map(rows_for).fold(step, usize::min);
+        slices(batch, step)
+    };
+    batches.map_ok(cut).try_flatten().boxed()
+}
+
+/// Returns true for an aggregate such as `array_agg`, whose result holds all values of the frame.
+pub(super) fn is_collecting(expr: &dyn WindowExpr) -> bool {
+    let plain = expr.as_any().downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr);
+    let sliding = expr.as_any().downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr);
+    plain.or(sliding).is_some_and(|aggregate| aggregate.fun().name().ends_with("_agg"))
+}
+
+/// Returns the bytes of the largest string, or the average bytes of the values of another type.
+fn widest_value(column: &ArrayRef) -> usize {
+    let strings = column.as_string_opt::<i32>().map(|it| it.offsets());
+    match strings.or_else(|| column.as_binary_opt::<i32>().map(|it| it.offsets())) {
+        Some(offsets) => offsets.lengths().max().unwrap_or(0),
+        None => column.to_data().get_slice_memory_size().unwrap_or(0) / column.len().max(1),
+    }
+}
+
+fn slices(batch: RecordBatch, step: usize) -> impl Stream<Item = Result<RecordBatch>> {
+    let all = batch.num_rows();
+    stream::iter((0..all).step_by(step).map(move |at| {
+        super::check()?;
+        Ok(batch.slice(at, step.min(all - at)))
+    }))
 }
 
 /// Returns an operator with a sliced input, or `None` if it has no large constant.
@@ -74,13 +130,7 @@ fn constant_bytes(node: &dyn ExecutionPlan) -> Result<usize> {
 fn sliced(input: Plan, n_rows: Arc<AtomicUsize>) -> Plan {
     Source::opened_by(input.properties().clone(), move |partition, context| {
         let n_rows = n_rows.clone();
-        let cut = move |batch: RecordBatch| {
-            let (all, step) = (batch.num_rows(), n_rows.load(Ordering::Relaxed));
-            stream::iter((0..all).step_by(step).map(move |at| {
-                super::check()?;
-                Ok(batch.slice(at, step.min(all - at))) as Result<RecordBatch>
-            }))
-        };
+        let cut = move |batch| slices(batch, n_rows.load(Ordering::Relaxed));
         Ok(input.execute(partition, context)?.map_ok(cut).try_flatten().boxed())
     })
 }

@@ -11,14 +11,19 @@ mod rows;
 
 use std::sync::Arc;
 
+use arrow::datatypes::DataType;
 use datafusion::{
     common::{
+        NullHandling,
         config::ConfigOptions,
         tree_node::{Transformed, TreeNode},
     },
     error::Result,
     physical_optimizer::PhysicalOptimizerRule,
-    physical_plan::{ExecutionPlan, unnest::UnnestExec},
+    physical_plan::{
+        ExecutionPlan,
+        unnest::{ListUnnest, UnnestExec},
+    },
 };
 
 pub(crate) use self::bounds::Bounds;
@@ -30,6 +35,22 @@ pub const SERIES_COLUMN: &str = "series bounds";
 
 /// The beginning of the name of a column that numbers the rows beside a series. Its list is ignored.
 pub const ORDINALITY_COLUMN: &str = "series ordinality";
+
+/// Returns an operator that gives the rows of an `UnnestExec` in batches of bounded size, or `None`
+/// if it does not support the options. DataFusion copies the other columns for all rows at once.
+pub(crate) fn in_batches(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
+    let unnest = node.downcast_ref::<UnnestExec>()?;
+    let (input, lists) = (unnest.input().schema(), unnest.list_column_indices());
+    let is_plain = |list: &ListUnnest| {
+        let ty = input.field(list.index_in_input_schema).data_type();
+        list.depth == 1 && matches!(ty, DataType::List(_))
+    };
+    let is_supported = unnest.options().null_handling != NullHandling::Preserve
+        && unnest.struct_column_indices().is_empty()
+        && input.fields().len() == node.schema().fields().len()
+        && lists.iter().all(is_plain);
+    is_supported.then(|| Arc::new(SeriesExec::new(node.clone())) as _)
+}
 
 /// Replaces each `UnnestExec` that has a series. No plan with a series may run without this rule.
 #[derive(Debug)]

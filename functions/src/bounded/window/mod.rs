@@ -34,6 +34,7 @@ use super::{
     operator::execute_for,
     row_bytes,
     runtime::{space, spillable},
+    slices,
     source::{Batches, Source, in_memory},
     with_children,
 };
@@ -97,7 +98,11 @@ fn streaming(
             .try_resize(n_held.saturating_sub(batch_rows) * (2 * row_bytes + RESULT_ROW_BYTES))?;
         Ok(batch)
     });
-    let plan = with_children(plan, vec![Source::like(input, batches.boxed())])?;
+    let batches = match plan.downcast_ref() {
+        Some(window) => slices::for_window_results(window, batches.boxed()),
+        None => batches.boxed(),
+    };
+    let plan = with_children(plan, vec![Source::like(input, batches)])?;
     let batches = execute_for(metrics, &*plan, partition, context)?.inspect_ok(move |batch| {
         n_pending.fetch_sub(batch.num_rows(), Ordering::Relaxed);
     });
@@ -167,7 +172,7 @@ fn evaluate(expr: &dyn WindowExpr, rows: &RecordBatch) -> Result<ArrayRef> {
 
 fn may_be_large(aggregate: &PlainAggregateWindowExpr, rows: &RecordBatch) -> Result<bool> {
     let name = aggregate.get_aggregate_expr().fun().name();
-    if !name.ends_with("_agg") && !name.ends_with("max") && !name.ends_with("min") {
+    if !slices::is_collecting(aggregate) && !name.ends_with("max") && !name.ends_with("min") {
         return Ok(false);
     }
     let bytes = bytes_of(&aggregate.evaluate_args(rows)?)?;
@@ -181,7 +186,7 @@ fn bytes_of(arrays: &[ArrayRef]) -> Result<usize> {
 /// Estimates the size of an aggregate of all rows from its results for a few rows at a time, which
 /// takes NULLs and FILTER into account.
 fn result_bytes(aggregate: &PlainAggregateWindowExpr, rows: &RecordBatch) -> Result<usize> {
-    let collects = aggregate.get_aggregate_expr().fun().name().ends_with("_agg");
+    let collects = slices::is_collecting(aggregate);
     (0..rows.num_rows()).step_by(SAMPLE_ROWS).try_fold(0, |total: usize, at| {
         cortex_limits::poll();
         let n_rows = SAMPLE_ROWS.min(rows.num_rows() - at);

@@ -33,6 +33,14 @@ fn values_and_states_beyond_the_budget_fail_with_53200() -> Result<()> {
     let sql = "SELECT count(s), max(length(s)) FROM (SELECT repeat('x', 300000) s OFFSET 0) a,
                generate_series(1, 8000)";
     assert_eq!(value(&mut client, sql)?, "8000 300000");
+    let sql = "SELECT count(u), max(length(s || u)) FROM (SELECT repeat('x', 300000) || g s
+               FROM generate_series(1, 1) g) a, unnest(array_fill(1, ARRAY[8000])) u";
+    assert_eq!(value(&mut client, sql)?, "8000 300002");
+    let sql =
+        "SELECT count(f), max(length(f)) FROM (SELECT first_value(s) OVER (ORDER BY g) f FROM (
+                   SELECT g, CASE g WHEN 1 THEN repeat('x', 300000) END s
+                   FROM generate_series(1, 8000) g) a) b";
+    assert_eq!(value(&mut client, sql)?, "8000 300000");
     Ok(())
 }
 
