@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cortex_functions::session;
+use cortex_functions::{series::StreamSeries, session};
 use cortex_shard_api::vector::VectorEngine;
 use datafusion::{
     arrow::{
@@ -19,6 +19,7 @@ use datafusion::{
         physical_planning_context::PhysicalPlanningContext,
     },
     physical_expr::PhysicalExpr,
+    physical_optimizer::PhysicalOptimizerRule,
     physical_plan::ExecutionPlan,
     physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner},
 };
@@ -60,7 +61,12 @@ impl QueryPlanner for Planner {
         ];
         let planner = DefaultPhysicalPlanner::with_extension_planners(ours);
         let ready = about_to_run(plan)?;
-        planner.create_physical_plan(ready.as_ref().unwrap_or(plan), session).await
+        let plan = planner.create_physical_plan(ready.as_ref().unwrap_or(plan), session).await?;
+        // A series is wrong without this rule, which a session with DataFusion's own rules lacks.
+        match session.physical_optimizers().iter().any(|rule| rule.name() == StreamSeries.name()) {
+            true => Ok(plan),
+            false => StreamSeries.optimize(plan, session.config_options()),
+        }
     }
 }
 
