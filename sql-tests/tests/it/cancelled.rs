@@ -79,6 +79,11 @@ fn what_was_cancelled_is_not_there(connect: &(dyn Fn() -> Result<Client> + Sync)
                 let (is_over, next) = (&is_over, &next);
                 scope.spawn(move || -> Result<BTreeMap<i64, String>> {
                     let mut client = connect()?;
+                    // Once only: the timeout would also apply to another SET.
+                    if matches!(end, End::Timeout) {
+                        let limit = PATIENCE.as_millis();
+                        client.simple(&format!("SET statement_timeout = {limit}"))?;
+                    }
                     let mut outcomes = BTreeMap::new();
                     while !is_over.load(Ordering::SeqCst) {
                         let id = next.fetch_add(1, Ordering::SeqCst);
@@ -87,10 +92,6 @@ fn what_was_cancelled_is_not_there(connect: &(dyn Fn() -> Result<Client> + Sync)
                             vanishing.send_query(&format!("INSERT INTO small VALUES ({id})"))?;
                             thread::sleep(PATIENCE);
                             continue;
-                        }
-                        if matches!(end, End::Timeout) {
-                            let limit = PATIENCE.as_millis();
-                            client.simple(&format!("SET statement_timeout = {limit}"))?;
                         }
                         outcomes.insert(id, insert(&mut client, id, end)?);
                     }

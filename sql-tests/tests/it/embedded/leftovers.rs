@@ -79,8 +79,13 @@ fn transact(client: &mut Client, n: u32, own: u32) -> Result<()> {
         }
         Err(error) => return Err(error.into()),
     }
-    client.simple("ROLLBACK; SET statement_timeout = 0")?;
-    Ok(())
+    // On a busy machine the short timeout also ends the statement that turns it off.
+    loop {
+        match client.simple("ROLLBACK; SET statement_timeout = 0") {
+            Err(error) if error.code() == Some("57014") => {}
+            other => return Ok(other.map(drop)?),
+        }
+    }
 }
 
 fn nothing_is_left(way: Way) -> Result<()> {
