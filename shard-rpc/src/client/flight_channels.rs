@@ -1,6 +1,6 @@
 //! The HTTP/2 connections that carry the batches of fragments.
 //!
-//! A stream that nobody reads, such as a cursor's, keeps its part of the connection's flow control
+//! An unread stream, such as that of a cursor, keeps its part of the connection's flow control
 //! window. So a connection carries only as many streams as its window has room for.
 
 use std::sync::Arc;
