@@ -11,11 +11,22 @@ use cortex_shard_api::{Oid, ShardId};
 use super::{CatalogStore, database_options::DatabaseOptions, merge::merge};
 use crate::error::{PgError, SqlState};
 
-/// What sessions of each database see of a version of the catalog.
-#[derive(Debug, Default)]
-pub(super) struct Views {
-    whole: Option<Arc<Catalog>>,
-    by_database: BTreeMap<Oid, Arc<Catalog>>,
+/// The most recently requested view of each database.
+pub(super) type Views = BTreeMap<Oid, CachedView>;
+
+#[derive(Debug)]
+pub(super) struct CachedView {
+    whole: Arc<Catalog>,
+    view: Arc<Catalog>,
+}
+
+impl CachedView {
+    /// Derives the view of another version from this one, if only relations changed.
+    fn follow(&self, whole: &Catalog) -> Option<Catalog> {
+        let view = self.view.with_relation_changes(&self.whole, whole)?;
+        let (ids, users) = (whole.ids.clone(), whole.users.clone());
+        Some(Catalog { version: whole.version, ids, users, ..view })
+    }
 }
 
 impl CatalogStore {
@@ -25,11 +36,18 @@ impl CatalogStore {
             return whole;
         }
         let mut views = self.views();
-        if !views.whole.as_ref().is_some_and(|known| Arc::ptr_eq(known, &whole)) {
-            *views = Views { whole: Some(whole.clone()), by_database: BTreeMap::new() };
+        let cached = views.get(&database);
+        if let Some(cached) = cached.filter(|it| Arc::ptr_eq(&it.whole, &whole)) {
+            return cached.view.clone();
         }
-        let view = views.by_database.entry(database);
-        view.or_insert_with(|| Arc::new(whole.seen_from(database))).clone()
+        let view = cached.and_then(|cached| cached.follow(&whole)).unwrap_or_else(|| {
+            views.retain(|oid, _| *oid == DATABASE || whole.databases.contains_key(oid));
+            whole.seen_from(database)
+        });
+        debug_assert!(view.has_same_relations(&whole.seen_from(database)));
+        let view = Arc::new(view);
+        views.insert(database, CachedView { whole, view: view.clone() });
+        view
     }
 
     /// Publishes what a transaction has made of its view `base`.
@@ -46,8 +64,17 @@ impl CatalogStore {
         if whole.version != base.version {
             return Err(PgError::schema_changed("Another transaction was faster."));
         }
-        let next = merge(base, next, &whole)?;
-        self.publish(&whole, &next, intents).await
+        // Both have the same version, so a change of relations cannot conflict with anything.
+        let merged = match whole.with_relation_changes(base, next) {
+            Some(merged) => {
+                debug_assert!(
+                    merge(base, next, &whole).is_ok_and(|it| it.has_same_relations(&merged))
+                );
+                merged
+            }
+            None => merge(base, next, &whole)?,
+        };
+        self.publish(&whole, &merged, intents).await
     }
 
     /// CREATE, DROP and ALTER DATABASE. `in_use`: whether sessions of this gateway are connected to one.

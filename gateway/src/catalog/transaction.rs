@@ -385,6 +385,7 @@ impl CatalogTransaction {
         let [mut unused, added] = self.base.changed_storages(&self.current);
         // A storage belongs to one object, so the unchanged objects need no visit.
         debug_assert!(unused.is_disjoint(&self.current.storages()));
+        debug_assert!(self.current.has_current_links());
         let mut abandoned: BTreeSet<_> = self.fresh.difference(&added).copied().collect();
         if !abandoned.is_empty() {
             self.current.keep_unused(&mut abandoned);

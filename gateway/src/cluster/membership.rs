@@ -14,7 +14,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use cortex_planner::catalog::Catalog;
+use cortex_planner::catalog::{Catalog, links::Link};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId,
     client::ShardClient,
@@ -332,7 +332,7 @@ impl Cluster {
         let members = self.members.load();
         let is_draining = |id: &ShardId| members.shards().any(|it| it.id == id.0 && it.is_draining);
         let lacks_copies = |id: &ShardId| {
-            catalog.tables.values().any(|table| {
+            catalog.linked_tables(Link::Reference).any(|table| {
                 matches!(&table.descriptor.placement, Placement::Reference(copies) if !copies.contains(id))
             })
         };

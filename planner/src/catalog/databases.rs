@@ -3,7 +3,10 @@
 //! One version of the catalog has them all. A session works with a view of it, in which the objects of other databases
 //! are missing; its changes are put back into the whole by `gateway::catalog::merge`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cortex_shard_api::{Oid, ShardId};
 use cortex_sql_parser::database_names::DatabaseName;
@@ -11,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Catalog, Schema,
-    edit::{CORTEX, DATABASE, DATABASE_NAME, INFORMATION_SCHEMA, PG_CATALOG},
+    edit::{CORTEX, DATABASE, DATABASE_NAME, Grouped, INFORMATION_SCHEMA, PG_CATALOG},
+    links::Link,
 };
 use crate::PlanError;
 
@@ -94,6 +98,69 @@ impl Catalog {
         view.drop_unused_groups();
         view.rebuild_names();
         view
+    }
+
+    /// Applies the changes from `before` to `after` that concern this catalog's schemas, in time
+    /// proportional to the changes. It carries them between the whole catalog and a database's view.
+    /// Returns `None` if anything other than relations and comments changed.
+    pub fn with_relation_changes(&self, before: &Catalog, after: &Catalog) -> Option<Catalog> {
+        let is_supported = before.schemas.is_same(&after.schemas)
+            && before.types.is_same(&after.types)
+            && before.roles.is_same(&after.roles)
+            && before.databases.is_same(&after.databases)
+            && before.session_defaults.is_same(&after.session_defaults);
+        if !is_supported {
+            return None;
+        }
+        let mut next = self.clone();
+        let mut groups: BTreeSet<Oid> =
+            before.groups.changes(&after.groups).map(|it| *it.0).collect();
+        let tables: Vec<_> = before.tables.changes(&after.tables).collect();
+        let views: Vec<_> = before.views.changes(&after.views).collect();
+        let sequences: Vec<_> = before.sequences.changes(&after.sequences).collect();
+        // All removals come first, because a relation may take the name that another one had.
+        for (oid, ..) in &tables {
+            groups.extend(next.take_table(**oid).and_then(|old| old.descriptor.group()));
+        }
+        views.iter().for_each(|(oid, ..)| next.take_view(**oid));
+        sequences.iter().for_each(|(oid, ..)| next.take_sequence(**oid));
+        let is_visible = |schema: Oid| self.schemas.contains_key(&schema);
+        for table in tables.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
+            groups.extend(table.descriptor.group());
+            next.insert_table(table.clone());
+        }
+        for view in views.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
+            next.insert_view(view.clone());
+        }
+        for sequence in sequences.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
+            next.insert_sequence(sequence.clone());
+        }
+        for oid in groups {
+            if next.linked_tables(Link::Group(oid)).next().is_none() {
+                next.groups.remove(&oid);
+            } else if let Some(group) = after.groups.get(&oid) {
+                next.groups.insert(oid, group.clone());
+            }
+        }
+        for (key, _, text) in before.comments.changes(&after.comments) {
+            match text {
+                Some(text) => next.comments.insert(*key, text.clone()),
+                None => next.comments.remove(key),
+            };
+        }
+        Some(next)
+    }
+
+    /// Returns true if both catalogs have the same relations, names and comments. For assertions.
+    pub fn has_same_relations(&self, other: &Catalog) -> bool {
+        self.tables.keys().eq(other.tables.keys())
+            && self.views.is_same(&other.views)
+            && self.sequences.is_same(&other.sequences)
+            && self.groups.is_same(&other.groups)
+            && self.names.is_same(&other.names)
+            && self.index_tables.is_same(&other.index_tables)
+            && self.comments.iter().eq(other.comments.iter())
+            && self.has_current_links()
     }
 
     /// A new database with a schema `public` on this shard.

@@ -10,7 +10,10 @@ use cortex_shard_api::{
     descriptor::{CheckDescriptor, Placement, TableDescriptor},
 };
 
-use super::{Catalog, CommentKey, IdSource, Schema, Sequence, Table, View};
+use super::{
+    Catalog, CommentKey, IdSource, Schema, Sequence, Table, View,
+    links::{Link, Links},
+};
 use crate::PlanError;
 
 /// `pg_class`, `pg_namespace` and other catalogs' own OIDs, as `CommentKey::class` and `pg_depend` use them.
@@ -89,23 +92,33 @@ impl Catalog {
     /// Adds a table or replaces it with a changed one of the same OID.
     pub fn put_table(&mut self, mut table: Table) {
         table.refresh_key_defaults();
+        self.take_table(table.descriptor.oid);
+        self.insert_table(Arc::new(table));
+    }
+
+    pub(super) fn insert_table(&mut self, table: Arc<Table>) {
         let oid = table.descriptor.oid;
-        if let Some(old) = self.tables.get(&oid).cloned() {
-            self.forget_names(&old);
-        }
+        self.links.add(&table);
         for (relation, name) in table.relation_names() {
             self.names.insert((table.schema, name), relation);
             if relation != oid {
                 self.index_tables.insert(relation, oid);
             }
         }
-        self.tables.insert(oid, Arc::new(table));
+        self.tables.insert(oid, table);
+    }
+
+    /// Removes a table and its entries in the derived maps, and changes nothing else.
+    pub(super) fn take_table(&mut self, oid: Oid) -> Option<Arc<Table>> {
+        let table = self.tables.remove(&oid)?;
+        self.forget_names(&table);
+        self.links.remove(&table);
+        Some(table)
     }
 
     /// Removes a table with its indexes, constraints and comments; foreign keys on both sides forget each other.
     pub fn remove_table(&mut self, oid: Oid) {
-        let Some(table) = self.tables.remove(&oid) else { return };
-        self.forget_names(&table);
+        let Some(table) = self.take_table(oid) else { return };
         for parent in table.descriptor.foreign_keys.iter().map(|key| key.parent) {
             self.refresh_referenced_by(parent);
         }
@@ -117,7 +130,7 @@ impl Catalog {
             .collect();
         related.into_iter().for_each(|object| self.remove_comments(object));
         if let Some(group) = table.descriptor.group()
-            && !self.tables.values().any(|other| other.descriptor.group() == Some(group))
+            && self.linked_tables(Link::Group(group)).next().is_none()
         {
             self.groups.remove(&group);
         }
@@ -139,12 +152,8 @@ impl Catalog {
 
     /// Sets a table's `referenced_by` to what the foreign keys say.
     pub fn refresh_referenced_by(&mut self, parent: Oid) {
-        let children: Vec<Oid> = self
-            .tables
-            .values()
-            .filter(|table| table.descriptor.foreign_keys.iter().any(|key| key.parent == parent))
-            .map(|table| table.descriptor.oid)
-            .collect();
+        let children: Vec<Oid> =
+            self.linked_tables(Link::Parent(parent)).map(|table| table.descriptor.oid).collect();
         let Some(table) = self.tables.get(&parent) else { return };
         if table.descriptor.referenced_by == children {
             return;
@@ -176,32 +185,48 @@ impl Catalog {
     }
 
     pub fn put_sequence(&mut self, sequence: Sequence) {
-        if let Some(old) = self.sequences.get(&sequence.oid) {
-            self.names.remove(&(old.schema, old.name.clone()));
-        }
-        self.names.insert((sequence.schema, sequence.name.clone()), sequence.oid);
-        self.sequences.insert(sequence.oid, Arc::new(sequence));
+        self.take_sequence(sequence.oid);
+        self.insert_sequence(Arc::new(sequence));
     }
 
     pub fn remove_sequence(&mut self, oid: Oid) {
-        if let Some(sequence) = self.sequences.remove(&oid) {
-            self.names.remove(&(sequence.schema, sequence.name.clone()));
+        if self.sequences.contains_key(&oid) {
+            self.take_sequence(oid);
             self.remove_comments(oid);
+        }
+    }
+
+    pub(super) fn insert_sequence(&mut self, sequence: Arc<Sequence>) {
+        self.names.insert((sequence.schema, sequence.name.clone()), sequence.oid);
+        self.sequences.insert(sequence.oid, sequence);
+    }
+
+    pub(super) fn take_sequence(&mut self, oid: Oid) {
+        if let Some(old) = self.sequences.remove(&oid) {
+            self.names.remove(&(old.schema, old.name.clone()));
         }
     }
 
     pub fn put_view(&mut self, view: View) {
-        if let Some(old) = self.views.get(&view.oid) {
-            self.names.remove(&(old.schema, old.name.clone()));
-        }
-        self.names.insert((view.schema, view.name.clone()), view.oid);
-        self.views.insert(view.oid, Arc::new(view));
+        self.take_view(view.oid);
+        self.insert_view(Arc::new(view));
     }
 
     pub fn remove_view(&mut self, oid: Oid) {
-        if let Some(view) = self.views.remove(&oid) {
-            self.names.remove(&(view.schema, view.name.clone()));
+        if self.views.contains_key(&oid) {
+            self.take_view(oid);
             self.remove_comments(oid);
+        }
+    }
+
+    pub(super) fn insert_view(&mut self, view: Arc<View>) {
+        self.names.insert((view.schema, view.name.clone()), view.oid);
+        self.views.insert(view.oid, view);
+    }
+
+    pub(super) fn take_view(&mut self, oid: Oid) {
+        if let Some(old) = self.views.remove(&oid) {
+            self.names.remove(&(old.schema, old.name.clone()));
         }
     }
 
@@ -213,7 +238,9 @@ impl Catalog {
     pub fn rebuild_names(&mut self) {
         self.names.clear();
         self.index_tables.clear();
+        self.links = Links::default();
         for table in self.tables.values() {
+            self.links.add(table);
             for (relation, name) in table.relation_names() {
                 self.names.insert((table.schema, name), relation);
                 if relation != table.descriptor.oid {

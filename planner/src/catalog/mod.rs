@@ -47,6 +47,9 @@ pub mod expressions;
 /// Where OIDs and storage ids come from.
 pub mod ids;
 
+/// Tables by their group, their parents and their placement.
+pub mod links;
+
 /// Names that the system chooses.
 pub mod naming;
 
@@ -105,6 +108,8 @@ pub struct Catalog {
     pub names: SharedMap<(Oid, String), Oid>,
     /// Index (primary keys included) → its table.
     pub index_tables: SharedMap<Oid, Oid>,
+    /// Derived from `tables`; see `linked_tables`.
+    pub links: links::Links,
     /// Shared by all versions, so that an identity is never given twice.
     pub ids: Arc<IdSource>,
     /// Shared by all versions too.

@@ -11,7 +11,7 @@ use cortex_shard_api::{
     key::range_of,
 };
 
-use super::{Catalog, Group, Schema, Sequence, Table, edit::Grouped};
+use super::{Catalog, Group, Schema, Sequence, Table, links::Link};
 use crate::{PlanError, PlanErrorKind};
 
 /// Ranges of a table at most: the map travels with every request's descriptor.
@@ -129,8 +129,7 @@ pub type KeyRange<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 
 /// Tables of a co-location group, by OID.
 pub fn tables_of_group(catalog: &Catalog, group: Oid) -> Vec<Arc<Table>> {
-    let in_group = |table: &&Arc<Table>| table.descriptor.group() == Some(group);
-    catalog.tables.values().filter(in_group).cloned().collect()
+    catalog.linked_tables(Link::Group(group)).cloned().collect()
 }
 
 /// Gives slots of a group to a shard; `None` leaves the owners as they are. The map has this epoch then.

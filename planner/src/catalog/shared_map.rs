@@ -71,6 +71,11 @@ impl<K: Ord + Clone, V: Shared> SharedMap<K, V> {
         self.0.get_next(key).map(|(key, _)| key)
     }
 
+    /// Returns the entries whose keys are not less than `key`.
+    pub fn iter_from(&self, key: K) -> impl Iterator<Item = (&K, &V)> {
+        self.0.range(key..).map(|(key, value)| (key, &value.0))
+    }
+
     pub fn contains_key(&self, key: &K) -> bool {
         self.0.contains_key(key)
     }
@@ -132,6 +137,11 @@ impl<K: Ord + Clone, V: Shared> SharedMap<K, V> {
             }
             DiffItem::Remove(key, old) => (key, Some(&old.0), None),
         })
+    }
+
+    /// Returns true if both maps have the same keys and values.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.changes(other).next().is_none()
     }
 
     fn count_changes(&self, after: &Self) -> usize {

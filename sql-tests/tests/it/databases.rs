@@ -47,6 +47,33 @@ fn databases_see_nothing_of_each_other() -> Result<()> {
 }
 
 #[test]
+fn idle_database_sees_swapped_names_and_no_changes_of_another_database() -> Result<()> {
+    let mut server = CortexServer::start(2)?;
+    server.connect()?.simple("CREATE DATABASE other")?;
+    let (mut first, mut other) = (server.connect()?, in_database(&server, "other")?);
+    for client in [&mut first, &mut other] {
+        client.simple(
+            "CREATE TABLE a (id serial PRIMARY KEY) WITH (shard_by = 'hash(id)');
+             CREATE VIEW b AS SELECT 7 AS id; INSERT INTO a DEFAULT VALUES",
+        )?;
+    }
+    other.simple(
+        "ALTER TABLE a RENAME TO c; ALTER VIEW b RENAME TO a; ALTER TABLE c RENAME TO b;
+         COMMENT ON TABLE b IS 'swapped'",
+    )?;
+    let state = "SELECT concat_ws(' ', a.id, b.id, obj_description('b'::regclass)) FROM a, b";
+    assert_eq!(value(&mut first, state)?, "1 7");
+    first.simple("DROP TABLE a; CREATE TABLE a WITH (shard_by = 'hash(id)') AS SELECT 3 AS id")?;
+    assert_eq!(value(&mut other, state)?, "7 1 swapped");
+    drop((first, other));
+    server.stop()?;
+    server.restart()?;
+    assert_eq!(value(&mut server.connect()?, state)?, "3 7");
+    assert_eq!(value(&mut in_database(&server, "other")?, state)?, "7 1 swapped");
+    Ok(())
+}
+
+#[test]
 fn three_part_names_reach_only_the_current_database() -> Result<()> {
     let server = CortexServer::start(1)?;
     let mut first = server.connect()?;
