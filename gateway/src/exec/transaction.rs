@@ -268,8 +268,8 @@ impl Transaction {
         &self.references
     }
 
-    /// Commits on every shard that it touched. `limit`: how long a shard may take to say that it could.
-    pub async fn commit(self, shards: &Shards, limit: Option<Duration>) -> Result<(), PgError> {
+    /// Commits on every shard that it touched. `timeout` is the session's `statement_timeout`.
+    pub async fn commit(self, shards: &Shards, timeout: Option<Duration>) -> Result<(), PgError> {
         let clients = self.clients(shards)?;
         if let [client] = &clients[..] {
             return match client.commit(self.id).await {
@@ -283,18 +283,21 @@ impl Transaction {
             };
         }
         // Every shard is asked before the first one commits: what can be refused is refused while nothing is done.
-        let limit = limit.unwrap_or(VALIDATE_WAIT_MAX).min(VALIDATE_WAIT_MAX);
+        let timeout = timeout.filter(|timeout| *timeout < VALIDATE_WAIT_MAX);
         let validated = join_all(clients.iter().map(|client| {
             let txn = self.id;
             async move {
-                let asked = tokio::time::timeout(limit, client.validate(txn)).await;
-                asked.unwrap_or_else(|_| Err(no_answer(client.id(), limit)))
+                let limit = timeout.unwrap_or(VALIDATE_WAIT_MAX);
+                match tokio::time::timeout(limit, client.validate(txn)).await {
+                    Ok(validated) => Ok(validated?),
+                    Err(_) => Err(no_answer(client.id(), timeout)),
+                }
             }
         }));
         let validated = validated.await;
         if let Some(error) = validated.into_iter().find_map(Result::err) {
             self.rollback(shards).await;
-            return Err(error.into());
+            return Err(error);
         }
         let outcomes = join_all(clients.iter().map(|client| client.commit(self.id))).await;
         let outcomes: Vec<(ShardId, Result<(), ShardError>)> = clients
@@ -325,9 +328,15 @@ impl Transaction {
     }
 }
 
-fn no_answer(shard: ShardId, waited: Duration) -> ShardError {
-    let reason = format!("it did not answer within {} ms", waited.as_millis());
-    ShardError::Unavailable { shard, reason }
+/// Returns the error for a shard that did not validate a commit in time. A healthy shard can miss
+/// a short `statement_timeout`, so that case does not report the shard as unavailable.
+fn no_answer(shard: ShardId, timeout: Option<Duration>) -> PgError {
+    if timeout.is_some() {
+        let detail = format!("Shard {} had not answered. No shard has committed.", shard.0);
+        return PgError::from(cortex_limits::Interrupt::Timeout).with_detail(detail);
+    }
+    let reason = format!("it did not answer within {} s", VALIDATE_WAIT_MAX.as_secs());
+    ShardError::Unavailable { shard, reason }.into()
 }
 
 /// What a multi-shard commit comes to.

@@ -52,6 +52,22 @@ fn unread_cursors_and_a_storm_of_timeouts_affect_no_other_session() -> Result<()
 }
 
 #[test]
+fn timeout_before_a_commit_on_two_shards_gives_57014_and_commits_nothing() -> Result<()> {
+    let _alone = alone();
+    let cluster = ClusterServer::start(2, 1)?;
+    let mut client = cluster.connect(1)?;
+    client.simple("CREATE TABLE t (id int PRIMARY KEY) WITH (shard_by = 'hash(id)')")?;
+    client.simple("BEGIN; INSERT INTO t SELECT generate_series(1, 100)")?;
+    client.simple("SET LOCAL statement_timeout = 500")?;
+    cluster.signal(Node::Shard(2), "STOP")?;
+    let refused = fails(&mut client, "COMMIT", "57014");
+    cluster.signal(Node::Shard(2), "CONT")?;
+    refused?;
+    assert_eq!(value(&mut client, "SELECT count(*) FROM t")?, "0");
+    Ok(())
+}
+
+#[test]
 fn long_expressions_on_a_shard_stop_and_delay_no_other_request() -> Result<()> {
     let _alone = alone();
     let cluster = ClusterServer::start(1, 1)?;
