@@ -9,11 +9,12 @@ use cortex_functions::{
 };
 use cortex_shard_api::{SqlType, TypeMod};
 use datafusion::{
+    arrow::datatypes::DataType,
     common::{
-        Column, NullHandling, UnnestOptions,
+        Column, NullHandling, ScalarValue, UnnestOptions,
         tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
     },
-    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder},
+    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit, when},
 };
 
 use super::{
@@ -81,6 +82,14 @@ pub(super) fn expand(
         }
         found.push((Column::from_name(&column), outputs));
     }
+    // Beside a set in ROWS FROM, any other function is a set of one row. This list marks that row.
+    let first_row = (!lists.is_empty() && lists.len() < calls.len()).then(|| {
+        let list = ScalarValue::new_list_nullable(&[true.into()], &DataType::Boolean);
+        let (list, column) = (lit(ScalarValue::List(list)), binder.fresh("first row"));
+        exprs.push(list.clone().alias(&column));
+        lists.push((Column::from_name(&column), list));
+        Expr::Column(Column::from_name(column))
+    });
     let mut input = input;
     if !calls.iter().all(is_stable) {
         // A volatile function runs exactly once for each row, even if nothing reads its column.
@@ -98,7 +107,7 @@ pub(super) fn expand(
             false => lists.iter().map(|(_, list)| list.clone()).collect(),
         };
         if args.is_empty() {
-            exprs.push(datafusion::logical_expr::lit(1_i64).alias(&ordinal));
+            exprs.push(lit(1_i64).alias(&ordinal));
         } else {
             exprs.push(functions::ordinality(args).alias(&ordinal));
         }
@@ -116,16 +125,21 @@ pub(super) fn expand(
     }
     let mut columns = Vec::new();
     let mut fields: Vec<Expr> = kept.into_iter().map(Expr::Column).collect();
-    let mut has_records = false;
-    for ((column, outputs), collated) in found.into_iter().zip(collated) {
+    let mut needs_projection = first_row.is_some();
+    for (((column, outputs), collated), call) in found.into_iter().zip(collated).zip(&calls) {
         match outputs.as_slice() {
             [(name, ty)] => {
-                fields.push(Expr::Column(column.clone()));
+                let (mut value, mut column) = (Expr::Column(column.clone()), column);
+                if let Some(first_row) = first_row.clone().filter(|_| !call.has_set()) {
+                    column = Column::from_name(binder.fresh(name));
+                    value = when(first_row, value).end().map_err(engine_error)?.alias(&column.name);
+                }
+                fields.push(value);
                 let column = plan_column(name, *ty, column);
                 columns.push(PlanColumn { collated: collated.as_column(), ..column });
             }
             many => {
-                has_records = true;
+                needs_projection = true;
                 for (name, ty) in many {
                     let own = binder.fresh(name);
                     let field = datafusion::functions::core::expr_fn::get_field(
@@ -143,7 +157,7 @@ pub(super) fn expand(
         let ty = TypeMod::plain(SqlType::Int8);
         columns.push(plan_column("ordinality", ty, Column::from_name(&ordinal)));
     }
-    if has_records {
+    if needs_projection {
         builder = builder.project(fields).map_err(engine_error)?;
     }
     Ok((builder.build().map_err(engine_error)?, columns))
