@@ -67,8 +67,6 @@ impl Dialect for CortexDialect {
     }
 
     fn is_identifier_start(&self, ch: char) -> bool {
-        // The tokenizer calls this for most tokens.
-        cortex_limits::poll();
         BASE.is_identifier_start(ch)
     }
 

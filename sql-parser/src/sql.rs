@@ -84,10 +84,14 @@ fn check_tokens(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseError> {
 
 /// Returns the tokens as earlier releases read them: `N'text'` has no type.
 fn lenient_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
+    let mut tokens = Vec::new();
     let tokens = Tokenizer::new(&CortexDialect, sql)
         .with_unescape(true)
-        .tokenize_with_location()
-        .map(|tokens| lexing::join_strings(lexing::split_signs(tokens)))
+        .tokenize_with_location_into_buf_with_mapper(&mut tokens, |token| {
+            cortex_limits::poll();
+            token
+        })
+        .map(|()| lexing::join_strings(lexing::split_signs(tokens)))
         .map_err(|error| {
             ParseError::new(ParseErrorKind::Syntax, lexer_message(&error.message))
                 .at(char_position(sql, error.location))

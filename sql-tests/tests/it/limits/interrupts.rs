@@ -50,6 +50,8 @@ fn long_statements() -> Vec<String> {
         "SELECT count(*) FROM t a, t b, t c, t d WHERE a.id IN ({})",
         list.join(",")
     ));
+    let rows = "(1,'a'),".repeat(1_000_000);
+    statements.push(format!("SELECT count(*) FROM (VALUES {rows} (1,'a')) v, t a, t b, t c"));
     for item in
         ["(SELECT count(*) FROM t u WHERE u.id > t.id + N)", "sum(id) OVER (ORDER BY id + N)"]
     {
