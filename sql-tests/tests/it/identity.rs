@@ -154,6 +154,35 @@ fn a_node_without_a_certificate_is_refused() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn sighup_replaces_the_authority_and_certificate_of_a_running_process() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let path = |directory: &str, file: &str| data.path().join(directory).join(file);
+    let flags = |directory: &str| {
+        let files = [("ca", "ca.crt"), ("cert", "meta.crt"), ("key", "meta.key")];
+        files.map(|(flag, file)| format!("--cluster-{flag}={}", path(directory, file).display()))
+    };
+    for directory in ["old", "new"] {
+        let made = cortexdb(&["certs", "--dir", text(&path(directory, ""))?, "meta"])?.output()?;
+        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    }
+    let (old, new) = (flags("old"), flags("new"));
+    let (old, new) = (old.each_ref().map(String::as_str), new.each_ref().map(String::as_str));
+    copy_directory(&path("old", ""), &path("used", ""))?;
+    let address = format!("127.0.0.1:{}", free_port()?);
+    let mut meta =
+        cortexdb(&["meta", "--listen", &address, "--data-dir", text(&path("meta", ""))?])?;
+    let meta = KillAtEnd(meta.args(flags("used")).spawn()?);
+    wait_ready(&address, &old)?;
+
+    copy_directory(&path("new", ""), &path("used", ""))?;
+    ensure!(!is_ready(&address, &new)?, "the new certificate was used before the signal");
+    Command::new("kill").args(["-HUP", &meta.0.id().to_string()]).status()?;
+    wait_ready(&address, &new)?;
+    ensure!(!is_ready(&address, &old)?, "the old certificate is still accepted");
+    Ok(())
+}
+
 /// The process that still runs stands for a connection that a vanished host has left open.
 #[test]
 fn process_at_the_address_of_its_predecessor_waits_for_it() -> Result<()> {
