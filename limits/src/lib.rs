@@ -17,7 +17,9 @@ pub mod threads;
 
 pub use interrupt::Interrupt;
 pub use monitor::{Monitor, Reserved, StopOnDrop};
-pub use scope::{Monitored, check, count_bytes, guard, guard_future, poll, poll_at, reserve};
+pub use scope::{
+    Monitored, check, check_process, count_bytes, guard, guard_future, poll, poll_at, reserve,
+};
 
 #[cfg(test)]
 mod tests;

@@ -17,6 +17,9 @@ const COMPUTATION_BYTES_MIN: usize = 64 << 20;
 /// Smaller buffers are left to the next check.
 const RESERVE_BYTES_MIN: usize = 1 << 20;
 
+/// A large buffer is usually copied twice: into a value, and into a batch or message.
+const COPIES: usize = 3;
+
 /// `poll_at` checks at every multiple of this.
 const STEPS_PER_POLL: usize = 1 << 10;
 
@@ -101,6 +104,20 @@ pub fn reserve(bytes: usize) {
     }
 }
 
+/// Fails if the process cannot afford so many more bytes. The statement's budget does not apply.
+#[inline]
+pub fn check_process(bytes: usize) -> Result<(), Interrupt> {
+    if bytes < RESERVE_BYTES_MIN {
+        return Ok(());
+    }
+    let Some(monitor) = current().filter(|it| !it.is_shielded()) else { return Ok(()) };
+    flush();
+    process::promise(bytes, 0);
+    process::enforce(&monitor, bytes);
+    process::promise(0, bytes);
+    monitor.stopped().map_or(Ok(()), Err)
+}
+
 #[cold]
 fn unwind(reason: Interrupt) {
     if GUARD.get().is_some() && !std::thread::panicking() {
@@ -124,6 +141,7 @@ fn consult(more: usize) -> Result<(), Interrupt> {
         if grown.unsigned_abs().saturating_add(more) > monitor.budget().max(COMPUTATION_BYTES_MIN) {
             monitor.stop(Interrupt::QueryMemory);
         } else {
+            let more = more.saturating_mul(COPIES);
             process::promise(more, std::mem::replace(&mut state.promised, more));
             process::enforce(&monitor, more);
         }

@@ -1,19 +1,23 @@
 //! Cuts the input of an operator that copies one large value into every row of a batch.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicUsize, Ordering},
 };
 
 use arrow::{
     array::{Array, ArrayRef, AsArray},
+    datatypes::Schema,
     record_batch::RecordBatch,
 };
 use datafusion::{
     common::tree_node::{TreeNode, TreeNodeRecursion},
     error::Result,
+    logical_expr::ColumnarValue,
     physical_expr::{
+        PhysicalExpr,
         expressions::Literal,
+        scalar_subquery::ScalarSubqueryExpr,
         window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr},
     },
     physical_plan::{ExecutionPlan, windows::BoundedWindowAggExec},
@@ -55,7 +59,8 @@ pub(super) fn for_left_rows(join: &Plan) -> Result<Plan> {
         };
         Ok(left.execute(partition, context)?.inspect_ok(measure).boxed())
     });
-    with_children(join, vec![measured, sliced(join.children()[1].clone(), n_rows)])
+    let step = move |_: &RecordBatch| n_rows.load(Ordering::Relaxed);
+    with_children(join, vec![measured, sliced(join.children()[1].clone(), step)])
 }
 
 /// Cuts the input of a running window into slices, because a function may return the widest
@@ -101,36 +106,59 @@ fn slices(batch: RecordBatch, step: usize) -> impl Stream<Item = Result<RecordBa
     }))
 }
 
-/// Returns an operator with a sliced input, or `None` if it has no large constant.
+/// Returns an operator with a sliced input, or `None` if it cannot have a large constant.
 pub(super) fn for_constants(node: &Plan) -> Result<Option<Plan>> {
-    let bytes = constant_bytes(&**node)?;
-    if bytes < LARGE_CONSTANT_BYTES {
+    let constants = copied_constants(&**node)?;
+    if constants.is_empty() {
         return Ok(None);
     }
-    let input = sliced(node.children()[0].clone(), Arc::new(rows_for(bytes).into()));
-    with_children(node, vec![input]).map(Some)
+    // The results of subqueries are known only when the first batch arrives.
+    let n_rows = OnceLock::new();
+    let step = move |batch: &RecordBatch| {
+        *n_rows.get_or_init(|| {
+            let bytes = constants.iter().map(|constant| match constant.evaluate(batch) {
+                Ok(ColumnarValue::Scalar(value)) => value.size(),
+                // The operator reports the error.
+                Ok(ColumnarValue::Array(_)) | Err(_) => 0,
+            });
+            let bytes: usize = bytes.sum();
+            if bytes < LARGE_CONSTANT_BYTES { usize::MAX } else { rows_for(bytes) }
+        })
+    };
+    with_children(node, vec![sliced(node.children()[0].clone(), step)]).map(Some)
 }
 
-fn constant_bytes(node: &dyn ExecutionPlan) -> Result<usize> {
-    let mut bytes = 0;
+/// Returns the large literals and the scalar subqueries that an operator may copy for each row.
+fn copied_constants(node: &dyn ExecutionPlan) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
+    let mut constants = Vec::new();
     node.apply_expressions(&mut |root| {
         root.apply(|expr| {
-            // Functions read an array that is their argument once for each batch, without copies.
-            if let Some(value) = expr.downcast_ref::<Literal>().map(Literal::value)
-                && (Arc::ptr_eq(expr, root) || !value.data_type().is_nested())
-            {
-                bytes = bytes.max(value.size());
+            let may_be_large = match expr.downcast_ref::<Literal>() {
+                Some(literal) => literal.value().size() >= LARGE_CONSTANT_BYTES,
+                None => expr.is::<ScalarSubqueryExpr>(),
+            };
+            if may_be_large {
+                let ty = expr.data_type(&Schema::empty())?;
+                // Functions read an array argument once for each batch, without copies.
+                if !ty.is_primitive() && (Arc::ptr_eq(expr, root) || !ty.is_nested()) {
+                    constants.push(expr.clone());
+                }
             }
             Ok(TreeNodeRecursion::Continue)
         })
     })?;
-    Ok(bytes)
+    Ok(constants)
 }
 
-fn sliced(input: Plan, n_rows: Arc<AtomicUsize>) -> Plan {
+/// Cuts each batch into slices of `step(batch)` rows.
+fn sliced(input: Plan, step: impl Fn(&RecordBatch) -> usize + Send + Sync + 'static) -> Plan {
+    let step = Arc::new(step);
     Source::opened_by(input.properties().clone(), move |partition, context| {
-        let n_rows = n_rows.clone();
-        let cut = move |batch| slices(batch, n_rows.load(Ordering::Relaxed));
+        let step = step.clone();
+        let cut = move |batch| {
+            let n_rows = step(&batch);
+            slices(batch, n_rows)
+        };
         Ok(input.execute(partition, context)?.map_ok(cut).try_flatten().boxed())
     })
 }

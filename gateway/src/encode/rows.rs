@@ -47,6 +47,7 @@ pub(crate) fn encode_row(
     }
     let message = OpenRow::begin(out, columns.len());
     for (index, (datum, column)) in row.iter().zip(columns).enumerate() {
+        message.check_memory()?;
         let shifted = column.ty.counts_from_zero().then(|| from_zero(datum.clone()));
         let datum = shifted.as_ref().unwrap_or(datum);
         if formats.is_binary(index) {
@@ -90,6 +91,7 @@ pub(crate) fn encode_batch(
     while row < end {
         let message = OpenRow::begin(out, writers.len());
         for writer in &writers {
+            message.check_memory()?;
             writer.write(message.out, row, context)?;
         }
         message.end()?;
@@ -115,6 +117,12 @@ impl<'o> OpenRow<'o> {
         let (complete, count) = (out.len(), (n_columns as u16).to_be_bytes());
         out.extend_from_slice(&[b'D', 0, 0, 0, 0, count[0], count[1]]);
         OpenRow { out, complete }
+    }
+
+    /// Fails with 53200 if the process cannot afford the next doubling of the buffer.
+    #[inline]
+    fn check_memory(&self) -> Result<(), PgError> {
+        Ok(cortex_limits::check_process(2 * self.out.len())?)
     }
 
     #[inline]

@@ -7,22 +7,29 @@
 //! - A condition with a volatile function is decided once for each row that reaches it. Below a
 //!   join, a DISTINCT or an aggregation other rows would, and the condition would be copied to both
 //!   sides of a join. It stays above.
+//!
+//! A condition also stays above a projection whose expressions it would copy many times. Through
+//! nested subqueries it would otherwise grow exponentially.
 
 use std::sync::Arc;
 
 use cortex_functions::lower::{balanced, is_volatile};
 use datafusion::{
-    common::tree_node::Transformed,
+    common::tree_node::{Transformed, TreeNode, TreeNodeRecursion},
     error::Result,
     logical_expr::{
-        Aggregate, Expr, Filter, LogicalPlan, Operator, utils::split_conjunction_owned,
+        Aggregate, Expr, Filter, LogicalPlan, Operator, Projection,
+        utils::{split_conjunction, split_conjunction_owned},
     },
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule, push_down_filter::PushDownFilter},
 };
 
 use crate::operators::once::Once;
 
-/// See the module.
+/// A condition may grow by so many expression nodes when it moves below one projection.
+const COPIED_NODES_MAX: usize = 1_000;
+
+/// The optimizer rule that pushes conditions down.
 #[derive(Debug, Default)]
 pub struct FilterPushdown(PushDownFilter);
 
@@ -60,16 +67,20 @@ impl OptimizerRule for FilterPushdown {
         if is_shared || has_row_for_nothing(input) || joins_volatile(input) {
             return Ok(Transformed::no(plan));
         }
-        if is_row_by_row(input) || !has_volatile_term(&plan) {
+        let stays = |term: &Expr| match &**input {
+            LogicalPlan::Projection(below) => copied_nodes(term, below) > COPIED_NODES_MAX,
+            other => !is_row_by_row(other) && is_volatile(term),
+        };
+        let terms = terms(&plan);
+        if !terms.iter().any(|term| stays(term)) {
             return self.0.rewrite(plan, config);
         }
-        let input = input.clone();
-        let (staying, moving): (Vec<Expr>, Vec<Expr>) =
-            terms(&plan).into_iter().partition(is_volatile);
+        let (staying, moving): (Vec<Expr>, Vec<Expr>) = terms.into_iter().cloned().partition(stays);
         if moving.is_empty() {
             return Ok(Transformed::no(plan));
         }
-        let moving = LogicalPlan::Filter(Filter::try_new(balanced(Operator::And, moving), input)?);
+        let moving =
+            LogicalPlan::Filter(Filter::try_new(balanced(Operator::And, moving), input.clone())?);
         let moved = self.0.rewrite(moving, config)?;
         moved.map_data(|plan| {
             // What could not move stands in front, so that the volatile terms see as few rows as
@@ -106,17 +117,25 @@ fn joins_volatile(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Join(join) if join.filter.as_ref().is_some_and(is_volatile))
 }
 
-fn has_volatile_term(plan: &LogicalPlan) -> bool {
-    match plan {
-        LogicalPlan::Filter(it) => is_volatile(&it.predicate) || has_volatile_term(&it.input),
-        _ => false,
-    }
+/// Returns the nodes that a condition gains below a projection from its repeated uses of columns.
+fn copied_nodes(term: &Expr, projection: &Projection) -> usize {
+    let repeated = term.column_refs_counts().into_iter().filter(|(_, n_uses)| *n_uses > 1);
+    let copies = repeated.filter_map(|(column, n_uses)| {
+        let expr = &projection.expr[projection.schema.maybe_index_of_column(column)?];
+        let mut n_nodes = 0_usize;
+        let counted = expr.apply(|node| {
+            n_nodes += usize::from(!matches!(node, Expr::Alias(_)));
+            Ok(TreeNodeRecursion::Continue)
+        });
+        counted.ok().map(|_| (n_uses - 1) * n_nodes.saturating_sub(1))
+    });
+    copies.sum()
 }
 
 /// The terms of filters on each other, the lowest first.
-fn terms(plan: &LogicalPlan) -> Vec<Expr> {
+fn terms(plan: &LogicalPlan) -> Vec<&Expr> {
     let LogicalPlan::Filter(filter) = plan else { return Vec::new() };
     let mut all = terms(&filter.input);
-    all.extend(split_conjunction_owned(filter.predicate.clone()));
+    all.extend(split_conjunction(&filter.predicate));
     all
 }

@@ -12,11 +12,6 @@ fn values_and_states_beyond_the_budget_fail_with_53200() -> Result<()> {
     client.simple("SET cortex.query_memory = '16MB'")?;
     for sql in [
         "SELECT length(repeat('x', 1000000000))",
-        &format!(
-            "SELECT * FROM {}generate_series(1, 3) n{} WHERE n > 0",
-            "(SELECT n + n AS n FROM ".repeat(40),
-            ") s".repeat(40)
-        ),
         "SELECT length(lpad('x', 200000000))",
         "SELECT length(replace(repeat('a', 20000), 'a', repeat('b', 20000)))",
         "SELECT cardinality(array_fill(repeat('x', 100000), ARRAY[100000]))",
@@ -29,6 +24,13 @@ fn values_and_states_beyond_the_budget_fail_with_53200() -> Result<()> {
     ] {
         fails(&mut client, sql, "53200")?;
     }
+    // Each level would double the condition if it moved below all of them.
+    let sql = format!(
+        "SELECT sum(n) FROM {}generate_series(-1::bigint, 3) n{} WHERE n > 0",
+        "(SELECT n + n AS n FROM ".repeat(40),
+        ") s".repeat(40)
+    );
+    assert_eq!(value(&mut client, &sql)?, (6_u64 << 40).to_string());
     // One large value in many rows needs no more than a few copies at a time.
     let sql = "SELECT count(s), max(length(s)) FROM (SELECT repeat('x', 300000) s OFFSET 0) a,
                generate_series(1, 8000)";
@@ -41,6 +43,9 @@ fn values_and_states_beyond_the_budget_fail_with_53200() -> Result<()> {
                    SELECT g, CASE g WHEN 1 THEN repeat('x', 300000) END s
                    FROM generate_series(1, 8000) g) a) b";
     assert_eq!(value(&mut client, sql)?, "8000 300000");
+    let sql = "SELECT max(length((SELECT repeat('x', 300000) || max(n) FROM generate_series(1, 2) n) || g))
+               FROM generate_series(1, 8000) g";
+    assert_eq!(value(&mut client, sql)?, "300005");
     Ok(())
 }
 
@@ -66,6 +71,11 @@ fn largest_statements_fail_before_the_process_reaches_its_limit() -> Result<()> 
         n_for_process += usize::from(format!("{error:?}").contains("--memory"));
     }
     ensure!(n_for_process > 0, "the limit of the process ended no statement");
+    fails(&mut small, "SELECT repeat('x', 120000000), repeat('y', 120000000)", "53200")?;
+    let sql = "SELECT max(cardinality((
+                   SELECT array_agg(repeat(i::text, 40000)) FROM generate_series(1, 3) i) || g::text))
+               FROM generate_series(1, 4000) g";
+    assert_eq!(value(&mut small, sql)?, "4");
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.process_id()))?;
     let kilobytes = |name: &str| -> Result<usize> {
         let line = status.lines().find_map(|line| line.strip_prefix(name)).context("a line")?;
