@@ -12,12 +12,13 @@ use futures::FutureExt;
 use tokio::runtime::{Handle, Runtime};
 
 use crate::{
-    catalog::CatalogStore,
-    cluster::Cluster,
+    cluster::{Cluster, catalog::CatalogStore},
     exec::gateway::{DATABASE, Gateway, Service},
     open_files::tables_of_each_shard,
-    process::{self, Subject},
-    roles::temporary,
+    process::{
+        control::{self, Subject},
+        temporary,
+    },
     run::{OpenRequest, Opened, say},
     statement::SqlService,
 };
@@ -39,7 +40,7 @@ pub async fn open(request: OpenRequest) -> Result<Opened> {
     let clients = shards.iter().map(|shard| shard.clone() as Arc<dyn ShardClient>).collect();
     let cluster = Cluster::embedded(clients).await.map_err(|error| anyhow!("{error}"))?;
     cluster.follow(|_, _| {});
-    let temp_dir = process::temp_dir().unwrap_or_else(|| request.data_dir.path.join("temporary"));
+    let temp_dir = control::temp_dir().unwrap_or_else(|| request.data_dir.path.join("temporary"));
     cluster.shards.set_temporary(temporary::below(temp_dir));
     let store = CatalogStore::open(cluster).await.map_err(|error| anyhow!("{error}"))?;
     let queries = query_runtime()?;
@@ -50,7 +51,7 @@ pub async fn open(request: OpenRequest) -> Result<Opened> {
     if let Some(password) = &request.initial_verifier {
         set_initial_password(&service, password).await?;
     }
-    process::report_health(Subject::Gateway(service.0.store.clone()));
+    control::report_health(Subject::Gateway(service.0.store.clone()));
     let data_dir = request.data_dir;
     let close = move || {
         async move {

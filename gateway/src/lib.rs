@@ -11,9 +11,6 @@ pub mod run;
 /// The data directory: lock and format version.
 pub mod data_dir;
 
-/// The time.
-mod clock;
-
 /// File descriptors and who may have how many.
 mod open_files;
 
@@ -25,12 +22,6 @@ pub mod tls;
 
 /// Accepting connections.
 pub mod listener;
-
-/// Limits, reload, health checks and shutdown.
-pub mod process;
-
-/// One connection: messages, authentication, protocols.
-pub mod session;
 
 /// The boundary between the wire and the execution of statements.
 pub mod statement;
@@ -47,17 +38,8 @@ pub mod copy;
 /// Answers as bytes.
 mod encode;
 
-/// Members, shards as they come and go, the meta service.
-pub mod cluster;
-
-/// Advisory locks.
-pub(crate) mod advisory;
-
 /// The durable catalog, schema changes, and the relations that show it.
 pub mod catalog;
-
-/// Rows that change their shard.
-pub mod moves;
 
 /// Query text to statements.
 pub mod parse;
@@ -68,14 +50,22 @@ pub mod exec;
 /// Gateway and shards in one process.
 pub mod embedded;
 
-/// The processes of a cluster, and the commands that go with them.
-pub mod roles;
-
 /// The processes of a cluster without an operating system.
 pub mod simulation;
 
 /// A cluster copied into a folder, and made again of it.
 pub mod backup;
 
-/// Errors with SQLSTATE, as clients see them.
-pub mod error;
+/// One connection: messages, authentication, protocols.
+pub mod wire;
+
+pub mod system_catalog;
+
+/// The processes of a cluster, and the commands that go with them.
+pub mod process;
+
+pub use cortex_cluster as cluster;
+pub use cortex_errors::client as error;
+
+// Paths of earlier releases.
+pub use self::{cluster::moves, process as roles, wire as session};

@@ -20,8 +20,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    session::{self, registry::Registry},
     statement::SqlService,
+    wire::{self, registry::Registry},
 };
 
 /// Connections beyond the limit that may be in their startup at once: cancel requests must get through when all places
@@ -148,7 +148,7 @@ impl Server {
                 accepted = accept_any(&listeners) => match accepted {
                     Ok((stream, peer)) if connections.len() < sockets_max() => {
                         set_up(&stream);
-                        connections.spawn(session::run(stream, peer, shared.clone()));
+                        connections.spawn(wire::run(stream, peer, shared.clone()));
                     }
                     // No task is spent on telling why: that bound has been used up.
                     Ok((stream, _)) => drop(stream),

@@ -16,8 +16,10 @@ use cortex_gateway::{
         without_empty_variables, wrong_variable,
     },
     embedded,
-    process::{self, Settings},
-    roles,
+    process::{
+        self,
+        control::{self, Settings},
+    },
     run::{self, say},
 };
 use tracing_subscriber::EnvFilter;
@@ -63,7 +65,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    process::keep_files_private();
+    control::keep_files_private();
     version::built_from(cortex_commit::commit!());
     let shown: &str = version::program().leak();
     let command = without_empty_variables(Cli::command().version(shown));
@@ -97,17 +99,17 @@ fn run_command(command: Command) -> Result<ExitCode> {
         Command::Start(flags) => {
             serve(controlled(flags, load_start, |config| run::run(config, embedded::open)))?
         }
-        Command::Meta(flags) => serve(controlled(flags, load_meta, roles::meta::run))?,
-        Command::Shard(flags) => serve(controlled(flags, load_shard, roles::shard::run))?,
-        Command::Gateway(flags) => serve(controlled(flags, load_gateway, roles::gateway::run))?,
-        Command::Certs(flags) => roles::certs::run(&flags)?,
+        Command::Meta(flags) => serve(controlled(flags, load_meta, process::meta::run))?,
+        Command::Shard(flags) => serve(controlled(flags, load_shard, process::shard::run))?,
+        Command::Gateway(flags) => serve(controlled(flags, load_gateway, process::gateway::run))?,
+        Command::Certs(flags) => process::certs::run(&flags)?,
         Command::Backup(flags) => serve(backup::save::run(BackupConfig::load(flags)?))?,
         Command::Restore(flags) => serve(backup::restore::run(RestoreConfig::new(flags)))?,
-        Command::Recover(flags) => serve(roles::recover::run(flags))?,
+        Command::Recover(flags) => serve(process::recover::run(flags))?,
         Command::Ready(flags) => {
             let config = ReadyConfig::load(flags)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            return Ok(runtime.block_on(roles::ready::run(config)));
+            return Ok(runtime.block_on(process::ready::run(config)));
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -120,7 +122,7 @@ async fn controlled<F: Clone + Send + Sync + 'static, C: 'static>(
     run: impl AsyncFnOnce(C) -> Result<()>,
 ) -> Result<()> {
     let (config, _) = load(flags.clone())?;
-    process::start(move || Ok(load(flags.clone())?.1)).await?;
+    control::start(move || Ok(load(flags.clone())?.1)).await?;
     run(config).await
 }
 

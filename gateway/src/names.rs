@@ -13,11 +13,11 @@ use cortex_shard_api::Datum;
 use parking_lot::Mutex;
 
 use crate::{
-    clock::now_micros,
+    cluster::clock::now_micros,
     cursor::Cursor,
     error::{PgError, SqlState},
-    session::message::Formats,
     statement::{Prepared, RowsTag},
+    wire::message::Formats,
 };
 
 /// A session that names more statements leaks them.

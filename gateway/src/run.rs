@@ -25,11 +25,11 @@ use crate::{
     config::{Config, GatewayConfig, TlsFiles},
     data_dir::DataDir,
     listener::Server,
-    process,
-    session::auth::scram_verifier,
+    process::control,
     simulation,
     statement::SqlService,
     tls,
+    wire::auth::scram_verifier,
 };
 
 /// What opening a database needs.
@@ -121,7 +121,7 @@ where
     }
     let address = server.address()?;
     let gate = server.gate();
-    process::control_port(&gate)?;
+    control::control_port(&gate)?;
     let opening = begin(address)?;
 
     let stop = CancellationToken::new();
@@ -205,7 +205,7 @@ impl Signals {
         let is_terminate = self.next_is_terminate().await;
         tokio::select! {
             biased;
-            () = process::announce_shutdown(is_terminate) => {}
+            () = control::announce_shutdown(is_terminate) => {}
             () = self.next() => {}
         }
     }

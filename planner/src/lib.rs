@@ -8,9 +8,6 @@ pub mod catalog;
 /// Names, types and parameters of statements; what we run ourselves (fast plans, DML).
 pub mod bind;
 
-/// Query AST to DataFusion's logical plan.
-pub mod lower;
-
 /// Predicates and shard maps to the shards that can hold matching rows.
 pub mod route;
 
@@ -31,11 +28,13 @@ pub mod cortexql;
 /// Plans as EXPLAIN shows them.
 pub mod explain;
 
-/// What can be wrong with a statement.
-pub mod error;
-
+pub use cortex_errors::plan as error;
 pub use cortex_sql_parser::dialect::{self, CortexDialect};
 pub use error::{PlanError, PlanErrorKind};
 
 /// Cancellation between optimizer rules.
 mod interruptible;
+/// Query AST to DataFusion's logical plan.
+pub mod query;
+/// The path of `query` in earlier releases.
+pub use query as lower;

@@ -14,8 +14,8 @@ use cortex_planner::{
     PlanError,
     bind::{Binder, Clause, Scope, types::Target},
     catalog::{Catalog, Namespace, SystemRelation, SystemRelations},
-    lower::optimizer,
     operators::vector_top_k::query_planner,
+    query::optimizer,
 };
 use cortex_shard_api::{
     Datum, Oid, TypeMod,

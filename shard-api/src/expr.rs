@@ -3,6 +3,8 @@
 //! Lives here: the tree alone. The planner makes it (all names, overloads and casts are already resolved) and
 //! `functions::scalar` evaluates it. Not here: subqueries, aggregates and windows; those go through DataFusion.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
@@ -127,6 +129,52 @@ impl ScalarExpr {
             | ScalarExpr::Not(_)
             | ScalarExpr::IsNull(_)
             | ScalarExpr::IsDistinct { .. } => TypeMod::plain(SqlType::Bool),
+        }
+    }
+}
+
+/// Positions of the columns that the expression reads.
+pub fn columns_of(expr: &ScalarExpr) -> BTreeSet<usize> {
+    match expr {
+        ScalarExpr::Column { position, .. } => BTreeSet::from([*position]),
+        _ => children(expr).into_iter().flat_map(columns_of).collect(),
+    }
+}
+
+/// Returns the direct operands of an expression.
+pub fn children(expr: &ScalarExpr) -> Vec<&ScalarExpr> {
+    match expr {
+        ScalarExpr::Literal { .. } | ScalarExpr::Column { .. } | ScalarExpr::Parameter { .. } => {
+            Vec::new()
+        }
+        ScalarExpr::Call { args, .. } | ScalarExpr::Coalesce { args, .. } => args.iter().collect(),
+        ScalarExpr::And(terms) | ScalarExpr::Or(terms) => terms.iter().collect(),
+        ScalarExpr::Array { elements, .. } => elements.iter().collect(),
+        ScalarExpr::Cast { arg, .. } | ScalarExpr::Not(arg) | ScalarExpr::IsNull(arg) => vec![arg],
+        ScalarExpr::IsDistinct { left, right, .. } => vec![left, right],
+        ScalarExpr::Case { branches, otherwise, .. } => {
+            let branches = branches.iter().flat_map(|(condition, value)| [condition, value]);
+            branches.chain(otherwise.as_deref()).collect()
+        }
+    }
+}
+
+/// Returns the direct operands of an expression, for replacement.
+pub fn children_mut(expr: &mut ScalarExpr) -> Vec<&mut ScalarExpr> {
+    match expr {
+        ScalarExpr::Literal { .. } | ScalarExpr::Column { .. } | ScalarExpr::Parameter { .. } => {
+            Vec::new()
+        }
+        ScalarExpr::Call { args, .. } | ScalarExpr::Coalesce { args, .. } => {
+            args.iter_mut().collect()
+        }
+        ScalarExpr::And(terms) | ScalarExpr::Or(terms) => terms.iter_mut().collect(),
+        ScalarExpr::Array { elements, .. } => elements.iter_mut().collect(),
+        ScalarExpr::Cast { arg, .. } | ScalarExpr::Not(arg) | ScalarExpr::IsNull(arg) => vec![arg],
+        ScalarExpr::IsDistinct { left, right, .. } => vec![left, right],
+        ScalarExpr::Case { branches, otherwise, .. } => {
+            let branches = branches.iter_mut().flat_map(|(condition, value)| [condition, value]);
+            branches.chain(otherwise.as_deref_mut()).collect()
         }
     }
 }

@@ -6,10 +6,10 @@
 //! storage]`, the last part left out of the key (and put into the value) when the index is unique and no indexed
 //! value is NULL.
 //!
-//! Lives here: whole keys, slots and the owners of keys. Single values are in `key::datum`, index entries in `key::entry`.
+//! Lives here: whole keys, slots and the owners of keys. Single values are in `cortex_types::key`, index entries in `key::entry`.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use cortex_types::key::malformed;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
@@ -20,9 +20,6 @@ use crate::{
     value::Datum,
 };
 
-/// The bytes of one value.
-mod datum;
-
 mod entry;
 
 pub use entry::{
@@ -30,27 +27,7 @@ pub use entry::{
     row_key_of_entry, split_entry,
 };
 
-/// The bytes of an hstore value.
-mod hstore;
-
-/// The bytes of an address.
-mod inet;
-
-/// The bytes of a jsonb value.
-mod jsonb;
-
-/// The bytes of vectors and bit strings.
-mod vector;
-
-pub(crate) use datum::ordered_f32;
-pub use datum::{NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum};
-
-/// How a column of a key is ordered. The default is Postgres's: ascending, NULLs last.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyOrder {
-    pub descending: bool,
-    pub nulls_first: bool,
-}
+pub use cortex_types::key::{KeyOrder, NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum};
 
 /// Bytes of the storage id in front of every key.
 const STORAGE_LEN: usize = 4;
@@ -281,10 +258,6 @@ fn encode_column(out: &mut Vec<u8>, table: &TableDescriptor, position: usize, va
 /// Rows may be shorter than the table is now: columns added since are NULL until the caller fills them in.
 fn value_at(row: &[Datum], position: usize) -> &Datum {
     row.get(position).unwrap_or(&Datum::Null)
-}
-
-fn malformed() -> ValueError {
-    ValueError::new(ValueErrorKind::Internal, "malformed key")
 }
 
 #[cfg(test)]

@@ -2,24 +2,6 @@
 //!
 //! No DataFusion, no sockets, no disk. Modules in reading order.
 
-/// Newtypes for identities.
-pub mod ids;
-
-/// SQL types by OID.
-pub mod types;
-
-/// SQL values and their representations.
-pub mod value;
-
-/// Names and constants as SQL text.
-pub mod quoting;
-
-/// The orders of strings.
-pub mod collation;
-
-/// Text in the encodings of clients.
-pub mod encoding;
-
 /// pgvector's operator classes.
 pub mod vector_classes;
 
@@ -89,12 +71,28 @@ pub mod backend;
 /// Value and shard errors.
 pub mod error;
 
-/// Versions of the shard protocol, and how values look in each.
-pub mod version;
-
 /// Bounds on what is read from bytes.
 mod nesting;
 
+mod row_batch;
+
+#[cfg(test)]
+#[path = "../../types/src/test_values.rs"]
+mod test_values;
+
+/// SQL values and their representations.
+pub mod value {
+    pub use cortex_types::value::*;
+
+    /// Values and stored rows as Arrow arrays.
+    pub mod arrow {
+        pub use cortex_types::value::arrow::*;
+
+        pub use crate::row_batch::{BATCH_BYTES_MAX, RowBatchBuilder};
+    }
+}
+
+pub use cortex_types::{collation, encoding, ids, quoting, types, version};
 pub use descriptor::TableDescriptor;
 pub use error::{ShardError, ValueError, ValueErrorKind};
 pub use expr::ScalarExpr;

@@ -11,7 +11,7 @@ use cortex_shard_api::{LogIndex, StorageId};
 use crate::{
     entry::{Begun, Entry, StoredOps},
     log::{LogError, ShardLog},
-    replication::storage_key,
+    reference_copies::storage_key,
     sequences::sequence_key,
     stats::Change,
     storage::{KeyRange, Keyspace, Op, Storage, StorageError, StorageSnapshot, after},

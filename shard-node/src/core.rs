@@ -20,11 +20,11 @@ use crate::{
     log::ShardLog,
     moves::Moves,
     openings::Openings,
+    reference_copies::Positions,
     replica::{
         Standing, barrier::Barrier, election::Election, followers::Followers, quorum::Quorum,
         tail::Tail,
     },
-    replication::Positions,
     scan::DroppedStorages,
     space::{Need, Space},
     statistics::Samples,

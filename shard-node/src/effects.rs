@@ -11,7 +11,7 @@ use crate::{
     fences::{Raised, raised},
     moves::{MoveChange, change_of},
     openings,
-    replication::{Link, position_of},
+    reference_copies::{Link, position_of},
     storage::{Keyspace, Op, StorageError},
 };
 

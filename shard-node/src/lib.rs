@@ -53,9 +53,6 @@ mod sequences;
 /// Several copies of the shard, of which one leads.
 mod replica;
 
-/// Reference tables: copies follow the log of the shard with the primary copy.
-mod replication;
-
 /// Moves: rows that go to another shard, or come from one.
 mod moves;
 
@@ -83,11 +80,15 @@ mod statistics;
 /// Shards without threads, for deterministic simulations.
 pub mod simulation;
 
+/// Reference tables: copies follow the log of the shard with the primary copy.
+mod reference_copies;
+
 #[cfg(test)]
 mod tests;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub use crate::reference_copies::follow::Follower;
 pub use columns::ColumnConfig;
 pub use expiry::sweeper::Sweeper;
 pub use recovery::{FORMAT_VERSION, OpenError, OpenReport, ShardConfig, StorageKind};
@@ -97,7 +98,6 @@ pub use replica::{
         NextPage, PARTS, copy_shard, put_in_place, release_shard, replace_shard, restore_shard,
     },
 };
-pub use replication::follow::Follower;
 pub use shard::{OpenWork, Shard};
 pub use simulation::blocking;
 

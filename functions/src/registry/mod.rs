@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, LazyLock, RwLock},
 };
 
+use cortex_errors::{PlanError, PlanErrorKind};
 use cortex_shard_api::{Oid, SqlType, TypeMod, revision::FIRST};
 
 mod casts;
@@ -100,6 +101,22 @@ impl ResolveError {
                 "Could not choose a best candidate function. You might need to add explicit type casts.",
             ),
             ResolveError::TypeMismatch(_) => None,
+        }
+    }
+}
+
+impl From<ResolveError> for PlanError {
+    fn from(error: ResolveError) -> PlanError {
+        let kind = match &error {
+            ResolveError::Undefined(_) => PlanErrorKind::UndefinedFunction,
+            ResolveError::Ambiguous(_) => PlanErrorKind::AmbiguousFunction,
+            ResolveError::TypeMismatch(_) => PlanErrorKind::DatatypeMismatch,
+        };
+        let hint = error.hint();
+        let plan_error = PlanError::new(kind, error.to_string());
+        match hint {
+            Some(hint) => plan_error.with_hint(hint),
+            None => plan_error,
         }
     }
 }

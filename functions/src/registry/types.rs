@@ -1,6 +1,7 @@
 //! Type categories, preferred types, names that users write, and the declared types of signatures.
 
-use cortex_shard_api::{SqlType, types::SCALARS};
+use cortex_shard_api::SqlType;
+pub use cortex_shard_api::types::type_by_name;
 
 /// The declared type of an argument or result: a type, or a pseudo-type that stands for several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -126,56 +127,4 @@ pub fn is_preferred(ty: SqlType) -> bool {
             | SqlType::Inet
             | SqlType::Varbit
     )
-}
-
-/// A type by the name a user writes: `int`, `int4`, `integer`, `character varying`, `_int4`, `int4[]`, `timestamptz`.
-/// Case does not matter; quotes and the type's schema are accepted. Modifiers are the parser's.
-pub fn type_by_name(name: &str) -> Option<SqlType> {
-    let trimmed = name.trim();
-    if trimmed == "\"char\"" {
-        return Some(SqlType::Char);
-    }
-    let lower = trimmed.to_ascii_lowercase().replace('"', "");
-    let mut name = lower.strip_prefix("pg_catalog.").unwrap_or(&lower);
-    if let Some(last) = name.strip_prefix("public.") {
-        return type_by_name(last).filter(|ty| ty.element().unwrap_or(*ty).is_of_extension());
-    }
-    let mut array = false;
-    if let Some(open) = name.find('[') {
-        if !name.ends_with(']') {
-            return None;
-        }
-        name = name[..open].trim_end();
-        array = true;
-    }
-    let scalar = scalar_by_name(name);
-    if scalar.is_none() && !array {
-        return name.strip_prefix('_').and_then(scalar_by_name).and_then(SqlType::array);
-    }
-    if array { scalar.and_then(SqlType::array) } else { scalar }
-}
-
-fn scalar_by_name(name: &str) -> Option<SqlType> {
-    let words = name.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
-    Some(match words.as_str() {
-        "bool" | "boolean" => SqlType::Bool,
-        "smallint" => SqlType::Int2,
-        "int" | "integer" => SqlType::Int4,
-        "bigint" => SqlType::Int8,
-        "real" => SqlType::Float4,
-        "float" | "double precision" => SqlType::Float8,
-        "decimal" | "dec" => SqlType::Numeric,
-        "character varying" | "char varying" => SqlType::Varchar,
-        "char" | "character" => SqlType::Bpchar,
-        "time without time zone" => SqlType::Time,
-        "time with time zone" => SqlType::Timetz,
-        "timestamp without time zone" => SqlType::Timestamp,
-        "timestamp with time zone" => SqlType::Timestamptz,
-        other => {
-            return SCALARS
-                .iter()
-                .copied()
-                .find(|ty| ty.catalog_name() == other && *ty != SqlType::Char);
-        }
-    })
 }

@@ -3,8 +3,7 @@
 //! A shard knows no session: no settings, no catalog, no clock but the request's. What needs them and no row is computed
 //! beforehand (`settle`); what needs them and a row stays in the gateway (`runs_in_shard` is false).
 
-use std::collections::BTreeSet;
-
+pub use cortex_shard_api::expr::{children, children_mut, columns_of};
 use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 
 use super::evaluate;
@@ -113,14 +112,6 @@ fn has_failed(settled: &ScalarExpr) -> bool {
     !is_settled && (!has_column(settled) || children(settled).into_iter().any(has_failed))
 }
 
-/// Positions of the columns that the expression reads.
-pub fn columns_of(expr: &ScalarExpr) -> BTreeSet<usize> {
-    match expr {
-        ScalarExpr::Column { position, .. } => BTreeSet::from([*position]),
-        _ => children(expr).into_iter().flat_map(columns_of).collect(),
-    }
-}
-
 /// The expression with something else in the place of each column.
 pub fn replace_columns(expr: &ScalarExpr, with: &dyn Fn(usize) -> ScalarExpr) -> ScalarExpr {
     if let ScalarExpr::Column { position, .. } = expr {
@@ -147,42 +138,4 @@ pub fn computes_of_parameters(expr: &ScalarExpr) -> bool {
 
 fn has_column(expr: &ScalarExpr) -> bool {
     matches!(expr, ScalarExpr::Column { .. }) || children(expr).into_iter().any(has_column)
-}
-
-/// Returns the direct operands of an expression.
-pub fn children(expr: &ScalarExpr) -> Vec<&ScalarExpr> {
-    match expr {
-        ScalarExpr::Literal { .. } | ScalarExpr::Column { .. } | ScalarExpr::Parameter { .. } => {
-            Vec::new()
-        }
-        ScalarExpr::Call { args, .. } | ScalarExpr::Coalesce { args, .. } => args.iter().collect(),
-        ScalarExpr::And(terms) | ScalarExpr::Or(terms) => terms.iter().collect(),
-        ScalarExpr::Array { elements, .. } => elements.iter().collect(),
-        ScalarExpr::Cast { arg, .. } | ScalarExpr::Not(arg) | ScalarExpr::IsNull(arg) => vec![arg],
-        ScalarExpr::IsDistinct { left, right, .. } => vec![left, right],
-        ScalarExpr::Case { branches, otherwise, .. } => {
-            let branches = branches.iter().flat_map(|(condition, value)| [condition, value]);
-            branches.chain(otherwise.as_deref()).collect()
-        }
-    }
-}
-
-/// Returns the direct operands of an expression, for replacement.
-pub fn children_mut(expr: &mut ScalarExpr) -> Vec<&mut ScalarExpr> {
-    match expr {
-        ScalarExpr::Literal { .. } | ScalarExpr::Column { .. } | ScalarExpr::Parameter { .. } => {
-            Vec::new()
-        }
-        ScalarExpr::Call { args, .. } | ScalarExpr::Coalesce { args, .. } => {
-            args.iter_mut().collect()
-        }
-        ScalarExpr::And(terms) | ScalarExpr::Or(terms) => terms.iter_mut().collect(),
-        ScalarExpr::Array { elements, .. } => elements.iter_mut().collect(),
-        ScalarExpr::Cast { arg, .. } | ScalarExpr::Not(arg) | ScalarExpr::IsNull(arg) => vec![arg],
-        ScalarExpr::IsDistinct { left, right, .. } => vec![left, right],
-        ScalarExpr::Case { branches, otherwise, .. } => {
-            let branches = branches.iter_mut().flat_map(|(condition, value)| [condition, value]);
-            branches.chain(otherwise.as_deref_mut()).collect()
-        }
-    }
 }

@@ -8,6 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use cortex_catalog::format;
 use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{
     ShardError, ShardId,
@@ -23,7 +24,6 @@ use super::{
     pages::{self, Start},
 };
 use crate::{
-    catalog::format,
     cluster::{Cluster, elections::RetryingMeta},
     error::{PgError, SqlState},
 };

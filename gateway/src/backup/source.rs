@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use super::copy;
 use crate::{
     config::{Login, NodeTls, Reached},
-    roles::visitor::Visitor,
+    process::visitor::Visitor,
 };
 
 /// A cluster that does not let anybody in for so long is away.

@@ -22,8 +22,7 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 
 use crate::{
-    clock::now_micros,
-    cluster::Shards,
+    cluster::{Shards, clock::now_micros},
     error::{PgError, SqlState},
 };
 
@@ -40,7 +39,7 @@ const BYTES_MAX: usize = 64 << 20;
 
 /// Statistics by the storage of their table.
 #[derive(Debug)]
-pub(crate) struct StatisticsCache {
+pub struct StatisticsCache {
     shards: Shards,
     entries: Mutex<BTreeMap<StorageId, Arc<Entry>>>,
 }
@@ -70,11 +69,11 @@ struct Fetched {
 }
 
 impl Entry {
-    pub fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    pub fn planned(&self) -> Option<Arc<TableStatistics>> {
+    pub(crate) fn planned(&self) -> Option<Arc<TableStatistics>> {
         self.planned.lock().clone()
     }
 
@@ -94,16 +93,16 @@ impl Entry {
 }
 
 impl StatisticsCache {
-    pub fn new(shards: Shards) -> Arc<StatisticsCache> {
+    pub(crate) fn new(shards: Shards) -> Arc<StatisticsCache> {
         Arc::new(StatisticsCache { shards, entries: Mutex::default() })
     }
 
-    pub fn entry(&self, table: &TableDescriptor) -> Arc<Entry> {
+    pub(crate) fn entry(&self, table: &TableDescriptor) -> Arc<Entry> {
         self.entries.lock().entry(table.storage).or_default().clone()
     }
 
     /// Returns the statistics for a plan without waiting, and has them checked if that is due.
-    pub fn for_plan(
+    pub(crate) fn for_plan(
         self: &Arc<Self>,
         table: &Arc<TableDescriptor>,
         now: i64,
@@ -114,7 +113,12 @@ impl StatisticsCache {
     }
 
     /// Starts a refresh in the background if one is due. `now` is in microseconds since 1970.
-    pub fn check(self: &Arc<Self>, entry: &Arc<Entry>, table: &Arc<TableDescriptor>, now: i64) {
+    pub(crate) fn check(
+        self: &Arc<Self>,
+        entry: &Arc<Entry>,
+        table: &Arc<TableDescriptor>,
+        now: i64,
+    ) {
         if !entry.claim_check(table, now) {
             return;
         }
@@ -131,7 +135,7 @@ impl StatisticsCache {
 
     /// Returns current statistics. With `is_forced` every shard reads a new sample, and all plans
     /// of the table are compiled again.
-    pub async fn refresh(
+    pub(crate) async fn refresh(
         &self,
         table: &Arc<TableDescriptor>,
         is_forced: bool,

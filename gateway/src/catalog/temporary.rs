@@ -21,8 +21,11 @@ use cortex_planner::{
 };
 use cortex_shard_api::{Oid, ShardId, StorageId};
 
-use super::{CatalogStore, DdlContext, DdlOutcome, transaction::notices_of, work};
-use crate::error::{PgError, SqlState};
+use super::{DdlContext, DdlOutcome, transaction::notices_of, work};
+use crate::{
+    cluster::catalog::CatalogStore,
+    error::{PgError, SqlState},
+};
 
 /// The objects at one moment. Cheap to keep: a change makes the next ones.
 #[derive(Clone, Debug, Default)]

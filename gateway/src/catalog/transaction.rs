@@ -22,6 +22,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use cortex_catalog::{format::Intent, merge::merge};
 use cortex_planner::{
     PlanError,
     bind::ddl::{
@@ -40,17 +41,19 @@ use cortex_shard_api::{
 use futures::future::try_join_all;
 
 use super::{
-    CatalogStore,
-    changes::ChangeHandle,
-    format::Intent,
     in_use::refuse_waiting,
-    merge::merge,
-    objects,
-    store::FENCES_PER_REQUEST,
     temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work},
     work,
 };
-use crate::{clock::now_micros, cluster::ClusterGuard, error::PgError, statement::Notice};
+use crate::{
+    cluster::{
+        ClusterGuard,
+        catalog::{CatalogStore, changes::ChangeHandle, objects, store::FENCES_PER_REQUEST},
+        clock::now_micros,
+    },
+    error::PgError,
+    statement::Notice,
+};
 
 /// What a schema change asks of the session that runs it.
 #[async_trait]

@@ -21,12 +21,15 @@ use cortex_shard_api::{
 };
 use futures::future::try_join_all;
 
-use super::{
-    CatalogStore, DdlContext,
-    changes::{ChangeHandle, Phase, TableChange, kind_of},
-};
+use super::DdlContext;
 use crate::{
-    clock::now_micros,
+    cluster::{
+        catalog::{
+            CatalogStore,
+            changes::{ChangeHandle, Phase, TableChange, kind_of},
+        },
+        clock::now_micros,
+    },
     error::{PgError, SqlState},
 };
 

@@ -12,6 +12,7 @@ use super::{
     File, GRACE, LISTEN_HOST_DEFAULT, TlsFiles, connections, data_dir, number, read_file,
     sql_listen, tls_files, variable, with_port,
 };
+pub use crate::cluster::remote::addresses;
 
 /// Ports of meta and shard processes unless something else is said.
 const META_PORT_DEFAULT: u16 = 7400;
@@ -212,11 +213,6 @@ pub(super) fn maybe_join(flag: Option<String>, file: &File) -> Option<String> {
     let join = flag.or_else(|| file.join.clone()).filter(|join| !join.trim().is_empty())?;
     let places = addresses(&join).into_iter().map(|it| with_port(it, META_PORT_DEFAULT));
     Some(places.collect::<Vec<_>>().join(","))
-}
-
-/// The addresses in a list with commas.
-pub fn addresses(list: &str) -> Vec<String> {
-    list.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
 fn advertise(flags: &ClusterFlags, file: &File) -> Option<String> {

@@ -14,7 +14,7 @@ use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::{Datum, client::Row, value::arrow::array_from_datums};
 use futures::stream;
 
-use crate::{error::PgError, exec::query::query_error, statement::RowSource};
+use crate::{error::PgError, exec::read::query::query_error, statement::RowSource};
 
 /// Memory for the rows of one cursor: PostgreSQL's own `work_mem`. A session may have a thousand.
 const MEMORY_BYTES_MAX: usize = 4 << 20;

@@ -8,8 +8,8 @@ use cortex_shard_api::SqlType;
 
 use crate::{
     error::PgError,
-    session::message::Formats,
     statement::{CopyShape, Notice, TransactionStatus},
+    wire::message::Formats,
 };
 
 /// Values in binary.

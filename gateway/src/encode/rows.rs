@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     error::{PgError, SqlState},
-    session::{framing::FLUSH_BYTES, message::Formats},
+    wire::{framing::FLUSH_BYTES, message::Formats},
 };
 
 /// A row that does not fit into a message; Postgres's own bound (1 GiB) is kept.

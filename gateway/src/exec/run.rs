@@ -1,6 +1,6 @@
 //! What happens to a statement, from its text to its answer. Read from top to bottom.
 //!
-//! The wire (`crate::session`) calls the session in this order:
+//! The wire (`crate::wire`) calls the session in this order:
 //!
 //! 1. `parse`: the text becomes statements (`parse::parse`); a text that came a moment ago is known
 //!    already (`recent`).
@@ -27,19 +27,22 @@ use cortex_shard_api::{Datum, Oid, SqlType, value::ValueSettings};
 use futures::future::BoxFuture;
 
 use super::{
-    cursor::{missing, opened, startable},
-    leaderless::Rerun,
-    plan::{Plan, PreparedPlan},
-    recent::Ground,
-    rerun::{Attempts, RERUNS_MAX},
+    plans::{
+        plan::{Plan, PreparedPlan},
+        statement_cache::Ground,
+    },
+    read::cursor::{missing, opened, startable},
+    retry::{
+        election::Rerun,
+        schema_change::{Attempts, RERUNS_MAX},
+    },
     session::Session,
     settings::PlanCache,
-    snapshots::schema_changed,
-    transaction::Block,
+    transaction::{Block, snapshots::schema_changed},
 };
 use crate::{
-    catalog::{CatalogTransaction, hold::run_holding},
-    clock::now_micros,
+    catalog::CatalogTransaction,
+    cluster::{catalog::hold::run_holding, clock::now_micros},
     error::{PgError, SqlState},
     names::{Names, PortalState},
     parse::{self, Ast, FetchDirection, Parsed, TransactionStatement},

@@ -1,208 +1,230 @@
-//! The operator's controls of a server process: limits, reload, health checks and shutdown.
+//! The processes of a cluster: meta, shard, gateway, and the commands that go with them.
 //!
-//! The binary calls `start` once. Without it, as in tests and simulations, the other functions do
-//! nothing.
+//! Each claims its port first, then its data directory, joins, and serves until it is told to stop. Lives here: these orders, and
+//! what the processes have in common. Not here: what they serve (`cluster`, `exec`, `cortex_shard_node`), bytes between them
+//! (`cortex_shard_rpc`).
 
-mod health;
+/// `cortexdb meta`
+pub mod meta;
 
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicI64, Ordering},
-    },
-};
+/// `cortexdb shard`
+pub mod shard;
+
+/// What a shard process holds.
+mod replicas;
+
+mod elections;
+
+/// `cortexdb gateway`
+pub mod gateway;
+
+/// The shard of a gateway's temporary tables.
+pub mod temporary;
+
+/// `cortexdb ready`
+pub mod ready;
+
+/// `cortexdb recover`
+pub mod recover;
+
+/// `cortexdb certs`
+pub mod certs;
+
+/// Commands that read a cluster.
+pub(crate) mod visitor;
+
+/// Limits, reload, health checks and shutdown.
+pub mod control;
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow, bail};
+use cortex_shard_api::{
+    ShardId,
+    client::ShardClient,
+    cluster::{
+        ClusterError, Identity, Join, Joined, Member, MemberState, Members, MetaClient, Replica,
+    },
+};
+use cortex_shard_rpc::{
+    ClientConfig, Endpoint, RemoteShard, Server, ServerConfig, client::refused,
+};
 use parking_lot::Mutex;
-use tokio::signal::unix::{SignalKind, signal};
 
-use self::health::Health;
-pub(crate) use self::health::Subject;
 use crate::{
-    clock::now_micros,
-    config::{Config, GatewayConfig, NodeConfig, NodeTls, ProcessConfig},
-    listener::{Gate, PortSettings},
-    run::{SqlPort, say},
-    tls,
+    cluster::{Shards, remote::RemoteMeta},
+    config::{NodeConfig, NodeTls, addresses},
+    run::say,
 };
 
-/// The configuration of a process, as far as this module applies or compares it.
-pub struct Settings {
-    process: ProcessConfig,
-    data_dir: Option<PathBuf>,
-    port: Option<SqlPort>,
-    cluster_tls: Option<NodeTls>,
-    /// The settings that only a restart changes, by name.
-    fixed: Vec<(&'static str, String)>,
+/// Pause between attempts to reach the meta process at the start.
+const JOIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// Attempts that fail before it is worth a line.
+const JOIN_QUIET: usize = 5;
+
+/// Looks an address up to listen on.
+async fn resolve(listen: &str) -> Result<SocketAddr> {
+    let mut found = tokio::net::lookup_host(listen)
+        .await
+        .with_context(|| format!("cannot listen on {listen}"))?;
+    found.next().ok_or_else(|| anyhow!("cannot listen on {listen}: the name has no address"))
 }
 
-impl Settings {
-    pub fn of_start(config: &Config, process: ProcessConfig) -> Settings {
-        let fixed =
-            vec![("listen", config.listen.clone()), ("shards", format!("{:?}", config.shards))];
-        let (data_dir, port) = (Some(config.data_dir.clone()), Some(config.into()));
-        Settings { process, data_dir, port, cluster_tls: None, fixed }
-    }
-
-    pub fn of_gateway(config: &GatewayConfig, process: ProcessConfig) -> Settings {
-        let fixed = vec![
-            ("listen", config.listen.clone()),
-            ("join", config.join.clone()),
-            ("advertise", format!("{:?}", config.advertise)),
-        ];
-        let (port, cluster_tls) = (Some(config.into()), config.node_tls.clone());
-        Settings { process, data_dir: None, port, cluster_tls, fixed }
-    }
-
-    pub fn of_node(config: &NodeConfig, process: ProcessConfig) -> Settings {
-        let fixed = vec![
-            ("listen", config.listen.clone()),
-            ("join", format!("{:?}", config.join)),
-            ("advertise", format!("{:?}", config.advertise)),
-        ];
-        let (data_dir, cluster_tls) = (Some(config.data_dir.clone()), config.tls.clone());
-        Settings { process, data_dir, port: None, cluster_tls, fixed }
-    }
-
-    fn needing_restart(&self) -> Vec<(&'static str, String)> {
-        let ProcessConfig { memory, temp_dir, health, .. } = &self.process;
-        let common = [
-            ("data_dir", format!("{:?}", self.data_dir)),
-            ("memory", format!("{memory:?}")),
-            ("temp_dir", format!("{temp_dir:?}")),
-            ("health", format!("{health:?}")),
-            ("cluster_ca", self.cluster_tls.is_some().to_string()),
-        ];
-        self.fixed.iter().cloned().chain(common).collect()
-    }
-
-    fn port_settings(&self) -> Result<Option<PortSettings>> {
-        let Some(port) = &self.port else { return Ok(None) };
-        Ok(Some(PortSettings {
-            tls: port.tls.as_ref().map(tls::acceptor).transpose()?,
-            end_point: port.tls.as_ref().map(tls::end_point).transpose()?.flatten(),
-            connections_max: port.connections_max,
-            n_reserved: self.process.n_reserved(port.connections_max)?,
-            grace: self.process.drain_timeout.unwrap_or(port.shutdown_grace),
-        }))
+/// What others are told: an address that means this process on their hosts, too.
+fn advertised(advertise: Option<&str>, listening: SocketAddr) -> Result<String> {
+    match advertise {
+        Some(address) => {
+            let port = listening.port();
+            let after_bracket = address.rsplit(']').next().unwrap_or(address);
+            let has_port = after_bracket.contains(':');
+            Ok(if has_port { address.to_owned() } else { format!("{address}:{port}") })
+        }
+        None if listening.ip().is_unspecified() => bail!(
+            "{listening} is no address that other processes can reach: name one with --advertise \
+             HOST:PORT"
+        ),
+        None => Ok(listening.to_string()),
     }
 }
 
-struct Process {
-    /// Reads the flags, the environment and the files again.
-    load: Box<dyn Fn() -> Result<Settings> + Send + Sync>,
-    started_with: Settings,
-    /// The last configuration that was applied. Its lock serializes reloads.
-    current: Mutex<ProcessConfig>,
-    gate: OnceLock<Gate>,
-    health: Arc<Health>,
-    reloaded_micros: AtomicI64,
+/// Claims the port of a meta or shard process; its cluster is not known yet. The second is what others are told.
+async fn bind(config: &NodeConfig) -> Result<(Server, String)> {
+    let listen = resolve(&config.listen).await?;
+    let server = ServerConfig::new(String::new(), config.tls.clone());
+    let server = Server::bind(listen, server).await?;
+    let address = advertised(config.advertise.as_deref(), server.address())?;
+    warn_if_open(server.address(), config.tls.as_ref());
+    Ok((server, address))
 }
 
-static PROCESS: OnceLock<Process> = OnceLock::new();
+/// A port that is open to other hosts without certificates is open to everybody there.
+fn warn_if_open(listening: SocketAddr, tls: Option<&NodeTls>) {
+    if tls.is_none() && !listening.ip().is_loopback() {
+        say(format_args!(
+            "warning: no cluster certificates (--cluster-ca, `cortexdb certs`): whoever reaches \
+             {listening} can read and write everything"
+        ));
+    }
+}
 
-/// Applies the limits, serves health checks, and calls `load` again on each SIGHUP.
-pub async fn start(load: impl Fn() -> Result<Settings> + Send + Sync + 'static) -> Result<()> {
-    let mut hangups = signal(SignalKind::hangup()).context("cannot listen to signals")?;
-    let settings = load()?;
-    if let Some(bytes) = settings.process.memory {
-        cortex_limits::process::set_limit(bytes);
-    }
-    if let Some(path) = &settings.process.temp_dir {
-        cortex_limits::spill::prepare_directory(path)
-            .with_context(|| format!("cannot use {} for temporary files", path.display()))?;
-    }
-    if let Some(path) = settings.process.temp_dir.as_ref().or(settings.data_dir.as_ref()) {
-        cortex_limits::spill::set_directory(path.clone());
-    }
-    let health = Arc::<Health>::default();
-    if let Some(listen) = &settings.process.health {
-        health.serve(listen).await?;
-    }
-    let current = Mutex::new(settings.process.clone());
-    let (load, gate, reloaded_micros) = (Box::new(load), OnceLock::new(), AtomicI64::new(0));
-    if PROCESS
-        .set(Process { load, started_with: settings, current, gate, health, reloaded_micros })
-        .is_err()
-    {
-        bail!("the process is already running");
-    }
-    tokio::spawn(async move {
-        while hangups.recv().await.is_some() {
-            if let Err(error) = reload() {
-                say(format_args!("{error:#}"));
+fn client_config(tls: Option<&NodeTls>) -> ClientConfig {
+    ClientConfig { tls: tls.cloned(), ..ClientConfig::default() }
+}
+
+/// Joins the cluster, waiting for the meta process; `address` may be a list.
+async fn join(
+    address: &str,
+    tls: Option<&NodeTls>,
+    join: Join,
+) -> Result<(Arc<RemoteMeta>, Joined)> {
+    let meta = RemoteMeta::new(address, &client_config(tls)).map_err(|error| anyhow!("{error}"))?;
+    let mut n_failed = 0;
+    loop {
+        match meta.join(join.clone()).await {
+            Ok(joined) => return Ok((Arc::new(meta), joined)),
+            Err(ClusterError::Unavailable { reason }) => {
+                for address in addresses(address) {
+                    if let Some(why) = refused(&address, tls).await {
+                        bail!("the meta process at {address} cannot be joined: {why}");
+                    }
+                }
+                n_failed += 1;
+                if n_failed == JOIN_QUIET {
+                    say(format_args!("waiting for the meta process: {reason}"));
+                }
+                tokio::time::sleep(JOIN_PAUSE).await;
             }
+            Err(error) => bail!("{error}"),
         }
-    });
-    Ok(())
-}
-
-/// Reads the configuration and the certificates again. After an error, nothing has changed.
-pub(crate) fn reload() -> Result<()> {
-    let Some(process) = PROCESS.get() else { return Ok(()) };
-    let mut current = process.current.lock();
-    let reloaded = (process.load)().and_then(|settings| {
-        let port = settings.port_settings()?;
-        if let Some(tls) = &settings.cluster_tls {
-            tls.clone().renew_process().map_err(|error| anyhow!(error))?;
-        }
-        if let Some((gate, port)) = process.gate.get().zip(port) {
-            gate.configure(port);
-        }
-        Ok(settings)
-    });
-    let settings =
-        reloaded.context("could not reload the configuration; the old one stays in use")?;
-    let (old, new) = (process.started_with.needing_restart(), settings.needing_restart());
-    for (name, _) in new.iter().filter(|setting| !old.contains(setting)) {
-        say(format_args!("{name} cannot be changed without restarting the server"));
-    }
-    *current = settings.process;
-    process.reloaded_micros.store(now_micros(), Ordering::Relaxed);
-    say("reloaded the configuration and the certificates");
-    Ok(())
-}
-
-/// Returns the time of the last reload, or 0.
-pub(crate) fn reloaded_micros() -> i64 {
-    PROCESS.get().map_or(0, |process| process.reloaded_micros.load(Ordering::Relaxed))
-}
-
-/// Returns the directory of `--temp-dir`.
-pub(crate) fn temp_dir() -> Option<PathBuf> {
-    PROCESS.get()?.started_with.process.temp_dir.clone()
-}
-
-/// Configures the SQL port, now and after each reload.
-pub(crate) fn control_port(gate: &Gate) -> Result<()> {
-    if let Some(process) = PROCESS.get()
-        && let Some(port) = process.started_with.port_settings()?
-    {
-        process.gate.get_or_init(|| gate.clone()).configure(port);
-    }
-    Ok(())
-}
-
-/// Makes the health checks describe a process that has finished starting.
-pub(crate) fn report_health(subject: Subject) {
-    PROCESS.get().inspect(|process| process.health.set(Some(subject)));
-}
-
-/// Makes the health checks fail. With `waits`, also gives load balancers time to notice.
-pub(crate) async fn announce_shutdown(waits: bool) {
-    let Some(process) = PROCESS.get() else { return };
-    process.health.set(None);
-    let delay = process.current.lock().drain_delay;
-    if waits && !delay.is_zero() {
-        say(format_args!("health checks fail from now on; stopping in {} s", delay.as_secs()));
-        tokio::time::sleep(delay).await;
     }
 }
 
-/// Makes the files that the process creates private to its user.
-#[expect(unsafe_code, reason = "the standard library has no umask")]
-pub fn keep_files_private() {
-    // SAFETY: the call has no preconditions and cannot fail.
-    unsafe { libc::umask(0o077) };
+/// Clients of the shards, with the addresses at which they are now.
+#[derive(Debug)]
+struct RemoteShards {
+    shards: Shards,
+    /// The same, as what can be given another address.
+    clients: Mutex<Vec<Arc<RemoteShard>>>,
+    cluster: Identity,
+    caller: String,
+    config: ClientConfig,
+}
+
+impl RemoteShards {
+    fn new(cluster: Identity, caller: String, tls: Option<&NodeTls>) -> RemoteShards {
+        RemoteShards {
+            shards: Shards::new([]),
+            clients: Mutex::default(),
+            cluster,
+            caller,
+            config: client_config(tls),
+        }
+    }
+
+    /// Where a shard is asked: at its leader's, or at a follower's that is up. One that was chosen
+    /// before stays.
+    fn place_of(&self, members: &Members, shard: &Member, from_followers: bool) -> String {
+        let id = ShardId(shard.id);
+        let followers =
+            members.replicas_of(id).filter(|it| !it.leads && it.state == MemberState::Up);
+        let followers: Vec<&Replica> = followers.filter(|_| from_followers).collect();
+        let now = self.clients.lock().iter().find(|it| it.id() == id).map(|it| it.address());
+        let stays = followers.iter().find(|it| Some(&it.address) == now.as_ref());
+        stays.or(followers.first()).map_or(&shard.address, |it| &it.address).clone()
+    }
+
+    /// Of a replica that stays where it is, whoever leads the shard.
+    fn client(&self, shard: ShardId, address: &str) -> Arc<RemoteShard> {
+        let endpoint = Endpoint {
+            shard,
+            address: address.to_owned(),
+            cluster: self.cluster.to_string(),
+            caller: self.caller.clone(),
+        };
+        RemoteShard::connect_lazy(endpoint, self.config.clone())
+    }
+
+    /// Of a shard, which may go elsewhere.
+    fn connect(&self, shard: ShardId, address: &str) -> Arc<RemoteShard> {
+        let client = self.client(shard, address);
+        self.clients.lock().push(client.clone());
+        client
+    }
+
+    /// Adds the meta shard.
+    fn add_meta(&self, address: &str) {
+        let client: Arc<dyn ShardClient> = self.connect(ShardId::META, address);
+        self.shards.keep(&[ShardId::META], |_| client.clone());
+    }
+
+    /// Follows the members: new ones get clients, moved ones another address, removed ones are forgotten.
+    fn follow(&self, members: &Members) {
+        self.follow_from(members, false);
+    }
+
+    /// The same. `from_followers`: these are asked, where there are any.
+    fn follow_from(&self, members: &Members, from_followers: bool) {
+        let place = |it: &Member| (ShardId(it.id), self.place_of(members, it, from_followers));
+        let mut known: Vec<_> = members.shards().map(place).collect();
+        let meta = members.replicas_of(ShardId::META).find(|it| it.leads);
+        known.extend(meta.map(|it| (ShardId::META, it.address.clone())));
+        let find = |id: ShardId| known.iter().find(|(known, _)| *known == id);
+        self.clients.lock().retain(|client| {
+            let id = client.id();
+            if let Some((_, address)) = find(id) {
+                client.set_address(address);
+            }
+            id == ShardId::META || find(id).is_some()
+        });
+        let shards = known.iter().map(|(id, _)| *id).filter(|id| *id != ShardId::META);
+        let mut ids: Vec<ShardId> = shards.collect();
+        if self.shards.all().contains_key(&ShardId::META) {
+            ids.push(ShardId::META);
+        }
+        self.shards.keep(&ids, |id| {
+            let address = find(id).map_or("", |(_, address)| address.as_str());
+            self.connect(id, address)
+        });
+    }
 }

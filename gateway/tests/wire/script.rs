@@ -16,11 +16,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cortex_gateway::{
     error::{PgError, SqlState},
-    session::auth::scram_verifier,
     statement::{
         CommitShield, CopyShape, CopySink, Execution, LoginRole, Names, Notice, ParsedStatement,
         Prepared, RowSource, RowsTag, SqlService, SqlSession, TransactionStatus,
     },
+    wire::auth::scram_verifier,
 };
 use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::ValueSettings};

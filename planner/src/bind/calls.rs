@@ -22,7 +22,7 @@ use super::{
     typed::{AggregateCall, Frame, Kind, SortKey, TypedExpr, WindowCall},
     within_group::{check_direct_level, is_hypothetical},
 };
-use crate::{PlanError, PlanErrorKind, lower::frame_exclusion::take_exclusion};
+use crate::{PlanError, PlanErrorKind, query::frame_exclusion::take_exclusion};
 
 /// A call's parts as they are written.
 struct Arguments<'a> {

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     catalog::{Relation, Table},
-    lower::output::column_name,
+    query::output::column_name,
 };
 
 /// SELECT ... FROM table WHERE primary key = value.

@@ -16,7 +16,7 @@ use super::{
     typed::Kind,
     write::is_stable,
 };
-use crate::{catalog::Table, lower::select::SortTarget};
+use crate::{catalog::Table, query::select::SortTarget};
 
 /// SELECT ... FROM table WHERE ... ORDER BY key.
 #[derive(Clone, Debug)]

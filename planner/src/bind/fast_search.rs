@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     catalog::Table,
-    lower::select::{SortTarget, StageSort},
+    query::select::{SortTarget, StageSort},
 };
 
 /// SELECT ... FROM table WHERE ... ORDER BY distance LIMIT k.

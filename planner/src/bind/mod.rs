@@ -13,7 +13,7 @@ use std::{
 
 use cortex_shard_api::{SqlType, TypeMod, value::ValueSettings};
 
-use crate::{PlanError, PlanErrorKind, catalog::Namespace, lower::from::mentioned::Names};
+use crate::{PlanError, PlanErrorKind, catalog::Namespace, query::from::mentioned::Names};
 
 /// Typed expressions.
 pub mod typed;
@@ -145,7 +145,7 @@ pub struct Binder<'a> {
     /// For each query around: the columns of it that inner queries used.
     pub(crate) outer_used: Vec<Vec<typed::OuterColumn>>,
     /// WITH queries in sight, innermost last.
-    pub(crate) ctes: Vec<crate::lower::with::Cte>,
+    pub(crate) ctes: Vec<crate::query::with::Cte>,
     /// Qualifiers given to relations in the plan: each is unique.
     pub(crate) qualifiers: HashSet<String>,
     /// By qualifier: columns in which no two rows of the relation are the same.

@@ -6,7 +6,7 @@ use cortex_shard_api::Oid;
 use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
 
 use super::{Binder, Clause, Scope};
-use crate::{PlanError, lower::BoundQuery};
+use crate::{PlanError, query::BoundQuery};
 
 impl Binder<'_> {
     /// Binds a query. Also returns the domain, or array of a domain, of each output column.

@@ -52,7 +52,7 @@ use crate::{
         deparse::{identifier, relation_parts},
         dependencies::Object,
     },
-    lower::output::column_name,
+    query::output::column_name,
 };
 
 /// Constants and type names.

@@ -4,7 +4,7 @@
 //! in the contexts that Postgres knows. Not here: which casts exist (`functions::registry`).
 
 use cortex_functions::{
-    registry::{self, CastContext, ResolveError},
+    registry::{self, CastContext},
     scalar,
     session::EvalContext,
 };
@@ -277,22 +277,6 @@ fn bit_literal(radix: char, digits: &str, position: Option<usize>) -> Result<Typ
 pub struct Target<'t> {
     pub column: &'t str,
     pub ty: TypeMod,
-}
-
-impl From<ResolveError> for PlanError {
-    fn from(error: ResolveError) -> PlanError {
-        let kind = match &error {
-            ResolveError::Undefined(_) => PlanErrorKind::UndefinedFunction,
-            ResolveError::Ambiguous(_) => PlanErrorKind::AmbiguousFunction,
-            ResolveError::TypeMismatch(_) => PlanErrorKind::DatatypeMismatch,
-        };
-        let hint = error.hint();
-        let plan_error = PlanError::new(kind, error.to_string());
-        match hint {
-            Some(hint) => plan_error.with_hint(hint),
-            None => plan_error,
-        }
-    }
 }
 
 impl Binder<'_> {

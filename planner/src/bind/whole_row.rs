@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     PlanError, PlanErrorKind,
-    lower::{from::FromItem, project},
+    query::{from::FromItem, project},
 };
 
 /// The separator that PostgreSQL writes after the comma between rows or arrays in `json_agg`.

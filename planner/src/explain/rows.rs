@@ -7,7 +7,7 @@ use cortex_shard_api::{ShardId, client::Access, descriptor::Placement};
 
 use super::{Actual, Explain, Node, costs::Known};
 use crate::{
-    lower::{LockStrength, LockWait},
+    query::{LockStrength, LockWait},
     route::{self, Route, ShardScan},
     rows::{Block, Direction, Estimate, Expr, Outputs, Path, Source, Step, TableAccess},
 };

@@ -17,7 +17,7 @@ use datafusion::{
 
 use super::vector_top_k::query_planner;
 use crate::{
-    lower::optimizer::{analyzer_rules, optimizer_rules},
+    query::optimizer::{analyzer_rules, optimizer_rules},
     rules,
 };
 

@@ -32,7 +32,7 @@ use futures::future::try_join_all;
 use super::{ShardFragmentExec, StatementContext};
 use crate::{
     catalog,
-    lower::locked::LockedSubquery,
+    query::locked::LockedSubquery,
     route::{self, Path, Route},
     statistics::LARGE_TABLE_ROWS,
 };

@@ -14,7 +14,7 @@ use crate::{
         types::Target,
     },
     catalog::Table,
-    lower::{LockStrength, LockWait, Locking},
+    query::{LockStrength, LockWait, Locking},
 };
 
 /// Deeper expressions are left to DataFusion, so that no recursion here needs a larger stack.

@@ -1,9 +1,10 @@
 //! Keys and values of index entries (docs/format/keys.md).
 
 use bytes::Bytes;
+use cortex_types::key::is_null;
 
 use super::{
-    KEY_CAPACITY, SLOT_LEN, STORAGE_LEN, datum, datum_len, encode_datum, entry_header, malformed,
+    KEY_CAPACITY, SLOT_LEN, STORAGE_LEN, datum_len, encode_datum, entry_header, malformed,
     shard_of_tail, storage_prefix, value_at,
 };
 use crate::{
@@ -125,7 +126,7 @@ fn end_of_columns(
     let mut has_null = false;
     for (column, order) in index.keys() {
         let rest = key.get(at..).ok_or_else(malformed)?;
-        has_null |= datum::is_null(rest);
+        has_null |= is_null(rest);
         at += datum_len(rest, column.ty(table).ok_or_else(malformed)?, order)?;
     }
     Ok((at, has_null))

@@ -7,10 +7,11 @@ use super::*;
 use crate::{
     descriptor::{ColumnDescriptor, Placement},
     ids::{LogIndex, Oid, ShardId, StorageId},
-    types::{SCALARS, TypeMod},
+    test_values::any_value,
+    types::{SCALARS, SqlType, TypeMod},
     value::{
+        ArrayValue, Dimension, Interval, Numeric,
         arrow::{RowBatchBuilder, array_from_datums, datum_at},
-        vector::tests::any_value,
     },
 };
 

@@ -37,8 +37,8 @@ use crate::{
     exec,
     fences::FenceKey,
     moves::{self, hold::Wanted},
+    reference_copies,
     replica::{barrier, source},
-    replication,
     scan::ShardScan,
     statistics,
     storage::{KeyRange, Keyspace, Op},
@@ -570,18 +570,21 @@ impl Admitted<'_> {
             ChangesRequest::Log { cursor, wait } => {
                 if cursor.part.is_none() {
                     let newer = LogIndex(cursor.after.0.saturating_add(1));
-                    replication::follow::wait_for(self, self.core.id, newer, wait).await;
+                    reference_copies::follow::wait_for(self, self.core.id, newer, wait).await;
                     self.check_open()?;
                 }
                 let core = self.core.clone();
-                let read = move || replication::changes::of_log(&core, cursor);
+                let read = move || reference_copies::changes::of_log(&core, cursor);
                 crate::blocking(read).await.map_err(|_| self.stopped())?
             }
             ChangesRequest::Snapshot { snapshot, start } => {
                 let context =
                     RequestContext { snapshot: Some(snapshot), ..RequestContext::default() };
-                let page =
-                    replication::changes::page(&self.view(&context)?, &self.core.openings, start);
+                let page = reference_copies::changes::page(
+                    &self.view(&context)?,
+                    &self.core.openings,
+                    start,
+                );
                 page.map_err(|error| self.core.storage_error(error))
             }
         }
@@ -594,7 +597,7 @@ impl Admitted<'_> {
         wait: Duration,
     ) -> Result<LogIndex, ShardError> {
         self.check_open()?;
-        Ok(replication::follow::wait_for(self, source, at_least, wait).await)
+        Ok(reference_copies::follow::wait_for(self, source, at_least, wait).await)
     }
 
     pub(super) async fn sequence_next(

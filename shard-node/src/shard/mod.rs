@@ -46,6 +46,7 @@ use crate::{
     moves::Moves,
     openings::Openings,
     recovery::{self, OpenError, OpenReport, Parts, ShardConfig, recover},
+    reference_copies::{self, Linked},
     replica::{
         Standing,
         barrier::Barrier,
@@ -54,7 +55,6 @@ use crate::{
         quorum::Quorum,
         tail::{LogEnd, Tail},
     },
-    replication::{self, Linked},
     scan::DroppedStorages,
     sequences::{RowIds, Sequences, log},
     simulation,
@@ -150,7 +150,7 @@ impl Shard {
         recovered.suffix.openings.iter().for_each(|opening| openings.begin(*opening));
         let fences = Fences::load(&*snapshot).map_err(corrupt)?;
         let moves = Moves::load(&*snapshot).map_err(corrupt)?;
-        let copies = replication::positions(id, &*snapshot).map_err(corrupt)?;
+        let copies = reference_copies::positions(id, &*snapshot).map_err(corrupt)?;
         let fragments =
             FragmentRunner::new(config.fragment_memory_bytes).map_err(|error| OpenError::Io {
                 shard: id,

@@ -15,7 +15,7 @@ use super::{crash::open_shard, in_txn, index, insert, int_row, key_of, rows, tab
 use crate::{
     Shard,
     log::crash_files::CrashDisk,
-    replication::follow::Following,
+    reference_copies::follow::Following,
     storage::{KeyRange, Keyspace, memory::MemoryStorage},
 };
 

@@ -11,7 +11,7 @@ use crate::{
     entry::OpWriter,
     fences::{self, FenceKey, Used},
     moves::Step,
-    replication::{Linked, position_op},
+    reference_copies::{Linked, position_op},
     stats::{Delta, DeltaSum},
     storage::{Op, stored_size},
 };

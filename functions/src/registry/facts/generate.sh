@@ -9,4 +9,4 @@ run -c "select p.oid, proname, case when prokind='a' and aggkind<>'n' then aggki
 run -c "select o.oid, oprname, oprleft, oprright, oprresult, oprcode::oid, oprcom, oprnegate, oprcanmerge::int, oprcanhash::int from pg_operator o join pg_proc p on p.oid=oprcode where oprnamespace=11 and oprleft = any($OK||0::oid) and oprright=any($OK) and oprresult=any($OK) order by oprname,1" > pg_operator.tsv
 run -c "select oid, castsource, casttarget, castfunc, castcontext, castmethod from pg_cast where castsource = any($OK) and casttarget=any($OK) order by 1" > pg_cast.tsv
 run -c "select * from pg_get_keywords()" > keywords.tsv
-run -c "copy (select * from pg_collation order by oid) to stdout" > ../../../../shard-api/src/collation/pg_collation.tsv
+run -c "copy (select * from pg_collation order by oid) to stdout" > ../../../../types/src/collation/pg_collation.tsv

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes hstore_proc.tsv, hstore_operator.tsv and hstore_cast.tsv from a PostgreSQL with the extension hstore, and prints the
-# rows of the other catalogs (gateway/src/catalog/relations/facts) that belong to it.
+# rows of the other catalogs (gateway/src/system_catalog/relations/facts) that belong to it.
 # Its OIDs differ from database to database; ours are fixed, and clients remember them: 9000009 types, 9040000 functions, 9041000
 # operators, 9042000 casts, 9043000 operator family and class, 9044000 their entries. Rows of a newer hstore get numbers behind them.
 # Left out is what needs composite types or other indexes than btree.

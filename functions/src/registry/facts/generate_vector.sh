@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes vector_proc.tsv, vector_operator.tsv and vector_cast.tsv from a PostgreSQL with the extension vector, and prints the
-# rows of the other catalogs (gateway/src/catalog/relations/facts) that belong to it.
+# rows of the other catalogs (gateway/src/system_catalog/relations/facts) that belong to it.
 # pgvector's OIDs differ from database to database; ours are fixed, and clients remember them: 9000001 types, 9001000 functions,
 # 9002000 operators, 9003000 casts, 9004000 operator families and classes, 9005000 their entries, in the order of creation. For
 # a newer pgvector add rows with numbers of their own.

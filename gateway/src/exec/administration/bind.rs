@@ -17,8 +17,8 @@ use sqlparser::ast::{
 
 use super::result::ResultTable;
 use crate::{
-    catalog::administration::{self, DefaultValue, Function},
-    exec::plan::QueryPlan,
+    exec::plans::plan::QueryPlan,
+    system_catalog::administration::{self, DefaultValue, Function},
 };
 
 /// A call bound: its arguments, and the statement as a query over its result.

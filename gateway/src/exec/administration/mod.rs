@@ -44,9 +44,9 @@ use cortex_shard_api::{Datum, MoveId, Oid, ShardId, SqlType, client::Row, ids::N
 pub(super) use self::bind::{AdministrationPlan, Call};
 use super::session::Session;
 use crate::{
-    catalog::administration::{Administration, Function},
     error::{PgError, SqlState},
     statement::Execution,
+    system_catalog::administration::{Administration, Function},
 };
 
 impl Session {

@@ -12,15 +12,17 @@ use cortex_shard_api::{
 
 use super::{Arguments, no_move};
 use crate::{
-    clock::now_micros,
+    cluster::{
+        clock::now_micros,
+        moves::{
+            machine::Side,
+            plan::runs_of,
+            record::{Phase, Record, Subject, Wish},
+            subject,
+        },
+    },
     error::{PgError, SqlState},
     exec::session::Session,
-    moves::{
-        machine::Side,
-        plan::runs_of,
-        record::{Phase, Record, Subject, Wish},
-        subject,
-    },
 };
 
 /// Between looks how far a move is that a statement waits for.

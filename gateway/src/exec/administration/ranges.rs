@@ -4,7 +4,7 @@ use cortex_planner::catalog::{Catalog, placement};
 use cortex_shard_api::{Oid, key::KeyOrder, value::text};
 
 use super::Arguments;
-use crate::{catalog::objects, error::PgError, exec::session::Session};
+use crate::{cluster::catalog::objects, error::PgError, exec::session::Session};
 
 impl Session {
     pub(super) async fn split_range(&mut self, arguments: &Arguments) -> Result<(), PgError> {

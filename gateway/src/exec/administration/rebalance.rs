@@ -7,13 +7,15 @@ use cortex_shard_api::{Datum, ShardId, client::Row};
 
 use super::Arguments;
 use crate::{
-    clock::now_micros,
+    cluster::{
+        clock::now_micros,
+        moves::{
+            plan::{PlannedMove, Situation, Sizes, Strategy, plan},
+            record::{Phase, Record},
+        },
+    },
     error::{PgError, SqlState},
     exec::session::Session,
-    moves::{
-        plan::{PlannedMove, Situation, Sizes, Strategy, plan},
-        record::{Phase, Record},
-    },
 };
 
 impl Session {

@@ -22,7 +22,10 @@ use super::Arguments;
 use crate::{
     error::{PgError, SqlState},
     exec::{
-        ddl::parsed_query, plan::QueryPlan, query::physical_plan, rows::BatchRows, session::Session,
+        ddl::parsed_query,
+        plans::plan::QueryPlan,
+        read::{query::physical_plan, rows::BatchRows},
+        session::Session,
     },
 };
 

@@ -20,7 +20,7 @@ use datafusion::{
     physical_plan::ExecutionPlan,
 };
 
-use crate::{catalog::administration::Function, error::PgError};
+use crate::{error::PgError, system_catalog::administration::Function};
 
 /// The rows of the statement's last execution: a session runs one at a time, and a plan is made for each.
 #[derive(Debug)]

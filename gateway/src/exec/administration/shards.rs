@@ -6,9 +6,9 @@ use cortex_shard_api::{Datum, ShardId, client::Row, cluster::MemberState};
 
 use super::Arguments;
 use crate::{
+    cluster::moves::{copies::held_by, plan::Strategy},
     error::{PgError, SqlState},
     exec::session::Session,
-    moves::{copies::held_by, plan::Strategy},
 };
 
 fn not_now(message: String) -> PgError {

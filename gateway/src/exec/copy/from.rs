@@ -23,11 +23,8 @@ use crate::{
     copy::{CopyColumn, CopyFormat, CopyTarget, format::CopyReader, input::CopyInput},
     error::PgError,
     exec::{
-        defaults::RowMaker,
-        scope::LentScope,
-        session::Session,
-        session_functions::SessionHandle,
-        write::{Attempt, InsertSender, WriteRun, related},
+        session::{Session, functions::SessionHandle, scope::LentScope},
+        write::{Attempt, InsertSender, WriteRun, defaults::RowMaker, related},
     },
     parse,
     statement::{CopyShape, CopySink, Execution},

@@ -17,7 +17,7 @@ use cortex_planner::{
 use cortex_shard_api::ScalarExpr;
 use sqlparser::ast::Expr;
 
-use super::{rerun::RERUNS_MAX, session::Session};
+use super::{retry::schema_change::RERUNS_MAX, session::Session};
 use crate::{
     error::{PgError, SqlState},
     parse::{CopyDirection, CopySource, CopyStatement, Parsed},

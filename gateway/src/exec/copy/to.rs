@@ -17,7 +17,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{column_positions, options, split};
 use crate::{
-    catalog::hold::run_holding,
+    cluster::catalog::hold::run_holding,
     copy::{
         CopyColumn, CopyFormat, CopyOptions, CopyTarget, Header, binary::BinaryWriter,
         csv::CsvWriter, text::TextWriter,
@@ -25,12 +25,11 @@ use crate::{
     encode::{self, rows::check_row_width, text::TextContext},
     error::{PgError, SqlState},
     exec::{
-        plan::Plan,
-        rerun::{Attempts, RERUNS_MAX},
-        rows::BatchRows,
-        session::Session,
-        session_functions::SessionHandle,
-        snapshots::schema_changed,
+        plans::plan::Plan,
+        read::rows::BatchRows,
+        retry::schema_change::{Attempts, RERUNS_MAX},
+        session::{Session, functions::SessionHandle},
+        transaction::snapshots::schema_changed,
     },
     parse,
     statement::{CopyShape, CopyStream, Execution, RowSource},

@@ -91,7 +91,7 @@ impl Session {
 
     /// Drops the cached plans if the statistics of a table have changed.
     fn follow_statistics(&self, cached: &mut Cached, fixed: &RowPlan) {
-        let cache = self.gateway.store.statistics();
+        let cache = &self.gateway.statistics;
         if cached.entries.is_empty() {
             cached.entries = fixed.tables.iter().map(|table| cache.entry(table)).collect();
         }

@@ -10,7 +10,7 @@ use cortex_shard_api::Datum;
 
 use crate::{
     error::PgError,
-    exec::{plan::QueryPlan, session::Session, settings::RowExecutor},
+    exec::{plans::plan::QueryPlan, session::Session, settings::RowExecutor},
 };
 
 impl Session {

@@ -24,7 +24,7 @@ use self::{
     in_shards::Program,
 };
 use super::{
-    locking::RECHECKS_MAX, plan::QueryPlan, session::Session, settings::RowExecutor,
+    plans::plan::QueryPlan, read::locking::RECHECKS_MAX, session::Session, settings::RowExecutor,
     write::RETRIES_MAX,
 };
 use crate::error::{PgError, SqlState};

@@ -9,6 +9,9 @@ mod rows;
 mod values;
 mod vector;
 
+/// SET, RESET, SHOW.
+pub(crate) mod statements;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     iter,
@@ -39,7 +42,7 @@ use self::{
     vector::VectorSettings,
 };
 pub(crate) use self::{values::parse_bytes, vector::without_effect};
-use super::standbys::Standbys;
+use super::transaction::standbys::Standbys;
 use crate::{
     error::{PgError, SqlState},
     statement::LogSettings,

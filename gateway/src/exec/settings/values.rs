@@ -11,7 +11,7 @@ use cortex_shard_api::{
 use super::{Definition, Kind, Mode, definitions::RESTRICTED_KINDS, modes::isolation};
 use crate::{
     error::{PgError, SqlState},
-    exec::standbys::Standbys,
+    exec::transaction::standbys::Standbys,
 };
 
 /// The stored form of a value, or why it is none. `current` is the one that it replaces.

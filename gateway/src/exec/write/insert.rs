@@ -15,12 +15,16 @@ use cortex_shard_api::{
 use futures::{StreamExt, future::BoxFuture, poll, stream::FuturesOrdered};
 
 use super::{
+    defaults::RowMaker,
     outgoing::Outgoing,
     request::{Attempt, Part, WriteRun, Written},
 };
 use crate::{
     error::PgError,
-    exec::{defaults::RowMaker, plan::WritePlan, scope::Scope, session::Session},
+    exec::{
+        plans::plan::WritePlan,
+        session::{Session, scope::Scope},
+    },
 };
 
 impl Session {

@@ -38,6 +38,9 @@ mod table_lock;
 /// UPDATE and DELETE.
 mod update;
 
+/// Defaults and sequences of new rows.
+pub(crate) mod defaults;
+
 use std::sync::Arc;
 
 use cortex_planner::{
@@ -52,7 +55,7 @@ pub(super) use self::{
     request::{Attempt, WriteRun},
 };
 use self::{request::Written, returning::answer};
-use super::{plan::WritePlan, session::Session};
+use super::{plans::plan::WritePlan, session::Session};
 use crate::{
     error::{PgError, SqlState},
     statement::Execution,

@@ -15,7 +15,7 @@ use cortex_shard_api::{
 use super::request::WriteRun;
 use crate::{
     error::{PgError, SqlState},
-    exec::scope::Scope,
+    exec::session::scope::Scope,
 };
 
 impl Scope<'_> {

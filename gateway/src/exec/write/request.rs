@@ -13,7 +13,7 @@ use cortex_shard_api::{
 
 use crate::{
     error::PgError,
-    exec::{constraints::Deferred, scope::Scope},
+    exec::{session::scope::Scope, transaction::constraints::Deferred},
 };
 
 /// One write statement, with what its requests have in common.

@@ -17,8 +17,8 @@ use super::{
 use crate::{
     error::PgError,
     exec::{
-        plan::QueryPlan,
-        query::{QueryRun, collect, physical_plan},
+        plans::plan::QueryPlan,
+        read::query::{QueryRun, collect, physical_plan},
         session::Session,
     },
     statement::{Execution, RowSource, RowsTag},

@@ -7,9 +7,11 @@ use super::request::WriteRun;
 use crate::{
     error::PgError,
     exec::{
-        plan::QueryPlan,
-        query::{Batches, physical_plan},
-        rows::BatchRows,
+        plans::plan::QueryPlan,
+        read::{
+            query::{Batches, physical_plan},
+            rows::BatchRows,
+        },
         session::Session,
     },
 };

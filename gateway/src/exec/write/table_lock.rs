@@ -5,9 +5,9 @@ use std::sync::Arc;
 use cortex_shard_api::{Oid, TableDescriptor, TableMode, TxnId, client::TableLock};
 
 use crate::{
-    catalog::CatalogStore,
+    cluster::catalog::CatalogStore,
     error::{PgError, SqlState},
-    exec::{plan::Plan, session::Session, transaction::Block},
+    exec::{plans::plan::Plan, session::Session, transaction::Block},
 };
 
 /// Releases the lock of a write that is its own transaction.

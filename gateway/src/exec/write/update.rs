@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cortex_planner::{
     bind::write::{BoundDeleteByKey, BoundUpdate, BoundUpdateByKey},
-    lower::target::IDENTITY_COLUMNS,
+    query::target::IDENTITY_COLUMNS,
 };
 use cortex_row_executor::identity;
 use cortex_shard_api::{
@@ -20,8 +20,8 @@ use super::{
 use crate::{
     error::PgError,
     exec::{
-        fast::primary_key,
-        plan::{QueryPlan, WritePlan},
+        plans::plan::{QueryPlan, WritePlan},
+        read::fast::primary_key,
         session::Session,
     },
 };

@@ -25,7 +25,7 @@ use crate::{
         types::{Target, has_interval_fields},
     },
     catalog::{Identity, Table},
-    lower::BoundQuery,
+    query::BoundQuery,
 };
 
 const TOO_MANY_VALUES: &str = "INSERT has more expressions than target columns";

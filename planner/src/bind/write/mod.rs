@@ -30,7 +30,7 @@ use super::{Binder, OutputColumn};
 use crate::{
     PlanError, PlanErrorKind,
     catalog::Table,
-    lower::{BoundQuery, returned::ReturningQuery},
+    query::{BoundQuery, returned::ReturningQuery},
 };
 
 /// Whether a query is a write behind WITH: the parser has both in one form.

@@ -15,7 +15,7 @@ use crate::{
         names::{ScopeColumn, fold_ident},
         typed::{ColumnRef, Kind},
     },
-    lower::{output::column_name, select::Item},
+    query::{output::column_name, select::Item},
 };
 
 impl Binder<'_> {

@@ -25,7 +25,7 @@ use crate::{
         user_types::parsed,
     },
     catalog::{Identity, Namespace, Table, deparse::Deparser},
-    lower::{
+    query::{
         TargetQuery,
         target::{Outputs, TableRow},
     },

@@ -30,7 +30,7 @@ use crate::{
         spelled_out::{constraint_of, no_condition},
     },
     catalog::Namespace,
-    lower::output::column_name,
+    query::output::column_name,
 };
 
 pub(super) struct QueryPrinter<'a> {

@@ -28,8 +28,8 @@ use crate::{
         resolution::{Resolution, name_parts},
         types::data_type,
     },
-    catalog::{Namespace, View},
-    lower::output::column_name,
+    catalog::{Namespace, View, stored_views::spelled_out},
+    query::output::column_name,
 };
 
 /// Reads the text that a view keeps.
@@ -71,7 +71,7 @@ pub fn print_view(
 ) -> String {
     let settings = &ValueSettings { enums: namespace.catalog.enums.clone(), ..settings.clone() };
     let migrated =
-        view.uses.is_none().then(|| view.spelled_out(namespace, settings, &namespace.catalog));
+        view.uses.is_none().then(|| spelled_out(view, namespace, settings, &namespace.catalog));
     let sql = migrated.and_then(Result::ok).map_or_else(|| view.sql.clone(), |it| it.sql);
     let Ok(mut query) = parse_view(&sql) else { return view_definition(view) };
     let Ok(resolution) = Resolution::of_query(namespace, settings, &sql, &query) else {

@@ -42,7 +42,7 @@ use crate::{
     maintenance::Task,
     moves::{self, MoveChange, Step},
     recovery::End,
-    replication::Linked,
+    reference_copies::Linked,
     space::Need,
     stats::DeltaSum,
     storage::{Keyspace, Op},

@@ -8,8 +8,8 @@ use cortex_shard_api::{
 
 use super::{Group, Sequencer};
 use crate::{
-    apply::dropping, checkpoint::Checkpoint, maintenance::Task, replica::source::term_of,
-    replication::Linked,
+    apply::dropping, checkpoint::Checkpoint, maintenance::Task, reference_copies::Linked,
+    replica::source::term_of,
 };
 
 impl Sequencer {

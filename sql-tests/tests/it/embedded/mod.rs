@@ -37,7 +37,7 @@ use cortex_gateway::{
         gateway::{Gateway, Service},
     },
     listener,
-    roles::temporary,
+    process::temporary,
 };
 use cortex_shard_api::{ShardId, client::ShardClient};
 use cortex_shard_node::{Follower, Shard, ShardConfig};

@@ -18,7 +18,7 @@ use std::{
 use anyhow::Result;
 use cortex_gateway::{
     config::{GatewayConfig, NodeConfig},
-    roles,
+    process,
     statement::SqlService,
 };
 use cortex_shard_api::{ShardId, client::ShardClient, replica::ReplicaRole};
@@ -327,7 +327,7 @@ impl Process {
                 shutdown_grace: SHUTDOWN_GRACE,
                 initial_password: None,
             };
-            let opened = roles::gateway::open(config, self.address()).await?;
+            let opened = process::gateway::open(config, self.address()).await?;
             self.service.replace(Some(opened.service.clone()));
             return std::future::pending().await;
         }
@@ -343,8 +343,8 @@ impl Process {
             initial_password: None,
         };
         match self.kind {
-            Kind::Meta => roles::meta::run(config).await,
-            _ => roles::shard::run(config).await,
+            Kind::Meta => process::meta::run(config).await,
+            _ => process::shard::run(config).await,
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::{
         Table, TypeDefinition, UserType,
         dependencies::{Dependent, Graph, Object},
         describe::Describer,
+        stored_views::used_objects,
     },
 };
 
@@ -19,7 +20,8 @@ const DEPENDENTS_SHOWN_MAX: usize = 100;
 
 impl Ddl<'_> {
     pub(super) fn dependency_graph(&self, targets: &[Object]) -> Graph {
-        Graph::around(&self.namespace(), &self.env.eval.settings, targets)
+        let (namespace, settings) = (self.namespace(), &self.env.eval.settings);
+        Graph::around(&namespace.catalog, &|view| used_objects(view, &namespace, settings), targets)
     }
 
     /// Fails with 2BP01 if other objects need `targets`, or drops these objects with CASCADE.

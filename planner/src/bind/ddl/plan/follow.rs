@@ -12,7 +12,7 @@ use crate::{
     bind::spelled_out::Change,
     catalog::{
         Catalog, Namespace, TypeDefinition, UserType, View, deparse::relation_parts,
-        dependencies::Object,
+        dependencies::Object, stored_views::spelled_out,
     },
 };
 
@@ -40,7 +40,7 @@ impl Ddl<'_> {
                 continue;
             }
             // A view of an earlier release that is already unreadable does not stop the command.
-            let Ok(new) = old.spelled_out(&namespace, &self.env.eval.settings, &self.catalog)
+            let Ok(new) = spelled_out(old, &namespace, &self.env.eval.settings, &self.catalog)
             else {
                 continue;
             };
@@ -63,7 +63,7 @@ impl Ddl<'_> {
         let after = self.namespace();
         for (oid, types) in views {
             let Some(view) = self.catalog.views.get(oid) else { continue };
-            let bound = view.spelled_out(&after, &self.env.eval.settings, &self.catalog);
+            let bound = spelled_out(view, &after, &self.env.eval.settings, &self.catalog);
             if !bound.is_ok_and(|bound| bound.output_types == *types) {
                 return Err(PlanError::unsupported(
                     format!("this change would invalidate {}", self.describe_relation(*oid)),

@@ -30,7 +30,7 @@ use crate::{
         naming::joined_columns,
         require_upgrade,
     },
-    lower::output::column_name,
+    query::output::column_name,
 };
 
 /// The first protocol version whose processes preserve `Table::written_predicates`.

@@ -1,5 +1,6 @@
 //! Sequences, serial and identity columns.
 
+pub use cortex_catalog::expressions::nextval_sequence;
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
     client::{SequenceSpec, SequenceState},
@@ -241,24 +242,6 @@ pub(super) fn nextval(sequence: Oid, column: TypeMod) -> ScalarExpr {
         return call;
     }
     ScalarExpr::Cast { arg: Box::new(call), to: column, explicit: false }
-}
-
-/// The sequence that an expression takes values from, where it is `nextval` of a constant.
-pub fn nextval_sequence(expr: &ScalarExpr) -> Option<Oid> {
-    match expr {
-        ScalarExpr::Cast { arg, .. } => nextval_sequence(arg),
-        ScalarExpr::Call { function, args, .. } if function == "nextval(regclass)" => {
-            match args.first()? {
-                ScalarExpr::Literal { value: Datum::Oid(oid), .. } => Some(Oid(*oid)),
-                ScalarExpr::Cast { arg, .. } => match &**arg {
-                    ScalarExpr::Literal { value: Datum::Oid(oid), .. } => Some(Oid(*oid)),
-                    _ => None,
-                },
-                _ => None,
-            }
-        }
-        _ => None,
-    }
 }
 
 /// Returns the sequence of an identity column, or `None` for any other column.

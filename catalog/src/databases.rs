@@ -1,0 +1,202 @@
+//! Databases: schemas that see nothing of each other's.
+//!
+//! One version of the catalog has them all. A session works with a view of it, in which the objects of other databases
+//! are missing; its changes are put back into the whole by `gateway::catalog::merge`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use cortex_errors::PlanError;
+use cortex_shard_api::{Oid, ShardId};
+use cortex_sql_parser::database_names::DatabaseName;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Catalog, Schema,
+    edit::{CORTEX, DATABASE, DATABASE_NAME, Grouped, INFORMATION_SCHEMA, PG_CATALOG},
+    links::Link,
+};
+
+/// A database beside the first one, which needs no entry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Database {
+    pub oid: Oid,
+    pub name: String,
+    pub owner: Oid,
+    /// `LC_COLLATE`, if CREATE DATABASE named a locale that orders by code point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collate: Option<String>,
+    /// `LC_CTYPE`, if CREATE DATABASE named one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ctype: Option<String>,
+}
+
+impl Catalog {
+    /// Returns `LC_COLLATE` and `LC_CTYPE` of a database.
+    pub fn database_locale(&self, oid: Oid) -> (&str, &str) {
+        let database = self.databases.get(&oid);
+        (
+            database.and_then(|it| it.collate.as_deref()).unwrap_or("C"),
+            database.and_then(|it| it.ctype.as_deref()).unwrap_or("C.UTF-8"),
+        )
+    }
+
+    /// The database with this name.
+    pub fn database_by_name(&self, name: &str) -> Option<Oid> {
+        if name == DATABASE_NAME {
+            return Some(DATABASE);
+        }
+        self.databases.values().find(|database| database.name == name).map(|database| database.oid)
+    }
+
+    pub fn database_name(&self, oid: Oid) -> Option<&str> {
+        if oid == DATABASE {
+            return Some(DATABASE_NAME);
+        }
+        self.databases.get(&oid).map(|database| database.name.as_str())
+    }
+
+    /// The one that this is a view of; the first one where there is no other.
+    pub fn current_database(&self) -> Oid {
+        self.view_of.unwrap_or(DATABASE)
+    }
+
+    /// Fails with 0A000 if one of the names begins with another database than the current one.
+    pub fn check_database_names<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n DatabaseName>,
+    ) -> Result<(), PlanError> {
+        let current = self.database_name(self.current_database()).unwrap_or_default();
+        Ok(names.into_iter().try_for_each(|name| name.check(current))?)
+    }
+
+    /// Checks the database in the name of a relation or type, if the name has one.
+    pub fn check_database_of(&self, parts: &[String]) -> Result<(), PlanError> {
+        self.check_database_names(&DatabaseName::new(parts, 2))
+    }
+
+    /// All OIDs and names of databases.
+    pub fn all_databases(&self) -> impl Iterator<Item = (Oid, &str)> {
+        let others = self.databases.values().map(|it| (it.oid, it.name.as_str()));
+        std::iter::once((DATABASE, DATABASE_NAME)).chain(others)
+    }
+
+    /// Only what sessions of a database see. Nothing but the system's schemas, if there is none with this OID.
+    pub fn seen_from(&self, database: Oid) -> Catalog {
+        let mut view = self.clone();
+        view.view_of = Some(database);
+        view.schemas.retain(|oid, schema| {
+            matches!(*oid, PG_CATALOG | INFORMATION_SCHEMA | CORTEX) || schema.database == database
+        });
+        let schemas = &view.schemas;
+        view.tables.retain(|_, table| schemas.contains_key(&table.schema));
+        view.views.retain(|_, it| schemas.contains_key(&it.schema));
+        view.sequences.retain(|_, it| schemas.contains_key(&it.schema));
+        view.types.retain(|_, it| schemas.contains_key(&it.schema));
+        view.drop_unused_groups();
+        view.rebuild_names();
+        view
+    }
+
+    /// Applies the changes from `before` to `after` that concern this catalog's schemas, in time
+    /// proportional to the changes. It carries them between the whole catalog and a database's view.
+    /// Returns `None` if anything other than relations and comments changed.
+    pub fn with_relation_changes(&self, before: &Catalog, after: &Catalog) -> Option<Catalog> {
+        let is_supported = before.schemas.is_same(&after.schemas)
+            && before.types.is_same(&after.types)
+            && before.roles.is_same(&after.roles)
+            && before.databases.is_same(&after.databases)
+            && before.session_defaults.is_same(&after.session_defaults);
+        if !is_supported {
+            return None;
+        }
+        let mut next = self.clone();
+        let mut groups: BTreeSet<Oid> =
+            before.groups.changes(&after.groups).map(|it| *it.0).collect();
+        let tables: Vec<_> = before.tables.changes(&after.tables).collect();
+        let views: Vec<_> = before.views.changes(&after.views).collect();
+        let sequences: Vec<_> = before.sequences.changes(&after.sequences).collect();
+        // All removals come first, because a relation may take the name that another one had.
+        for (oid, ..) in &tables {
+            groups.extend(next.take_table(**oid).and_then(|old| old.descriptor.group()));
+        }
+        views.iter().for_each(|(oid, ..)| next.take_view(**oid));
+        sequences.iter().for_each(|(oid, ..)| next.take_sequence(**oid));
+        let is_visible = |schema: Oid| self.schemas.contains_key(&schema);
+        for table in tables.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
+            groups.extend(table.descriptor.group());
+            next.insert_table(table.clone());
+        }
+        for view in views.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
+            next.insert_view(view.clone());
+        }
+        for sequence in sequences.iter().filter_map(|it| it.2).filter(|it| is_visible(it.schema)) {
+            next.insert_sequence(sequence.clone());
+        }
+        for oid in groups {
+            if next.linked_tables(Link::Group(oid)).next().is_none() {
+                next.groups.remove(&oid);
+            } else if let Some(group) = after.groups.get(&oid) {
+                next.groups.insert(oid, group.clone());
+            }
+        }
+        for (key, _, text) in before.comments.changes(&after.comments) {
+            match text {
+                Some(text) => next.comments.insert(*key, text.clone()),
+                None => next.comments.remove(key),
+            };
+        }
+        Some(next)
+    }
+
+    /// Returns true if both catalogs have the same relations, names and comments. For assertions.
+    pub fn has_same_relations(&self, other: &Catalog) -> bool {
+        self.tables.keys().eq(other.tables.keys())
+            && self.views.is_same(&other.views)
+            && self.sequences.is_same(&other.sequences)
+            && self.groups.is_same(&other.groups)
+            && self.names.is_same(&other.names)
+            && self.index_tables.is_same(&other.index_tables)
+            && self.comments.iter().eq(other.comments.iter())
+            && self.has_current_links()
+    }
+
+    /// A new database with a schema `public` on this shard.
+    pub fn create_database(&mut self, database: Database, public: Oid, home: ShardId) {
+        let (oid, owner) = (database.oid, database.owner);
+        let name = "public".to_owned();
+        self.put_schema(Schema { oid: public, name, owner, home, database: oid });
+        self.databases.insert(oid, Arc::new(database));
+    }
+
+    /// Removes a database with all that is in it.
+    pub fn drop_database(&mut self, oid: Oid) {
+        self.databases.remove(&oid);
+        self.session_defaults.remove(&oid);
+        self.schemas.retain(|_, schema| schema.database != oid);
+        let schemas = &self.schemas;
+        let is_left = |schema: Oid| schemas.contains_key(&schema);
+        self.tables.retain(|_, it| is_left(it.schema));
+        self.views.retain(|_, it| is_left(it.schema));
+        self.sequences.retain(|_, it| is_left(it.schema));
+        self.types.retain(|_, it| is_left(it.schema));
+        self.drop_unused_groups();
+        self.rebuild_names();
+        let known: BTreeMap<Oid, ()> = self.known_objects().map(|oid| (oid, ())).collect();
+        self.comments
+            .retain(|key, _| known.contains_key(&key.object) || key.object < Oid::FIRST_USER);
+    }
+
+    /// Everything that can have a comment, but for what is built in.
+    fn known_objects(&self) -> impl Iterator<Item = Oid> + '_ {
+        let relations = self.names.values().copied();
+        let constraints = self.tables.values().flat_map(|table| table.constraint_oids());
+        let domains = self.types.values().filter_map(|ty| ty.domain());
+        let checks = domains.flat_map(|domain| &domain.checks);
+        let constraints = constraints.chain(checks.map(|check| check.oid));
+        let others = self.schemas.keys().chain(self.types.keys()).chain(self.roles.keys());
+        relations.chain(constraints).chain(others.chain(self.databases.keys()).copied())
+    }
+}

@@ -1,0 +1,549 @@
+//! The catalog as statements see it: an immutable, versioned snapshot.
+//!
+//! Lives here: the objects and lookups by name and OID. Not here: how it is stored and changed
+//! (`gateway::catalog`), what pg_catalog shows of it (`gateway::catalog`).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use cortex_shard_api::{
+    Datum, Oid, ScalarExpr, SqlType, TableDescriptor, TypeMod, client::SequenceSpec,
+    collation::Collation, descriptor::SlotMap, ids::ShardId, value::enumerated::EnumTypes,
+};
+use serde::{Deserialize, Serialize};
+
+mod shared_map;
+
+mod users;
+
+pub mod dependencies;
+
+pub use shared_map::{Objects, Shared, SharedMap};
+pub use users::Users;
+
+/// Casts to domains in bound expressions.
+pub mod domain_casts;
+
+/// Definitions that earlier releases stored.
+pub mod earlier_releases;
+
+/// The next version of a catalog.
+pub mod edit;
+
+/// The bound expressions of tables and domains.
+pub mod expressions;
+
+/// Where OIDs and storage ids come from.
+pub mod ids;
+
+/// Tables by their group, their parents and their placement.
+pub mod links;
+
+/// Names that the system chooses.
+pub mod naming;
+
+/// Maps of the next version: who owns which slots, ranges and home tables.
+pub mod placement;
+
+/// Schemas that see nothing of each other's.
+mod databases;
+
+/// Enum types and domains.
+mod user_types;
+
+/// Entries of the meta shard.
+pub mod format;
+
+/// What they are on top of others' changes.
+pub mod merge;
+
+pub use cortex_shard_api::vector_classes;
+pub use cortex_sql_parser::ddl::{Deferral, Identity};
+
+pub use databases::Database;
+pub use earlier_releases::is_restore_path;
+pub use ids::IdSource;
+pub use user_types::{Domain, DomainCheck, DomainLevel, TypeDefinition, UserType};
+
+/// The protocol version that added nested domains, arrays of domains, NOT VALID on domains,
+/// NO INHERIT, NULLS NOT DISTINCT, MATCH FULL and column lists of referential actions.
+const CONSTRAINT_OPTIONS_SINCE: u32 = 11;
+
+/// Fails with 55000 while a process of the cluster would ignore the feature.
+pub fn require_upgrade(feature: &str) -> Result<(), cortex_errors::PlanError> {
+    if cortex_shard_api::version::is_spoken_by_all(CONSTRAINT_OPTIONS_SINCE) {
+        return Ok(());
+    }
+    let message = format!("{feature} cannot be used until the whole cluster is upgraded");
+    Err(cortex_errors::PlanError::new(cortex_errors::PlanErrorKind::WrongState, message)
+        .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
+}
+
+/// One version of everything that has a name. Cheap to clone; a change makes the next version.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    pub version: u64,
+    /// The database whose sessions see this version, without the objects of others; `None`: it has all.
+    pub view_of: Option<Oid>,
+    pub databases: Objects<Database>,
+    pub schemas: Objects<Schema>,
+    pub tables: Objects<Table>,
+    pub views: Objects<View>,
+    pub sequences: Objects<Sequence>,
+    pub roles: Objects<Role>,
+    pub types: Objects<UserType>,
+    /// The values of enum types, by which texts are read.
+    pub enums: EnumTypes,
+    /// What new sessions begin with, by whose settings they are (`SessionDefaults::of`).
+    pub session_defaults: Objects<SessionDefaults>,
+    /// Co-location groups of hash tables.
+    pub groups: Objects<Group>,
+    pub comments: SharedMap<CommentKey, Arc<str>>,
+    /// (schema, name) → OID of a table, view, sequence or index: they share one name space.
+    pub names: SharedMap<(Oid, String), Oid>,
+    /// Index (primary keys included) → its table.
+    pub index_tables: SharedMap<Oid, Oid>,
+    /// Derived from `tables`; see `linked_tables`.
+    pub links: links::Links,
+    /// Shared by all versions, so that an identity is never given twice.
+    pub ids: Arc<IdSource>,
+    /// Shared by all versions too.
+    pub users: Arc<Users>,
+}
+
+/// What a comment is on, as `pg_description` names it: the OID of the system catalog that lists the object, the object,
+/// and a column's number (0: the object itself).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CommentKey {
+    pub class: Oid,
+    pub object: Oid,
+    pub column: i32,
+}
+
+/// Hash tables that share a slot map and move together.
+#[derive(Clone, Debug)]
+pub struct Group {
+    /// Types of the shard key; only tables with the same may join.
+    pub key_types: Vec<SqlType>,
+    /// Whether tables join it without being told to; false for `colocate_with = 'none'`.
+    pub default: bool,
+    pub map: Arc<SlotMap>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Schema {
+    pub oid: Oid,
+    pub name: String,
+    pub owner: Oid,
+    /// The shard of its home tables.
+    pub home: ShardId,
+    #[serde(default = "first_database")]
+    pub database: Oid,
+}
+
+/// Before there were others.
+fn first_database() -> Oid {
+    edit::DATABASE
+}
+
+/// A table with what shards need not know: defaults, identity, options.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Table {
+    pub schema: Oid,
+    pub owner: Oid,
+    pub descriptor: Arc<TableDescriptor>,
+    /// By column position.
+    pub columns: Vec<ColumnExtra>,
+    /// OID of the primary key's constraint and of its index, if there is one.
+    pub primary_key_oids: Option<(Oid, Oid)>,
+    /// Names and OIDs of UNIQUE constraints: (constraint OID, name, position in `descriptor.indexes`).
+    pub unique_constraints: Vec<(Oid, String, usize)>,
+    /// `WITH (...)` as the user gave it, in order.
+    pub options: Vec<(String, String)>,
+    /// By the index: `WITH (...)` of a vector index as the user gave it; of an ordered one the
+    /// operator classes that are not the default, by place (`operator_class`).
+    #[serde(default)]
+    pub index_options: BTreeMap<Oid, Vec<(String, String)>>,
+    /// Text of each check, by position in `descriptor.checks`.
+    pub check_sql: Vec<String>,
+    /// Constraints that are DEFERRABLE: foreign keys by their OID, UNIQUE by its index's. Shards
+    /// are told what to put off with each write.
+    #[serde(default)]
+    pub deferrable: BTreeMap<Oid, Deferral>,
+    /// By the index: positions of the columns that it INCLUDEs. Its entries lack them, so that shards
+    /// need not know.
+    #[serde(default)]
+    pub included: BTreeMap<Oid, Vec<usize>>,
+    /// DISABLE TRIGGER ALL: writes to the table check no foreign key and run no referential action.
+    #[serde(default)]
+    pub triggers_disabled: bool,
+    /// Declared UNLOGGED. Only the catalogs and dumps show it: every table is logged.
+    #[serde(default)]
+    pub unlogged: bool,
+    /// Values of SET STATISTICS, by the table or index and the position of its column.
+    #[serde(default)]
+    pub statistics_targets: BTreeMap<(Oid, usize), i32>,
+    /// Checks and foreign keys that were added NOT VALID: rows from before may violate them.
+    #[serde(default)]
+    pub not_valid: BTreeSet<Oid>,
+    /// Checks that are NO INHERIT. They hold like any other, because no table has children.
+    #[serde(default)]
+    pub no_inherit: BTreeSet<Oid>,
+    /// By the index, of an ordered one: the collations of its keys, by place. Its entries are ordered by code point whatever
+    /// they are, and serve equality in every collation.
+    #[serde(default)]
+    pub index_collations: BTreeMap<Oid, Vec<IndexCollation>>,
+    /// By the index: its predicate with COLLATE and the other syntax that only its definition
+    /// shows. An index has an entry if this differs from the predicate that queries are matched to.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub written_predicates: BTreeMap<Oid, ScalarExpr>,
+}
+
+/// The collation of a key of an index, where it is another one than the column's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexCollation {
+    pub place: usize,
+    pub collation: Collation,
+    /// Whether COLLATE says it; otherwise the indexed expression has it.
+    pub is_written: bool,
+}
+
+impl Table {
+    /// What shards are told of the table when they write it.
+    pub fn written_as(&self) -> Arc<TableDescriptor> {
+        if self.triggers_disabled { self.without_foreign_keys() } else { self.descriptor.clone() }
+    }
+
+    /// The same where no foreign key is checked or acts, those of other tables neither.
+    pub fn without_foreign_keys(&self) -> Arc<TableDescriptor> {
+        let (foreign_keys, referenced_by) = Default::default();
+        Arc::new(TableDescriptor {
+            foreign_keys,
+            referenced_by,
+            ..TableDescriptor::clone(&self.descriptor)
+        })
+    }
+
+    /// A column's default, or NULL.
+    pub fn default_of(&self, position: usize) -> ScalarExpr {
+        let column = &self.descriptor.columns[position];
+        let default = self.columns.get(position).and_then(|extra| extra.default.as_ref());
+        match default {
+            Some(default) if !column.dropped => default.expr.clone(),
+            _ => ScalarExpr::Literal { value: Datum::Null, ty: column.ty },
+        }
+    }
+
+    /// Positions of the columns that an index INCLUDEs, the primary key's too.
+    pub fn included_in(&self, index: Oid) -> &[usize] {
+        self.included.get(&index).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The collation that an index's key has by more than its type, and whether the definition says it.
+    pub fn index_collation(&self, index: Oid, place: usize) -> Option<IndexCollation> {
+        let all = self.index_collations.get(&index)?;
+        all.iter().find(|it| it.place == place).copied()
+    }
+
+    /// The operator class that an ordered index was made with at a place, from 0, unless it is the
+    /// default. It means what the default does, and is kept for the definition.
+    pub fn operator_class(&self, index: Oid, place: usize) -> Option<&str> {
+        let classes = self.index_options.get(&index)?;
+        classes.iter().find(|(at, _)| at.parse() == Ok(place)).map(|(_, class)| class.as_str())
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ColumnExtra {
+    /// Bound default, cast to the column's type; with its text.
+    pub default: Option<ColumnDefault>,
+    pub identity: Option<Identity>,
+    /// The column's type is this domain, or this array type of a domain (`Catalog::type_by_oid`).
+    /// The constraints of the domain are among the table's checks.
+    #[serde(default)]
+    pub domain: Option<Oid>,
+    /// Where it is another one than the type's.
+    #[serde(default)]
+    pub collation: Option<Collation>,
+    /// Whether `default` is a copy of the domain's default. Earlier releases did not record this.
+    #[serde(default)]
+    pub inherits_default: Option<bool>,
+}
+
+impl ColumnExtra {
+    /// Returns the default that the column's definition has, without that of its domain.
+    pub fn own_default(&self) -> Option<&ColumnDefault> {
+        self.default.as_ref().filter(|_| self.inherits_default != Some(true))
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ColumnDefault {
+    /// `pg_attrdef.oid`.
+    pub oid: Oid,
+    pub expr: ScalarExpr,
+    /// As `pg_get_expr` prints it: `nextval('t_id_seq'::regclass)`.
+    pub sql: String,
+}
+
+/// A view; if there is a table with its OID, a materialized one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct View {
+    pub oid: Oid,
+    pub schema: Oid,
+    pub owner: Oid,
+    pub name: String,
+    /// The defining query's text, with every relation name schema-qualified at creation.
+    pub sql: String,
+    pub columns: Vec<(String, TypeMod)>,
+    /// By column, as in `ColumnExtra`; empty where none has one.
+    #[serde(default)]
+    pub collations: Vec<Option<Collation>>,
+    /// Relations it reads.
+    pub depends_on: Vec<Oid>,
+    /// The objects that the query resolved to. `None` if the view was stored before protocol
+    /// version 11, or restored from a dump of that time: see `View::used_objects`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uses: Option<Vec<dependencies::Object>>,
+    /// Of a materialized view: whether its table has been filled.
+    #[serde(default)]
+    pub is_populated: bool,
+    /// Set only from protocol version 11 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check_option: Option<CheckOption>,
+}
+
+/// Selects the conditions that rows written through a view must satisfy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckOption {
+    /// The condition of the view itself.
+    Local,
+    /// The conditions of the view and of all views below it.
+    Cascaded,
+}
+
+impl CheckOption {
+    /// Returns the value of the view option `check_option`.
+    pub fn name(self) -> &'static str {
+        match self {
+            CheckOption::Local => "local",
+            CheckOption::Cascaded => "cascaded",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Sequence {
+    pub oid: Oid,
+    pub schema: Oid,
+    pub owner: Oid,
+    pub name: String,
+    pub ty: SqlType,
+    pub spec: SequenceSpec,
+    pub cache: i64,
+    /// The shard that counts.
+    pub home: ShardId,
+    /// The column whose drop drops it: (table, position).
+    pub owned_by: Option<(Oid, usize)>,
+    /// START WITH as changed by ALTER SEQUENCE. It takes effect at the next restart: until then
+    /// `spec.start` stays the first value of an unused counter.
+    #[serde(default)]
+    pub restart_at: Option<i64>,
+    /// See `Table::unlogged`.
+    #[serde(default)]
+    pub unlogged: bool,
+}
+
+impl Sequence {
+    /// Returns the value of START WITH.
+    pub fn start(&self) -> i64 {
+        self.restart_at.unwrap_or(self.spec.start)
+    }
+
+    /// Replaces the counter with a new one, so that a rollback keeps the old one.
+    pub fn restart(&mut self, ids: &IdSource) -> Result<(), cortex_errors::PlanError> {
+        self.spec.storage = ids.storage()?;
+        self.spec.start = self.restart_at.take().unwrap_or(self.spec.start);
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Role {
+    pub oid: Oid,
+    pub name: String,
+    pub superuser: bool,
+    pub can_login: bool,
+    /// `SCRAM-SHA-256$...`, never the password itself.
+    pub password: Option<String>,
+}
+
+/// Settings that new sessions begin with: `ALTER ROLE ... SET` and its like.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SessionDefaults {
+    /// A role; or `edit::CLUSTER`, `edit::EVERYBODY` or `edit::DATABASE`.
+    pub of: Oid,
+    /// Names and values as the user gave them, in the order in which they came.
+    pub values: Vec<(String, String)>,
+}
+
+/// What a relation name in FROM can mean.
+#[derive(Clone, Debug)]
+pub enum Relation {
+    Table(Arc<Table>),
+    View(Arc<View>),
+    Sequence(Arc<Sequence>),
+    System(Arc<SystemRelation>),
+}
+
+/// A relation of pg_catalog, information_schema or cortex, computed from the catalog.
+#[derive(Clone)]
+pub struct SystemRelation {
+    pub oid: Oid,
+    pub schema: &'static str,
+    pub name: &'static str,
+    pub columns: Vec<(&'static str, TypeMod)>,
+    /// Nothing of its kind can exist: it has no rows in any version of the catalog.
+    pub always_empty: bool,
+    /// Yields `columns` in order, as `value::arrow` represents them.
+    #[cfg(feature = "datafusion")]
+    pub provider: Arc<dyn datafusion::catalog::TableProvider>,
+}
+
+impl std::fmt::Debug for SystemRelation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "SystemRelation({}.{})", self.schema, self.name)
+    }
+}
+
+/// Who knows the system relations: the gateway.
+pub trait SystemRelations: Send + Sync + std::fmt::Debug {
+    fn relation(&self, schema: &str, name: &str) -> Option<Arc<SystemRelation>>;
+
+    /// Columns of a relation that no two rows have the same values in, for each of its keys.
+    fn keys(&self, _relation: &SystemRelation) -> Vec<Vec<&'static str>> {
+        Vec::new()
+    }
+
+    /// Whether a function of that name changes the cluster: such calls stand alone, and the gateway takes them before they
+    /// are bound. Where one is met in another place, the error says so.
+    fn is_administration(&self, _schema: &str, _name: &str) -> bool {
+        false
+    }
+}
+
+/// A catalog with the way names are looked up in it: what binding needs.
+#[derive(Clone, Debug)]
+pub struct Namespace {
+    pub catalog: Arc<Catalog>,
+    /// Schemas in search order; `pg_catalog` comes first unless listed.
+    pub search_path: Vec<String>,
+    /// The keyspace of CortexQL that names none.
+    pub keyspace: String,
+    pub system: Arc<dyn SystemRelations>,
+}
+
+impl Namespace {
+    /// A relation by name, through the search path unless a schema is given.
+    pub fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
+        if let Some(schema) = schema {
+            return self.relation_in(schema, name);
+        }
+        if !self.search_path.iter().any(|schema| schema == "pg_catalog")
+            && let Some(relation) = self.system.relation("pg_catalog", name)
+        {
+            return Some(Relation::System(relation));
+        }
+        self.search_path.iter().find_map(|schema| self.relation_in(schema, name))
+    }
+
+    /// Returns the OID of a table, view, sequence, index or system relation.
+    pub fn relation_oid(&self, schema: Option<&str>, name: &str) -> Option<Oid> {
+        Some(match self.relation(schema, name) {
+            Some(Relation::Table(table)) => table.descriptor.oid,
+            Some(Relation::View(view)) => view.oid,
+            Some(Relation::Sequence(sequence)) => sequence.oid,
+            Some(Relation::System(system)) => system.oid,
+            None => self.index(schema, name)?,
+        })
+    }
+
+    /// The OID of an index by name.
+    pub fn index(&self, schema: Option<&str>, name: &str) -> Option<Oid> {
+        let path = self.search_path.iter().map(String::as_str);
+        let schemas: Vec<&str> = schema.map_or_else(|| path.collect(), |schema| vec![schema]);
+        schemas.into_iter().find_map(|schema| {
+            let schema = self.catalog.schema_by_name(schema)?;
+            let oid = self.catalog.names.get(&(schema.oid, name.to_owned()))?;
+            self.catalog.index(*oid).map(|_| *oid)
+        })
+    }
+
+    fn relation_in(&self, schema: &str, name: &str) -> Option<Relation> {
+        if let Some(relation) = self.system.relation(schema, name) {
+            return Some(Relation::System(relation));
+        }
+        let schema = self.catalog.schema_by_name(schema)?;
+        let oid = self.catalog.names.get(&(schema.oid, name.to_owned()))?;
+        self.catalog.relation_by_oid(*oid)
+    }
+}
+
+impl Catalog {
+    pub fn schema_by_name(&self, name: &str) -> Option<&Arc<Schema>> {
+        self.schemas.values().find(|schema| schema.name == name)
+    }
+
+    pub fn role_by_name(&self, name: &str) -> Option<&Arc<Role>> {
+        self.roles.values().find(|role| role.name == name)
+    }
+
+    /// What sessions of a role begin with; later ones win.
+    pub fn defaults_of(&self, role: Oid) -> impl Iterator<Item = &SessionDefaults> {
+        let of = [edit::CLUSTER, edit::EVERYBODY, self.current_database(), role];
+        of.into_iter().filter_map(|of| self.session_defaults.get(&of)).map(|it| &**it)
+    }
+
+    /// Indexes that queries do not use until they are made anew, because functions in them have
+    /// another meaning now: tables with positions.
+    pub fn outdated_indexes(&self) -> impl Iterator<Item = (&Table, usize)> {
+        self.tables.values().flat_map(|table| {
+            let indexes = table.descriptor.indexes.iter().enumerate();
+            let outdated = indexes.filter(|(_, index)| index.has_first_meaning());
+            outdated.map(|(position, _)| (&**table, position))
+        })
+    }
+
+    /// Returns the positions and names of the columns of a table or view.
+    pub fn relation_columns(&self, oid: Oid) -> Option<Vec<(usize, &str)>> {
+        if let Some(table) = self.tables.get(&oid) {
+            let columns = table.descriptor.live_columns();
+            return Some(columns.map(|(position, it)| (position, it.name.as_str())).collect());
+        }
+        let columns = self.views.get(&oid)?.columns.iter();
+        Some(columns.map(|(name, _)| name.as_str()).enumerate().collect())
+    }
+
+    /// Views whose query runs each time they are read.
+    pub fn plain_views(&self) -> impl Iterator<Item = &Arc<View>> {
+        self.views.values().filter(|view| !self.tables.contains_key(&view.oid))
+    }
+
+    /// The definition of a materialized view: its rows are in the table with the same OID.
+    pub fn materialized(&self, oid: Oid) -> Option<&Arc<View>> {
+        self.views.get(&oid).filter(|_| self.tables.contains_key(&oid))
+    }
+
+    /// A table, view or sequence; indexes are found through their tables. A materialized view is its table.
+    pub fn relation_by_oid(&self, oid: Oid) -> Option<Relation> {
+        if let Some(table) = self.tables.get(&oid) {
+            return Some(Relation::Table(table.clone()));
+        }
+        if let Some(view) = self.views.get(&oid) {
+            return Some(Relation::View(view.clone()));
+        }
+        self.sequences.get(&oid).map(|sequence| Relation::Sequence(sequence.clone()))
+    }
+}

@@ -1,0 +1,235 @@
+//! A transaction's schema changes on top of what others have published since it began.
+//!
+//! Transactions change the schema side by side. Each works on its own version; before it publishes,
+//! its changes are put on top of the newest one. Locks see to it that nobody else has changed the
+//! same objects (`objects`); what a lost lock let through is found here, and costs the transaction
+//! (40001). Pure.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{Oid, descriptor::Placement};
+
+use super::format::{encode, encode_table};
+use crate::{Catalog, Objects, edit::Grouped};
+
+/// `newest` with what `ours` has changed since `base`.
+pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog, PgError> {
+    let mut merged = newest.clone();
+    take(&base.schemas, &ours.schemas, &mut merged.schemas, encode)?;
+    take(&base.tables, &ours.tables, &mut merged.tables, encode_table)?;
+    take(&base.views, &ours.views, &mut merged.views, encode)?;
+    take(&base.sequences, &ours.sequences, &mut merged.sequences, encode)?;
+    take(&base.roles, &ours.roles, &mut merged.roles, encode)?;
+    take(&base.types, &ours.types, &mut merged.types, encode)?;
+    let (before, after) = (&base.session_defaults, &ours.session_defaults);
+    take(before, after, &mut merged.session_defaults, encode)?;
+    // Who changes a comment has its object's lock.
+    for (key, text) in &ours.comments {
+        if base.comments.get(key) != Some(text) {
+            merged.comments.insert(*key, text.clone());
+        }
+    }
+    for key in base.comments.keys().filter(|key| !ours.comments.contains_key(key)) {
+        merged.comments.remove(key);
+    }
+    take_groups(ours, &mut merged)?;
+    merged.rebuild_names();
+    check(base, ours, newest, &merged)?;
+    Ok(merged)
+}
+
+/// Objects of one kind that we have made, changed or dropped.
+fn take<T>(
+    base: &Objects<T>,
+    ours: &Objects<T>,
+    merged: &mut Objects<T>,
+    encode: impl Fn(&T) -> Result<Vec<u8>, PgError>,
+) -> Result<(), PgError> {
+    for (&oid, before, after) in base.changes(ours) {
+        let is_untouched = match (before, merged.get(&oid)) {
+            // A version that was loaded has other pointers.
+            (Some(before), Some(found)) => {
+                Arc::ptr_eq(before, found) || encode(before)? == encode(found)?
+            }
+            (before, found) => before.is_none() && found.is_none(),
+        };
+        if !is_untouched {
+            return Err(conflict());
+        }
+        match after {
+            Some(after) => merged.insert(oid, after.clone()),
+            None => merged.remove(&oid),
+        };
+    }
+    Ok(())
+}
+
+/// Groups follow their tables: one may have lost its last table elsewhere while we made another in
+/// it, or the reverse. All tables of a group have one map. Rows of a new table are where an older
+/// one says: then slots have moved under it.
+fn take_groups(ours: &Catalog, merged: &mut Catalog) -> Result<(), PgError> {
+    for (oid, group) in &ours.groups {
+        if !merged.groups.contains_key(oid) {
+            merged.groups.insert(*oid, group.clone());
+        }
+    }
+    merged.drop_unused_groups();
+    for (oid, table) in &merged.tables.clone() {
+        let group = table.descriptor.group().and_then(|group| merged.groups.get(&group));
+        let Some(group) = group else { continue };
+        let Placement::Hash { map, .. } = &table.descriptor.placement else { continue };
+        if map.epoch != group.map.epoch {
+            return Err(conflict());
+        }
+        if !Arc::ptr_eq(map, &group.map)
+            && let Some(table) = merged.tables.get_mut(oid)
+        {
+            let descriptor = Arc::make_mut(&mut Arc::make_mut(table).descriptor);
+            if let Placement::Hash { map, .. } = &mut descriptor.placement {
+                *map = group.map.clone();
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether names are given once, and nothing has lost what it needs.
+fn check(
+    base: &Catalog,
+    ours: &Catalog,
+    newest: &Catalog,
+    merged: &Catalog,
+) -> Result<(), PgError> {
+    let exists =
+        |oid: Oid| merged.relation_by_oid(oid).is_some() || merged.index_tables.contains_key(&oid);
+    // What we have given another name leaves its old one free.
+    let is_renamed = |oid: &Oid| ours.names.values().any(|other| other == oid);
+    for (key, oid) in ours.names.iter().filter(|(key, oid)| base.names.get(key) != Some(oid)) {
+        let other = newest.names.get(key).filter(|other| *other != oid);
+        if other.is_some_and(|other| exists(*other) && !is_renamed(other)) {
+            let message = format!("relation \"{}\" already exists", key.1);
+            return Err(PgError::new(SqlState::DUPLICATE_TABLE, message));
+        }
+    }
+    let was_there =
+        |oid: &Oid| ours.relation_by_oid(*oid).is_some() || newest.relation_by_oid(*oid).is_some();
+    let is_lost = |oid: &Oid| was_there(oid) && merged.relation_by_oid(*oid).is_none();
+    let mut schemas = merged.tables.values().map(|table| table.schema).collect::<BTreeSet<Oid>>();
+    schemas.extend(merged.views.values().map(|view| view.schema));
+    schemas.extend(merged.sequences.values().map(|sequence| sequence.schema));
+    let lacks = schemas.iter().any(|schema| !merged.schemas.contains_key(schema))
+        || merged.views.values().any(|view| view.depends_on.iter().any(is_lost))
+        || merged
+            .tables
+            .values()
+            .any(|table| table.descriptor.foreign_keys.iter().any(|key| is_lost(&key.parent)));
+    if lacks { Err(conflict()) } else { Ok(()) }
+}
+
+fn conflict() -> PgError {
+    PgError::new(
+        SqlState::SERIALIZATION_FAILURE,
+        "could not serialize access due to a concurrent schema change",
+    )
+    .with_hint("Run the transaction again.")
+}
+
+#[cfg(test)]
+mod tests {
+    use cortex_shard_api::ShardId;
+
+    use super::*;
+    use crate::{CommentKey, Schema, View};
+
+    fn schema(oid: u32, name: &str) -> Schema {
+        Schema {
+            oid: Oid(oid),
+            name: name.to_owned(),
+            owner: Oid(10),
+            home: ShardId(1),
+            database: Oid(5),
+        }
+    }
+
+    fn view(oid: u32, schema: u32, name: &str, depends_on: &[u32]) -> View {
+        View {
+            oid: Oid(oid),
+            schema: Oid(schema),
+            owner: Oid(10),
+            name: name.to_owned(),
+            sql: "SELECT 1".to_owned(),
+            columns: Vec::new(),
+            collations: Vec::new(),
+            depends_on: depends_on.iter().map(|oid| Oid(*oid)).collect(),
+            uses: None,
+            is_populated: false,
+            check_option: None,
+        }
+    }
+
+    fn base() -> Catalog {
+        let mut base = Catalog { version: 1, ..Catalog::default() };
+        base.put_schema(schema(1, "a"));
+        base.put_schema(schema(2, "b"));
+        base.put_view(view(20_000, 1, "v", &[]));
+        base
+    }
+
+    fn changed(base: &Catalog, change: impl FnOnce(&mut Catalog)) -> Catalog {
+        let mut next = base.clone();
+        change(&mut next);
+        next
+    }
+
+    #[test]
+    fn changes_of_different_objects_come_together() {
+        let base = base();
+        let ours = changed(&base, |next| {
+            next.put_view(view(20_001, 1, "w", &[20_000]));
+            let key = CommentKey { class: Oid(1), object: Oid(1), column: 0 };
+            next.comments.insert(key, "ours".into());
+        });
+        let newest = changed(&base, |next| {
+            next.version = 2;
+            next.put_view(view(20_002, 2, "w", &[]));
+            next.put_schema(schema(3, "c"));
+        });
+        let merged = merge(&base, &ours, &newest).expect("no conflict");
+        assert_eq!(merged.version, 2);
+        assert_eq!(merged.names.len(), 3);
+        assert_eq!((merged.schemas.len(), merged.comments.len()), (3, 1));
+    }
+
+    #[test]
+    fn names_can_be_swapped_beside_other_changes() {
+        let mut base = base();
+        base.put_view(view(20_001, 1, "new", &[]));
+        let ours = changed(&base, |next| {
+            next.put_view(view(20_000, 1, "old", &[]));
+            next.put_view(view(20_001, 1, "v", &[]));
+        });
+        let newest = changed(&base, |next| next.put_view(view(20_002, 1, "other", &[])));
+        let merged = merge(&base, &ours, &newest).expect("no conflict");
+        assert_eq!(merged.names.get(&(Oid(1), "v".to_owned())), Some(&Oid(20_001)));
+        assert_eq!(merged.names.len(), 3);
+    }
+
+    #[test]
+    fn what_locks_should_have_kept_apart_is_found() {
+        let base = base();
+        let code = |ours: &Catalog, newest: &Catalog| {
+            merge(&base, ours, newest).err().map(|error| error.code.0)
+        };
+        let ours = changed(&base, |next| next.put_view(view(20_001, 1, "w", &[20_000])));
+        let same_name = changed(&base, |next| next.put_view(view(20_002, 1, "w", &[])));
+        assert_eq!(code(&ours, &same_name), Some("42P07"));
+        let without_needed = changed(&base, |next| next.remove_view(Oid(20_000)));
+        assert_eq!(code(&ours, &without_needed), Some("40001"));
+        assert_eq!(code(&without_needed, &ours), Some("40001"));
+        assert_eq!(code(&without_needed, &without_needed), Some("40001"));
+        let renamed = changed(&base, |next| next.put_schema(schema(1, "other")));
+        let also = changed(&base, |next| next.put_schema(schema(1, "another")));
+        assert_eq!(code(&renamed, &also), Some("40001"));
+    }
+}

@@ -1,0 +1,420 @@
+//! Advisory locks, as a gateway's sessions take them.
+//!
+//! The meta process has them, so they hold over all gateways (`cluster::advisory`). Lives here: the
+//! gateway's lease (`lease`) and who keeps it, what each session holds and how often (`session`),
+//! the SQL functions (`functions`). A gateway that cannot renew its lease ends the sessions that
+//! hold locks before anybody else can get these (docs/adr/0013).
+
+/// How long the gateway may rely on what it holds.
+mod lease;
+
+/// What one session holds.
+pub mod session;
+
+/// Locks of the catalog, which are in the same table.
+pub mod objects;
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use cortex_shard_api::{
+    ValueError, ValueErrorKind,
+    advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryLock, AdvisoryRequest, LeaseAnswer},
+    cluster::{ClusterError, LockId},
+};
+use parking_lot::Mutex;
+use tokio::{
+    runtime::Handle,
+    sync::{Mutex as AsyncMutex, Semaphore},
+};
+
+use self::lease::{Lease, Until};
+use crate::{Cluster, shield::CommitShield};
+
+/// Sessions that wait at a time: each takes a thread of the query runtime
+/// (`embedded::QUERY_THREADS_MAX`).
+pub const WAITERS_MAX: usize = 1000;
+
+/// How often a lease is renewed: several times before it is over.
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+
+/// Pause after a renewal that failed, and after a question.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// An answer may be so late.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// How long a lock is asked for while the meta process is away: it may be starting.
+const AWAY_MAX: Duration = Duration::from_secs(10);
+
+/// One question lasts so long; then it is asked again, at the end of the line.
+const QUESTION_MAX: Duration = Duration::from_secs(300);
+
+/// Who gives locks back waits at most so long until the meta process knows; it is told until it
+/// does.
+const RELEASE_WAIT: Duration = Duration::from_secs(1);
+
+/// Renewals until the meta process knows what is held: it forgot the lease, then refuses what was
+/// held, then gives a new one.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Why a lock was not taken.
+#[derive(Clone, Debug)]
+pub enum NotTaken {
+    /// Within the time that it was waited for.
+    InTime,
+    Deadlock(String),
+    Full(usize),
+    Unavailable(ClusterError),
+}
+
+impl From<NotTaken> for ValueError {
+    fn from(why: NotTaken) -> ValueError {
+        match why {
+            NotTaken::InTime => ValueError::new(
+                ValueErrorKind::LockNotAvailable,
+                "canceling statement due to lock timeout",
+            ),
+            NotTaken::Deadlock(detail) => ValueError {
+                detail: Some(detail),
+                ..ValueError::new(ValueErrorKind::Deadlock, "deadlock detected")
+            },
+            NotTaken::Full(limit) => {
+                ValueError::new(ValueErrorKind::OutOfMemory, "out of shared memory").with_hint(
+                    format!(
+                        "A cluster has at most {limit} advisory locks, those waited for included."
+                    ),
+                )
+            }
+            NotTaken::Unavailable(error) => {
+                ValueError::new(ValueErrorKind::ShardUnavailable, error.to_string())
+                    .with_hint("Advisory locks need it; reads and writes of rows go on.")
+            }
+        }
+    }
+}
+
+/// How long a lock is waited for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    No,
+    AtMost(Duration),
+    ForEver,
+}
+
+/// A session as others see it.
+#[derive(Debug)]
+struct Holder {
+    /// No other session of the gateway has had it.
+    number: u64,
+    process_id: i32,
+    /// How to end it.
+    shield: Arc<CommitShield>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    lease: Lease,
+    /// How to end each session that has asked for a lock.
+    sessions: HashMap<u64, Weak<CommitShield>>,
+    is_kept: bool,
+}
+
+/// The advisory locks of a gateway.
+#[derive(Debug)]
+pub struct AdvisoryLocks {
+    cluster: Arc<Cluster>,
+    state: Mutex<State>,
+    renewing: AsyncMutex<()>,
+    next_session: AtomicU64,
+    /// Where the lease is renewed: not among long queries.
+    runtime: Handle,
+    /// For sessions that wait.
+    places: Arc<Semaphore>,
+}
+
+impl AdvisoryLocks {
+    pub fn new(cluster: Arc<Cluster>) -> Arc<AdvisoryLocks> {
+        Arc::new(AdvisoryLocks {
+            cluster,
+            state: Mutex::default(),
+            renewing: AsyncMutex::default(),
+            next_session: AtomicU64::new(1),
+            runtime: Handle::current(),
+            places: Arc::new(Semaphore::new(WAITERS_MAX)),
+        })
+    }
+
+    fn number_session(&self) -> u64 {
+        self.next_session.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Whether what was granted can be relied on now.
+    pub fn is_valid(&self) -> bool {
+        self.state.lock().lease.is_valid(Instant::now())
+    }
+
+    /// All advisory locks of the cluster; while the meta process is away, those that are held here.
+    pub async fn entries(&self, wait: Duration) -> Vec<AdvisoryEntry> {
+        let entries = self.cluster.meta().advisory_locks();
+        if let Ok(Ok(entries)) = tokio::time::timeout(wait, entries).await {
+            return entries;
+        }
+        let state = self.state.lock();
+        let held = state.lease.held();
+        let gateway = self.cluster.number();
+        let entry = |request| AdvisoryEntry { gateway, request, is_granted: true };
+        held.map(entry).collect()
+    }
+
+    /// Takes a lock for a session that can be ended.
+    async fn take(
+        self: &Arc<Self>,
+        holder: &Holder,
+        lock: AdvisoryLock,
+        wait: Wait,
+    ) -> Result<LockId, NotTaken> {
+        let taking = Box::pin(self.take_with_retries(holder, lock, wait));
+        let taken = self.cluster.unless_meta_quorum_is_lost(taking).await;
+        taken.map_err(|lost| NotTaken::Unavailable(lost.into()))?
+    }
+
+    async fn take_with_retries(
+        self: &Arc<Self>,
+        holder: &Holder,
+        lock: AdvisoryLock,
+        wait: Wait,
+    ) -> Result<LockId, NotTaken> {
+        let until = match wait {
+            Wait::No | Wait::ForEver => None,
+            Wait::AtMost(limit) => Some(Instant::now() + limit),
+        };
+        let is_over = || until.is_some_and(|until| Instant::now() >= until);
+        let mut away_since = None;
+        self.state.lock().sessions.insert(holder.number, Arc::downgrade(&holder.shield));
+        loop {
+            let left = until.map(|until| until.saturating_duration_since(Instant::now()));
+            let question =
+                (wait != Wait::No).then(|| left.unwrap_or(QUESTION_MAX).min(QUESTION_MAX));
+            let asked = self.ask(holder, lock, question);
+            let answer = match left {
+                // The meta process counts the time; only one that hangs is not waited for.
+                Some(left) => tokio::time::timeout(left + GRACE, asked).await,
+                None => Ok(asked.await),
+            };
+            match answer.unwrap_or_else(|_| Err(no_answer())) {
+                Ok((id, AdvisoryAnswer::Granted)) => return Ok(id),
+                Ok((_, AdvisoryAnswer::Taken)) if wait == Wait::No || is_over() => {
+                    return Err(NotTaken::InTime);
+                }
+                Ok((_, AdvisoryAnswer::Taken | AdvisoryAnswer::NoLease)) => away_since = None,
+                Ok((_, AdvisoryAnswer::Deadlock { detail })) => {
+                    return Err(NotTaken::Deadlock(detail));
+                }
+                Ok((_, AdvisoryAnswer::Full { limit })) => return Err(NotTaken::Full(limit)),
+                Err(error @ ClusterError::Unavailable { .. }) => {
+                    let since = *away_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() >= AWAY_MAX {
+                        return Err(NotTaken::Unavailable(error));
+                    }
+                    if is_over() {
+                        return Err(NotTaken::InTime);
+                    }
+                    tokio::time::sleep(PAUSE).await;
+                }
+                Err(error) => return Err(NotTaken::Unavailable(error)),
+            }
+        }
+    }
+
+    /// Asks once. What is granted is held when this returns; `NoLease` asks for another attempt.
+    async fn ask(
+        self: &Arc<Self>,
+        holder: &Holder,
+        lock: AdvisoryLock,
+        wait: Option<Duration>,
+    ) -> Result<(LockId, AdvisoryAnswer), ClusterError> {
+        let (lease, generation) = self.lease().await?;
+        let id = LockId(rand::random());
+        let mut asked = Asked::new(self, id);
+        let (session, process_id) = (holder.number, holder.process_id);
+        let request = AdvisoryRequest { id, session, process_id, lock };
+        let answer = self.cluster.meta().lock_advisory(lease, request, wait).await?;
+        let is_granted = answer == AdvisoryAnswer::Granted;
+        // Another meta process may have been told meanwhile what is held, without this.
+        if is_granted && !self.state.lock().lease.hold(request, generation) {
+            return Ok((id, AdvisoryAnswer::NoLease));
+        }
+        asked.is_unwanted = false;
+        if answer == AdvisoryAnswer::NoLease {
+            self.state.lock().lease.forget(lease);
+        }
+        Ok((id, answer))
+    }
+
+    /// Gives locks back, and returns when others can have them.
+    async fn release(self: &Arc<Self>, ids: Vec<LockId>) {
+        if ids.is_empty() {
+            return;
+        }
+        self.state.lock().lease.release(&ids);
+        let told = async {
+            let _one = self.renewing.lock().await;
+            // Somebody else's renewal may have said it.
+            if self.state.lock().lease.has_told(&ids) { Ok(()) } else { self.renew_alone().await }
+        };
+        match tokio::time::timeout(RELEASE_WAIT, told).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::debug!(%error, "advisory locks are given back later"),
+            Err(_) => tracing::debug!("advisory locks are given back later"),
+        }
+        self.keep();
+    }
+
+    /// A lease that is in force, with the generation of what the meta process knows.
+    async fn lease(self: &Arc<Self>) -> Result<(u64, u64), ClusterError> {
+        loop {
+            if let Some(valid) = self.state.lock().lease.current(Instant::now()) {
+                return Ok(valid);
+            }
+            self.renew().await?;
+        }
+    }
+
+    async fn renew(self: &Arc<Self>) -> Result<(), ClusterError> {
+        let _one = self.renewing.lock().await;
+        self.renew_alone().await
+    }
+
+    async fn renew_alone(self: &Arc<Self>) -> Result<(), ClusterError> {
+        let barred_until = self.state.lock().lease.barred_until;
+        if let Some(barred_until) = barred_until {
+            tokio::time::sleep_until(barred_until.into()).await;
+            self.state.lock().lease.barred_until = None;
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            self.end_if_over();
+            let sent = Instant::now();
+            let renewal = self.state.lock().lease.renewal();
+            let (lease, told) = (renewal.lease, renewal.released.clone());
+            match self.cluster.meta().renew_lease(renewal).await? {
+                LeaseAnswer::Kept { lease, lasts } => {
+                    self.state.lock().lease.kept(sent, lease, lasts, &told);
+                    self.keep();
+                    return Ok(());
+                }
+                // The meta process was restarted: it is told what is held.
+                LeaseAnswer::Lost if lease != 0 => self.state.lock().lease.forget(lease),
+                LeaseAnswer::Lost => self.lose(),
+            }
+        }
+        Err(ClusterError::Unavailable { reason: "it gives no lease".to_owned() })
+    }
+
+    /// What is held cannot be relied on once the lease is over.
+    fn end_if_over(&self) {
+        let is_over = {
+            let lease = &self.state.lock().lease;
+            lease.until != Until::Over && !lease.is_valid(Instant::now())
+        };
+        if is_over {
+            self.lose();
+        }
+    }
+
+    /// Ends the sessions that hold locks.
+    fn lose(&self) {
+        let mut state = self.state.lock();
+        let sessions = state.lease.lost(Instant::now());
+        if sessions.is_empty() {
+            return;
+        }
+        let n = sessions.len();
+        tracing::error!(n, "sessions end: the lease of their advisory locks could not be renewed");
+        for session in sessions {
+            let shield = state.sessions.remove(&session).and_then(|shield| shield.upgrade());
+            if let Some(shield) = shield {
+                shield.end_session(session::lost());
+            }
+        }
+    }
+
+    /// Has somebody renew the lease for as long as it is needed.
+    fn keep(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if state.lease.is_to_be_kept() && !state.is_kept {
+            state.is_kept = true;
+            self.runtime.spawn(keep(Arc::downgrade(self)));
+        }
+    }
+
+    /// Gives locks back without waiting for it.
+    fn give_up(self: &Arc<Self>, ids: &[LockId]) {
+        self.state.lock().lease.release(ids);
+        self.keep();
+    }
+
+    fn forget_session(&self, session: u64) {
+        self.state.lock().sessions.remove(&session);
+    }
+}
+
+fn no_answer() -> ClusterError {
+    ClusterError::Unavailable { reason: "it does not answer in time".to_owned() }
+}
+
+/// Renews the lease until nothing is held, and ends it in time if that does not succeed.
+async fn keep(locks: Weak<AdvisoryLocks>) {
+    loop {
+        let Some(locks) = locks.upgrade() else { return };
+        let until = {
+            let mut state = locks.state.lock();
+            if !state.lease.is_to_be_kept() {
+                state.is_kept = false;
+                return;
+            }
+            state.lease.until
+        };
+        let renewed = match until {
+            Until::At(until) => {
+                let renewed = tokio::time::timeout_at(until.into(), locks.renew()).await;
+                locks.end_if_over();
+                renewed.is_ok_and(|renewed| renewed.is_ok())
+            }
+            Until::Over | Until::Forever => locks.renew().await.is_ok(),
+        };
+        drop(locks);
+        tokio::time::sleep(if renewed { RENEW_EVERY } else { PAUSE }).await;
+    }
+}
+
+/// A request under way. A lock whose answer has not come may be granted to a caller who is gone by
+/// then.
+struct Asked<'a> {
+    locks: &'a Arc<AdvisoryLocks>,
+    id: LockId,
+    is_unwanted: bool,
+}
+
+impl Asked<'_> {
+    fn new(locks: &Arc<AdvisoryLocks>, id: LockId) -> Asked<'_> {
+        locks.state.lock().lease.n_asked += 1;
+        locks.keep();
+        Asked { locks, id, is_unwanted: true }
+    }
+}
+
+impl Drop for Asked<'_> {
+    fn drop(&mut self) {
+        self.locks.state.lock().lease.n_asked -= 1;
+        if self.is_unwanted {
+            self.locks.give_up(&[self.id]);
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Databases are made and dropped by a publication of their own, outside of transactions, as in Postgres.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use cortex_catalog::{Catalog, Database, edit::DATABASE, merge::merge};
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{Oid, ShardId};
+use cortex_sql_parser::ddl::DatabaseCommand;
+
+use super::database_options::DatabaseOptions;
+use crate::catalog::CatalogStore;
+
+/// The most recently requested view of each database.
+pub(super) type Views = BTreeMap<Oid, CachedView>;
+
+#[derive(Debug)]
+pub(crate) struct CachedView {
+    whole: Arc<Catalog>,
+    view: Arc<Catalog>,
+}
+
+impl CachedView {
+    /// Derives the view of another version from this one, if only relations changed.
+    fn follow(&self, whole: &Catalog) -> Option<Catalog> {
+        let view = self.view.with_relation_changes(&self.whole, whole)?;
+        let (ids, users) = (whole.ids.clone(), whole.users.clone());
+        Some(Catalog { version: whole.version, ids, users, ..view })
+    }
+}
+
+impl CatalogStore {
+    /// A version as the sessions of a database see it.
+    pub fn seen_from(&self, database: Oid, whole: Arc<Catalog>) -> Arc<Catalog> {
+        if whole.databases.is_empty() && database == DATABASE {
+            return whole;
+        }
+        let mut views = self.views();
+        let cached = views.get(&database);
+        if let Some(cached) = cached.filter(|it| Arc::ptr_eq(&it.whole, &whole)) {
+            return cached.view.clone();
+        }
+        let view = cached.and_then(|cached| cached.follow(&whole)).unwrap_or_else(|| {
+            views.retain(|oid, _| *oid == DATABASE || whole.databases.contains_key(oid));
+            whole.seen_from(database)
+        });
+        debug_assert!(view.has_same_relations(&whole.seen_from(database)));
+        let view = Arc::new(view);
+        views.insert(database, CachedView { whole, view: view.clone() });
+        view
+    }
+
+    /// Publishes what a transaction has made of its view `base`.
+    pub async fn publish_view(
+        &self,
+        base: &Catalog,
+        next: &Catalog,
+        intents: &[cortex_catalog::format::Intent],
+    ) -> Result<Arc<Catalog>, PgError> {
+        if base.view_of.is_none() {
+            return self.publish(base, next, intents).await;
+        }
+        let whole = self.current();
+        if whole.version != base.version {
+            return Err(PgError::schema_changed("Another transaction was faster."));
+        }
+        // Both have the same version, so a change of relations cannot conflict with anything.
+        let merged = match whole.with_relation_changes(base, next) {
+            Some(merged) => {
+                debug_assert!(
+                    merge(base, next, &whole).is_ok_and(|it| it.has_same_relations(&merged))
+                );
+                merged
+            }
+            None => merge(base, next, &whole)?,
+        };
+        self.publish(&whole, &merged, intents).await
+    }
+
+    /// CREATE, DROP and ALTER DATABASE. `in_use`: whether sessions of this gateway are connected to one.
+    pub async fn change_databases(
+        &self,
+        command: &DatabaseCommand,
+        current: Oid,
+        role: Oid,
+        in_use: impl Fn(Oid) -> usize + Send,
+    ) -> Result<(), PgError> {
+        let _publishing = self.lock_ddl(None).await?;
+        let base = self.current();
+        self.reserve_ids(&base.ids).await?;
+        let mut next = Catalog::clone(&base);
+        match command {
+            DatabaseCommand::Create { name, owner, options } => {
+                check_free(&base, name)?;
+                let owner = owner.as_ref().map_or(Ok(role), |owner| role_by_name(&base, owner))?;
+                let oid = base.ids.oid()?;
+                let home = self.data_shards().first().copied().unwrap_or(ShardId::HOME);
+                let DatabaseOptions { collate, ctype, .. } = DatabaseOptions::read(options)?;
+                let database = Database { oid, name: name.clone(), owner, collate, ctype };
+                next.create_database(database, base.ids.oid()?, home);
+            }
+            DatabaseCommand::Drop { name, if_exists: true, .. } if find(&base, name).is_err() => {
+                return Ok(());
+            }
+            DatabaseCommand::Drop { name, .. } => {
+                let oid = find(&base, name)?;
+                if oid == current {
+                    let message = "cannot drop the currently open database";
+                    return Err(PgError::new(SqlState::OBJECT_IN_USE, message));
+                }
+                refuse_first(oid)?;
+                refuse_in_use(name, in_use(oid))?;
+                next.drop_database(oid);
+            }
+            DatabaseCommand::Rename { name, to } => {
+                let oid = find(&base, name)?;
+                if oid == current {
+                    return Err(PgError::unsupported(
+                        "current database cannot be renamed",
+                        "Connect to another one.",
+                    ));
+                }
+                refuse_first(oid)?;
+                refuse_in_use(name, in_use(oid))?;
+                check_free(&base, to)?;
+                change(&mut next, oid, |database| database.name.clone_from(to));
+            }
+            DatabaseCommand::Owner { name, owner } => {
+                let (oid, owner) = (find(&base, name)?, role_by_name(&base, owner)?);
+                refuse_first(oid)?;
+                change(&mut next, oid, |database| database.owner = owner);
+            }
+        }
+        let published = self.publish(&base, &next, &[]).await?;
+        let unused = base.storages().difference(&published.storages()).copied().collect();
+        let is_gone = |table: &&Oid| !published.tables.contains_key(table);
+        self.drop_with_fences(unused, base.tables.keys().filter(is_gone).copied().collect());
+        self.await_gateways(published.version).await;
+        Ok(())
+    }
+}
+
+fn change(catalog: &mut Catalog, oid: Oid, change: impl FnOnce(&mut Database)) {
+    if let Some(database) = catalog.databases.get_mut(&oid) {
+        change(Arc::make_mut(database));
+    }
+}
+
+/// 3D000 if there is none.
+pub fn find(catalog: &Catalog, name: &str) -> Result<Oid, PgError> {
+    catalog.database_by_name(name).ok_or_else(|| {
+        let message = format!("database \"{name}\" does not exist");
+        PgError::new(SqlState::INVALID_CATALOG_NAME, message)
+    })
+}
+
+fn check_free(catalog: &Catalog, name: &str) -> Result<(), PgError> {
+    if catalog.database_by_name(name).is_none() {
+        return Ok(());
+    }
+    let message = format!("database \"{name}\" already exists");
+    Err(PgError::new(SqlState::DUPLICATE_DATABASE, message))
+}
+
+fn refuse_first(oid: Oid) -> Result<(), PgError> {
+    if oid != DATABASE {
+        return Ok(());
+    }
+    Err(PgError::unsupported(
+        "the first database cannot be changed or dropped",
+        "It is the one that new clients connect to. Its schemas can be dropped.",
+    ))
+}
+
+fn refuse_in_use(name: &str, sessions: usize) -> Result<(), PgError> {
+    let detail = match sessions {
+        0 => return Ok(()),
+        1 => "There is 1 other session using the database.".to_owned(),
+        n => format!("There are {n} other sessions using the database."),
+    };
+    let message = format!("database \"{name}\" is being accessed by other users");
+    Err(PgError::new(SqlState::OBJECT_IN_USE, message).with_detail(detail))
+}
+
+fn role_by_name(catalog: &Catalog, name: &str) -> Result<Oid, PgError> {
+    catalog.role_by_name(name).map(|role| role.oid).ok_or_else(|| {
+        PgError::new(SqlState::UNDEFINED_OBJECT, format!("role \"{name}\" does not exist"))
+    })
+}

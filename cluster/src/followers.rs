@@ -1,0 +1,196 @@
+//! Followers that sessions read from: one for each shard, if it is near enough.
+//!
+//! `SET cortex.read_from = 'replica'` brings a session's reads here. Whether a follower may be read
+//! is known from its leader, which says how far behind it is; what was said is good for as long as
+//! the session allows (`cortex.max_lag`). A shard without such a follower is read from its leader.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use cortex_errors::PgError;
+use cortex_shard_api::{
+    LogIndex, ShardId,
+    client::ShardClient,
+    cluster::{MemberState, Members},
+    ids::NodeId,
+};
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use super::{Cluster, Shards, clock::ANSWER_WAIT};
+
+/// How far each shard must be, by its log.
+pub type Position = BTreeMap<ShardId, LogIndex>;
+
+/// What a session asks of the followers that it reads.
+pub struct Wanted<'a> {
+    /// The catalog that its statement is planned with: the follower must know these tables.
+    pub catalog: u64,
+    /// `None`: however far behind they are.
+    pub max_lag: Option<Duration>,
+    pub at_least: &'a Position,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Followers(Mutex<BTreeMap<ShardId, Follower>>);
+
+/// The follower of a shard that is read from.
+#[derive(Clone)]
+struct Follower {
+    address: String,
+    client: Arc<dyn ShardClient>,
+    state: State,
+}
+
+impl fmt::Debug for Follower {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Follower").field("address", &self.address).finish_non_exhaustive()
+    }
+}
+
+/// What is known of it.
+#[derive(Clone, Copy, Debug, Default)]
+struct State {
+    applied: LogIndex,
+    /// How far behind it was, and when its leader said so.
+    lag: Option<(Duration, Instant)>,
+    /// It has all tables of this version of the catalog,
+    catalog: u64,
+    /// and will have those of this one as soon as it is there.
+    next_catalog: Option<(u64, LogIndex)>,
+}
+
+impl State {
+    fn is_enough(&self, shard: ShardId, wanted: &Wanted<'_>) -> bool {
+        let is_near = wanted.max_lag.is_none_or(|max| {
+            self.lag.is_some_and(|(lag, since)| lag.saturating_add(since.elapsed()) <= max)
+        });
+        let at_least = wanted.at_least.get(&shard).copied().unwrap_or_default();
+        self.catalog >= wanted.catalog && self.applied >= at_least && is_near
+    }
+
+    /// The leader was at `end` when a catalog of this version was in use.
+    fn note(&mut self, catalog: u64, end: LogIndex) {
+        if self.next_catalog.is_none_or(|(next, _)| next < catalog) && self.catalog < catalog {
+            self.next_catalog = Some((catalog, end));
+        }
+    }
+
+    fn advance(&mut self, applied: LogIndex) {
+        self.applied = self.applied.max(applied);
+        if let Some((catalog, _)) = self.next_catalog.filter(|(_, end)| applied >= *end) {
+            self.catalog = catalog;
+            self.next_catalog = None;
+        }
+    }
+}
+
+impl Followers {
+    /// Clients of all shards: of followers where they are near enough, of leaders elsewhere.
+    pub async fn readable(&self, cluster: &Cluster, wanted: &Wanted<'_>) -> Shards {
+        let members = cluster.members();
+        let leaders = cluster.shards.all();
+        let chosen = leaders.iter().map(async |(shard, leader)| {
+            match self.follower_of(cluster, &members, *shard, wanted).await {
+                Ok(Some(follower)) => follower,
+                Ok(None) | Err(_) => leader.clone(),
+            }
+        });
+        cluster.shards.reached_by(join_all(chosen).await)
+    }
+
+    async fn follower_of(
+        &self,
+        cluster: &Cluster,
+        members: &Members,
+        shard: ShardId,
+        wanted: &Wanted<'_>,
+    ) -> Result<Option<Arc<dyn ShardClient>>, PgError> {
+        if shard == ShardId::META {
+            return Ok(None);
+        }
+        let followers = members.replicas_of(shard).filter(|it| !it.leads);
+        let followers: Vec<_> = followers.filter(|it| it.state == MemberState::Up).collect();
+        let known = self.0.lock().get(&shard).cloned();
+        let known = known.filter(|it| followers.iter().any(|there| there.address == it.address));
+        let mut follower = match (known, followers.first()) {
+            (Some(known), _) => known,
+            (None, Some(first)) => Follower {
+                address: first.address.clone(),
+                client: cluster.replica(shard, &first.address)?,
+                state: State::default(),
+            },
+            (None, None) => return Ok(None),
+        };
+        if !follower.state.is_enough(shard, wanted) {
+            let node = followers.iter().find(|it| it.address == follower.address);
+            follower.ask(cluster, shard, node.map(|it| it.node), wanted.catalog).await?;
+            self.0.lock().insert(shard, follower.clone());
+        }
+        Ok(follower.state.is_enough(shard, wanted).then_some(follower.client))
+    }
+}
+
+impl Follower {
+    /// Asks how far it is: itself, and its leader. Where that is away, nothing is newer than what
+    /// the follower has heard of.
+    async fn ask(
+        &mut self,
+        cluster: &Cluster,
+        shard: ShardId,
+        node: Option<NodeId>,
+        catalog: u64,
+    ) -> Result<(), PgError> {
+        let leader = cluster.shards.get(shard)?;
+        let leader = tokio::time::timeout(ANSWER_WAIT, leader.replica_status()).await;
+        if let Ok(Ok(leader)) = &leader {
+            let follower = leader.followers.iter().find(|it| Some(it.node) == node);
+            self.state.lag = follower.map(|it| (it.lag, Instant::now()));
+            self.state.note(catalog, leader.progress.applied.index);
+        }
+        let status = tokio::time::timeout(ANSWER_WAIT, self.client.replica_status()).await;
+        if let Ok(status) = status {
+            let status = status?;
+            if let (true, Some(seen)) = (!matches!(leader, Ok(Ok(_))), status.leader) {
+                self.state.note(catalog, seen.place.index);
+            }
+            self.state.advance(status.progress.applied.index);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_is_read_when_it_has_what_is_asked_for() {
+        let shard = ShardId(1);
+        let (nothing, position) = (Position::new(), Position::from([(shard, LogIndex(30))]));
+        let wanted = |catalog, max_lag: Option<u64>, at_least| Wanted {
+            catalog,
+            max_lag: max_lag.map(Duration::from_millis),
+            at_least,
+        };
+        let mut state = State::default();
+        state.note(5, LogIndex(20));
+        state.advance(LogIndex(19));
+        assert!(!state.is_enough(shard, &wanted(5, None, &nothing)), "it lacks a table");
+        state.advance(LogIndex(20));
+        assert!(state.is_enough(shard, &wanted(5, None, &nothing)));
+        assert!(!state.is_enough(shard, &wanted(6, None, &nothing)));
+        assert!(!state.is_enough(shard, &wanted(5, None, &position)));
+        state.advance(LogIndex(31));
+        assert!(state.is_enough(shard, &wanted(5, None, &position)));
+        assert!(!state.is_enough(shard, &wanted(5, Some(1000), &nothing)), "nobody knows its lag");
+        state.lag = Some((Duration::from_millis(900), Instant::now()));
+        assert!(state.is_enough(shard, &wanted(5, Some(60_000), &nothing)));
+        assert!(!state.is_enough(shard, &wanted(5, Some(900), &nothing)), "time has passed");
+    }
+}

@@ -1,0 +1,136 @@
+//! The meta processes, as each of them knows the others: from its replica of the meta shard.
+//!
+//! No other shard can record who leads the meta shard, so its terms carry that information. An
+//! *epoch* is a range of terms. Elections and restarts stay within the epoch and lose no entry. A
+//! recovery or a promotion without a quorum may lose entries, and begins the next epoch. A leader
+//! that it replaced can therefore never reach its terms.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cortex_shard_api::{
+    ShardError,
+    client::ShardClient,
+    cluster::{ClusterError, Identity},
+    ids::{NodeId, Term},
+    position::LogPosition,
+    version::{VERSION_MIN, Versions},
+};
+use cortex_shard_node::Shard;
+
+use super::{
+    held::refused,
+    records::{PREFIX, Records},
+};
+
+/// Terms of one epoch: an election every second for 30 years.
+pub(super) const EPOCH_TERMS: u64 = 1_000_000_000;
+
+/// Returns the first term of the epoch that contains `term`.
+pub fn epoch_of(term: Term) -> Term {
+    Term(term.0 - term.0 % EPOCH_TERMS)
+}
+
+/// Returns the first term of the epoch after that of `term`.
+pub fn next_epoch(term: Term) -> Term {
+    Term(epoch_of(term).0 + EPOCH_TERMS)
+}
+
+/// Returns the first term after a recovery. An older copy does not know the epochs that began after
+/// it, so the epoch is at least the number of seconds since November 2023.
+pub fn recovery_epoch(term: Term) -> Term {
+    let seconds = super::clock::now_micros().unsigned_abs() / 1_000_000;
+    next_epoch(term).max(Term(seconds.saturating_sub(1_700_000_000) * EPOCH_TERMS))
+}
+
+/// Meta processes, as a replica of the meta shard has heard of them.
+#[derive(Clone, Debug, Default)]
+pub struct MetaProcesses {
+    /// They elect who leads; empty: nobody does.
+    pub voters: BTreeSet<NodeId>,
+    pub all: Vec<(NodeId, String)>,
+    pub identities: BTreeMap<Identity, NodeId>,
+    /// Entries that the directories must contain, by node. Those of earlier epochs are left out.
+    pub positions: BTreeMap<NodeId, LogPosition>,
+    /// `Members::version`
+    pub version: u32,
+}
+
+impl MetaProcesses {
+    /// Reads the members from a replica's log, including uncommitted changes, as Raft requires.
+    pub fn logged(shard: &Shard) -> Result<MetaProcesses, ShardError> {
+        let mut known = MetaProcesses::of(Records::parse(&shard.logged_meta(&[PREFIX])?)?);
+        known.positions.retain(|_, position| position.term >= epoch_of(shard.term()));
+        Ok(known)
+    }
+
+    /// Reads the members from a replica's state, without uncommitted changes.
+    pub fn applied(shard: &Shard) -> Result<MetaProcesses, ShardError> {
+        Ok(MetaProcesses::of(Records::parse(&shard.applied_meta(&[PREFIX])?)?))
+    }
+
+    fn of(Records { head, nodes, .. }: Records) -> MetaProcesses {
+        let (voters, version) = (head.meta_voters, head.version);
+        let mut known = MetaProcesses { voters, version, ..MetaProcesses::default() };
+        for (node, record) in nodes.into_iter().filter(|(_, record)| record.is_meta) {
+            known.identities.insert(record.node, node);
+            known.positions.extend(record.position.map(|position| (node, position)));
+            known.all.push((node, record.address));
+        }
+        known
+    }
+
+    /// Fails if this release does not speak the cluster's version.
+    pub fn check_own_release(&self) -> Result<(), ClusterError> {
+        check_release(self.version.max(VERSION_MIN), Versions::OURS)
+    }
+
+    /// Reads the committed members from the leader of the meta shard.
+    pub async fn known_to(meta: &dyn ShardClient) -> MetaProcesses {
+        match Records::open(meta).await {
+            Ok(records) => MetaProcesses::of(records),
+            Err(error) => {
+                tracing::warn!(%error, "it is not known where other meta processes are");
+                MetaProcesses::default()
+            }
+        }
+    }
+
+    /// The number of the process at an address.
+    pub fn at(&self, address: &str) -> Option<NodeId> {
+        self.all.iter().find(|(_, it)| it == address).map(|(node, _)| *node)
+    }
+
+    /// Those that vote besides one; `None`: nobody votes.
+    pub fn voters_besides(&self, address: &str) -> Option<Vec<(NodeId, &str)>> {
+        let others = self.all.iter().filter(|(_, it)| it != address);
+        let others = others.filter(|(node, _)| self.voters.contains(node));
+        (!self.voters.is_empty()).then(|| others.map(|(node, it)| (*node, &**it)).collect())
+    }
+
+    /// Those that follow and do not vote yet.
+    pub fn newcomers(&self) -> impl Iterator<Item = NodeId> {
+        let all = self.all.iter().map(|(node, _)| *node);
+        all.filter(|node| !self.voters.is_empty() && !self.voters.contains(node))
+    }
+}
+
+/// A process that does not speak the version of its cluster cannot serve there.
+pub(super) fn check_release(version: u32, speaks: Versions) -> Result<(), ClusterError> {
+    let advice = if speaks.newest < version {
+        "the others may have stored what came with it; start a release that speaks it"
+    } else if speaks.oldest > version {
+        "upgrade all processes to the release between first; cortex.nodes shows which lack it"
+    } else {
+        return Ok(());
+    };
+    Err(refused(format!(
+        "the cluster is at version {version} of the shard protocol, and this process speaks \
+         {speaks}: {advice}"
+    )))
+}
+
+/// The same for a meta process that starts, whom nobody else may tell. A cluster that was stopped
+/// as a whole may come back with any later release.
+pub async fn check_own_release(meta: &dyn ShardClient) -> Result<(), ClusterError> {
+    MetaProcesses::of(Records::open(meta).await?).check_own_release()
+}

@@ -1,0 +1,378 @@
+//! Another replica leads a shard.
+//!
+//! The replicas are asked first, and pledge themselves to a later term: so no commit that one of
+//! them has confirmed is lost, and the leader before takes no more. Then the meta shard says who
+//! leads, and the processes follow that. Who leads the meta shard itself is told directly. Not
+//! here: who wants it (`cortex.promote`, a process that ends).
+
+use std::{sync::Arc, time::Duration};
+
+use cortex_errors::{PgError, SqlState};
+use cortex_shard_api::{
+    LogIndex, ShardError, ShardId,
+    client::ShardClient,
+    cluster::{MemberState, Members, MetaClient, Promotion, Replica, ReplicaChange},
+    ids::{NodeId, Term},
+    position::{LogPosition, POSITIONS_SINCE},
+    replica::{LeaderSeen, ReplicaRole, ReplicaStatus, SILENCE_MIN},
+};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::metas::next_epoch;
+
+/// A replica that does not answer within it is away.
+pub const ANSWER_WAIT: Duration = Duration::from_secs(2);
+
+/// How long writers wait at most while a leader hands over.
+const HAND_OVER_MAX: Duration = Duration::from_secs(10);
+
+/// How long a promoted replica may take to lead.
+pub const LEAD_MAX: Duration = Duration::from_secs(10);
+
+pub const POLL: Duration = Duration::from_millis(5);
+
+/// Finds the replica of a shard in the process at an address.
+pub type ReachReplica<'a> =
+    &'a (dyn Fn(ShardId, &str) -> Result<Arc<dyn ShardClient>, PgError> + Sync);
+
+/// 55000
+pub fn not_now(message: String) -> PgError {
+    PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+}
+
+/// A replica that can be asked, and what it said of itself.
+pub struct Asked {
+    pub replica: Replica,
+    pub client: Arc<dyn ShardClient>,
+    pub status: Option<ReplicaStatus>,
+}
+
+impl Asked {
+    /// The one with the most has every commit that another replica has confirmed.
+    pub fn rank(&self) -> Option<(Term, LogIndex)> {
+        self.status.as_ref().map(ReplicaStatus::rank)
+    }
+
+    /// Has a replica that answered follow nobody of an earlier term; with what it had then.
+    async fn pledge(&self, term: Term) -> Asked {
+        let pledge = async {
+            match self.client.pledge(term).await {
+                // A follower that pledged first has already deposed the leader with this term.
+                Err(ShardError::NotLeader { .. }) if self.replica.leads => {
+                    let status = self.client.replica_status().await.ok();
+                    status.filter(|it| it.term == term && it.role == ReplicaRole::Follower)
+                }
+                pledged => pledged.ok(),
+            }
+        };
+        let status = match self.status {
+            Some(_) => tokio::time::timeout(ANSWER_WAIT, pledge).await.ok().flatten(),
+            None => None,
+        };
+        let (replica, client) = (self.replica.clone(), self.client.clone());
+        Asked { replica, client, status }
+    }
+}
+
+/// Asks all replicas of a shard at once, the leader first.
+pub async fn ask(
+    reach: ReachReplica<'_>,
+    members: &Members,
+    shard: ShardId,
+) -> Result<Vec<Asked>, PgError> {
+    let asked = members.replicas_of(shard).map(|replica| async move {
+        let client = reach(shard, &replica.address)?;
+        let status = tokio::time::timeout(ANSWER_WAIT, client.replica_status()).await;
+        // Another process may listen at the address by now.
+        let is_same = |status: &ReplicaStatus| status.node.is_none_or(|it| it == replica.node);
+        let status = status.ok().and_then(Result::ok).filter(is_same);
+        Ok(Asked { replica: replica.clone(), client, status })
+    });
+    join_all(asked).await.into_iter().collect()
+}
+
+/// Who leads now.
+#[derive(Debug)]
+pub struct Promoted {
+    pub node: NodeId,
+    pub given_up: Option<GivenUp>,
+}
+
+/// What nobody knows who could be asked, after a promotion by force.
+#[derive(Debug)]
+pub struct GivenUp {
+    /// Replicas that did not answer, or have more. What only they had is not there any more.
+    pub nodes: Vec<NodeId>,
+    /// The shard goes on behind this entry.
+    pub last: LogIndex,
+    /// Where the leader before was, when it was last heard of.
+    pub leader: Option<LeaderSeen>,
+}
+
+/// Makes a follower lead: this one, or the one that has the most.
+pub async fn promote(
+    reach: ReachReplica<'_>,
+    meta: &dyn MetaClient,
+    members: &Members,
+    shard: ShardId,
+    wanted: Option<NodeId>,
+    is_forced: bool,
+) -> Result<Promoted, PgError> {
+    if let Some(node) = wanted.filter(|_| is_forced) {
+        accept_outdated(reach, meta, members, shard, node).await?;
+    }
+    let asked = ask(reach, members, shard).await?;
+    let (leader, _) = split(&asked)?;
+    let is_elected = asked.iter().any(|it| it.replica.votes);
+    // Only a quorum of the meta shard can change its voters, so force cannot give up any commit.
+    let needs_quorum = is_elected && (shard == ShardId::META || !is_forced);
+    let check = |chosen: &Asked, all: &[Asked], is_led: bool| {
+        if needs_quorum {
+            check_quorum(shard, all)?;
+        }
+        match (is_led, is_forced) {
+            (false, false) => check_has_all(chosen, all, true),
+            (false, true) if needs_quorum => check_has_all(chosen, all, false),
+            _ => Ok(()),
+        }
+    };
+    if needs_quorum {
+        check_quorum(shard, &asked)?;
+    }
+    let leads = leader.status.as_ref().is_some_and(|status| status.role != ReplicaRole::Follower);
+    // An idle leader keeps its role without a quorum, but has nothing to hand over.
+    let leads = leads && (!is_elected || check_quorum(shard, &asked).is_ok());
+    let node = choose(shard, &asked, leads, wanted, is_forced)?;
+    let mut is_led = leads && node != leader.replica.node;
+    if is_led && is_forced {
+        // A follower with commits that the leader lacks never catches up.
+        let ours = answering(&asked, node)?.status.as_ref().map(LogPosition::of);
+        let theirs = tokio::time::timeout(ANSWER_WAIT, leader.client.replica_status()).await;
+        is_led = matches!((ours, theirs), (Some(ours), Ok(Ok(theirs))) if ours.is_in(&theirs));
+    }
+    check(answering(&asked, node)?, &asked, is_led)?;
+    if is_led {
+        hand_over(leader, answering(&asked, node)?).await?;
+    }
+    let (term, pledged) = pledge_all(&asked, shard == ShardId::META && !is_elected).await;
+    let (leader, _) = split(&pledged)?;
+    let node = match wanted {
+        None if !is_led => most_advanced(&pledged).unwrap_or(node),
+        _ => node,
+    };
+    let chosen = answering(&pledged, node)?;
+    if is_led && leader.status.is_none() && !is_forced {
+        return Err(not_now(format!("node {} leads on, perhaps", leader.replica.node))
+            .with_hint("It has ceased to answer. Call cortex.promote again."));
+    }
+    // The pause of a leader that hands over may have expired before its pledge.
+    let is_handed_over = is_led && leader.rank().is_some_and(|rank| Some(rank) <= chosen.rank());
+    check(chosen, &pledged, is_handed_over)?;
+    let mut given_up = None;
+    if !is_handed_over {
+        given_up = lost(chosen, &pledged).filter(|_| is_forced && !needs_quorum);
+        if leader.replica.votes {
+            // It answers reads for as long as it has heard of its followers.
+            tokio::time::sleep(SILENCE_MIN).await;
+        }
+    }
+    if shard == ShardId::META {
+        chosen.client.take_lead(term).await?;
+    } else if members.version < POSITIONS_SINCE {
+        meta.change_replicas(shard, ReplicaChange::Lead(node, term)).await?;
+    } else {
+        let promotion = Promotion {
+            node,
+            term,
+            position: chosen.status.as_ref().map(LogPosition::of).unwrap_or_default(),
+            is_lossy: !is_handed_over && (is_forced || !is_elected),
+            demoted: given_up.as_ref().map(|it| it.nodes.clone()).unwrap_or_default(),
+        };
+        meta.change_replicas(shard, ReplicaChange::Promote(promotion)).await?;
+    }
+    await_lead(chosen, term).await?;
+    Ok(Promoted { node, given_up })
+}
+
+/// Lets a replica open that is stopped because its directory is outdated.
+async fn accept_outdated(
+    reach: ReachReplica<'_>,
+    meta: &dyn MetaClient,
+    members: &Members,
+    shard: ShardId,
+    node: NodeId,
+) -> Result<(), PgError> {
+    let is_up = members.processes().any(|it| it.node == node && it.state != MemberState::Down);
+    let replica = members.replicas_of(shard).find(|it| it.node == node && it.position.is_some());
+    let Some(replica) = replica.filter(|_| is_up && shard != ShardId::META) else { return Ok(()) };
+    let role = async || {
+        let client = reach(shard, &replica.address)?;
+        let status = tokio::time::timeout(ANSWER_WAIT, client.replica_status()).await;
+        Ok::<_, PgError>(status.ok().and_then(Result::ok).map(|status| status.role))
+    };
+    if role().await?.is_some() {
+        return Ok(());
+    }
+    meta.change_replicas(shard, ReplicaChange::AcceptOutdated(node)).await?;
+    // An asynchronous leader takes a new term when it opens, which would race with the promotion.
+    let renews = replica.leads && !replica.votes;
+    let is_ready = |role: ReplicaRole| !renews || role != ReplicaRole::Follower;
+    let begun = Instant::now();
+    while !role().await?.is_some_and(is_ready) && begun.elapsed() < LEAD_MAX / 2 {
+        tokio::time::sleep(10 * POLL).await;
+    }
+    Ok(())
+}
+
+/// Fails unless a majority of the shard's voters answered.
+fn check_quorum(shard: ShardId, asked: &[Asked]) -> Result<(), PgError> {
+    let voters = || asked.iter().filter(|it| it.replica.votes);
+    let (n_voters, n_answering) = (voters().count(), voters().filter_map(Asked::rank).count());
+    if 2 * n_answering > n_voters {
+        return Ok(());
+    }
+    let hint = match shard {
+        ShardId::META => "Start the other meta processes. If they are permanently lost, stop a \
+                          surviving one and run \"cortexdb recover\" on its data directory."
+            .to_owned(),
+        _ => format!(
+            "Start the other replicas. If they are permanently lost, run \
+             cortex.promote({shard}, force => true)."
+        ),
+    };
+    Err(not_now(format!(
+        "could not promote a replica of shard {shard}: only {n_answering} of {n_voters} voters are \
+         reachable"
+    ))
+    .with_hint(hint))
+}
+
+/// The leader, and those that follow it.
+fn split(asked: &[Asked]) -> Result<(&Asked, &[Asked]), PgError> {
+    asked.split_first().ok_or_else(|| not_now("the shard has no replica".to_owned()))
+}
+
+/// Chooses the next leader. `leads`: the current leader answered and takes writes.
+fn choose(
+    shard: ShardId,
+    asked: &[Asked],
+    leads: bool,
+    wanted: Option<NodeId>,
+    is_forced: bool,
+) -> Result<NodeId, PgError> {
+    let (leader, followers) = split(asked)?;
+    // A leader that has lost its quorum may be the only survivor.
+    let may_stay = is_forced && leader.replica.votes && leader.status.is_some();
+    match wanted {
+        Some(node) if node == leader.replica.node && is_forced => Ok(node),
+        Some(node) if node == leader.replica.node => {
+            Err(not_now(format!("node {node} leads shard {shard}")))
+        }
+        Some(node) if followers.iter().all(|it| it.replica.node != node) => {
+            Err(not_now(format!("node {node} does not follow shard {shard}"))
+                .with_hint("SELECT * FROM cortex.replicas shows who does."))
+        }
+        Some(node) => Ok(node),
+        None => most_advanced(if leads { followers } else { asked })
+            .or(may_stay.then_some(leader.replica.node))
+            .ok_or_else(|| {
+                not_now(format!(
+                    "could not promote a replica of shard {shard}: no follower is reachable"
+                ))
+                .with_hint("Start a process that holds a replica. cortex.replicas lists them.")
+            }),
+    }
+}
+
+/// From now on nobody follows the leader before, wherever it is. Only what they say with that is
+/// their last word: it may be there for others, and have given them something since.
+async fn pledge_all(asked: &[Asked], begins_epoch: bool) -> (Term, Vec<Asked>) {
+    let said = asked.iter().filter_map(|it| it.status.as_ref()).map(|status| status.term);
+    let known = said.chain(asked.iter().map(|it| it.replica.term)).max().unwrap_or_default();
+    let term = if begins_epoch { next_epoch(known) } else { Term(known.0 + 1) };
+    (term, join_all(asked.iter().map(|it| it.pledge(term))).await)
+}
+
+async fn await_lead(chosen: &Asked, term: Term) -> Result<(), PgError> {
+    let begun = Instant::now();
+    loop {
+        let status = chosen.client.replica_status().await?;
+        if status.role == ReplicaRole::Leader && status.term >= term {
+            return Ok(());
+        }
+        if begun.elapsed() > LEAD_MAX {
+            let node = chosen.replica.node;
+            return Err(not_now(format!("node {node} does not lead yet"))
+                .with_hint("The cluster wants it to, and it will once it can."));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// What may be lost when this one leads; `None`: nothing.
+fn lost(chosen: &Asked, all: &[Asked]) -> Option<GivenUp> {
+    let status = chosen.status.as_ref()?;
+    let others = all.iter().filter(|it| it.replica.node != chosen.replica.node);
+    let has_more = |other: &ReplicaStatus| {
+        other.rank() > status.rank() || !LogPosition::of(other).is_in(status)
+    };
+    let mut nodes: Vec<NodeId> = others
+        .filter(|it| it.status.as_ref().is_none_or(has_more))
+        .map(|it| it.replica.node)
+        .collect();
+    nodes.sort();
+    let last = status.progress.flushed.index;
+    (!nodes.is_empty()).then_some(GivenUp { nodes, last, leader: status.leader })
+}
+
+/// The one with the most of those that answer.
+fn most_advanced(followers: &[Asked]) -> Option<NodeId> {
+    let there = followers.iter().filter(|it| it.status.is_some());
+    there.max_by_key(|it| it.rank()).map(|it| it.replica.node)
+}
+
+/// The follower that is to lead, if it is there.
+fn answering(followers: &[Asked], node: NodeId) -> Result<&Asked, PgError> {
+    let chosen = followers.iter().find(|it| it.replica.node == node && it.status.is_some());
+    chosen.ok_or_else(|| not_now(format!("node {node} does not answer")))
+}
+
+/// Holds writers up until the chosen one has all that the leader has.
+async fn hand_over(leader: &Asked, chosen: &Asked) -> Result<(), PgError> {
+    let paused = leader.client.pause_writes(HAND_OVER_MAX).await?;
+    let begun = Instant::now();
+    while begun.elapsed() < HAND_OVER_MAX / 2 {
+        let status = chosen.client.replica_status().await?;
+        // Of a log that has parted from the leader's, the place says nothing.
+        if status.rank() >= paused.rank() {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    leader.client.pause_writes(Duration::ZERO).await?;
+    Err(not_now(format!("node {} is too far behind to lead", chosen.replica.node))
+        .with_hint("SELECT * FROM cortex.replicas shows how far it is."))
+}
+
+/// Fails if another replica has a newer log, or, with `needs_all`, if a follower is unreachable.
+fn check_has_all(chosen: &Asked, all: &[Asked], needs_all: bool) -> Result<(), PgError> {
+    let node = chosen.replica.node;
+    for other in all.iter().filter(|it| it.replica.node != node) {
+        let why = match other.rank() {
+            None if other.replica.leads || !needs_all => continue,
+            None => format!("node {} does not answer, and may have more", other.replica.node),
+            Some(rank) if Some(rank) > chosen.rank() => {
+                format!("node {} has more", other.replica.node)
+            }
+            Some(_) => continue,
+        };
+        return Err(not_now(format!("node {node} may lack commits that were confirmed"))
+            .with_detail(why)
+            .with_hint(
+                "Promote the one with the most, or give up what is missing: cortex.promote(shard, \
+                 node, force => true).",
+            ));
+    }
+    Ok(())
+}

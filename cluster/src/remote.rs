@@ -1,0 +1,524 @@
+//! The meta service over the network: its methods on the meta process, and the client that other processes have.
+//!
+//! A member's connection is a stream of answers that never ends by itself: `session`. The meta process drops what the member
+//! holds when the stream ends; the client opens another one, and joins again by what it was told the first time. Other
+//! methods name the session. Of several meta processes one leads and answers: `failover` finds
+//! it. Not here: what the service does (`service`).
+
+mod failover;
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use cortex_shard_api::{
+    ShardError, ShardId,
+    advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
+    backend::{BackendSignal, QueuedSignal},
+    cluster::{
+        ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, ReplicaChange, Report,
+    },
+    position::{LogPosition, PositionReport},
+    version::hear_of_cluster,
+};
+use cortex_shard_rpc::{CallError, ClientConfig, Service, ServiceClient};
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{sync::watch, task::AbortHandle};
+
+use self::failover::{Search, keep};
+use super::{
+    advisory::LEASE,
+    service::{MetaService, MetaSession},
+};
+
+/// The service's name on the port.
+const SERVICE: &str = "cortexdb.Meta";
+
+/// An answer from memory takes at most so long; a write of the meta shard, too.
+const ANSWER_WAIT: Duration = Duration::from_secs(5);
+
+/// Pause before a lock whose answer was lost is released again.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Members at a time: each has a stream and a few hundred bytes.
+const SESSIONS_MAX: usize = 4096;
+
+/// Longest wait that a caller may ask the meta process for.
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// What a session's stream says: once, and then nothing while it lives.
+type Opened = Result<(u64, Joined), ClusterError>;
+
+/// Sessions of the network by their number.
+type Sessions = Arc<Mutex<HashMap<u64, Arc<MetaSession>>>>;
+
+/// A session's place among the others, while its stream lives.
+struct Place {
+    sessions: Sessions,
+    number: u64,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let session = self.sessions.lock().remove(&self.number);
+        drop(session);
+    }
+}
+
+/// A question about a session.
+#[derive(Serialize, Deserialize)]
+struct Of<T> {
+    session: u64,
+    ask: T,
+}
+
+/// The service of a process, for as long as that leads the meta shard.
+#[derive(Clone, Debug)]
+pub struct Seat(Arc<watch::Sender<Option<Arc<MetaService>>>>);
+
+impl Default for Seat {
+    fn default() -> Seat {
+        Seat(Arc::new(watch::Sender::new(None)))
+    }
+}
+
+impl Seat {
+    pub fn service(&self) -> Option<Arc<MetaService>> {
+        self.0.borrow().clone()
+    }
+
+    /// Answers from now on.
+    pub fn take(&self, service: Arc<MetaService>) {
+        service.begin_serving();
+        self.0.send_replace(Some(service));
+    }
+
+    /// Answers nobody any more: connections end, and members look for another meta process.
+    pub fn leave(&self) {
+        self.0.send_replace(None);
+    }
+
+    async fn left(&self, service: Arc<MetaService>) {
+        let mut seat = self.0.subscribe();
+        let is_other = |now: &Option<Arc<MetaService>>| {
+            now.as_ref().is_none_or(|now| !Arc::ptr_eq(now, &service))
+        };
+        // The sender is gone with the process.
+        let _ = seat.wait_for(is_other).await;
+    }
+}
+
+/// The service's methods, to be added to the meta process's server.
+pub fn serve(service: Arc<MetaService>) -> Service {
+    let seat = Seat::default();
+    seat.take(service);
+    serve_seat(seat)
+}
+
+/// The same for a process that may lead now and then.
+pub fn serve_seat(seat: Seat) -> Service {
+    let sessions: Sessions = Arc::default();
+    let find = {
+        let sessions = sessions.clone();
+        move |number: u64| -> Result<Arc<MetaSession>, ClusterError> {
+            let found = sessions.lock().get(&number).cloned();
+            found.ok_or_else(|| unavailable("the connection is not known there"))
+        }
+    };
+    // Every method checks the lease, unless it is marked `without_lease`.
+    macro_rules! method {
+        (
+            without_lease: $service:expr, $name:literal, $ask:ty,
+            |$session:ident, $question:ident| $answer:expr
+        ) => {{
+            let find = find.clone();
+            $service.unary($name, move |of: Of<$ask>| {
+                let found = find(of.session);
+                async move {
+                    let $session = found?;
+                    let $question = of.ask;
+                    $answer
+                }
+            })
+        }};
+        ($service:expr, $name:literal, $ask:ty, |$session:ident, $question:ident| $answer:expr) => {
+            method!(without_lease: $service, $name, $ask, |$session, $question| {
+                $session.under_lease(async { $answer }).await
+            })
+        };
+    }
+    let methods = Service::new(SERVICE).streaming("session", move |join: Join| {
+        let (seat, sessions) = (seat.clone(), sessions.clone());
+        let opened = async move {
+            let Some(service) = seat.service() else {
+                return (Err(unavailable("the process there does not lead the others")), None);
+            };
+            if service.is_deposed(&join).await {
+                return (Err(unavailable("another one leads by now")), None);
+            }
+            if let Err(error) = service.check_lease().await {
+                return (Err(error), None);
+            }
+            if sessions.lock().len() >= SESSIONS_MAX {
+                return (Err(unavailable("it has too many members")), None);
+            }
+            let session = service.connect_remote();
+            let joined = match session.join(join).await {
+                Ok(joined) => joined,
+                Err(error) => return (Err(error), None),
+            };
+            // Nobody else may know it by counting.
+            let number: u64 = rand::random();
+            sessions.lock().insert(number, session);
+            (Ok((number, joined)), Some((Place { sessions, number }, seat, service)))
+        };
+        stream::once(opened).flat_map(|(opened, place): (Opened, _)| {
+            let lasting = match place {
+                Some((place, seat, service)) => stream::once(async move {
+                    let _place = place;
+                    seat.left(service).await;
+                    Err(unavailable("another one leads by now"))
+                })
+                .boxed(),
+                None => stream::empty().boxed(),
+            };
+            stream::once(std::future::ready(opened)).chain(lasting)
+        })
+    });
+    // These two return nothing, and the member does not repeat them within a session.
+    let methods = method!(without_lease: methods, "report", Report, |session, ask| {
+        session.report(ask).await
+    });
+    let methods = method!(without_lease: methods, "unlock", LockId, |session, ask| {
+        session.unlock(ask);
+        Ok::<_, ClusterError>(())
+    });
+    let methods = method!(methods, "members", (u64, Duration), |session, ask| {
+        session.members(ask.0, ask.1.min(WAIT_MAX)).await
+    });
+    let methods = method!(methods, "lock", (ClusterLock, LockId, Duration), |session, ask| {
+        session.lock_as(ask.0, ask.1, ask.2.min(WAIT_MAX)).await
+    });
+    let methods = method!(methods, "holds", LockId, |session, ask| session.holds(ask).await);
+    let methods = method!(methods, "await_catalog", (u64, Duration), |session, ask| {
+        session.await_catalog(ask.0, ask.1.min(WAIT_MAX)).await
+    });
+    let methods = method!(methods, "renew_lease", LeaseRenewal, |session, ask| {
+        session.renew_lease(ask).await
+    });
+    let methods = method!(
+        methods,
+        "lock_advisory",
+        (u64, AdvisoryRequest, Option<Duration>),
+        |session, ask| session.lock_advisory(ask.0, ask.1, ask.2.map(|it| it.min(WAIT_MAX))).await
+    );
+    let methods =
+        method!(methods, "advisory_locks", (), |session, _ask| session.advisory_locks().await);
+    let methods = method!(without_lease: methods, "signal_backend", BackendSignal, |session, ask| {
+        session.signal_backend(ask).await
+    });
+    let methods = method!(
+        without_lease: methods,
+        "take_signals",
+        (Vec<(u64, bool)>, Duration),
+        |session, ask| session.take_signals(ask.0, ask.1.min(WAIT_MAX)).await
+    );
+    let methods = method!(methods, "set_draining", (ShardId, bool), |session, ask| {
+        session.set_draining(ask.0, ask.1).await
+    });
+    let methods = method!(methods, "change_replicas", (ShardId, ReplicaChange), |session, ask| {
+        session.change_replicas(ask.0, ask.1).await
+    });
+    let methods = method!(methods, "record_positions", PositionReport, |session, ask| {
+        session.record_positions(ask).await
+    });
+    method!(methods, "remove_shard", ShardId, |session, ask| session.remove_shard(ask).await)
+}
+
+fn unavailable(reason: &str) -> ClusterError {
+    ClusterError::Unavailable { reason: reason.to_owned() }
+}
+
+fn failed(error: CallError) -> ClusterError {
+    match error {
+        CallError::Release { .. } => ClusterError::Refused { message: error.to_string() },
+        CallError::Unavailable { .. } | CallError::Mismatch { .. } => {
+            ClusterError::Unavailable { reason: error.to_string() }
+        }
+    }
+}
+
+/// Reports a leader that was deposed during a request like one whose connection was lost.
+fn leader_lost(error: ClusterError) -> ClusterError {
+    match error {
+        ClusterError::Shard(
+            error @ (ShardError::NotLeader { .. }
+            | ShardError::OutcomeUnknown { .. }
+            | ShardError::Unavailable { .. }),
+        ) => unavailable(&error.to_string()),
+        other => other,
+    }
+}
+
+/// The meta process, seen from another one.
+#[derive(Debug)]
+pub struct RemoteMeta {
+    shared: Arc<Shared>,
+    keeping: Mutex<Option<AbortHandle>>,
+}
+
+/// A session, and with whom.
+#[derive(Clone, Debug)]
+struct Open {
+    calls: ServiceClient,
+    session: u64,
+}
+
+#[derive(Debug)]
+struct Shared {
+    config: ClientConfig,
+    /// Meta processes: those that were named at the start, and what the members said since.
+    places: Mutex<Vec<ServiceClient>>,
+    /// The newest term of the meta shard that is known.
+    term: AtomicU64,
+    /// The session, while there is one.
+    session: watch::Sender<Option<Open>>,
+    /// What is said again on a new connection.
+    said: Mutex<Said>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Said {
+    state: Option<Report>,
+    catalog: u64,
+}
+
+impl Drop for RemoteMeta {
+    fn drop(&mut self) {
+        if let Some(keeping) = self.keeping.lock().take() {
+            keeping.abort();
+        }
+    }
+}
+
+impl RemoteMeta {
+    /// For the meta process at `host:port`, or the one that leads of several, with commas between.
+    pub fn new(address: &str, config: &ClientConfig) -> Result<RemoteMeta, ClusterError> {
+        let places = addresses(address).into_iter();
+        let places = places.map(|it| ServiceClient::new(&it, config).map_err(failed));
+        let shared = Shared {
+            config: config.clone(),
+            places: Mutex::new(places.collect::<Result<_, _>>()?),
+            term: AtomicU64::new(0),
+            session: watch::Sender::new(None),
+            said: Mutex::default(),
+        };
+        Ok(RemoteMeta { shared: Arc::new(shared), keeping: Mutex::default() })
+    }
+
+    /// Where the meta process is that has answered last.
+    pub fn address(&self) -> String {
+        let places = self.shared.places.lock();
+        places.first().map_or_else(String::new, |calls| calls.address().to_owned())
+    }
+
+    /// Lets a lock go after each of these pauses.
+    fn unlock_in(&self, lock: LockId, pauses: &'static [Duration]) {
+        let Some(open) = self.shared.session.borrow().clone() else { return };
+        tokio::spawn(async move {
+            for pause in pauses {
+                tokio::time::sleep(*pause).await;
+                let unlocked = open.ask::<_, ()>("unlock", lock, Duration::ZERO).await;
+                if let Err(error) = unlocked {
+                    tracing::debug!(%error, "a lock ends with the connection");
+                }
+            }
+        });
+    }
+
+    async fn ask<Q: Serialize + Send + Sync, A: DeserializeOwned + Send>(
+        &self,
+        method: &str,
+        ask: Q,
+        wait: Duration,
+    ) -> Result<A, ClusterError> {
+        let mut session = self.shared.session.subscribe();
+        let open = session.borrow_and_update().clone();
+        let open = open.ok_or_else(|| unavailable("there is no connection to it"))?;
+        tokio::select! {
+            biased;
+            answer = open.ask(method, ask, wait) => answer,
+            _ = session.changed() => Err(unavailable("the session with it has ended")),
+        }
+    }
+}
+
+/// A lock whose answer has not come: it may have been granted to a caller who is gone by now.
+struct Unwanted<'a> {
+    meta: &'a RemoteMeta,
+    id: Option<LockId>,
+}
+
+impl Drop for Unwanted<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = self.id.take() {
+            // Also later: the first may overtake the question.
+            self.meta.unlock_in(id, &[Duration::ZERO, PAUSE, ANSWER_WAIT]);
+        }
+    }
+}
+
+impl Open {
+    async fn ask<Q: Serialize + Send + Sync, A: DeserializeOwned + Send>(
+        &self,
+        method: &str,
+        ask: Q,
+        wait: Duration,
+    ) -> Result<A, ClusterError> {
+        let question = Of { session: self.session, ask };
+        let answer = self.calls.unary::<_, Result<A, ClusterError>>(
+            SERVICE,
+            method,
+            &question,
+            wait.min(WAIT_MAX) + ANSWER_WAIT,
+        );
+        answer.await.map_err(failed)?.map_err(leader_lost)
+    }
+}
+
+impl Shared {
+    /// Remembers where else the meta process may be.
+    fn learn(&self, members: &Members) {
+        for replica in members.replicas_of(ShardId::META) {
+            self.term.fetch_max(replica.term.0, Ordering::Relaxed);
+            let mut places = self.places.lock();
+            if places.iter().all(|it| it.address() != replica.address)
+                && let Ok(calls) = ServiceClient::new(&replica.address, &self.config)
+            {
+                places.push(calls);
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl MetaClient for RemoteMeta {
+    async fn join(&self, join: Join) -> Result<Joined, ClusterError> {
+        let session = self.shared.find_leader(&join, Search::OneRound, None).await?;
+        let joined = session.joined;
+        self.shared.session.send_replace(Some(session.open.clone()));
+        let keeping = keep(self.shared.clone(), join, session);
+        let keeping = tokio::spawn(keeping).abort_handle();
+        if let Some(earlier) = self.keeping.lock().replace(keeping) {
+            earlier.abort();
+        }
+        Ok(joined)
+    }
+
+    async fn report(&self, report: Report) -> Result<(), ClusterError> {
+        {
+            let mut said = self.shared.said.lock();
+            match report {
+                Report::Catalog(version) => said.catalog = said.catalog.max(version),
+                Report::Up | Report::Leaving => said.state = Some(report),
+            }
+        }
+        self.ask("report", report, Duration::ZERO).await
+    }
+
+    async fn members(&self, known: u64, wait: Duration) -> Result<Members, ClusterError> {
+        let members: Members = self.ask("members", (known, wait), wait).await?;
+        hear_of_cluster(members.version);
+        self.shared.learn(&members);
+        Ok(members)
+    }
+
+    async fn lock(&self, lock: ClusterLock, wait: Duration) -> Result<LockId, ClusterError> {
+        let id = LockId(rand::random());
+        let mut unwanted = Unwanted { meta: self, id: Some(id) };
+        let locked = self.ask("lock", (lock, id, wait), wait).await;
+        if !matches!(locked, Err(ClusterError::Unavailable { .. })) {
+            unwanted.id = None;
+        }
+        locked
+    }
+
+    fn unlock(&self, lock: LockId) {
+        self.unlock_in(lock, &[Duration::ZERO]);
+    }
+
+    async fn holds(&self, lock: LockId) -> Result<bool, ClusterError> {
+        self.ask("holds", lock, Duration::ZERO).await
+    }
+
+    async fn renew_lease(&self, renewal: LeaseRenewal) -> Result<LeaseAnswer, ClusterError> {
+        self.ask("renew_lease", renewal, Duration::ZERO).await
+    }
+
+    async fn lock_advisory(
+        &self,
+        lease: u64,
+        request: AdvisoryRequest,
+        wait: Option<Duration>,
+    ) -> Result<AdvisoryAnswer, ClusterError> {
+        // Nobody may know yet who holds what: then it is waited for as long as a lease lasts.
+        let longest = wait.unwrap_or(LEASE);
+        self.ask("lock_advisory", (lease, request, wait), longest).await
+    }
+
+    async fn signal_backend(&self, signal: BackendSignal) -> Result<bool, ClusterError> {
+        self.ask("signal_backend", signal, Duration::ZERO).await
+    }
+
+    async fn take_signals(
+        &self,
+        answers: Vec<(u64, bool)>,
+        wait: Duration,
+    ) -> Result<Vec<QueuedSignal>, ClusterError> {
+        self.ask("take_signals", (answers, wait), wait).await
+    }
+
+    async fn advisory_locks(&self) -> Result<Vec<AdvisoryEntry>, ClusterError> {
+        self.ask("advisory_locks", (), Duration::ZERO).await
+    }
+
+    async fn await_catalog(&self, version: u64, wait: Duration) -> Result<Vec<u32>, ClusterError> {
+        self.ask("await_catalog", (version, wait), wait).await
+    }
+
+    async fn set_draining(&self, shard: ShardId, is_draining: bool) -> Result<(), ClusterError> {
+        self.ask("set_draining", (shard, is_draining), Duration::ZERO).await
+    }
+
+    async fn change_replicas(
+        &self,
+        shard: ShardId,
+        change: ReplicaChange,
+    ) -> Result<(), ClusterError> {
+        self.ask("change_replicas", (shard, change), Duration::ZERO).await
+    }
+
+    async fn record_positions(
+        &self,
+        report: PositionReport,
+    ) -> Result<Option<LogPosition>, ClusterError> {
+        self.ask("record_positions", report, Duration::ZERO).await
+    }
+
+    async fn remove_shard(&self, shard: ShardId) -> Result<(), ClusterError> {
+        self.ask("remove_shard", shard, Duration::ZERO).await
+    }
+}
+
+/// The addresses in a list with commas.
+pub fn addresses(list: &str) -> Vec<String> {
+    list.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
+}

@@ -1,0 +1,52 @@
+//! The meta shard of a cluster that was restored: it belongs to another one than the copied one did.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use cortex_shard_api::{
+    ShardError, ShardId,
+    client::ShardClient,
+    cluster::Identity,
+    ids::{NodeId, Term},
+};
+
+use super::{
+    moves::record::{Records as Moves, Wish},
+    records::{Change, Records, ShardRecord},
+};
+
+/// Who is who from now on.
+pub struct Renewed {
+    pub cluster: Identity,
+    /// The process that has each shard, and the term in which it leads.
+    pub shards: BTreeMap<ShardId, (Identity, Term)>,
+}
+
+/// Replaces all that named processes of the old cluster. Moves that had not come to their cutover
+/// are given up: each shard was copied at a moment of its own.
+pub async fn renew(meta: Arc<dyn ShardClient>, to: &Renewed) -> Result<(), ShardError> {
+    let mut records = Records::open(&*meta).await?;
+    let mut head = records.head.clone();
+    head.cluster = to.cluster;
+    // Nobody here has a lock of the old cluster.
+    head.is_unlocked = true;
+    head.meta_voters.clear();
+    let last = to.shards.keys().last().map_or(0, |shard| shard.0);
+    head.next_shard = head.next_shard.max(last + 1);
+    records.change(&*meta, head.clone(), None).await?;
+    let nodes: Vec<NodeId> = records.nodes.keys().copied().collect();
+    for node in nodes {
+        records.change(&*meta, head.clone(), Some(Change::NoNode(node))).await?;
+    }
+    for (shard, (node, term)) in &to.shards {
+        let old = records.shards.get(shard);
+        let is_draining = old.is_some_and(|record| record.is_draining);
+        let new = ShardRecord::new(*node, String::new());
+        let new = ShardRecord { is_draining, term: term.0, ..new };
+        records.change(&*meta, head.clone(), Some(Change::Shard(*shard, new))).await?;
+    }
+    let moves = Moves(meta);
+    for record in moves.all().await?.iter().filter(|record| record.is_open()) {
+        moves.wish(record.id, Wish::Abort).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Replicas of the meta shard: the meta processes, and who of them elects the leading one.
+
+use std::collections::BTreeSet;
+
+use cortex_shard_api::{
+    cluster::{ClusterError, ReplicaChange, Role},
+    ids::NodeId,
+};
+
+use super::{MetaService, MetaSession, state::Known};
+use crate::{
+    held::{admit, refused},
+    records::Change,
+};
+
+impl MetaService {
+    /// True if the cached records lack a write. The service then fails every change of them.
+    pub async fn is_stale(&self) -> bool {
+        matches!(self.records.lock().await.is_current(&*self.meta).await, Ok(false))
+    }
+}
+
+impl MetaSession {
+    /// Forgets a meta process that is away, or has them elect who leads.
+    pub(super) async fn change_meta_replicas(
+        &self,
+        change: ReplicaChange,
+    ) -> Result<(), ClusterError> {
+        let node = match change {
+            ReplicaChange::Remove(node) => node,
+            ReplicaChange::Elect(votes) => {
+                return self
+                    .change_meta_voters(|voters, leader| {
+                        match votes {
+                            true if voters.is_empty() => *voters = BTreeSet::from([leader]),
+                            true => {}
+                            false => voters.clear(),
+                        }
+                        Ok(())
+                    })
+                    .await;
+            }
+            ReplicaChange::While(counted, change) => {
+                let ReplicaChange::Admit(node) = *change else {
+                    return Err(refused("meta processes are no replicas like others".to_owned()));
+                };
+                return self
+                    .change_meta_voters(|voters, _| {
+                        if *voters != counted {
+                            return Err(refused("others elect the leader by now".to_owned()));
+                        }
+                        admit(voters, node);
+                        Ok(())
+                    })
+                    .await;
+            }
+            ReplicaChange::Add(_)
+            | ReplicaChange::Lead(..)
+            | ReplicaChange::Admit(_)
+            | ReplicaChange::Renew(..)
+            | ReplicaChange::Promote(_)
+            | ReplicaChange::AcceptOutdated(_) => {
+                return Err(refused(
+                    "meta processes follow by themselves: cortexdb meta --join META".to_owned(),
+                ));
+            }
+        };
+        let mut records = self.service.records.lock().await;
+        let known = {
+            let state = self.service.state.lock();
+            state.members.get(&(Role::Meta, node.0)).map(Known::is_live)
+        };
+        match known {
+            None => return Err(refused(format!("node {node} follows no meta process"))),
+            Some(true) => {
+                return Err(refused(format!("node {node} is up: stop its process first")));
+            }
+            Some(false) => {}
+        }
+        let mut head = records.head.clone();
+        head.meta_voters.remove(&node);
+        records.change(&*self.service.meta, head, Some(Change::NoNode(node))).await?;
+        drop(records);
+        {
+            let mut state = self.service.state.lock();
+            state.members.remove(&(Role::Meta, node.0));
+            state.meta_voters.remove(&node);
+            state.meta_positions.remove(&node);
+            state.revision += 1;
+        }
+        self.service.changed();
+        Ok(())
+    }
+
+    /// Changes who elects the leading meta process. `change` gets to know who that is.
+    async fn change_meta_voters(
+        &self,
+        change: impl FnOnce(&mut BTreeSet<NodeId>, NodeId) -> Result<(), ClusterError>,
+    ) -> Result<(), ClusterError> {
+        let mut records = self.service.records.lock().await;
+        let leader = self.service.state.lock().seat.as_ref().map(|seat| seat.node);
+        let leader = leader.ok_or_else(|| refused("the meta shard has no replicas".to_owned()))?;
+        let mut head = records.head.clone();
+        change(&mut head.meta_voters, leader)?;
+        let voters = head.meta_voters.clone();
+        if voters == records.head.meta_voters {
+            return Ok(());
+        }
+        records.change(&*self.service.meta, head, None).await?;
+        drop(records);
+        {
+            let mut state = self.service.state.lock();
+            state.revision += 1;
+            if let Some(seat) = &mut state.seat {
+                seat.votes = voters.contains(&leader);
+            }
+            state.meta_voters = voters;
+        }
+        self.service.changed();
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+//! Who joins gets a number, once: a shard and a process by its identity, a gateway at each start.
+
+use std::time::{Duration, Instant};
+
+use cortex_shard_api::{
+    ShardId,
+    backend::process_prefix,
+    cluster::{ClusterError, Join, Role},
+    ids::NodeId,
+};
+
+use super::{GATEWAYS_MAX, MetaService, MetaSession};
+use crate::{
+    held::{Held, refused},
+    records::{Change, NodeRecord, ShardRecord},
+};
+
+/// How long a process waits for its twin to end: one whose host has vanished is given up by then.
+const TWIN_WAIT: Duration = Duration::from_secs(8);
+
+/// Reserved for the first shard, whichever process joins before it: schema `public` lives there.
+const HOME: u32 = ShardId::HOME.0;
+
+impl MetaSession {
+    /// Waits until no other process with the same identity is up: one whose host has vanished is
+    /// noticed a little later.
+    pub(super) async fn refuse_twins(&self, join: &Join) -> Result<(), ClusterError> {
+        let begun = Instant::now();
+        let mut changes = self.service.changes.subscribe();
+        loop {
+            let twin = self.service.state.lock().twin_of(join);
+            let Some((id, address)) = twin else { return Ok(()) };
+            let left = TWIN_WAIT.saturating_sub(begun.elapsed());
+            if left.is_zero() && address == join.address {
+                // A host that hung before it lost its power leaves its connection open for longer.
+                let reason = format!("the previous process at {address} is still connected");
+                return Err(ClusterError::Unavailable { reason });
+            }
+            if left.is_zero() {
+                return Err(refused(format!(
+                    "{} {id} is running already, at {address}: two processes cannot have one data \
+                     directory (or a copy of it)",
+                    join.role
+                )));
+            }
+            MetaService::wait(&mut changes, left).await;
+        }
+    }
+
+    /// The shard's id: known by its node, or the next one.
+    pub(super) async fn register_shard(&self, join: &Join) -> Result<u32, ClusterError> {
+        let mut records = self.service.records.lock().await;
+        let found = records.shards.iter().find(|(_, record)| record.node == join.node);
+        let (id, record) = match found.map(|(id, record)| (*id, record.clone())) {
+            Some((id, record)) if record.is_removed => {
+                return Err(refused(format!(
+                    "shard {id} was removed from the cluster: start with a new data directory to \
+                     add a shard"
+                )));
+            }
+            Some((id, _)) if join.member.is_some_and(|member| member != id.0) => {
+                return Err(refused(format!(
+                    "the data directory says shard {}, but the cluster knows it as shard {id}",
+                    join.member.unwrap_or_default()
+                )));
+            }
+            Some((id, record)) if record.address == join.address => return Ok(id.0),
+            Some((id, record)) => (id, ShardRecord { address: join.address.clone(), ..record }),
+            None if join.member.is_some() => {
+                return Err(refused(format!(
+                    "the data directory says shard {}, which the cluster does not know: was the \
+                     meta data directory replaced?",
+                    join.member.unwrap_or_default()
+                )));
+            }
+            None => {
+                let record = ShardRecord::new(join.node, join.address.clone());
+                let is_first =
+                    records.shards.is_empty() && !records.nodes.contains_key(&NodeId(HOME));
+                (ShardId(if is_first { HOME } else { records.head.next_shard }), record)
+            }
+        };
+        let mut head = records.head.clone();
+        head.next_shard = head.next_shard.max(id.0 + 1);
+        let held = Held::of(id, &record);
+        let change = Some(Change::Shard(id, record));
+        records.change(&*self.service.meta, head, change).await?;
+        self.service.state.lock().replicas.insert(id, held);
+        Ok(id.0)
+    }
+
+    /// The number of a process that has made no shard: known by its identity, or the next one.
+    pub(super) async fn register_node(&self, join: &Join) -> Result<u32, ClusterError> {
+        let mut records = self.service.records.lock().await;
+        let found = records.nodes.iter().find(|(_, record)| record.node == join.node);
+        let position = found.and_then(|(_, record)| record.position);
+        // The record was removed, or lost in a recovery. IDs are never allocated twice.
+        let is_free = |id: &u32| {
+            *id < records.head.next_shard
+                && !records.nodes.contains_key(&NodeId(*id))
+                && !records.shards.contains_key(&ShardId(*id))
+        };
+        let id = match found {
+            Some((id, record)) if record.address == join.address => return Ok(id.0),
+            Some((id, _)) => *id,
+            None if join.member.is_some_and(|id| !is_free(&id)) => {
+                return Err(refused(format!(
+                    "the data directory says node {}, which the cluster does not know: was the \
+                     meta data directory replaced?",
+                    join.member.unwrap_or_default()
+                )));
+            }
+            None => NodeId(join.member.unwrap_or(records.head.next_shard.max(HOME + 1))),
+        };
+        let mut head = records.head.clone();
+        head.next_shard = head.next_shard.max(id.0 + 1);
+        let is_meta = join.role == Role::Meta;
+        let record =
+            NodeRecord { node: join.node, address: join.address.clone(), is_meta, position };
+        let change = Some(Change::Node(id, record));
+        records.change(&*self.service.meta, head, change).await?;
+        Ok(id.0)
+    }
+
+    /// A number that no other start of a gateway gets.
+    pub(super) async fn number_gateway(&self, join: &Join) -> Result<u32, ClusterError> {
+        let mut records = self.service.records.lock().await;
+        let mut next = records.head.next_gateway;
+        match join.member {
+            // It has one from before the connection was lost.
+            Some(number) if number < next => return Ok(number),
+            Some(number) => {
+                return Err(refused(format!("gateway {number} is from another cluster")));
+            }
+            None => {}
+        }
+        while next < GATEWAYS_MAX && self.has_gateway_with(process_prefix(next)) {
+            next += 1;
+        }
+        if next >= GATEWAYS_MAX {
+            let limit = format!("gateways were started more than {GATEWAYS_MAX} times");
+            return Err(refused(limit));
+        }
+        let mut head = records.head.clone();
+        head.next_gateway = next + 1;
+        records.change(&*self.service.meta, head, None).await?;
+        Ok(next)
+    }
+}

@@ -1,0 +1,232 @@
+//! Who is a member of the cluster and what each has, as the meta process shows it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::{Duration, Instant},
+};
+
+use cortex_shard_api::{
+    ShardId,
+    cluster::{
+        ClusterLock, Identity, Join, LockId, Member, MemberState, Process, Replica, Role, Speaker,
+    },
+    ids::{NodeId, Term},
+    position::LogPosition,
+    version::{VERSION, Versions},
+};
+
+use crate::{clock::now_micros, held::Held, metas::epoch_of};
+
+/// Gateways that went away are shown so long.
+pub(super) const GONE_SHOWN: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) revision: u64,
+    pub(super) members: BTreeMap<(Role, u32), Known>,
+    pub(super) replicas: BTreeMap<ShardId, Held>,
+    /// Of the meta shard, in the process of the service.
+    pub(super) seat: Option<Replica>,
+    pub(super) meta_voters: BTreeSet<NodeId>,
+    /// `Replica::position` of the meta processes.
+    pub(super) meta_positions: BTreeMap<NodeId, LogPosition>,
+    /// Replicas that do not serve although their process is up.
+    pub(super) stopped: BTreeMap<NodeId, BTreeSet<ShardId>>,
+    /// `Members::version`
+    pub(super) version: u32,
+    pub(super) locks: BTreeMap<ClusterLock, Holder>,
+    pub(super) queues: BTreeMap<ClusterLock, VecDeque<u64>>,
+    pub(super) next: u64,
+}
+
+/// A member as the service knows it.
+#[derive(Debug)]
+pub(super) struct Known {
+    pub(super) node: Option<Identity>,
+    pub(super) run: u64,
+    pub(super) address: String,
+    pub(super) is_draining: bool,
+    /// What it said last; what is shown also depends on the connection.
+    pub(super) state: MemberState,
+    /// Its connection.
+    pub(super) session: Option<u64>,
+    /// When that was last there.
+    pub(super) seen: Instant,
+    pub(super) seen_micros: i64,
+    pub(super) catalog_version: u64,
+    /// `None`: it has not joined yet.
+    pub(super) speaks: Option<Versions>,
+}
+
+impl Known {
+    pub(super) fn is_live(&self) -> bool {
+        self.session.is_some()
+    }
+
+    /// A gateway that is not awaited any more.
+    pub(super) fn has_left(&self) -> bool {
+        !self.is_live() && (self.state == MemberState::Leaving || self.seen.elapsed() >= GONE_SHOWN)
+    }
+
+    pub(super) fn shown(&self) -> MemberState {
+        if self.is_live() { self.state } else { MemberState::Down }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Holder {
+    pub(super) id: LockId,
+    pub(super) session: u64,
+    pub(super) name: String,
+}
+
+impl State {
+    pub(super) fn number(&mut self) -> u64 {
+        self.next += 1;
+        self.next
+    }
+
+    /// Another process that is up and has the same identity: its id and address.
+    pub(super) fn twin_of(&self, join: &Join) -> Option<(u32, String)> {
+        let twin = self.members.iter().find(|((role, _), known)| {
+            *role == join.role
+                && known.node == Some(join.node)
+                && known.run != join.run
+                && known.is_live()
+        });
+        twin.map(|((_, id), known)| (*id, known.address.clone()))
+    }
+
+    /// The process that is a node.
+    pub(super) fn process(&self, node: NodeId) -> Option<&Known> {
+        let of = |role| self.members.get(&(role, node.0));
+        of(Role::Shard).or_else(|| of(Role::Node))
+    }
+
+    /// Returns the state of a replica: that of its process, unless it is stopped.
+    fn replica_state(&self, shard: ShardId, node: NodeId) -> MemberState {
+        let is_stopped = self.stopped.get(&node).is_some_and(|shards| shards.contains(&shard));
+        self.process(node).filter(|_| !is_stopped).map_or(MemberState::Down, Known::shown)
+    }
+
+    /// True for a shard process that is down and holds no replica. It is not shown and does not
+    /// hold back the cluster's version. It keeps its ID and may return.
+    fn is_retired(&self, role: Role, id: u32, known: &Known) -> bool {
+        let holds = |held: &Held| held.nodes().any(|node| node.0 == id);
+        matches!(role, Role::Shard | Role::Node)
+            && !known.is_live()
+            && !self.replicas.values().any(holds)
+    }
+
+    /// Returns the members without retired processes.
+    fn current_members(&self) -> impl Iterator<Item = (&(Role, u32), &Known)> {
+        self.members.iter().filter(|((role, id), known)| !self.is_retired(*role, *id, known))
+    }
+
+    /// A shard is shown where its leader is.
+    pub(super) fn show(&self, role: Role, id: u32, known: &Known) -> Member {
+        let leader = self.replicas.get(&ShardId(id)).filter(|_| role == Role::Shard);
+        let at = leader.and_then(|held| self.process(held.leader)).unwrap_or(known);
+        Member {
+            role,
+            id,
+            address: at.address.clone(),
+            state: leader.map_or(at.shown(), |held| self.replica_state(ShardId(id), held.leader)),
+            is_draining: known.is_draining,
+            seen_micros: if at.is_live() { now_micros() } else { at.seen_micros },
+            catalog_version: known.catalog_version,
+        }
+    }
+
+    pub(super) fn show_replicas(&self) -> Vec<Replica> {
+        let of_shard = |(shard, held): (&ShardId, &Held)| {
+            let (shard, term, leader) = (*shard, held.term, held.leader);
+            let show = move |node: NodeId| {
+                let process = self.process(node);
+                Replica {
+                    shard,
+                    node,
+                    address: process.map_or_else(String::new, |it| it.address.clone()),
+                    state: self.replica_state(shard, node),
+                    leads: node == leader,
+                    term,
+                    votes: held.voters.contains(&node),
+                    position: held.positions.get(&node).copied(),
+                    lossless_since: held.lossless_since(),
+                }
+            };
+            held.nodes().map(show).collect::<Vec<_>>()
+        };
+        self.show_meta_replicas().chain(self.replicas.iter().flat_map(of_shard)).collect()
+    }
+
+    /// The meta process first, then those that follow it.
+    fn show_meta_replicas(&self) -> impl Iterator<Item = Replica> {
+        let followers = self.members.iter().filter(|((role, _), _)| *role == Role::Meta);
+        let term = self.seat.as_ref().map_or(Term(0), |seat| seat.term);
+        let show = move |((_, id), known): (&(Role, u32), &Known)| Replica {
+            shard: ShardId::META,
+            node: NodeId(*id),
+            address: known.address.clone(),
+            state: known.shown(),
+            leads: false,
+            term,
+            votes: self.meta_voters.contains(&NodeId(*id)),
+            position: self.meta_positions.get(&NodeId(*id)).copied(),
+            lossless_since: epoch_of(term).max(Term(1)),
+        };
+        self.seat.clone().into_iter().chain(followers.map(show))
+    }
+
+    pub(super) fn show_processes(&self) -> Vec<Process> {
+        let holds_shards = |role: Role| matches!(role, Role::Shard | Role::Node);
+        let processes = self.current_members().filter(|((role, _), _)| holds_shards(*role));
+        let show = |((_, id), known): (&(Role, u32), &Known)| Process {
+            node: NodeId(*id),
+            address: known.address.clone(),
+            state: known.shown(),
+        };
+        processes.map(show).collect()
+    }
+
+    /// The newest version of the protocol that every process speaks; `None`: that is not known.
+    pub(super) fn spoken_by_all(&self) -> Option<u32> {
+        let counts = |role: Role, known: &Known| role != Role::Gateway || !known.has_left();
+        let counted = self.current_members().filter(|((role, _), known)| counts(*role, known));
+        let mut newest = counted.map(|(_, known)| known.speaks.map(|it| it.newest));
+        newest.try_fold(VERSION, |lowest, newest| Some(lowest.min(newest?)))
+    }
+
+    pub(super) fn show_speakers(&self) -> Vec<Speaker> {
+        let here = self.seat.as_ref().map(|seat| Speaker {
+            role: Role::Meta,
+            id: seat.node.0,
+            address: seat.address.clone(),
+            state: seat.state,
+            speaks: Some(Versions::OURS),
+        });
+        let show = |((role, id), known): (&(Role, u32), &Known)| Speaker {
+            role: *role,
+            id: *id,
+            address: known.address.clone(),
+            state: known.shown(),
+            speaks: known.speaks,
+        };
+        here.into_iter().chain(self.current_members().map(show)).collect()
+    }
+
+    pub(super) fn of_session(&self, session: u64) -> Option<(&(Role, u32), &Known)> {
+        self.members.iter().find(|(_, known)| known.session == Some(session))
+    }
+
+    /// Ends what a connection holds.
+    pub(super) fn end(&mut self, session: u64) {
+        self.locks.retain(|_, holder| holder.session != session);
+        for known in self.members.values_mut().filter(|known| known.session == Some(session)) {
+            known.session = None;
+            known.seen = Instant::now();
+            known.seen_micros = now_micros();
+            self.revision += 1;
+        }
+    }
+}

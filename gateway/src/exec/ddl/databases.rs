@@ -1,0 +1,77 @@
+//! CREATE, ALTER and DROP DATABASE, which no transaction can take back, and the sessions that are
+//! in their way. Not here: what they change (`catalog::databases`).
+
+use std::time::{Duration, Instant};
+
+use cortex_planner::{
+    bind::ddl::DatabaseCommand,
+    catalog::edit::{DATABASE, SUPERUSER},
+};
+use cortex_shard_api::Oid;
+
+use crate::{
+    cluster::catalog::database_options::DatabaseOptions,
+    error::{PgError, SqlState},
+    exec::session::Session,
+};
+
+/// A client does not wait for the end of a session that it closes, so test runners drop a database
+/// while its last ones are still there. PostgreSQL gives them as long.
+const LEAVE_WAIT: Duration = Duration::from_secs(5);
+const LEAVE_STEP: Duration = Duration::from_millis(5);
+
+impl Session {
+    pub(crate) async fn change_databases(
+        &mut self,
+        command: &DatabaseCommand,
+        tag: &str,
+    ) -> Result<(), PgError> {
+        if self.in_block() {
+            let message = format!("{tag} cannot run inside a transaction block");
+            return Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message));
+        }
+        match command {
+            DatabaseCommand::Drop { name, force, .. } => self.await_unused(name, *force).await,
+            DatabaseCommand::Rename { name, .. } => self.await_unused(name, false).await,
+            DatabaseCommand::Create { .. } | DatabaseCommand::Owner { .. } => {}
+        }
+        let catalog = self.shared_catalog();
+        let role = catalog.role_by_name(self.functions.user()).map_or(SUPERUSER, |role| role.oid);
+        let in_use = |database| self.sessions_in(database).len();
+        self.gateway.store.change_databases(command, self.database, role, in_use).await?;
+        if let DatabaseCommand::Create { options, .. } = command {
+            for (message, detail) in DatabaseOptions::read(options)?.notices {
+                self.notice(message, detail, None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Until the sessions of a database have ended, or for `LEAVE_WAIT`. `force` ends them.
+    async fn await_unused(&self, name: &str, force: bool) {
+        let database = self.gateway.store.current().database_by_name(name);
+        // These stay whoever leaves them.
+        let Some(database) = database.filter(|it| ![self.database, DATABASE].contains(it)) else {
+            return;
+        };
+        let since = Instant::now();
+        loop {
+            let sessions = self.sessions_in(database);
+            if sessions.is_empty() || since.elapsed() >= LEAVE_WAIT {
+                return;
+            }
+            if force && let Some(connections) = self.gateway.connections() {
+                for process_id in sessions {
+                    connections.terminate(process_id);
+                }
+            }
+            tokio::time::sleep(LEAVE_STEP).await;
+        }
+    }
+
+    /// Process ids, of this gateway.
+    fn sessions_in(&self, database: Oid) -> Vec<i32> {
+        let sessions = self.gateway.activities.list().into_iter();
+        sessions.filter(|it| it.database == database).map(|it| it.process_id).collect()
+    }
+}

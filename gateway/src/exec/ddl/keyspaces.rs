@@ -1,0 +1,79 @@
+//! Keyspaces of CortexQL: the session's, and the default one, which comes by itself.
+
+use cortex_planner::{
+    bind::ddl::DdlCommand,
+    cortexql::{self, Context},
+};
+
+use crate::{
+    error::PgError,
+    exec::session::Session,
+    parse::{Ast, CopySource, Parsed},
+    statement::Execution,
+};
+
+impl Session {
+    /// USE
+    pub(crate) fn run_use(&mut self, keyspace: &str) -> Result<Execution, PgError> {
+        self.set("cortex.keyspace", Some(keyspace), false)?;
+        self.sync_settings();
+        Ok(Execution::Command("USE".to_owned()))
+    }
+
+    /// Makes the default keyspace if a statement uses it and it is not there; whether it did. By itself, unless a transaction is open:
+    /// then it comes and goes with that.
+    pub(crate) async fn ensure_default_keyspace(
+        &mut self,
+        parsed: &Parsed,
+    ) -> Result<bool, PgError> {
+        let namespace = self.namespace();
+        let keyspace = self.settings.keyspace();
+        let context =
+            Context { namespace: &namespace, keyspace, parameters: &[], source: &parsed.sql };
+        let is_failed = self.transaction.as_ref().is_some_and(|transaction| transaction.failed);
+        // Where nothing may be written, the statement itself says that the keyspace is missing.
+        if is_failed
+            || !wants_default_keyspace(&parsed.ast, &context)
+            || self.refuse_in_read_only("CREATE KEYSPACE").is_err()
+        {
+            return Ok(false);
+        }
+        let stands_alone = self.transaction.is_none();
+        let made = self.change_schema(&cortexql::default_keyspace()?).await;
+        match made {
+            Ok(_) if stands_alone => self.commit().await?,
+            Err(error) => {
+                if stands_alone {
+                    self.rollback().await;
+                }
+                return Err(error);
+            }
+            Ok(_) => {}
+        }
+        Ok(true)
+    }
+}
+
+/// Whether a statement, or one inside of it, uses the default keyspace, and it is not there yet.
+fn wants_default_keyspace(ast: &Ast, context: &Context<'_>) -> bool {
+    match ast {
+        Ast::CortexQl(parsed) => cortexql::wants_default_keyspace(&parsed.statement.node, context),
+        Ast::Sql(statement) => cortexql::reads_missing_default_keyspace(&**statement, context),
+        Ast::Explain { statement, .. } => wants_default_keyspace(statement, context),
+        Ast::Prepare { statement, .. } => wants_default_keyspace(&statement.ast, context),
+        Ast::DeclareCursor { query, .. } => wants_default_keyspace(&query.ast, context),
+        Ast::Copy(copy) => match &copy.source {
+            CopySource::Query(query) => wants_default_keyspace(query, context),
+            CopySource::Table { .. } => false,
+        },
+        Ast::Ddl(command) => {
+            let query = match &**command {
+                DdlCommand::CreateView(view) => Some(&view.query),
+                DdlCommand::CreateTable(table) => table.as_query.as_ref().map(|it| &it.query),
+                _ => None,
+            };
+            query.is_some_and(|query| cortexql::reads_missing_default_keyspace(&**query, context))
+        }
+        _ => false,
+    }
+}

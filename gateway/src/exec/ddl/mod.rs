@@ -1,0 +1,477 @@
+//! Schema changes: driven through the session's `CatalogTransaction`.
+
+/// CREATE DATABASE and its like.
+pub(crate) mod databases;
+
+/// CREATE INDEX waits for the shards that build.
+pub(crate) mod index_build;
+
+/// REINDEX.
+pub(crate) mod reindex;
+
+pub(crate) mod convert_indexes;
+
+/// ANALYZE.
+pub(crate) mod analyze;
+
+/// Keyspaces of CortexQL.
+pub(crate) mod keyspaces;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use async_trait::async_trait;
+use cortex_functions::session::EvalContext;
+use cortex_planner::{
+    bind::{
+        Binder,
+        ddl::{
+            AlterAction, ColumnDefinition, ConstraintDefinition, ConstraintKind, DdlCommand,
+            IndexDefinition, Triggers,
+            plan::{
+                DdlBinder, DdlEnvironment, DefaultShardBy, SchemaPlacement, derived_collations,
+                table_for_query,
+            },
+        },
+        ddl_binder::StatementBinder,
+        write::{BoundConflict, BoundInsert, BoundWrite, InsertSource},
+    },
+    catalog::{Catalog, Namespace, edit::TEMPORARY_SCHEMA},
+    cortexql::verb,
+    operators::CopyUse,
+};
+use cortex_shard_api::{
+    Datum, Oid, ScalarExpr, SqlType,
+    advisory::AdvisoryLock,
+    client::RequestContext,
+    value::{enumerated::EnumTypes, text},
+};
+use futures::StreamExt;
+use sqlparser::ast::{Query, Statement};
+
+use super::{
+    plans::plan::{QueryPlan, WritePlan},
+    read::{
+        query::{QueryRun, physical_plan},
+        rows::BatchRows,
+    },
+    session::{Session, functions::SessionHandle, shared::Gateway},
+    settings::Settings,
+};
+use crate::{
+    catalog::{CatalogTransaction, DdlContext, DdlHost, DdlOutcome, SessionInfo},
+    cluster::catalog::objects,
+    error::{PgError, SqlState},
+    parse::{self, Ast, Parsed},
+    statement::{Execution, Notice},
+    wire::auth::scram_verifier,
+};
+
+/// The version of the shard protocol that came with user-defined types, the types of extensions but vectors, generated
+/// columns, materialized views, INCLUDE and databases.
+const TYPES_SINCE: u32 = 10;
+
+impl Session {
+    /// Schema changes that belong together.
+    pub async fn run_schema_changes(
+        &mut self,
+        commands: &[DdlCommand],
+        parsed: &Parsed,
+    ) -> Result<Execution, PgError> {
+        let mut done = Execution::Empty;
+        for command in commands {
+            done = self.run_ddl(command, &parsed.sql).await?;
+        }
+        Ok(match &*parsed.ast {
+            Ast::CortexQl(statement) => {
+                Execution::Command(verb(&statement.statement.node).to_owned())
+            }
+            _ => done,
+        })
+    }
+
+    async fn run_ddl(
+        &mut self,
+        command: &DdlCommand,
+        sql: &Arc<str>,
+    ) -> Result<Execution, PgError> {
+        self.refuse_in_read_only(command.tag())?;
+        let command = match command {
+            DdlCommand::InDatabase { names, command } => {
+                self.shared_catalog().check_database_names(names)?;
+                &**command
+            }
+            command => command,
+        };
+        let executed = self.with_prepared_query(command)?;
+        let command = executed.as_ref().unwrap_or(command);
+        self.refuse_before_upgrade(command)?;
+        if let DdlCommand::Database(change) = command {
+            self.change_databases(change, command.tag()).await?;
+            return Ok(Execution::command(command.tag()));
+        }
+        let completed = match self.with_query_columns(command, sql)? {
+            Some(completed) => Some(completed),
+            None => self.with_good_default(command)?,
+        };
+        let completed = self.as_temporary(completed.as_ref().unwrap_or(command))?.or(completed);
+        if let Some(completed) = &completed {
+            self.refuse_before_upgrade(completed)?;
+        }
+        let outcome = self.change_schema(completed.as_ref().unwrap_or(command)).await?;
+        self.tell(outcome.notices);
+        if let (DdlCommand::CreateTable(table), Some(created)) = (command, outcome.created)
+            && let Some(query) = &table.as_query
+            && query.with_data
+        {
+            return self.fill_table(created, &query.query, sql, false).await;
+        }
+        if let (DdlCommand::Refresh { with_data: true, .. }, Some(view)) =
+            (command, outcome.created)
+        {
+            let Some(view) = self.catalog().materialized(view).cloned() else {
+                return Err(PgError::internal("the materialized view is not in the catalog"));
+            };
+            let query = parse::parse_stored_query(&view.sql)?;
+            self.fill_table(view.oid, &query, &Arc::from(view.sql.as_str()), true).await?;
+        }
+        if matches!(command, DdlCommand::CreateIndex(_)) {
+            self.ensure_transaction().created_index = outcome.created;
+        }
+        Ok(Execution::Command(outcome.tag.to_owned()))
+    }
+
+    /// Moves a new relation to `pg_temp` if that schema is first in `search_path`, or if it is a
+    /// view over a temporary relation. Returns `None` for other commands.
+    fn as_temporary(&mut self, command: &DdlCommand) -> Result<Option<DdlCommand>, PgError> {
+        let mut is_temporary = self.settings.temporary_schema_position() == Some(0);
+        if let DdlCommand::CreateView(view) = command
+            && !is_temporary
+            && view.name.schema.is_none()
+            && self.catalog().schema_by_name(TEMPORARY_SCHEMA).is_some()
+        {
+            let settings = self.eval_context().settings;
+            let binder = StatementBinder { settings: &settings };
+            let bound = binder.query(&self.namespace(), &view.query)?;
+            is_temporary = bound.relations.iter().any(|oid| self.temporary.contains(*oid));
+            if is_temporary {
+                let message = format!("view \"{}\" will be a temporary view", view.name.name);
+                let (severity, code) = ("NOTICE", "00000");
+                self.tell(vec![Notice { severity, code, message, detail: None, hint: None }]);
+            }
+        }
+        if !is_temporary {
+            return Ok(None);
+        }
+        let mut command = command.clone();
+        let name = match &mut command {
+            DdlCommand::CreateTable(table) if !table.materialized => &mut table.name,
+            DdlCommand::CreateView(view) => &mut view.name,
+            DdlCommand::CreateSequence { name, .. } => name,
+            _ => return Ok(None),
+        };
+        name.schema.get_or_insert_with(|| TEMPORARY_SCHEMA.to_owned());
+        Ok(Some(command))
+    }
+
+    /// Processes of the release before would lose what they do not know of a catalog record.
+    fn refuse_before_upgrade(&self, command: &DdlCommand) -> Result<(), PgError> {
+        let version = self.gateway.store.cluster().members().version;
+        if version == 0 || version >= TYPES_SINCE || !needs_new_records(command) {
+            return Ok(());
+        }
+        Err(PgError::new(
+            SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+            format!("{} has to wait until the whole cluster is upgraded", command.tag()),
+        )
+        .with_hint("SELECT * FROM cortex.nodes shows which processes have the earlier release."))
+    }
+
+    /// CREATE TABLE AS with the columns of its query; `None` for other commands.
+    fn with_query_columns(
+        &self,
+        command: &DdlCommand,
+        sql: &Arc<str>,
+    ) -> Result<Option<DdlCommand>, PgError> {
+        let DdlCommand::CreateTable(table) = command else { return Ok(None) };
+        let Some(query) = &table.as_query else { return Ok(None) };
+        let namespace = self.namespace();
+        let settings = self.eval_context().settings;
+        let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
+        binder.describes_only = true;
+        let (bound, domains) = binder.bind_query_with_domains(&query.query)?;
+        let columns = bound.columns.into_iter().map(|column| (column.name, column.ty));
+        let columns: Vec<_> = columns.collect();
+        let collations = derived_collations(&columns, &bound.collated, |name, ty| {
+            let ty = ty.sql_name();
+            format!("no collation was derived for column \"{name}\" with collatable type {ty}")
+        })?;
+        let columns = columns.into_iter().enumerate().map(|(position, (name, ty))| {
+            let collation = collations.get(position).copied().flatten();
+            ColumnDefinition {
+                collation,
+                // The table of a materialized view must not block changes of the domain.
+                domain: domains[position].filter(|_| !table.materialized),
+                ..ColumnDefinition::plain(name, ty)
+            }
+        });
+        let table = table_for_query(table, columns.collect())?;
+        Ok(Some(DdlCommand::CreateTable(Box::new(table))))
+    }
+
+    /// The transaction has a version of the catalog, on top of the newest, and nobody moves rows to
+    /// other shards until it ends.
+    pub(super) async fn begin_schema_change(&mut self) -> Result<(), PgError> {
+        if self.ddl.is_none() {
+            // Also says at once when the meta process is away.
+            self.ddl =
+                Some(CatalogTransaction::begin(self.gateway.store.clone(), self.database).await?);
+        }
+        let (advisory, limit) = (self.advisory(), self.settings.lock_timeout());
+        advisory.lock_object(objects::catalog(true), limit).await?;
+        match &mut self.ddl {
+            Some(ddl) => ddl.catch_up().await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the enum types as the running transaction may use them.
+    pub(super) fn enum_types(&self) -> EnumTypes {
+        match &self.ddl {
+            Some(ddl) => ddl.enum_types(),
+            None => self.shared_catalog().enums.clone(),
+        }
+    }
+
+    /// One command inside the session's transaction.
+    pub async fn change_schema(&mut self, command: &DdlCommand) -> Result<DdlOutcome, PgError> {
+        let waiting = self.check_deferred(Some(&[])).await?;
+        let is_temporary = self.temporary.owns(command);
+        let transaction = self.ensure_transaction();
+        transaction.next_mark();
+        let (txn, mark) = (transaction.id, transaction.mark);
+        if !is_temporary {
+            self.begin_schema_change().await?;
+        }
+        let request = RequestContext { txn: Some(txn), mark, ..self.request_base() };
+        let eval = self.eval_context();
+        let catalog = self.catalog();
+        let namespace = self.namespace_of(&catalog);
+        let shards = self.gateway.store.cluster().placeable(&catalog);
+        let host = Host {
+            gateway: self.gateway.clone(),
+            functions: self.functions.clone(),
+            settings: self.settings.clone(),
+            eval: Arc::new(eval.clone()),
+            request: request.clone(),
+        };
+        let binder = StatementBinder { settings: &eval.settings };
+        let setting = |name: &str| self.settings.get(name).unwrap_or_default();
+        let role =
+            catalog.role_by_name(self.functions.user()).map_or(Oid::INVALID, |role| role.oid);
+        let environment = DdlEnvironment {
+            search_path: &namespace.search_path,
+            keyspace: &namespace.keyspace,
+            system: &namespace.system,
+            binder: &binder,
+            eval: &eval,
+            current_role: role,
+            shards: &shards,
+            version: self.gateway.store.cluster().members().version,
+            default_shard_by: match setting("cortex.default_shard_by").as_str() {
+                "primary_key" => DefaultShardBy::PrimaryKey,
+                _ => DefaultShardBy::Home,
+            },
+            schema_placement: match setting("cortex.schema_placement").as_str() {
+                "round_robin" => SchemaPlacement::RoundRobin,
+                _ => SchemaPlacement::Home,
+            },
+            password_verifier: &scram_verifier,
+        };
+        let process_id = self.functions.process_id();
+        let context =
+            DdlContext { request, process_id, environment, host: &host, waiting: &waiting };
+        let below = self.shared_catalog();
+        let outcome = match &mut self.ddl {
+            _ if is_temporary => self.temporary.execute(command, below, context).await,
+            Some(ddl) => ddl.execute_with_temporary(command, &mut self.temporary, context).await,
+            None => Err(PgError::internal("a schema change without its transaction")),
+        };
+        self.note_changed_shards();
+        // What follows in the same statement meets the new version: defaults of a table that CREATE
+        // TABLE AS fills.
+        self.look_at_catalog();
+        outcome
+    }
+
+    /// Inserts the rows of the query into the table of CREATE TABLE AS or of a materialized view.
+    async fn fill_table(
+        &mut self,
+        created: Oid,
+        query: &Query,
+        sql: &Arc<str>,
+        is_stored_query: bool,
+    ) -> Result<Execution, PgError> {
+        let mut catalog = Catalog::clone(&self.catalog());
+        let Some(mut table) = catalog.tables.get(&created).cloned() else {
+            return Err(PgError::internal("the new table is not in the catalog"));
+        };
+        // Values that have a domain already are not checked again: an outer join may add NULLs.
+        Arc::make_mut(&mut Arc::make_mut(&mut table).descriptor).checks.clear();
+        // The new table must not hide a source of the same name later in the search path.
+        catalog.forget_table_names(created);
+        let namespace = self.namespace_of(&Arc::new(catalog));
+        let settings = self.eval_context().settings;
+        let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
+        binder.is_stored_query = is_stored_query;
+        let bound = binder.bind_query(query)?;
+        let row = bound.columns.iter().enumerate();
+        let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });
+        let insert = BoundInsert {
+            table,
+            source: InsertSource::Query { row: row.collect(), query: Box::new(bound) },
+            on_conflict: BoundConflict::Fail,
+            returning: None,
+        };
+        let written = self
+            .run_write(
+                &WritePlan::new(BoundWrite::Insert(insert)),
+                &[],
+                Arc::from(Vec::<Datum>::new()),
+                false,
+            )
+            .await?;
+        match written {
+            Execution::Command(tag) => {
+                let rows = tag.rsplit(' ').next().unwrap_or("0").to_owned();
+                Ok(Execution::Command(format!("SELECT {rows}")))
+            }
+            other => Ok(other),
+        }
+    }
+}
+
+/// Whether a command makes what the catalog of the release before has no place for.
+fn needs_new_records(command: &DdlCommand) -> bool {
+    let is_new_type = |ty: SqlType| {
+        let scalar = ty.element().unwrap_or(ty);
+        scalar.is_of_extension() && !scalar.is_vector()
+    };
+    let is_new = |column: &ColumnDefinition| {
+        column.generated.is_some() || column.named_type.is_some() || is_new_type(column.ty.ty)
+    };
+    let includes = |constraint: &ConstraintDefinition| match &constraint.kind {
+        ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique { key, .. } => {
+            !key.included.is_empty()
+        }
+        _ => false,
+    };
+    match command {
+        DdlCommand::CreateEnum { .. } | DdlCommand::CreateDomain(_) | DdlCommand::Database(_) => {
+            true
+        }
+        DdlCommand::CreateTable(table) => {
+            table.materialized
+                || table.columns.iter().any(is_new)
+                || table.constraints.iter().any(includes)
+        }
+        DdlCommand::CreateIndex(index) => match &index.definition {
+            IndexDefinition::Ordered(definition) => !definition.included.is_empty(),
+            IndexDefinition::Vector(_) => false,
+        },
+        DdlCommand::AlterTable(alter) => alter.actions.iter().any(|action| match action {
+            AlterAction::AddColumn { column, .. } => is_new(column),
+            AlterAction::SetType { ty, named_type, .. } => {
+                named_type.is_some() || is_new_type(ty.ty)
+            }
+            AlterAction::AddConstraint { constraint } => includes(constraint),
+            AlterAction::AddNotValid { .. } => true,
+            AlterAction::SetTriggers { which, enabled } => {
+                matches!(which, Triggers::All) && !enabled
+            }
+            _ => false,
+        }),
+        _ => false,
+    }
+}
+
+/// Runs the queries that check existing rows, inside the session's transaction.
+struct Host {
+    gateway: Arc<Gateway>,
+    functions: Arc<SessionHandle>,
+    settings: Settings,
+    eval: Arc<EvalContext>,
+    request: RequestContext,
+}
+
+#[async_trait]
+impl DdlHost for Host {
+    async fn lock_object(&self, lock: AdvisoryLock, waits: bool) -> Result<(), PgError> {
+        let locks = self.functions.advisory();
+        match waits {
+            true => locks.lock_object(lock, self.settings.lock_timeout()).await,
+            false => locks.try_object(lock).await,
+        }
+    }
+
+    async fn first_row(
+        &self,
+        catalog: &Arc<Catalog>,
+        sql: &str,
+    ) -> Result<Option<Vec<Option<String>>>, PgError> {
+        // Its functions, too, look names up in the version that is not published yet.
+        self.functions.set_catalog(catalog.clone());
+        let query = self.bind(catalog, sql)?;
+        let run = QueryRun::new(
+            &self.gateway,
+            &self.settings,
+            self.eval.clone(),
+            self.request.clone(),
+            CopyUse::PrimaryOnly,
+            (self.gateway.shards.clone(), BTreeSet::new()),
+        )?;
+        let physical = physical_plan(&run, &query, &[], &[]).await?;
+        let mut batches = run.stream(physical);
+        let types: Vec<_> = query.bound.columns.iter().map(|column| column.ty.ty).collect();
+        while let Some(batch) = batches.next().await {
+            let batch = batch?;
+            if batch.num_rows() == 0 {
+                continue;
+            }
+            let row = BatchRows::new(&batch, &types).row(0)?;
+            let printed = row.iter().zip(&types).map(|(value, ty)| {
+                let mut shown = String::new();
+                text::format(value, *ty, &self.eval.settings, &mut shown);
+                (!matches!(value, Datum::Null)).then_some(shown)
+            });
+            return Ok(Some(printed.collect()));
+        }
+        Ok(None)
+    }
+}
+
+impl Host {
+    /// The query over a version of the catalog that is not published yet.
+    fn bind(&self, catalog: &Arc<Catalog>, sql: &str) -> Result<QueryPlan, PgError> {
+        let query = parsed_query(sql)?;
+        let namespace = Namespace {
+            catalog: catalog.clone(),
+            search_path: self.settings.search_path().to_vec(),
+            keyspace: self.settings.keyspace().to_owned(),
+            system: self.functions.system_relations(catalog),
+        };
+        let settings = self.eval.settings.clone();
+        let mut binder = Binder::new(&namespace, &settings, sql.into(), Vec::new());
+        Ok(QueryPlan::new(binder.bind_query(&query)?))
+    }
+}
+
+/// A query that we wrote ourselves.
+pub(super) fn parsed_query(sql: &str) -> Result<Query, PgError> {
+    let parsed = parse::parse_sql_text(sql)?;
+    if let Some(Ast::Sql(statement)) = parsed.first().map(|parsed| &*parsed.ast)
+        && let Statement::Query(query) = &**statement
+    {
+        return Ok(Query::clone(query));
+    }
+    Err(PgError::internal(format!("this is no query: {sql}")))
+}

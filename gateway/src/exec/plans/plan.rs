@@ -1,0 +1,276 @@
+//! A statement bound to the catalog: what Parse makes, what execution runs.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+};
+
+use cortex_planner::{
+    bind::{
+        Binder, OutputColumn,
+        ddl::DdlCommand,
+        fast::{FastRow, FastSelect},
+        fast_search::FastSearch,
+        write::BoundWrite,
+    },
+    catalog::{Catalog, Namespace},
+    operators::tables_read,
+    query::{BoundQuery, locked::LockedSubquery},
+};
+use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
+use datafusion::logical_expr::LogicalPlan;
+use sqlparser::ast::Query;
+
+use crate::{
+    error::PgError,
+    exec::{
+        administration::AdministrationPlan,
+        row_executor::{Compiled, CostedPlans},
+    },
+    parse::{Ast, DiscardTarget, Parsed, TransactionStatement},
+    statement::Prepared,
+};
+
+/// How a statement runs.
+#[derive(Debug)]
+pub(crate) enum Plan {
+    FastRow(FastRow),
+    FastSelect(FastSelect),
+    FastSearch(Box<SearchPlan>),
+    Query(Box<QueryPlan>),
+    Write(WritePlan),
+    /// One, or what belongs together.
+    Ddl(Vec<DdlCommand>),
+    /// The session's keyspace from now on.
+    Use(String),
+    /// A function that changes the cluster, and the query over what it returns.
+    Administration(Box<AdministrationPlan>),
+    /// DECLARE, with the query of its cursor.
+    Declare(Arc<Prepared>),
+    /// Run from the AST: transactions, settings, cursors, COPY.
+    Utility,
+    /// EXPLAIN of a statement; its own plan is inside.
+    Explain(Box<PreparedPlan>),
+}
+
+/// A bound query and, from its first execution, DataFusion's optimized plan with the parameters still open.
+#[derive(Debug)]
+pub(crate) struct QueryPlan {
+    pub bound: BoundQuery,
+    pub optimized: OnceLock<LogicalPlan>,
+    /// Subqueries with FOR UPDATE or FOR SHARE, which run before it.
+    pub locked: Box<[LockedSubquery]>,
+    /// The plan of the row executor, which is tried before DataFusion.
+    pub rows: Option<Compiled>,
+    /// The plans that replace `rows` once there are statistics.
+    pub costed: Option<CostedPlans>,
+    pub columns: Arc<[OutputColumn]>,
+    tables_read: OnceLock<BTreeSet<Oid>>,
+}
+
+impl QueryPlan {
+    pub fn new(mut bound: BoundQuery) -> QueryPlan {
+        let shape = bound.shape.take();
+        let rows = shape.as_deref().and_then(Compiled::new);
+        QueryPlan {
+            costed: shape.filter(|_| rows.is_some()).map(CostedPlans::new),
+            locked: LockedSubquery::all_in(&bound.plan).into(),
+            rows,
+            columns: bound.columns.clone().into(),
+            bound,
+            optimized: OnceLock::new(),
+            tables_read: OnceLock::new(),
+        }
+    }
+
+    pub fn tables_read(&self) -> &BTreeSet<Oid> {
+        self.tables_read.get_or_init(|| tables_read(&self.bound.plan))
+    }
+
+    /// The same query by another plan.
+    pub fn with_plan(&self, plan: LogicalPlan) -> QueryPlan {
+        QueryPlan::new(BoundQuery { plan, ..self.bound.clone() })
+    }
+
+    pub fn locks_rows(&self) -> bool {
+        !self.bound.locking.is_empty() || !self.locked.is_empty()
+    }
+
+    /// Those of which it locks rows, or its subqueries.
+    pub fn tables_locked(&self) -> impl Iterator<Item = Oid> {
+        let inside = self.locked.iter().flat_map(|subquery| &subquery.query.locking);
+        self.bound.locking.iter().chain(inside).map(|locking| locking.table.descriptor.oid)
+    }
+}
+
+/// A bound search, and the query that answers it without an index, once that was needed.
+#[derive(Debug)]
+pub(crate) struct SearchPlan {
+    pub fast: FastSearch,
+    /// Sorts all matching rows.
+    pub sorted: SpareQuery,
+}
+
+/// The query of a statement that has a faster form, for when that does not do. It is bound only then.
+#[derive(Debug)]
+pub(crate) struct SpareQuery {
+    sql: Arc<str>,
+    query: Query,
+    /// What the statement was described by; a change since then shows when the query runs.
+    pub catalog: Arc<Catalog>,
+    plan: OnceLock<Box<QueryPlan>>,
+}
+
+impl SpareQuery {
+    /// A query of a statement.
+    pub fn new(sql: Arc<str>, query: &Query, catalog: Arc<Catalog>) -> SpareQuery {
+        SpareQuery { sql, query: query.clone(), catalog, plan: OnceLock::new() }
+    }
+
+    /// The query, if it was needed before.
+    pub fn get(&self) -> Option<&QueryPlan> {
+        self.plan.get().map(|plan| &**plan)
+    }
+
+    /// The query, without vector indexes, bound in a namespace over `catalog`. `types` are those of
+    /// its parameters.
+    pub fn bind(
+        &self,
+        namespace: &Namespace,
+        settings: &ValueSettings,
+        types: &[SqlType],
+    ) -> Result<&QueryPlan, PgError> {
+        let types = types.iter().map(|ty| Some(*ty)).collect();
+        let mut binder = Binder::new(namespace, settings, self.sql.clone(), types);
+        binder.uses_vector_indexes = false;
+        let plan = Box::new(QueryPlan::new(binder.bind_query(&self.query)?));
+        Ok(self.plan.get_or_init(|| plan))
+    }
+}
+
+/// A bound write, and the plan of the query that it reads its rows from.
+#[derive(Debug)]
+pub(crate) struct WritePlan {
+    pub bound: BoundWrite,
+    read: Option<Box<QueryPlan>>,
+    /// What the statement is called in its tag and in messages.
+    pub verb: &'static str,
+}
+
+impl WritePlan {
+    pub fn new(bound: BoundWrite) -> WritePlan {
+        let read = bound.query().cloned().map(|query| Box::new(QueryPlan::new(query)));
+        let verb = match bound {
+            BoundWrite::Insert(_) => "INSERT",
+            BoundWrite::Update(_) | BoundWrite::UpdateByKey(_) => "UPDATE",
+            BoundWrite::Delete(_) | BoundWrite::DeleteByKey(_) => "DELETE",
+        };
+        WritePlan { bound, read, verb }
+    }
+
+    /// Whether its query has FOR UPDATE or FOR SHARE.
+    pub fn locks_rows(&self) -> bool {
+        self.read.as_ref().is_some_and(|read| read.locks_rows())
+    }
+
+    /// The query of a write that has one.
+    pub fn read(&self) -> Result<&QueryPlan, PgError> {
+        self.read.as_deref().ok_or_else(|| PgError::internal("a write without its query"))
+    }
+}
+
+/// What `Prepared::plan` holds.
+#[derive(Clone, Debug)]
+pub(crate) struct PreparedPlan {
+    pub parsed: Parsed,
+    pub plan: Arc<Plan>,
+    pub parameters: Vec<SqlType>,
+    /// What it was bound against; `Session::is_current` compares.
+    pub catalog_version: u64,
+    /// `TemporaryObjects::generation`
+    pub temporary: u64,
+    pub in_ddl: bool,
+    pub search_path: Arc<[String]>,
+    pub keyspace: String,
+}
+
+impl Plan {
+    /// Whether the statement may be bound and run again when the schema has changed under it.
+    pub fn can_run_again(&self) -> bool {
+        match self {
+            Plan::FastRow(_)
+            | Plan::FastSelect(_)
+            | Plan::FastSearch(_)
+            | Plan::Query(_)
+            | Plan::Write(_) => true,
+            Plan::Explain(inner) => inner.plan.can_run_again(),
+            _ => false,
+        }
+    }
+
+    /// Tables that it reads and does not change.
+    pub fn tables_read(&self) -> BTreeSet<Oid> {
+        match self {
+            Plan::Query(query) => query.tables_read().clone(),
+            Plan::FastSelect(fast) => [fast.table.descriptor.oid].into(),
+            Plan::FastSearch(search) => [search.fast.table.descriptor.oid].into(),
+            Plan::Explain(inner) => inner.plan.tables_read(),
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// Returns the query that the statement runs, or that finds the rows of a write.
+    pub fn query(&self) -> Option<&QueryPlan> {
+        match self {
+            Plan::Query(query) => Some(query),
+            Plan::Write(write) => write.read.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// True if the statement is expected to run without the analytic planner.
+    pub fn is_fast(&self) -> bool {
+        match (self, self.query()) {
+            (_, Some(query)) => query.rows.as_ref().is_some_and(|rows| rows.plan.is_promising),
+            (Plan::FastRow(_) | Plan::FastSelect(_) | Plan::FastSearch(_) | Plan::Write(_), _) => {
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
+impl PreparedPlan {
+    /// Whether the statement begins an implicit transaction if more statements follow before Sync.
+    pub fn wants_transaction(&self) -> bool {
+        match &*self.plan {
+            Plan::Administration(plan) => plan.function.in_block,
+            Plan::Explain(_) => false,
+            // An error or ROLLBACK undoes these statements.
+            Plan::Utility => matches!(
+                *self.parsed.ast,
+                Ast::Set { .. }
+                    | Ast::Reset { .. }
+                    | Ast::SetConstraints { .. }
+                    | Ast::Discard(DiscardTarget::Temp)
+                    | Ast::Transaction(TransactionStatement::Set { .. })
+            ),
+            Plan::FastRow(_)
+            | Plan::FastSelect(_)
+            | Plan::FastSearch(_)
+            | Plan::Query(_)
+            | Plan::Write(_)
+            | Plan::Ddl(_)
+            | Plan::Use(_)
+            | Plan::Declare(_) => true,
+        }
+    }
+
+    /// The plan behind a prepared statement.
+    pub fn of(prepared: &Prepared) -> Result<&PreparedPlan, PgError> {
+        prepared
+            .plan
+            .downcast_ref::<PreparedPlan>()
+            .ok_or_else(|| PgError::internal("a prepared statement of another session kind"))
+    }
+}

@@ -1,0 +1,300 @@
+//! Simple queries that differ from an earlier one in their constants alone.
+//!
+//! Drivers that write values into the text (psycopg2, PHP) send `... WHERE id = 17`, then `... WHERE id = 18`.
+//! From the second such text on they have one plan, with parameters in the places of the constants
+//! (`parse::constants`); only these are read again. Kept are plans that run without the analytic
+//! planner: what that makes of a constant it cannot make of a parameter.
+//!
+//! Some plans have parameters only for the constants that have changed. ORMs ask the catalogs for
+//! one table after the other, in long texts with many constants; DataFusion plans these. And a plan
+//! of the row executor may need a constant, such as the `'ready'` that selects a partial index.
+//!
+//! A plan is cached only after `equivalence` has compared it with the plan of the statement as
+//! written.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use cortex_functions::scalar::computes_of_parameters;
+use cortex_planner::bind::write::BoundWrite;
+use cortex_shard_api::{Datum, ScalarExpr, SqlType};
+
+use super::{
+    equivalence::Conversion,
+    plan::{Plan, PreparedPlan},
+    statement_cache::Ground,
+};
+use crate::{
+    exec::{session::Session, settings::PlanCache},
+    parse::{self, Ast, Constant, Parsed, Template},
+    statement::Prepared,
+};
+
+/// Texts that a session remembers; it begins anew with the next one.
+const TEXTS_MAX: usize = 256;
+/// Plans among them that contain a plan of DataFusion, which is large.
+const LARGE_PLANS_MAX: usize = 128;
+/// Written in quotes these are the time at which they are read.
+const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
+
+/// The texts without constants that a session has sent.
+#[derive(Debug, Default)]
+pub(crate) struct RepeatedQueries {
+    ground: Ground,
+    texts: HashMap<Box<str>, Vec<(Types, Known)>>,
+    n_entries: usize,
+    n_large_plans: usize,
+}
+
+/// The type of each constant, and whether it has a sign. The sign can change the tokens of the
+/// statement: `s||-1` contains the operator `||-`.
+type Types = Vec<(Option<SqlType>, bool)>;
+
+#[derive(Clone, Debug)]
+enum Known {
+    /// It came once, with these constants, and may never come again.
+    Once(Written),
+    Plan(Arc<CachedPlan>),
+    /// It has no plan that does for other constants.
+    Unfit,
+}
+
+/// A text's constants as they were written.
+type Written = Arc<[Box<str>]>;
+
+/// A plan with parameters in place of constants.
+#[derive(Debug)]
+struct CachedPlan {
+    prepared: Prepared,
+    conversion: Conversion,
+    /// `None` if all constants are parameters.
+    partial: Option<Partial>,
+}
+
+/// The constants of a plan that has parameters for only some of them.
+#[derive(Debug)]
+struct Partial {
+    written: Written,
+    /// Positions of the constants that are parameters; the others have to be as written.
+    open: BTreeSet<usize>,
+}
+
+fn written(template: &Template, text: &str) -> Written {
+    template.constants.iter().map(|it| it.written(text).into()).collect()
+}
+
+/// Positions of the constants that are not as they were.
+fn changed<'t>(
+    before: &'t Written,
+    template: &'t Template,
+    text: &'t str,
+) -> impl Iterator<Item = usize> + 't {
+    let both = before.iter().zip(&template.constants);
+    let others = both.enumerate().filter(move |(_, (was, is))| ***was != *is.written(text));
+    others.map(|(position, _)| position)
+}
+
+impl RepeatedQueries {
+    /// Returns the entry of a text, and whether the text came before.
+    fn look_up(
+        &mut self,
+        template: &Template,
+        types: &Types,
+        text: &str,
+        ground: Ground,
+    ) -> Option<(&mut Known, bool)> {
+        let is_full = self.n_entries > TEXTS_MAX || self.n_large_plans > LARGE_PLANS_MAX;
+        if self.ground != ground || is_full {
+            *self = RepeatedQueries { ground, ..RepeatedQueries::default() };
+        }
+        if !self.texts.contains_key(&*template.text) {
+            self.texts.insert(template.text.as_str().into(), Vec::new());
+        }
+        let known = self.texts.get_mut(&*template.text)?;
+        let position = known.iter().position(|(of, _)| of == types);
+        if position.is_none() {
+            known.push((types.clone(), Known::Once(written(template, text))));
+            self.n_entries += 1;
+        }
+        let entry = position.unwrap_or(known.len() - 1);
+        Some((&mut known[entry].1, position.is_some()))
+    }
+}
+
+impl CachedPlan {
+    /// Whether the constants that are not parameters have the values that the plan contains.
+    fn is_for(&self, template: &Template, text: &str) -> bool {
+        self.partial.as_ref().is_none_or(|Partial { written, open }| {
+            changed(written, template, text).all(|position| open.contains(&position))
+        })
+    }
+}
+
+/// Returns the constants that are parameters, in order.
+fn parameters<'t>(
+    template: &'t Template,
+    partial: Option<&'t Partial>,
+) -> impl Iterator<Item = &'t Constant> {
+    let constants = template.constants.iter().enumerate();
+    constants
+        .filter(move |(position, _)| partial.is_none_or(|it| it.open.contains(position)))
+        .map(|(_, constant)| constant)
+}
+
+impl Session {
+    /// The plan of a simple query that came before with other constants, and the values of these.
+    pub(crate) fn repeated_query(&mut self, text: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
+        let mode = self.settings.plan_cache();
+        // A transaction's own catalog changes without another version.
+        if self.ddl.is_some() || !self.settings.fast_path() || mode == PlanCache::Off {
+            return None;
+        }
+        let template = parse::template(text)?;
+        let kind = |constant: &Constant| (constant.ty, constant.written(text).starts_with('-'));
+        let types: Types = template.constants.iter().map(kind).collect();
+        let ground = self.ground();
+        let (known, came_before) = self.repeated.look_up(&template, &types, text, ground)?;
+        let plan = match known.clone() {
+            Known::Unfit => return None,
+            Known::Once(_) if !came_before && mode == PlanCache::Auto => return None,
+            Known::Plan(plan) if self.is_kept(&plan.prepared) && plan.is_for(&template, text) => {
+                self.gateway.counters.count_reused_plan();
+                plan
+            }
+            known => {
+                let known = self.plan_again(text, &template, &known)?;
+                *self.repeated.look_up(&template, &types, text, ground)?.0 = known.clone();
+                let Known::Plan(plan) = known else { return None };
+                let is_large = PreparedPlan::of(&plan.prepared).ok()?.plan.query().is_some();
+                self.repeated.n_large_plans += usize::from(is_large);
+                plan
+            }
+        };
+        let constants = parameters(&template, plan.partial.as_ref());
+        let values = plan.conversion.values(constants, text, &self.eval_context())?;
+        Some((with_text(&plan.prepared, text)?, values))
+    }
+
+    fn is_kept(&self, prepared: &Prepared) -> bool {
+        PreparedPlan::of(prepared).is_ok_and(|plan| self.is_current(plan))
+    }
+
+    /// Plans a text that came before. Returns `None` if the statement is invalid with these
+    /// constants: the next ones may be valid.
+    fn plan_again(&self, text: &str, template: &Template, known: &Known) -> Option<Known> {
+        let exact = self.prepare_text(text, Vec::new())?;
+        let plan = &*PreparedPlan::of(&exact).ok()?.plan;
+        let prove = |prepared: Prepared, partial: Option<Partial>| {
+            let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
+            let eval = self.eval_context();
+            let conversion = Conversion::prove(&prepared, &exact, &constants, text, &eval)?;
+            Some(Known::Plan(Arc::new(CachedPlan { prepared, conversion, partial })))
+        };
+        let for_all = || prove(self.plan_for_all(template)?, None);
+        let for_some = || {
+            let open = self.open_constants(text, template, known)?;
+            let prepared = self.plan_for_some(text, template, &open)?;
+            prove(prepared, Some(Partial { written: written(template, text), open }))
+        };
+        let names_catalogs = text.contains("pg_") || text.contains("information_schema");
+        let cached = match plan.query() {
+            None => for_all(),
+            Some(_) if plan.is_fast() => for_all().or_else(for_some),
+            Some(_) => (names_catalogs && reads_only_catalogs(plan)).then(for_some).flatten(),
+        };
+        Some(cached.unwrap_or(Known::Unfit))
+    }
+
+    /// Returns the positions of the constants that become parameters in `plan_for_some`.
+    fn open_constants(
+        &self,
+        text: &str,
+        template: &Template,
+        known: &Known,
+    ) -> Option<BTreeSet<usize>> {
+        match known {
+            Known::Once(_) if self.settings.plan_cache() == PlanCache::Always => {
+                Some((0..template.constants.len()).collect())
+            }
+            Known::Once(before) => Some(changed(before, template, text).collect()),
+            Known::Plan(plan) => plan.partial.as_ref().map(|Partial { written, open }| {
+                changed(written, template, text).chain(open.iter().copied()).collect()
+            }),
+            Known::Unfit => None,
+        }
+    }
+
+    /// Returns a plan with parameters for the constants at the positions `open`.
+    fn plan_for_some(
+        &self,
+        text: &str,
+        template: &Template,
+        open: &BTreeSet<usize>,
+    ) -> Option<Prepared> {
+        let is_time = |constant: &Constant| {
+            let value = constant.value(text).map(|value| value.to_ascii_lowercase());
+            value.is_none_or(|value| TIMES.iter().any(|time| value.contains(time)))
+        };
+        if template.constants.iter().any(is_time) {
+            return None;
+        }
+        let open: Vec<usize> = open.iter().copied().collect();
+        let types = open.iter().map(|position| template.constants.get(*position)?.ty).collect();
+        let prepared = self.prepare_text(&template.with_parameters(text, &open)?, types)?;
+        let plan = &*PreparedPlan::of(&prepared).ok()?.plan;
+        (reads_only_catalogs(plan) || plan.is_fast() && plan.query().is_some()).then_some(prepared)
+    }
+
+    fn prepare_text(&self, text: &str, types: Vec<Option<SqlType>>) -> Option<Prepared> {
+        let statements = parse::parse(text, self.settings.language()).ok()?;
+        let [parsed] = &statements[..] else { return None };
+        if !matches!(*parsed.ast, Ast::Sql(_)) {
+            return None;
+        }
+        self.prepare_now(parsed, types).ok()
+    }
+
+    /// The fast plan of a text with parameters for all its constants.
+    fn plan_for_all(&self, template: &Template) -> Option<Prepared> {
+        let types = template.constants.iter().map(|constant| constant.ty).collect();
+        let prepared = self.prepare_text(&template.text, types)?;
+        let plan = PreparedPlan::of(&prepared).ok()?;
+        let is_fit = plan.plan.is_fast()
+            && !computed_for_rows(&plan.plan).into_iter().any(computes_of_parameters);
+        is_fit.then_some(prepared)
+    }
+}
+
+fn reads_only_catalogs(plan: &Plan) -> bool {
+    matches!(plan, Plan::Query(query) if query.tables_read().is_empty())
+}
+
+/// The same plan for a statement that says its constants: logs and other sessions see that text.
+fn with_text(prepared: &Prepared, text: &str) -> Option<Arc<Prepared>> {
+    let plan = PreparedPlan::of(prepared).ok()?;
+    let parsed =
+        Parsed { sql: text.trim_end().trim_end_matches(';').into(), ..plan.parsed.clone() };
+    let plan = Arc::new(PreparedPlan { parsed, ..plan.clone() });
+    Some(Arc::new(Prepared { plan, ..prepared.clone() }))
+}
+
+/// What is computed only when there is a row. `1 / 0` fails without one, `$1 / $2` would not.
+fn computed_for_rows(plan: &Plan) -> Vec<&ScalarExpr> {
+    match plan {
+        Plan::FastSelect(fast) => fast.predicate.iter().chain(&fast.projection).collect(),
+        Plan::FastSearch(search) => {
+            search.fast.filter.iter().chain(&search.fast.projection).collect()
+        }
+        Plan::Write(write) => match &write.bound {
+            BoundWrite::UpdateByKey(update) => {
+                let assigned = update.assignments.iter().map(|(_, value)| value);
+                update.predicate.iter().chain(assigned).collect()
+            }
+            BoundWrite::DeleteByKey(delete) => delete.predicate.iter().collect(),
+            BoundWrite::Insert(_) | BoundWrite::Update(_) | BoundWrite::Delete(_) => Vec::new(),
+        },
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,204 @@
+//! DECLARE, FETCH, MOVE and CLOSE, for cursors and for portals of the protocol, which are the same.
+//!
+//! Not here: how a cursor moves (`crate::cursor`), running the statements behind it (`run`).
+
+use std::sync::Arc;
+
+use cortex_planner::query::LockStrength;
+
+use crate::{
+    cursor::{Cursor, KeptRows, Scroll},
+    error::{PgError, SqlState},
+    exec::{
+        plans::plan::{Plan, PreparedPlan},
+        session::Session,
+    },
+    names::{Lifetime, Portal, PortalState},
+    parse::{Ast, CursorOptions, FetchDirection, Parsed},
+    statement::{Execution, Prepared, RowsTag},
+    wire::message::Formats,
+};
+
+impl Session {
+    /// Whether DECLARE may open its cursor. Without a block one that is not held would be gone at
+    /// once, unless other statements come in the same implicit transaction.
+    pub(crate) fn check_new_cursor(
+        &mut self,
+        declare: &Parsed,
+        autocommit: bool,
+    ) -> Result<(), PgError> {
+        let (name, options) = declared(declare)?;
+        if options.hold {
+            self.ensure_transaction();
+        } else if autocommit {
+            self.require_block("DECLARE CURSOR")?;
+        }
+        self.names().check_new_portal(name)
+    }
+
+    /// DECLARE has run its query: the rows wait for FETCH.
+    pub(crate) async fn open_cursor(
+        &mut self,
+        declare: &Parsed,
+        query: &Arc<Prepared>,
+        execution: Execution,
+    ) -> Result<Execution, PgError> {
+        let (name, options) = declared(declare)?;
+        let scroll = match options.scroll {
+            Some(true) => Scroll::Always,
+            Some(false) => Scroll::Never,
+            None if locks_rows(PreparedPlan::of(query)?).is_some() => Scroll::Never,
+            // All rows are going to be kept anyway.
+            None if options.hold => Scroll::Always,
+            None => Scroll::WhileSmall,
+        };
+        let mut cursor = opened(name, execution)?.scrolling(scroll);
+        if options.hold && !self.in_block() {
+            // Not only at the commit, which cannot be cancelled if it is that of Sync.
+            cursor.hold().await?;
+        }
+        let (formats, state) = (Formats::default(), PortalState::Open(cursor));
+        let mut portal = Portal::new(Some(query.clone()), declare.sql.clone(), formats, state);
+        portal.is_binary = options.binary;
+        if options.hold {
+            portal.lifetime = Lifetime::IfRolledBack;
+        }
+        self.names().open_portal(name, portal)?;
+        Ok(Execution::command("DECLARE CURSOR"))
+    }
+
+    /// The transaction is about to commit: what cursors WITH HOLD have not read is read now.
+    pub(crate) async fn hold_cursors(&self, names: &[String]) -> Result<(), PgError> {
+        for name in names {
+            let Some(mut portal) = self.names().portal_to_run(name) else { continue };
+            if let PortalState::Open(cursor) = &mut portal.state {
+                cursor.hold().await?;
+            }
+            self.names().return_portal(name, portal);
+        }
+        Ok(())
+    }
+
+    /// FETCH or MOVE from a portal that has run, which goes back to its place.
+    pub(crate) async fn fetch(
+        &mut self,
+        name: &str,
+        mut portal: Portal,
+        direction: FetchDirection,
+        discard: bool,
+    ) -> Result<Execution, PgError> {
+        let PortalState::Open(cursor) = &mut portal.state else { return Err(cannot_run(name)) };
+        let mut rows = KeptRows::default();
+        let passed = cursor.fetch(direction, (!discard).then_some(&mut rows)).await?;
+        let (columns, is_binary) = (cursor.columns.clone(), portal.is_binary);
+        self.names().return_portal(name, portal);
+        if discard {
+            return Ok(Execution::command(format!("MOVE {passed}")));
+        }
+        Ok(Execution::Rows { columns, rows: rows.into_source(), tag: RowsTag::Fetch { is_binary } })
+    }
+
+    /// CLOSE
+    pub(crate) fn run_close(&mut self, name: Option<&str>) -> Result<Execution, PgError> {
+        let Some(name) = name else {
+            self.names().close_portals();
+            return Ok(Execution::command("CLOSE CURSOR ALL"));
+        };
+        drop(self.names().take_portal(name).ok_or_else(|| missing(name))?);
+        Ok(Execution::command("CLOSE CURSOR"))
+    }
+}
+
+fn declared(declare: &Parsed) -> Result<(&str, CursorOptions), PgError> {
+    match &*declare.ast {
+        Ast::DeclareCursor { name, options, .. } => Ok((name, *options)),
+        _ => Err(PgError::internal("DECLARE of another statement")),
+    }
+}
+
+/// How a query locks the rows that it gives, if it does.
+fn locks_rows(query: &PreparedPlan) -> Option<LockStrength> {
+    match &*query.plan {
+        Plan::Query(query) => query.bound.locking.first().map(|locking| locking.strength),
+        _ => None,
+    }
+}
+
+/// Whether a cursor may be declared so for this statement.
+pub(crate) fn check_declared(options: CursorOptions, query: &PreparedPlan) -> Result<(), PgError> {
+    if let Some(strength) = locks_rows(query) {
+        return check_locking(options, strength);
+    }
+    match &*query.plan {
+        Plan::FastRow(_)
+        | Plan::FastSelect(_)
+        | Plan::FastSearch(_)
+        | Plan::Query(_)
+        | Plan::Administration(_) => Ok(()),
+        Plan::Write(_)
+        | Plan::Ddl(_)
+        | Plan::Use(_)
+        | Plan::Utility
+        | Plan::Declare(_)
+        | Plan::Explain(_) => Err(PgError::new(SqlState::SYNTAX_ERROR, "a cursor needs a query")),
+    }
+}
+
+/// Rows that are locked are read once, while their transaction is open.
+fn check_locking(options: CursorOptions, strength: LockStrength) -> Result<(), PgError> {
+    let clause = match strength {
+        LockStrength::Update => "FOR UPDATE",
+        LockStrength::Share => "FOR SHARE",
+    };
+    let unsupported = SqlState::FEATURE_NOT_SUPPORTED;
+    let (code, message, detail) = if options.hold {
+        let message = format!("DECLARE CURSOR WITH HOLD ... {clause} is not supported");
+        (unsupported, message, "Holdable cursors must be READ ONLY.")
+    } else if options.scroll == Some(true) {
+        let message = format!("DECLARE SCROLL CURSOR ... {clause} is not supported");
+        (unsupported, message, "Scrollable cursors must be READ ONLY.")
+    } else if options.insensitive {
+        let message = format!("DECLARE INSENSITIVE CURSOR ... {clause} is not valid");
+        (SqlState::INVALID_CURSOR_DEFINITION, message, "Insensitive cursors must be READ ONLY.")
+    } else {
+        return Ok(());
+    };
+    Err(PgError::new(code, message).with_detail(detail))
+}
+
+/// The statement of a portal that was bound and never executed, if FETCH may run it.
+pub(crate) fn startable(
+    name: &str,
+    prepared: Option<Arc<Prepared>>,
+) -> Result<Arc<Prepared>, PgError> {
+    let prepared = prepared.filter(|it| it.columns.is_some()).ok_or_else(|| cannot_run(name))?;
+    // One could lead to the next, a thousand deep.
+    if matches!(*PreparedPlan::of(&prepared)?.parsed.ast, Ast::Fetch { .. } | Ast::Execute { .. }) {
+        return Err(PgError::unsupported(
+            format!("portal \"{name}\" is a FETCH or EXECUTE itself"),
+            "Fetch from the cursor that it reads, or run it by the protocol.",
+        ));
+    }
+    Ok(prepared)
+}
+
+/// The rows of a statement, to be read piece by piece.
+pub(crate) fn opened(name: &str, execution: Execution) -> Result<Cursor, PgError> {
+    match execution {
+        Execution::Rows { columns, rows, tag } => Ok(Cursor::new(columns, rows, tag)),
+        _ => Err(cannot_run(name)),
+    }
+}
+
+/// 34000
+pub(crate) fn missing(name: &str) -> PgError {
+    PgError::new(SqlState::INVALID_CURSOR_NAME, format!("cursor \"{name}\" does not exist"))
+}
+
+/// 55000
+fn cannot_run(name: &str) -> PgError {
+    PgError::new(
+        SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+        format!("portal \"{name}\" cannot be run"),
+    )
+}

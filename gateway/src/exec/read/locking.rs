@@ -1,0 +1,326 @@
+//! SELECT ... FOR UPDATE and FOR SHARE: rows found by a query, then locked where they live.
+//!
+//! A row that changed between the statement's snapshot and its lock makes the statement run again on a fresh snapshot, with
+//! the locks kept (READ COMMITTED). Rows that SKIP LOCKED leaves out do not count for LIMIT and
+//! OFFSET, so these are applied here then.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use arrow::{
+    array::{Array, BinaryArray, BooleanArray, UInt64Array},
+    compute::filter_record_batch,
+    record_batch::RecordBatch,
+};
+use cortex_planner::{
+    bind::parameters::param_values,
+    query::{
+        LockStrength, LockWait, Locking, is_volatile_plan,
+        locked::LockedSubquery,
+        row_count::{RowCounts, compute_row_counts},
+    },
+};
+use cortex_shard_api::{
+    Datum, LogIndex, ShardId, SqlType, TableDescriptor,
+    client::{Key, LockRowsRequest, LockedRow, RowLock, WaitPolicy},
+    key,
+};
+use datafusion::{
+    common::ParamValues,
+    logical_expr::{FetchType, LogicalPlan, LogicalPlanBuilder, SkipType},
+};
+use futures::{future::BoxFuture, stream};
+
+use super::query::{Batches, collect, physical_plan, query_error};
+use crate::{
+    error::{PgError, SqlState},
+    exec::{
+        plans::plan::QueryPlan,
+        session::{Session, scope::lock_error},
+        write::RETRIES_MAX,
+    },
+    statement::{Execution, RowSource, RowsTag},
+};
+
+/// Rows that one statement may lock: their keys are held in memory until the transaction ends.
+const LOCKED_ROWS_MAX: usize = 1_000_000;
+
+/// Retries after which SKIP LOCKED skips changed rows. In a busy queue every attempt meets a row
+/// that another worker held a moment ago, and the statement would never end.
+pub(crate) const RECHECKS_MAX: usize = 3;
+
+/// Rows that are read beyond a LIMIT, for those that other workers of a queue have locked.
+const ROWS_AHEAD: usize = 16;
+
+/// How many times more are read when that was not enough.
+const GROWTH: usize = 8;
+
+/// One execution of a statement.
+struct Statement<'a> {
+    types: &'a [SqlType],
+    parameters: &'a [Datum],
+    /// Subqueries that have run, with their rows.
+    answered: Vec<(LockedSubquery, Vec<RecordBatch>)>,
+}
+
+/// LIMIT and OFFSET above rows of which some may be skipped.
+struct Counted {
+    /// The query without them.
+    rows: Arc<LogicalPlan>,
+    offset: usize,
+    /// Both together.
+    n_wanted: usize,
+}
+
+/// A row's place in the answer and its identity.
+type Target = (usize, Key, LogIndex);
+
+impl Session {
+    pub async fn run_locking_query(
+        &mut self,
+        query: &QueryPlan,
+        types: &[SqlType],
+        parameters: &[Datum],
+    ) -> Result<Execution, PgError> {
+        let rows = RowSource::Batches(self.locked_rows(query, types, parameters).await?);
+        Ok(Execution::Rows { columns: query.columns.clone(), rows, tag: RowsTag::Select })
+    }
+
+    /// The rows of a query, once all is locked that it or its subqueries lock.
+    pub(crate) async fn locked_rows(
+        &mut self,
+        query: &QueryPlan,
+        types: &[SqlType],
+        parameters: &[Datum],
+    ) -> Result<Batches, PgError> {
+        self.refuse_in_read_only("SELECT FOR UPDATE")?;
+        self.ensure_transaction();
+        let mut statement = Statement { types, parameters, answered: Vec::new() };
+        let answered = self.answer_subqueries(query, &mut statement).await?;
+        let query = answered.as_ref().unwrap_or(query);
+        if query.bound.locking.is_empty() {
+            return self.read_rows(query, &statement).await;
+        }
+        let batches = self.read_and_lock(query, &statement).await?;
+        Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))))
+    }
+
+    /// The query with rows in the place of each subquery that locks; `None` if it has none.
+    fn answer_subqueries<'a>(
+        &'a mut self,
+        query: &'a QueryPlan,
+        statement: &'a mut Statement<'_>,
+    ) -> BoxFuture<'a, Result<Option<QueryPlan>, PgError>> {
+        // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
+        Box::pin(async move {
+            if query.locked.is_empty() {
+                return Ok(None);
+            }
+            for subquery in &query.locked {
+                if !statement.answered.iter().any(|(known, _)| known.is_same(subquery)) {
+                    let inner = QueryPlan::new((*subquery.query).clone());
+                    let answered = self.answer_subqueries(&inner, statement).await?;
+                    let rows = self.read_and_lock(&answered.unwrap_or(inner), statement).await?;
+                    statement.answered.push((subquery.clone(), rows));
+                }
+            }
+            let mut plan = query.bound.plan.clone();
+            for (subquery, rows) in &statement.answered {
+                plan = subquery.answered(plan, rows).map_err(query_error)?;
+            }
+            Ok(Some(query.with_plan(plan)))
+        })
+    }
+
+    /// On a fresh snapshot.
+    async fn read_rows(
+        &mut self,
+        query: &QueryPlan,
+        statement: &Statement<'_>,
+    ) -> Result<Batches, PgError> {
+        let run = self.query_run(self.read_base())?;
+        let physical = physical_plan(&run, query, statement.types, statement.parameters).await?;
+        run.first_answers(physical).await
+    }
+
+    /// The rows that a query has locked, without their identities.
+    async fn read_and_lock(
+        &mut self,
+        query: &QueryPlan,
+        statement: &Statement<'_>,
+    ) -> Result<Vec<RecordBatch>, PgError> {
+        let counted = self.counted(query, statement)?;
+        let (offset, n_wanted) =
+            counted.as_ref().map_or((0, usize::MAX), |it| (it.offset, it.n_wanted));
+        // `nextval` and its like are called for each row that is read.
+        let ahead = if is_volatile_plan(&query.bound.plan)? { 0 } else { ROWS_AHEAD };
+        let mut n_asked = n_wanted.saturating_add(ahead);
+        for attempt in 0..RETRIES_MAX {
+            let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
+            let first = first.map(|plan| query.with_plan(plan));
+            let found = self.read_rows(first.as_ref().unwrap_or(query), statement).await?;
+            let found = collect(found, LOCKED_ROWS_MAX).await?;
+            let locked = self.lock_first(query, &found, n_wanted, attempt < RECHECKS_MAX).await?;
+            let Some(locked) = locked else { continue };
+            if n_rows(&locked) == n_wanted || n_rows(&found) < n_asked {
+                return shown(query, locked, offset);
+            }
+            n_asked = n_asked.saturating_mul(GROWTH);
+        }
+        Err(PgError::new(
+            SqlState::SERIALIZATION_FAILURE,
+            "could not serialize access due to concurrent update",
+        ))
+    }
+
+    /// `None` if the query's plan can count by itself.
+    fn counted(
+        &self,
+        query: &QueryPlan,
+        statement: &Statement<'_>,
+    ) -> Result<Option<Counted>, PgError> {
+        let skips = query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
+        let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
+        let values = ParamValues::from(param_values(statement.parameters, statement.types)?);
+        let plan = query.bound.plan.clone().replace_params_with_values(&values);
+        let state = self.query_run(self.read_base())?.state;
+        let plan = compute_row_counts(plan.map_err(query_error)?, RowCounts::All, &state)?;
+        if let LogicalPlan::Limit(counts) = plan
+            && let Ok(SkipType::Literal(offset)) = counts.get_skip_type()
+            && let Ok(FetchType::Literal(fetch)) = counts.get_fetch_type()
+        {
+            let n_wanted = fetch.unwrap_or(usize::MAX).saturating_add(offset);
+            return Ok(Some(Counted { rows: limit.input.clone(), offset, n_wanted }));
+        }
+        Err(PgError::internal("LIMIT of a locking query has no value"))
+    }
+
+    /// Locks rows in their order until it has `n_wanted`; `None` if one has changed.
+    async fn lock_first(
+        &mut self,
+        query: &QueryPlan,
+        found: &[RecordBatch],
+        mut n_wanted: usize,
+        rechecks: bool,
+    ) -> Result<Option<Vec<RecordBatch>>, PgError> {
+        let mut locked = Vec::new();
+        for batch in found {
+            let mut start = 0;
+            while n_wanted > 0 && start < batch.num_rows() {
+                let mut rows = batch.slice(start, n_wanted.min(batch.num_rows() - start));
+                start += rows.num_rows();
+                for locking in &query.bound.locking {
+                    let Some(mask) = self.lock_batch(locking, &rows, rechecks).await? else {
+                        return Ok(None);
+                    };
+                    rows = filter_record_batch(&rows, &mask)
+                        .map_err(|error| query_error(error.into()))?;
+                }
+                n_wanted -= rows.num_rows();
+                locked.push(rows);
+            }
+        }
+        Ok(Some(locked))
+    }
+
+    /// Which rows of the batch are locked now; `None` if one has changed.
+    async fn lock_batch(
+        &mut self,
+        locking: &Locking,
+        batch: &RecordBatch,
+        rechecks: bool,
+    ) -> Result<Option<BooleanArray>, PgError> {
+        let table = &locking.table.descriptor;
+        let mut by_shard: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
+        for target in targets(locking, batch)? {
+            by_shard.entry(key::shard_of_key(table, &target.1)).or_default().push(target);
+        }
+        let mut mask = vec![true; batch.num_rows()];
+        for (shard, targets) in by_shard {
+            let rows = targets.iter().map(|(_, key, seen)| (key.clone(), *seen)).collect();
+            let locked =
+                self.lock_rows(shard, table, rows, (locking.strength, locking.wait)).await?;
+            for ((position, _, _), outcome) in targets.iter().zip(locked) {
+                match outcome {
+                    LockedRow::Same(_) => {}
+                    LockedRow::Skipped => mask[*position] = false,
+                    LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
+                        mask[*position] = false;
+                    }
+                    LockedRow::Changed => return Ok(None),
+                }
+            }
+        }
+        Ok(Some(BooleanArray::from(mask)))
+    }
+
+    /// Locks rows of one shard. Each row comes with the version that the statement has read.
+    pub(crate) async fn lock_rows(
+        &mut self,
+        shard: ShardId,
+        table: &Arc<TableDescriptor>,
+        rows: Vec<(Key, LogIndex)>,
+        (strength, wait): (LockStrength, LockWait),
+    ) -> Result<Vec<LockedRow>, PgError> {
+        let request = LockRowsRequest {
+            context: self.scope().write_context(shard)?,
+            table: Arc::clone(table),
+            rows,
+            lock: match strength {
+                LockStrength::Update => RowLock::Update,
+                LockStrength::Share => RowLock::Share,
+            },
+            wait: match wait {
+                LockWait::Wait => WaitPolicy::Wait,
+                LockWait::Nowait => WaitPolicy::NoWait,
+                LockWait::SkipLocked => WaitPolicy::SkipLocked,
+            },
+        };
+        let context = request.context.clone();
+        let locked = self.gateway.shards.get(shard)?.lock_rows(request).await;
+        locked.map_err(|error| lock_error(&self.settings, shard, &context, error))
+    }
+}
+
+impl Counted {
+    fn first(&self, n_rows: usize) -> Result<LogicalPlan, PgError> {
+        // One more than can be locked is enough to be refused.
+        let fetch = Some(n_rows.min(LOCKED_ROWS_MAX + 1));
+        let limited = LogicalPlanBuilder::from(self.rows.clone()).limit(0, fetch);
+        limited.and_then(LogicalPlanBuilder::build).map_err(query_error)
+    }
+}
+
+fn n_rows(batches: &[RecordBatch]) -> usize {
+    batches.iter().map(RecordBatch::num_rows).sum()
+}
+
+/// The select list of the rows from `offset` on.
+fn shown(
+    query: &QueryPlan,
+    batches: Vec<RecordBatch>,
+    mut offset: usize,
+) -> Result<Vec<RecordBatch>, PgError> {
+    let columns: Vec<usize> = (0..query.bound.columns.len()).collect();
+    let mut shown = Vec::new();
+    for batch in batches {
+        if offset < batch.num_rows() {
+            let rest = batch.slice(offset, batch.num_rows() - offset);
+            shown.push(rest.project(&columns).map_err(|error| query_error(error.into()))?);
+        }
+        offset = offset.saturating_sub(batch.num_rows());
+    }
+    Ok(shown)
+}
+
+/// The rows to lock: outer joins leave some without identity.
+fn targets(locking: &Locking, batch: &RecordBatch) -> Result<Vec<Target>, PgError> {
+    let keys = batch.column(locking.key_column).as_any().downcast_ref::<BinaryArray>();
+    let versions = batch.column(locking.version_column).as_any().downcast_ref::<UInt64Array>();
+    let (Some(keys), Some(versions)) = (keys, versions) else {
+        return Err(PgError::internal("a locking query lost the identity of its rows"));
+    };
+    let valid = (0..batch.num_rows()).filter(|row| keys.is_valid(*row) && versions.is_valid(*row));
+    Ok(valid
+        .map(|row| (row, Key::copy_from_slice(keys.value(row)), LogIndex(versions.value(row))))
+        .collect())
+}

@@ -1,0 +1,424 @@
+//! Queries on the analytic path: a bound plan through DataFusion to a stream of batches.
+//!
+//! Planning happens on the connection's thread; execution on the query runtime, with a channel of `BATCHES_AHEAD` batches
+//! between, so that a slow client holds back the shards and a dropped stream stops them.
+
+use std::{
+    collections::BTreeSet,
+    future::Future,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use arrow::record_batch::RecordBatch;
+use cortex_functions::{
+    bounded::{self, batch_bytes},
+    session::{self as eval_context, EvalContext, Stop},
+};
+use cortex_limits::{Interrupt, Monitor};
+use cortex_planner::{
+    bind::parameters::param_values,
+    operators::{
+        self, CopyUse, Failure, StatementContext, find_error, has_joins, open_shards, tables_read,
+    },
+    query::{
+        cursor_key::compute_cursor_keys,
+        distinct_groups::group_distinct_values,
+        optimizer::{optimize, verify},
+        row_count::{RowCounts, compute_row_counts},
+    },
+};
+use cortex_shard_api::{Datum, ShardId, SqlType, client::RequestContext};
+use datafusion::{
+    common::ParamValues,
+    error::DataFusionError,
+    execution::{SessionState, TaskContext, runtime_env::RuntimeEnv},
+    logical_expr::LogicalPlan,
+    physical_plan::{ExecutionPlan, execute_stream},
+};
+use futures::{Stream, StreamExt, stream};
+use tokio::{runtime::Handle, sync::mpsc, task::JoinHandle};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::copies::StatementCopies;
+use crate::{
+    cluster::{Shards, clock::now_micros},
+    error::{PgError, SqlState},
+    exec::{
+        plans::{counters::Counters, plan::QueryPlan},
+        session::{Session, shared::Gateway},
+        settings::Settings,
+    },
+    statement::{Execution, Notice, RowSource, RowsTag},
+};
+
+/// Batches computed before the client takes them.
+const BATCHES_AHEAD: usize = 2;
+
+/// A stream of batches that the rest of the gateway can hold.
+pub(crate) type Batches = Pin<Box<dyn Stream<Item = Result<RecordBatch, PgError>> + Send>>;
+
+/// The surroundings of one query: its snapshot context, its functions' context, DataFusion's state.
+pub(crate) struct QueryRun {
+    pub context: Arc<StatementContext>,
+    pub state: SessionState,
+    runtime: Arc<RuntimeEnv>,
+    queries: Handle,
+    counters: Arc<Counters>,
+    stop: Stop,
+    monitor: Arc<Monitor>,
+}
+
+impl QueryRun {
+    pub fn new(
+        gateway: &Gateway,
+        settings: &Settings,
+        eval: Arc<EvalContext>,
+        base: RequestContext,
+        copies: CopyUse,
+        (shards, left_out): (Shards, BTreeSet<ShardId>),
+    ) -> Result<QueryRun, PgError> {
+        let find = move |shard| shards.get(shard).ok();
+        let context = StatementContext::new(Arc::new(find), base);
+        let statistics = gateway.statistics.clone();
+        let context = context
+            .with_statistics(Box::new(move |table| statistics.for_plan(table, now_micros())))
+            .with_copies(copies)
+            .without(left_out)
+            .with_column_memory(settings.column_memory())
+            .with_effort(Arc::new(settings.search_efforts()));
+        let context = Arc::new(context);
+        let batch_rows = usize::try_from(settings.integer("cortex.batch_rows")).unwrap_or(8192);
+        let monitor = Monitor::new(settings.query_memory());
+        let mut config = operators::session_config(batch_rows, monitor.budget());
+        let stop = eval.stop.clone();
+        eval_context::install(config.options_mut(), eval);
+        config.set_extension(context.clone());
+        let runtime = bounded::runtime(monitor.clone()).map_err(query_error)?;
+        let state = operators::session_state(config);
+        let (queries, counters) = (gateway.queries.clone(), gateway.counters.clone());
+        Ok(QueryRun { context, state, runtime, queries, counters, stop, monitor })
+    }
+
+    /// Runs a physical plan, up to its first rows: a statement that met a schema change, or a shard without a leader, is told so
+    /// before anything is sent, and may run again. Other errors come in their place among the rows.
+    pub async fn first_answers(
+        &self,
+        physical: Arc<dyn ExecutionPlan>,
+    ) -> Result<Batches, PgError> {
+        let mut batches = self.stream(physical);
+        match batches.next().await {
+            Some(Err(error))
+                if error.is_stale || error.leaderless.is_some() || error.down.is_some() =>
+            {
+                Err(error)
+            }
+            first => Ok(Box::pin(stream::iter(first).chain(batches))),
+        }
+    }
+
+    /// Has every shard take its part of a plan, on the query runtime. Errors: one for each shard that does not.
+    pub async fn open(&self, physical: &Arc<dyn ExecutionPlan>) -> Result<(), Vec<PgError>> {
+        let (physical, task) = (physical.clone(), self.task());
+        let opening = self
+            .queries
+            .spawn(self.monitor.over(async move { open_shards(&physical, &task).await }));
+        match AbortOnDropHandle::new(opening).await {
+            Ok(opened) => opened.map_err(|errors| errors.into_iter().map(query_error).collect()),
+            Err(_) => Err(vec![PgError::internal("opening the shards of a query panicked")]),
+        }
+    }
+
+    /// What is to be said of searches that ended early. Behind a sort they have all ended when the first rows are there.
+    pub fn cut_short(&self) -> impl Iterator<Item = Notice> {
+        self.context.cut_short().into_iter().map(|(found, wanted)| cut_short(found, wanted))
+    }
+
+    fn task(&self) -> Arc<TaskContext> {
+        operators::task_context(&self.state, self.runtime.clone())
+    }
+
+    /// Runs a physical plan on the query runtime. The first batch, or error, comes when every shard has taken its part.
+    pub fn stream(&self, physical: Arc<dyn ExecutionPlan>) -> Batches {
+        let task = self.task();
+        let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
+        // Keeps the snapshots open until the last batch is computed.
+        let context = self.context.clone();
+        let monitor = self.monitor.clone();
+        let worker = self.queries.spawn(async move {
+            let _context = context;
+            let sent = monitor.until_stopped(send_batches(physical, task, &sender)).await;
+            if let Err(error) = sent.unwrap_or_else(|reason| Err(reason.into())) {
+                // The receiver may be gone.
+                let _ = sender.send(Err(error)).await;
+            }
+        });
+        let (stop, monitor) = (self.stop.clone(), self.monitor.clone());
+        Box::pin(Received { receiver, worker, stop, monitor, is_over: false })
+    }
+}
+
+async fn send_batches(
+    physical: Arc<dyn ExecutionPlan>,
+    task: Arc<TaskContext>,
+    sender: &mpsc::Sender<Result<RecordBatch, PgError>>,
+) -> Result<(), PgError> {
+    open_shards(&physical, &task).await.map_err(|errors| match errors.into_iter().next() {
+        Some(error) => query_error(error),
+        None => PgError::internal("a shard failed without an error"),
+    })?;
+    let mut batches = execute_stream(physical, task).map_err(query_error)?;
+    while let Some(batch) = batches.next().await {
+        let batch = batch.map_err(query_error)?;
+        cortex_limits::count_bytes(-batch_bytes(&batch).cast_signed());
+        if sender.send(Ok(batch)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl Session {
+    pub fn query_run(&self, base: RequestContext) -> Result<QueryRun, PgError> {
+        self.query_run_without(base, BTreeSet::new())
+    }
+
+    /// A query that does without some shards.
+    pub(crate) fn query_run_without(
+        &self,
+        base: RequestContext,
+        left_out: BTreeSet<ShardId>,
+    ) -> Result<QueryRun, PgError> {
+        let eval = Arc::new(self.eval_context());
+        let shards = (self.readers().clone(), left_out);
+        QueryRun::new(&self.gateway, &self.settings, eval, base, self.copy_use(), shards)
+    }
+
+    pub(crate) fn reads_primary_only(&self) -> bool {
+        let wrote = self.transaction.as_ref().is_some_and(|it| !it.references().is_empty());
+        // Copies on other shards may lack in a snapshot what the primary one has.
+        wrote || self.ddl.is_some() || self.snapshot().is_some()
+    }
+
+    /// A transaction sees its own changes of reference tables on their primary copies alone.
+    fn copy_use(&self) -> CopyUse {
+        if self.reads_primary_only() {
+            return CopyUse::PrimaryOnly;
+        }
+        let copies = self.gateway.copies.clone();
+        CopyUse::After(Arc::new(StatementCopies::new(copies, self.settings.lock_timeout())))
+    }
+
+    /// Runs a query on the row executor if that can finish it, and otherwise on DataFusion.
+    pub async fn run_select(
+        &mut self,
+        query: &QueryPlan,
+        types: &[SqlType],
+        parameters: &[Datum],
+    ) -> Result<Execution, PgError> {
+        match self.try_rows(query, parameters).await? {
+            Some(rows) => Ok(Execution::Rows {
+                columns: query.columns.clone(),
+                rows: RowSource::Rows(rows.into_iter()),
+                tag: RowsTag::Select,
+            }),
+            None if query.locks_rows() => {
+                Box::pin(self.run_locking_query(query, types, parameters)).await
+            }
+            None => Box::pin(self.run_query(query, types, parameters)).await,
+        }
+    }
+
+    /// SELECT without row locks.
+    pub async fn run_query(
+        &mut self,
+        query: &QueryPlan,
+        types: &[SqlType],
+        parameters: &[Datum],
+    ) -> Result<Execution, PgError> {
+        let batches = if self.allows_partial_reads() {
+            self.run_partially(query, types, parameters).await?
+        } else {
+            let run = self.query_run(self.read_base())?;
+            let physical = physical_plan(&run, query, types, parameters).await?;
+            let batches = run.first_answers(physical).await?;
+            self.tell(run.cut_short());
+            batches
+        };
+        Ok(Execution::Rows {
+            columns: query.columns.clone(),
+            rows: RowSource::Batches(batches),
+            tag: RowsTag::Select,
+        })
+    }
+}
+
+/// The gateway's end of a running query. Dropping it stops the query.
+struct Received {
+    receiver: mpsc::Receiver<Result<RecordBatch, PgError>>,
+    worker: JoinHandle<()>,
+    stop: Stop,
+    monitor: Arc<Monitor>,
+    is_over: bool,
+}
+
+impl Stream for Received {
+    type Item = Result<RecordBatch, PgError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.is_over {
+            return Poll::Ready(None);
+        }
+        let next = self.poll_receiver(cx);
+        self.is_over = matches!(next, Poll::Ready(None));
+        if let Poll::Ready(Some(Ok(batch))) = &next {
+            cortex_limits::count_bytes(batch_bytes(batch).cast_signed());
+        }
+        next
+    }
+}
+
+impl Received {
+    fn poll_receiver(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<RecordBatch, PgError>>> {
+        match self.receiver.poll_recv(cx) {
+            // The sender is gone: finished, or panicked, which must not look like the end of the rows.
+            Poll::Ready(None) => match Pin::new(&mut self.worker).poll(cx) {
+                Poll::Ready(Err(error)) if error.is_panic() => {
+                    Poll::Ready(Some(Err(PgError::internal("the query's worker panicked"))))
+                }
+                Poll::Ready(_) => Poll::Ready(None),
+                Poll::Pending => Poll::Pending,
+            },
+            other => other,
+        }
+    }
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        if !self.worker.is_finished() {
+            self.stop.set();
+            self.monitor.stop(Interrupt::Canceled);
+            self.worker.abort();
+        }
+    }
+}
+
+/// Optimizes (once for each prepared statement) and plans a query with its parameters.
+pub(crate) async fn physical_plan(
+    run: &QueryRun,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Arc<dyn ExecutionPlan>, PgError> {
+    cortex_limits::guard_future(plan_query(run, query, types, parameters)).await?
+}
+
+async fn plan_query(
+    run: &QueryRun,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Arc<dyn ExecutionPlan>, PgError> {
+    run.counters.count_analytic_plan();
+    let optimized = match query.optimized.get() {
+        Some(plan) => plan.clone(),
+        None => {
+            let plan = query.bound.plan.clone();
+            let plan = compute_row_counts(plan, RowCounts::Constant, &run.state)?;
+            let plan = compute_cursor_keys(plan, &run.state)?;
+            let plan = optimize(plan, &run.state).map_err(query_error)?;
+            verify(&query.bound.plan, &plan)?;
+            query.optimized.get_or_init(|| plan).clone()
+        }
+    };
+    let bound = if parameters.is_empty() {
+        optimized
+    } else {
+        with_parameters(run, optimized, types, parameters)?
+    };
+    let bound = compute_row_counts(bound, RowCounts::All, &run.state)?;
+    let budget = run.monitor.budget();
+    let bound = group_distinct_values(bound, &run.context, budget).map_err(query_error)?;
+    let has_joins = has_joins(&bound).map_err(query_error)?;
+    if !has_joins {
+        run.context.plan_without_counts();
+    }
+    let local = tables_read(&bound).is_empty().then(|| operators::without_shards(&run.state));
+    let state = local.as_ref().unwrap_or(&run.state);
+    let plan = state.query_planner().create_physical_plan(&bound, state).await;
+    if has_joins && local.is_none() { plan.and_then(operators::add_lookups) } else { plan }
+        .and_then(bounded::bound)
+        .map_err(query_error)
+}
+
+/// The physical planner takes no placeholders; what their values make constant is folded again, but in plans over catalogs,
+/// where that costs more than it gives.
+fn with_parameters(
+    run: &QueryRun,
+    plan: LogicalPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<LogicalPlan, PgError> {
+    let values = param_values(parameters, types)?;
+    let plan = plan.replace_params_with_values(&ParamValues::from(values)).map_err(query_error)?;
+    let plan = compute_row_counts(plan, RowCounts::Constant, &run.state)?;
+    let plan = compute_cursor_keys(plan, &run.state)?;
+    if tables_read(&plan).is_empty() {
+        return Ok(plan);
+    }
+    optimize(plan, &run.state).map_err(query_error)
+}
+
+/// All batches of a stream, for callers that bounded it themselves.
+pub(crate) async fn collect(
+    mut batches: Batches,
+    rows_max: usize,
+) -> Result<Vec<RecordBatch>, PgError> {
+    let (mut collected, mut rows) = (Vec::new(), 0);
+    while let Some(batch) = batches.next().await {
+        let batch = batch?;
+        rows += batch.num_rows();
+        if rows > rows_max {
+            return Err(PgError::new(
+                SqlState::PROGRAM_LIMIT_EXCEEDED,
+                format!("more than {rows_max} rows where a bounded number is needed"),
+            ));
+        }
+        collected.push(batch);
+    }
+    Ok(collected)
+}
+
+/// DataFusion's error as ours.
+pub(crate) fn query_error(error: DataFusionError) -> PgError {
+    match find_error(&error) {
+        Failure::Plan(error) => error.into(),
+        Failure::Shard(error) => error.into(),
+        Failure::Value(error) => error.into(),
+        Failure::OutOfMemory(what) => PgError::new(SqlState::OUT_OF_MEMORY, "out of memory")
+            .with_detail(what)
+            .with_hint("Raise cortex.query_memory, or filter so that fewer rows are held at once."),
+        Failure::Unsupported(what) => {
+            PgError::unsupported(what, "Write it with joins, or in steps with a temporary table.")
+        }
+        Failure::Other(what) => PgError::internal(what),
+    }
+}
+
+/// Says that a search ended before it had what was asked for.
+pub(crate) fn cut_short(found: usize, wanted: usize) -> Notice {
+    Notice {
+        severity: "NOTICE",
+        code: "00000",
+        message: format!("the search ended with {found} of {wanted} rows"),
+        detail: Some("It has looked at hnsw.max_scan_tuples rows.".to_owned()),
+        hint: Some(
+            "RESET hnsw.max_scan_tuples lets searches go on until they have all.".to_owned(),
+        ),
+    }
+}

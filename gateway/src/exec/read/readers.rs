@@ -1,0 +1,170 @@
+//! Whom a session reads from: the shards' leaders, or replicas that follow them.
+//!
+//! `cortex.read_from = 'replica'` is for statements that only read, outside of transactions that
+//! have written. `cortex.read_consistency = 'quorum'` has the leaders ask their replicas, and goes
+//! before it. A transaction with snapshots of its own reads these, whatever both say. What a
+//! session has written elsewhere it finds again by a position: `cortex.position()` where it wrote,
+//! `cortex.wait_for_position()` where it reads.
+
+use std::{
+    fmt::Write,
+    time::{Duration, Instant},
+};
+
+use cortex_shard_api::{Datum, LogIndex, ShardId, client::Row};
+use futures::future::join_all;
+
+use crate::{
+    cluster::{
+        Shards,
+        followers::{Position, Wanted},
+        quorum_reads,
+    },
+    error::{PgError, SqlState},
+    exec::{administration::Arguments, plans::plan::Plan, session::Session},
+    parse::{Ast, CopyDirection},
+};
+
+/// Shards named in one position: more than a cluster has.
+const POSITION_SHARDS_MAX: usize = 10_000;
+
+const POLL: Duration = Duration::from_millis(5);
+
+impl Session {
+    /// Clients of the shards that the running statement reads from.
+    pub(crate) fn readers(&self) -> &Shards {
+        self.readers.as_ref().unwrap_or(&self.gateway.shards)
+    }
+
+    /// Chooses them, before it runs.
+    pub(crate) async fn choose_readers(&mut self, plan: &Plan, ast: &Ast) {
+        self.readers = self.snapshot().map(|snapshot| snapshot.shards.clone());
+        if self.readers.is_some() {
+            return;
+        }
+        let (reads_replicas, reads_quorum) =
+            (self.settings.reads_replicas(), self.settings.reads_quorum());
+        if !(reads_replicas || reads_quorum) || !only_reads(plan, ast) {
+            return;
+        }
+        self.readers = match reads_quorum {
+            true => {
+                let members = self.gateway.store.cluster().members();
+                Some(quorum_reads::certain(&self.gateway.shards, &members))
+            }
+            false => self.replicas().await,
+        };
+    }
+
+    /// Replicas that may be read now; `None` where that is decided already, or not to be had.
+    async fn replicas(&self) -> Option<Shards> {
+        let has_written = self.transaction.as_ref().is_some_and(|it| !it.touched().is_empty());
+        let cluster = self.gateway.store.cluster();
+        if has_written || self.ddl.is_some() || cluster.is_standby() {
+            return None;
+        }
+        let wanted = Wanted {
+            catalog: self.gateway.store.version(),
+            max_lag: self.settings.max_lag(),
+            at_least: &self.at_least,
+        };
+        Some(self.gateway.followers.readable(cluster, &wanted).await)
+    }
+
+    /// `cortex.position()`
+    pub(crate) async fn position(&self) -> Result<Vec<Row>, PgError> {
+        let shards = &self.gateway.shards;
+        let asked = shards.data().into_iter().map(async |shard| {
+            Ok::<_, PgError>((shard, shards.get(shard)?.status().await?.applied))
+        });
+        let mut text = String::new();
+        for position in join_all(asked).await {
+            let (shard, index) = position?;
+            let comma = if text.is_empty() { "" } else { "," };
+            let _ = write!(text, "{comma}{shard}:{index}");
+        }
+        Ok(vec![vec![Datum::Text(text.into())]])
+    }
+
+    /// `cortex.wait_for_position()`
+    pub(crate) async fn wait_for_position(
+        &mut self,
+        arguments: &Arguments,
+    ) -> Result<Vec<Row>, PgError> {
+        let position = parse_position(arguments.text(0)?)?;
+        let limit = Duration::from_millis(arguments.milliseconds(1)?);
+        for (shard, index) in &position {
+            let known = self.at_least.entry(*shard).or_default();
+            *known = (*known).max(*index);
+        }
+        let begun = Instant::now();
+        let mut is_there = self.shows(&position).await;
+        while !is_there && begun.elapsed() < limit {
+            tokio::time::sleep(POLL).await;
+            is_there = self.shows(&position).await;
+        }
+        Ok(vec![vec![Datum::Bool(is_there)]])
+    }
+
+    /// Whether this session's next read sees all of a position.
+    async fn shows(&self, position: &Position) -> bool {
+        let replicas = if self.settings.reads_replicas() { self.replicas().await } else { None };
+        let shards = replicas.as_ref().unwrap_or(&self.gateway.shards);
+        let asked = position.iter().map(async |(shard, index)| {
+            // A shard that is gone has given its rows to others.
+            let Ok(client) = shards.get(*shard) else { return true };
+            client.status().await.is_ok_and(|status| status.applied >= *index)
+        });
+        join_all(asked).await.into_iter().all(|shows| shows)
+    }
+}
+
+fn only_reads(plan: &Plan, ast: &Ast) -> bool {
+    match plan {
+        Plan::FastRow(_) | Plan::FastSelect(_) | Plan::FastSearch(_) | Plan::Declare(_) => true,
+        Plan::Query(query) => !query.locks_rows(),
+        Plan::Explain(inner) => only_reads(&inner.plan, ast),
+        Plan::Utility => {
+            matches!(ast, Ast::Copy(copy) if copy.direction == CopyDirection::ToStdout)
+        }
+        Plan::Write(_) | Plan::Ddl(_) | Plan::Use(_) | Plan::Administration(_) => false,
+    }
+}
+
+/// `1:5023,2:77`, as `cortex.position()` writes it.
+fn parse_position(text: &str) -> Result<Position, PgError> {
+    let wrong = || {
+        PgError::new(
+            SqlState::INVALID_PARAMETER_VALUE,
+            "a position is what cortex.position() returns, such as 1:5023,2:77",
+        )
+    };
+    let mut position = Position::new();
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let (shard, index) = part.split_once(':').ok_or_else(wrong)?;
+        let shard = shard.trim().parse().map_err(|_| wrong())?;
+        let index = index.trim().parse().map_err(|_| wrong())?;
+        position.insert(ShardId(shard), LogIndex(index));
+        if position.len() > POSITION_SHARDS_MAX {
+            return Err(wrong());
+        }
+    }
+    Ok(position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_are_read_as_they_are_written() {
+        let read = |text| parse_position(text).map(|it| it.into_iter().collect::<Vec<_>>());
+        let expected = vec![(ShardId(1), LogIndex(5023)), (ShardId(2), LogIndex(77))];
+        assert_eq!(read("1:5023,2:77").expect("a position"), expected);
+        assert_eq!(read(" 1:5023, 2:77 ").expect("a position"), expected);
+        assert_eq!(read("").expect("of no shard"), []);
+        for wrong in ["1", "1:", "x:1", "1:-5", "0/16B3748"] {
+            assert!(read(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Functions about sessions: ending what others run, where this one comes from, the running
+//! transaction and statement.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use cortex_functions::session::Stop;
+use cortex_shard_api::{
+    Datum, ShardId, SqlType, TxnId, ValueError, ValueErrorKind,
+    backend::{BackendSignal, SignalKind},
+    value::{ArrayValue, inet::Inet},
+};
+
+use super::functions::SessionHandle;
+use crate::{
+    catalog::lsn_text, cluster::clock::ANSWER_WAIT, in_place::in_place, process::control,
+    statement::Notice, system_catalog::functions::wait_for,
+};
+
+/// How often a session that was told to end is looked for.
+const TERMINATE_SLICE: Duration = Duration::from_millis(10);
+
+/// The longest wait for one, in milliseconds: it holds a thread.
+const TERMINATE_WAIT_MAX: i64 = 600_000;
+
+/// A number of a transaction as SQL shows it.
+fn shown(txn: TxnId) -> Datum {
+    Datum::Int8(txn.0 as i64)
+}
+
+impl SessionHandle {
+    /// The answer, if the function is one of these.
+    pub(crate) fn about_backends(
+        &self,
+        name: &str,
+        args: &[Datum],
+    ) -> Option<Result<Datum, ValueError>> {
+        let process_id = match args.first() {
+            Some(Datum::Int4(process_id)) => *process_id,
+            _ => 0,
+        };
+        let gateway = &self.gateway;
+        Some(match name {
+            "cortex_catalog_xmin" => Ok(Datum::Oid(gateway.catalog_txn().0 as u32)),
+            "pg_export_snapshot" => self.export_snapshot(),
+            "current_query" => Ok(Datum::Text(self.running().query().into())),
+            "txid_current" => Ok(shown(self.running().transaction(|| gateway.next_txn()))),
+            "txid_current_if_assigned" => Ok(self.running().assigned().map_or(Datum::Null, shown)),
+            "pg_postmaster_start_time" => Ok(Datum::Timestamptz(gateway.started_micros)),
+            "pg_conf_load_time" => {
+                Ok(Datum::Timestamptz(control::reloaded_micros().max(gateway.started_micros)))
+            }
+            "pg_reload_conf" => {
+                let reloaded = in_place(control::reload);
+                Ok(Datum::Bool(reloaded.map_err(|error| self.warn(format!("{error:#}"))).is_ok()))
+            }
+            "pg_is_in_recovery" => Ok(Datum::Bool(gateway.store.cluster().is_standby())),
+            "pg_is_wal_replay_paused" => self.check_standby().map(|()| Datum::Bool(false)),
+            "pg_current_wal_lsn"
+            | "pg_current_wal_insert_lsn"
+            | "pg_current_wal_flush_lsn"
+            | "pg_last_wal_receive_lsn"
+            | "pg_last_wal_replay_lsn"
+            | "pg_last_xact_replay_timestamp" => self.place_in_log(name),
+            "inet_client_addr" | "inet_client_port" | "inet_server_addr" | "inet_server_port" => {
+                let ends = gateway.connections().and_then(|it| it.addresses(self.process_id));
+                Ok(ends.map_or(Datum::Null, |(client, server)| {
+                    let end = if name.starts_with("inet_client") { client } else { server };
+                    match name.ends_with("port") {
+                        true => Datum::Int4(end.port().into()),
+                        false => Inet::host(end.ip()).datum(SqlType::Inet),
+                    }
+                }))
+            }
+            "pg_cancel_backend" => self
+                .signal(process_id, SignalKind::Cancel)
+                .map(|found| self.found(process_id, found)),
+            "pg_terminate_backend" => self.terminate(process_id, args.get(1)),
+            "pg_blocking_pids" => Ok(Datum::Array(Box::new(ArrayValue::flat(
+                SqlType::Int4,
+                self.blocking(process_id).into_iter().map(Datum::Int4).collect(),
+            )))),
+            _ => return None,
+        })
+    }
+
+    /// 55000 where nothing is replayed.
+    fn check_standby(&self) -> Result<(), ValueError> {
+        match self.gateway.store.cluster().is_standby() {
+            true => Ok(()),
+            false => Err(ValueError::new(
+                ValueErrorKind::NotInPrerequisiteState,
+                "recovery is not in progress",
+            )),
+        }
+    }
+
+    /// Where the home shard's log is: one number cannot name a place in several.
+    fn place_in_log(&self, name: &str) -> Result<Datum, ValueError> {
+        let (store, is_last) = (&self.gateway.store, name.starts_with("pg_last"));
+        match (store.cluster().is_standby(), is_last) {
+            (false, true) => return Ok(Datum::Null),
+            (true, false) => {
+                return Err(ValueError::new(
+                    ValueErrorKind::NotInPrerequisiteState,
+                    "recovery is in progress",
+                ));
+            }
+            _ => {}
+        }
+        let home = store.shard(ShardId::HOME).ok();
+        let status = async move { home?.replica_status().await.ok() };
+        let status = wait_for(status, Some(ANSWER_WAIT), &Stop::default()).flatten();
+        let Some(status) = status else { return Ok(Datum::Null) };
+        let (flushed, applied) = (status.progress.flushed, status.progress.applied);
+        Ok(match name {
+            "pg_last_xact_replay_timestamp" => {
+                status.leader.map_or(Datum::Null, |it| Datum::Timestamptz(it.seen_micros))
+            }
+            "pg_current_wal_flush_lsn" | "pg_last_wal_receive_lsn" => {
+                Datum::Text(lsn_text(flushed.lsn).into())
+            }
+            _ => Datum::Text(lsn_text(applied.lsn).into()),
+        })
+    }
+
+    /// Sessions that a session of this gateway waits for: for a table, an object of the catalog or
+    /// an advisory lock.
+    fn blocking(&self, process_id: i32) -> BTreeSet<i32> {
+        let sessions = self.gateway.activities.list();
+        let of =
+            |txn: TxnId| sessions.iter().find(|it| it.txn == Some(txn)).map(|it| it.process_id);
+        let waits = self.gateway.store.locks().waits().into_iter();
+        let mine = waits.filter(|(waiter, _)| of(*waiter) == Some(process_id));
+        let mut found: BTreeSet<i32> = mine.flat_map(|(_, others)| others).filter_map(of).collect();
+        let (advisory, gateway) =
+            (self.gateway.advisory.clone(), self.gateway.store.cluster().number());
+        let entries = async move { advisory.entries(ANSWER_WAIT).await };
+        let entries = wait_for(entries, Some(ANSWER_WAIT), &Stop::default()).unwrap_or_default();
+        for (position, waiter) in entries.iter().enumerate() {
+            if waiter.is_granted
+                || waiter.gateway != gateway
+                || waiter.request.process_id != process_id
+            {
+                continue;
+            }
+            // Holders of a lock come first, then those who wait in front.
+            found.extend(entries[..position].iter().filter_map(|other| {
+                let (wanted, has) = (waiter.request.lock, other.request.lock);
+                let is_same = (other.gateway, other.request.session)
+                    == (waiter.gateway, waiter.request.session);
+                let is_in_the_way =
+                    wanted.key == has.key && !is_same && !(wanted.is_shared && has.is_shared);
+                is_in_the_way.then_some(other.request.process_id)
+            }));
+        }
+        found
+    }
+
+    /// Signals a session of any gateway, and returns whether it exists.
+    fn signal(&self, process_id: i32, kind: SignalKind) -> Result<bool, ValueError> {
+        let gateway = self.gateway.clone();
+        let sent = async move { gateway.signal(BackendSignal { process_id, kind }).await };
+        let found = wait_for(sent, None, &Stop::default()).unwrap_or(Ok(false));
+        found.map_err(|error| {
+            let message = format!("could not signal PID {process_id}: {error}");
+            ValueError::new(ValueErrorKind::ShardUnavailable, message)
+                .with_hint("Retry, or connect to the gateway of that session.")
+        })
+    }
+
+    fn found(&self, process_id: i32, is_found: bool) -> Datum {
+        if !is_found {
+            self.warn(format!("PID {process_id} is not a PostgreSQL backend process"));
+        }
+        Datum::Bool(is_found)
+    }
+
+    /// Ends a session; with a timeout in milliseconds it waits for the end.
+    fn terminate(&self, process_id: i32, timeout: Option<&Datum>) -> Result<Datum, ValueError> {
+        let timeout = match timeout {
+            Some(Datum::Int8(timeout)) => *timeout,
+            _ => 0,
+        };
+        if !(0..=TERMINATE_WAIT_MAX).contains(&timeout) {
+            return Err(ValueError::new(
+                ValueErrorKind::OutOfRange,
+                format!("\"timeout\" must be between 0 and {TERMINATE_WAIT_MAX} milliseconds"),
+            ));
+        }
+        if !self.signal(process_id, SignalKind::Terminate)? {
+            return Ok(self.found(process_id, false));
+        }
+        if timeout == 0 {
+            return Ok(Datum::Bool(true));
+        }
+        let until = Instant::now() + Duration::from_millis(timeout.unsigned_abs());
+        let has_ended = loop {
+            let exists = self.signal(process_id, SignalKind::Probe)?;
+            if !exists || Instant::now() >= until {
+                break !exists;
+            }
+            cortex_limits::check()?;
+            in_place(|| std::thread::sleep(TERMINATE_SLICE));
+        };
+        if !has_ended {
+            self.warn(format!(
+                "backend with PID {process_id} did not terminate within {timeout} milliseconds"
+            ));
+        }
+        Ok(Datum::Bool(has_ended))
+    }
+
+    fn warn(&self, message: String) {
+        let (severity, code) = ("WARNING", "01000");
+        self.keep_notice(Notice { severity, code, message, detail: None, hint: None });
+    }
+}

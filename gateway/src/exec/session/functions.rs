@@ -1,0 +1,337 @@
+//! What functions may ask of a session while a plan runs.
+//!
+//! A plan runs on other threads than its session, so it sees a handle: a copy of the settings, the sequences' last values, and
+//! what never changes. Not here: functions over the catalog alone (`crate::catalog`).
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
+
+use cortex_functions::session::{SessionFunctions, Stop};
+use cortex_planner::catalog::{Catalog, Sequence, SystemRelations};
+use cortex_shard_api::{
+    Datum, Oid, ShardId, SqlType, ValueError, ValueErrorKind, advisory::AdvisoryEntry,
+    value::ValueSettings,
+};
+use futures::future::BoxFuture;
+
+use super::{
+    activity::{Activity, Running},
+    shared::Gateway,
+};
+use crate::{
+    catalog::{ActivityRow, SessionInfo, SettingRow, SystemCatalog, statistics::StatisticsCache},
+    cluster::{advisory_client::session::SessionLocks, catalog::CatalogStore, clock::ANSWER_WAIT},
+    error::PgError,
+    exec::{settings::Settings, transaction::snapshots::Snapshot},
+    names::Names,
+    statement::{CommitShield, Notice},
+    system_catalog::functions::{self, advisory},
+};
+
+/// A session as its running plans see it.
+#[derive(Debug)]
+pub(crate) struct SessionHandle {
+    pub(crate) gateway: Arc<Gateway>,
+    user: String,
+    database: Oid,
+    pub(crate) process_id: i32,
+    pub names: Arc<Names>,
+    running: Mutex<Running>,
+    state: Mutex<State>,
+    advisory: Arc<SessionLocks>,
+}
+
+#[derive(Debug)]
+struct State {
+    settings: Settings,
+    /// The catalog that names in function arguments are looked up in: the running statement's.
+    catalog: Arc<Catalog>,
+    /// What `currval` says.
+    current_values: BTreeMap<Oid, i64>,
+    last_sequence: Option<Oid>,
+    /// Settings that `set_config` changed while a statement ran: (name, value, local).
+    changes: Vec<(String, String, bool)>,
+    /// What functions had to say.
+    notices: Vec<Notice>,
+    /// What its transaction reads, if all of it reads the same.
+    snapshot: Weak<Snapshot>,
+}
+
+impl SessionHandle {
+    pub fn new(
+        gateway: Arc<Gateway>,
+        user: &str,
+        database: Oid,
+        process_id: i32,
+        settings: Settings,
+        shield: Arc<CommitShield>,
+    ) -> Self {
+        let catalog = gateway.catalog_of(database);
+        let advisory = Arc::new(SessionLocks::new(gateway.advisory.clone(), process_id, shield));
+        let state = State {
+            settings,
+            catalog,
+            current_values: BTreeMap::new(),
+            last_sequence: None,
+            changes: Vec::new(),
+            notices: Vec::new(),
+            snapshot: Weak::new(),
+        };
+        SessionHandle {
+            gateway,
+            user: user.to_owned(),
+            database,
+            process_id,
+            names: Arc::default(),
+            running: Mutex::default(),
+            state: Mutex::new(state),
+            advisory,
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Every change is complete when the lock is released, also after a panic elsewhere.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn running(&self) -> MutexGuard<'_, Running> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Who has logged in.
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
+    /// A message of a function to the client.
+    pub(crate) fn keep_notice(&self, notice: Notice) {
+        self.state().notices.push(notice);
+    }
+
+    pub fn take_notices(&self) -> Vec<Notice> {
+        std::mem::take(&mut self.state().notices)
+    }
+
+    /// The session's advisory locks.
+    pub fn advisory(&self) -> &Arc<SessionLocks> {
+        &self.advisory
+    }
+
+    pub fn set_settings(&self, settings: Settings) {
+        self.state().settings = settings;
+    }
+
+    /// Settings that functions changed since the last call.
+    pub fn take_changes(&self) -> Vec<(String, String, bool)> {
+        std::mem::take(&mut self.state().changes)
+    }
+
+    /// The transaction keeps a snapshot, which functions may export.
+    pub(crate) fn show_snapshot(&self, snapshot: Option<&Arc<Snapshot>>) {
+        self.state().snapshot = snapshot.map(Arc::downgrade).unwrap_or_default();
+    }
+
+    pub(crate) fn shown_snapshot(&self) -> Option<Arc<Snapshot>> {
+        self.state().snapshot.upgrade()
+    }
+
+    /// The catalog that functions use from now on.
+    pub fn set_catalog(&self, catalog: Arc<Catalog>) {
+        self.state().catalog = catalog;
+    }
+
+    /// The relations of pg_catalog and information_schema over a version of the catalog.
+    pub fn system_relations(self: &Arc<Self>, catalog: &Arc<Catalog>) -> Arc<dyn SystemRelations> {
+        let made = self.gateway.made_rows(catalog);
+        Arc::new(SystemCatalog::new(catalog.clone(), self.clone(), made))
+    }
+
+    /// How `regclass` and its like print an OID.
+    pub fn object_name(&self, ty: SqlType, oid: u32) -> Option<String> {
+        let signature = format!("text({})", ty.catalog_name());
+        match functions::call(self, &signature, &[Datum::Oid(oid)]) {
+            Ok(Datum::Text(name)) => Some(name.into()),
+            _ => None,
+        }
+    }
+
+    /// How `regclass` and its like read a name.
+    pub fn object_oid(&self, ty: SqlType, name: &str) -> Result<u32, PgError> {
+        let signature = format!("{}(text)", ty.catalog_name());
+        match functions::call(self, &signature, &[Datum::Text(name.into())])? {
+            Datum::Oid(oid) => Ok(oid),
+            _ => Err(ValueError::invalid_text(ty.sql_name(), name).into()),
+        }
+    }
+
+    /// DISCARD SEQUENCES.
+    pub fn discard(&self) {
+        let mut state = self.state();
+        state.current_values.clear();
+        state.last_sequence = None;
+    }
+
+    /// A value that the session got from a sequence.
+    pub fn note_sequence_value(&self, sequence: Oid, value: i64) {
+        let mut state = self.state();
+        state.current_values.insert(sequence, value);
+        state.last_sequence = Some(sequence);
+    }
+
+    /// Fails with 25006 in a read-only transaction, unless the sequence is temporary.
+    pub(crate) fn check_sequence_write(
+        &self,
+        function: &str,
+        sequence: Oid,
+    ) -> Result<(), ValueError> {
+        let state = self.state();
+        let is_permanent = || {
+            state.catalog.sequences.get(&sequence).is_some_and(|it| it.home != ShardId::TEMPORARY)
+        };
+        if state.settings.chosen_modes().read_only && is_permanent() {
+            let message = format!("cannot execute {function}() in a read-only transaction");
+            return Err(ValueError::new(ValueErrorKind::ReadOnlyTransaction, message));
+        }
+        Ok(())
+    }
+
+    /// The shard that counts a sequence: its schema's home.
+    pub fn sequence_shard(&self, sequence: &Sequence) -> ShardId {
+        let catalog = self.state().catalog.clone();
+        catalog.schemas.get(&sequence.schema).map_or(ShardId::HOME, |schema| schema.home)
+    }
+}
+
+impl SessionFunctions for SessionHandle {
+    fn call(&self, signature: &str, args: &[Datum]) -> Result<Datum, ValueError> {
+        self.call_until(signature, args, &Stop::default())
+    }
+
+    fn call_until(
+        &self,
+        signature: &str,
+        args: &[Datum],
+        stop: &Stop,
+    ) -> Result<Datum, ValueError> {
+        if let (Some((name @ ("nextval" | "setval"), _)), Some(Datum::Oid(sequence))) =
+            (signature.split_once('('), args.first())
+        {
+            self.check_sequence_write(name, Oid(*sequence))?;
+        }
+        let lock_timeout = || self.state().settings.lock_timeout();
+        advisory::call(&self.advisory, self.database, lock_timeout, signature, args, stop)
+            .unwrap_or_else(|| functions::call(self, signature, args))
+    }
+}
+
+impl SessionInfo for SessionHandle {
+    fn catalog(&self) -> Arc<Catalog> {
+        self.state().catalog.clone()
+    }
+
+    fn store(&self) -> &Arc<CatalogStore> {
+        &self.gateway.store
+    }
+
+    fn statistics(&self) -> Arc<StatisticsCache> {
+        self.gateway.statistics.clone()
+    }
+
+    fn current_user(&self) -> String {
+        self.user.clone()
+    }
+
+    fn session_user(&self) -> String {
+        self.user.clone()
+    }
+
+    fn search_path(&self) -> Vec<String> {
+        self.state().settings.search_path().to_vec()
+    }
+
+    fn temporary_schema_position(&self) -> Option<usize> {
+        self.state().settings.temporary_schema_position()
+    }
+
+    fn process_id(&self) -> i32 {
+        self.process_id
+    }
+
+    fn value_settings(&self) -> ValueSettings {
+        self.state().settings.value_settings().clone()
+    }
+
+    fn setting(&self, name: &str) -> Option<String> {
+        self.state().settings.get(name)
+    }
+
+    fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String, ValueError> {
+        let mut state = self.state();
+        let set = state.settings.set(name, Some(value), local);
+        set.map_err(|error| {
+            ValueError::new(ValueErrorKind::InvalidParameter, error.message.clone())
+        })?;
+        state.changes.push((name.to_owned(), value.to_owned(), local));
+        Ok(state.settings.get(name).unwrap_or_default())
+    }
+
+    fn settings(&self) -> Vec<SettingRow> {
+        self.state().settings.rows()
+    }
+
+    fn activities(&self) -> Vec<ActivityRow> {
+        let row = |activity: Activity| ActivityRow {
+            process_id: activity.process_id,
+            user: activity.user,
+            application_name: activity.application_name,
+            started_micros: activity.started_micros,
+            query_started_micros: activity.query_started_micros,
+            database: activity.database,
+            txn_started_micros: Some(activity.txn_started_micros)
+                .filter(|_| activity.state != "idle"),
+            state_changed_micros: activity.state_changed_micros,
+            state: activity.state.to_owned(),
+            query: activity.query,
+            index: activity.index,
+            txn: activity.txn,
+            awaits_followers: activity.awaits_followers,
+            encryption: self
+                .gateway
+                .connections()
+                .and_then(|it| it.encryption(activity.process_id)),
+            client: self
+                .gateway
+                .connections()
+                .and_then(|it| it.addresses(activity.process_id))
+                .map(|it| it.0),
+        };
+        self.gateway.activities.list().into_iter().map(row).collect()
+    }
+
+    fn names(&self) -> &Names {
+        &self.names
+    }
+
+    fn last_value(&self, sequence: Oid) -> Option<i64> {
+        self.state().current_values.get(&sequence).copied()
+    }
+
+    fn last_sequence(&self) -> Option<Oid> {
+        self.state().last_sequence
+    }
+
+    fn remember_value(&self, sequence: Oid, value: i64) {
+        self.note_sequence_value(sequence, value);
+    }
+
+    fn advisory_locks(&self) -> BoxFuture<'_, Vec<AdvisoryEntry>> {
+        Box::pin(self.gateway.advisory.entries(ANSWER_WAIT))
+    }
+
+    fn call_other(&self, signature: &str, args: &[Datum]) -> Option<Result<Datum, ValueError>> {
+        let name = signature.split('(').next().unwrap_or(signature);
+        self.about_backends(name, args)
+    }
+}

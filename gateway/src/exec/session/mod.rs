@@ -1,0 +1,369 @@
+//! What a session remembers from one statement to the next, and what everybody reads of it.
+//!
+//! Not here: what happens to a statement (`run`), how a transaction begins and ends (`commit`),
+//! bytes (`crate::wire`).
+
+/// What functions may ask of a session.
+pub(crate) mod functions;
+
+/// What all sessions share.
+pub(crate) mod shared;
+
+/// The service that opens sessions.
+pub mod gateway;
+
+/// Who is connected.
+pub mod activity;
+
+/// Functions about sessions, this one and others.
+pub(crate) mod backends;
+
+/// Cancel and terminate across gateways.
+pub(crate) mod signals;
+
+/// What requests to shards are made of.
+pub(crate) mod scope;
+
+use std::sync::{Arc, PoisonError};
+
+use cortex_functions::session::{EvalContext, Stop};
+use cortex_planner::catalog::{Catalog, Namespace};
+use cortex_shard_api::{Oid, client::RequestContext, value::ValueSettings};
+
+use self::{
+    activity::{Activity, ActivityHandle},
+    functions::SessionHandle,
+    scope::{LentScope, Returned, Scope, request_base},
+    shared::Gateway,
+};
+use super::{
+    plans::{query_cache::RepeatedQueries, statement_cache::RecentStatements},
+    settings::{Definition, Kind, Settings, without_effect},
+    transaction::{Transaction, standbys::Unconfirmed},
+};
+use crate::{
+    catalog::{CatalogTransaction, SessionInfo, temporary::TemporaryObjects},
+    cluster::{
+        Shards, advisory_client::session::SessionLocks, clock::now_micros, followers::Position,
+    },
+    error::{PgError, SqlState},
+    names::Names,
+    statement::{CommitShield, Notice},
+};
+
+/// One connection's SQL state.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(super) gateway: Arc<Gateway>,
+    /// The database that it is connected to.
+    pub(super) database: Oid,
+    pub(super) settings: Settings,
+    pub(super) transaction: Option<Transaction>,
+    /// True while a simple query with several statements runs.
+    pub(super) is_implicit_block: bool,
+    /// The transaction's own version of the catalog, from its first schema change.
+    pub(super) ddl: Option<CatalogTransaction>,
+    /// Tables, views and sequences that nobody else sees.
+    pub(super) temporary: TemporaryObjects,
+    /// What functions see of this session while a plan runs.
+    pub(super) functions: Arc<SessionHandle>,
+    /// Tells the wire when a statement must not be dropped.
+    pub(super) shield: Arc<CommitShield>,
+    pub(super) recent: RecentStatements,
+    pub(super) repeated: RepeatedQueries,
+    notices: Vec<Notice>,
+    activity: Arc<ActivityHandle>,
+    /// When the running statement began, or the last one: rows that had expired by then are not
+    /// there for it.
+    pub(super) statement_micros: i64,
+    /// Commits whose followers the next answer waits for.
+    pub(super) unconfirmed: Vec<Unconfirmed>,
+    /// Whom the running statement reads from, if not from the shards' leaders.
+    pub(super) readers: Option<Shards>,
+    /// What it wants to see of each shard, whoever is read.
+    pub(super) at_least: Position,
+    /// Where a running COPY FROM gives the transaction back.
+    lent: Option<Returned>,
+}
+
+impl Session {
+    pub fn new(
+        gateway: Arc<Gateway>,
+        user: &str,
+        database: Oid,
+        process_id: i32,
+        settings: Settings,
+    ) -> Session {
+        let now = now_micros();
+        let activity = Activity {
+            process_id,
+            user: user.to_owned(),
+            database,
+            application_name: settings.get("application_name").unwrap_or_default(),
+            started_micros: now,
+            query_started_micros: now,
+            txn_started_micros: now,
+            state_changed_micros: now,
+            state: "idle",
+            query: String::new(),
+            index: None,
+            txn: None,
+            awaits_followers: false,
+        };
+        let (shield, copied) = (Arc::<CommitShield>::default(), settings.clone());
+        let functions =
+            SessionHandle::new(gateway.clone(), user, database, process_id, copied, shield.clone());
+        Session {
+            activity: Arc::new(ActivityHandle::new(gateway.activities.clone(), activity)),
+            functions: Arc::new(functions),
+            temporary: TemporaryObjects::new(gateway.store.clone()),
+            gateway,
+            database,
+            settings,
+            transaction: None,
+            is_implicit_block: false,
+            ddl: None,
+            shield,
+            recent: RecentStatements::default(),
+            repeated: RepeatedQueries::default(),
+            notices: Vec::new(),
+            statement_micros: now,
+            unconfirmed: Vec::new(),
+            readers: None,
+            at_least: Position::new(),
+            lent: None,
+        }
+    }
+
+    /// A statement begins: its time counts from now, and others see its text.
+    pub fn begin_statement(&mut self, sql: &Arc<str>) {
+        self.statement_micros = now_micros();
+        self.activity.begin(sql, self.statement_micros);
+        let txn = self.transaction.as_ref().map(|it| it.id);
+        let has_written = self.transaction.as_ref().is_some_and(|it| !it.touched().is_empty());
+        self.functions.running().begin(sql, txn, has_written);
+    }
+
+    /// What requests to shards are made of.
+    pub fn scope(&mut self) -> Scope<'_> {
+        Scope {
+            gateway: &self.gateway,
+            settings: &mut self.settings,
+            transaction: &mut self.transaction,
+            activity: &self.activity,
+            shield: &self.shield,
+            statement_micros: self.statement_micros,
+            unconfirmed: &mut self.unconfirmed,
+        }
+    }
+
+    /// The same for a COPY FROM, which goes on while the wire has the session; with the
+    /// transaction, until `reclaim`.
+    pub fn lend(&mut self) -> LentScope {
+        let returned = Returned::default();
+        self.lent = Some(returned.clone());
+        LentScope {
+            gateway: self.gateway.clone(),
+            settings: self.settings.clone(),
+            transaction: self.transaction.take(),
+            activity: self.activity.clone(),
+            shield: self.shield.clone(),
+            statement_micros: self.statement_micros,
+            unconfirmed: Vec::new(),
+            returned,
+        }
+    }
+
+    /// Takes a lent transaction back, once its COPY has ended.
+    pub fn reclaim(&mut self) {
+        if let Some(lent) = self.lent.take() {
+            self.transaction = lent.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
+    }
+
+    /// The catalog as the next statement sees it.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.temporary.over(self.shared_catalog())
+    }
+
+    /// The same without the session's temporary objects.
+    pub fn shared_catalog(&self) -> Arc<Catalog> {
+        match (&self.ddl, self.snapshot()) {
+            (Some(ddl), _) => ddl.catalog().clone(),
+            (None, Some(snapshot)) => snapshot.catalog.clone(),
+            (None, None) => self.gateway.catalog_of(self.database),
+        }
+    }
+
+    pub fn namespace(&self) -> Namespace {
+        self.namespace_of(&self.catalog())
+    }
+
+    /// Names looked up in one version of the catalog.
+    pub fn namespace_of(&self, catalog: &Arc<Catalog>) -> Namespace {
+        Namespace {
+            catalog: catalog.clone(),
+            search_path: self.settings.search_path().to_vec(),
+            keyspace: self.settings.keyspace().to_owned(),
+            system: self.functions.system_relations(catalog),
+        }
+    }
+
+    /// The statement that begins now is bound against the catalog as it is, and its functions look
+    /// names up in the same version. Again after a schema change inside of a statement.
+    pub fn look_at_catalog(&self) {
+        self.functions.set_catalog(self.catalog());
+    }
+
+    /// The catalog of the running statement.
+    pub fn statement_catalog(&self) -> Arc<Catalog> {
+        SessionInfo::catalog(&*self.functions)
+    }
+
+    /// `now()` of the statement: the transaction's start, or now outside of one.
+    pub fn transaction_micros(&self) -> i64 {
+        self.transaction.as_ref().map_or_else(now_micros, |transaction| transaction.started_micros)
+    }
+
+    /// What expressions may see.
+    pub fn eval_context(&self) -> EvalContext {
+        let now = self.transaction_micros();
+        EvalContext {
+            settings: ValueSettings {
+                now_micros: now,
+                enums: self.enum_types(),
+                ..self.settings.value_settings().clone()
+            },
+            transaction_micros: now,
+            statement_micros: self.statement_micros,
+            session: Some(self.functions.clone()),
+            stop: Stop::default(),
+        }
+    }
+
+    /// What requests to shards have in common.
+    pub fn request_base(&self) -> RequestContext {
+        request_base(&self.settings, self.transaction.as_ref(), self.statement_micros)
+    }
+
+    /// The context of reads: with the transaction, so that they see its own writes.
+    pub fn read_base(&self) -> RequestContext {
+        let txn = self.transaction.as_ref().filter(|it| !it.touched().is_empty()).map(|it| it.id);
+        let any_replica = self.readers.is_some() || self.settings.is_standby();
+        RequestContext { txn, any_replica, ..self.request_base() }
+    }
+
+    /// Prepared statements and portals.
+    pub fn names(&self) -> &Arc<Names> {
+        &self.functions.names
+    }
+
+    pub fn advisory(&self) -> &Arc<SessionLocks> {
+        self.functions.advisory()
+    }
+
+    /// Changes what others see of the session.
+    pub fn show(&self, change: impl FnOnce(&mut Activity)) {
+        self.activity.update(change);
+    }
+
+    /// Changes a setting, and tells the user if that changes nothing else.
+    pub fn set(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<(), PgError> {
+        if let Some(Definition { kind: Kind::Mode(_), .. }) = Settings::definition(name) {
+            let mut changed = self.settings.clone();
+            changed.set(name, value, local)?;
+            self.check_modes(changed.chosen_modes())?;
+        }
+        self.settings.set(name, value, local)?;
+        if let (Some(_), Some(why)) = (value, without_effect(name)) {
+            self.notice(format!("parameter \"{name}\" changes nothing here"), why, None);
+        }
+        if name.eq_ignore_ascii_case("synchronous_commit")
+            && self.settings.get(name).as_deref() == Some("off")
+        {
+            let message = "synchronous_commit = off is the same as local here".to_owned();
+            self.notice(
+                message,
+                "No commit is acknowledged before its shard has it on disk.",
+                None,
+            );
+        }
+        Ok(())
+    }
+
+    /// Functions read settings while the session is busy with a statement: they have a copy.
+    pub fn sync_settings(&self) {
+        self.functions.set_settings(self.settings.clone());
+        let name = self.settings.get("application_name").unwrap_or_default();
+        self.show(|activity| activity.application_name = name);
+    }
+
+    /// What `set_config` did while a statement ran.
+    pub fn take_setting_changes(&mut self) -> Result<(), PgError> {
+        let changes = self.functions.take_changes();
+        if changes.is_empty() {
+            return Ok(());
+        }
+        for (name, value, local) in changes {
+            // A local value ends with its transaction, which was the statement itself.
+            if !local || self.transaction.is_some() {
+                self.set(&name, Some(&value), local)?;
+            } else if Settings::definition(&name).is_none() {
+                self.settings.define_custom(&name)?;
+            }
+        }
+        self.sync_settings();
+        Ok(())
+    }
+
+    /// 25006
+    pub fn refuse_in_read_only(&self, statement: &str) -> Result<(), PgError> {
+        if !self.settings.modes().read_only {
+            return Ok(());
+        }
+        self.settings.check_writes()?;
+        Err(PgError::new(
+            SqlState::READ_ONLY_SQL_TRANSACTION,
+            format!("cannot execute {statement} in a read-only transaction"),
+        ))
+    }
+
+    /// What the client is to be told.
+    pub fn tell(&mut self, notices: impl IntoIterator<Item = Notice>) {
+        self.notices.extend(notices);
+    }
+
+    /// A NOTICE that a statement did less than it says, and why.
+    pub fn notice(&mut self, message: String, detail: &str, hint: Option<&str>) {
+        self.notices.push(Notice {
+            severity: "NOTICE",
+            code: "00000",
+            message,
+            detail: Some(detail.to_owned()),
+            hint: hint.map(str::to_owned),
+        });
+    }
+
+    /// Sends an INFO message.
+    pub fn info(&mut self, message: String) {
+        let (severity, code) = ("INFO", "00000");
+        self.notices.push(Notice { severity, code, message, detail: None, hint: None });
+    }
+
+    /// A WARNING.
+    pub fn warning(&mut self, code: &'static str, message: impl Into<String>) {
+        let (severity, message) = ("WARNING", message.into());
+        self.notices.push(Notice { severity, code, message, detail: None, hint: None });
+    }
+
+    /// All that was said since the last call and that the client wants to hear.
+    pub fn collect_notices(&mut self) -> Vec<Notice> {
+        for message in self.advisory().take_warnings() {
+            self.warning(SqlState::WARNING.0, message);
+        }
+        let mut notices = std::mem::take(&mut self.notices);
+        notices.extend(self.functions.take_notices());
+        notices.retain(|notice| self.settings.wants_message(notice.severity));
+        notices
+    }
+}

@@ -1,0 +1,204 @@
+//! What a session's requests to shards are made of: its settings, its transaction, the time of the
+//! statement.
+//!
+//! COPY FROM has a scope of its own while its data comes in: the wire keeps the session meanwhile.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use cortex_shard_api::{
+    ShardError, ShardId, client::RequestContext, value::check_settings::CheckSettings,
+};
+
+use super::{activity::ActivityHandle, shared::Gateway};
+use crate::{
+    cluster::clock::now_micros,
+    error::{PgError, SqlState},
+    exec::{
+        settings::Settings,
+        transaction::{Block, Transaction, standbys::Unconfirmed},
+    },
+    statement::CommitShield,
+};
+
+/// See the module.
+pub(crate) struct Scope<'s> {
+    pub gateway: &'s Arc<Gateway>,
+    pub settings: &'s mut Settings,
+    pub transaction: &'s mut Option<Transaction>,
+    pub activity: &'s ActivityHandle,
+    pub shield: &'s Arc<CommitShield>,
+    pub statement_micros: i64,
+    /// What followers must have before the client hears of it.
+    pub unconfirmed: &'s mut Vec<Unconfirmed>,
+}
+
+impl<'s> Scope<'s> {
+    pub fn begin(&mut self, block: Block) {
+        *self.transaction = Some(self.new_transaction(block));
+    }
+
+    fn new_transaction(&mut self, block: Block) -> Transaction {
+        self.settings.begin_transaction();
+        let txn = self.gateway.next_txn();
+        self.activity.update(|activity| activity.txn = Some(txn));
+        Transaction::new(txn, block, now_micros())
+    }
+
+    /// The open transaction; begins an implicit one if there is none.
+    pub fn into_transaction(mut self) -> &'s mut Transaction {
+        let open = self.transaction.take();
+        let open = open.unwrap_or_else(|| self.new_transaction(Block::Implicit));
+        self.transaction.insert(open)
+    }
+
+    /// The same for a moment.
+    pub fn ensure_transaction(&mut self) -> &mut Transaction {
+        self.reborrow().into_transaction()
+    }
+
+    fn reborrow(&mut self) -> Scope<'_> {
+        Scope {
+            gateway: self.gateway,
+            settings: self.settings,
+            transaction: self.transaction,
+            activity: self.activity,
+            shield: self.shield,
+            statement_micros: self.statement_micros,
+            unconfirmed: self.unconfirmed,
+        }
+    }
+
+    pub fn request_base(&self) -> RequestContext {
+        request_base(self.settings, self.transaction.as_ref(), self.statement_micros)
+    }
+
+    /// The context of a write or lock: begins a transaction if there is none, and on the shard if
+    /// it is new there.
+    pub fn write_context(&mut self, shard: ShardId) -> Result<RequestContext, PgError> {
+        let is_strict = self.settings.refuses_several_shards();
+        let transaction = self.ensure_transaction();
+        let crosses = transaction.touches_another(shard);
+        if is_strict && crosses {
+            return Err(several_shards());
+        }
+        transaction.touch(shard);
+        let (txn, mark) = (transaction.id, transaction.mark);
+        let lock_timeout = self.settings.lock_limit(crosses);
+        Ok(RequestContext { txn: Some(txn), mark, lock_timeout, ..self.request_base() })
+    }
+
+    /// Under `cortex.multi_shard_writes = 'strict'`, refuses a write on several shards before the
+    /// first of them is asked for anything.
+    pub fn refuse_several(&self, shards: impl IntoIterator<Item = ShardId>) -> Result<(), PgError> {
+        let touched = self.transaction.iter().flat_map(|it| it.touched().iter().copied());
+        let mut all: BTreeSet<ShardId> = touched.chain(shards).collect();
+        all.remove(&ShardId::TEMPORARY);
+        match all.len() > 1 && self.settings.refuses_several_shards() {
+            true => Err(several_shards()),
+            false => Ok(()),
+        }
+    }
+
+    pub fn lock_error(
+        &self,
+        shard: ShardId,
+        context: &RequestContext,
+        error: ShardError,
+    ) -> PgError {
+        lock_error(self.settings, shard, context, error)
+    }
+}
+
+/// What requests to shards have in common.
+pub(crate) fn request_base(
+    settings: &Settings,
+    transaction: Option<&Transaction>,
+    statement_micros: i64,
+) -> RequestContext {
+    RequestContext {
+        txn: None,
+        mark: transaction.map_or(0, |transaction| transaction.mark),
+        snapshot: None,
+        now_micros: transaction.map_or_else(now_micros, |transaction| transaction.started_micros),
+        statement_micros,
+        any_replica: false,
+        lock_timeout: settings.lock_timeout(),
+        timeout: settings.statement_timeout(),
+        check_settings: CheckSettings::of(settings.value_settings()),
+        cancel: None,
+    }
+}
+
+/// A lock that was waited for too long while others are held on another shard counts as a deadlock.
+pub(crate) fn lock_error(
+    settings: &Settings,
+    shard: ShardId,
+    context: &RequestContext,
+    error: ShardError,
+) -> PgError {
+    let crossed = context.lock_timeout != settings.lock_timeout();
+    match error {
+        ShardError::LockNotAvailable { .. } if crossed => ShardError::Deadlock {
+            detail: format!(
+                "A lock on shard {shard} was not granted within cortex.cross_shard_lock_timeout \
+                 while the transaction holds locks on other shards."
+            ),
+        }
+        .into(),
+        error => error.into(),
+    }
+}
+
+/// 0A000 of `cortex.multi_shard_writes = 'strict'`.
+fn several_shards() -> PgError {
+    PgError::new(
+        SqlState::FEATURE_NOT_SUPPORTED,
+        "the transaction would write on more than one shard",
+    )
+    .with_detail("Each shard commits on its own: such a transaction is not atomic.")
+    .with_hint(
+        "Keep a transaction's rows under one shard key, or SET cortex.multi_shard_writes = \
+         'best_effort'.",
+    )
+}
+
+/// Where a lent transaction comes back to.
+pub(crate) type Returned = Arc<Mutex<Option<Transaction>>>;
+
+/// The scope of a COPY FROM, with the session's transaction. That goes back when the COPY ends,
+/// however it ends.
+#[derive(Debug)]
+pub(crate) struct LentScope {
+    pub gateway: Arc<Gateway>,
+    pub settings: Settings,
+    pub transaction: Option<Transaction>,
+    pub activity: Arc<ActivityHandle>,
+    pub shield: Arc<CommitShield>,
+    pub statement_micros: i64,
+    /// Nothing: its transaction commits in the session.
+    pub unconfirmed: Vec<Unconfirmed>,
+    pub returned: Returned,
+}
+
+impl LentScope {
+    pub fn scope(&mut self) -> Scope<'_> {
+        Scope {
+            gateway: &self.gateway,
+            settings: &mut self.settings,
+            transaction: &mut self.transaction,
+            activity: &self.activity,
+            shield: &self.shield,
+            statement_micros: self.statement_micros,
+            unconfirmed: &mut self.unconfirmed,
+        }
+    }
+}
+
+impl Drop for LentScope {
+    fn drop(&mut self) {
+        *self.returned.lock().unwrap_or_else(PoisonError::into_inner) = self.transaction.take();
+    }
+}

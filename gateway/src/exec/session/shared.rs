@@ -1,0 +1,144 @@
+//! What all sessions of a gateway share.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use cortex_planner::catalog::Catalog;
+use cortex_shard_api::{Oid, TxnId};
+use tokio::runtime::Handle;
+
+use super::activity::Activities;
+use crate::{
+    catalog::{MadeRows, statistics::StatisticsCache},
+    cluster::{
+        Shards,
+        advisory_client::AdvisoryLocks,
+        catalog::CatalogStore,
+        clock::now_micros,
+        followers::Followers,
+        moves::{Moves, driver::Timing},
+    },
+    exec::{plans::counters::Counters, read::copies::Copies, transaction::snapshots::Exported},
+    statement::Connections,
+};
+
+/// The gateway as its sessions see it.
+#[derive(Debug)]
+pub struct Gateway {
+    pub(crate) shards: Shards,
+    pub(crate) followers: Followers,
+    pub(crate) store: Arc<CatalogStore>,
+    pub(crate) activities: Arc<Activities>,
+    pub(crate) copies: Arc<Copies>,
+    pub(crate) moves: Arc<Moves>,
+    pub(crate) advisory: Arc<AdvisoryLocks>,
+    /// Where analytic queries run, so that a long one does not hold up the connections.
+    pub(crate) queries: Handle,
+    pub(crate) statistics: Arc<StatisticsCache>,
+    pub counters: Arc<Counters>,
+    /// When the process began to serve, in microseconds since 1970-01-01 UTC.
+    pub(crate) started_micros: i64,
+    connections: OnceLock<Arc<dyn Connections>>,
+    next_txn: AtomicU64,
+    /// Rows of system relations over the published catalog, made once for each version and database.
+    made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
+    /// What transactions have exported.
+    pub(crate) snapshots: Exported,
+    /// A version of the catalog, and the next transaction's number when somebody asked for it
+    /// first.
+    catalog_txn: Mutex<(u64, TxnId)>,
+}
+
+impl Gateway {
+    pub fn new(store: Arc<CatalogStore>, queries: Handle) -> Gateway {
+        Gateway::with_timing(store, queries, Timing::default())
+    }
+
+    /// A gateway whose moves are in more or less of a hurry.
+    pub fn with_timing(store: Arc<CatalogStore>, queries: Handle, timing: Timing) -> Gateway {
+        let cluster = store.cluster();
+        let catalog = store.current();
+        let outdated = catalog.outdated_indexes();
+        let names: Vec<&str> = outdated
+            .map(|(table, position)| table.descriptor.indexes[position].name.as_str())
+            .collect();
+        if !names.is_empty() {
+            tracing::warn!(
+                indexes = names.join(", "),
+                "functions in these indexes have another meaning now: no query uses them before REINDEX"
+            );
+        }
+        Gateway {
+            moves: Moves::start(store.clone(), timing),
+            copies: Arc::new(Copies::new(store.clone())),
+            advisory: store.advisory().clone(),
+            shards: cluster.shards.clone(),
+            followers: Followers::default(),
+            statistics: StatisticsCache::new(cluster.shards.clone()),
+            // No other gateway, and no other start of this one, has these.
+            next_txn: AtomicU64::new(cluster.first_txn()),
+            store,
+            activities: Arc::default(),
+            queries,
+            counters: Arc::default(),
+            made: Mutex::default(),
+            snapshots: Exported::default(),
+            catalog_txn: Mutex::default(),
+            started_micros: now_micros(),
+            connections: OnceLock::new(),
+        }
+    }
+
+    /// The server in front says what its connections are. A second one would be another gateway's.
+    pub(crate) fn attach(&self, connections: Arc<dyn Connections>) {
+        let _ = self.connections.set(connections);
+    }
+
+    /// The connections of the server in front; `None` without one.
+    pub(crate) fn connections(&self) -> Option<&Arc<dyn Connections>> {
+        self.connections.get()
+    }
+
+    /// Rows made of a catalog version. A transaction's own version shares its number with the
+    /// published one, and so gets rows of its own.
+    pub(crate) fn made_rows(&self, catalog: &Arc<Catalog>) -> Arc<MadeRows> {
+        let database = catalog.current_database();
+        if !Arc::ptr_eq(catalog, &self.catalog_of(database)) {
+            return Arc::default();
+        }
+        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        if made.0 != catalog.version {
+            *made = (catalog.version, BTreeMap::new());
+        }
+        made.1.entry(database).or_default().clone()
+    }
+
+    /// A number that grows with each version of the catalog: no transaction that had one when the
+    /// version before was seen has a greater one.
+    pub(crate) fn catalog_txn(&self) -> TxnId {
+        let version = self.store.version();
+        let mut known = self.catalog_txn.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.0 != version {
+            *known = (version, TxnId(self.next_txn.load(Ordering::Relaxed)));
+        }
+        known.1
+    }
+
+    pub(crate) fn next_txn(&self) -> TxnId {
+        TxnId(self.next_txn.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        self.store.current()
+    }
+
+    /// The same as the sessions of a database see it.
+    pub(crate) fn catalog_of(&self, database: Oid) -> Arc<Catalog> {
+        self.store.seen_from(database, self.store.current())
+    }
+}

@@ -1,0 +1,65 @@
+//! Delivers cancel and terminate requests to a session of this gateway or of another one.
+
+use std::{sync::Arc, time::Duration};
+
+use cortex_shard_api::{
+    backend::{BackendSignal, SignalKind, prefix_of, process_prefix},
+    cluster::ClusterError,
+};
+
+use super::shared::Gateway;
+
+/// The protocol version from which the meta process forwards signals.
+const SIGNALS_VERSION: u32 = 13;
+
+/// How long the meta process holds a request for signals while it has none.
+const POLL_WAIT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+impl Gateway {
+    pub(crate) fn process_prefix(&self) -> i32 {
+        let cluster = self.store.cluster();
+        // A process that is its own cluster has an empty address, and small IDs are easier to read.
+        let is_alone = cluster.members().members.iter().all(|member| member.address.is_empty());
+        if is_alone { 0 } else { process_prefix(cluster.number()) }
+    }
+
+    /// Signals a session. Returns false if the cluster has no such session.
+    pub(crate) async fn signal(&self, signal: BackendSignal) -> Result<bool, ClusterError> {
+        let cluster = self.store.cluster();
+        if prefix_of(signal.process_id) == self.process_prefix()
+            || cluster.members().version < SIGNALS_VERSION
+        {
+            return Ok(self.signal_own(signal));
+        }
+        cluster.meta().signal_backend(signal).await
+    }
+
+    fn signal_own(&self, BackendSignal { process_id, kind }: BackendSignal) -> bool {
+        self.connections().is_some_and(|connections| match kind {
+            SignalKind::Probe => connections.addresses(process_id).is_some(),
+            SignalKind::Cancel => connections.cancel(process_id),
+            SignalKind::CancelWithKey(secret) => connections.cancel_with_key(process_id, secret),
+            SignalKind::Terminate => connections.terminate(process_id),
+        })
+    }
+
+    /// Delivers the signals that other gateways send, until the future is dropped.
+    pub(crate) async fn receive_signals(self: Arc<Self>) {
+        let (cluster, mut answers) = (self.store.cluster(), Vec::new());
+        loop {
+            let taken = match cluster.members().version >= SIGNALS_VERSION {
+                true => {
+                    cluster.meta().take_signals(std::mem::take(&mut answers), POLL_WAIT).await.ok()
+                }
+                false => None,
+            };
+            match taken {
+                Some(taken) => {
+                    answers.extend(taken.into_iter().map(|(id, it)| (id, self.signal_own(it))));
+                }
+                None => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+}

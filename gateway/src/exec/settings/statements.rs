@@ -1,0 +1,119 @@
+//! SET, RESET, SHOW, and what ALTER ROLE ... SET takes. Not here: which settings there are and what
+//! they take (`settings`).
+
+use std::sync::Arc;
+
+use cortex_planner::bind::ddl::{AlterDefaults, DdlCommand, DefaultsChange};
+use cortex_shard_api::Datum;
+
+use super::{DEFINITIONS, Definition, Settings, unrecognized};
+use crate::{
+    error::PgError,
+    exec::{plans::prepare::text_columns, session::Session},
+    parse::{SetScope, SetValue},
+    statement::{Execution, Prepared, RowSource, RowsTag},
+};
+
+impl Session {
+    pub(crate) fn run_set(
+        &mut self,
+        name: &str,
+        value: &SetValue,
+        scope: SetScope,
+    ) -> Result<Execution, PgError> {
+        let local = scope == SetScope::Local;
+        if local && !self.in_any_block() {
+            self.warning("25P01", "SET LOCAL can only be used in transaction blocks");
+        }
+        if local && self.transaction.is_none() {
+            return Ok(Execution::command("SET"));
+        }
+        let text = match value {
+            SetValue::Default => None,
+            SetValue::Values(values) => Some(joined(name, values)),
+        };
+        self.set(name, text.as_deref(), local)?;
+        self.sync_settings();
+        Ok(Execution::command("SET"))
+    }
+
+    /// `ALTER ROLE ... SET` and its like with a name and a value that sessions can begin with;
+    /// `None` for other commands.
+    pub(crate) fn with_good_default(
+        &self,
+        command: &DdlCommand,
+    ) -> Result<Option<DdlCommand>, PgError> {
+        let DdlCommand::AlterDefaults(alter) = command else { return Ok(None) };
+        let shown = |name: &str| match Settings::definition(name) {
+            Some(definition) => Ok(definition.name.to_owned()),
+            // Its own check tells names that nobody may make up.
+            None => self.settings.check_default(name, "").map(|()| name.to_owned()),
+        };
+        let change = match &alter.change {
+            DefaultsChange::Set { name, values } => {
+                let name = shown(name)?;
+                let value = match values {
+                    Some(values) => joined(&name, values),
+                    None => self.settings.get(&name).ok_or_else(|| unrecognized(&name))?,
+                };
+                self.settings.check_default(&name, &value)?;
+                DefaultsChange::Set { name, values: Some(vec![value]) }
+            }
+            DefaultsChange::Reset(name) => DefaultsChange::Reset(shown(name)?),
+            DefaultsChange::ResetAll => DefaultsChange::ResetAll,
+        };
+        Ok(Some(DdlCommand::AlterDefaults(AlterDefaults { change, ..alter.clone() })))
+    }
+
+    pub(crate) fn run_reset(&mut self, name: Option<&str>) -> Result<Execution, PgError> {
+        match name {
+            Some(name) => self.set(name, None, false)?,
+            None => self.settings.reset_all(),
+        }
+        self.sync_settings();
+        Ok(Execution::command("RESET"))
+    }
+
+    pub(crate) fn run_show(
+        &mut self,
+        name: Option<&str>,
+        prepared: &Arc<Prepared>,
+    ) -> Result<Execution, PgError> {
+        let text = |value: &str| Datum::Text(value.into());
+        let rows = match name {
+            Some(name) => {
+                let value = self.settings.get(name).ok_or_else(|| unrecognized(name))?;
+                vec![vec![text(&value)]]
+            }
+            None => {
+                let mut shown: Vec<&Definition> = DEFINITIONS.iter().collect();
+                shown.sort_by_key(|definition| definition.name.to_ascii_lowercase());
+                let value = |it: &Definition| self.settings.get(it.name).unwrap_or_default();
+                shown
+                    .into_iter()
+                    .map(|it| vec![text(it.name), text(&value(it)), text(it.description)])
+                    .collect()
+            }
+        };
+        let columns = match &prepared.columns {
+            Some(columns) => columns.clone(),
+            None => text_columns(&["setting"]),
+        };
+        let rows = RowSource::Rows(rows.into_iter());
+        Ok(Execution::Rows { columns, rows, tag: RowsTag::Word("SHOW") })
+    }
+}
+
+/// A list as one value.
+fn joined(name: &str, values: &[String]) -> String {
+    if !name.eq_ignore_ascii_case("search_path") {
+        return values.join(", ");
+    }
+    values.iter().map(|it| quote_if_needed(it)).collect::<Vec<_>>().join(", ")
+}
+
+/// An item of search_path as it is shown: quoted where folding would change it.
+fn quote_if_needed(name: &str) -> String {
+    let plain = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+    if plain && !name.is_empty() { name.to_owned() } else { format!("\"{name}\"") }
+}

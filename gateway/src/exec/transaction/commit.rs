@@ -1,0 +1,171 @@
+//! How a session's transaction begins and ends.
+//!
+//! Not here: the statements that say so (`block`), what a commit over several shards comes to
+//! (`transaction`).
+
+use cortex_shard_api::{ShardId, client::RequestContext};
+
+use super::{Block, Transaction};
+use crate::{catalog::CatalogTransaction, error::PgError, exec::session::Session};
+
+impl Session {
+    pub(crate) fn begin(&mut self, block: Block) {
+        self.scope().begin(block);
+    }
+
+    /// The open transaction; begins an implicit one if there is none.
+    pub(crate) fn ensure_transaction(&mut self) -> &mut Transaction {
+        self.scope().into_transaction()
+    }
+
+    /// Ends the transaction. What can refuse it comes before anything is committed: constraints
+    /// that wait, the rest of cursors WITH HOLD, the gateway's lease on its advisory locks, fences
+    /// on the shards of changed tables. Then the rows commit, each shard by itself, and last the
+    /// catalog, which is the commit point of schema changes.
+    pub(crate) async fn commit(&mut self) -> Result<(), PgError> {
+        let holdable = self.names().holdable();
+        if let Some(transaction) = &mut self.transaction
+            && !transaction.failed
+            && !(transaction.put_off.is_empty() && holdable.is_empty())
+        {
+            // A COMMIT that is cancelled meanwhile ends the transaction, too.
+            transaction.block = Block::Implicit;
+            if let Err(error) = Box::pin(self.finish_statements(&holdable)).await {
+                self.rollback().await;
+                return Err(error);
+            }
+        }
+        let Some(mut transaction) = self.transaction.take() else { return Ok(()) };
+        self.names().close_unheld();
+        if transaction.failed {
+            self.abandon(transaction).await;
+            return Ok(());
+        }
+        let prepared = self.temporary.prepare_commit().await;
+        if let Err(error) = prepared.and_then(|()| self.advisory().check()) {
+            self.abandon(transaction).await;
+            return Err(error);
+        }
+        let mut ddl = self.ddl.take();
+        // From here on the client gets the outcome, whoever would cancel the statement.
+        let _shield = self.shield.raise();
+        if let Some(ddl) = &mut ddl
+            && let Err(error) = Box::pin(self.fence_changed_tables(ddl, &mut transaction)).await
+        {
+            self.abandon(transaction).await;
+            return Err(error);
+        }
+        let has_written = !transaction.touched().is_empty();
+        // Before SET LOCAL ends.
+        let unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
+        let result = self.commit_everywhere(transaction, ddl).await;
+        self.names().end_transaction(result.is_ok());
+        if has_written && result.is_ok() {
+            self.shield.settle();
+            self.unconfirmed.extend(unconfirmed);
+        }
+        match result {
+            Ok(()) => self.temporary.commit(),
+            Err(_) => self.temporary.rollback(),
+        }
+        self.advisory().end_transaction().await;
+        self.settings.end_transaction(result.is_ok());
+        self.sync_settings();
+        result
+    }
+
+    /// What statements of the transaction have left for its end.
+    async fn finish_statements(&mut self, holdable: &[String]) -> Result<(), PgError> {
+        self.check_deferred(None).await?;
+        self.hold_cursors(holdable).await
+    }
+
+    /// Shards refuse requests for the tables as they were before the transaction's schema changes.
+    async fn fence_changed_tables(
+        &self,
+        ddl: &mut CatalogTransaction,
+        transaction: &mut Transaction,
+    ) -> Result<(), PgError> {
+        let mark = transaction.next_mark();
+        let request = RequestContext { txn: Some(transaction.id), mark, ..self.request_base() };
+        let fenced = ddl.fence(&request, || self.advisory().check()).await;
+        ddl.shards().for_each(|shard| transaction.touch(shard));
+        fenced
+    }
+
+    /// Rows on every shard, then the catalog.
+    async fn commit_everywhere(
+        &self,
+        transaction: Transaction,
+        ddl: Option<CatalogTransaction>,
+    ) -> Result<(), PgError> {
+        let txn = transaction.id;
+        // A schema change may have filled storage of reference tables wherever it went.
+        let changed = if ddl.is_some() { transaction.touched() } else { transaction.references() };
+        let changed = changed.clone();
+        let limit = self.settings.statement_timeout();
+        let committed = transaction.commit(&self.gateway.shards, limit).await;
+        // Whatever became of it: who looks for it by way of a copy must find it.
+        changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
+        let result = match (committed, ddl) {
+            (Ok(()), Some(ddl)) => Box::pin(ddl.commit()).await.map(drop),
+            (Err(error), Some(ddl)) => {
+                ddl.failed();
+                Err(error)
+            }
+            (committed, None) => committed,
+        };
+        self.gateway.store.locks().release(txn);
+        result
+    }
+
+    pub(crate) async fn rollback(&mut self) {
+        self.note_changed_shards();
+        if let Some(transaction) = self.transaction.take() {
+            self.abandon(transaction).await;
+        }
+    }
+
+    async fn abandon(&mut self, transaction: Transaction) {
+        // Nobody knows the transaction any more: who dropped this would leave its locks for ever.
+        // It takes a second at the most.
+        let _shield = self.shield.raise();
+        self.names().end_transaction(false);
+        self.release(&transaction).await;
+        self.settings.end_transaction(false);
+        self.sync_settings();
+    }
+
+    /// Undoes the transaction's writes and schema changes, and releases all its locks.
+    async fn release(&mut self, transaction: &Transaction) {
+        self.ddl = None;
+        self.temporary.rollback();
+        transaction.rollback(&self.gateway.shards).await;
+        self.gateway.store.locks().release(transaction.id);
+        self.advisory().end_transaction().await;
+    }
+
+    /// Marks a transaction block as failed. As in PostgreSQL, the locks that no savepoint can keep
+    /// are released now, and not only at ROLLBACK.
+    pub(crate) async fn fail_block(&mut self) {
+        let Some(mut transaction) = self.transaction.take_if(|it| !it.failed) else { return };
+        transaction.failed = true;
+        match transaction.undo_last_savepoint(&self.gateway.shards).await {
+            Some(mark) => self.advisory().return_to(mark).await,
+            None => self.release(&transaction).await,
+        }
+        self.transaction = Some(transaction);
+    }
+
+    /// The transaction ends on every shard that its schema changes reached, also those of a command
+    /// that was interrupted.
+    pub(crate) fn note_changed_shards(&mut self) {
+        let Some(transaction) = &mut self.transaction else { return };
+        if let Some(ddl) = &self.ddl {
+            ddl.shards().for_each(|shard| transaction.touch(shard));
+        }
+        if self.temporary.take_reached() {
+            transaction.touch(ShardId::TEMPORARY);
+        }
+    }
+}

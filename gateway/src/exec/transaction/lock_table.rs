@@ -1,0 +1,198 @@
+//! LOCK TABLE: locks in the shards that have the table, so they hold over all gateways, until the
+//! transaction ends.
+//!
+//! What writers and schema changes take there conflicts with the modes as in PostgreSQL. Readers
+//! take nothing: ACCESS EXCLUSIVE keeps out everybody but them, and they see what was committed
+//! before.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use cortex_planner::catalog::{Relation, Table};
+use cortex_shard_api::{Oid, ShardError, ShardId, TableMode, client::TableLock};
+
+use super::snapshots::schema_changed;
+use crate::{
+    error::{PgError, SqlState},
+    exec::session::{Session, scope::lock_error},
+    parse::LockTable,
+    statement::Execution,
+};
+
+/// Tables of one statement; pg_dump names one in each, its successors all that they dump.
+const TABLES_MAX: usize = 10_000;
+
+impl Session {
+    pub async fn run_lock_table(&mut self, lock: &LockTable) -> Result<Execution, PgError> {
+        if !self.in_any_block() {
+            self.require_block("LOCK TABLE")?;
+        }
+        if lock.tables.len() > TABLES_MAX {
+            return Err(PgError::new(
+                SqlState::PROGRAM_LIMIT_EXCEEDED,
+                format!("LOCK TABLE takes at most {TABLES_MAX} tables at a time"),
+            ));
+        }
+        for name in &lock.tables {
+            self.shared_catalog().check_database_of(name)?;
+            match self.view_named(name) {
+                Some(view) => self.lock_view(view, lock).await?,
+                None => self.lock_table(name, lock).await?,
+            }
+        }
+        Ok(Execution::Command("LOCK TABLE".to_owned()))
+    }
+
+    /// Locks a view and, as in PostgreSQL, every view and table below it.
+    async fn lock_view(&mut self, view: Oid, lock: &LockTable) -> Result<(), PgError> {
+        let catalog = self.catalog();
+        let (mut pending, mut seen) = (vec![view], BTreeSet::new());
+        while let Some(oid) = pending.pop() {
+            if !seen.insert(oid) {
+                continue;
+            }
+            match (catalog.views.get(&oid), catalog.tables.get(&oid)) {
+                (Some(view), None) => {
+                    self.lock_in_gateway(oid, &view.name, lock).await?;
+                    pending.extend(&view.depends_on);
+                }
+                (None, Some(table)) => {
+                    let name = [table.descriptor.schema.clone(), table.descriptor.name.clone()];
+                    self.lock_table(&name, lock).await?;
+                }
+                // PostgreSQL does not lock materialized views and sequences either.
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn lock_in_gateway(
+        &mut self,
+        oid: Oid,
+        name: &str,
+        lock: &LockTable,
+    ) -> Result<(), PgError> {
+        let (txn, wanted) = (self.ensure_transaction().id, TableLock::Mode(lock.mode));
+        let locks = self.gateway.store.locks();
+        if locks.try_lock(txn, oid, wanted) {
+            return Ok(());
+        }
+        if lock.nowait {
+            return Err(not_at_once(name));
+        }
+        locks.lock(txn, oid, wanted, self.settings.lock_timeout()).await
+    }
+
+    async fn lock_table(&mut self, name: &[String], lock: &LockTable) -> Result<(), PgError> {
+        if lock.mode == TableMode::AccessShare && self.is_system_relation(name) {
+            // What a reader has of the catalog is one version, which nobody changes.
+            return Ok(());
+        }
+        let mut locked: BTreeSet<ShardId> = BTreeSet::new();
+        loop {
+            let table = self.lockable(name)?;
+            let oid = table.descriptor.oid;
+            self.lock_in_gateway(oid, &table.descriptor.name, lock).await?;
+            for shard in table.descriptor.written_shards() {
+                if locked.insert(shard) {
+                    self.lock_on_shard(shard, &table, lock).await?;
+                }
+            }
+            // Until now another gateway may have changed the table, or moved it to shards that know
+            // nothing of the lock.
+            match &mut self.ddl {
+                Some(ddl) => drop(ddl.catch_up().await?),
+                None => drop(self.gateway.store.refresh().await?),
+            }
+            let now = self.lockable(name)?.descriptor.clone();
+            if now.oid == oid && now.written_shards().iter().all(|shard| locked.contains(shard)) {
+                return Ok(());
+            }
+            if now.oid != oid {
+                locked.clear();
+            }
+        }
+    }
+
+    async fn lock_on_shard(
+        &mut self,
+        shard: ShardId,
+        table: &Table,
+        lock: &LockTable,
+    ) -> Result<(), PgError> {
+        let client = self.gateway.shards.get(shard)?;
+        let mut context = self.scope().write_context(shard)?;
+        if lock.nowait {
+            context.lock_timeout = Some(Duration::ZERO);
+        }
+        let mode = TableLock::Mode(lock.mode);
+        match client.lock_table(&context, table.descriptor.oid, mode).await {
+            Ok(()) => Ok(()),
+            Err(ShardError::LockNotAvailable { .. }) if lock.nowait => {
+                Err(not_at_once(&table.descriptor.name))
+            }
+            Err(error) => Err(lock_error(&self.settings, shard, &context, error)),
+        }
+    }
+
+    fn relation_named(&self, parts: &[String]) -> Option<Relation> {
+        match parts {
+            [name] => self.namespace().relation(None, name),
+            [schema, name] | [_, schema, name] => self.namespace().relation(Some(schema), name),
+            _ => None,
+        }
+    }
+
+    fn is_system_relation(&self, parts: &[String]) -> bool {
+        matches!(self.relation_named(parts), Some(Relation::System(_)))
+    }
+
+    fn view_named(&self, parts: &[String]) -> Option<Oid> {
+        match self.relation_named(parts)? {
+            Relation::View(view) => Some(view.oid),
+            _ => None,
+        }
+    }
+
+    /// The table of this name as it is now.
+    fn lockable(&self, parts: &[String]) -> Result<Arc<Table>, PgError> {
+        let (schema, name) = match parts {
+            [name] => (None, name),
+            [schema, name] | [_, schema, name] => (Some(schema.as_str()), name),
+            _ => {
+                return Err(PgError::new(
+                    SqlState::SYNTAX_ERROR,
+                    format!("improper relation name (too many dotted names): {}", parts.join(".")),
+                ));
+            }
+        };
+        let namespace = self.namespace();
+        match namespace.relation(schema, name) {
+            Some(Relation::Table(table)) => Ok(table),
+            // A table was replaced by a view while the statement waited.
+            Some(Relation::View(_)) => Err(schema_changed()),
+            Some(Relation::System(_)) => Err(PgError::unsupported(
+                format!("LOCK TABLE of the system relation \"{name}\" is not supported"),
+                "Schema changes wait for each other by themselves.",
+            )),
+            Some(Relation::Sequence(_)) => Err(not_a_table(name)),
+            None if namespace.index(schema, name).is_some() => Err(not_a_table(name)),
+            None => Err(PgError::new(
+                SqlState::UNDEFINED_TABLE,
+                format!("relation \"{}\" does not exist", parts.join(".")),
+            )),
+        }
+    }
+}
+
+fn not_a_table(name: &str) -> PgError {
+    PgError::new(SqlState::WRONG_OBJECT_TYPE, format!("\"{name}\" is not a table or view"))
+}
+
+/// NOWAIT
+fn not_at_once(name: &str) -> PgError {
+    PgError::new(
+        SqlState::LOCK_NOT_AVAILABLE,
+        format!("could not obtain lock on relation \"{name}\""),
+    )
+}

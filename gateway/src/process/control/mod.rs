@@ -1,0 +1,208 @@
+//! The operator's controls of a server process: limits, reload, health checks and shutdown.
+//!
+//! The binary calls `start` once. Without it, as in tests and simulations, the other functions do
+//! nothing.
+
+mod health;
+
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicI64, Ordering},
+    },
+};
+
+use anyhow::{Context, Result, anyhow, bail};
+use parking_lot::Mutex;
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::health::Health;
+pub(crate) use self::health::Subject;
+use crate::{
+    cluster::clock::now_micros,
+    config::{Config, GatewayConfig, NodeConfig, NodeTls, ProcessConfig},
+    listener::{Gate, PortSettings},
+    run::{SqlPort, say},
+    tls,
+};
+
+/// The configuration of a process, as far as this module applies or compares it.
+pub struct Settings {
+    process: ProcessConfig,
+    data_dir: Option<PathBuf>,
+    port: Option<SqlPort>,
+    cluster_tls: Option<NodeTls>,
+    /// The settings that only a restart changes, by name.
+    fixed: Vec<(&'static str, String)>,
+}
+
+impl Settings {
+    pub fn of_start(config: &Config, process: ProcessConfig) -> Settings {
+        let fixed =
+            vec![("listen", config.listen.clone()), ("shards", format!("{:?}", config.shards))];
+        let (data_dir, port) = (Some(config.data_dir.clone()), Some(config.into()));
+        Settings { process, data_dir, port, cluster_tls: None, fixed }
+    }
+
+    pub fn of_gateway(config: &GatewayConfig, process: ProcessConfig) -> Settings {
+        let fixed = vec![
+            ("listen", config.listen.clone()),
+            ("join", config.join.clone()),
+            ("advertise", format!("{:?}", config.advertise)),
+        ];
+        let (port, cluster_tls) = (Some(config.into()), config.node_tls.clone());
+        Settings { process, data_dir: None, port, cluster_tls, fixed }
+    }
+
+    pub fn of_node(config: &NodeConfig, process: ProcessConfig) -> Settings {
+        let fixed = vec![
+            ("listen", config.listen.clone()),
+            ("join", format!("{:?}", config.join)),
+            ("advertise", format!("{:?}", config.advertise)),
+        ];
+        let (data_dir, cluster_tls) = (Some(config.data_dir.clone()), config.tls.clone());
+        Settings { process, data_dir, port: None, cluster_tls, fixed }
+    }
+
+    fn needing_restart(&self) -> Vec<(&'static str, String)> {
+        let ProcessConfig { memory, temp_dir, health, .. } = &self.process;
+        let common = [
+            ("data_dir", format!("{:?}", self.data_dir)),
+            ("memory", format!("{memory:?}")),
+            ("temp_dir", format!("{temp_dir:?}")),
+            ("health", format!("{health:?}")),
+            ("cluster_ca", self.cluster_tls.is_some().to_string()),
+        ];
+        self.fixed.iter().cloned().chain(common).collect()
+    }
+
+    fn port_settings(&self) -> Result<Option<PortSettings>> {
+        let Some(port) = &self.port else { return Ok(None) };
+        Ok(Some(PortSettings {
+            tls: port.tls.as_ref().map(tls::acceptor).transpose()?,
+            end_point: port.tls.as_ref().map(tls::end_point).transpose()?.flatten(),
+            connections_max: port.connections_max,
+            n_reserved: self.process.n_reserved(port.connections_max)?,
+            grace: self.process.drain_timeout.unwrap_or(port.shutdown_grace),
+        }))
+    }
+}
+
+struct Process {
+    /// Reads the flags, the environment and the files again.
+    load: Box<dyn Fn() -> Result<Settings> + Send + Sync>,
+    started_with: Settings,
+    /// The last configuration that was applied. Its lock serializes reloads.
+    current: Mutex<ProcessConfig>,
+    gate: OnceLock<Gate>,
+    health: Arc<Health>,
+    reloaded_micros: AtomicI64,
+}
+
+static PROCESS: OnceLock<Process> = OnceLock::new();
+
+/// Applies the limits, serves health checks, and calls `load` again on each SIGHUP.
+pub async fn start(load: impl Fn() -> Result<Settings> + Send + Sync + 'static) -> Result<()> {
+    let mut hangups = signal(SignalKind::hangup()).context("cannot listen to signals")?;
+    let settings = load()?;
+    if let Some(bytes) = settings.process.memory {
+        cortex_limits::process::set_limit(bytes);
+    }
+    if let Some(path) = &settings.process.temp_dir {
+        cortex_limits::spill::prepare_directory(path)
+            .with_context(|| format!("cannot use {} for temporary files", path.display()))?;
+    }
+    if let Some(path) = settings.process.temp_dir.as_ref().or(settings.data_dir.as_ref()) {
+        cortex_limits::spill::set_directory(path.clone());
+    }
+    let health = Arc::<Health>::default();
+    if let Some(listen) = &settings.process.health {
+        health.serve(listen).await?;
+    }
+    let current = Mutex::new(settings.process.clone());
+    let (load, gate, reloaded_micros) = (Box::new(load), OnceLock::new(), AtomicI64::new(0));
+    if PROCESS
+        .set(Process { load, started_with: settings, current, gate, health, reloaded_micros })
+        .is_err()
+    {
+        bail!("the process is already running");
+    }
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            if let Err(error) = reload() {
+                say(format_args!("{error:#}"));
+            }
+        }
+    });
+    Ok(())
+}
+
+/// Reads the configuration and the certificates again. After an error, nothing has changed.
+pub(crate) fn reload() -> Result<()> {
+    let Some(process) = PROCESS.get() else { return Ok(()) };
+    let mut current = process.current.lock();
+    let reloaded = (process.load)().and_then(|settings| {
+        let port = settings.port_settings()?;
+        if let Some(tls) = &settings.cluster_tls {
+            tls.clone().renew_process().map_err(|error| anyhow!(error))?;
+        }
+        if let Some((gate, port)) = process.gate.get().zip(port) {
+            gate.configure(port);
+        }
+        Ok(settings)
+    });
+    let settings =
+        reloaded.context("could not reload the configuration; the old one stays in use")?;
+    let (old, new) = (process.started_with.needing_restart(), settings.needing_restart());
+    for (name, _) in new.iter().filter(|setting| !old.contains(setting)) {
+        say(format_args!("{name} cannot be changed without restarting the server"));
+    }
+    *current = settings.process;
+    process.reloaded_micros.store(now_micros(), Ordering::Relaxed);
+    say("reloaded the configuration and the certificates");
+    Ok(())
+}
+
+/// Returns the time of the last reload, or 0.
+pub(crate) fn reloaded_micros() -> i64 {
+    PROCESS.get().map_or(0, |process| process.reloaded_micros.load(Ordering::Relaxed))
+}
+
+/// Returns the directory of `--temp-dir`.
+pub(crate) fn temp_dir() -> Option<PathBuf> {
+    PROCESS.get()?.started_with.process.temp_dir.clone()
+}
+
+/// Configures the SQL port, now and after each reload.
+pub(crate) fn control_port(gate: &Gate) -> Result<()> {
+    if let Some(process) = PROCESS.get()
+        && let Some(port) = process.started_with.port_settings()?
+    {
+        process.gate.get_or_init(|| gate.clone()).configure(port);
+    }
+    Ok(())
+}
+
+/// Makes the health checks describe a process that has finished starting.
+pub(crate) fn report_health(subject: Subject) {
+    PROCESS.get().inspect(|process| process.health.set(Some(subject)));
+}
+
+/// Makes the health checks fail. With `waits`, also gives load balancers time to notice.
+pub(crate) async fn announce_shutdown(waits: bool) {
+    let Some(process) = PROCESS.get() else { return };
+    process.health.set(None);
+    let delay = process.current.lock().drain_delay;
+    if waits && !delay.is_zero() {
+        say(format_args!("health checks fail from now on; stopping in {} s", delay.as_secs()));
+        tokio::time::sleep(delay).await;
+    }
+}
+
+/// Makes the files that the process creates private to its user.
+#[expect(unsafe_code, reason = "the standard library has no umask")]
+pub fn keep_files_private() {
+    // SAFETY: the call has no preconditions and cannot fail.
+    unsafe { libc::umask(0o077) };
+}

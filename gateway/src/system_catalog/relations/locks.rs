@@ -1,0 +1,67 @@
+//! pg_locks: the table locks of this gateway; advisory locks and those of the catalog's objects
+//! over all gateways.
+
+use cortex_planner::catalog::edit::DATABASE;
+use cortex_shard_api::{Datum, Oid, TxnId, ValueError, advisory::AdvisoryEntry, client::TableLock};
+
+use super::rows::{Rows, oid, text};
+use crate::{catalog::SessionInfo, cluster::catalog::objects};
+
+pub async fn pg_locks(session: &dyn SessionInfo, rows: &mut Rows) -> Result<(), ValueError> {
+    let sessions = session.activities();
+    let database = oid(session.catalog().current_database());
+    let process = |txn: TxnId| {
+        let found = sessions.iter().find(|it| it.txn == Some(txn));
+        found.map_or(Datum::Null, |it| Datum::Int4(it.process_id))
+    };
+    for (table, txn, lock, granted) in session.store().locks().snapshot() {
+        let mode = match lock {
+            TableLock::Shared => "RowExclusiveLock",
+            TableLock::Exclusive => "AccessExclusiveLock",
+            TableLock::Mode(mode) => mode.lock_name(),
+        };
+        rows.push([
+            ("locktype", text("relation")),
+            ("database", database.clone()),
+            ("relation", oid(table)),
+            ("virtualtransaction", text(txn.to_string())),
+            ("pid", process(txn)),
+            ("mode", text(mode)),
+            ("granted", Datum::Bool(granted)),
+            ("fastpath", Datum::Bool(false)),
+        ]);
+    }
+    for AdvisoryEntry { gateway, request, is_granted } in session.advisory_locks().await {
+        let key = request.lock.key;
+        let (kind, class, object, form) = match objects::shown(&key) {
+            Some((kind, class, object)) => (kind, class.0, object.0, 0),
+            None => ("advisory", key.class, key.object, key.form.into()),
+        };
+        let relation = if kind == "relation" { oid(Oid(object)) } else { Datum::Null };
+        let mode = match (kind, request.lock.is_shared) {
+            ("relation", true) => "AccessShareLock",
+            ("relation", false) => "AccessExclusiveLock",
+            _ => request.lock.mode_name(),
+        };
+        let database = match (kind, key.database) {
+            ("advisory", 0) => oid(DATABASE),
+            ("advisory", other) => oid(Oid(other)),
+            _ => database.clone(),
+        };
+        rows.push([
+            ("locktype", text(kind)),
+            ("database", database),
+            ("relation", relation),
+            ("classid", Datum::Oid(class)),
+            ("objid", Datum::Oid(object)),
+            ("objsubid", Datum::Int2(form)),
+            // Sessions of two gateways may have one process number.
+            ("virtualtransaction", text(format!("{gateway}/{}", request.session))),
+            ("pid", Datum::Int4(request.process_id)),
+            ("mode", text(mode)),
+            ("granted", Datum::Bool(is_granted)),
+            ("fastpath", Datum::Bool(false)),
+        ]);
+    }
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! `FROM a, b JOIN LATERAL (... a.x ...)`: the items before a comma, as the join behind it sees them.
+//!
+//! LATERAL items of the join may name them. From the first one that does, they are part of the join's plan, which changes nothing: an
+//! inner join with all of them, and a left join as well, gives the same rows inside as outside. Conditions of the join do not see
+//! them in either case.
+
+use datafusion::{
+    common::{Column, JoinType},
+    logical_expr::{LogicalPlan, LogicalPlanBuilder},
+};
+
+use super::FromItem;
+use crate::{PlanError, bind::Scope, query::engine_error};
+
+/// See the module.
+pub(super) struct Before {
+    scope: Scope,
+    /// `None` once the join has them.
+    plan: Option<LogicalPlan>,
+    is_named: bool,
+}
+
+impl Before {
+    pub fn new(items: Option<FromItem>) -> Before {
+        match items {
+            Some(FromItem { plan, scope }) => Before { scope, plan: Some(plan), is_named: false },
+            None => Before { scope: Scope::empty(), plan: None, is_named: false },
+        }
+    }
+
+    pub fn scope(&self) -> &Scope {
+        &self.scope
+    }
+
+    /// The items, for a join that begins with them.
+    pub fn take(&mut self) -> Option<FromItem> {
+        let plan = self.plan.take()?;
+        self.is_named = true;
+        Some(FromItem { plan, scope: self.scope.clone() })
+    }
+
+    /// The left side of a join whose right side names these columns.
+    pub fn part_of(&mut self, left: FromItem, columns: &[&Column]) -> Result<FromItem, PlanError> {
+        let is_own = |plan: &LogicalPlan| columns.iter().any(|it| plan.schema().has_column(it));
+        if !self.plan.as_ref().is_some_and(is_own) {
+            return Ok(left);
+        }
+        let Some(items) = self.take() else { return Ok(left) };
+        Ok(FromItem { plan: crossed(items.plan, left.plan)?, scope: left.scope })
+    }
+
+    /// RIGHT and FULL JOIN keep rows that no item before the comma has met yet.
+    pub fn check_outer_join(&self) -> Result<(), PlanError> {
+        if !self.is_named {
+            return Ok(());
+        }
+        Err(PlanError::unsupported(
+            "RIGHT and FULL JOIN behind a LATERAL item that names relations before a comma are not supported",
+            "Write the join the other way round, as LEFT JOIN.",
+        ))
+    }
+
+    /// All items, with those of the join behind them.
+    pub fn joined_with(self, joined: FromItem) -> Result<FromItem, PlanError> {
+        let Some(plan) = self.plan else {
+            return Ok(FromItem { plan: joined.plan, scope: self.scope.join(joined.scope) });
+        };
+        let scope = self.scope.joined(joined.scope, JoinType::Inner, None);
+        Ok(FromItem { plan: crossed(plan, joined.plan)?, scope })
+    }
+}
+
+/// Every row of one plan with every row of another.
+pub(super) fn crossed(left: LogicalPlan, right: LogicalPlan) -> Result<LogicalPlan, PlanError> {
+    LogicalPlanBuilder::from(left)
+        .cross_join(right)
+        .and_then(|builder| builder.build())
+        .map_err(engine_error)
+}

@@ -1,0 +1,273 @@
+//! Functions in FROM.
+
+use cortex_sql_parser::marks;
+use datafusion::logical_expr::LogicalPlanBuilder;
+use sqlparser::ast::{
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned,
+    TableAlias, TableFactor,
+};
+
+use super::FromItem;
+use crate::{
+    PlanError, PlanErrorKind,
+    bind::{
+        Binder, Clause, Scope,
+        names::fold_ident,
+        stands_alone,
+        typed::{Kind, TypedExpr},
+    },
+    query::{Relational, engine_error, expr::function_name as function_of, set_returning},
+};
+
+/// A function in FROM as it is written.
+pub(super) struct TableFunction<'f> {
+    name: String,
+    args: Vec<&'f Expr>,
+    /// The functions of `ROWS FROM (f(), g())`; empty for one function.
+    rows_from: Vec<TableFunction<'f>>,
+    alias: Option<&'f TableAlias>,
+    ordinality: bool,
+    position: Option<usize>,
+}
+
+/// Functions that PostgreSQL makes its views of. Here the views are relations, and the functions
+/// are read as these.
+const BEHIND_VIEWS: [(&str, &str); 5] = [
+    ("pg_show_all_settings", "pg_settings"),
+    ("pg_prepared_statement", "pg_prepared_statements"),
+    ("pg_cursor", "pg_cursors"),
+    ("pg_available_extensions", "pg_available_extensions"),
+    ("pg_available_extension_versions", "pg_available_extension_versions"),
+];
+
+/// The view that a call is read as, and the call's alias, which is its name if it has no other.
+pub(super) fn view_of_call(factor: &TableFactor) -> Option<(ObjectName, TableAlias)> {
+    let TableFactor::Table { name, alias, args: Some(args), with_ordinality: false, .. } = factor
+    else {
+        return None;
+    };
+    let function = function_name(name);
+    let (_, view) = BEHIND_VIEWS.iter().find(|(known, _)| *known == function)?;
+    let is_plain = match &name.0[..] {
+        [_] => true,
+        [schema, _] => schema.as_ident().is_some_and(|it| fold_ident(it) == "pg_catalog"),
+        _ => false,
+    };
+    if !is_plain || !args.args.is_empty() {
+        return None;
+    }
+    let alias = alias.clone().unwrap_or_else(|| TableAlias {
+        explicit: false,
+        name: Ident::new(function),
+        columns: Vec::new(),
+        at: None,
+    });
+    Some((ObjectName::from(vec![Ident::new("pg_catalog"), Ident::new(*view)]), alias))
+}
+
+fn function_name(name: &ObjectName) -> String {
+    name.0.last().and_then(|part| part.as_ident()).map(fold_ident).unwrap_or_default()
+}
+
+fn unnamed(args: &[FunctionArg], position: Option<usize>) -> Result<Vec<&Expr>, PlanError> {
+    args.iter()
+        .map(|arg| match arg {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))
+                if marks::variadic_array(expr).is_some() =>
+            {
+                Err(PlanError::unsupported(
+                    "VARIADIC is not supported for functions in FROM",
+                    "Call the function in a subquery: FROM (SELECT f(VARIADIC ...)) AS name.",
+                )
+                .at(position))
+            }
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr),
+            _ => Err(PlanError::unsupported(
+                "named and whole-row arguments are not supported",
+                "Give the arguments by position.",
+            )
+            .at(position)),
+        })
+        .collect()
+}
+
+/// Returns one function of `ROWS FROM`.
+fn listed_function(call: &Expr, position: Option<usize>) -> Result<TableFunction<'_>, PlanError> {
+    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = call else {
+        return Err(PlanError::new(PlanErrorKind::Internal, "ROWS FROM holds no function call"));
+    };
+    Ok(TableFunction {
+        name: function_name(name),
+        args: unnamed(&list.args, position)?,
+        rows_from: Vec::new(),
+        alias: None,
+        ordinality: false,
+        position,
+    })
+}
+
+impl Binder<'_> {
+    /// The call and alias of a function in FROM.
+    pub(super) fn table_function<'f>(
+        &self,
+        factor: &'f TableFactor,
+    ) -> Result<TableFunction<'f>, PlanError> {
+        let position = self.position(factor.span());
+        if let TableFactor::Table { name, .. } | TableFactor::Function { name, .. } = factor
+            && let [schema, name] = &name.0[..]
+            && let (Some(schema), Some(name)) = (schema.as_ident(), name.as_ident())
+            && let (schema, name) = (fold_ident(schema), fold_ident(name))
+            && self.namespace.system.is_administration(&schema, &name)
+        {
+            return Err(stands_alone(&format!("{schema}.{name}")).at(position));
+        }
+        match factor {
+            TableFactor::Table { name, alias, args: Some(args), with_ordinality, .. } => {
+                Ok(TableFunction {
+                    name: function_name(name),
+                    args: unnamed(&args.args, position)?,
+                    alias: alias.as_ref(),
+                    ordinality: *with_ordinality,
+                    rows_from: Vec::new(),
+                    position,
+                })
+            }
+            TableFactor::Function { name, args, alias, with_ordinality, .. }
+                if marks::is_rows_from(name) =>
+            {
+                let calls = unnamed(args, position)?.into_iter();
+                let rows_from: Vec<_> =
+                    calls.map(|call| listed_function(call, position)).collect::<Result<_, _>>()?;
+                Ok(TableFunction {
+                    name: rows_from.first().map(|first| first.name.clone()).unwrap_or_default(),
+                    args: Vec::new(),
+                    alias: alias.as_ref(),
+                    ordinality: *with_ordinality,
+                    rows_from,
+                    position,
+                })
+            }
+            TableFactor::Function { name, args, alias, with_ordinality, .. } => Ok(TableFunction {
+                name: function_name(name),
+                args: unnamed(args, position)?,
+                alias: alias.as_ref(),
+                ordinality: *with_ordinality,
+                rows_from: Vec::new(),
+                position,
+            }),
+            TableFactor::UNNEST {
+                alias, array_exprs, with_offset: false, with_ordinality, ..
+            } => Ok(TableFunction {
+                name: "unnest".to_owned(),
+                args: array_exprs.iter().collect(),
+                alias: alias.as_ref(),
+                ordinality: *with_ordinality,
+                rows_from: Vec::new(),
+                position,
+            }),
+            other => Err(PlanError::unsupported(
+                format!("{other} in FROM is not supported"),
+                "FROM takes tables, views, subqueries, joins and calls of functions.",
+            )
+            .at(position)),
+        }
+    }
+
+    /// The function's calls: one, or one for each array of `unnest(a, b)`.
+    pub(super) fn bind_table_calls(
+        &mut self,
+        function: &TableFunction<'_>,
+        scope: &Scope,
+    ) -> Result<Vec<TypedExpr>, PlanError> {
+        if !function.rows_from.is_empty() {
+            let mut calls = Vec::new();
+            for listed in &function.rows_from {
+                calls.extend(self.bind_table_calls(listed, scope)?);
+            }
+            return Ok(calls);
+        }
+        if let Some(records) = self.json_records(&function.name, &function.args, function.alias)? {
+            return Ok(vec![self.bind_json_objects(&records, scope)?]);
+        }
+        let args = function
+            .args
+            .iter()
+            .map(|arg| self.bind_expr(arg, scope, Clause::FromFunction))
+            .collect::<Result<Vec<_>, _>>()?;
+        if let Some(nested) = args.iter().find(|arg| arg.has_set()) {
+            return Err(PlanError::new(
+                PlanErrorKind::Unsupported,
+                "set-returning functions must appear at top level of FROM",
+            )
+            .at(nested.position));
+        }
+        // Each array of `unnest(a, b)` is a call of its own.
+        if function.name == "unnest" && args.len() > 1 {
+            return args
+                .into_iter()
+                .map(|arg| {
+                    self.call(&function.name, vec![arg], function.position, Clause::FromFunction)
+                })
+                .collect();
+        }
+        let name = match function.name.as_str() {
+            // Constructs that are no functions elsewhere are none here.
+            "current_date" | "current_timestamp" => "now",
+            other => other,
+        };
+        Ok(vec![self.call(name, args, function.position, Clause::FromFunction)?])
+    }
+
+    /// A relation of the calls' rows; with `left`, for each of its rows.
+    pub(super) fn unnest_calls(
+        &mut self,
+        left: Option<FromItem>,
+        calls: Vec<TypedExpr>,
+        function: &TableFunction<'_>,
+        outer: bool,
+    ) -> Result<FromItem, PlanError> {
+        let alias_name = function.alias.map(|alias| fold_ident(&alias.name));
+        let shown = alias_name.clone().unwrap_or_else(|| function.name.clone());
+        let (input, scope) = match left {
+            Some(left) => (left.plan, left.scope),
+            None => {
+                (LogicalPlanBuilder::empty(true).build().map_err(engine_error)?, Scope::empty())
+            }
+        };
+        let single = calls.len() == 1;
+        // What it was made of: arrays that count from 0 have another.
+        let called = match calls.first().map(|call| &call.kind) {
+            Some(Kind::Call { call, .. }) => function_of(&call.signature).to_owned(),
+            _ => function.name.clone(),
+        };
+        let (mut plan, mut columns) =
+            set_returning::expand(self, input, &calls, function.ordinality, outer, &shown)?;
+        // A function that returns one column names it after the alias.
+        let scalar_columns = columns.len() - usize::from(function.ordinality);
+        let records = self.json_records(&function.name, &function.args, function.alias)?;
+        let fields = match single && scalar_columns == 1 {
+            true => self.result_fields(&columns[0], function.alias)?,
+            false => None,
+        };
+        if let Some(records) = &records {
+            plan = self.json_members(plan, &mut columns, records)?;
+        } else if let Some(fields) = &fields {
+            plan = self.project_fields(plan, &mut columns, fields)?;
+        } else if single && scalar_columns == 1 && columns[0].name == called {
+            columns[0].name = alias_name.unwrap_or_else(|| function.name.clone());
+        }
+        let mut right = self.derived_item(
+            Relational { plan: plan.clone(), columns, rows: None, constants: None, shape: None },
+            &shown,
+            function.alias,
+            None,
+        )?;
+        for relation in &mut right.scope.relations {
+            relation.scalar = relation.columns.len() == 1 && records.is_none() && fields.is_none();
+        }
+        if !scope.relations.is_empty() {
+            self.check_aliases(&scope, &right.scope)?;
+        }
+        Ok(FromItem { plan, scope: scope.join(right.scope) })
+    }
+}

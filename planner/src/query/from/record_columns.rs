@@ -1,0 +1,74 @@
+//! Functions in FROM that return records: `unnest(rows) AS r (a int, b text)`.
+
+use cortex_functions::registry::CastContext;
+use cortex_shard_api::SqlType;
+use datafusion::{
+    common::Column,
+    logical_expr::{Expr as PlanExpr, LogicalPlan},
+};
+use sqlparser::ast::TableAlias;
+
+use crate::{
+    PlanError, PlanErrorKind,
+    bind::{Binder, TypedExpr, names::fold_ident, typed::Kind},
+    query::{PlanColumn, expr::lower, project, set_returning::plan_column},
+};
+
+impl Binder<'_> {
+    /// Returns the fields that replace a function's result column. Returns `None` unless the
+    /// column is a record whose fields the statement or a column definition list determines.
+    pub(super) fn result_fields(
+        &mut self,
+        result: &PlanColumn,
+        alias: Option<&TableAlias>,
+    ) -> Result<Option<Vec<(String, TypedExpr)>>, PlanError> {
+        if result.ty.ty != SqlType::Record {
+            return Ok(None);
+        }
+        let record = TypedExpr::new(Kind::Plan(PlanExpr::Column(result.column.clone())), result.ty);
+        let known = self.row_type(result.ty);
+        let columns = alias.map_or(&[][..], |alias| &alias.columns[..]);
+        let defined = columns.iter().filter_map(|it| Some((&it.name, it.data_type.as_ref()?)));
+        let defined: Vec<_> = defined.collect();
+        if defined.is_empty() {
+            return known.map(|_| self.all_fields(&record)).transpose();
+        }
+        if let Some(known) = known.as_ref().filter(|known| known.len() != defined.len()) {
+            return Err(PlanError::new(
+                PlanErrorKind::DatatypeMismatch,
+                "function return row and query-specified return row do not match",
+            )
+            .with_detail(format!(
+                "Returned row contains {} attributes, but query expects {}.",
+                known.len(),
+                defined.len()
+            )));
+        }
+        let mut fields = Vec::new();
+        for (index, (name, ty)) in defined.into_iter().enumerate() {
+            let (ty, _) = self.named_type(ty)?;
+            let own = known.as_ref().map(|known| known[index].1).filter(|own| own.ty != ty.ty);
+            let field = self.field_at(record.clone(), index, own.unwrap_or(ty))?;
+            fields.push((fold_ident(name), self.coerce(field, ty, CastContext::Implicit)?));
+        }
+        Ok(Some(fields))
+    }
+
+    /// Replaces the first column with the fields.
+    pub(super) fn project_fields(
+        &mut self,
+        plan: LogicalPlan,
+        columns: &mut Vec<PlanColumn>,
+        fields: &[(String, TypedExpr)],
+    ) -> Result<LogicalPlan, PlanError> {
+        let mut exprs: Vec<_> = plan.schema().columns().into_iter().map(PlanExpr::Column).collect();
+        let mut replacements = Vec::new();
+        for (name, field) in fields {
+            let own = self.fresh(name);
+            exprs.push(lower(field)?.alias(&own));
+            replacements.push(plan_column(name, field.ty, Column::from_name(own)));
+        }
+        columns.splice(..1, replacements);
+        project(plan, exprs)
+    }
+}

@@ -1,0 +1,319 @@
+//! Query AST to DataFusion's logical plan.
+//!
+//! Lives here: SELECT in all its forms. Expressions come typed from `bind`; here they get a plan around them. DataFusion's own
+//! SQL frontend is not used, because types, overloads and names are Postgres's. Modules in the order in which a query goes
+//! through them.
+
+/// WITH queries.
+pub mod with;
+
+/// The form of WITH RECURSIVE.
+mod recursion;
+
+/// FROM: relations, joins, table functions.
+pub(crate) mod from;
+
+/// SELECT: its clauses.
+pub(crate) mod select;
+
+/// The select list computed, DISTINCT, ORDER BY.
+mod finish;
+
+/// GROUP BY, aggregates, HAVING.
+mod aggregate;
+
+/// The order of a subquery's rows.
+mod input_order;
+
+/// Window functions.
+mod window;
+
+/// Window frames that end before they start.
+mod empty_frames;
+
+/// Window frames that leave rows out.
+pub mod frame_exclusion;
+
+/// Inputs of aggregates and window functions that can fail.
+mod call_inputs;
+
+/// Set-returning functions in the select list.
+mod set_returning;
+
+/// UNION, INTERSECT and EXCEPT.
+mod set_operation;
+
+/// VALUES.
+mod values;
+
+/// Subqueries that lock rows.
+pub mod locked;
+
+/// LIMIT and OFFSET with subqueries.
+mod computed_limit;
+
+/// FETCH FIRST ... WITH TIES.
+mod with_ties;
+
+/// ORDER BY distance LIMIT k by a vector index.
+mod search;
+
+/// Searches below joins and ranks.
+mod search_below;
+
+/// Subqueries in expressions.
+mod subquery;
+
+/// Scalar subqueries in a branch of CASE or COALESCE.
+mod conditional_subquery;
+
+/// Functions that check a value when a row reaches them.
+mod row_checks;
+
+/// Correlated subqueries that a row can make fail.
+mod asked;
+
+/// Correlated subqueries that find their row by its key.
+mod by_key;
+
+/// Correlated subqueries that DataFusion cannot decorrelate.
+mod correlated;
+
+/// Correlated subqueries of any other shape.
+mod dependent;
+
+/// DISTINCT aggregates of large inputs.
+pub mod distinct_groups;
+
+/// Columns whose computation is more than their value.
+mod volatile;
+
+/// Typed expressions as DataFusion expressions.
+pub(crate) mod expr;
+
+/// IN lists beside each other.
+mod in_lists;
+mod list_merging;
+
+/// What is computed row by row.
+mod row_by_row;
+
+/// Conditions with thousands of AND terms.
+mod long_conjunctions;
+
+/// Names of output columns.
+pub(crate) mod output;
+
+/// The read half of UPDATE and DELETE.
+pub mod target;
+
+/// RETURNING lists with subqueries.
+pub mod returned;
+
+/// LIMIT and OFFSET as numbers.
+pub mod row_count;
+
+/// Where a page of a cursor begins.
+pub mod cursor_key;
+
+/// Conditions that can fail stay where only their rows are.
+mod held_conditions;
+
+/// What can fail is computed behind joins.
+mod late_projections;
+
+/// DataFusion's rules that are safe for plans typed by us.
+pub mod optimizer;
+
+/// Conditions move towards the tables.
+mod filter_pushdown;
+
+/// The order of rows at one distance.
+mod ties;
+
+/// Aggregates and window functions that are the same are computed once.
+mod equal_calls;
+
+/// Queries: ORDER BY, LIMIT, locking around a body.
+mod clauses;
+
+use std::{collections::HashSet, sync::Arc};
+
+use cortex_functions::lower::balanced;
+pub use cortex_row_executor::plan::{LockStrength, LockWait};
+use cortex_shard_api::TypeMod;
+use datafusion::{
+    common::{Column, Dependency, FunctionalDependence},
+    error::DataFusionError,
+    logical_expr::{
+        Expr, LogicalPlan, LogicalPlanBuilder, Operator, expr_rewriter::normalize_col,
+        utils::columnize_expr,
+    },
+};
+
+pub use target::TargetQuery;
+pub use volatile::is_volatile_plan;
+
+use crate::{
+    PlanError, PlanErrorKind,
+    bind::{OutputColumn, TypedExpr, collation::Collated, search::TableRows},
+    catalog::Table,
+    rows::Shape,
+};
+
+/// A SELECT that DataFusion can optimize and run.
+#[derive(Clone, Debug)]
+pub struct BoundQuery {
+    /// Its columns are `columns`, in order; behind them stand the identity columns that `locking` names.
+    pub plan: LogicalPlan,
+    pub columns: Vec<OutputColumn>,
+    /// By column: what a table or a view that is made of the query has.
+    pub collated: Vec<Collated>,
+    /// FOR UPDATE and FOR SHARE: rows to lock, before LIMIT is to be trusted.
+    pub locking: Vec<Locking>,
+    /// The same query for the row executor. Code that changes `plan` must drop it.
+    pub shape: Option<Arc<Shape>>,
+}
+
+impl BoundQuery {
+    fn new(relational: Relational, locking: Vec<Locking>) -> BoundQuery {
+        let collated = relational.columns.iter().map(|column| column.collated).collect();
+        let columns = relational
+            .columns
+            .into_iter()
+            .map(|column| OutputColumn { name: column.name, ty: column.ty, source: column.source })
+            .collect();
+        BoundQuery { plan: relational.plan, columns, collated, locking, shape: relational.shape }
+    }
+}
+
+/// Rows of one table that the query locks.
+#[derive(Clone, Debug)]
+pub struct Locking {
+    pub table: Arc<Table>,
+    /// Positions of the identity columns in the plan's output.
+    pub key_column: usize,
+    pub version_column: usize,
+    pub strength: LockStrength,
+    pub wait: LockWait,
+}
+
+/// A column of a plan with what the user knows of it.
+#[derive(Clone, Debug)]
+pub struct PlanColumn {
+    pub name: String,
+    pub ty: TypeMod,
+    pub column: Column,
+    pub source: (u32, i16),
+    pub collated: Collated,
+}
+
+/// A plan whose columns are known by name and type.
+#[derive(Clone, Debug)]
+pub struct Relational {
+    pub plan: LogicalPlan,
+    pub columns: Vec<PlanColumn>,
+    /// Where its rows are those of one table that has vector indexes.
+    pub(crate) rows: Option<Arc<TableRows>>,
+    /// Its columns, where it is one row of constants: `SELECT $1::vector AS v`.
+    pub(crate) constants: Option<Arc<[TypedExpr]>>,
+    pub(crate) shape: Option<Arc<Shape>>,
+}
+
+/// The plan with these expressions as its columns.
+pub(crate) fn project(
+    plan: LogicalPlan,
+    exprs: impl IntoIterator<Item = Expr>,
+) -> Result<LogicalPlan, PlanError> {
+    // DataFusion walks the whole plan to resolve each column, so exact names skip that step.
+    let known: HashSet<Column> = plan.schema().columns().into_iter().collect();
+    let resolve = |expr: Expr| {
+        cortex_limits::poll();
+        match expr.try_as_col().is_some_and(|column| known.contains(column)) {
+            true => Ok(expr),
+            false => columnize_expr(normalize_col(expr, &plan)?, &plan),
+        }
+    };
+    let exprs = exprs.into_iter().map(|expr| resolve(expr).map(|expr| (expr, false)));
+    let exprs = exprs.collect::<Result<_, _>>().map_err(engine_error)?;
+    let projected = LogicalPlanBuilder::from(plan).project_with_validation(exprs);
+    projected.and_then(|builder| builder.build()).map_err(engine_error)
+}
+
+/// The different rows of a plan. DataFusion leaves its own DISTINCT out where it takes the first
+/// columns for unique, and it does so of those that were unique before a join.
+fn distinct_rows(plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
+    let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
+    match columns.is_empty() {
+        true => LogicalPlanBuilder::from(plan)
+            .limit(0, Some(1))
+            .and_then(|builder| builder.build())
+            .map_err(engine_error),
+        false => grouped(plan, columns, Vec::new()),
+    }
+}
+
+/// Groups a plan's rows by keys, with these aggregates.
+///
+/// DataFusion takes a column that was unique before a join for a key of the groups, whatever else
+/// they are by, and leaves the rest out of groupings above. It knows the column by its name, so
+/// keys have others below.
+fn grouped(
+    plan: LogicalPlan,
+    keys: Vec<Expr>,
+    aggregates: Vec<Expr>,
+) -> Result<LogicalPlan, PlanError> {
+    let was_unique = |it: &FunctionalDependence| it.mode == Dependency::Multi;
+    let has_false_keys = plan.schema().functional_dependencies().iter().any(was_unique);
+    let build = |plan, keys, aggregates| {
+        LogicalPlanBuilder::from(plan)
+            .aggregate(keys, aggregates)
+            .and_then(|builder| builder.build())
+            .map_err(engine_error)
+    };
+    if !has_false_keys || keys.len() < 2 {
+        return build(plan, keys, aggregates);
+    }
+    let own = |index: usize| format!("group#{index}");
+    let names: Vec<_> = keys.iter().map(Expr::qualified_name).collect();
+    let keys = keys.into_iter().enumerate();
+    let keys = keys.map(|(index, key)| key.unalias().alias(own(index))).collect();
+    let plan = build(plan, keys, aggregates)?;
+    let columns = plan.schema().columns().into_iter().enumerate();
+    let columns: Vec<Expr> = columns
+        .map(|(index, column)| match names.get(index) {
+            Some((relation, name)) => Expr::Column(column).alias_qualified(relation.clone(), name),
+            None => Expr::Column(column),
+        })
+        .collect();
+    project(plan, columns)
+}
+
+/// Rows of a plan for which all of the conditions are true.
+fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan, PlanError> {
+    LogicalPlanBuilder::from(plan)
+        .filter(balanced(Operator::And, conditions))
+        .and_then(|builder| builder.build())
+        .map_err(engine_error)
+}
+
+/// What DataFusion says about a plan that we built: our bug, unless it carries a value error.
+pub(crate) fn engine_error(error: DataFusionError) -> PlanError {
+    if let DataFusionError::External(inner) = &error
+        && let Some(value) = inner.downcast_ref::<cortex_shard_api::ValueError>()
+    {
+        return PlanError::from(value.clone());
+    }
+    if let DataFusionError::External(inner) = &error
+        && let Some(error) = inner.downcast_ref::<PlanError>()
+    {
+        return error.clone();
+    }
+    match &error {
+        DataFusionError::NotImplemented(what) => PlanError::unsupported(
+            format!("not supported: {what}"),
+            "Rewrite the query with joins or a WITH query.",
+        ),
+        _ => PlanError::new(PlanErrorKind::Internal, format!("planning failed: {error}")),
+    }
+}

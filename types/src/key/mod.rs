@@ -1,0 +1,40 @@
+//! Order-preserving encoding of single values: byte order is SQL order (docs/format/keys.md).
+//!
+//! Whole row keys and index entries need a table descriptor, and are in `cortex_shard_api::key`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{ValueError, ValueErrorKind};
+
+/// The bytes of one value.
+mod datum;
+
+/// The bytes of an hstore value.
+mod hstore;
+
+/// The bytes of an address.
+mod inet;
+
+/// The bytes of a jsonb value.
+mod jsonb;
+
+/// The bytes of vectors and bit strings.
+mod vector;
+
+pub(crate) use datum::ordered_f32;
+pub use datum::{NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum, is_null};
+
+/// How a column of a key is ordered. The default is Postgres's: ascending, NULLs last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyOrder {
+    pub descending: bool,
+    pub nulls_first: bool,
+}
+
+/// Returns the error for bytes that are no valid key.
+pub fn malformed() -> ValueError {
+    ValueError::new(ValueErrorKind::Internal, "malformed key")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,22 @@
+//! SQL types and values: their text, binary, stored, key and Arrow representations.
+//!
+//! This crate knows nothing of tables or shards, and does not depend on DataFusion.
+
+pub mod collation;
+pub mod encoding;
+pub mod error;
+pub mod ids;
+pub mod key;
+pub mod quoting;
+pub mod row;
+pub mod types;
+pub mod value;
+pub mod version;
+
+#[cfg(test)]
+mod test_values;
+
+pub use error::{ValueError, ValueErrorKind};
+pub use ids::Oid;
+pub use types::{SqlType, TypeMod};
+pub use value::Datum;

@@ -1,0 +1,547 @@
+//! SQL types by their PostgreSQL OIDs.
+//!
+//! Lives here: which types exist, their OIDs, names, array forms and type modifiers.
+//! Not here: values (`value`), conversions and functions (crate `functions`), wire bytes (`gateway::encode`).
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::{ids::Oid, value::EnumType, version::VERSION_UNSAID};
+
+/// The pseudo-type that stands for all enum types.
+pub const ANY_ENUM: u32 = 3500;
+
+/// A SQL type without its modifier. `Copy`, compared by value; serialized as its OID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum SqlType {
+    Bool,
+    Int2,
+    Int4,
+    Int8,
+    Float4,
+    Float8,
+    Numeric,
+    /// An amount of currency, in cents.
+    Money,
+    Text,
+    Varchar,
+    /// `char(n)`: blank-padded to n; trailing blanks do not count in comparisons.
+    Bpchar,
+    /// The one-byte `"char"` of system catalogs.
+    Char,
+    Name,
+    Bytea,
+    Date,
+    Time,
+    /// A time of day with a fixed offset from UTC.
+    Timetz,
+    Timestamp,
+    Timestamptz,
+    Interval,
+    Uuid,
+    Json,
+    Jsonb,
+    /// `bit(n)`: exactly n bits.
+    Bit,
+    /// `bit varying(n)`: at most n bits.
+    Varbit,
+    /// pgvector's f32 vectors.
+    Vector,
+    /// pgvector's f16 vectors.
+    Halfvec,
+    /// pgvector's sparse f32 vectors.
+    Sparsevec,
+    /// Text that compares without regard to case.
+    Citext,
+    /// Sets of pairs of two texts.
+    Hstore,
+    /// The address of a host, and of its network if it says so.
+    Inet,
+    /// The address of a network.
+    Cidr,
+    /// The address of a network card.
+    Macaddr,
+    /// The same in eight bytes.
+    Macaddr8,
+    Oid,
+    Regclass,
+    Regtype,
+    Regproc,
+    Regnamespace,
+    Regrole,
+    Regprocedure,
+    Regoper,
+    Regoperator,
+    Regcollation,
+    Regconfig,
+    Regdictionary,
+    /// A transaction's number, as system columns have it.
+    Xid,
+    /// An expression in a catalog, kept as `pg_get_expr` prints it.
+    PgNodeTree,
+    /// A right that somebody has granted, as catalogs keep it: `ann=r/postgres`.
+    Aclitem,
+    /// The type of a literal nobody has given a type yet. Never stored.
+    Unknown,
+    Void,
+    Record,
+    /// A type that somebody made by CREATE TYPE ... AS ENUM.
+    Enum(&'static EnumType),
+    /// An array of a scalar type, of any number of dimensions.
+    Array(&'static SqlType),
+}
+
+macro_rules! types {
+    ($($variant:ident, $oid:literal, $array_oid:literal, $name:literal, $sql:literal;)*) => {
+        /// Every scalar type.
+        pub const SCALARS: &[SqlType] = &[$(SqlType::$variant),*];
+
+        impl SqlType {
+            /// The OID in `pg_type`.
+            pub const fn oid(self) -> u32 {
+                match self {
+                    $(SqlType::$variant => $oid,)*
+                    SqlType::Enum(ty) => ty.oid,
+                    SqlType::Array(element) => element.array_oid(),
+                }
+            }
+
+            const fn array_oid(self) -> u32 {
+                match self {
+                    $(SqlType::$variant => $array_oid,)*
+                    // Whoever makes a type takes two numbers.
+                    SqlType::Enum(ty) => ty.oid + 1,
+                    SqlType::Array(_) => 0,
+                }
+            }
+
+            /// The built-in type with this OID, if we have it.
+            pub const fn from_oid(oid: u32) -> Option<SqlType> {
+                match oid {
+                    0 => None,
+                    $($oid => Some(SqlType::$variant),)*
+                    $($array_oid => Some(SqlType::Array(&SqlType::$variant)),)*
+                    _ => None,
+                }
+            }
+
+            /// `pg_type.typname`: `int4`, `_int4`.
+            pub const fn catalog_name(self) -> &'static str {
+                match self {
+                    $(SqlType::$variant => $name,)*
+                    SqlType::Enum(ty) => ty.name,
+                    SqlType::Array(element) => match *element {
+                        $(SqlType::$variant => concat!("_", $name),)*
+                        SqlType::Enum(ty) => ty.array_name,
+                        SqlType::Array(_) => "_any",
+                    },
+                }
+            }
+
+            /// The name `format_type` prints without a modifier: `integer`, `integer[]`.
+            pub const fn sql_name(self) -> &'static str {
+                match self {
+                    $(SqlType::$variant => $sql,)*
+                    SqlType::Enum(ty) => ty.name,
+                    SqlType::Array(element) => match *element {
+                        $(SqlType::$variant => concat!($sql, "[]"),)*
+                        SqlType::Enum(ty) => ty.array_sql_name,
+                        SqlType::Array(_) => "anyarray",
+                    },
+                }
+            }
+
+            /// The array type of this scalar; `None` for pseudo-types, and for arrays: more dimensions are no other type.
+            pub fn array(self) -> Option<SqlType> {
+                match self {
+                    SqlType::Enum(ty) => Some(SqlType::Array(ty.sql_type())),
+                    $(SqlType::$variant => if $array_oid < 10_000_000 { Some(SqlType::Array(&SqlType::$variant)) } else { None },)*
+                    SqlType::Array(_) => None,
+                }
+            }
+        }
+    };
+}
+
+// Types without an array form have an unreachable array OID, above 10 million. The vector types have OIDs of
+// `Oid::EXTENSIONS`: pgvector's own differ from database to database.
+types! {
+    Bool, 16, 1000, "bool", "boolean";
+    Bytea, 17, 1001, "bytea", "bytea";
+    Char, 18, 1002, "char", "\"char\"";
+    Name, 19, 1003, "name", "name";
+    Int8, 20, 1016, "int8", "bigint";
+    Int2, 21, 1005, "int2", "smallint";
+    Int4, 23, 1007, "int4", "integer";
+    Regproc, 24, 1008, "regproc", "regproc";
+    Text, 25, 1009, "text", "text";
+    Oid, 26, 1028, "oid", "oid";
+    PgNodeTree, 194, 10_000_194, "pg_node_tree", "pg_node_tree";
+    Xid, 28, 1011, "xid", "xid";
+    Json, 114, 199, "json", "json";
+    Cidr, 650, 651, "cidr", "cidr";
+    Float4, 700, 1021, "float4", "real";
+    Float8, 701, 1022, "float8", "double precision";
+    Unknown, 705, 10_000_705, "unknown", "unknown";
+    Macaddr8, 774, 775, "macaddr8", "macaddr8";
+    Money, 790, 791, "money", "money";
+    Macaddr, 829, 1040, "macaddr", "macaddr";
+    Inet, 869, 1041, "inet", "inet";
+    Aclitem, 1033, 1034, "aclitem", "aclitem";
+    Bpchar, 1042, 1014, "bpchar", "character";
+    Varchar, 1043, 1015, "varchar", "character varying";
+    Date, 1082, 1182, "date", "date";
+    Time, 1083, 1183, "time", "time without time zone";
+    Timestamp, 1114, 1115, "timestamp", "timestamp without time zone";
+    Timestamptz, 1184, 1185, "timestamptz", "timestamp with time zone";
+    Interval, 1186, 1187, "interval", "interval";
+    Timetz, 1266, 1270, "timetz", "time with time zone";
+    Bit, 1560, 1561, "bit", "bit";
+    Varbit, 1562, 1563, "varbit", "bit varying";
+    Numeric, 1700, 1231, "numeric", "numeric";
+    Regprocedure, 2202, 2207, "regprocedure", "regprocedure";
+    Regoper, 2203, 2208, "regoper", "regoper";
+    Regoperator, 2204, 2209, "regoperator", "regoperator";
+    Regclass, 2205, 2210, "regclass", "regclass";
+    Regtype, 2206, 2211, "regtype", "regtype";
+    Record, 2249, 2287, "record", "record";
+    Void, 2278, 10_002_278, "void", "void";
+    Uuid, 2950, 2951, "uuid", "uuid";
+    Regconfig, 3734, 3735, "regconfig", "regconfig";
+    Regdictionary, 3769, 3770, "regdictionary", "regdictionary";
+    Jsonb, 3802, 3807, "jsonb", "jsonb";
+    Regnamespace, 4089, 4090, "regnamespace", "regnamespace";
+    Regrole, 4096, 4097, "regrole", "regrole";
+    Regcollation, 4191, 4192, "regcollation", "regcollation";
+    Vector, 9_000_001, 9_000_002, "vector", "vector";
+    Halfvec, 9_000_003, 9_000_004, "halfvec", "halfvec";
+    Sparsevec, 9_000_005, 9_000_006, "sparsevec", "sparsevec";
+    Citext, 9_000_007, 9_000_008, "citext", "citext";
+    Hstore, 9_000_009, 9_000_010, "hstore", "hstore";
+}
+
+impl SqlType {
+    /// The type with this OID where it was a type once: also one that somebody made, or an array of it. Their numbers are
+    /// even and odd.
+    pub fn from_stored_oid(oid: u32) -> Option<SqlType> {
+        if let Some(built_in) = SqlType::from_oid(oid) {
+            return Some(built_in);
+        }
+        let is_users = oid >= Oid::FIRST_USER.0 && !Oid::EXTENSIONS.contains(&oid);
+        if !is_users && oid != ANY_ENUM {
+            return None;
+        }
+        let scalar = SqlType::Enum(EnumType::unnamed(oid & !1));
+        if oid.is_multiple_of(2) { Some(scalar) } else { scalar.array() }
+    }
+
+    /// The first version of the protocol between processes that knows the type.
+    pub const fn since(self) -> u32 {
+        match self {
+            SqlType::Array(element) => element.since(),
+            SqlType::Citext
+            | SqlType::Hstore
+            | SqlType::Inet
+            | SqlType::Cidr
+            | SqlType::Macaddr
+            | SqlType::Macaddr8
+            | SqlType::Xid
+            | SqlType::PgNodeTree
+            | SqlType::Aclitem
+            | SqlType::Regprocedure
+            | SqlType::Regoper
+            | SqlType::Regoperator
+            | SqlType::Regcollation
+            | SqlType::Regconfig
+            | SqlType::Regdictionary
+            | SqlType::Enum(_) => 10,
+            SqlType::Timetz | SqlType::Money => 11,
+            _ => VERSION_UNSAID,
+        }
+    }
+
+    /// The element type of an array.
+    pub const fn element(self) -> Option<SqlType> {
+        match self {
+            SqlType::Array(element) => Some(*element),
+            _ => None,
+        }
+    }
+
+    /// int2, int4, int8.
+    pub const fn is_integer(self) -> bool {
+        matches!(self, SqlType::Int2 | SqlType::Int4 | SqlType::Int8)
+    }
+
+    /// Types on which arithmetic is defined: integers, floats, numeric.
+    pub const fn is_number(self) -> bool {
+        self.is_integer() || matches!(self, SqlType::Float4 | SqlType::Float8 | SqlType::Numeric)
+    }
+
+    /// Types whose value is a string of characters.
+    pub const fn is_string(self) -> bool {
+        matches!(
+            self,
+            SqlType::Text
+                | SqlType::Varchar
+                | SqlType::Bpchar
+                | SqlType::Char
+                | SqlType::Name
+                | SqlType::Citext
+        )
+    }
+
+    /// Types of the extension `vector`.
+    pub const fn is_vector(self) -> bool {
+        matches!(self, SqlType::Vector | SqlType::Halfvec | SqlType::Sparsevec)
+    }
+
+    /// Types of extensions: they are in schema public.
+    pub const fn is_of_extension(self) -> bool {
+        self.is_vector() || matches!(self, SqlType::Citext | SqlType::Hstore)
+    }
+
+    /// Types of addresses. Their values compare with each other.
+    pub const fn is_network(self) -> bool {
+        matches!(self, SqlType::Inet | SqlType::Cidr)
+    }
+
+    /// Types of addresses of network cards.
+    pub const fn is_macaddr(self) -> bool {
+        matches!(self, SqlType::Macaddr | SqlType::Macaddr8)
+    }
+
+    /// Types whose value is a string of bits.
+    pub const fn is_bits(self) -> bool {
+        matches!(self, SqlType::Bit | SqlType::Varbit)
+    }
+
+    /// `oid`, its `reg*` aliases and `xid`: an unsigned 32-bit number.
+    pub const fn is_oid_like(self) -> bool {
+        matches!(
+            self,
+            SqlType::Oid
+                | SqlType::Regclass
+                | SqlType::Regtype
+                | SqlType::Regproc
+                | SqlType::Regnamespace
+                | SqlType::Regrole
+                | SqlType::Regprocedure
+                | SqlType::Regoper
+                | SqlType::Regoperator
+                | SqlType::Regcollation
+                | SqlType::Regconfig
+                | SqlType::Regdictionary
+                | SqlType::Xid
+        )
+    }
+
+    /// The `reg*` aliases: the number is an object's, and its text the object's name.
+    pub const fn names_object(self) -> bool {
+        self.is_oid_like() && !matches!(self, SqlType::Oid | SqlType::Xid)
+    }
+
+    /// What such a value prints that names nothing.
+    pub const fn no_object(self) -> &'static str {
+        // A line alone is an operator's name.
+        if matches!(self, SqlType::Regoper | SqlType::Regoperator) { "0" } else { "-" }
+    }
+
+    /// `pg_type.typlen`: bytes of the wire's binary form, or -1 if it varies.
+    pub const fn wire_len(self) -> i16 {
+        match self {
+            SqlType::Bool | SqlType::Char => 1,
+            SqlType::Int2 => 2,
+            SqlType::Int4
+            | SqlType::Float4
+            | SqlType::Date
+            | SqlType::Enum(_)
+            | SqlType::Oid
+            | SqlType::Regclass
+            | SqlType::Regtype
+            | SqlType::Regproc
+            | SqlType::Regnamespace
+            | SqlType::Regrole
+            | SqlType::Regprocedure
+            | SqlType::Regoper
+            | SqlType::Regoperator
+            | SqlType::Regcollation
+            | SqlType::Regconfig
+            | SqlType::Regdictionary
+            | SqlType::Xid
+            | SqlType::Void => 4,
+            SqlType::Macaddr => 6,
+            SqlType::Int8
+            | SqlType::Float8
+            | SqlType::Money
+            | SqlType::Macaddr8
+            | SqlType::Time
+            | SqlType::Timestamp
+            | SqlType::Timestamptz => 8,
+            SqlType::Aclitem | SqlType::Timetz => 12,
+            SqlType::Interval | SqlType::Uuid => 16,
+            SqlType::Name => 64,
+            SqlType::Unknown => -2,
+            SqlType::Numeric
+            | SqlType::Text
+            | SqlType::Varchar
+            | SqlType::Bpchar
+            | SqlType::Citext
+            | SqlType::Hstore
+            | SqlType::Inet
+            | SqlType::Cidr
+            | SqlType::Bytea
+            | SqlType::Json
+            | SqlType::Jsonb
+            | SqlType::Bit
+            | SqlType::Varbit
+            | SqlType::Vector
+            | SqlType::Halfvec
+            | SqlType::Sparsevec
+            | SqlType::Record
+            | SqlType::PgNodeTree
+            | SqlType::Array(_) => -1,
+        }
+    }
+}
+
+impl Serialize for SqlType {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u32(self.oid())
+    }
+}
+
+impl<'de> Deserialize<'de> for SqlType {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let oid = u32::deserialize(deserializer)?;
+        SqlType::from_stored_oid(oid)
+            .ok_or_else(|| serde::de::Error::custom(format!("unknown type OID {oid}")))
+    }
+}
+
+/// A type with its modifier, in `pg_attribute.atttypmod`'s encoding: -1 for none, n + 4 for `varchar(n)` and
+/// `char(n)`, `((precision << 16) | scale) + 4` for numeric, the precision itself for times, the dimensions of vectors and
+/// the length of bit strings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TypeMod {
+    pub ty: SqlType,
+    pub typmod: i32,
+}
+
+impl TypeMod {
+    /// The type without a modifier.
+    pub const fn plain(ty: SqlType) -> TypeMod {
+        TypeMod { ty, typmod: -1 }
+    }
+
+    /// Modifier of `int2vector` and `oidvector`, which the catalogs have: arrays that count from 0.
+    pub const VECTOR: i32 = 0;
+
+    /// Modifier of such a value that was cast to an array: it still counts from 0.
+    pub const VECTOR_ARRAY: i32 = 1;
+
+    /// The OID of int2vector or oidvector, if it is one.
+    pub const fn vector_oid(self) -> Option<u32> {
+        match (self.ty, self.typmod) {
+            (SqlType::Array(SqlType::Int2), TypeMod::VECTOR) => Some(22),
+            (SqlType::Array(SqlType::Oid), TypeMod::VECTOR) => Some(30),
+            _ => None,
+        }
+    }
+
+    /// Whether its first element has the subscript 0.
+    pub const fn counts_from_zero(self) -> bool {
+        let is_whole = matches!(
+            self.ty,
+            SqlType::Array(SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Oid)
+        );
+        is_whole && matches!(self.typmod, TypeMod::VECTOR | TypeMod::VECTOR_ARRAY)
+    }
+
+    /// n of `varchar(n)` and `char(n)`, for arrays of them too.
+    pub const fn char_limit(self) -> Option<usize> {
+        let ty = match self.ty {
+            SqlType::Array(element) => *element,
+            other => other,
+        };
+        match ty {
+            SqlType::Varchar | SqlType::Bpchar if self.typmod >= 4 => {
+                Some(self.typmod as usize - 4)
+            }
+            _ => None,
+        }
+    }
+
+    /// (precision, scale) of `numeric(p, s)`. A negative scale is in 11-bit two's complement, as
+    /// `information_schema` shows it.
+    pub const fn numeric_limits(self) -> Option<(u16, u16)> {
+        let ty = match self.ty {
+            SqlType::Array(element) => *element,
+            other => other,
+        };
+        match ty {
+            SqlType::Numeric if self.typmod >= 4 => {
+                let packed = self.typmod - 4;
+                Some(((packed >> 16) as u16, (packed & 0xffff) as u16))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl From<SqlType> for TypeMod {
+    fn from(ty: SqlType) -> TypeMod {
+        TypeMod::plain(ty)
+    }
+}
+
+/// A type by the name a user writes: `int`, `int4`, `integer`, `character varying`, `_int4`, `int4[]`, `timestamptz`.
+/// Case does not matter; quotes and the type's schema are accepted. Modifiers are the parser's.
+pub fn type_by_name(name: &str) -> Option<SqlType> {
+    let trimmed = name.trim();
+    if trimmed == "\"char\"" {
+        return Some(SqlType::Char);
+    }
+    let lower = trimmed.to_ascii_lowercase().replace('"', "");
+    let mut name = lower.strip_prefix("pg_catalog.").unwrap_or(&lower);
+    if let Some(last) = name.strip_prefix("public.") {
+        return type_by_name(last).filter(|ty| ty.element().unwrap_or(*ty).is_of_extension());
+    }
+    let mut array = false;
+    if let Some(open) = name.find('[') {
+        if !name.ends_with(']') {
+            return None;
+        }
+        name = name[..open].trim_end();
+        array = true;
+    }
+    let scalar = scalar_by_name(name);
+    if scalar.is_none() && !array {
+        return name.strip_prefix('_').and_then(scalar_by_name).and_then(SqlType::array);
+    }
+    if array { scalar.and_then(SqlType::array) } else { scalar }
+}
+
+fn scalar_by_name(name: &str) -> Option<SqlType> {
+    let words = name.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+    Some(match words.as_str() {
+        "bool" | "boolean" => SqlType::Bool,
+        "smallint" => SqlType::Int2,
+        "int" | "integer" => SqlType::Int4,
+        "bigint" => SqlType::Int8,
+        "real" => SqlType::Float4,
+        "float" | "double precision" => SqlType::Float8,
+        "decimal" | "dec" => SqlType::Numeric,
+        "character varying" | "char varying" => SqlType::Varchar,
+        "char" | "character" => SqlType::Bpchar,
+        "time without time zone" => SqlType::Time,
+        "time with time zone" => SqlType::Timetz,
+        "timestamp without time zone" => SqlType::Timestamp,
+        "timestamp with time zone" => SqlType::Timestamptz,
+        other => {
+            return SCALARS
+                .iter()
+                .copied()
+                .find(|ty| ty.catalog_name() == other && *ty != SqlType::Char);
+        }
+    })
+}
