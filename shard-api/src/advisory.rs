@@ -1,9 +1,9 @@
-//! Advisory locks, as gateways and the meta process speak of them.
+//! Advisory lock messages between gateways and the meta process.
 //!
-//! They are the meta process's, so they hold over all gateways. A gateway has them under a lease:
-//! it renews that while it holds any, and one that cannot ends the sessions that rely on them
-//! before the meta process gives the locks to others (docs/adr/0013). Not here: how often a session
-//! has taken a lock, and for how long; that is its gateway's.
+//! The meta process owns the locks, so they apply across all gateways. A gateway holds its locks
+//! under a lease, which it renews while it holds any. If renewal fails, the gateway ends the
+//! sessions that rely on the locks before the meta process grants them to others (docs/adr/0013).
+//! The gateway tracks how often a session has taken a lock, and for how long.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{cluster::LockId, version::Since};
 
-/// What is locked: a bigint or two ints, in the columns in which pg_locks shows them.
+/// Key of an advisory lock: a bigint or two ints, split into the columns of `pg_locks`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AdvisoryKey {
     pub class: u32,
@@ -34,7 +34,7 @@ impl AdvisoryKey {
     }
 }
 
-/// A key and how it is locked.
+/// A key and its lock mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AdvisoryLock {
     pub key: AdvisoryKey,
@@ -42,64 +42,64 @@ pub struct AdvisoryLock {
 }
 
 impl AdvisoryLock {
-    /// As pg_locks and messages name the mode.
+    /// Returns the mode's name in `pg_locks` and in messages.
     pub const fn mode_name(&self) -> &'static str {
         if self.is_shared { "ShareLock" } else { "ExclusiveLock" }
     }
 }
 
-/// What a session of a gateway wants or has.
+/// A lock that a session requests or holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvisoryRequest {
-    /// Drawn by the gateway: it can let go what it does not know to have.
+    /// Chosen by the gateway, so that it can release a lock whose grant it never received.
     pub id: LockId,
-    /// A number that no other session of the gateway has had. A session never stands in its own
-    /// way.
+    /// Session ID, never reused within the gateway. A session never blocks itself.
     pub session: u64,
-    /// For those who look.
+    /// Process ID of the session, for display.
     pub process_id: i32,
     pub lock: AdvisoryLock,
 }
 
-/// What became of a request.
+/// Result of a lock request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdvisoryAnswer {
     Granted,
-    /// Others had it all the time.
+    /// Other sessions held the lock for the whole wait.
     Taken,
-    /// Sessions wait for each other's advisory locks; one line for each.
+    /// A deadlock between advisory locks, with one line per session.
     Deadlock {
         detail: String,
     },
-    /// So many locks are held or waited for.
+    /// The limit on held and awaited locks is reached.
     Full {
         limit: usize,
     },
-    /// The gateway has no lease, or another one.
+    /// The gateway has no lease, or a different lease.
     NoLease,
 }
 
-/// Prolongs a gateway's lease, and tells what it does not hold any more.
+/// Renews a gateway's lease and reports the locks that the gateway has released.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRenewal {
-    /// 0: it wants a new one.
+    /// Lease ID. 0 requests a new lease.
     pub lease: u64,
     pub released: Vec<LockId>,
-    /// With a new lease: what it holds from the meta process that was there before.
+    /// For a new lease: the locks that the previous meta process granted.
     pub held: Vec<AdvisoryRequest>,
 }
 
-/// What a renewal came to.
+/// Result of a lease renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseAnswer {
-    /// `lasts`: counted from the renewal's arrival, so it is over for the gateway first, which
-    /// counts from before it was sent. `None`: as long as the connection, which is in one process.
+    /// The lease is valid for `lasts` from the renewal's arrival. The gateway counts from before it
+    /// sent the renewal, so the lease expires there first. `None` means as long as the connection,
+    /// which is in-process.
     Kept { lease: u64, lasts: Option<Duration> },
-    /// There is no such lease, or what was said to be held may be somebody else's by now.
+    /// The lease does not exist, or the reported locks may have been granted to other sessions.
     Lost,
 }
 
-/// A lock that is held or waited for, for those who look.
+/// A held or awaited lock, for system views.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvisoryEntry {
     pub gateway: u32,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The low bits of a process ID number the sessions of a gateway, and the others name the gateway.
+/// The low bits of a process ID identify the session, and the high bits identify the gateway.
 pub const SESSION_BITS: u32 = 17;
 
 const N_PREFIXES: u32 = 1 << (i32::BITS - 1 - SESSION_BITS);

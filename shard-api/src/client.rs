@@ -1,9 +1,10 @@
-//! Everything that can be asked of a shard.
+//! Request and response types of the shard API.
 //!
-//! `ShardClient` is the only way to a shard: embedded shards implement it in place, shard processes will over RPC, and
-//! tests wrap it to lose answers. So requests are plain data, name their transaction, snapshot and table version, and
-//! keep no borrowed state. Dropping a returned future or stream cancels the request; of one that
-//! may commit the outcome matters, so it is cancelled by `RequestContext::cancel`.
+//! `ShardClient` is the only interface to a shard. Embedded shards implement it directly, shard
+//! processes implement it over RPC, and tests wrap it to drop responses. Requests are therefore
+//! plain data without borrowed state, and name their transaction, snapshot and table version.
+//! Dropping a returned future or stream cancels the request. A request that may commit is cancelled
+//! with `RequestContext::cancel` instead, because the caller needs its outcome.
 
 use std::{
     any::Any,
@@ -40,43 +41,45 @@ pub type Row = Vec<Datum>;
 /// A row's full key as stored: `[storage][slot?][primary key]`.
 pub type Key = Bytes;
 
-/// What every request of a statement says about itself.
+/// Context that every request of a statement carries.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RequestContext {
-    /// The transaction; it begins on a shard with the first request that names it there. `None`: no transaction,
-    /// reads see the latest committed state (or `snapshot`) and a write must commit itself.
+    /// The transaction. It begins on a shard with the first request that names it. With `None`,
+    /// reads see the latest committed state (or `snapshot`) and a write must autocommit.
     pub txn: Option<TxnId>,
-    /// Counts up with each statement and savepoint of the transaction. A shard tags what it writes with it, so that
-    /// `rollback_to(mark)` undoes a failed statement or returns to a savepoint.
+    /// Increases with each statement and savepoint of the transaction. A shard tags its writes with
+    /// the mark, so that `rollback_to(mark)` undoes a failed statement or returns to a savepoint.
     pub mark: u32,
-    /// What reads see; `None` is the newest published state together with the transaction's own writes.
+    /// The snapshot to read. `None` reads the newest published state and the transaction's own
+    /// writes.
     pub snapshot: Option<SnapshotId>,
     /// The statement's `now()`: when its transaction began, microseconds since 1970-01-01 UTC.
     pub now_micros: i64,
-    /// When the statement began, by its gateway's clock, microseconds since 1970-01-01 UTC. Rows that have expired by then are
-    /// not there for it, on any shard, whatever the clocks of shards say. With a snapshot, the time that it was opened with.
+    /// Start of the statement by the gateway's clock, in microseconds since 1970-01-01 UTC. Rows
+    /// that have expired by then are invisible on every shard, regardless of the shard's clock.
+    /// With a snapshot, this is the time with which the snapshot was opened.
     pub statement_micros: i64,
-    /// A read that any replica may answer, as far as it is. Others go to the leader, where there is
-    /// an election for one.
+    /// True for a read that any replica may serve, even if it lags. Other requests go to the leader
+    /// if the shard elects its leader.
     pub any_replica: bool,
-    /// How long a row or table lock may be waited for; `None` waits until the statement is cancelled.
+    /// Maximum wait for a row or table lock. `None` waits until the statement is cancelled.
     pub lock_timeout: Option<Duration>,
-    /// The request may take at most so long. A shard in another process ends it then by itself, for a cancellation may not
-    /// reach it. `None`: as long as it takes.
+    /// Time limit of the request; `None` is unlimited. A remote shard enforces the limit itself,
+    /// because a cancellation may not reach it.
     pub timeout: Option<Duration>,
     /// The session's settings for CHECK constraints; `None` for the defaults.
     #[serde(default, with = "Since::<11>")]
     pub check_settings: Option<Box<CheckSettings>>,
-    /// How a write that commits itself is cancelled: it then ends with `ShardError::Canceled`, and
-    /// has changed nothing, or with its outcome, if it cannot be stopped any more. Who drops its
-    /// future instead does not know what becomes of it.
+    /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
+    /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
+    /// instead does not learn the outcome.
     #[serde(skip)]
     pub cancel: Option<CancellationToken>,
 }
 
 impl RequestContext {
-    /// Runs a step behind which the request can still be given up. `ShardError::Canceled` if it is
-    /// cancelled meanwhile.
+    /// Runs a step after which the request can still be aborted. Fails with `ShardError::Canceled`
+    /// if the request is cancelled during the step.
     pub async fn until_canceled<T>(&self, step: impl Future<Output = T>) -> Result<T, ShardError> {
         match &self.cancel {
             Some(cancel) => cancel.run_until_cancelled(step).await.ok_or(ShardError::Canceled),
@@ -85,8 +88,8 @@ impl RequestContext {
     }
 }
 
-/// How a row is locked. As in Postgres: Update conflicts with all, NoKeyUpdate with all but KeyShare, Share with
-/// writers, KeyShare with Update alone.
+/// Row lock mode. As in PostgreSQL, `Update` conflicts with all modes, `NoKeyUpdate` with all but
+/// `KeyShare`, `Share` with writers, and `KeyShare` only with `Update`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RowLock {
     KeyShare,
@@ -95,17 +98,18 @@ pub enum RowLock {
     Update,
 }
 
-/// What to do when a lock is held by another transaction.
+/// Behavior when another transaction holds a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WaitPolicy {
     Wait,
-    /// `ShardError::LockNotAvailable`
+    /// Fails with `ShardError::LockNotAvailable`.
     NoWait,
-    /// Leave the row out.
+    /// Skips the row.
     SkipLocked,
 }
 
-/// Table locks; `Shared` by every write until its transaction ends, `Exclusive` by schema changes.
+/// Table lock mode. Every write holds `Shared` until its transaction ends. Schema changes take
+/// `Exclusive`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TableLock {
     Shared,
@@ -118,13 +122,13 @@ pub enum TableLock {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredRow {
     pub key: Key,
-    /// Encoded as `row::RowCodec` says.
+    /// The row in the format of module `row`.
     pub value: Bytes,
     /// Index of the entry that committed it; 0 for the transaction's own uncommitted rows.
     pub version: LogIndex,
 }
 
-/// A plan of the row executor for one shard to run whole.
+/// A row executor plan that runs entirely on one shard.
 #[derive(Clone, Debug)]
 pub struct ProgramRequest {
     pub context: RequestContext,
@@ -153,12 +157,12 @@ pub enum ProgramOutcome {
     Rows(Vec<Row>),
     /// The program has reached its work limit.
     TooLarge,
-    /// It needs another shard or has met a value error, so the gateway has to run it.
+    /// The program needs another shard or hit a value error, so the gateway must run it.
     Declined,
 }
 
 impl ProgramRequest {
-    /// The protocol version that has this request.
+    /// First protocol version with this request.
     pub const SINCE: u32 = 12;
 }
 
@@ -170,7 +174,7 @@ pub struct GetRequest {
     pub keys: Vec<Key>,
 }
 
-/// Locks rows and returns them as they are after the wait.
+/// Locks rows and returns their current versions after any lock wait.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LockRowsRequest {
     pub context: RequestContext,
@@ -181,22 +185,23 @@ pub struct LockRowsRequest {
     pub wait: WaitPolicy,
 }
 
-/// Which rows of a table a scan visits in one shard, and what it yields.
+/// Specifies the rows that a scan visits on one shard and the columns that it returns.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ScanSpec {
     pub table: Arc<TableDescriptor>,
     /// Positions of the columns to decode, in output order.
     pub columns: Vec<usize>,
-    /// Adds two columns behind `columns`: the row key (Binary, not null) and the version (UInt64, not null).
+    /// Adds two columns after `columns`: the row key (Binary, not null) and the version (UInt64,
+    /// not null).
     pub with_identity: bool,
     pub access: Access,
-    /// Stop after so many rows. Exact only where the scan alone decides which rows qualify.
+    /// Maximum number of rows. Exact only if the scan alone decides which rows qualify.
     pub limit: Option<usize>,
-    /// Rows per batch at most.
+    /// Maximum rows per batch.
     pub batch_rows: usize,
 }
 
-/// How the rows are found. Ranges are over encoded keys, sorted, disjoint; `[start, end)`.
+/// Access path of a scan. Ranges are sorted, disjoint `[start, end)` intervals of encoded keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Access {
     /// Every row of the table that this shard owns.
@@ -205,11 +210,11 @@ pub enum Access {
     KeyRanges(Vec<(Bytes, Bytes)>),
     /// Entries of the index (position in `TableDescriptor::indexes`) in these ranges, then their rows.
     IndexRanges { index: usize, ranges: Vec<(Bytes, Bytes)> },
-    /// Row keys whose first `columns` primary key columns have any value, and what follows them lies in one of these ranges
-    /// (of encoded keys without those columns). Found by skipping from value to value; where values change with every few
-    /// rows, rows outside of the ranges are visited too.
+    /// Skip scan: the first `columns` primary key columns may have any value, and the rest of the
+    /// key lies in one of the ranges. The ranges are encoded without those columns. If the leading
+    /// values change every few rows, the scan also visits rows outside the ranges.
     KeySkips { columns: usize, ranges: Vec<(Bytes, Bytes)> },
-    /// Nothing: the predicate can hold for no row of this shard.
+    /// No rows: the predicate is false for every row of this shard.
     Empty,
     /// As `IndexRanges`, without reading the rows: `StoredRow::value` is `key::join_entry`. Only
     /// for `scan_rows` on a table without TTL, from protocol version 11 on.
@@ -225,7 +230,7 @@ pub enum Access {
 }
 
 impl Access {
-    /// Protocol version that has `IndexEntries` and the variants after it.
+    /// First protocol version with `IndexEntries` and the variants after it.
     pub const LATER_VARIANTS_SINCE: u32 = 11;
 
     /// Returns the position of the index that is read.
@@ -275,35 +280,37 @@ pub struct ScanRowsRequest {
     pub reverse: bool,
 }
 
-/// A part of a plan for one shard.
+/// A request to execute a plan fragment on one shard.
 #[derive(Clone)]
 pub struct FragmentRequest {
     pub context: RequestContext,
     pub fragment: Fragment,
-    /// Where to leave what the operators did, for who wants to know.
+    /// Receives the operator metrics, if the caller needs them.
     pub report: Option<Arc<FragmentReport>>,
-    /// Bytes that the shard may take for copies of tables as columns, all together, while it reads for this fragment. 0: it
-    /// reads rows. `None`: as it is set up.
+    /// Total bytes that the shard may use for the column cache while it reads for this fragment. 0
+    /// disables the cache. `None` uses the shard's configuration.
     pub column_memory: Option<u64>,
 }
 
 /// A fragment, opaque to this crate.
 #[derive(Clone)]
 pub enum Fragment {
-    /// A plan as objects. A shard in the same process runs it as it is; on the way to another process it is encoded.
+    /// An in-memory plan. A shard in the same process runs it directly. It is encoded for a remote
+    /// shard.
     Plan(Arc<dyn FragmentPlan>),
     /// A serialized plan: a format version and its bytes.
     Bytes { version: u16, bytes: Bytes },
 }
 
-/// A plan for one shard, made by the planner.
+/// A plan for one shard, created by the planner.
 pub trait FragmentPlan: Any + Send + Sync {
-    /// The plan for a shard in another process: format version and bytes. The same on every call.
+    /// Encodes the plan for a remote shard as format version and bytes. The result is
+    /// deterministic.
     ///
-    /// Errors: `ShardError::Execution` for a plan with a part that cannot travel.
+    /// Fails with `ShardError::Execution` if part of the plan cannot be serialized.
     fn encode(&self) -> Result<(u16, Bytes), ShardError>;
 
-    /// For a shard in the same process, which knows the type.
+    /// Lets a shard in the same process downcast the plan.
     fn as_any(&self) -> &dyn Any;
 }
 
@@ -323,7 +330,8 @@ impl fmt::Debug for FragmentRequest {
     }
 }
 
-/// What a running fragment reads from: implemented by the shard, found by the scan operator in its task context.
+/// Data source of a running fragment. The shard implements it, and the scan operator finds it in
+/// its task context.
 pub trait ScanSource: Send + Sync {
     /// Batches of the rows in key order (any order for `IndexRanges`), on the request's snapshot. If
     /// an index selects much of the table, the whole table may be returned instead.
@@ -335,7 +343,7 @@ pub trait ScanSource: Send + Sync {
         None
     }
 
-    /// The same, which adds to `copied` the rows that it had as columns and did not read.
+    /// Like `scan`, and adds the number of rows served from the column cache to `copied`.
     fn scan_counted(
         &self,
         spec: &ScanSpec,
@@ -354,26 +362,28 @@ pub struct WriteRequest {
     /// Tables reachable over foreign keys in either direction, transitively, as far as this write can need them.
     pub related: Arc<[Arc<TableDescriptor>]>,
     pub op: WriteOp,
-    /// Commit with this call when it succeeds. Needed when `context.txn` is `None`; with a transaction it ends it.
+    /// Commits if the write succeeds, which ends the transaction. Required if `context.txn` is
+    /// `None`.
     pub commit: bool,
-    /// Whether to send back rows: new ones for INSERT and UPDATE, old ones for DELETE.
+    /// Whether to return rows: the new rows for INSERT and UPDATE, the old rows for DELETE.
     pub returning: bool,
-    /// The statement has more requests for this shard: foreign keys of a table that refers to itself are followed with
-    /// the last one, when all of the statement's rows are there. That one may have no rows of its own.
+    /// True if the statement sends more requests to this shard. Self-referencing foreign keys are
+    /// processed with the last request, when all rows of the statement are written. The last
+    /// request may contain no rows.
     pub more: bool,
-    /// Constraints, ascending, that need not hold before `check_deferred`, which comes before
-    /// `commit`: foreign keys, whose actions happen all the same, and indexes of UNIQUE. Only
-    /// inside a transaction.
+    /// Deferred constraints in ascending order: foreign keys and UNIQUE indexes. They need not hold
+    /// until `check_deferred`, which precedes `commit`. Referential actions still run immediately.
+    /// Only valid inside a transaction.
     pub deferred: Arc<[Oid]>,
 }
 
-/// Checks constraints that writes of the transaction have put off (`WriteRequest::deferred`).
+/// Checks the constraints that the transaction's writes deferred (`WriteRequest::deferred`).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CheckDeferredRequest {
     pub context: RequestContext,
-    /// All tables of each of them, as the transaction sees them now.
+    /// All tables of these constraints, as the transaction currently sees them.
     pub tables: Arc<[Arc<TableDescriptor>]>,
-    /// Which to check; `None`: all.
+    /// The constraints to check. `None` checks all.
     pub constraints: Option<Vec<Oid>>,
 }
 
@@ -425,7 +435,7 @@ pub struct RowUpdate {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum OnConflict {
-    /// 23505
+    /// Fails with 23505, `unique_violation`.
     Fail,
     /// `arbiter`: `None` is any unique constraint.
     DoNothing { arbiter: Option<Arbiter> },
@@ -450,11 +460,12 @@ pub enum Arbiter {
 pub enum WriteOutcome {
     Done {
         affected: u64,
-        /// Empty unless asked for; in the order of the request. A row without columns stands for one that ON CONFLICT left out.
+        /// The returned rows in request order, if requested. A row without columns represents a row
+        /// that ON CONFLICT skipped.
         rows: Vec<Row>,
     },
-    /// A row changed since the statement's snapshot. Everything with this mark is undone, the locks are kept: run the
-    /// statement again on a fresh snapshot (READ COMMITTED).
+    /// A row changed after the statement's snapshot. All writes with this mark are undone and the
+    /// locks are kept. The caller retries the statement on a new snapshot (READ COMMITTED).
     Retry,
 }
 
@@ -466,7 +477,7 @@ pub struct MetaWrite {
     pub value: Option<Vec<u8>>,
 }
 
-/// How a sequence counts.
+/// Parameters of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SequenceSpec {
     /// Identity of the counter; a dropped and recreated sequence has another.
@@ -490,58 +501,61 @@ pub struct SequenceValues {
 pub struct SequenceState {
     pub last_value: i64,
     pub is_called: bool,
-    /// The sequence moves or has moved to another shard: this one gives no values (`ShardError::StaleEpoch`) until it is set
-    /// without. Setting it keeps the counter as it is, whatever `last_value` says, so that `sequence_get` tells then where
-    /// another shard goes on.
+    /// True if the sequence is moving or has moved to another shard. This shard then returns
+    /// `ShardError::StaleEpoch` instead of values until the flag is cleared. Setting the flag
+    /// ignores `last_value` and keeps the counter, so `sequence_get` returns the value at which the
+    /// other shard continues.
     pub is_gone: bool,
-    /// How often the sequence has left or come to this shard. A move sets the number that follows the one it has read, so that a
-    /// request that comes late, or of a coordinator that has been replaced, changes nothing (`ShardError::StaleEpoch`). 0 in
-    /// what is set: no move, which leaves the number as it is and is refused where the sequence is gone.
+    /// Number of times that the sequence has moved to or from this shard. A move sets the number
+    /// that it read plus 1. A late request, or a request from a replaced coordinator, therefore
+    /// fails with `ShardError::StaleEpoch` and changes nothing. A write with 0 is not a move: it
+    /// keeps the number, and is rejected if the sequence has moved away.
     pub turn: u64,
 }
 
-/// What a shard holds of one storage id; counted, not estimated, as of the last published state.
+/// Exact size of one storage ID on a shard, as of the last published state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageStats {
     pub rows: u64,
     pub bytes: u64,
 }
 
-/// How a shard is, for views and health checks.
+/// Status of a shard, for views and health checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardStatus {
-    /// The entry of the log that the published state shows last.
+    /// The last log entry in the published state.
     pub applied: LogIndex,
-    /// Rows of all tables and bytes of all keyspaces, counted.
+    /// Exact rows of all tables and bytes of all keyspaces.
     pub rows: u64,
     pub bytes: u64,
-    /// Bytes of the log that a restart would read again.
+    /// Bytes of log that a restart would replay.
     pub log_bytes: u64,
-    /// Why it refuses writes; `None`: it takes them.
+    /// The reason why the shard rejects writes. `None` if it accepts them.
     pub poisoned: Option<String>,
-    /// Memory that only reads of earlier states need, in bytes.
+    /// Bytes of memory retained only for reads of older states.
     pub kept_bytes: u64,
-    /// Until when the oldest state that is read was the newest, in microseconds since 1970. `None`:
-    /// only the newest is read.
+    /// Time at which the oldest state in use was superseded, in microseconds since 1970. `None` if
+    /// only the newest state is in use.
     pub oldest_read_micros: Option<i64>,
 }
 
-/// Answer of `lock_rows`, one for each row asked for.
+/// Result of `lock_rows` for one requested row.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LockedRow {
-    /// Locked, and still what the statement saw.
+    /// Locked, and unchanged since the statement read it.
     Same(StoredRow),
-    /// Locked, but a newer version (or none) is there now: the statement must run again.
+    /// Locked, but updated or deleted since the statement read it. The statement must be retried.
     Changed,
-    /// Left out under `SkipLocked`.
+    /// Skipped under `SkipLocked`.
     Skipped,
 }
 
-/// Rows that `scan_rows` returns at the most: what fits a fast answer; longer scans are fragments.
+/// Maximum number of rows that `scan_rows` returns, so that it stays fast. Longer scans use
+/// fragments.
 pub const SCAN_ROWS_MAX: usize = 1000;
 
-/// Bytes of the rows that `scan_rows` returns.
+/// Maximum total bytes of the rows that `scan_rows` returns.
 pub const SCAN_BYTES_MAX: usize = 16 << 20;
 
-/// Keys that one `Access::Count` counts at most: a few milliseconds of work.
+/// Maximum number of keys that one `Access::Count` counts: a few milliseconds of work.
 pub const COUNT_KEYS_MAX: usize = 1 << 15;

@@ -1,11 +1,12 @@
-//! What the processes of a cluster ask of the meta process: who is a member, and who may change things now.
+//! API of the meta service: cluster membership and cluster-wide locks.
 //!
-//! The meta process owns the meta shard and this service beside it. A member has one connection to
-//! it for as long as it lives; what a connection holds (locks, being up) ends with it. Lives here:
-//! the vocabulary and the trait. Not here: the service (`gateway::cluster`), the way over the
-//! network (`shard_rpc`), the catalog and moves, which are entries of the meta shard. Nothing here
-//! makes a change safe: locks keep members from working in vain, guards and fences decide. Advisory
-//! locks, which are the users', have a vocabulary of their own (`advisory`).
+//! The meta process owns the meta shard and runs this service. Each member keeps one connection to
+//! it. When the connection closes, its locks are released and the member is no longer up. These
+//! locks only prevent wasted work; guards and fences ensure correctness.
+//!
+//! This module defines the types and the trait. The service is in `cortex_cluster` and the
+//! transport is in `cortex_shard_rpc`. The catalog and shard moves are entries of the meta shard.
+//! The types for advisory locks are in `advisory`.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -55,15 +56,15 @@ impl std::str::FromStr for Identity {
     }
 }
 
-/// What a member does.
+/// Process type of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// A process that has made a shard. It may hold replicas of others, too.
+    /// A process that created a shard. It may also hold replicas of other shards.
     Shard,
     Gateway,
-    /// A process that holds replicas of shards and has made none.
+    /// A process that holds replicas but created no shard.
     Node,
-    /// A meta process that follows the one that is asked.
+    /// A meta process that is a follower of the queried meta process.
     Meta,
 }
 
@@ -78,22 +79,24 @@ impl fmt::Display for Role {
     }
 }
 
-/// Asks to be a member, or to be one again after the connection was lost.
+/// A request to join the cluster, or to rejoin after a lost connection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Join {
     pub role: Role,
-    /// Of the process's data directory: drawn once. A gateway, which has none, draws one when it starts.
+    /// Identity of the data directory, generated once. A gateway has no directory and generates an
+    /// identity at each start.
     pub node: Identity,
-    /// Drawn when the process starts: two processes with one `node` differ in it.
+    /// Random ID generated at process start. It distinguishes two processes with the same `node`.
     pub run: u64,
-    /// The cluster that the data directory belongs to; `None`: it is new.
+    /// The cluster that the data directory belongs to. `None` for a new directory.
     pub cluster: Option<Identity>,
-    /// What `Joined::member` said before: to a shard ever, to a gateway in this run.
+    /// The previously assigned `Joined::member`. A shard keeps it permanently, a gateway until it
+    /// exits.
     pub member: Option<u32>,
-    /// Where others reach it, `host:port`.
+    /// The address that other processes connect to, as `host:port`.
     pub address: String,
-    /// The newest term of the meta shard that the process knows: who leads it in an earlier one has
-    /// been replaced.
+    /// The newest term of the meta shard that the process has seen. A leader with an earlier term
+    /// has been replaced.
     pub meta_term: Term,
     #[serde(with = "Since::<10>")]
     pub speaks: Versions,
@@ -102,29 +105,30 @@ pub struct Join {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joined {
     pub cluster: Identity,
-    /// A shard's id, which is also its node's, or a node's. Of a gateway, the number of this start,
-    /// which no other start gets: the high bits of its transactions.
+    /// The node ID, which for a shard process is also the shard ID. For a gateway, an ID unique to
+    /// this start, which forms the high bits of its transaction IDs.
     pub member: u32,
 }
 
-/// What a member says of itself.
+/// A status report from a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// It serves.
+    /// The member is serving requests.
     Up,
-    /// It ends in an orderly way.
+    /// The member is shutting down gracefully.
     Leaving,
-    /// Gateway: it has loaded this version of the catalog; what it plans from now on is of this version or newer.
+    /// The gateway has loaded this catalog version. It plans all further statements with this
+    /// version or a newer one.
     Catalog(u64),
 }
 
-/// How a member is, as far as the meta process knows.
+/// State of a member as the meta process sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberState {
     /// Registered, and not serving yet.
     Joining,
     Up,
-    /// Up, and ending in an orderly way.
+    /// Up, and shutting down gracefully.
     Leaving,
     Down,
 }
@@ -140,58 +144,60 @@ impl fmt::Display for MemberState {
     }
 }
 
-/// A shard is where its leader is: its address and state are those of that process.
+/// A cluster member. A shard has the address and state of its leader's process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub role: Role,
     /// `Joined::member`.
     pub id: u32,
-    /// Empty: it is embedded in the gateway that asks.
+    /// Empty if the member is embedded in the requesting gateway.
     pub address: String,
     pub state: MemberState,
-    /// A shard that is being emptied: it gets nothing new.
+    /// True if the shard is being drained and receives no new data.
     pub is_draining: bool,
-    /// When it was last connected to the meta process; microseconds since 1970-01-01 UTC, 0: not since that process started.
+    /// Time of the last connection to the meta process, in microseconds since 1970-01-01 UTC. 0 if
+    /// the member has not connected since that process started.
     pub seen_micros: i64,
     /// The newest version of the catalog that a gateway reported; 0: none.
     pub catalog_version: u64,
 }
 
-/// All members: every shard that is registered, and gateways that are, or lately were, up. By role and id.
+/// All members, sorted by process type and ID: every registered shard, and the gateways that are up
+/// or recently were.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// Counts up with every change of what follows, times and versions excepted, while the meta process runs.
+    /// Increases with every change of the other fields, except times and versions, while the meta
+    /// process runs.
     pub revision: u64,
     pub members: Vec<Member>,
-    /// Of all shards, the leaders first. Where the meta process is another one, also of the meta
-    /// shard.
+    /// Replicas of all shards, leaders first. Includes the meta shard if the meta process is a
+    /// separate process.
     pub replicas: Vec<Replica>,
-    /// That can hold replicas.
+    /// Processes that can hold replicas.
     pub processes: Vec<Process>,
-    /// The cluster's version of the shard protocol, which every process speaks, also one that joins
-    /// later: what came with it may be stored and sent to anybody. It never falls. 0: the meta
-    /// process does not say.
+    /// The cluster's shard protocol version. Every process supports it, including those that join
+    /// later, so its features may be stored and sent to any process. It never decreases. 0 if the
+    /// meta process does not report it.
     #[serde(with = "Since::<10>")]
     pub version: u32,
     #[serde(with = "Since::<10>")]
     pub speakers: Vec<Speaker>,
 }
 
-/// A process of the cluster, whatever it does, and the versions of the shard protocol that it
-/// speaks.
+/// A process of any type, with the shard protocol versions that it supports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Speaker {
     pub role: Role,
     /// `Joined::member`.
     pub id: u32,
-    /// Empty: it is that of the meta service.
+    /// Empty for the process that runs the meta service.
     pub address: String,
     pub state: MemberState,
-    /// `None`: it has not joined since the meta process started.
+    /// `None` if the process has not joined since the meta process started.
     pub speaks: Option<Versions>,
 }
 
-/// A process that holds shards, whichever they are.
+/// A process that can hold replicas of any shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pub node: NodeId,
@@ -199,7 +205,7 @@ pub struct Process {
     pub state: MemberState,
 }
 
-/// A replica that a shard has, or is to have.
+/// An existing or assigned replica of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     pub shard: ShardId,
@@ -208,15 +214,16 @@ pub struct Replica {
     pub address: String,
     pub state: MemberState,
     pub leads: bool,
-    /// The shard's term: each leader has another one.
+    /// The shard's term. Each leader has a different term.
     pub term: Term,
-    /// It is one of those that elect the shard's leader: more than half of them must have a commit.
+    /// True if the replica is a voter. Voters elect the leader, and a commit needs a majority of
+    /// them.
     pub votes: bool,
     /// An entry that the replica's directory must contain. It changes without a new revision.
     #[serde(with = "Since::<11>")]
     pub position: Option<LogPosition>,
-    /// No entry that was applied in this term or later has been given up by a promotion. Earlier
-    /// protocol versions send 0; use `lossless_since()`.
+    /// No promotion has discarded an entry that was applied in this term or later. Earlier protocol
+    /// versions send 0; use `lossless_since()`.
     #[serde(with = "Since::<11>")]
     pub lossless_since: Term,
 }
@@ -228,19 +235,21 @@ impl Replica {
     }
 }
 
-/// A change of who holds a shard.
+/// A change to a shard's replica set or leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaChange {
     Add(NodeId),
-    /// It is deleted there.
+    /// Deletes the replica on this node.
     Remove(NodeId),
-    /// Makes a follower the leader; the one before follows. The term is later than the shard's.
+    /// Makes a follower the leader and the previous leader a follower. The term must be later than
+    /// the shard's term.
     Lead(NodeId, Term),
-    /// Whether the replicas elect their leader from now on. At first the leader votes alone.
+    /// Enables or disables leader elections. Initially the leader is the only voter.
     Elect(bool),
-    /// A follower that has all votes, too.
+    /// Makes a follower that has caught up a voter.
     Admit(NodeId),
-    /// Only if these vote and nobody else: who counts on them would be wrong otherwise.
+    /// Applies the change only if exactly these nodes are the voters, because the caller's decision
+    /// depends on them.
     While(BTreeSet<NodeId>, Box<ReplicaChange>),
     /// Gives the leader a later term; fails if another node leads. Since version 11.
     Renew(NodeId, Term),
@@ -283,84 +292,87 @@ impl Members {
         self.processes.iter()
     }
 
-    /// Who elects the leader of a shard; empty: nobody does.
+    /// Returns the voters of a shard. Empty if the shard has no elections.
     pub fn voters_of(&self, shard: ShardId) -> BTreeSet<NodeId> {
         self.replicas_of(shard).filter(|it| it.votes).map(|it| it.node).collect()
     }
 
-    /// The leader first.
+    /// Returns the replicas of a shard, leader first.
     pub fn replicas_of(&self, shard: ShardId) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(move |replica| replica.shard == shard)
     }
 }
 
-/// What one member at a time may do.
+/// A cluster-wide lock that one member at a time can hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ClusterLock {
     /// Changing the catalog.
     Ddl,
-    /// Driving moves.
+    /// Coordinating shard moves.
     Moves,
 }
 
-/// A lock that was taken.
+/// ID of an acquired lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LockId(pub u64);
 
-/// Why the meta process did not do something.
+/// Error of a request to the meta process.
 #[derive(Clone, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum ClusterError {
-    /// It cannot be reached, or the connection was lost while it was asked.
+    /// The meta process is unreachable, or the connection was lost during the request.
     #[error("the meta process is unavailable: {reason}")]
     Unavailable { reason: String },
 
-    /// The process cannot be a member as it is; asking again does not help.
+    /// The request was rejected, for example because the process cannot join. Retrying does not
+    /// help.
     #[error("{message}")]
     Refused { message: String },
 
-    /// Somebody else held the lock for all the time.
+    /// Another member held the lock for the whole wait.
     #[error("{holder} holds the lock")]
     Locked { holder: String },
 
-    /// The meta shard did not do its part.
+    /// A request to the meta shard failed.
     #[error(transparent)]
     Shard(#[from] ShardError),
 }
 
-/// Of an implementation that stands for a meta process without them.
+/// The error of an implementation without advisory locks.
 fn no_advisory_locks() -> ClusterError {
     ClusterError::Refused { message: "this meta process has no advisory locks".to_owned() }
 }
 
-/// The meta process, as one connection of one member sees it.
+/// One member's connection to the meta process.
 ///
-/// Everything is answered from memory but what must last: a shard's registration and its draining, numbers that are given once.
+/// Requests are served from memory, except those that must be durable: shard registration, draining
+/// and ID allocation.
 #[async_trait]
 pub trait MetaClient: Send + Sync + fmt::Debug {
-    /// Becomes a member. A connection joins once; an implementation that reconnects joins again by itself.
+    /// Joins the cluster. A connection joins once. An implementation that reconnects rejoins
+    /// automatically.
     async fn join(&self, join: Join) -> Result<Joined, ClusterError>;
 
     async fn report(&self, report: Report) -> Result<(), ClusterError>;
 
-    /// The members as soon as their revision is not `known`, or after `wait`.
+    /// Returns the members as soon as their revision differs from `known`, or after `wait`.
     async fn members(&self, known: u64, wait: Duration) -> Result<Members, ClusterError>;
 
-    /// Takes a lock, waiting for it in line. It ends with `unlock`, or with the connection.
+    /// Acquires a lock, waiting in a queue. `unlock` or the end of the connection releases it.
     async fn lock(&self, lock: ClusterLock, wait: Duration) -> Result<LockId, ClusterError>;
 
-    /// Lets a lock go. One that was lost is no error.
+    /// Releases a lock. Releasing a lost lock is not an error.
     fn unlock(&self, lock: LockId);
 
-    /// Whether the lock has not been lost.
+    /// Returns true if the lock is still held.
     async fn holds(&self, lock: LockId) -> Result<bool, ClusterError>;
 
-    /// Prolongs the lease under which a gateway has advisory locks, or gives it one.
+    /// Renews or grants the lease under which a gateway holds advisory locks.
     async fn renew_lease(&self, _renewal: LeaseRenewal) -> Result<LeaseAnswer, ClusterError> {
         Err(no_advisory_locks())
     }
 
-    /// Takes an advisory lock, waiting for it in line; without `wait` it is given at once or not at
-    /// all. It ends with a renewal that says so, or with the lease.
+    /// Acquires an advisory lock, waiting in a queue. Without `wait`, it succeeds or fails
+    /// immediately. The lock is held until a renewal releases it or the lease ends.
     async fn lock_advisory(
         &self,
         _lease: u64,
@@ -390,14 +402,15 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
         Err(ClusterError::Refused { message: "this meta process forwards no signals".to_owned() })
     }
 
-    /// Returns once all other gateways that are up have reported this version of the catalog or a newer one, or after `wait`,
-    /// with the numbers of those that have not.
+    /// Waits up to `wait` until all other running gateways have reported at least this catalog
+    /// version. Returns the IDs of the gateways that have not.
     async fn await_catalog(&self, version: u64, wait: Duration) -> Result<Vec<u32>, ClusterError>;
 
-    /// Marks a shard as one that is being emptied, or no longer; durable.
+    /// Durably sets or clears a shard's draining flag.
     async fn set_draining(&self, shard: ShardId, is_draining: bool) -> Result<(), ClusterError>;
 
-    /// Changes who holds a shard; durable. The processes follow by themselves.
+    /// Durably changes a shard's replica set or leader. The processes apply the change
+    /// automatically.
     async fn change_replicas(
         &self,
         _shard: ShardId,
@@ -415,6 +428,7 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
         Err(ClusterError::Refused { message: "this meta process has no replicas".to_owned() })
     }
 
-    /// Takes a shard out of the cluster for good: its process is refused from now on. The caller knows that it is empty.
+    /// Permanently removes a shard from the cluster and rejects its process from then on. The
+    /// caller must ensure that the shard is empty.
     async fn remove_shard(&self, shard: ShardId) -> Result<(), ClusterError>;
 }

@@ -1,8 +1,9 @@
-//! Reference tables: how a copy on another shard follows the primary copy.
+//! Requests that replicate reference tables from the primary copy to the other shards.
 //!
-//! A shard reads the changes of its neighbour's reference tables from that shard's log, in log order and in bounded parts, and
-//! applies them as they are stored: keys and values of rows and index entries, versions included. Lives here: what these
-//! requests say. Not here: who asks and applies (`shard_node::replication`), and who waits for it (the gateway).
+//! A shard reads the changes from the source shard's log, in log order and in parts of limited
+//! size. It applies them in stored form: keys and values of rows and index entries, including
+//! versions. `shard_node::reference_copies` requests and applies the changes, and the gateway waits
+//! for them.
 
 use std::time::Duration;
 
@@ -14,14 +15,14 @@ use crate::{
     ids::{LogIndex, SnapshotId},
 };
 
-/// Which of a table's keyspaces a key is in.
+/// The keyspace of a table that contains a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CopyKeyspace {
     Rows,
     Index,
 }
 
-/// One key as it is stored; `None` deletes it.
+/// A stored key and its value. A value of `None` deletes the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyEntry {
     pub keyspace: CopyKeyspace,
@@ -29,26 +30,26 @@ pub struct CopyEntry {
     pub value: Option<Bytes>,
 }
 
-/// How far a reader of changes is.
+/// Position of a change reader in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyCursor {
-    /// It has all transactions up to this entry of the log.
+    /// The reader has received all transactions up to this log entry.
     pub after: LogIndex,
-    /// It is inside a big transaction, the next one with changes.
+    /// Set if the reader is inside a large transaction, which is the next one with changes.
     pub part: Option<CopyPart>,
-    /// Which opening of the shard wrote that entry; 0: not known. A shard that was restored from an
-    /// older backup writes other entries behind it, and has its readers begin anew.
+    /// The leader incarnation that wrote that entry, or 0 if unknown. A shard restored from an
+    /// older backup writes different entries, and makes its readers start over.
     pub opening: u64,
 }
 
 impl CopyCursor {
-    /// Behind an entry, whoever wrote it.
+    /// Returns a cursor after an entry, with an unknown leader incarnation.
     pub fn behind(after: LogIndex) -> CopyCursor {
         CopyCursor { after, ..CopyCursor::default() }
     }
 }
 
-/// A place in a transaction that takes several entries.
+/// A position inside a transaction that spans several log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyPart {
     pub first: LogIndex,
@@ -60,20 +61,21 @@ pub struct CopyPart {
 /// Asks for changes of the reference tables whose primary copies are on the shard.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ChangesRequest {
-    /// What the log has behind the cursor. Without anything new, waits so long for it.
+    /// Reads the log after the cursor. Waits up to `wait` if there are no new entries.
     Log { cursor: CopyCursor, wait: Duration },
-    /// Everything, as of an open snapshot: the page that begins here (`None`: the first).
+    /// Reads one page of all data in an open snapshot, from `start` (`None` for the first page).
     Snapshot { snapshot: SnapshotId, start: Option<(CopyKeyspace, Key)> },
 }
 
 /// Changes, about `CHANGES_BYTES` at a time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Changes {
-    /// In log order. What ends with a cursor inside a transaction must not be seen before the rest has come.
+    /// Changes in log order. If the cursor is inside a transaction, its changes must stay invisible
+    /// until the rest has arrived.
     Log { entries: Vec<CopyEntry>, next: CopyCursor },
-    /// The log does not reach back to the cursor: take a snapshot.
+    /// The log at the cursor has been purged. The reader must take a snapshot.
     Behind,
-    /// All that is in a range of keys; what else a copy has there is to go.
+    /// All entries in a key range. The copy must delete any other keys in that range.
     Page {
         keyspace: CopyKeyspace,
         start: Key,
@@ -82,10 +84,11 @@ pub enum Changes {
         entries: Vec<CopyEntry>,
         /// Where the next page begins.
         next: Option<(CopyKeyspace, Key)>,
-        /// Behind the entry that the snapshot shows last.
+        /// The cursor after the last log entry in the snapshot.
         log: CopyCursor,
     },
 }
 
-/// Bytes of keys and values in one answer (a single row may be larger): as much as a chunk of a big transaction.
+/// Bytes of keys and values per response, equal to one chunk of a large transaction. A single row
+/// may be larger.
 pub const CHANGES_BYTES: usize = 1 << 20;

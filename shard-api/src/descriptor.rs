@@ -1,7 +1,8 @@
-//! What a shard must know about a table to keep its rows, indexes and constraints right.
+//! Table descriptors: the metadata that a shard needs to maintain rows, indexes and constraints.
 //!
-//! The catalog owns descriptors and versions them; every request to a shard carries the one it was planned with,
-//! so a shard keeps no catalog of its own. They are immutable: a change makes a new one with a higher version.
+//! The catalog owns and versions the descriptors. Every request carries the descriptor that it was
+//! planned with, so a shard has no catalog of its own. Descriptors are immutable: a change creates
+//! a new descriptor with a higher version.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ pub struct TableDescriptor {
     pub name: String,
     /// Prefix of the table's row keys.
     pub storage: StorageId,
-    /// Counts up with every change of shape; rows carry the version they were written with.
+    /// Increases with every schema change. Each row stores the version that it was written with.
     pub version: u32,
     /// All columns in attribute order, dropped ones included: position `i` is attnum `i + 1`, for ever.
     pub columns: Vec<ColumnDescriptor>,
@@ -38,7 +39,8 @@ pub struct TableDescriptor {
     /// Name and OID of the primary key's constraint and index, for messages; `None` without a primary key.
     pub primary_key_name: Option<String>,
     pub placement: Placement,
-    /// Version of the placement of a home or reference table: counts up when it moves. Others have a map with an epoch.
+    /// Placement version of a home or reference table. It increases when the table moves. Other
+    /// tables use the epoch of their shard map.
     #[serde(default)]
     pub placement_epoch: u64,
     /// Secondary indexes, unique or not. The primary key is the row key itself and is not listed.
@@ -48,11 +50,11 @@ pub struct TableDescriptor {
     pub foreign_keys: Vec<ForeignKeyDescriptor>,
     /// Tables (this one too, if it refers to itself) whose foreign keys refer to this table.
     pub referenced_by: Vec<Oid>,
-    /// Position of the column, a timestamptz, that says until when a row is there; NULL: for ever. With it, the table has an
-    /// index of method `Expiry` over that column, and nobody refers to the table.
+    /// Position of the TTL column, a timestamptz with the row's expiry time. NULL never expires. A
+    /// TTL table has an `Expiry` index on that column, and no foreign key references it.
     #[serde(default)]
     pub ttl: Option<usize>,
-    /// Columns whose values shards compute, whatever a row comes with.
+    /// Generated columns. Shards compute their values and ignore the values in incoming rows.
     #[serde(default, with = "Since::<10>")]
     pub generated: Vec<GeneratedColumn>,
 }
@@ -62,7 +64,7 @@ pub struct TableDescriptor {
 pub struct GeneratedColumn {
     /// Position in `TableDescriptor::columns`.
     pub column: usize,
-    /// Over the row, immutable, without other generated columns.
+    /// An immutable expression over the row that uses no other generated column.
     pub expr: ScalarExpr,
 }
 
@@ -91,9 +93,9 @@ pub enum Placement {
     Reference(Vec<ShardId>),
 }
 
-/// The least version that a shard accepts: of a table's shape (`TableDescriptor::version`), or of a placement
-/// (`TableDescriptor::{placement_id, epoch}`). 0 takes a fence away: what it was about is gone for
-/// good.
+/// The minimum version that a shard accepts, of a table's schema (`TableDescriptor::version`) or of
+/// a placement (`TableDescriptor::{placement_id, epoch}`). Version 0 removes the fence, because its
+/// object was permanently dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fence {
     Shape { table: Oid, version: u32 },
@@ -125,18 +127,18 @@ pub struct IndexDescriptor {
     pub oid: Oid,
     pub name: String,
     pub storage: StorageId,
-    /// No two rows have the same key at any time, so an entry needs no more than it
-    /// (`is_distinct`).
+    /// True if no two rows ever have the same key, so an entry needs only the key (see
+    /// `is_distinct`).
     pub unique: bool,
-    /// It backs a UNIQUE constraint: messages name it. One that is DEFERRABLE is not `unique`: rows
-    /// may be alike for a while.
+    /// True if the index backs a UNIQUE constraint, which messages then name. The index of a
+    /// DEFERRABLE constraint is not `unique`, because duplicates may exist temporarily.
     pub constraint: bool,
-    /// What it is ordered by (see `keys`). Of a vector index: the column that it is over, if it is over a column alone.
+    /// The key columns (see `keys`). For a vector index on a plain column, that column.
     pub columns: Vec<IndexColumn>,
-    /// Those that are no columns of the table, in the order in which `columns` has places for them.
+    /// The key expressions, in the order of their placeholders in `columns`.
     #[serde(default)]
     pub expressions: Vec<IndexExpression>,
-    /// Over the row: whether an ordered index has it. `None`: all rows.
+    /// Predicate of a partial ordered index, over the row. `None` indexes all rows.
     #[serde(default)]
     pub predicate: Option<ScalarExpr>,
     pub state: IndexState,
@@ -153,16 +155,16 @@ pub struct IndexDescriptor {
     pub included: Vec<usize>,
 }
 
-/// How an index finds rows.
+/// Access method of an index.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub enum IndexMethod {
-    /// By the order of its columns: its entries are keys, written with their rows.
+    /// An ordered index. Its entries are keys that are written together with their rows.
     #[default]
     Ordered,
-    /// By distance. It has no entries: each shard makes it from its rows.
+    /// A vector index. It has no stored entries: each shard builds it from its rows.
     Vector(Arc<VectorIndexSpec>),
-    /// What has expired, for the shard itself: rows by the time until which they are there; a partial index, without those that
-    /// have none. It belongs to the table's `ttl`, and users do not see it.
+    /// The hidden index on the table's `ttl` column, with which the shard finds expired rows. It
+    /// omits rows without an expiry time.
     Expiry,
     /// The primary key of a hash table without its slot, which orders the rows of a whole shard.
     /// Users do not see it.
@@ -177,18 +179,18 @@ pub struct IndexColumn {
     pub nulls_first: bool,
 }
 
-/// An expression that an index is ordered by.
+/// A key expression of an index.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct IndexExpression {
     /// Over the row, immutable.
     pub expr: ScalarExpr,
-    /// As `pg_attribute` has it.
+    /// The column name in `pg_attribute`.
     pub name: String,
     /// As `pg_get_indexdef` prints it: for error messages only.
     pub sql: String,
 }
 
-/// What an index is ordered by at one place.
+/// One key of an index: a column or an expression.
 #[derive(Clone, Copy, Debug)]
 pub enum IndexKey<'a> {
     /// Position in `TableDescriptor::columns`.
@@ -223,7 +225,8 @@ pub struct ForeignKeyDescriptor {
     pub parent_columns: Vec<usize>,
     pub on_delete: ReferentialAction,
     pub on_update: ReferentialAction,
-    /// What SET DEFAULT sets, in the order of `columns`; immutable, over no row. Empty without such an action.
+    /// The values for SET DEFAULT, in the order of `columns`. They are immutable and reference no
+    /// column. Empty without such an action.
     #[serde(default)]
     pub set_default: Vec<ScalarExpr>,
     /// MATCH FULL: the referencing columns are all NULL, or none is.
@@ -262,7 +265,7 @@ impl IndexColumn {
 }
 
 impl IndexKey<'_> {
-    /// The type of its values; `None` for a column that the table does not have.
+    /// Returns the key's type, or `None` if the table has no such column.
     pub fn ty(self, table: &TableDescriptor) -> Option<SqlType> {
         match self {
             IndexKey::Column(position) => Some(table.columns.get(position)?.ty.ty),
@@ -272,10 +275,10 @@ impl IndexKey<'_> {
 }
 
 impl IndexDescriptor {
-    /// Protocol version that has `omits_slot`.
+    /// First protocol version with `omits_slot`.
     pub const OMITS_SLOT_SINCE: u32 = 11;
 
-    /// Protocol version that has `included`, `IndexMethod::KeyOrder` and `WriteOp::FillIndexes`.
+    /// First protocol version with `included`, `IndexMethod::KeyOrder` and `WriteOp::FillIndexes`.
     pub const KEY_ORDER_SINCE: u32 = 12;
 
     /// True if each entry begins with the slot of its row, so that a search needs the shard key.
@@ -294,7 +297,7 @@ impl IndexDescriptor {
         self.constraint && !self.unique
     }
 
-    /// What its entries are ordered by.
+    /// Returns the index keys with their sort orders.
     pub fn keys(&self) -> impl Iterator<Item = (IndexKey<'_>, KeyOrder)> {
         let mut expressions = self.expressions.iter();
         self.columns.iter().map_while(move |column| {
@@ -306,7 +309,8 @@ impl IndexDescriptor {
         })
     }
 
-    /// Positions of its columns, if it has all rows and no expressions: only then can a constraint rest on it.
+    /// Returns the column positions if the index has no predicate and no expressions. Only such an
+    /// index can back a constraint.
     pub fn plain_columns(&self) -> Option<Vec<usize>> {
         if self.predicate.is_some() {
             return None;
@@ -314,7 +318,7 @@ impl IndexDescriptor {
         self.columns.iter().map(|column| column.column).collect()
     }
 
-    /// What it is made of, if it is a vector index.
+    /// Returns the specification if this is a vector index.
     pub fn vector(&self) -> Option<&Arc<VectorIndexSpec>> {
         match &self.method {
             IndexMethod::Vector(spec) => Some(spec),
@@ -342,7 +346,7 @@ impl TableDescriptor {
         }
     }
 
-    /// Indexes that find rows by the values of their columns, with their positions.
+    /// Returns the ordered indexes with their positions.
     pub fn ordered_indexes(&self) -> impl Iterator<Item = (usize, &IndexDescriptor)> {
         let all = self.indexes.iter().enumerate();
         all.filter(|(_, index)| {
@@ -350,7 +354,7 @@ impl TableDescriptor {
         })
     }
 
-    /// Indexes that have entries, which are written with their rows, with their positions.
+    /// Returns the indexes that store entries together with the rows, and their positions.
     pub fn stored_indexes(&self) -> impl Iterator<Item = (usize, &IndexDescriptor)> {
         let all = self.indexes.iter().enumerate();
         all.filter(|(_, index)| !matches!(index.method, IndexMethod::Vector(_)))
@@ -387,7 +391,7 @@ impl TableDescriptor {
         self.columns.iter().enumerate().filter(|(_, column)| !column.dropped)
     }
 
-    /// How a column is computed, if it is a generated one.
+    /// Returns the expression of a generated column.
     pub fn generation(&self, position: usize) -> Option<&ScalarExpr> {
         let found = self.generated.iter().find(|generated| generated.column == position);
         found.map(|generated| &generated.expr)
@@ -406,7 +410,7 @@ impl TableDescriptor {
         }
     }
 
-    /// What the table's placement is versioned by: its co-location group, or itself.
+    /// Returns the OID under which the placement is versioned: the co-location group or the table.
     pub fn placement_id(&self) -> Oid {
         match &self.placement {
             Placement::Home(_) | Placement::Reference(_) => self.oid,
@@ -439,7 +443,8 @@ impl TableDescriptor {
         shards
     }
 
-    /// Every shard whose rows are written: of a reference table the one with the primary copy, which the others follow.
+    /// Returns the shards that accept writes. For a reference table, only the shard with the
+    /// primary copy.
     pub fn written_shards(&self) -> Vec<ShardId> {
         self.primary_copy().map_or_else(|| self.shards(), |primary| vec![primary])
     }

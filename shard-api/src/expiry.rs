@@ -1,19 +1,22 @@
-//! Rows that expire, as their shards look after them.
+//! Status of TTL deletion on a shard.
 
 use serde::{Deserialize, Serialize};
 
-/// Tables that one request may name: descriptors are a few kilobytes, and a connection remembers some thousands.
+/// Maximum number of tables per request. A descriptor takes a few kilobytes, and a connection
+/// caches a few thousand descriptors.
 pub const EXPIRING_TABLES_MAX: usize = 256;
 
-/// How far a shard is with deleting the expired rows of a table.
+/// Progress of a shard in deleting the expired rows of a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpiryStatus {
     /// Rows deleted since the shard was started.
     pub rows_swept: u64,
-    /// Rows that are stored and have an end, expired or not. Counted, not estimated.
+    /// Exact number of stored rows with an expiry time, whether expired or not.
     pub rows_expiring: u64,
-    /// When the shard last looked for expired rows, by its clock, microseconds since 1970-01-01 UTC; `None`: not yet.
+    /// Time of the last TTL sweep by the shard's clock, in microseconds since 1970-01-01 UTC.
+    /// `None` before the first sweep.
     pub swept_micros: Option<i64>,
-    /// The earliest end of a row that was left then; in the past if somebody had it locked.
+    /// The earliest expiry time among the rows that this sweep left. It is in the past if that row
+    /// was locked.
     pub earliest_micros: Option<i64>,
 }

@@ -1,7 +1,9 @@
-//! Typed scalar expressions that travel to a shard: checks, defaults, `SET x = x + 1`, simple predicates.
+//! Typed scalar expressions that are sent to shards: checks, defaults, `SET x = x + 1` and simple
+//! predicates.
 //!
-//! Lives here: the tree alone. The planner makes it (all names, overloads and casts are already resolved) and
-//! `functions::scalar` evaluates it. Not here: subqueries, aggregates and windows; those go through DataFusion.
+//! This module defines only the tree. The planner builds it with all names, overloads and casts
+//! resolved, and `functions::scalar` evaluates it. Subqueries, aggregates and window functions run
+//! in DataFusion instead.
 
 use std::collections::BTreeSet;
 
@@ -93,7 +95,8 @@ impl ScalarExpr {
         ScalarExpr::Literal { value, ty: TypeMod::plain(ty) }
     }
 
-    /// Whether both are written alike, and so have one value for each row.
+    /// Returns true if the expressions are structurally equal, and so have the same value for each
+    /// row.
     pub fn is_same(&self, other: &ScalarExpr) -> bool {
         let all = |left: &[ScalarExpr], right: &[ScalarExpr]| {
             left.len() == right.len() && left.iter().zip(right).all(|(a, b)| a.is_same(b))

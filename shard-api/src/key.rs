@@ -1,12 +1,15 @@
-//! Memcomparable keys: byte order is SQL order. Format: docs/format/keys.md.
+//! Memcomparable keys, whose byte order equals SQL order. The format is in docs/format/keys.md.
 //!
-//! Row key: `[storage u32 BE][slot u16 BE, hash tables only][primary key columns | hidden row id u64 BE]`.
-//! Range tables whose primary key does not start with the shard key (or that have none) put the shard key's columns
-//! before it. Index entry: `[index storage u32 BE][slot, if `has_slot`][indexed values][row key without its
-//! storage]`, the last part left out of the key (and put into the value) when the index is unique and no indexed
-//! value is NULL.
+//! A row key is `[storage u32 BE][slot u16 BE, hash tables only][primary key columns | hidden row
+//! id u64 BE]`. In a range table whose primary key is missing or does not start with the shard key,
+//! the shard key columns come before it.
 //!
-//! Lives here: whole keys, slots and the owners of keys. Single values are in `cortex_types::key`, index entries in `key::entry`.
+//! An index entry is `[index storage u32 BE][slot, if has_slot][indexed values][row key without its
+//! storage]`. If the index is unique and no indexed value is NULL, the last part is stored in the
+//! value instead.
+//!
+//! This module builds whole keys and finds their slots and owning shards. `cortex_types::key`
+//! encodes single values, and `key::entry` encodes index entries.
 
 use bytes::Bytes;
 use cortex_types::key::malformed;
@@ -29,13 +32,13 @@ pub use entry::{
 
 pub use cortex_types::key::{KeyOrder, NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum};
 
-/// Bytes of the storage id in front of every key.
+/// Length of the storage ID at the start of every key.
 const STORAGE_LEN: usize = 4;
 
 /// Bytes of the slot in the keys of hash tables.
 const SLOT_LEN: usize = 2;
 
-/// What keys usually take: one allocation for nearly all.
+/// Initial buffer size, so that almost every key needs only one allocation.
 const KEY_CAPACITY: usize = 32;
 
 /// The slot of a shard key: xxh3_64 (seed 0) over the concatenated `encode_datum` of its columns, mod SLOTS. Frozen.
@@ -122,7 +125,7 @@ pub fn slot_prefix(storage: StorageId, slot: Slot) -> [u8; 6] {
     prefix
 }
 
-/// The least key above every key with this prefix; `None` for all 0xff.
+/// Returns the smallest key above all keys with this prefix, or `None` if the prefix is all 0xff.
 pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -145,8 +148,8 @@ pub fn shard_of_row(table: &TableDescriptor, row: &[Datum]) -> ShardId {
     }
 }
 
-/// Whether rows under this key are the shard's. Home and reference tables are whole wherever they
-/// are.
+/// Returns true if the shard owns the row with this key. Home and reference tables are never split,
+/// so any shard that has them owns all rows.
 pub fn is_owned(table: &TableDescriptor, key: &[u8], shard: ShardId) -> bool {
     match table.placement {
         Placement::Home(_) | Placement::Reference(_) => true,
@@ -176,7 +179,7 @@ pub fn slot_of_key(key: &[u8]) -> Option<Slot> {
     Some(Slot(u16::from_be_bytes(*slot)))
 }
 
-/// Whether the shard key's columns stand before the primary key in row keys.
+/// Returns true if the shard key columns precede the primary key in row keys.
 pub fn has_shard_key_prefix(table: &TableDescriptor) -> bool {
     matches!(&table.placement, Placement::Range { key, .. } if !table.primary_key.starts_with(key))
 }
@@ -193,7 +196,7 @@ pub fn row_key_columns(table: &TableDescriptor) -> Vec<usize> {
     columns
 }
 
-/// The range that holds keys beginning with these encoded shard key columns: its position in the map.
+/// Returns the position in the map of the range for these encoded shard key columns.
 pub fn range_of(map: &RangeMap, encoded: &[u8]) -> usize {
     map.splits.partition_point(|split| split.as_slice() <= encoded)
 }
@@ -214,7 +217,7 @@ fn unsharded_owner(table: &TableDescriptor) -> ShardId {
     }
 }
 
-/// The part of a key in front of the primary key.
+/// Returns the part of a key before the primary key.
 fn start_key<'a>(
     table: &TableDescriptor,
     storage: StorageId,

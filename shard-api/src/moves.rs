@@ -1,10 +1,11 @@
-//! Moves: how rows get from one shard to another while both serve.
+//! Requests of a shard move, which transfers rows between shards while both serve requests.
 //!
-//! A coordinator reads rows of the moving ranges from the source, first pages of a snapshot and then what the log has behind
-//! it, and has the target store them; index entries are made on the target, from the rows. Lives here: what these requests say.
-//! Not here: the order of the steps (the gateway's moves) and how a shard answers (`shard_node::moves`).
+//! A coordinator reads the moving ranges from the source: first pages of a snapshot, then the log
+//! after that snapshot. The target stores the rows and derives their index entries. The coordinator
+//! orders the steps, and `shard_node::moves` serves the requests.
 //!
-//! Ranges are of row keys as stored (`[storage][slot?][primary key]`), `[start, end)`, ascending, disjoint.
+//! Ranges are ascending, disjoint `[start, end)` intervals of stored row keys
+//! (`[storage][slot?][primary key]`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,19 +26,20 @@ pub struct TableRanges {
     pub ranges: Vec<(Bytes, Bytes)>,
 }
 
-/// A row as it is stored, without its version; `None`: it was deleted.
+/// A stored row without its version. A value of `None` means that the row was deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovedRow {
     pub key: Key,
     pub value: Option<Bytes>,
 }
 
-/// How far the target of a move is.
+/// Progress of a move's target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MovePosition {
-    /// It has the snapshot's rows with keys below `next` (`None`: all of them). What the log says is to be read from `log` on.
+    /// The target has the snapshot's rows with keys below `next` (all rows if `None`). Log replay
+    /// starts at `log`.
     Copying { next: Option<Key>, log: CopyCursor },
-    /// It has everything up to this place in the source's log.
+    /// The target has all changes up to this position in the source's log.
     Following { log: CopyCursor },
 }
 
@@ -53,8 +55,8 @@ pub struct MovingRequest {
 pub enum MovingFrom {
     /// A page of an open snapshot: rows with keys from `start` on (`None`: the first).
     Snapshot { snapshot: SnapshotId, start: Option<Key> },
-    /// What the log has behind the cursor. Keeps the log from being purged behind it for a while. Without anything new, waits
-    /// so long for it.
+    /// Reads the log after the cursor, and temporarily prevents that part from being purged. Waits
+    /// up to `wait` if there are no new entries.
     Log { cursor: CopyCursor, wait: Duration },
 }
 
@@ -68,13 +70,13 @@ pub enum MovingRows {
         rows: Vec<MovedRow>,
         /// Where the next page begins; `None`: this is the last.
         next: Option<Key>,
-        /// Behind the entry of the log that the snapshot shows last.
+        /// The cursor after the last log entry in the snapshot.
         log: CopyCursor,
     },
-    /// Changes in log order. What ends with a cursor inside a transaction must not be the last that the target gets.
-    /// `behind_bytes`: about how much log is left to read.
+    /// Changes in log order. If the cursor is inside a transaction, the target must also receive
+    /// the rest. `behind_bytes` estimates the amount of log left to read.
     Log { rows: Vec<MovedRow>, next: CopyCursor, behind_bytes: u64 },
-    /// The log does not reach back to the cursor: begin again with a snapshot.
+    /// The log at the cursor has been purged. The move must restart from a snapshot.
     Behind,
 }
 
@@ -83,15 +85,16 @@ pub enum MovingRows {
 pub struct ApplyMoving {
     pub id: MoveId,
     pub tables: Vec<TableRanges>,
-    /// Rows outside of `[start, end)` are refused. `None` for changes of the log.
+    /// Rows outside `[start, end)` are rejected. `None` for changes from the log.
     pub page: Option<(Key, Key)>,
     pub rows: Vec<MovedRow>,
-    /// Where the target must be, or the request is refused (`ShardError::Conflict`): so it can be sent twice.
+    /// The target's expected position. Any other position fails with `ShardError::Conflict`, so the
+    /// request is safe to send twice.
     pub from: Option<MovePosition>,
     pub to: MovePosition,
 }
 
-/// Asks the source to keep writers out.
+/// Asks the source to block writes to the moving ranges.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HoldRanges {
     pub id: MoveId,
@@ -100,10 +103,11 @@ pub struct HoldRanges {
     pub limit: Duration,
 }
 
-/// What `checksum_ranges` found in one table.
+/// Result of `checksum_ranges` for one table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeChecksum {
     pub rows: u64,
-    /// The sum, modulo 2^64, of a hash over each row's key behind its storage id and its stored value: the order of rows does not matter.
+    /// Order-independent checksum: the sum modulo 2^64 of a hash of each row's key (without the
+    /// storage ID) and stored value.
     pub checksum: u64,
 }

@@ -1,19 +1,20 @@
-//! How deep values that contain themselves may nest when they are read from bytes.
+//! Limits the nesting depth of recursive values during deserialization.
 //!
-//! Bytes come from other processes and from disk. Reading nests as they do, so without a bound a few kilobytes would overflow the
-//! stack. Writing has the bound of whoever made the value.
+//! The bytes come from other processes and from disk. Deserialization is recursive, so without a
+//! limit a few kilobytes could overflow the stack. Serialization relies on the limit of the code
+//! that built the value.
 
 use std::cell::Cell;
 
 use serde::de::Error;
 
-/// What a binder makes (`functions::scalar::DEPTH_MAX`), and a little more.
+/// The binder's limit (`functions::scalar::DEPTH_MAX`) plus a small margin.
 const DEPTH_MAX: usize = 1100;
 
 /// Stack that one level may need, in a build without optimization.
 const STACK_PER_LEVEL: usize = 64 << 10;
 
-/// The stack grows by so much, on the heap.
+/// Size of each additional stack segment, which is allocated on the heap.
 const STACK_GROWS: usize = 2 << 20;
 
 thread_local! {

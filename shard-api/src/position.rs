@@ -21,7 +21,7 @@ pub struct LogPosition {
     /// Term of a leader whose log contains the entry. A later promotion may discard the entry.
     pub term: Term,
     pub index: LogIndex,
-    /// Mark of the opening that wrote the entry; 0 if unknown.
+    /// Mark of the leader incarnation that wrote the entry, or 0 if unknown.
     pub opening: u64,
 }
 

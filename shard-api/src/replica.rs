@@ -1,9 +1,9 @@
-//! Replicas of a shard: what a follower asks of its leader, and how either of them is.
+//! Replication requests between a follower and its leader, and replica status.
 //!
-//! A follower has the leader's log, entry by entry at the same places, and makes its state of it.
-//! It asks for what comes behind its place; the question itself tells the leader how far it is.
-//! Lives here: what these requests say. Not here: who asks and applies (`shard_node::replica`), and
-//! who leads (the meta shard).
+//! A follower stores the leader's log entries at the same positions and applies them. It requests
+//! the entries after its position, and that request also reports its progress.
+//! `shard_node::replica` requests and applies the entries. The meta shard records which replica is
+//! the leader.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -16,7 +16,8 @@ use crate::{
     version::Since,
 };
 
-/// Who wrote a part of a log: each start of a leader draws a mark.
+/// A leader incarnation, which identifies the writer of a part of the log. Each start of a leader
+/// generates a random mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opening {
     /// The first entry that it wrote.
@@ -25,34 +26,34 @@ pub struct Opening {
     pub mark: u64,
 }
 
-/// A place in a log, by number and by bytes.
+/// A log position, as entry index and byte offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     pub index: LogIndex,
     pub lsn: Lsn,
 }
 
-/// How far a follower is.
+/// Replication progress of a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Its log ends there, durably.
+    /// End of the follower's durable log.
     pub flushed: Place,
-    /// What its readers see.
+    /// End of the entries that are visible to the follower's readers.
     pub applied: Place,
 }
 
-/// Asks a leader for what its log has behind a follower's.
+/// Requests the leader's log entries after the end of a follower's log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LogRequest {
     pub follower: NodeId,
     pub progress: Progress,
-    /// The opening that wrote the last entry of the follower's log.
+    /// The leader incarnation that wrote the last entry of the follower's log.
     pub opening: u64,
-    /// The newest term that the follower knows. A leader of an older one has been replaced.
+    /// The newest term that the follower has seen. A leader with an older term has been replaced.
     pub term: Term,
-    /// The last answer that it got.
+    /// The `number` of the last response that the follower received.
     pub heard: u64,
-    /// Without anything new, how long to wait for it.
+    /// Maximum wait if there are no new entries.
     pub wait: Duration,
     /// The follower's commit index; the leader answers early when its own is higher. `None`: the
     /// follower applies entries as they arrive.
@@ -66,7 +67,7 @@ pub struct LogRequest {
     pub is_heartbeat: bool,
 }
 
-/// An entry as the log has it.
+/// A log entry in its stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogRecord {
     pub term: Term,
@@ -75,14 +76,15 @@ pub struct LogRecord {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum LogAnswer {
-    /// What comes next, about `LOG_BYTES` at a time; nothing, if nothing came.
+    /// The next entries, about `LOG_BYTES` at a time. Empty if no entry arrived during the wait.
     Entries {
-        /// The leader's: a follower that has pledged itself to a later one takes nothing.
+        /// The leader's term. A follower that has promised a later term rejects the entries.
         term: Term,
         entries: Vec<LogRecord>,
-        /// What the leader's readers see.
+        /// End of the entries that are visible to the leader's readers.
         leader: Place,
-        /// Drawn for this answer. A leader knows by it what has arrived.
+        /// ID of this response. The follower echoes it, so the leader learns which response
+        /// arrived.
         number: u64,
         /// The leader's commit index; `None`: the index of `leader`.
         #[serde(with = "Since::<11>")]
@@ -91,57 +93,56 @@ pub enum LogAnswer {
         #[serde(with = "Since::<11>")]
         retained: Option<Place>,
     },
-    /// The leader does not have the follower's place: it has given up that part of its log, or has
-    /// other entries there.
+    /// The leader's log does not contain the follower's position: that part was purged, or the logs
+    /// have diverged.
     Apart,
 }
 
-/// Bytes of entries in one answer; a single one may be larger.
+/// Bytes of entries per response. A single entry may be larger.
 pub const LOG_BYTES: usize = 4 << 20;
 
-/// The beginning of a whole copy: what it will be once its pages have been read.
+/// Start of a full copy of a shard. Describes the state after all pages have been read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CopyStart {
-    /// Names the copy in requests for pages. Forgotten when nobody asks for so long
-    /// (`COPY_PAUSE_MAX`).
+    /// ID of the copy in page requests. It expires after `COPY_PAUSE_MAX` without a request.
     pub copy: u64,
     pub place: Place,
-    /// Of the entry there.
+    /// Term of the last log entry in the copy.
     pub term: Term,
-    /// The newest change of a reference table up to there.
+    /// Index of the newest change to a reference table in the copy.
     pub linked: LogIndex,
     pub counts: Vec<(StorageId, StorageStats)>,
 }
 
-/// A page of a copy: keys of one part of the state, in order.
+/// Requests a page of a full copy: keys of one part of the state, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageRequest {
     pub copy: u64,
     /// Counts from 1.
     pub part: u8,
-    /// Where the page begins; empty: with the first key.
+    /// Start key of the page. Empty for the first page.
     pub start: Bytes,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Page {
     pub entries: Vec<(Bytes, Bytes)>,
-    /// Where the next page of this part begins; `None`: there is none.
+    /// Start key of the next page of this part. `None` after the last page.
     pub next: Option<Bytes>,
 }
 
-/// Copies a shard for a backup. No follower has this number, and no log is kept for it.
+/// Node ID for a copy that a backup takes. No follower has this ID, and no log is retained for it.
 pub const BACKUP: NodeId = NodeId(u32::MAX);
 
-/// How long a copy may pause before it is forgotten.
+/// Idle time after which a full copy expires.
 pub const COPY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// What a replica does.
+/// Role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaRole {
-    /// It takes writes.
+    /// Accepts writes.
     Leader,
-    /// It has taken writes, and waits for another one to lead.
+    /// A leader that has stopped accepting writes and waits for a switchover.
     Paused,
     Follower,
 }
@@ -156,101 +157,102 @@ impl fmt::Display for ReplicaRole {
     }
 }
 
-/// A follower, as its leader knows it.
+/// Status of a follower as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowerStatus {
     pub node: NodeId,
     pub progress: Progress,
-    /// When it last asked, microseconds since 1970.
+    /// Time of the follower's last request, in microseconds since 1970.
     pub seen_micros: i64,
-    /// For how long the leader has had something that the follower has not applied.
+    /// Time for which the leader has had entries that the follower has not applied.
     pub lag: Duration,
 }
 
-/// Asks a leader whether followers have all that it has committed.
+/// Asks a leader whether followers have received all of its commits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ConfirmRequest {
-    /// So many of them.
+    /// Number of followers required.
     pub count: usize,
     pub by: Confirmers,
-    /// They must show it, and not only have it on their disks.
+    /// True if the followers must have applied the entries, not only flushed them.
     pub is_applied: bool,
-    /// How long to wait for them.
+    /// Maximum wait for the followers.
     pub wait: Duration,
 }
 
-/// Followers that are more than half of the replicas, with their leader.
+/// Returns the number of followers that form a majority together with the leader.
 pub fn followers_needed(n_others: usize) -> usize {
     n_others.div_ceil(2)
 }
 
 impl ConfirmRequest {
-    /// More than half of the replicas, of which the others are these, have it on their disks.
+    /// Returns a request that a majority has flushed the entries. `others` are the replicas other
+    /// than the leader.
     pub fn quorum(others: Vec<NodeId>, wait: Duration) -> ConfirmRequest {
         let count = followers_needed(others.len());
         ConfirmRequest { count, by: Confirmers::Of(others), is_applied: false, wait }
     }
 }
 
-/// A replica that has not heard of a leader for so long votes for another one. Until then a leader
-/// may answer reads that nobody else hears of.
+/// Minimum time without contact to a leader before a replica votes for another one. Until then, the
+/// leader may serve reads without contacting the other replicas.
 pub const SILENCE_MIN: Duration = Duration::from_millis(1000);
 
 /// Asks a replica to vote for a leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct VoteRequest {
     pub term: Term,
-    /// The candidate's, as `ReplicaStatus::rank` has it.
+    /// The candidate's `ReplicaStatus::rank`.
     pub rank: (Term, LogIndex),
-    /// Whether it would: nothing is promised.
+    /// True for a pre-vote, which promises nothing.
     pub is_trial: bool,
-    /// The voter that is meant. Another process at its address must not vote in its name.
+    /// The intended voter. A different process at the same address must not vote in its place.
     #[serde(with = "Since::<11>")]
     pub voter: Option<NodeId>,
 }
 
-/// Whose word counts.
+/// The followers whose confirmations count.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Confirmers {
     Any,
     Of(Vec<NodeId>),
-    /// The first of these that are there; later ones stand in for those that are away.
+    /// The first reachable followers in the list. Later ones replace unreachable ones.
     First(Vec<NodeId>),
 }
 
-/// Everything that a replica has, in one number.
+/// Checksum over a replica's entire state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateChecksum {
-    /// Rows, index entries, and what the engine keeps besides.
+    /// Number of rows, index entries and internal entries of the engine.
     pub entries: u64,
     pub checksum: u64,
 }
 
-/// Where a leader was, and when that was said, microseconds since 1970.
+/// A leader's log position and the time of that report, in microseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderSeen {
     pub place: Place,
     pub seen_micros: i64,
 }
 
-/// How a replica is.
+/// Status of a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReplicaStatus {
     pub role: ReplicaRole,
-    /// The newest that it knows.
+    /// The newest term that the replica has seen.
     pub term: Term,
-    /// In which the last entry of its log was written. Of two replicas, the one with the later term
-    /// has all that was confirmed; of the same term, the one with the longer log.
+    /// Term of the last log entry. Of two replicas, the one with the later term has all confirmed
+    /// commits. With equal terms, the one with the longer log has them.
     pub last_term: Term,
     pub progress: Progress,
-    /// A follower's, when it last heard of it.
+    /// On a follower, the leader's last reported position.
     pub leader: Option<LeaderSeen>,
-    /// Who wrote its log, in the order of that.
+    /// The leader incarnations that wrote the log, in log order.
     pub openings: Vec<Opening>,
-    /// A leader's.
+    /// On a leader, the status of its followers.
     pub followers: Vec<FollowerStatus>,
-    /// The others of which more than half, with a leader, must have what it shows; `None`: nobody
-    /// must.
+    /// The other voters. A majority, counting the leader, must have an entry before it becomes
+    /// visible. `None` if no quorum is required.
     pub voters: Option<BTreeSet<NodeId>>,
     /// The other voters, also while `voters` is `None` after an election or a change.
     #[serde(with = "Since::<11>")]
@@ -261,13 +263,15 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    /// Whoever has the highest has every commit that another replica has confirmed.
+    /// Returns the election rank. The replica with the highest rank has every commit that another
+    /// replica has confirmed.
     pub fn rank(&self) -> (Term, LogIndex) {
         (self.last_term, self.progress.flushed.index)
     }
 }
 
-/// Up to where two logs are one: each by its openings and its last entry.
+/// Returns the last index up to which two logs agree. Each log is given by its leader incarnations
+/// and its last index.
 pub fn common_end(one: (&[Opening], LogIndex), other: (&[Opening], LogIndex)) -> LogIndex {
     // The end of the part that the opening at a position wrote.
     let end = |(openings, last): (&[Opening], LogIndex), at: usize| match openings.get(at + 1) {

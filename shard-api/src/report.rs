@@ -1,7 +1,7 @@
-//! What the operators of a fragment did: asked for by EXPLAIN ANALYZE, and the same from every shard, in this process or another.
+//! Operator metrics of a fragment for EXPLAIN ANALYZE, the same for local and remote shards.
 //!
-//! Operators are told apart by their place in the plan, which is the same on both sides. Not here: how they are counted
-//! (`shard_node::exec`) and shown (`planner::explain`).
+//! Operators are identified by their position in the plan, which is the same on both sides.
+//! `shard_node::exec` collects the metrics and `planner::explain` displays them.
 
 use std::sync::OnceLock;
 
@@ -9,28 +9,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::version::Since;
 
-/// Operators that are reported: more than anybody reads of a plan, and some tens of kilobytes.
+/// Maximum number of reported operators. It exceeds any readable plan and takes a few tens of
+/// kilobytes.
 pub const OPERATORS_REPORTED_MAX: usize = 4096;
 
-/// What one operator did.
+/// Metrics of one operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperatorCounts {
-    /// Rows that it gave.
+    /// Rows returned.
     pub rows: u64,
-    /// Nanoseconds that it computed, without those of the operators below it.
+    /// Compute time in nanoseconds, excluding the operator's inputs.
     pub nanos: u64,
-    /// Of the rows of a table: those that came from its copy as columns and were not read.
+    /// For a table scan, the rows served from the column cache.
     #[serde(with = "Since::<10>")]
     pub copied: u64,
 }
 
-/// Where a shard leaves its report: it is there when the fragment's batches are over, and never before. A fragment that failed or
-/// was not read to its end has none.
+/// Receives a shard's report when the fragment's stream ends, and never earlier. It stays empty if
+/// the fragment failed or was not read to the end.
 #[derive(Debug, Default)]
 pub struct FragmentReport(OnceLock<Vec<OperatorCounts>>);
 
 impl FragmentReport {
-    /// The operators from the root on, each before its inputs; those behind the bound are left out.
+    /// Stores the operators in pre-order. Operators beyond `OPERATORS_REPORTED_MAX` are omitted.
     pub fn fill(&self, mut operators: Vec<OperatorCounts>) {
         operators.truncate(OPERATORS_REPORTED_MAX);
         // A report that is there stays: a fragment ends once.

@@ -1,34 +1,35 @@
-//! Every request to a shard, in one table.
+//! The table of all shard requests.
 //!
-//! `shard_requests!(m)` hands the table to a macro `m`. Made of it are the trait `ShardClient`, and
-//! of its second part also the messages of `shard-rpc` and both of their ends. So a new request
-//! that names no transaction and no snapshot is a row here, and a method of `shard_node::Shard`.
-//! Where a macro takes the table, the types in it must be in scope.
+//! `shard_requests!(m)` passes the table to a macro `m`. The trait `ShardClient` is generated from
+//! it. The second part also generates the messages, client and server of `shard-rpc`. A new request
+//! without a transaction or snapshot therefore needs only a row here and a method of
+//! `shard_node::Shard`. The types in the table must be in scope where the macro expands.
 //!
-//! Rows of the second part say what the message is called, and whether it may be answered in the
-//! task that serves a whole connection (`quick`) or would hold up others (`long`). Their order is
-//! part of the protocol.
+//! A row of the second part names the message and its kind. A `quick` request may run in the task
+//! that serves the whole connection. A `long` request would block other requests there. The order
+//! of the rows is part of the protocol.
 
-/// See the module.
+/// Passes the table of shard requests to the given macro.
 #[macro_export]
 macro_rules! shard_requests {
     ($m:ident) => {
         $m! {
-            /// Pins the newest published state and the transaction's own writes so far, until
-            /// `close_snapshot`. Refuses tables whose versions it does not serve, as every read
-            /// does (`ShardError::StaleEpoch`): what a snapshot takes it takes until it is closed.
+            /// Pins the newest published state and the transaction's writes so far, until
+            /// `close_snapshot`. Like every read, fails with `ShardError::StaleEpoch` for table
+            /// versions that the shard does not serve. A version that a snapshot has accepted stays
+            /// valid until it is closed.
             fn open_snapshot(context: &RequestContext, tables: &[Arc<TableDescriptor>]) -> SnapshotId;
 
             fn get(request: GetRequest) -> Vec<Option<StoredRow>>;
 
-            /// At most `spec.limit` rows (bounded by `SCAN_ROWS_MAX`), whole stored rows whatever
-            /// `spec.columns` says. `LimitExceeded` if they are larger than `SCAN_BYTES_MAX`; one
-            /// row is given whatever its size.
+            /// Returns at most `spec.limit` and `SCAN_ROWS_MAX` whole stored rows, ignoring
+            /// `spec.columns`. Fails with `LimitExceeded` if they exceed `SCAN_BYTES_MAX`. A single
+            /// row is returned regardless of its size.
             fn scan_rows(request: ScanRowsRequest) -> Vec<StoredRow>;
 
-            /// Runs a fragment. All of it reads one view: the context's snapshot, or what
-            /// `open_snapshot` would pin now, held until the batches are dropped. Returns when
-            /// every table's version has been taken, so that none is stale behind that.
+            /// Runs a fragment on one view: the context's snapshot, or the state that
+            /// `open_snapshot` would pin now. The view is held until the stream is dropped. Returns
+            /// after all table versions are accepted, so none becomes stale later.
             fn execute(request: FragmentRequest) -> BatchStream;
 
             /// Runs a plan of the row executor on one view, as `execute` runs a fragment.
@@ -37,43 +38,43 @@ macro_rules! shard_requests {
             /// The rows nearest to each query vector, in the order of the queries.
             fn nearest(request: NearestRequest) -> Vec<NearestRows>;
 
-            /// How far the shard is with a vector index. It begins to make one that it does not
-            /// have; the answer does not wait for that.
+            /// Returns the build status of a vector index. Starts building a missing index without
+            /// waiting for it.
             fn vector_index(table: Arc<TableDescriptor>, index: usize) -> VectorIndexStatus;
 
-            /// `None` for a row that is gone, skipped, or whose version is not the one seen
-            /// (`LockedRow::Changed`).
+            /// Locks rows. The result shows for each row whether it is unchanged, was updated or
+            /// deleted (`LockedRow::Changed`), or was skipped.
             fn lock_rows(request: LockRowsRequest) -> Vec<LockedRow>;
 
             fn lock_table(context: &RequestContext, table: Oid, lock: TableLock) -> ();
 
             fn write(request: WriteRequest) -> WriteOutcome;
 
-            /// Checks what was put off, against the transaction's state now, and keeps the locks
-            /// that make it stay right until the commit. Returns the tables whose changes still
-            /// wait for a check. `ShardError::ForeignKeyViolation`, `UniqueViolation`: nothing is
-            /// changed.
+            /// Checks deferred constraints against the transaction's current state, and holds the
+            /// locks that keep them valid until the commit. Returns the tables that still have
+            /// unchecked changes. Changes nothing if it fails with
+            /// `ShardError::ForeignKeyViolation` or `UniqueViolation`.
             fn check_deferred(request: CheckDeferredRequest) -> Vec<Oid>;
 
             /// Undoes everything the transaction wrote here with a mark of `mark` or higher. Locks
             /// stay.
             fn rollback_to(txn: TxnId, mark: u32) -> ();
 
-            /// Whether `commit` would be accepted: the transaction is alive here and the shard
-            /// takes writes.
+            /// Checks that `commit` would be accepted: the transaction is active here and the shard
+            /// accepts writes.
             fn validate(txn: TxnId) -> ();
 
-            /// Returns after the commit is durable and visible. `ShardError::OutcomeUnknown` when
-            /// the answer was lost. What was put off must have been checked.
+            /// Returns after the commit is durable and visible. Fails with
+            /// `ShardError::OutcomeUnknown` if the response was lost. Deferred constraints must
+            /// have been checked.
             fn commit(txn: TxnId) -> LogIndex;
 
             fn rollback(txn: TxnId) -> ();
 
-            /// Refuses, from now on and for good, requests that were made with an older version of
-            /// a table or of a shard map (`ShardError::StaleEpoch`), unless their snapshot is from
-            /// before. With a transaction it takes effect with its commit, and then makes it a
-            /// writing one; without, it is durable and in force on return. Never goes back: an
-            /// older fence is no change.
+            /// Permanently rejects requests with an older version of a table or shard map
+            /// (`ShardError::StaleEpoch`), unless their snapshot predates the fence. In a
+            /// transaction, the fence counts as a write and takes effect at the commit. Otherwise
+            /// it is durable and in effect on return. An older fence has no effect.
             fn fence(context: &RequestContext, fences: Vec<Fence>) -> LogIndex;
 
             /// Fills an index of a table that the transaction holds exclusively; the entries belong
@@ -85,24 +86,24 @@ macro_rules! shard_requests {
             /// is.
             fn rewrite_table(context: &RequestContext, from: Arc<TableDescriptor>, to: Arc<TableDescriptor>) -> u64;
 
-            /// Changes of the reference tables whose primary copies are here: what a copy on
-            /// another shard applies.
+            /// Returns changes of the reference tables whose primary copies are on this shard, for
+            /// other copies to apply.
             fn read_changes(request: ChangesRequest) -> Changes;
 
-            /// Source of a move: rows of the moving ranges, a page of a snapshot or what the log
-            /// has behind a place.
+            /// On the source of a move, returns rows of the moving ranges: a snapshot page, or the
+            /// log after a position.
             fn read_moving(request: MovingRequest) -> MovingRows;
 
-            /// Target of a move: stores rows and their index entries, or deletes them, and
-            /// remembers how far it is, all in one entry of its log. Rows in the pages' ranges that
-            /// are not in the page are deleted. Repeating a request changes nothing. What it stores
-            /// is not visible before a map says that it is this shard's.
+            /// On the target of a move, stores or deletes rows and their index entries and records
+            /// the progress, all in one log entry. Rows in a page's range that the page lacks are
+            /// deleted. The request is idempotent. The rows stay invisible until a shard map
+            /// assigns them to this shard.
             ///
-            /// `ShardError::StaleEpoch`: a table's version or epoch is behind a fence here (so what
-            /// comes after the target's fence is sent with the new epoch, and who does not know of
-            /// it is kept out), or a row was written with a newer version. `ShardError::Conflict`:
-            /// the move is at another place or has ended here, or the ranges are still being
-            /// cleaned up.
+            /// Fails with `ShardError::StaleEpoch` if a row was written with a newer version, or a
+            /// table's version or epoch is older than a fence here. Requests after the target's
+            /// fence must therefore carry the new epoch, which excludes outdated coordinators.
+            /// Fails with `ShardError::Conflict` if the move is at another position or has ended
+            /// here, or the ranges are still being cleaned up.
             fn apply_moving(request: ApplyMoving) -> ();
 
             /// Rows in the ranges of each table, with a checksum that does not depend on where they
@@ -115,23 +116,23 @@ macro_rules! shard_requests {
 
             fn sequence_set(spec: &SequenceSpec, state: SequenceState) -> ();
 
-            /// `None`: never used.
+            /// Returns the state of a sequence, or `None` if it was never used.
             fn sequence_get(spec: &SequenceSpec) -> Option<SequenceState>;
 
             /// Meta shard: all entries whose key begins with the prefix, in key order.
             fn meta_scan(prefix: &[u8]) -> Vec<(Bytes, Bytes)>;
 
-            /// Meta shard: atomically and durably writes all, provided that the entry at `guard.0`
-            /// still is `guard.1` (`ShardError::MetaConflict` otherwise).
+            /// On the meta shard, applies all writes atomically and durably if the entry at
+            /// `guard.0` still equals `guard.1`. Fails with `ShardError::MetaConflict` otherwise.
             fn meta_write(guard: (Vec<u8>, Option<Vec<u8>>), writes: Vec<MetaWrite>) -> LogIndex;
 
             plain {
                 Status = quick fn status() -> ShardStatus;
 
-                /// Tells the shard of tables whose rows expire (at most `EXPIRING_TABLES_MAX`): it
-                /// deletes such rows in the background. It forgets them when it is restarted, and
-                /// leaves a table alone that has changed until it is told of the change. Answers
-                /// how far it is, in the order of the tables.
+                /// Registers TTL tables (at most `EXPIRING_TABLES_MAX`), whose expired rows the
+                /// shard deletes in the background. The registration is lost on restart. A changed
+                /// table is skipped until it is registered again. Returns the progress in the order
+                /// of the tables.
                 Expiry = quick fn expiry(tables: Vec<Arc<TableDescriptor>>) -> Vec<ExpiryStatus>;
 
                 /// Deletes all keys of these storage ids in the background. Durable: continues
@@ -144,86 +145,91 @@ macro_rules! shard_requests {
                 /// after a crash.
                 Storages = long fn storages() -> Vec<StorageId>;
 
-                /// How far this shard's copies of the reference tables of shard `source` are, as an
-                /// index of that shard's log. On `source` itself: the newest change. Waits up to
-                /// `wait` until that is `at_least`, and answers with what it is then.
+                /// Returns the index in the log of shard `source` up to which this shard has
+                /// applied its reference tables. On `source` itself, returns the newest change.
+                /// Waits up to `wait` for the index to reach `at_least`.
                 CopyPosition = quick fn copy_position(source: ShardId, at_least: LogIndex, wait: Duration) -> LogIndex;
 
-                /// Target of a move: how far it is; `None` if it has nothing of it.
+                /// On the target of a move, returns its progress, or `None` if it has no data of
+                /// the move.
                 MovePosition = long fn move_position(id: MoveId) -> Option<MovePosition>;
 
-                /// Source of a move, before the cutover: writes to the moving ranges wait from now
-                /// on. Transactions that have written or locked there may end within `grace`; then
-                /// they can only be rolled back (40001). Returns, when none is left, the entry of
-                /// the log behind which nothing in the ranges changes while it lasts. Ends with
-                /// `release_ranges` and `drop_ranges`, and by itself after `limit` (at most 30 s),
-                /// counted from the request's arrival. The fence is what keeps old writers out for
-                /// good: nothing changes behind its index, however long it took.
+                /// On the source of a move, blocks writes to the moving ranges before the cutover.
+                /// Transactions that have written or locked rows there may finish within `grace`.
+                /// After that they can only roll back (40001). When none is left, returns the log
+                /// index after which the ranges do not change during the hold.
+                ///
+                /// `release_ranges` and `drop_ranges` end the hold. It also expires `limit` (at
+                /// most 30 s) after the request arrived. Only the fence excludes old writers
+                /// permanently: nothing changes after its index, regardless of timing.
                 HoldRanges = long fn hold_ranges(request: HoldRanges) -> LogIndex;
 
-                /// Ends a hold: who waited goes on, and is refused if a fence was set meanwhile. No
-                /// hold is no error.
+                /// Ends a hold, if there is one. Blocked writers continue, and are rejected if a
+                /// fence was set in the meantime.
                 ReleaseRanges = long fn release_ranges(id: MoveId) -> ();
 
-                /// Deletes what is in the ranges, index entries too, in the background; durable:
-                /// continues after a restart. Ends the move here for good: no `apply_moving` with
-                /// its id is taken any more. The descriptors must be the newest, with a map by
-                /// which the ranges are another shard's; rows that would be this shard's are
-                /// refused. Snapshots that are open go on seeing what they see. `is_range_clean`
-                /// tells when it is done. Repeating it changes nothing.
+                /// Deletes the rows and index entries in the ranges in the background, resuming
+                /// after a restart. Permanently ends the move on this shard, which then rejects
+                /// `apply_moving` with its ID.
+                ///
+                /// The descriptors must be current, and their map must assign the ranges to another
+                /// shard. Ranges that this shard owns are rejected. Open snapshots are unaffected.
+                /// `is_range_clean` reports completion. The request is idempotent.
                 DropRanges = long fn drop_ranges(id: MoveId, tables: Vec<TableRanges>) -> ();
 
                 IsRangeClean = long fn is_range_clean(id: MoveId) -> bool;
 
-                /// Meta shard: returns when an entry behind `after` changed anything that
-                /// `meta_write` writes, or after `wait`, with the index of the newest such entry
-                /// known.
+                /// On the meta shard, waits up to `wait` for an entry after `after` that changes
+                /// data of `meta_write`. Returns the index of the newest such entry known.
                 MetaWatch = quick fn meta_watch(after: LogIndex, wait: Duration) -> LogIndex;
 
-                /// Leader: what its log has behind a follower's. `ShardError::NotLeader` elsewhere.
+                /// On the leader, returns the log after a follower's position. Fails with
+                /// `ShardError::NotLeader` on other replicas.
                 ReadLog = quick fn read_log(request: LogRequest) -> LogAnswer;
 
-                /// Leader: pins its state for a whole copy, and keeps the log behind it until the
-                /// follower comes for that.
+                /// On the leader, pins the state for a full copy, and retains the log after it
+                /// until the follower requests that log.
                 BeginCopy = long fn begin_copy(follower: NodeId) -> CopyStart;
 
                 ReadPage = long fn read_page(request: PageRequest) -> Page;
 
                 ReplicaStatus = quick fn replica_status() -> ReplicaStatus;
 
-                /// Takes nothing any more from a leader of an earlier term than this, durably.
-                /// Whoever makes another one lead asks enough replicas for it first, and then knows
-                /// who has most: no commit that one of them has confirmed is missing there.
+                /// Durably promises to reject entries from leaders of earlier terms. Before a
+                /// promotion, the caller collects enough promises to find the replica with the
+                /// newest log. That log contains every commit that any of those replicas confirmed.
                 Pledge = long fn pledge(term: Term) -> ReplicaStatus;
 
-                /// Whether this replica votes for a candidate, durably: not while it hears of a
-                /// leader, not for one that has less than itself, and once in a term.
+                /// Requests a durable vote for a candidate. A replica votes once per term, and not
+                /// while it has contact with a leader or if the candidate's log is older.
                 Vote = long fn vote(request: VoteRequest) -> bool;
 
-                /// Leader: takes no more writes, and answers when all that it has taken are
-                /// durable, for another one to lead. Goes on by itself after `limit`.
+                /// On the leader, stops accepting writes for a switchover, and returns when all
+                /// accepted writes are durable. Writes resume automatically after `limit`.
                 PauseWrites = long fn pause_writes(limit: Duration) -> ReplicaStatus;
 
-                /// Leader: whether followers have what it has committed by now, as soon as they do.
-                /// False when the time is up.
+                /// On the leader, returns true as soon as the followers have all current commits,
+                /// or false on timeout.
                 Confirm = quick fn confirm(request: ConfirmRequest) -> bool;
 
-                /// A checksum over the whole state as of this entry, which must be the newest one
-                /// within `wait`. `ShardError::Conflict`: it was not.
+                /// Returns a checksum of the whole state at this entry. Fails with
+                /// `ShardError::Conflict` unless the entry is or becomes the newest one within
+                /// `wait`.
                 ChecksumState = long fn checksum_state(at: LogIndex, wait: Duration) -> StateChecksum;
 
-                /// The vector indexes that this replica has: a follower makes the same.
+                /// Returns the vector indexes of this replica, so that a follower can build the
+                /// same indexes.
                 VectorIndexes = quick fn vector_indexes() -> Vec<(Arc<TableDescriptor>, usize)>;
 
-                /// Leads from now on, in this term. For the meta shard: who leads the others stands
-                /// there.
+                /// Makes this replica the leader in this term. Used for the meta shard, which
+                /// itself records the leaders of the other shards.
                 TakeLead = long fn take_lead(term: Term) -> ReplicaStatus;
 
-                /// Leader: whether more than half of the replicas have said that they follow it,
-                /// after this was asked. False when the time is up.
+                /// On the leader, returns true if a majority confirms its leadership after this
+                /// request arrived, or false on timeout.
                 ConfirmLead = quick fn confirm_lead(wait: Duration) -> bool;
 
-                /// The tables of which this replica keeps columns.
+                /// Returns the tables in this replica's column cache.
                 ColumnCopies = quick fn column_copies() -> Vec<ColumnCopyStatus>;
 
                 /// Returns the summary of a sample of the table, or `None` if the caller has it

@@ -1,10 +1,10 @@
-//! Functions that have got another meaning since expressions were stored with them.
+//! Revisions of functions whose behavior changed after expressions were stored with them.
 //!
-//! An index holds what its expression gave when its rows were written, so a stored expression must
-//! go on computing that. A function that changes is therefore stored with the number of its meaning
-//! behind its name from then on, `lower@2(text)`, and what is read without a number keeps the first
-//! one: it is `lower@1(text)` in memory, computes what it did, and is not the `lower(text)` of a
-//! query. No query trusts an index over it; REINDEX makes such an index anew.
+//! An index contains the results of its expression from when the rows were written, so a stored
+//! expression must keep its behavior. A changed function is therefore stored with a revision after
+//! its name, such as `lower@2(text)`. A stored name without a revision means the first one. In
+//! memory it becomes `lower@1(text)`, keeps the old behavior, and differs from `lower(text)` in a
+//! query. Queries do not use an index on such an expression until REINDEX rebuilds it.
 
 use std::borrow::Cow;
 
@@ -20,7 +20,7 @@ use crate::{
     version::is_spoken_by_all,
 };
 
-/// Changed once: they knew the letters of ASCII alone.
+/// Functions with a second revision, because the first handled only ASCII letters.
 const CHANGED: [&str; 9] = [
     "lower",
     "upper",
@@ -58,12 +58,13 @@ const CHANGED_IN_11: [&str; 21] = [
     "textregexne",
 ];
 
-/// Behind the name of a function that means what it first did.
+/// Name suffix of a changed function's first revision.
 pub const FIRST: &str = "@1";
-/// Behind the name of a changed function in what is stored.
+/// Name suffix of a changed function's second revision in stored expressions.
 const SECOND: &str = "@2";
 
-/// `any:`, the name, and the rest from its number or its arguments on, if the function has changed.
+/// Splits the signature of a changed function into the name, with any `any:` prefix, and the rest
+/// from the revision or the arguments on.
 fn split(signature: &str) -> Option<(&str, &str)> {
     let (head, rest) = signature.split_at(signature.find(['@', '('])?);
     (CHANGED.contains(&name_of(head)) || is_changed_in_11(signature)).then_some((head, rest))
@@ -123,7 +124,7 @@ pub fn for_cluster(signature: &str) -> String {
     }
 }
 
-/// A signature as it is stored.
+/// Converts a signature to its stored form.
 fn stored(signature: &str) -> Cow<'_, str> {
     match split(signature) {
         Some((name, rest)) => match rest.strip_prefix(FIRST) {
@@ -134,7 +135,7 @@ fn stored(signature: &str) -> Cow<'_, str> {
     }
 }
 
-/// A signature that was stored.
+/// Converts a stored signature to its in-memory form.
 fn read(signature: String) -> String {
     match split(&signature) {
         Some((name, rest)) => match rest.strip_prefix(SECOND) {
@@ -145,7 +146,7 @@ fn read(signature: String) -> String {
     }
 }
 
-/// The function of today that has the name, whatever the signature means.
+/// Returns the signature of the function's current revision.
 pub fn as_written(signature: &str) -> Cow<'_, str> {
     match split(signature).and_then(|(name, rest)| Some((name, rest.strip_prefix(FIRST)?))) {
         Some((name, arguments)) => format!("{name}{arguments}").into(),
@@ -216,14 +217,14 @@ impl ScalarExpr {
         }
     }
 
-    /// The expression as somebody would write it today.
+    /// Returns the expression with the current revision of every function.
     pub fn in_todays_meaning(&self) -> ScalarExpr {
         let mut expr = self.clone();
         each_function(&mut expr, &mut |function| *function = as_written(function).into_owned());
         expr
     }
 
-    /// The expression with what its functions first meant.
+    /// Returns the expression with the first revision of every function.
     pub fn in_first_meaning(&self) -> ScalarExpr {
         let mut expr = self.clone();
         each_function(&mut expr, &mut |function| {
@@ -264,7 +265,7 @@ impl ScalarExpr {
         expr
     }
 
-    /// Whether a function in it has another meaning today.
+    /// Returns true if the expression calls an outdated function revision.
     pub fn has_first_meaning(&self) -> bool {
         let mut found = false;
         each_function(&mut self.clone(), &mut |function| {
@@ -279,13 +280,13 @@ impl IndexDescriptor {
         self.expressions.iter().map(|it| &it.expr).chain(&self.predicate)
     }
 
-    /// Whether it was made with functions that have another meaning today: queries do not use it
-    /// then.
+    /// Returns true if the index uses an outdated function revision. Queries do not use such an
+    /// index.
     pub fn has_first_meaning(&self) -> bool {
         self.parts().any(ScalarExpr::has_first_meaning)
     }
 
-    /// The index as its definition reads, for who asks which one was meant.
+    /// Returns the index with current function revisions, for matching against a definition.
     pub fn in_todays_meaning(&self) -> IndexDescriptor {
         let mut index = self.clone();
         index.expressions.iter_mut().for_each(|it| it.expr = it.expr.in_todays_meaning());

@@ -1,9 +1,9 @@
-//! The stored form of a row. Format: docs/format/rows.md.
+//! Encodes and decodes stored rows. The format is in docs/format/rows.md.
 //!
-//! `[format u8][table version u32][null bitmap][fixed-width columns][offsets][variable part]`, little-endian. The place
-//! of a fixed-width column does not depend on the row's contents, so a scan reads the columns it wants and nothing
-//! else. Lives here: whole rows, and the stored bytes of single values. Not here: keys (`key`), columns of batches
-//! (`value::arrow`).
+//! A row is `[format u8][table version u32][null bitmap][fixed-width columns][offsets][variable
+//! part]`, little-endian. The offset of a fixed-width column does not depend on the row's contents,
+//! so a scan reads only the columns that it needs. Keys are in `key`, and Arrow columns in
+//! `value::arrow`.
 
 use cortex_types::row::malformed;
 pub use cortex_types::row::{fixed_width, read_value, write_value};
@@ -32,7 +32,7 @@ pub enum Slot {
     Variable(usize),
 }
 
-/// The places of the columns in rows of one table version: columns are only ever added at the end.
+/// Column offsets in rows of one table version. Columns are only ever added at the end.
 #[derive(Clone, Debug)]
 pub struct RowLayout {
     pub version: u32,
@@ -42,7 +42,7 @@ pub struct RowLayout {
     n_variable: usize,
 }
 
-/// A stored row, opened: its columns are slices of its bytes.
+/// A view of a stored row, whose columns are slices of its bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredColumns<'a> {
     bytes: &'a [u8],
@@ -195,7 +195,7 @@ pub fn encode(table: &TableDescriptor, row: &[Datum]) -> Vec<u8> {
     out
 }
 
-/// The same row with offsets of four bytes.
+/// Re-encodes the row with four-byte offsets.
 fn widen(table: &TableDescriptor, row: &[Datum], start: &[u8], variable: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(start.len() + variable.len() + table.columns.len() * WIDE);
     out.extend_from_slice(start);
@@ -217,12 +217,12 @@ fn widen(table: &TableDescriptor, row: &[Datum], start: &[u8], variable: &[u8]) 
     out
 }
 
-/// Bytes that a row takes, about: what bounds requests that carry rows.
+/// Estimates the size of a row in bytes, to limit requests that carry rows.
 pub fn estimated_size(row: &[Datum]) -> usize {
     row.iter().map(estimated_len).sum()
 }
 
-/// Stored bytes of a variable value, or a guess where counting would be dear.
+/// Returns the stored length of a variable-width value, or an estimate if counting is expensive.
 fn estimated_len(value: &Datum) -> usize {
     match value {
         Datum::Null => 0,
@@ -261,7 +261,7 @@ pub fn decode_columns(
     decode_laid_out(table, &RowLayout::new(table, version_of(bytes)?), bytes, positions)
 }
 
-/// The same for who has the layout of the row's version already.
+/// Like `decode_columns`, for a caller that already has the layout of the row's version.
 pub fn decode_laid_out(
     table: &TableDescriptor,
     layout: &RowLayout,

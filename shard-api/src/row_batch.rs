@@ -17,11 +17,11 @@ use crate::{
     row::{self, RowLayout},
 };
 
-/// A batch should be finished when its variable-width columns hold this much: offsets are 32 bits, and batches
-/// are held by the dozen.
+/// Bytes of variable-width columns at which a batch should be finished. Offsets have 32 bits, and
+/// dozens of batches are held at once.
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
 
-/// A projected column: where it is, and what rows read that are older than it.
+/// A projected column: its position, and its value in rows that predate it.
 #[derive(Debug)]
 struct Projected {
     position: usize,
@@ -43,7 +43,7 @@ struct Identity {
 pub struct RowBatchBuilder {
     table: TableDescriptor,
     schema: SchemaRef,
-    /// Of the last row's version; rows of other versions are rare.
+    /// Layout of the last row's version. Rows of other versions are rare.
     layout: RowLayout,
     columns: Vec<Projected>,
     identity: Option<Identity>,
@@ -143,7 +143,7 @@ impl RowBatchBuilder {
             >= BATCH_BYTES_MAX
     }
 
-    /// Yields the rows pushed so far and starts anew. Fails on rows that hold no valid text.
+    /// Returns the rows pushed so far and resets the builder. Fails if a row contains invalid text.
     pub fn finish(&mut self) -> Result<RecordBatch, ValueError> {
         let mut arrays = Vec::with_capacity(self.columns.len() + 2);
         for column in &mut self.columns {

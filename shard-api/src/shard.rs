@@ -31,7 +31,7 @@ use crate::{
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 
-/// What who answers nothing by itself says where nobody is behind it.
+/// The error for a request that a client neither implements nor can delegate.
 fn unanswered(shard: ShardId, request: &str) -> ShardError {
     ShardError::Unavailable { shard, reason: format!("it does not answer {request}") }
 }
@@ -47,23 +47,23 @@ macro_rules! shard_client {
             )*
         }
     ) => {
-        /// One shard.
+        /// Client interface of one shard.
         ///
-        /// Rules for callers: statements of a transaction come one after the other; a transaction
-        /// ends with `commit` or `rollback` on every shard that saw it. Rules for implementations:
-        /// nothing is acknowledged before it is durable; a request that fails has changed nothing.
+        /// Callers must run the statements of a transaction sequentially, and must end it with
+        /// `commit` or `rollback` on every shard that it used. Implementations must acknowledge
+        /// only durable changes, and a failed request must change nothing.
         #[async_trait]
         pub trait ShardClient: Send + Sync + fmt::Debug {
             fn id(&self) -> ShardId;
 
-            /// Who answers what the implementation does not, if that stands in front of a shard and
-            /// sees to some requests. A shard answers all by itself.
+            /// Returns the wrapped client, which serves the requests that this wrapper does not
+            /// implement. A shard itself returns `None`.
             fn behind(&self) -> Option<&dyn ShardClient> {
                 None
             }
 
-            /// Which connection requests go over now: another one may lead to another leader, which
-            /// knows nothing of what was committed over this one and not copied.
+            /// Returns the ID of the current connection. A different connection may reach a
+            /// different leader, which lacks the unreplicated commits of the previous one.
             fn connection(&self) -> u64 {
                 self.behind().map_or(0, |behind| behind.connection())
             }

@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Protocol version that has `ShardClient::table_sample`.
+/// First protocol version with `ShardClient::table_sample`.
 pub const STATISTICS_SINCE: u32 = 12;
 
-/// Common values and histogram buckets of a column at most; PostgreSQL's default target.
+/// Maximum number of common values and histogram buckets per column: PostgreSQL's default target.
 pub const STATISTICS_TARGET: usize = 100;
 
-/// Length of `ColumnSample::hashes` at most. It gives the overlap of two shards to about 6 %.
+/// Maximum length of `ColumnSample::hashes`. It estimates the overlap of two shards to about 6 %.
 pub const HASHES_MAX: usize = 256;
 
 /// Options of `ShardClient::table_sample`.

@@ -1,4 +1,4 @@
-//! How LOCK TABLE locks a table: PostgreSQL's eight modes, and which of them exclude each other.
+//! The eight table lock modes of PostgreSQL and their conflicts.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub enum TableMode {
     AccessShare,
     RowShare,
-    /// What every writer of rows holds.
+    /// Held by every transaction that writes rows.
     RowExclusive,
     ShareUpdateExclusive,
     Share,
@@ -29,7 +29,7 @@ impl TableMode {
         TableMode::AccessExclusive,
     ];
 
-    /// As LOCK TABLE names it.
+    /// Returns the mode's name in LOCK TABLE.
     pub const fn words(self) -> &'static str {
         match self {
             TableMode::AccessShare => "ACCESS SHARE",
@@ -43,7 +43,7 @@ impl TableMode {
         }
     }
 
-    /// As pg_locks names it.
+    /// Returns the mode's name in `pg_locks`.
     pub const fn lock_name(self) -> &'static str {
         match self {
             TableMode::AccessShare => "AccessShareLock",
@@ -57,8 +57,7 @@ impl TableMode {
         }
     }
 
-    /// Whether two transactions cannot have the table in these modes at once: PostgreSQL's
-    /// "Conflicting Lock Modes".
+    /// Returns true if the modes conflict, as in PostgreSQL's table "Conflicting Lock Modes".
     pub fn conflicts_with(self, other: TableMode) -> bool {
         use TableMode::{
             AccessExclusive, AccessShare, Exclusive, RowExclusive, RowShare, Share,
@@ -76,15 +75,14 @@ impl TableMode {
         }
     }
 
-    /// Whether somebody relies on the lock itself, so that rows wait with their move to another
-    /// shard until it has ended. The others keep schema changes away, which have a lock of their
-    /// own, or EXCLUSIVE.
+    /// Returns true if the holder relies on the lock itself, so that a shard move must wait for its
+    /// release. The other modes only block EXCLUSIVE and schema changes, which have their own lock.
     pub fn outlives_moves(self) -> bool {
         self >= TableMode::ShareUpdateExclusive
     }
 
-    /// The weakest mode that keeps out all that either of the two keeps out: what a transaction
-    /// holds that took both.
+    /// Returns the weakest mode that blocks everything that either mode blocks. A transaction that
+    /// took both modes holds this one.
     pub fn with(self, other: TableMode) -> TableMode {
         let (weaker, stronger) = (self.min(other), self.max(other));
         let is_writer = matches!(weaker, TableMode::RowExclusive | TableMode::ShareUpdateExclusive);

@@ -1,8 +1,8 @@
-//! Vector indexes: what makes one, how a shard is asked for the nearest rows, and what it says of its indexes.
+//! Vector index definitions, nearest-neighbor requests and index status.
 //!
-//! A vector index holds nothing that its rows do not say, so it is no part of the log: every shard makes its own from the rows it
-//! has, keeps it up to date by itself, and answers exactly while it is not ready. Not here: distances (crate `functions`) and
-//! the graph (crate `vector-index`).
+//! A vector index is derived entirely from its rows, so it is not logged. Each shard builds and
+//! maintains its own index, and uses exact search until the index is ready. Distances are in crate
+//! `functions`, and the graph is in crate `vector-index`.
 
 use std::{cmp::Ordering, fmt, sync::Arc};
 
@@ -17,22 +17,23 @@ use crate::{
     version::{Since, VERSION_UNSAID},
 };
 
-/// Rows that one search returns at the most: what a sort in memory is better at beyond.
+/// Maximum number of rows that one search returns. An in-memory sort is better for larger results.
 pub const NEAREST_ROWS_MAX: usize = 10_000;
 
-/// Query vectors of one request at the most; whoever has more sends several.
+/// Maximum number of query vectors per request. A caller with more sends several requests.
 pub const NEAREST_QUERIES_MAX: usize = 1_000;
 
-/// What a vector index is made of and with.
+/// Definition and parameters of a vector index.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VectorIndexSpec {
-    /// Over the row: its vector, of type `vector`, `halfvec`, `sparsevec` or `bit` with its
-    /// dimensions as modifier. Rows where it is NULL are not in the index.
+    /// The indexed expression, of type `vector`, `halfvec`, `sparsevec` or `bit`, with the
+    /// dimensions as its modifier. Rows where it is NULL are not indexed.
     pub vector: ScalarExpr,
-    /// Over the row: whether the index has it. `None`: all rows.
+    /// Predicate of a partial index, over the row. `None` indexes all rows.
     pub predicate: Option<ScalarExpr>,
     pub metric: VectorMetric,
-    /// 0 for sparse vectors, which may have more than fit in here: see `dimensions`.
+    /// Number of dimensions. 0 for sparse vectors, whose dimensions may not fit in this field: see
+    /// `dimensions`.
     pub dim: u16,
     pub m: u16,
     pub ef_construction: u16,
@@ -40,7 +41,7 @@ pub struct VectorIndexSpec {
     pub engine: VectorEngine,
 }
 
-/// What near means: smaller is nearer.
+/// Distance metric. A smaller distance is nearer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VectorMetric {
     /// `<->`, `vector_l2_ops`
@@ -57,26 +58,26 @@ pub enum VectorMetric {
     Jaccard,
 }
 
-/// How an index keeps vectors for its way through them.
+/// Representation of the vectors that an index uses during traversal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Quantization {
     None,
     Int8,
 }
 
-/// What finds the nearest vectors.
+/// Implementation of a vector index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VectorEngine {
     /// The graph of the crate `vector-index`.
     Graph,
     /// The library `hnsw_rs`.
     HnswRs,
-    /// The graph again, made `USING ivfflat` with so many lists: `ivfflat.probes` says how hard it
-    /// is searched.
+    /// The same graph, created with `USING ivfflat` and this number of lists. `ivfflat.probes` sets
+    /// the search effort.
     Ivfflat { lists: u16 },
 }
 
-/// Asks a shard for the rows that are nearest to each of some vectors, among those it owns.
+/// Requests the nearest of a shard's own rows for each query vector.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NearestRequest {
     pub context: RequestContext,
@@ -84,12 +85,12 @@ pub struct NearestRequest {
     pub search: NearestSearch,
 }
 
-/// What is searched for.
+/// Parameters of a nearest-neighbor search.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NearestSearch {
     /// Position in `TableDescriptor::indexes`, of a vector index.
     pub index: usize,
-    /// Over the row and the parameters of each query: which rows count. It implies the index's own predicate.
+    /// Filter over the row and each query's parameters. It must imply the index predicate.
     pub filter: Option<ScalarExpr>,
     /// At most `NEAREST_QUERIES_MAX`.
     pub queries: Vec<NearestQuery>,
@@ -98,34 +99,35 @@ pub struct NearestSearch {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NearestQuery {
-    /// As many elements as the index has dimensions; none where `other` is searched near.
+    /// The query vector, with the dimensions of the index. Empty if `other` is the query.
     pub vector: Arc<[f32]>,
     /// Rows wanted, at most `NEAREST_ROWS_MAX`.
     pub k: usize,
-    /// What `ScalarExpr::Parameter` means in the filter.
+    /// Values of `ScalarExpr::Parameter` in the filter.
     pub parameters: Arc<[Datum]>,
-    /// Rows farther away are not wanted.
+    /// Maximum distance of a returned row.
     pub distance_max: Option<f64>,
-    /// What an index over `sparsevec` or `bit` is searched near, a value of this type; else NULL.
+    /// The query value for an index on `sparsevec` or `bit`. NULL otherwise.
     #[serde(with = "Since::<10>")]
     pub other: Datum,
 }
 
-/// How hard to search.
+/// Settings that trade search time for recall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchEffort {
-    /// Candidates kept on the way: this shard's part of `hnsw.ef_search`.
+    /// Size of the candidate list: this shard's share of `hnsw.ef_search`.
     pub ef: usize,
-    /// With fewer rows in the index than this, all are compared (`cortex.vector_exact_below`).
+    /// An index with fewer rows than this uses exact search (`cortex.vector_exact_below`).
     pub exact_below: usize,
-    /// `hnsw.max_scan_tuples`, if the user has set it: the search may end short after so many rows, and says so. `None`: never.
+    /// `hnsw.max_scan_tuples`, if the user set it. The search may stop early after this many rows,
+    /// and reports that. `None` is unlimited.
     pub tuples_max: Option<u64>,
-    /// Compare all matching rows, whatever that costs: what `measure_recall` compares with.
+    /// Forces an exact search of all matching rows, which is the baseline of `measure_recall`.
     pub exact: bool,
 }
 
 impl Default for SearchEffort {
-    /// pgvector's `ef_search`, and no end but that of the rows.
+    /// Returns pgvector's default `ef_search` without a row limit.
     fn default() -> SearchEffort {
         SearchEffort { ef: 40, exact_below: 5_000, tuples_max: None, exact: false }
     }
@@ -143,35 +145,35 @@ pub struct NearestRows {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Neighbor {
     pub row: StoredRow,
-    /// As the operator of the index's metric gives it for this row. NaN sorts last.
+    /// The result of the metric's operator for this row. NaN sorts last.
     pub distance: f64,
 }
 
-/// What a search did, for EXPLAIN ANALYZE and notices.
+/// Statistics of a search, for EXPLAIN ANALYZE and notices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchStatistics {
-    /// How it went about it, in words: `graph`, `exact over matching rows`, ...
+    /// Name of the strategy, such as `graph` or `exact over matching rows`.
     pub strategy: String,
-    /// Rows looked at.
+    /// Rows examined.
     pub candidates: u64,
     /// Rows among them that passed the filter.
     pub passed: u64,
     pub nanos: u64,
-    /// It ended at `SearchEffort::tuples_max` with fewer rows than wanted.
+    /// True if the search stopped at `SearchEffort::tuples_max` with fewer rows than requested.
     pub is_cut_short: bool,
-    /// No matching row lacks a vector, so none follows behind those found. `false` if that is not known: then the gateway sorts all
-    /// rows where it has fewer than wanted.
+    /// True if every matching row has a vector, so no rows without a distance follow the results.
+    /// If false (unknown) and the result is short, the gateway sorts all rows.
     pub is_complete: bool,
 }
 
-/// How far a shard is with a vector index.
+/// Build status of a vector index on a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VectorIndexStatus {
     pub phase: BuildPhase,
-    /// Rows in the index, and rows that the build has to look at.
+    /// Rows indexed so far, and total rows that the build must process.
     pub rows_done: u64,
     pub rows_total: u64,
-    /// Entries of rows that are gone and not yet taken out.
+    /// Entries of deleted rows that have not been removed yet.
     pub rows_dead: u64,
     /// Bytes in memory.
     pub bytes: u64,
@@ -182,28 +184,28 @@ pub enum BuildPhase {
     /// Reading rows.
     #[default]
     Loading,
-    /// Linking them.
+    /// Linking the rows into the graph.
     Building,
     /// Searches use it.
     Ready,
 }
 
 impl Neighbor {
-    /// The order of answers, also of those merged from several shards: by (distance, primary key).
-    /// `header`: bytes of their keys before that (`key::row_key_header`).
+    /// Compares results by distance, then primary key, also across shards. `header` is the length
+    /// of the key before the primary key (`key::row_key_header`).
     pub fn order(&self, other: &Neighbor, header: usize) -> Ordering {
         Neighbor::order_of(self.distance, other.distance)
             .then_with(|| self.row.key.get(header..).cmp(&other.row.key.get(header..)))
     }
 
-    /// The order of two distances, as `ORDER BY` has it: 0 and -0 are one, NaN comes last.
+    /// Compares distances like `ORDER BY`: 0 equals -0, and NaN sorts last.
     pub fn order_of(left: f64, right: f64) -> Ordering {
         left.partial_cmp(&right).unwrap_or_else(|| left.is_nan().cmp(&right.is_nan()))
     }
 }
 
 impl BuildPhase {
-    /// As `pg_stat_progress_create_index.phase` says it.
+    /// Returns the name in `pg_stat_progress_create_index.phase`.
     pub const fn name(self) -> &'static str {
         match self {
             BuildPhase::Loading => "building index: loading tuples",
@@ -213,11 +215,11 @@ impl BuildPhase {
     }
 }
 
-/// The version of the protocol that knows indexes of every pgvector class and method.
+/// First protocol version that supports every pgvector operator class and access method.
 const SINCE_ALL_CLASSES: u32 = 10;
 
 impl VectorIndexSpec {
-    /// The first version of the protocol in which there is such an index.
+    /// Returns the first protocol version that supports this index.
     pub fn since(&self) -> u32 {
         let is_first = matches!(self.vector.ty().ty, SqlType::Vector | SqlType::Halfvec)
             && matches!(
@@ -228,7 +230,7 @@ impl VectorIndexSpec {
         if is_first { VERSION_UNSAID } else { SINCE_ALL_CLASSES }
     }
 
-    /// How many every vector has.
+    /// Returns the number of dimensions.
     pub fn dimensions(&self) -> usize {
         match self.dim {
             0 => usize::try_from(self.vector.ty().typmod).unwrap_or_default(),
@@ -236,8 +238,7 @@ impl VectorIndexSpec {
         }
     }
 
-    /// Whether a query's `vector` and `other` are a vector like those of the index: of the same
-    /// kind and dimensions.
+    /// Returns true if a query's `vector` and `other` match the type and dimensions of the index.
     pub fn fits(&self, vector: &[f32], other: &Datum) -> bool {
         let dimensions = match (self.vector.ty().ty, other) {
             (SqlType::Sparsevec, Datum::Sparsevec(sparse)) => sparse.dimensions() as usize,
@@ -250,7 +251,7 @@ impl VectorIndexSpec {
 }
 
 impl VectorEngine {
-    /// That of a table's vector index, by its position.
+    /// Returns the engine of the table's vector index at this position.
     pub fn of(table: &TableDescriptor, index: usize) -> VectorEngine {
         let spec = table.indexes.get(index).and_then(|index| index.vector());
         spec.map_or(VectorEngine::Graph, |spec| spec.engine)
@@ -270,7 +271,7 @@ impl VectorMetric {
         }
     }
 
-    /// The word for EXPLAIN.
+    /// Returns the name in EXPLAIN output.
     pub const fn name(self) -> &'static str {
         match self {
             VectorMetric::L2 => "l2",

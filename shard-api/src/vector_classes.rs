@@ -5,20 +5,20 @@ use crate::{
     vector::{VectorEngine, VectorIndexSpec, VectorMetric},
 };
 
-/// How an index says that it was made. Both have the same graph inside (docs/adr/0011).
+/// The access method that an index was created with. Both use the same graph (docs/adr/0011).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VectorMethod {
     Hnsw,
     Ivfflat,
 }
 
-/// What an index can be over, and which distance it searches by.
+/// An operator class: the indexed type and the distance metric.
 #[derive(Debug)]
 pub struct VectorClass {
     pub name: &'static str,
     pub ty: SqlType,
     pub metric: VectorMetric,
-    /// All are hnsw's; these are ivfflat's, too.
+    /// True if ivfflat supports the class. hnsw supports all classes.
     is_ivfflats: bool,
 }
 
@@ -31,7 +31,7 @@ const fn class(
     VectorClass { name, ty, metric, is_ivfflats }
 }
 
-/// In an order that stays: object identifiers count on by it.
+/// All operator classes. The order must not change, because it determines their OIDs.
 pub const CLASSES: &[VectorClass] = &[
     class("vector_l2_ops", SqlType::Vector, VectorMetric::L2, true),
     class("vector_ip_ops", SqlType::Vector, VectorMetric::InnerProduct, true),
@@ -73,7 +73,7 @@ impl VectorMethod {
         self == VectorMethod::Hnsw || class.is_ivfflats
     }
 
-    /// The class of a type that need not be named.
+    /// Returns the default operator class of a type.
     pub fn default_class(self, ty: SqlType) -> Option<&'static str> {
         let is_there = (self, ty) == (VectorMethod::Ivfflat, SqlType::Vector);
         is_there.then_some("vector_l2_ops")

@@ -61,7 +61,7 @@ pub fn index_entry(
     (key.into(), value)
 }
 
-/// The row key behind an index entry.
+/// Returns the row key that an index entry points to.
 pub fn row_key_of_entry(
     table: &TableDescriptor,
     index: &IndexDescriptor,
@@ -105,8 +105,8 @@ pub fn is_entry_owned(
         || shard_of_tail(table, tail_of_entry(table, index, key, value)?.0) == shard)
 }
 
-/// What an index entry's key begins with: all up to the row key's tail. `None` where a column is
-/// NULL, which equals nothing unless the index has NULLS NOT DISTINCT.
+/// Returns the key of an index entry up to the row key's tail. Returns `None` if a column is NULL,
+/// which equals nothing unless the index has NULLS NOT DISTINCT.
 pub fn columns_of_entry(
     table: &TableDescriptor,
     index: &IndexDescriptor,
@@ -116,7 +116,7 @@ pub fn columns_of_entry(
     Ok((!has_null || index.nulls_not_distinct).then(|| key.slice(..end)))
 }
 
-/// Where the columns of an index end in an entry's key, and whether one of them is NULL.
+/// Returns the offset at which the index columns end in an entry's key, and whether any is NULL.
 fn end_of_columns(
     table: &TableDescriptor,
     index: &IndexDescriptor,
