@@ -35,6 +35,7 @@ mod portals;
 mod precedence;
 mod process;
 mod released;
+mod released_paths;
 mod restart;
 mod schema_changes;
 mod session_defaults;
