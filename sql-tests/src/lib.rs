@@ -49,7 +49,16 @@ pub mod tpch;
 #[path = "../../vector-index/tests/it/data.rs"]
 pub mod embeddings;
 
+mod skips;
+
 pub use at_end::{KillAtEnd, SetAtEnd};
 pub use client::{Client, ClientError, Reply};
 pub use cluster::ClusterServer;
 pub use server::CortexServer;
+pub use skips::note_skip;
+
+/// Ends a test that cannot run on this machine: `return skip("psql is not installed")`.
+pub fn skip(reason: impl std::fmt::Display) -> anyhow::Result<()> {
+    note_skip(reason);
+    Ok(())
+}

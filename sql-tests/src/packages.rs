@@ -18,7 +18,7 @@ const GENERATED_ROWS: i32 = 20_000;
 /// The table as CSV with a header line.
 pub fn csv() -> Result<String> {
     let Some(path) = file() else {
-        println!("the package table is not there; one of the same shape is generated");
+        println!("CORTEX_TEST_DATA is not set; using a generated package table");
         return Ok(generated());
     };
     let mut text = String::new();
@@ -27,13 +27,9 @@ pub fn csv() -> Result<String> {
     Ok(text)
 }
 
-/// `CORTEX_PACKAGES`, or `shared/data/packages.csv.gz` beside the repository or above it.
+/// Returns the path of `packages.csv.gz` in the directory `CORTEX_TEST_DATA`, if that is set.
 fn file() -> Option<PathBuf> {
-    if let Some(path) = std::env::var_os("CORTEX_PACKAGES") {
-        return Some(path.into());
-    }
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    root.ancestors().map(|dir| dir.join("shared/data/packages.csv.gz")).find(|path| path.exists())
+    Some(PathBuf::from(std::env::var_os("CORTEX_TEST_DATA")?).join("packages.csv.gz"))
 }
 
 fn generated() -> String {

@@ -14,7 +14,10 @@ use std::{
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
-use crate::client::{Client, Target};
+use crate::{
+    client::{Client, Target},
+    note_skip,
+};
 
 /// Starting a fresh cluster takes a second; on a busy machine more.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,7 +45,7 @@ impl Postgres {
             return Ok(Some(Self { target, process: None }));
         }
         let Some(bin) = bin_dir() else {
-            println!("skipped: no PostgreSQL is installed, and CORTEX_TEST_PG is not set");
+            note_skip("no PostgreSQL is installed, and CORTEX_TEST_PG is not set");
             return Ok(None);
         };
         Self::start(&bin).map(Some)

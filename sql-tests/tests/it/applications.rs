@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use cortex_sql_tests::{CortexServer, client::Target, postgres::Postgres};
+use cortex_sql_tests::{CortexServer, client::Target, postgres::Postgres, skip};
 
 use crate::{
     clients::{self, client, is_installed},
@@ -84,8 +84,7 @@ fn node_postgres() -> Result<()> {
 fn active_record() -> Result<()> {
     let is_there = ["-e", "require 'active_record'; require 'pg'"];
     if !Command::new("ruby").args(is_there).output().is_ok_and(|out| out.status.success()) {
-        println!("skipped: ruby with active_record and pg is not installed");
-        return Ok(());
+        return skip("ruby with active_record and pg is not installed");
     }
     use_both(|target| {
         let mut command = client("ruby", target);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use cortex_sql_tests::{Client, CortexServer, postgres::Postgres};
+use cortex_sql_tests::{Client, CortexServer, postgres::Postgres, skip};
 
 /// Columns of every relation of pg_catalog and information_schema, with their types.
 const COLUMNS: &str = "
@@ -50,8 +50,7 @@ fn system_relations_have_the_columns_that_postgresql_has() -> Result<()> {
     let mut theirs = postgres.connect()?;
     let version = theirs.simple("SHOW server_version_num")?.text();
     if !version.iter().flatten().flatten().any(|it| it.starts_with("15")) {
-        println!("skipped: the columns are those of PostgreSQL 15, this is {version:?}");
-        return Ok(());
+        return skip(format!("the columns are those of PostgreSQL 15, this is {version:?}"));
     }
     let server = CortexServer::start(1)?;
     let (ours, theirs) = (shape(&mut server.connect()?)?, shape(&mut theirs)?);

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use cortex_sql_tests::{CortexServer, client::Target, postgres};
+use cortex_sql_tests::{CortexServer, client::Target, note_skip, postgres};
 use tokio_postgres::{NoTls, types::Type};
 
 use crate::kits::{Kit, script};
@@ -30,7 +30,7 @@ pub fn is_installed(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output();
     let found = found.is_ok_and(|out| out.status.success());
     if !found {
-        println!("skipped: {program} is not installed");
+        note_skip(format!("{program} is not installed"));
     }
     found
 }
@@ -46,7 +46,7 @@ pub fn python_with(modules: &[&str]) -> Result<Option<PathBuf>> {
     let machine = Some(PathBuf::from("python3")).filter(has_them);
     let found = if machine.is_some() { machine } else { Kit::Python.find()?.filter(has_them) };
     if found.is_none() {
-        println!("skipped: python3 with {} is not installed", modules.join(", "));
+        note_skip(format!("python3 with {} is not installed", modules.join(", ")));
     }
     Ok(found)
 }

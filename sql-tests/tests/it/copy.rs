@@ -3,7 +3,7 @@
 use std::{io::Write, thread, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use cortex_sql_tests::{Client, ClientError, CortexServer};
+use cortex_sql_tests::{Client, ClientError, CortexServer, skip};
 
 /// More than one request to each shard, so that rows have reached the shards when the COPY ends.
 const SENT_ROWS: i64 = 30_000;
@@ -220,8 +220,7 @@ fn resident_bytes(process_id: u32) -> Result<u64> {
 #[test]
 fn a_big_copy_needs_bounded_memory() -> Result<()> {
     if !std::path::Path::new("/proc/self/status").exists() {
-        println!("skipped: there is no /proc to read a process's memory from");
-        return Ok(());
+        return skip("there is no /proc to read a process's memory from");
     }
     let server = CortexServer::start(2)?;
     let mut client = server.connect()?;

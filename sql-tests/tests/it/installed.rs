@@ -14,7 +14,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use cortex_sql_tests::{Client, CortexServer, KillAtEnd, client::Target, cluster::free_port};
+use cortex_sql_tests::{
+    Client, CortexServer, KillAtEnd, client::Target, cluster::free_port, note_skip, skip,
+};
 use flate2::read::GzDecoder;
 
 use crate::{
@@ -81,7 +83,7 @@ fn done(command: &mut Command) -> Result<String> {
 fn is_there(command: &mut Command, what: &str) -> bool {
     let is_there = command.output().is_ok_and(|out| out.status.success());
     if !is_there {
-        println!("skipped: {what}");
+        note_skip(what);
     }
     is_there
 }
@@ -264,8 +266,7 @@ fn containers_are_a_cluster() -> Result<()> {
         return Ok(());
     }
     if GATEWAYS.iter().any(|port| TcpListener::bind(("127.0.0.1", *port)).is_err()) {
-        println!("skipped: the ports of the compose file are taken");
-        return Ok(());
+        return skip("the ports of the compose file are taken");
     }
     let composed = Composed(format!("cortexdb-test-{}", std::process::id()));
     done(composed.command().args(["up", "--build", "--detach"]))?;

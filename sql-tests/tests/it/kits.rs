@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::note_skip;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Kit {
@@ -76,7 +77,7 @@ impl Kit {
         if used.exists() {
             return Ok(Some(used));
         }
-        println!("skipped: the kit {self:?} is not installed; the ignored tests do it");
+        note_skip(format!("the kit {self:?} is not installed; the ignored tests do it"));
         Ok(None)
     }
 
@@ -101,7 +102,7 @@ impl Kit {
         let done = shell.args(["-c", self.installation()]).current_dir(new.path()).output()?;
         if !done.status.success() {
             let said = String::from_utf8_lossy(&done.stderr);
-            println!("skipped: the kit {self:?} cannot be installed here: {said}");
+            note_skip(format!("the kit {self:?} cannot be installed here: {said}"));
             return Ok(None);
         }
         ensure!(new.path().join(self.used()).exists(), "{self:?} lacks {}", self.used());

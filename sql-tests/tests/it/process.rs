@@ -17,7 +17,7 @@ use cortex_sql_tests::{
     client::Target,
     kill9,
     pgbench::{self, Load},
-    server,
+    server, skip,
 };
 
 use crate::docs::COMMANDS;
@@ -169,8 +169,7 @@ fn a_directory_that_it_may_not_read_is_refused() -> Result<()> {
         other.current_dir(directory.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let may_run = other.arg("--version").output().is_ok_and(|out| out.status.success());
         if !may_run {
-            println!("skipped: setpriv is missing, or nobody may not run {}", binary.display());
-            return Ok(());
+            return skip(format!("setpriv is missing, or nobody may not run {}", binary.display()));
         }
         command = Command::new("setpriv");
         command.args(["--reuid", "65534", "--regid", "65534", "--clear-groups"]).arg(binary);
@@ -259,8 +258,7 @@ fn five_rounds_of_kill_9_lose_nothing() -> Result<()> {
 #[test]
 fn pgbench_runs_over_every_placement() -> Result<()> {
     let Some(pgbench) = pgbench::program() else {
-        println!("skipped: pgbench is not installed");
-        return Ok(());
+        return skip("pgbench is not installed");
     };
     let server = CortexServer::start(4)?;
     // Short, because a debug build is what tests have; the full size is `cargo xtask bench pgbench`.

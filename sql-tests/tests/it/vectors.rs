@@ -15,7 +15,7 @@ use cortex_sql_tests::{
 const ROWS: usize = 8_000;
 const QUERIES: usize = 25;
 const K: usize = 10;
-/// What the issue asks for at default settings.
+/// The minimum recall at default settings.
 const RECALL_MIN: f64 = 0.95;
 
 /// A filter as SQL, and the same over (id, tenant).

@@ -14,6 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use cortex_sql_tests::{
     ClientError, ClusterServer,
     cluster::{ClusterOptions, Host, Node},
+    note_skip, skip,
     transfers::Bank,
 };
 
@@ -86,7 +87,7 @@ impl Network {
         let net = &network.net;
         let bridge = network.bridge();
         if let Err(error) = ip(&format!("netns add {bridge}")) {
-            println!("skipped: no network namespaces: {error:#}");
+            note_skip(format!("no network namespaces: {error:#}"));
             return Ok(None);
         }
         let (host, outside) = (format!("{}h", network.name), network.name.as_str());
@@ -255,8 +256,7 @@ fn a_slow_link_ends_statements_by_their_timeout() -> Result<()> {
     client.simple("CREATE TABLE t (id int PRIMARY KEY, v text) WITH (shard_by = 'hash(id)')")?;
     client.simple("INSERT INTO t SELECT g, repeat('x', 2000) FROM generate_series(1, 4000) g")?;
     if let Err(error) = network.limit(Node::Shard(2), Some("2mbit")) {
-        println!("skipped: tc cannot slow a link: {error:#}");
-        return Ok(());
+        return skip(format!("tc cannot slow a link: {error:#}"));
     }
     client.simple("SET statement_timeout = '2s'")?;
     let since = Instant::now();

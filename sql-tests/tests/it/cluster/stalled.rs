@@ -15,6 +15,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use cortex_sql_tests::{
     ClusterServer,
     cluster::{ClusterOptions, Node},
+    note_skip,
     patience::{await_value, insist},
 };
 
@@ -46,7 +47,7 @@ impl Disk {
         let made = run(&["mkfs.ext4", "-q", "-F", &image])
             .and_then(|()| run(&["mount", "-o", "loop", &image, &path]));
         if let Err(error) = made {
-            println!("skipped: no file system of its own: {error:#}");
+            note_skip(format!("no file system of its own: {error:#}"));
             return Ok(None);
         }
         // A data directory begins empty.
