@@ -1,7 +1,7 @@
-//! From entries of the log to the state: live, replayed and on followers alike.
+//! Applies log entries to the state: on commit, during replay and on followers.
 //!
-//! Lives here: `Applier`, and deleting a storage or a range piece by piece. Not here: which entries
-//! there are (`txn::sequencer`, `recovery`), and what a shard knows of them in memory (`effects`).
+//! `Applier` also deletes a storage or a range in batches. The entries come from `txn::sequencer`
+//! and `recovery`. Their effects on the shard's in-memory metadata are in `effects`.
 
 use std::{cell::Cell, ops::Range};
 

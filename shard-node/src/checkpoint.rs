@@ -1,7 +1,7 @@
-//! Checkpoints: up to where the state has everything, and what was counted then.
+//! Checkpoints: the log index up to which the state is complete, and the row counts at that index.
 //!
-//! Lives here: the files CHECKPOINT and VERSIONS, and writing small files durably. Not here: when
-//! checkpoints are taken (`maintenance`), and what an open does with them (`recovery`).
+//! This module handles the files CHECKPOINT and VERSIONS, and writes small files durably.
+//! `maintenance` decides when to take a checkpoint, and `recovery` uses it when the shard opens.
 
 use std::{io, path::Path};
 
@@ -27,9 +27,9 @@ const MAGIC_1: &[u8; 8] = b"CXCKPT01";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
     pub index: LogIndex,
-    /// Where the log is there.
+    /// The LSN at the checkpoint's log index.
     pub lsn: Lsn,
-    /// The newest link up to there, or a later one; see `replication`.
+    /// The newest link up to the checkpoint, or a later one; see `reference_copies`.
     pub linked: LogIndex,
     pub counters: Counters,
 }

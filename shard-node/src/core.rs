@@ -1,4 +1,5 @@
-//! What all parts of a shard share: state, log, locks, fences, and whether it still takes writes.
+//! The data shared by all parts of a shard: state, log, locks, fences, and whether it accepts
+//! writes.
 
 use std::sync::{
     Arc, OnceLock,
@@ -51,26 +52,26 @@ pub(crate) struct Core {
     pub barrier: Barrier,
     pub followers: Followers,
     pub tail: Tail,
-    /// What a follower last heard of its leader.
+    /// On a follower, the last status received from the leader.
     pub leader: Mutex<Option<LeaderSeen>>,
     pub moves: Moves,
     pub vectors: VectorIndexes,
     pub columns: Arc<ColumnCopies>,
     pub expiring: ExpiringTables,
     pub space: Space,
-    /// The newest entry that is published, for those who wait for one.
+    /// The newest published entry. Tasks watch it to wait for an entry.
     pub applied: watch::Sender<LogIndex>,
-    /// How far copies of reference tables are, as published.
+    /// The published positions of the copies of reference tables.
     pub copies: watch::Sender<Positions>,
-    /// The newest link of the log up to where it is purged, or a later one; see `replication`.
+    /// The newest link in the purged part of the log, or a later one; see `reference_copies`.
     pub purged_link: AtomicU64,
-    /// The newest entry that wrote what `meta_write` writes, or a later one.
+    /// The newest entry that changed keys written by `meta_write`, or a later one.
     pub meta_changed: watch::Sender<LogIndex>,
-    /// Why the shard takes no writes any more.
+    /// The reason why the shard rejects writes, if it does.
     pub poison: OnceLock<String>,
     /// Bytes logged since the last checkpoint.
     pub log_bytes: AtomicU64,
-    /// The shard is shutting down: long work behind the scenes ends early.
+    /// True during shutdown, so that long background work ends early.
     pub is_stopping: AtomicBool,
 }
 

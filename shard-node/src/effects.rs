@@ -1,7 +1,7 @@
-//! What an entry changes of what a shard knows in memory, found in its operations.
+//! Derives from an entry's operations how the entry changes the shard's in-memory metadata.
 //!
-//! A leader and its followers see the same entries, so they know the same of fences, moves, copies
-//! and openings. Not here: what only a leader knows, such as locks and holds.
+//! A leader and its followers see the same entries, so they agree on fences, moves, reference
+//! copies and leader incarnations. Leader-only state, such as locks and holds, is not covered.
 
 use cortex_shard_api::{LogIndex, ShardId, StorageId};
 

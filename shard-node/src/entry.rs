@@ -1,9 +1,9 @@
-//! Entries of the shard log: what a shard does, as bytes.
+//! Encodes and decodes the entries of the shard log.
 //!
-//! Lives here: encoding and decoding, nothing else; `txn::sequencer` writes entries and `recovery`
-//! applies them. An entry is physical (keys and values as stored), deterministic and idempotent. It
-//! does not know its own place in the log: what depends on that, such as the version of a row, is
-//! made where it is read (`OpReader::at`). Format: docs/format/entries.md.
+//! `txn::sequencer` writes entries and `recovery` applies them. An entry is physical (keys and
+//! values as stored), deterministic and idempotent. It does not contain its own log index. Values
+//! that depend on the index, such as a row's version, are computed on reading (`OpReader::at`).
+//! Format: docs/format/entries.md.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cortex_shard_api::{LogIndex, StorageId};

@@ -1,18 +1,19 @@
-//! Fences: which versions of tables and shard maps this shard still serves.
+//! Fences: the versions of tables and shard maps that this shard still serves.
 //!
-//! A schema change or a move raises a fence here before it takes effect for everybody; from then on requests that were planned
-//! with an older version are refused. Lives here: the fences with their short history, how views are judged by them, and
-//! their keys in the state. Not here: when a fence is raised (the gateway's schema changes and moves), and how it becomes
-//! durable (`txn::sequencer`).
+//! A schema change or a move raises a fence before it takes effect in the cluster. From then on,
+//! requests that were planned with an older version are rejected. This module holds the fences with
+//! a short history, checks views against them, and defines their keys in the state. Schema changes
+//! and moves decide when to raise a fence, and `txn::sequencer` makes it durable.
 //!
 //! ```text
-//!   log index      ...... 40 ............ 70 .........
-//!   fence of t            3               4
-//!   view at 20: serves up to 2    view at 50: serves 3 only    view at 90: serves 4 and later
+//!  log index      ...... 40 ............ 70 .........
+//!  fence of t            3               4
+//!  view at 20: serves up to 2    view at 50: serves 3 only    view at 90: serves 4 and later
 //! ```
 //!
-//! A view is judged by its own time, in both directions: one from before a fence still shows what the older version means, and
-//! nothing of what the newer one does (the rows that a move brought, the entries of a new index).
+//! A view is checked as of its own log index, in both directions. A view from before a fence still
+//! serves the older version. It cannot serve the newer version, whose data it lacks (the rows that
+//! a move brought, the entries of a new index).
 
 use std::{
     collections::{BTreeMap, HashSet},

@@ -1,6 +1,7 @@
-//! The engine of a shard: its log, its state, its transactions, and what runs inside it.
+//! The engine of a shard: its log, state, transactions and query execution.
 //!
-//! The gateway sees `Shard` and nothing else, through `cortex_shard_api::client::ShardClient`. Modules in reading order.
+//! The gateway uses only `Shard`, through `cortex_shard_api::client::ShardClient`. Modules are
+//! listed in reading order.
 
 /// The facade: requests in, answers out.
 mod shard;

@@ -1,7 +1,8 @@
-//! Work behind the scenes, on one thread per shard: checkpoints, deleting the keys of dropped
-//! storages and of ranges that have moved away (`moves::clean`), and the upkeep of columns.
+//! Background work, on one thread per shard: checkpoints, deleting the keys of dropped storages and
+//! of moved ranges (`moves::clean`), and refreshing column caches.
 //!
-//! Lives here: when these happen and their steps. Every change of state still goes through the sequencer.
+//! This module schedules the work and runs its steps. Every change of state still goes through the
+//! sequencer.
 
 use std::{
     sync::{Arc, atomic::Ordering},

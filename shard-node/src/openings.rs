@@ -1,10 +1,10 @@
-//! Which opening of a shard wrote an entry of its log.
+//! Records which leader incarnation (opening) of a shard wrote each log entry.
 //!
-//! Others follow the log: followers, copies of reference tables, targets of moves. A shard that was
-//! restored from an older backup, or a follower that was promoted, writes other entries under the
-//! same indexes. So whoever begins to write logs a random mark first, and a reader says of which
-//! opening its place is (`CopyCursor::opening`). Logs that agree on the opening of an entry agree
-//! on everything up to it.
+//! Followers, copies of reference tables and targets of moves all follow the log. A shard restored
+//! from an older backup, or a promoted follower, writes different entries at the same indexes. So a
+//! leader logs a random mark before it begins to write, and a reader sends the incarnation of its
+//! position (`CopyCursor::opening`). Logs that agree on the incarnation of an entry agree on
+//! everything up to that entry.
 
 use cortex_shard_api::{LogIndex, copies::CopyCursor, replica::Opening};
 use parking_lot::RwLock;

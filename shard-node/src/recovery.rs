@@ -1,21 +1,22 @@
-//! Opening a shard: its files, the checkpoint, and the replay that makes its state whole.
+//! Opens a shard: checks its files, loads the checkpoint, and replays the log.
 //!
-//! Lives here: the directory's layout and versions. Not here: the bytes of a checkpoint
-//! (`checkpoint`), and how entries reach the state (`apply`).
+//! This module defines the directory's layout and versions. `checkpoint` has the checkpoint format,
+//! and `apply` applies entries to the state.
 //!
 //! ```text
-//!   dir/FORMAT       version of the layout, the shard's id
-//!   dir/CHECKPOINT   index C: everything up to C is in SSTables; the counts at C
-//!   dir/VERSIONS     how new each part of the state was then
-//!   dir/COMMIT       under Raft: a lower bound of the commit index, where replay stops
-//!   dir/log/         the shard log: the truth behind C
-//!   dir/state/       fjall
-//!   dir/spill/       write sets of transactions that are under way; emptied here
+//!  dir/FORMAT       version of the layout, the shard's id
+//!  dir/CHECKPOINT   index C: everything up to C is in SSTables; the counts at C
+//!  dir/VERSIONS     the version of each part of the state at C
+//!  dir/COMMIT       under Raft: a lower bound of the commit index, where replay stops
+//!  dir/log/         the shard log: authoritative after C
+//!  dir/state/       fjall
+//!  dir/spill/       write sets of open transactions; emptied here
 //! ```
 //!
-//! The state may be ahead of C in parts (each keyspace flushes for itself) and behind the log; replay from C puts both
-//! right, because applying is idempotent. A log that does not reach back to C, a state ahead of the
-//! log, and one that is older than C or lacks a part are corruption.
+//! Parts of the state may be ahead of C, because each keyspace flushes separately, and the state
+//! may lag the log. Replay from C corrects both, because applying is idempotent. These cases are
+//! corruption: a log that does not reach back to C, a state ahead of the log, and a state that is
+//! older than C or lacks a part.
 
 use std::{
     fs, io,
@@ -47,8 +48,8 @@ use crate::{
     },
 };
 
-/// Version of the directory's layout and of everything in it that has no version of its own. A
-/// directory of an earlier one becomes this when it opens: all that it has is read as it is.
+/// Version of the directory's layout and of all contents without a version of their own. A
+/// directory of an earlier version is upgraded when it opens; its contents are read unchanged.
 pub const FORMAT_VERSION: u32 = 2;
 const FORMAT_VERSION_MIN: u32 = 1;
 const FORMAT_FILE: &str = "FORMAT";
@@ -60,18 +61,18 @@ const CACHE_BYTES_MAX: u64 = 1 << 30;
 /// The lower bound is at most this part of the memory.
 const SMALL_CACHE_PART: u64 = 32;
 
-/// How a shard keeps its state.
+/// The storage backend for a shard's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageKind {
     /// In fjall, under the shard's directory.
     Disk,
     /// In memory, rebuilt from the log at every open: for tests.
     Memory,
-    /// On disk as well, but nothing waits for it: a crash may lose all.
+    /// On disk, but without syncing: a crash may lose everything.
     Temporary,
 }
 
-/// What a shard needs to know to open.
+/// Settings for opening a shard.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
     pub id: ShardId,
@@ -79,7 +80,7 @@ pub struct ShardConfig {
     pub storage: StorageKind,
     /// Memory for blocks read from disk. The shards of a process pool it.
     pub cache_bytes: u64,
-    /// Tables of the state that are kept open, at least 10. Each takes a file descriptor.
+    /// Maximum number of open SSTables, at least 10. Each takes a file descriptor.
     pub open_tables_max: usize,
     /// Memory of one transaction's writes, before they go to disk.
     pub write_set_bytes: usize,
@@ -87,7 +88,7 @@ pub struct ShardConfig {
     pub fragment_memory_bytes: usize,
     /// Log bytes after which a checkpoint is taken.
     pub checkpoint_log_bytes: u64,
-    /// Copies of tables as columns.
+    /// Settings of the column cache.
     pub columns: ColumnConfig,
 }
 
@@ -115,7 +116,7 @@ fn default_cache_bytes() -> u64 {
     (memory as u64 / CACHE_PART).clamp(least, CACHE_BYTES_MAX)
 }
 
-/// Why a shard does not open.
+/// An error that prevents a shard from opening.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Written by another version of CortexDB.
@@ -132,15 +133,15 @@ pub enum OpenError {
     Io { shard: ShardId, context: String, error: String },
 }
 
-/// What opening found and did.
+/// The findings and actions of opening a shard.
 #[derive(Clone, Debug)]
 pub struct OpenReport {
     pub log: crate::log::OpenReport,
-    /// Where replay began.
+    /// The log index at which replay began.
     pub checkpoint: LogIndex,
     /// Entries replayed.
     pub n_replayed: u64,
-    /// Storages whose deletion goes on.
+    /// The number of storages whose deletion resumes.
     pub n_dropping: usize,
     pub seconds: f64,
 }
@@ -241,7 +242,7 @@ pub(crate) struct Recovered {
     pub commit_file: CommitFile,
     /// The start of the log. Its byte position is estimated from the size of the files.
     pub start: Place,
-    /// Of the log behind the checkpoint.
+    /// Size of the log after the checkpoint.
     pub replayed_bytes: u64,
     pub dropping: Vec<StorageId>,
     pub report: OpenReport,
@@ -252,11 +253,11 @@ pub(crate) struct Recovered {
 pub(crate) struct End {
     /// The last entry that is not in a transaction whose commit record is missing.
     pub applied: LogIndex,
-    /// Where the log is there.
+    /// The LSN at `applied`.
     pub applied_lsn: Lsn,
     /// The last entry that was replayed.
     pub replayed: Place,
-    /// That transaction.
+    /// The transaction whose commit record is missing, if any.
     pub begun: Option<Begun>,
 }
 

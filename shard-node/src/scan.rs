@@ -1,7 +1,7 @@
-//! Reads on one snapshot: the rows of a `ScanSpec`, as stored rows or as record batches.
+//! Reads the rows of a `ScanSpec` from one snapshot, as stored rows or as record batches.
 //!
-//! Lives here: how each `Access` finds its rows, and the ownership filter (before any limit). Not here: what a snapshot is
-//! (`txn::snapshot`) and what is computed from the rows (`exec`).
+//! This module implements each `Access` and the ownership filter, which runs before any limit.
+//! `txn::snapshot` defines snapshots, and `exec` computes on the rows.
 
 mod count;
 mod index_probe;
@@ -374,9 +374,10 @@ pub(crate) struct ShardScan {
     pub shard: ShardId,
     pub fences: Fences,
     pub dropped: DroppedStorages,
-    /// Where columns are. A shard can be closed while a fragment reads.
+    /// Gives access to the column cache. Weak, because a shard can be closed while a fragment
+    /// reads.
     pub core: Weak<Core>,
-    /// `FragmentRequest::column_memory`
+    /// The value of `FragmentRequest::column_memory`.
     pub column_memory: Option<usize>,
 }
 

@@ -1,8 +1,8 @@
-//! Sequences and hidden row ids: counters that never go back, logged ahead of their use.
+//! Sequences and hidden row IDs: monotonic counters that are logged ahead of their use.
 //!
-//! Lives here: the counters in memory and what is logged of them. A sequence's entry names a value some steps ahead, so
-//! that most calls log nothing; after a crash the steps in between are a gap, as in Postgres. Values handed out are
-//! covered by a committed entry first, and so are row ids.
+//! A sequence's log entry reserves several values ahead, so that most calls log nothing. After a
+//! crash, the unused values are a gap, as in Postgres. Sequence values and row IDs are handed out
+//! only after a committed entry covers them.
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -1,9 +1,10 @@
-//! Room on the disk: what would fill it is refused while there is enough left for what must go on.
+//! Disk space guard: rejects writes that would fill the disk while essential work still has space.
 //!
-//! A flush or a compaction that meets a full disk ends the storage's workers, and a log that does
-//! takes nothing more before a restart. So some room is kept, and looked at several times a second.
-//! First new rows are refused, then, in what is kept for them, deletes. Reads always go on, and
-//! writes do again as soon as there is room. Not here: how room comes back (`maintenance`).
+//! A flush or compaction that hits a full disk stops the storage's workers, and a log that hits one
+//! rejects writes until a restart. So some space is reserved, and free space is checked several
+//! times a second. New rows are rejected first. Deletes are rejected once their own reserve is used
+//! up. Reads always continue, and writes resume as soon as space is free. `maintenance` reclaims
+//! space.
 
 use std::{
     fs,
@@ -17,25 +18,25 @@ use cortex_shard_api::{ShardError, ShardId};
 
 use crate::storage::{Ahead, Storage};
 
-/// What new rows leave for deletes and for small writes of the catalog.
+/// Space that new rows must leave for deletes and for small catalog writes.
 const FOR_DELETES: u64 = 64 << 20;
 
-/// Segments of the log that are begun or made ahead.
+/// Space for log segments that are started or preallocated.
 const FOR_LOG: u64 = 48 << 20;
 
-/// Of a small volume not more than this part is kept for either.
+/// On a small volume, each reserve is limited to the volume's size divided by this number.
 const PART_MAX: u64 = 8;
 
-/// How old a look may be. A disk takes some 100 MB meanwhile at the most, which is less than what
-/// is kept.
+/// Maximum age of a free-space measurement. A disk writes at most about 100 MB in that time, which
+/// is less than the reserve.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What a write takes.
+/// The space that a write needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Need {
-    /// Whatever a statement that adds or changes rows will bring.
+    /// The unknown amount written by a statement that adds or changes rows.
     Rows,
-    /// About so many bytes.
+    /// Approximately this many bytes.
     Bytes(u64),
 }
 
@@ -50,16 +51,16 @@ pub(crate) struct Space {
     shard: ShardId,
     volumes: Vec<Volume>,
     begun: Instant,
-    /// Milliseconds since `begun` from which on to look again.
+    /// The time of the next measurement, in milliseconds since `begun`.
     look_at: AtomicU64,
-    /// Bytes that may be written in all, and by new rows: below zero when there is less than what
-    /// is kept.
+    /// Bytes that may be written in total, and by new rows. Negative if free space is below the
+    /// reserve.
     for_all: AtomicI64,
     for_rows: AtomicI64,
 }
 
 impl Space {
-    /// Looks after the directories that there are.
+    /// Monitors those of the shard's directories that exist.
     pub(crate) fn new(shard: ShardId, directory: &Path) -> Space {
         let mut volumes: Vec<(u64, Volume)> = Vec::new();
         for name in ["log", "state"] {
@@ -81,7 +82,7 @@ impl Space {
         }
     }
 
-    /// Refuses a write that would take what is kept.
+    /// Rejects a write that would use the reserve.
     pub(crate) fn check(&self, storage: &dyn Storage, need: Need) -> Result<(), ShardError> {
         if self.has_room(storage, need) {
             return Ok(());
@@ -108,14 +109,15 @@ impl Space {
 }
 
 impl Volume {
-    /// What may be written in all, and by new rows. `None` if the system does not say.
+    /// Returns the bytes that may be written in total and by new rows, or `None` if the system does
+    /// not report free space.
     fn room(&self, storage: &dyn Storage) -> Option<(i64, i64)> {
         let found = rustix::fs::statvfs(&self.path).ok().filter(|found| found.f_blocks > 0)?;
         let (free, size) = (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize);
         let log = if self.has_log { FOR_LOG.min(size / PART_MAX) } else { 0 };
         let ahead = if self.has_state { storage.ahead() } else { Ahead::default() };
         let left = free as i64 - (log + ahead.flush) as i64;
-        // While a compaction takes what is kept for it, deletes still get in.
+        // Deletes are still accepted while a compaction uses its reserve.
         let for_all = if ahead.is_compacting { left } else { left - ahead.compaction as i64 };
         let deletes = FOR_DELETES.min(size / PART_MAX);
         Some((for_all, left - (ahead.compaction + deletes) as i64))

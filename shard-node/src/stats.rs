@@ -1,7 +1,8 @@
-//! What a shard holds of each storage id: exact counts, kept by the commits themselves.
+//! Exact counts for each storage ID of a shard, maintained by the commits.
 //!
-//! Each commit logs how it changes the counts, computed when its final writes are known. The counts at a checkpoint are
-//! in the checkpoint file and replay adds the rest, so they survive restarts without a scan.
+//! Each commit logs its changes to the counts, computed once its final writes are known. The
+//! checkpoint file stores the counts at the checkpoint and replay adds the rest, so they survive
+//! restarts without a scan.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,9 @@
-//! Recall and CPU time per query of each engine on the shared data: `cargo run --release -p cortex-vector-index --example recall`,
-//! with the number of vectors and the name of one engine behind `--` if wanted.
+//! Measures recall and CPU time per query of each engine on the shared data: `cargo run --release
+//! -p cortex-vector-index --example recall`. Optional arguments after `--` are the number of
+//! vectors and the name of one engine.
 //!
-//! CPU time is the thread's own, so other work on the machine moves it little; compare ratios all the same.
+//! CPU time is measured per thread, so other load on the machine has little effect. Still, compare
+//! ratios.
 
 #[path = "../tests/it/data.rs"]
 mod data;

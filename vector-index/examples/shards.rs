@@ -1,7 +1,10 @@
-//! Recall of several shards merged, with near copies: `cargo run --release -p cortex-vector-index --example shards -- 30000 500000 4 1`
-//! takes 30,000 vectors, moves copies of them a little until there are 500,000, deals them out to 4 shards and builds 1 of these.
+//! Measures the merged recall of several shards on data with near-duplicates. `cargo run --release
+//! -p cortex-vector-index --example shards -- 30000 500000 4 1` takes 30,000 vectors and adds
+//! perturbed copies until there are 500,000. It distributes them over 4 shards and builds 1 of
+//! these.
 //!
-//! What the shards that are built find of the nearest of all is the recall: with fewer of them it is as good an estimate, sooner.
+//! Recall is the share of the global nearest neighbors that the built shards find among their own.
+//! Building fewer shards gives an equally good estimate sooner.
 
 #[path = "../tests/it/data.rs"]
 mod data;

@@ -1,7 +1,7 @@
-//! Vectors that are compared as they are: sums of differences, sparse vectors and bits.
+//! Distances on unquantized vectors: L1 distance, sparse vectors and bit vectors.
 //!
-//! They have no codes, so what orders a traversal is exact and needs no bound. Not here: dense
-//! vectors by products and squares (`kernels`, `quantize`).
+//! These have no codes, so the traversal order is exact and needs no error bound. Inner products
+//! and squared distances of dense vectors are in `kernels` and `quantize`.
 
 use crate::{
     error::{Error, Result},

@@ -1,9 +1,9 @@
-//! What can go wrong in an index, one variant for each thing a caller can do something about.
+//! Errors of an index, with one variant for each case that a caller can handle.
 
 /// An error of this crate. None of them leaves an index half changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The vector has another number of dimensions than the index.
+    /// The vector's number of dimensions differs from the index's.
     #[error("expected {expected} dimensions, not {found}")]
     DimMismatch {
         /// Dimensions of the index.
@@ -19,15 +19,15 @@ pub enum Error {
         position: usize,
     },
 
-    /// The vector is dense and those of the index are sparse, or the like.
+    /// The vector's type differs from the index's, for example dense instead of sparse.
     #[error("the vector is not of the index's element type")]
     OtherElement,
 
-    /// The places of a sparse vector's values are not ascending.
+    /// The indices of a sparse vector's values are not ascending.
     #[error("the places of a sparse vector are not in ascending order")]
     PlacesNotAscending,
 
-    /// There is no index with these options together.
+    /// The combination of options is not supported.
     #[error("metric, element type, quantization and engine do not go together")]
     OptionsDisagree,
 
@@ -36,7 +36,7 @@ pub enum Error {
     BadOption {
         /// Name of the option.
         option: &'static str,
-        /// What was asked for.
+        /// The requested value.
         value: usize,
         /// Least value allowed.
         least: usize,
@@ -62,14 +62,14 @@ pub enum Error {
     /// The snapshot cannot be used: the index must be rebuilt from the rows.
     #[error("vector index snapshot is damaged: {what}")]
     Damaged {
-        /// What was found.
+        /// Description of the damage.
         what: &'static str,
     },
 
     /// The snapshot was made by another version of this crate, or for another index.
     #[error("vector index snapshot is not of this index: {what}")]
     Foreign {
-        /// What differs.
+        /// The property that differs.
         what: &'static str,
     },
 
@@ -79,7 +79,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the way out is to build the index anew from the rows.
+    /// Returns true if the remedy is to rebuild the index from the rows.
     #[must_use]
     pub fn is_rebuild_needed(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Foreign { .. })

@@ -1,7 +1,8 @@
-//! Exact search: every entry that counts is compared.
+//! Exact search: compares every visible, matching entry.
 //!
-//! Over codes this is exact too. Each code's distance is known up to a bound (`Slots::rank_error`), so what could be among the
-//! k nearest is what begins before the k-th smallest end of such an interval; only that is compared by full vectors.
+//! A search over codes is exact too. Each code's distance has an error bound (`Slots::rank_error`),
+//! which gives an interval. An entry can be among the k nearest only if its interval begins before
+//! the k-th smallest interval end. Only those entries are compared by their full vectors.
 
 use std::collections::BinaryHeap;
 

@@ -1,4 +1,4 @@
-//! What every engine offers: the trait, what goes in, and what comes out.
+//! The trait that every engine implements, with its request and result types.
 
 use std::io::Write;
 
@@ -9,47 +9,49 @@ use crate::{
     vector::Vector,
 };
 
-/// A reader that sees whatever has not ended.
+/// The log index of a reader that sees every entry that has not ended.
 pub const LATEST: u64 = u64::MAX - 1;
 
-/// Most candidates a search keeps. Above pgvector's 1,000, because a batch or a large k may want more.
+/// Maximum number of candidates that a search keeps. It exceeds pgvector's 1,000, because a batch
+/// or a large k may need more.
 pub const EF_MAX: usize = 100_000;
 
 /// Which points a search may return.
 #[derive(Clone, Copy)]
 pub enum Filter<'a> {
-    /// All of them.
+    /// All points.
     All,
-    /// Those that pass a test.
+    /// Points that pass a test.
     ///
-    /// The test is asked while the index is locked against growing: it must not call the index.
+    /// The test runs while the index is locked against growing, so it must not call the index.
     Test {
         /// Whether a point matches.
         test: &'a (dyn Fn(u64) -> bool + Sync),
-        /// About how many points match, if somebody knows.
+        /// The estimated number of matching points, if known.
         n_estimated: Option<usize>,
     },
-    /// Those with these keys, ascending: for few of them.
+    /// Points with these keys, in ascending order. Meant for few keys.
     Keys(&'a [u64]),
-    /// Those with a key in a set: the cheapest to ask, and it knows how many there are.
+    /// Points whose key is in a set. This is the cheapest filter to test, and its size is known.
     Set(&'a KeySet),
 }
 
 /// One search.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// How many points are wanted.
+    /// The number of points to return.
     pub k: usize,
-    /// Candidates kept on the way: `hnsw.ef_search`. Raised to `k` where it is less.
+    /// Size of the candidate list (`hnsw.ef_search`). Raised to `k` if it is smaller.
     pub ef: usize,
-    /// The log index as of which the reader sees.
+    /// The log index of the reader's snapshot.
     pub at: u64,
-    /// Which points count.
+    /// The points that may be returned.
     pub filter: Filter<'a>,
-    /// With fewer open entries than this all of them are compared: exact, and faster.
+    /// With fewer live entries than this, all entries are compared, which is exact and faster.
     pub exact_below: usize,
-    /// Entries looked at, at most, if somebody wants such a bound (`hnsw.max_scan_tuples`). What it takes to find `ef`
-    /// candidates without a filter is always looked at. An answer may be short by it, and then says so.
+    /// Optional limit on the entries visited (`hnsw.max_scan_tuples`). The entries needed to find
+    /// `ef` candidates without a filter are always visited. If the limit truncates an answer, its
+    /// statistics report that.
     pub visits_max: Option<usize>,
 }
 
@@ -62,7 +64,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The `k` nearest of all points now, with defaults for the rest.
+    /// Creates a request for the `k` nearest of all current points, with default settings.
     #[must_use]
     pub fn nearest(k: usize) -> Self {
         Self {
@@ -75,31 +77,31 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The same with a filter.
+    /// Returns this request with a filter.
     #[must_use]
     pub fn filtered(self, filter: Filter<'a>) -> Self {
         Self { filter, ..self }
     }
 }
 
-/// A point found.
+/// A point that a search found.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Hit {
-    /// Its key.
+    /// The point's key.
     pub key: u64,
-    /// Its distance as a user sees it; NaN where the metric has none, which sorts last.
+    /// The user-visible distance. NaN if the metric is undefined for the point; NaN sorts last.
     pub distance: f64,
 }
 
 impl Hit {
-    /// The order of answers, also of those merged from several indexes: by (distance, key), NaN last.
+    /// Orders hits by (distance, key), NaN last. Also used to merge the answers of several indexes.
     #[must_use]
     pub fn order(&self, other: &Self) -> std::cmp::Ordering {
         self.distance.total_cmp(&other.distance).then_with(|| self.key.cmp(&other.key))
     }
 }
 
-/// How a search went about it.
+/// The strategy of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Strategy {
     /// Every entry was compared.
@@ -107,16 +109,16 @@ pub enum Strategy {
     ExactAll,
     /// Every matching entry was compared.
     ExactMatching,
-    /// The graph, without a filter.
+    /// Graph traversal without a filter.
     Traversal,
-    /// The graph, keeping what matches.
+    /// Graph traversal that keeps only the matching results.
     PostFilter,
-    /// The graph of what matches, reached over what does not.
+    /// Traversal of the matching nodes, passing through non-matching nodes to reach them.
     InFilter,
 }
 
 impl Strategy {
-    /// The word for EXPLAIN.
+    /// Returns the name shown in EXPLAIN.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -129,24 +131,25 @@ impl Strategy {
     }
 }
 
-/// What a search cost.
+/// Work counters of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Statistics {
-    /// What gave the answer.
+    /// The strategy that produced the answer.
     pub strategy: Strategy,
-    /// What was tried before and did not find enough.
+    /// The strategy that was tried first and found too few points.
     pub gave_up: Option<Strategy>,
-    /// Entries looked at.
+    /// Entries visited.
     pub n_candidates: usize,
     /// Entries that passed the filter.
     pub n_passed: usize,
-    /// Times the filter was asked.
+    /// Filter evaluations.
     pub n_tested: usize,
-    /// Distances computed on the way, from codes if there are some.
+    /// Distances computed during the search, from codes if the index has them.
     pub n_distances: usize,
     /// Distances computed from full vectors.
     pub n_rescored: usize,
-    /// `visits_max` ended the search: there may be nearer points, and more of them than the answer has.
+    /// True if `visits_max` ended the search. There may be nearer points, and more points than the
+    /// answer has.
     pub is_cut_short: bool,
 }
 
@@ -155,20 +158,20 @@ pub struct Statistics {
 pub struct Answer {
     /// At most `k`; fewer only if no more points match, or [`Statistics::is_cut_short`].
     pub hits: Vec<Hit>,
-    /// What it cost.
+    /// Work counters of the search.
     pub statistics: Statistics,
 }
 
-/// What an event did.
+/// The outcome of an insert or removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applied {
-    /// It changed the index.
+    /// The event changed the index.
     Done,
-    /// The index knew it, or knew of something newer.
+    /// The index already had this event or a newer one.
     Repeated,
 }
 
-/// How many entries there are.
+/// Entry counts of an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
     /// Entries that have not ended.
@@ -179,21 +182,22 @@ pub struct Counts {
     pub n_free: usize,
 }
 
-/// What a collection did.
+/// The result of a garbage collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Collected {
-    /// Entries taken out.
+    /// Entries removed.
     pub n_entries: usize,
-    /// Nodes whose links were mended.
+    /// Nodes whose links were repaired.
     pub n_mended: usize,
-    /// So much was taken out that a rebuild gives a better graph.
+    /// True if so many entries were removed that a rebuild gives a better graph.
     pub is_rebuild_advised: bool,
 }
 
-/// What a search is expected to cost, in distances computed; a planner multiplies with its own constants.
+/// The estimated cost of a search, in distance computations. A planner multiplies it by its own
+/// constants.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cost {
-    /// How the search would go about it.
+    /// The strategy that the search would use.
     pub strategy: Strategy,
     /// Distances.
     pub n_distances: f64,
@@ -203,68 +207,72 @@ pub struct Cost {
 
 /// A search that can be continued.
 pub trait Cursor {
-    /// The next `n` points: by (distance, key) within a call, and nearly so from call to call. Each visible matching
-    /// point comes exactly once; fewer than `n` means that there are no more, or [`Statistics::is_cut_short`].
+    /// Returns the next `n` points, ordered by (distance, key) within a call and approximately
+    /// across calls. Each visible matching point is returned exactly once. Fewer than `n` points
+    /// means that none remain, or [`Statistics::is_cut_short`].
     fn next(&mut self, n: usize) -> Result<Vec<Hit>>;
 
-    /// What was spent so far.
+    /// Returns the work counters so far.
     fn statistics(&self) -> Statistics;
 }
 
-/// An index over points named by a u64, each with versions that are seen from one log index to another.
+/// An index over points with u64 keys. Each version of a point is visible in a range of log
+/// indexes.
 ///
-/// All methods may be called from many threads at once, except that the events of one key (`insert`, `remove`) come one
-/// after the other in the order of their log index. A search at log index `s` is whole once all events up to `s`
-/// have returned.
+/// All methods may be called concurrently, except that the events of one key (`insert`, `remove`)
+/// must arrive sequentially in log order. A search at log index `s` is complete once all events up
+/// to `s` have returned.
 pub trait VectorIndex: Send + Sync {
-    /// What it was made with.
+    /// Returns the options that the index was created with.
     fn options(&self) -> &Options;
 
-    /// Makes `vector` the vector of `key` from log index `at` on, and ends what was there before.
+    /// Sets the vector of `key` from log index `at` on, and ends the previous version.
     fn insert(&self, key: u64, at: u64, vector: Vector<'_>) -> Result<Applied>;
 
     /// Ends the entry of `key` at log index `at`.
     fn remove(&self, key: u64, at: u64) -> Result<Applied>;
 
-    /// The nearest points.
+    /// Returns the nearest points.
     fn search(&self, query: Vector<'_>, request: &Request<'_>) -> Result<Answer>;
 
-    /// The same bit by bit, for as long as somebody wants more. `k` of the request is not used.
-    /// While there is a cursor, slots of collected entries are not used again.
+    /// Returns a cursor that yields the nearest points incrementally. The request's `k` is ignored.
+    /// While a cursor exists, slots of collected entries are not reused.
     fn cursor<'a>(
         &'a self,
         query: Vector<'_>,
         request: &Request<'a>,
     ) -> Result<Box<dyn Cursor + Send + 'a>>;
 
-    /// What [`VectorIndex::search`] would cost.
+    /// Estimates the cost of [`VectorIndex::search`].
     fn cost(&self, request: &Request<'_>) -> Cost;
 
-    /// Takes out entries that ended at or before `oldest`, the log index of the oldest reader there is or will be.
-    /// Searches and inserts go on meanwhile.
+    /// Removes entries that ended at or before `oldest`, the log index of the oldest current or
+    /// future reader. Searches and inserts continue meanwhile.
     fn collect(&self, oldest: u64) -> Result<Collected>;
 
-    /// To be called when many points were inserted at once: looks whether each finds itself, and helps those that do not. That
-    /// takes a search for each, so it ends early when `is_stopping` says so; whether it came to the end.
+    /// Checks that a search for each point finds it, and links the points that are not found. Call
+    /// it after a bulk insert. It runs one search per point, so it stops early when `is_stopping`
+    /// returns true. Returns true if it finished.
     fn settle(&self, is_stopping: &(dyn Fn() -> bool + Sync)) -> bool {
         !is_stopping()
     }
 
-    /// A new index of the same entries without those that ended at or before `oldest`. Events that come meanwhile
-    /// may or may not be in it: apply those since again.
+    /// Builds a new index without the entries that ended at or before `oldest`. Concurrent events
+    /// may be missing from it, so the caller must apply them again.
     fn rebuilt(&self, oldest: u64) -> Result<Box<dyn VectorIndex>>;
 
-    /// Writes a snapshot that holds everything up to log index `applied`, and perhaps some of what came later: the log from
-    /// there on is to be applied again after opening it (`docs/format/vector-index.md`). Searches and inserts go on meanwhile.
+    /// Writes a snapshot that holds everything up to log index `applied`, and possibly later
+    /// events. After opening it, replay the log from `applied` (`docs/format/vector-index.md`).
+    /// Searches and inserts continue meanwhile.
     fn snapshot(&self, applied: u64, to: &mut dyn Write) -> Result<()>;
 
-    /// How many entries there are.
+    /// Returns the entry counts.
     fn counts(&self) -> Counts;
 
     /// Bytes held in memory.
     fn memory_bytes(&self) -> usize;
 
-    /// The metric, for who merges answers.
+    /// Returns the metric, for callers that merge answers.
     fn metric(&self) -> Metric {
         self.options().metric
     }

@@ -1,4 +1,4 @@
-//! A set of keys as a bitmap: what a filter over many points is best given as.
+//! A bitmap of keys: the best form for a filter over many points.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ const DENSE_END: u64 = 1 << 32;
 
 const WORD_BITS: u64 = u64::BITS as u64;
 
-/// A set of keys. Made for keys that are given out densely from 0 on: it takes a bit for each up to the largest one.
+/// A set of keys that are allocated densely from 0. It uses one bit per key up to the largest key.
 #[derive(Debug, Clone, Default)]
 pub struct KeySet {
     words: Vec<u64>,
@@ -16,21 +16,22 @@ pub struct KeySet {
 }
 
 impl KeySet {
-    /// An empty set with room for keys below `end`.
+    /// Creates an empty set with capacity for keys below `end`.
     #[must_use]
     pub fn below(end: u64) -> Self {
         let n_words = end.min(DENSE_END).div_ceil(WORD_BITS);
         Self { words: vec![0; n_words as usize], ..Self::default() }
     }
 
-    /// The keys whose bits are set: bit `n % 64` of word `n / 64` is key `n`. As many words as `below` makes at the most.
+    /// Creates a set from a bitmap: bit `n % 64` of word `n / 64` is key `n`. Pass at most as many
+    /// words as `below` allocates.
     #[must_use]
     pub fn from_words(words: Vec<u64>) -> Self {
         let n_keys = words.iter().map(|word| word.count_ones() as usize).sum();
         Self { words, n_keys, ..Self::default() }
     }
 
-    /// Adds a key; whether it was new.
+    /// Adds a key. Returns true if it was new.
     pub fn insert(&mut self, key: u64) -> bool {
         let is_new = if key < DENSE_END {
             let at = (key / WORD_BITS) as usize;
@@ -48,7 +49,7 @@ impl KeySet {
         is_new
     }
 
-    /// Whether a key is in it.
+    /// Returns true if the set contains the key.
     #[inline]
     #[must_use]
     pub fn contains(&self, key: u64) -> bool {
@@ -58,19 +59,19 @@ impl KeySet {
         }
     }
 
-    /// How many keys are in it.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.n_keys
     }
 
-    /// Whether no key is in it.
+    /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.n_keys == 0
     }
 
-    /// Its keys, ascending.
+    /// Returns the keys in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u64> + '_ {
         let dense = self.words.iter().enumerate().flat_map(|(at, &word)| {
             let rest = |word: u64| Some(word & (word - 1)).filter(|&rest| rest != 0);

@@ -1,8 +1,9 @@
-//! Vector indexes for a shard: nearest neighbours among points that come, change and go, as of any log index.
+//! Vector indexes for a shard: nearest-neighbour search, as of any log index, over points that are
+//! inserted, updated and deleted.
 //!
-//! Lives here: the engines behind [`VectorIndex`], their kernels, strategies and snapshots. Not here: rows, SQL, the log, or
-//! when to collect and save; a shard decides that. The index is never the truth: rows are, and an index can always be built
-//! from them.
+//! This crate has the engines that implement [`VectorIndex`], and their kernels, strategies and
+//! snapshots. The shard handles rows, SQL and the log, and decides when to collect and save. The
+//! rows are authoritative, and an index can always be rebuilt from them.
 
 /// What can go wrong.
 mod error;

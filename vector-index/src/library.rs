@@ -1,14 +1,16 @@
-//! The engine `hnsw_rs`: the library's graph over our entries.
+//! The engine `hnsw_rs`: the library's graph over this crate's entries.
 //!
-//! The library finds candidates; what they are, who sees them, the final order and snapshots are ours. What it does that a server
-//! cannot have is kept out here:
+//! The library finds candidates. This crate handles entries, visibility, the final order and
+//! snapshots. This module works around the library's behavior that a server cannot accept:
 //!
-//! - it has no deletes: entries that ended are not results, and a rebuild takes them out;
-//! - it exits the process on a file it cannot read: its files are not used, opening links anew;
-//! - it wants distances that are not negative, and vectors of length 1 for cosine: it gets a distance of ours that is so;
-//! - some points do not find themselves: each is looked for after it is linked, and those that are not found are scanned;
-//! - it does not link and search at one time: a lock sees to that;
-//! - it may panic: then every search from there on is exact.
+//! - It cannot delete. Ended entries are filtered from results, and a rebuild removes them.
+//! - It exits the process on an unreadable file. Its files are not used; opening relinks all points.
+//! - It needs non-negative distances, and unit vectors for cosine. It is given a custom distance
+//!   function that meets these needs.
+//! - A search for some points does not find them. Each point is searched for after it is linked, and
+//!   the points that are not found are scanned.
+//! - It cannot link and search concurrently. A lock prevents that.
+//! - It may panic. All later searches are then exact.
 
 use std::{
     cell::{Cell, RefCell},

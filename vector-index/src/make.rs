@@ -1,4 +1,4 @@
-//! Making an index: empty, from points on all cores, or from a snapshot.
+//! Creates an index: empty, from points in parallel, or from a snapshot.
 
 use crate::{
     error::Result,
@@ -15,18 +15,18 @@ use crate::{
     vector::Vector,
 };
 
-/// A point of a build.
+/// An input point of a build.
 #[derive(Debug, Clone, Copy)]
 pub struct Point<'a> {
-    /// Its key; no two points have the same one.
+    /// The point's key, which must be unique.
     pub key: u64,
-    /// The log index from which on it is seen.
+    /// The log index from which the point is visible.
     pub from: u64,
-    /// Its vector.
+    /// The point's vector.
     pub vector: Vector<'a>,
 }
 
-/// An empty index.
+/// Creates an empty index.
 pub fn create(options: &Options) -> Result<Box<dyn VectorIndex>> {
     Ok(match options.engine {
         Engine::Graph => Box::new(Graph::new(*options)?),
@@ -37,7 +37,8 @@ pub fn create(options: &Options) -> Result<Box<dyn VectorIndex>> {
     })
 }
 
-/// An index of so many points, on so many threads (all cores for `None`). Every point is found afterwards.
+/// Builds an index of the given points on the given number of threads (all cores for `None`).
+/// Afterwards a search finds every point.
 pub fn build<'a>(
     options: &Options,
     n_points: usize,
@@ -53,9 +54,10 @@ pub fn build<'a>(
     Ok(index)
 }
 
-/// The index of a snapshot and the log index up to which it is whole.
+/// Opens a snapshot. Returns the index and the log index up to which it is complete.
 ///
-/// Errors for which [`crate::Error::is_rebuild_needed`] holds say that it has to be built from the rows instead.
+/// If [`crate::Error::is_rebuild_needed`] is true for the error, build the index from the rows
+/// instead.
 pub fn open(options: &Options, bytes: &[u8]) -> Result<(Box<dyn VectorIndex>, u64)> {
     Ok(match options.engine {
         Engine::Graph => {
@@ -72,7 +74,8 @@ pub fn open(options: &Options, bytes: &[u8]) -> Result<(Box<dyn VectorIndex>, u6
     })
 }
 
-/// The distance of a query and a vector as an index with these options computes it, for rows that are not in one yet.
+/// Computes the distance between a query and a vector as an index with these options would. Used
+/// for rows that are not indexed yet.
 pub fn distance(options: &Options, query: Vector<'_>, vector: Vector<'_>) -> Result<f64> {
     let (a, b) = (Probe::new(options, query)?, Probe::new(options, vector)?);
     let rank = if options.is_direct() {

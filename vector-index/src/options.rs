@@ -1,30 +1,30 @@
-//! What an index is made with: metric, element type, quantization and the parameters of the graph.
+//! Index options: metric, element type, quantization and graph parameters.
 
 use crate::error::{Error, Result};
 
-/// Most dimensions of a dense vector, as pgvector's type has it.
+/// Maximum dimensions of a dense vector, as in pgvector's type.
 pub const DIM_MAX: usize = 16_000;
 
-/// The same of a sparse one.
+/// Maximum dimensions of a sparse vector, as in pgvector's type.
 pub const SPARSE_DIM_MAX: usize = 1_000_000_000;
 
-/// Most bits, as pgvector's indexes have it.
+/// Maximum length of a bit vector, as in pgvector's indexes.
 pub const BITS_MAX: usize = 64_000;
 
-/// Bounds of `m` as in pgvector.
+/// Minimum of `m`, as in pgvector.
 pub const M_MIN: usize = 2;
-/// See [`M_MIN`].
+/// Maximum of `m`, as in pgvector.
 pub const M_MAX: usize = 100;
 
-/// Bounds of `ef_construction` as in pgvector.
+/// Minimum of `ef_construction`, as in pgvector.
 pub const EF_CONSTRUCTION_MIN: usize = 4;
-/// See [`EF_CONSTRUCTION_MIN`].
+/// Maximum of `ef_construction`, as in pgvector.
 pub const EF_CONSTRUCTION_MAX: usize = 1_000;
 
-/// Below so many entries a scan is faster than a traversal, and exact.
+/// Below this number of entries, a scan is faster than a traversal, and exact.
 pub const EXACT_BELOW_DEFAULT: usize = 5_000;
 
-/// Which distance orders the answers.
+/// The distance function that orders results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Metric {
     /// Euclidean distance.
@@ -33,16 +33,17 @@ pub enum Metric {
     InnerProduct,
     /// One minus the cosine of the angle.
     Cosine,
-    /// Sum of the differences.
+    /// Sum of the absolute differences.
     L1,
     /// Number of bits that differ.
     Hamming,
-    /// One minus the share of common bits among those of either.
+    /// One minus the ratio of bits set in both vectors to bits set in either.
     Jaccard,
 }
 
 impl Metric {
-    /// From what is compared inside (squared distance, negative product, negative cosine) to what a user sees.
+    /// Converts an internal rank (squared distance, negative product, negative cosine) to the
+    /// user-visible distance.
     #[must_use]
     pub fn distance(self, rank: f64) -> f64 {
         match self {
@@ -59,7 +60,7 @@ impl Metric {
     }
 }
 
-/// How vectors are kept for the final order.
+/// The element type of the stored vectors, which determine the final order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Element {
     /// `vector`: four bytes per dimension.
@@ -72,25 +73,26 @@ pub enum Element {
     Bit,
 }
 
-/// What the traversal compares.
+/// The representation that the traversal compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quantization {
     /// The vectors themselves.
     None,
-    /// Codes of one byte per dimension; the vectors order what was found.
+    /// Codes of one byte per dimension. The full vectors rerank the results.
     Int8,
 }
 
-/// Who finds the candidates.
+/// The engine that finds candidates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Engine {
-    /// Our own graph.
+    /// The built-in graph.
     Graph,
     /// The `hnsw_rs` library.
     HnswRs,
 }
 
-/// How an index is made. Stored in its snapshots; another set of options is another index.
+/// Options of an index. They are stored in its snapshots, and different options mean a different
+/// index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
     /// Dimensions of every vector.
@@ -99,18 +101,19 @@ pub struct Options {
     pub metric: Metric,
     /// Element type.
     pub element: Element,
-    /// What is compared on the way.
+    /// The representation that the traversal compares.
     pub quantization: Quantization,
-    /// Who finds candidates.
+    /// The engine that finds candidates.
     pub engine: Engine,
     /// Links of a node in upper layers; twice as many in the lowest.
     pub m: usize,
-    /// Candidates looked at when a node is linked.
+    /// Candidates considered when a node is linked.
     pub ef_construction: usize,
 }
 
 impl Options {
-    /// pgvector's defaults (`m = 16`, `ef_construction = 64`), our graph, int8 codes.
+    /// Returns pgvector's defaults (`m = 16`, `ef_construction = 64`) with the built-in graph and
+    /// int8 codes.
     #[must_use]
     pub fn new(dim: usize, metric: Metric) -> Self {
         Self {
@@ -138,7 +141,7 @@ impl Options {
         is_of_bits == (self.element == Element::Bit) && (is_plain || !self.is_direct())
     }
 
-    /// Checks every bound once, so that nobody has to again.
+    /// Checks every limit once, so that later code need not.
     pub fn validate(&self) -> Result<()> {
         let dim_max = match self.element {
             Element::F32 | Element::F16 => DIM_MAX,

@@ -1,4 +1,4 @@
-//! Work on all cores.
+//! Runs work in parallel on all cores.
 
 use std::sync::atomic::{AtomicUsize, Ordering::*};
 

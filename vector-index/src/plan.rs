@@ -1,4 +1,4 @@
-//! How a search goes about it, from numbers alone: how many entries there are, and how many match.
+//! Chooses a search strategy from the number of entries and the number that match.
 
 use crate::index::{Cost, EF_MAX, Filter, Request, Strategy};
 
@@ -173,11 +173,13 @@ pub(crate) fn tests_max(planned: &Cost, n: usize, request: &Request<'_>, may_sca
 /// By which power of the number of shards `ef` may fall.
 const SHARDS_EXPONENT: f64 = -0.37;
 
-/// Candidates for each of several shards to keep, so that the merged answer finds at least what `ef` stands for in one index.
+/// Returns the `ef` for each of several shards, so that the merged result has at least the recall
+/// of `ef` in a single index.
 ///
-/// Each shard has to find its part of the `k` nearest only. Measured with k = 10 and ef = 40 on 500,000 vectors of 384 dimensions with
-/// near copies: 24 candidates in each of 4 shards find 0.968, 15 in each of 16 find 0.974; one index of 30,000 vectors with
-/// all 40 finds 0.983. Never below `k`, since all of the nearest may be in one shard.
+/// Each shard has to find only its share of the `k` nearest. Recall was measured with k = 10 and ef
+/// = 40 on 500,000 vectors of 384 dimensions with near-duplicates. It is 0.968 with 24 candidates
+/// in each of 4 shards, and 0.974 with 15 in each of 16. One index of 30,000 vectors with all 40
+/// reaches 0.983. The result is never below `k`, since all of the nearest may be in one shard.
 #[must_use]
 pub fn ef_per_shard(ef: usize, k: usize, n_shards: usize) -> usize {
     let share = (n_shards.max(1) as f64).powf(SHARDS_EXPONENT);

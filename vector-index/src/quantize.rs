@@ -1,11 +1,14 @@
-//! From a vector to what is stored and compared: padding, int8 codes, norms, and how far a code may be off.
+//! Converts a vector to its stored form: padding, int8 codes, norms, and the error bound of the
+//! codes.
 //!
-//! A code stands for `scale · code`; the residual is the length of what that leaves out. With the triangle inequality
-//! it bounds how far a product of codes is from the product of the vectors, which makes scans over codes exact.
+//! A code represents `scale · code`, and the residual is the length of the quantization error. By
+//! the triangle inequality, it bounds the difference between a product of codes and the product of
+//! the vectors. That makes scans over codes exact.
 //!
-//! An f32 vector with codes is not kept a second time: beside each code there is a rest of 16 bits, and both together are the
-//! value as a 24-bit number in units of `scale / 65536`. Every vector is rounded so on its way in, queries too: by at most
-//! 2^-24 of its largest value, which is how an f32 rounds that value itself.
+//! An f32 vector with codes is not stored a second time. Each code has a 16-bit remainder, and
+//! together they form the value as a 24-bit number in units of `scale / 65536`. Every incoming
+//! vector, including queries, is rounded this way. The error is at most 2^-24 of its largest value,
+//! the same as f32 rounding of that value.
 
 use half::f16;
 

@@ -1,7 +1,7 @@
-//! Snapshots: entries, vectors and links as bytes (`docs/format/vector-index.md`).
+//! Writes and reads snapshots of entries, vectors and links (`docs/format/vector-index.md`).
 //!
-//! Lives here: writing and reading with a checksum on every block, so that damage is found before anything is used. What
-//! follows from the vectors is not in it. What does not fit together is an error, never a panic.
+//! Every block has a checksum, so damage is detected before any data is used. Data that can be
+//! derived from the vectors is not stored. Inconsistent input causes an error, never a panic.
 
 use std::{collections::VecDeque, io::Write, sync::atomic::Ordering::*};
 

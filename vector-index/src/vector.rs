@@ -1,21 +1,21 @@
-//! Vectors as callers have them.
+//! The vector type that callers pass in.
 
 use half::f16;
 
-/// A vector to be kept or searched near: of the index's element type, with its dimensions.
+/// A vector to store or to search for. It must have the index's element type and dimensions.
 #[derive(Debug, Clone, Copy)]
 pub enum Vector<'a> {
     /// A value for each dimension.
     Dense(&'a [f32]),
-    /// The same as halves.
+    /// A half-precision value for each dimension.
     Halves(&'a [f16]),
-    /// The values other than zero, and the dimensions they stand in, ascending from 0.
+    /// The non-zero values and their dimension indices, ascending from 0.
     Sparse {
-        /// As many as values.
+        /// The dimension index of each value.
         places: &'a [u32],
-        /// Finite.
+        /// The values, which must be finite.
         values: &'a [f32],
     },
-    /// A bit for each dimension, eight in a byte. What is behind the last one is 0.
+    /// One bit per dimension, eight per byte. Bits after the last dimension are 0.
     Bits(&'a [u8]),
 }

@@ -1,7 +1,8 @@
-//! From the sequencer to the copies: the keys that a group of entries changes.
+//! Passes the keys that a group of entries changes from the sequencer to the column caches.
 //!
-//! A copy that nobody reads must not cost its writers more and more. Behind its end it needs to know only what has changed lately,
-//! and once too much has changed before, it is given up.
+//! A cache that is not read must not become ever more expensive for writers. After the cache's end,
+//! only recent changes are tracked. Once too many keys before its end have changed, the cache is
+//! dropped.
 
 use std::{mem, sync::Arc, time::Instant};
 
@@ -27,15 +28,15 @@ pub(super) type Change = (Bytes, LogIndex);
 /// What has changed since a scan looked last.
 pub(super) struct Changes {
     keys: Vec<Change>,
-    /// The copy has what is below this key.
+    /// The cache covers the keys below this key.
     pub end: Bytes,
-    /// All later changes behind the end are known.
+    /// All changes to keys after `end` that are newer than this index are tracked.
     pub known_since: LogIndex,
-    /// Nothing is known of later changes yet.
+    /// The newest log index whose changes were received.
     pub newest: LogIndex,
-    /// When that one came.
+    /// The time at which `newest` was received.
     pub told: Instant,
-    /// Changes below the end were forgotten: the copy is worth nothing.
+    /// True if changes below `end` were discarded, which invalidates the cache.
     pub is_lost: bool,
 }
 

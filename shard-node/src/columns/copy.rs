@@ -1,4 +1,5 @@
-//! The copy of one table: segments from its first key on, without a gap, up to an end that moves on with the scans.
+//! The column cache of one table: contiguous segments from the table's first key up to an end that
+//! scans advance.
 
 use std::{
     collections::BTreeSet,
@@ -93,11 +94,11 @@ pub(super) struct Wanted {
     pub table: Arc<TableDescriptor>,
     pub shape: Shape,
     pub columns: Arc<[usize]>,
-    /// When the last one began.
+    /// The start time of the last scan.
     pub scanned: Instant,
-    /// What it let all copies take.
+    /// The memory limit that the last scan set for all caches.
     pub memory_bytes: usize,
-    /// When one has last asked for the rows behind the copy's end.
+    /// The time at which a scan last requested the rows after the cache's end.
     pub rest_since: Option<Instant>,
 }
 
@@ -116,9 +117,9 @@ pub(super) enum Found {
 /// See the module.
 pub(super) struct ColumnCopy {
     pub storage: StorageId,
-    /// Where the table's keys begin.
+    /// The start of the table's key range.
     pub start: Bytes,
-    /// Locked behind `state`, if both are. The sequencer waits for it, so it is never held for long.
+    /// Lock order: after `state`. The sequencer waits for this lock, so it is never held for long.
     pub changes: Mutex<Changes>,
     state: Mutex<State>,
 }

@@ -1,4 +1,4 @@
-//! What has changed in the range of one segment since it was made: keys, and no values.
+//! The keys, without values, that changed in a segment's range since the segment was built.
 
 use bytes::Bytes;
 use cortex_shard_api::LogIndex;

@@ -1,18 +1,20 @@
-//! Columns beside rows: what whole scans of a table have read is kept as Arrow arrays for the next ones.
+//! The column cache: stores the rows that full table scans read as Arrow arrays for later scans.
 //!
-//! The rows are the truth. A copy is no part of the log, writers do nothing for it but name the keys they change, and it can be
-//! given up at any time: a scan reads from rows whatever the copy does not have as of its snapshot, and leaves it there.
+//! The rows are authoritative. A cache is not logged, writers only report the keys that they
+//! change, and it can be dropped at any time. A scan reads from rows whatever the cache lacks as of
+//! its snapshot, and adds that to the cache.
 //!
 //! ```text
-//!   sequencer ──changed keys──► changes ──┐
-//!   (feed)                                ▼
-//!   storage  ──rows──► scan ──segments──► copy: [segment][segment]...[segment]| rows behind its end
-//!                        ▲                        key order, each as of one state
-//!                        └──arrays up to date─────┘
+//!  sequencer ──changed keys──► changes ──┐
+//!  (feed)                                ▼
+//!  storage  ──rows──► scan ──segments──► copy: [segment][segment]...[segment]| rows after its end
+//!                       ▲                        key order, each as of one state
+//!                       └──arrays up to date─────┘
 //! ```
 //!
-//! A segment that lacks changes is brought up to the state of the scan that comes to it, which reads the changed rows alone. A scan
-//! of an older state reads that segment's rows. So both ways give the same rows in the same order.
+//! A scan that reaches an outdated segment refreshes it to the scan's state, reading only the
+//! changed rows. A scan of an older state reads that segment's range from rows. So both paths
+//! return the same rows in the same order.
 
 /// Keys changed since, from the sequencer.
 mod changes;
@@ -76,14 +78,14 @@ const IDLE_MIN: Duration = if cfg!(test) { Duration::ZERO } else { Duration::fro
 const PROCESS_PART: usize = 5;
 static PROCESS_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// When a shard keeps columns.
+/// Settings of a shard's column cache.
 #[derive(Clone, Copy, Debug)]
 pub struct ColumnConfig {
-    /// Memory of all copies together; 0: there are none.
+    /// Memory limit for all cached tables together. 0 disables the cache.
     pub memory_bytes: usize,
-    /// Tables with fewer rows have no copy, and ranges of keys with fewer are read as rows.
+    /// Tables with fewer rows are not cached, and key ranges with fewer rows are read from rows.
     pub rows_min: u64,
-    /// Copies follow their tables between scans, too.
+    /// Whether caches are also refreshed in the background, between scans.
     pub has_upkeep: bool,
 }
 

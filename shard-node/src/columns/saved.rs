@@ -1,7 +1,9 @@
-//! Columns as files, from a stop to the next start: the first report of the day reads them and not the rows.
+//! Saves the column cache to files at shutdown, so that the first scan after a restart need not
+//! read rows.
 //!
-//! A file is of the state that the shard was stopped at. It is deleted when the shard opens, so nothing older is ever read, and who
-//! takes a damaged one for none loses time alone. Format: docs/format/columns.md.
+//! A file reflects the state at shutdown. It is deleted when the shard opens, so an older file is
+//! never read. A damaged file is treated as missing, which only costs time. Format:
+//! docs/format/columns.md.
 
 use std::{
     fs::{self, File},
@@ -52,7 +54,7 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// Their segments in order; a damaged one ends them.
+    /// Returns the saved segments in order, up to the first damaged segment.
     pub fn segments(self) -> impl Iterator<Item = Segment> {
         let Saved { columns, applied, mut file, .. } = self;
         std::iter::from_fn(move || {

@@ -1,4 +1,4 @@
-//! Reads a table by way of its copy, and leaves there what it had to read from rows.
+//! Scans a table through its column cache, and caches the data that had to be read from rows.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,4 @@
-//! A piece of a table as arrays.
+//! A key range of a table, stored as Arrow arrays.
 
 use std::{ops::Range, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! Scans by way of copies against scans of rows: the same rows in the same order, whatever was written meanwhile.
+//! Checks that cached scans and row scans return the same rows in the same order, whatever is
+//! written meanwhile.
 
 use std::{
     sync::{

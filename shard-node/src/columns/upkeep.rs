@@ -1,7 +1,7 @@
-//! Copies follow their tables behind the scenes, so that the next report finds little to do.
+//! Refreshes column caches in the background, so that the next scan has little to refresh.
 //!
-//! No answer depends on it: a scan brings up to date whatever it meets. So it gives way to writers,
-//! and to readers of earlier states, to whom a newer segment is of no use.
+//! No result depends on this work: a scan refreshes every outdated segment that it reaches. So the
+//! refresh yields to writers, and to readers of earlier states, which cannot use a newer segment.
 
 use std::{
     collections::HashMap,

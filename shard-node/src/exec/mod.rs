@@ -1,8 +1,9 @@
 //! Runs fragments: the parts of plans that a gateway sends to this shard.
 //!
-//! Lives here: unpacking a fragment, the bounds it runs under, what its operators counted, and its errors in this crate's words. Not here: where its rows
-//! come from (a `ScanSource` over the request's snapshot, made by `shard`) and what fragments are made of
-//! (`planner::rules`). A fragment runs on the caller's runtime; dropping its stream ends it.
+//! This module decodes a fragment, applies its limits, collects its operators' metrics and converts
+//! its errors. Rows come from a `ScanSource` over the request's snapshot, which `shard` creates.
+//! `planner::rules` builds the fragments. A fragment runs on the caller's runtime, and dropping its
+//! stream stops it.
 
 use std::{
     sync::Arc,
@@ -40,7 +41,8 @@ pub struct FragmentRunner {
 }
 
 impl FragmentRunner {
-    /// Operators that can spill do so when the budget is used up; others fail with 53200.
+    /// Creates a runner. When the budget is exhausted, operators spill if they can and otherwise
+    /// fail with 53200.
     pub fn new(memory_bytes: usize) -> Result<FragmentRunner, ShardError> {
         let config = SessionConfig::new().with_batch_size(BATCH_ROWS).with_target_partitions(1);
         Ok(FragmentRunner { memory_bytes, config })
@@ -110,7 +112,7 @@ impl Site for InShard<'_> {
     }
 }
 
-/// The plan of a fragment, whichever way it came.
+/// Returns the plan of a fragment, whether it was passed in process or serialized.
 pub fn plan_of(fragment: &Fragment) -> Result<Arc<dyn ExecutionPlan>, ShardError> {
     match fragment {
         Fragment::Plan(plan) => match plan.as_any().downcast_ref::<PlanFragment>() {
@@ -124,7 +126,7 @@ pub fn plan_of(fragment: &Fragment) -> Result<Arc<dyn ExecutionPlan>, ShardError
     }
 }
 
-/// Calls back with every scan of a plan. Its first error ends it.
+/// Invokes the callback for every scan of a plan. Stops at the callback's first error.
 pub fn each_scan(
     plan: &Arc<dyn ExecutionPlan>,
     found: &mut impl FnMut(&ScanSpec) -> Result<(), ShardError>,

@@ -1,4 +1,5 @@
-//! Finding what has expired: by the table's index over `ttl`, which has the rows by the time until which they are there.
+//! Finds expired rows through the table's index on the `ttl` column, which orders rows by expiry
+//! time.
 
 use bytes::Bytes;
 use cortex_shard_api::{
@@ -22,11 +23,11 @@ pub(crate) struct DueRow {
 /// A part of what has expired.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
-    /// Of a hash table by slot; then, who expired first is first.
+    /// Ordered by expiry time; in a hash table, by slot first.
     pub rows: Vec<DueRow>,
-    /// Where in the index the next part begins; `None`: this is the last.
+    /// The index key at which the next batch begins, or `None` for the last batch.
     pub next: Option<Bytes>,
-    /// The earliest end of the rows met that have not expired.
+    /// The earliest expiry time among the visited rows that have not expired.
     pub earliest_micros: Option<i64>,
 }
 

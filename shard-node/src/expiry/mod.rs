@@ -1,8 +1,8 @@
-//! Rows that expire: a table with `ttl` has a column that says until when a row is there.
+//! Row expiry (TTL): a table with `ttl` has a column that holds each row's expiry time.
 //!
-//! Lives here: whether a row has expired for a reader, and what deletes such rows in the background. That they are not seen is the
-//! business of `txn::snapshot::ReadView`, whose reads take the table; that they do not stand in the way of new ones is that of
-//! `write::expired`.
+//! This module decides whether a row has expired for a reader, and deletes expired rows in the
+//! background. The reads of `txn::snapshot::ReadView` that take a table hide expired rows.
+//! `write::expired` keeps them from conflicting with new rows.
 
 /// Finding them.
 pub(crate) mod due;

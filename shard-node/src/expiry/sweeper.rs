@@ -1,9 +1,10 @@
-//! The sweeper: deletes expired rows in the background, so that their space comes back.
+//! The sweeper: deletes expired rows in the background to reclaim their space.
 //!
-//! One task for each shard. Gateways tell it of the tables, for a shard has no catalog (`ShardClient::expiry`). It finds rows by the index
-//! over their end (`due`) and deletes them in small transactions of their own (`write::sweep`), which like any other are logged,
-//! followed by copies and indexes, and refused if the table has changed or its rows have moved. Nothing depends on it: readers leave out
-//! expired rows by themselves.
+//! Each shard runs one task. A shard has no catalog, so gateways send it the tables
+//! (`ShardClient::expiry`). The task finds rows through the expiry index (`due`) and deletes them
+//! in small separate transactions (`write::sweep`). Like any transaction, these are logged, reach
+//! reference copies and indexes, and are rejected if the table has changed or its rows have moved.
+//! No result depends on the sweeper, because readers skip expired rows themselves.
 
 use std::{
     sync::Arc,
@@ -29,7 +30,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const LOOK_SHARE: u32 = 50;
 
-/// A shard that deletes its expired rows, until this is dropped.
+/// Handle of a shard's sweeper task. Dropping it stops the task.
 #[derive(Debug)]
 pub struct Sweeper(JoinHandle<()>);
 
@@ -40,7 +41,7 @@ impl Drop for Sweeper {
 }
 
 impl Shard {
-    /// Deletes expired rows from now on. One sweeper for each shard.
+    /// Starts deleting expired rows in the background. Start only one sweeper per shard.
     pub fn sweep(self: &Arc<Shard>) -> Sweeper {
         let shard = self.clone();
         Sweeper(tokio::spawn(async move {

@@ -1,5 +1,4 @@
-//! The tables of a shard whose rows expire, as gateways tell of them, and the time that statements
-//! have told.
+//! The shard's tables with a TTL, as reported by gateways, and the time reported by statements.
 
 use std::{
     collections::BTreeMap,
@@ -19,9 +18,9 @@ const STALE_KEPT: Duration = Duration::from_secs(600);
 /// What the sweeper knows of a table.
 pub(super) struct Known {
     pub table: Arc<TableDescriptor>,
-    /// Since when this version of the table is refused.
+    /// The time since which this version of the table has been rejected as stale.
     pub stale: Option<Instant>,
-    /// The last round failed, which the log says.
+    /// True if the last round failed and the failure was logged.
     pub is_failing: bool,
     pub status: ExpiryStatus,
 }

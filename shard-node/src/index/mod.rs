@@ -1,4 +1,4 @@
-//! Indexes that are no part of the log: a shard makes them from its rows.
+//! Indexes that are not logged: a shard builds them from its rows.
 
 /// Nearest rows.
 pub(crate) mod vector;

@@ -1,4 +1,5 @@
-//! Appending: entries into batches, batches into the active segment, segments one after the other.
+//! Appends entries: encodes them as batches, writes batches to the active segment, and starts new
+//! segments.
 
 use std::collections::VecDeque;
 use std::mem;

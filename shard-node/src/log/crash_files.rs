@@ -1,10 +1,11 @@
-//! The test twin of the file layer: a disk in memory that forgets what was not synced.
+//! A test implementation of the file layer: an in-memory disk that loses unsynced data.
 //!
-//! For tests of whatever writes durable files: run it on a [`CrashDisk`], call [`CrashDisk::image`] at any moment, from any
-//! thread, and open the image as the machine would find its disk after a power loss. kill -9 keeps the page cache and so
-//! proves little; an image does not. It keeps everything that was synced, and of the rest what the seed says: writes
-//! whole, dropped, torn at any byte, or mixed sector by sector in any order; created, renamed and removed names likewise.
-//! The same seed and history give the same image.
+//! To test code that writes durable files, run it on a [`CrashDisk`] and call [`CrashDisk::image`]
+//! at any moment, from any thread. The image is the disk after a power loss. kill -9 preserves the
+//! page cache and so proves little; an image does not preserve it. An image contains everything
+//! that was synced, and the seed decides the rest. Writes are kept, dropped, torn at any byte, or
+//! mixed sector by sector in any order. Creations, renames and removals are treated likewise. The
+//! same seed and history give the same image.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,10 @@
-//! Power loss at any operation: no acknowledged change is lost, none is invented, the order is kept.
+//! Checks that a power loss at any operation loses no acknowledged change, invents none, and
+//! preserves order.
 //!
-//! Each seed drives random appends, waits, truncations, purges, resets, votes and reopenings on a `CrashDisk` whose power
-//! fails at a random operation (also while the log opens), opens the image, compares it with a model, and goes on with
-//! what it found, for several rounds, so that every repair is itself put to use.
+//! Each seed drives random appends, waits, truncations, purges, resets, votes and reopens on a
+//! `CrashDisk`. Power fails at a random operation, possibly while the log opens. The test opens the
+//! image, compares it with a model, and continues from the recovered log for several rounds, so
+//! that every repair is itself exercised.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

@@ -1,7 +1,9 @@
-//! Damage behind our back: an acknowledged entry is read back exactly, or the log refuses to open. Never a silent loss.
+//! Checks that after file corruption an acknowledged entry is read back exactly, or the log refuses
+//! to open. No loss is silent.
 //!
-//! Each trial writes a history, ends it (closed, or killed when the last commit was answered), damages one place in one
-//! file, and opens. What else a disk does to files is in `crash_tests`.
+//! Each trial writes a history and ends it with a close, or a kill after the last commit was
+//! acknowledged. It then damages one location in one file and opens the log. Other disk faults are
+//! in `crash_tests`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What can go wrong in a log, by what its owner can do about it.
+//! Errors of the shard log, grouped by how its owner can react.
 
 use std::io;
 use std::sync::Arc;
@@ -8,18 +8,18 @@ use cortex_shard_api::ids::{LogIndex, ShardId};
 
 use super::format::LogId;
 
-/// Errors of the shard log. `Clone`, because one failed fsync answers every waiter.
+/// Errors of the shard log. `Clone`, because one failed fsync is reported to every waiter.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LogError {
     /// The caller skipped or repeated an index. Nothing was written.
     #[error("log entry {found} does not continue the log, which expects {expected}")]
     Gap { expected: LogIndex, found: LogIndex },
 
-    /// Nothing was written; cut the payload into several entries.
+    /// An entry is too large. Nothing was written; split the payload into several entries.
     #[error("log entry of {bytes} bytes exceeds the limit of {max} bytes")]
     EntryTooLarge { bytes: usize, max: usize },
 
-    /// Keys and values of the metadata are few and small.
+    /// The metadata is too large. It is meant for a few small keys and values.
     #[error("log metadata of {bytes} bytes exceeds the limit of {max} bytes")]
     MetadataTooLarge { bytes: usize, max: usize },
 
@@ -27,7 +27,7 @@ pub enum LogError {
     #[error("log entry {index} was purged; the log begins at {first}")]
     Purged { index: LogIndex, first: LogIndex },
 
-    /// Only what is durable may be purged.
+    /// The purge includes entries that are not durable yet.
     #[error("log cannot be purged to {index}, the last durable entry is {durable}")]
     PurgeAhead { index: LogIndex, durable: LogIndex },
 
@@ -37,7 +37,7 @@ pub enum LogError {
     )]
     Poisoned { reason: Arc<str> },
 
-    /// Bytes that were durable are not what was written.
+    /// Durable bytes differ from what was written.
     #[error("log is corrupt in {file} at byte {offset}: {what}")]
     Corrupt { file: String, offset: u64, what: String },
 
@@ -45,7 +45,7 @@ pub enum LogError {
     #[error("{file} has log format version {found}, this program reads version {supported}")]
     Version { file: String, found: u16, supported: u16 },
 
-    /// A file of another shard's or another incarnation's log.
+    /// The file belongs to the log of another shard or another incarnation.
     #[error("{file} belongs to log {found}, not to {expected}")]
     Foreign { file: String, found: LogId, expected: LogId },
 
@@ -57,7 +57,7 @@ pub enum LogError {
     #[error("log in {directory} is in use by another process")]
     Locked { directory: String },
 
-    /// The operating system refused.
+    /// A call to the operating system failed.
     #[error("log: {context}: {source}")]
     Io { context: String, source: Arc<io::Error> },
 }
@@ -75,7 +75,7 @@ impl LogError {
         LogError::Corrupt { file: file.into(), offset, what: what.into() }
     }
 
-    /// The same error as the shard tells it to a gateway.
+    /// Converts to the error that the shard returns to a gateway.
     pub fn into_shard_error(self, shard: ShardId) -> ShardError {
         let what = self.to_string();
         match self {

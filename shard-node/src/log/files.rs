@@ -1,9 +1,10 @@
-//! The file layer: the few operations that the log needs of one directory.
+//! The file layer: the few operations that the log performs on one directory.
 //!
-//! Two implementations: `DiskFiles` (here) and the test twin `crash_files`, which forgets what was not synced. Whoever
-//! writes durable files in a shard uses this trait, so that the crash tests see all of it. Rules of the layer, which are
-//! the rules of POSIX disks: written bytes survive a crash after `sync_data` of the file; a created, renamed or removed
-//! name survives after `sync_dir`; without them any part of either may survive.
+//! There are two implementations: `DiskFiles`, and `crash_files` for tests, which loses unsynced
+//! data. All code that writes durable files in a shard uses this trait, so that the crash tests
+//! cover it. The layer follows POSIX rules. Written bytes survive a crash after `sync_data` of the
+//! file. A creation, rename or removal survives after `sync_dir`. Without these calls, any part of
+//! either may survive.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -13,19 +14,19 @@ use std::sync::Arc;
 
 /// One directory without subdirectories.
 pub trait LogFiles: Send + Sync {
-    /// Where this is, for messages.
+    /// Returns the directory's location, for messages.
     fn location(&self) -> String;
 
-    /// Names of all files, in no order.
+    /// Returns the names of all files, unordered.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// A new, empty file; `AlreadyExists` if the name is taken.
+    /// Creates an empty file. Fails with `AlreadyExists` if the name is taken.
     fn create(&self, name: &str) -> io::Result<Arc<dyn LogFile>>;
 
-    /// An existing file, to read and write.
+    /// Opens an existing file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn LogFile>>;
 
-    /// Atomically gives the file a new name, replacing what had it.
+    /// Atomically renames a file, replacing any file with the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a name. Open handles stay usable.
@@ -34,27 +35,28 @@ pub trait LogFiles: Send + Sync {
     /// Makes created, renamed and removed names durable.
     fn sync_dir(&self) -> io::Result<()>;
 
-    /// Takes the directory for this process until the lock is dropped; `WouldBlock` if another has it.
+    /// Locks the directory for this process until the lock is dropped. Fails with `WouldBlock` if
+    /// another process holds the lock.
     fn lock(&self) -> io::Result<Box<dyn DirLock>>;
 }
 
 /// Held while the directory is in use.
 pub trait DirLock: Send + Sync {}
 
-/// An open file; all operations name their offset, so that threads can share it.
+/// An open file. All operations take an offset, so that threads can share it.
 pub trait LogFile: Send + Sync {
     /// Current length.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it has no bytes.
+    /// Returns true if the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Reads until the buffer or the file ends; the count says which.
+    /// Reads until the buffer is full or the file ends. Returns the number of bytes read.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes all bytes, extending the file if they end behind it.
+    /// Writes all bytes, extending the file if necessary.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Makes written bytes and the length durable.
@@ -79,7 +81,7 @@ impl DiskFiles {
         Ok(DiskFiles { path, is_durable: true })
     }
 
-    /// Uses `path` for what ends with the process.
+    /// Uses `path` for files that need not outlive the process.
     pub fn temporary(path: impl Into<PathBuf>) -> io::Result<DiskFiles> {
         let path = path.into();
         fs::create_dir_all(&path)?;

@@ -1,4 +1,4 @@
-//! Segments prepared ahead, so that an append overwrites blocks that exist (see [`Prefill`]).
+//! Preallocates segments, so that an append overwrites existing blocks (see [`Prefill`]).
 
 use std::io;
 use std::sync::Arc;

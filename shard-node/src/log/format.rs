@@ -1,8 +1,9 @@
-//! The bytes of a log: segment headers, batches and marks. Pure: slices in, values out. `docs/format/log.md` has the tables.
+//! Encodes and decodes the log's segment headers, batches and marks, without I/O. Format:
+//! `docs/format/log.md`.
 //!
-//! Every checksum of a batch begins with the log id, the segment and the offset. So a batch is only valid where it was
-//! written: leftovers in a recycled segment, a page that the disk wrote to the wrong place and another shard's bytes all
-//! fail, without having to clear anything first.
+//! Every batch checksum is seeded with the log ID, the segment and the offset, so a batch is valid
+//! only where it was written. Leftovers in a recycled segment, misdirected disk writes and another
+//! shard's bytes all fail the check, without clearing anything first.
 
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -15,7 +16,8 @@ use super::{Entry, LogError};
 /// Version of segments and metadata alike.
 pub(super) const VERSION: u16 = 1;
 
-/// Bounds what a read must hold at once. The engine's chunk records are a few MiB.
+/// Maximum size of an entry, which limits the memory of a read. The engine's chunk records are a
+/// few MiB.
 pub const ENTRY_BYTES_MAX: usize = 64 << 20;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"CXLOGSEG";
@@ -34,12 +36,14 @@ pub(super) const ENTRY_HEADER_BYTES: usize = 12;
 /// What one body can be: the largest entry, or many small ones (`append::BATCH_BYTES`), which are fewer.
 const BODY_BYTES_MAX: usize = ENTRY_BYTES_MAX + ENTRY_HEADER_BYTES + BATCH_ALIGN;
 
-/// Identity of one log, in every file of it. A copy that lives its own life should get its own.
+/// The ID of a log, stored in each of its files. A copy that diverges from the original should get
+/// a new ID.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LogId(pub u128);
 
 impl LogId {
-    /// A fresh id. The standard library's hash keys are the operating system's randomness.
+    /// Returns a random ID. It uses the standard library's hash keys, which the operating system
+    /// seeds.
     pub fn random() -> LogId {
         let half = || u128::from(RandomState::new().build_hasher().finish());
         LogId(half() << 64 | half())
@@ -96,9 +100,10 @@ pub(super) struct SegmentHeader {
     pub first_index: LogIndex,
     /// End of the last batch in the segment before it; 0 for the first.
     pub previous_end: u64,
-    /// The file was at least this long, durably, before the header was written. Shorter now: cut off.
+    /// The file's minimum durable length before the header was written. A shorter file was
+    /// truncated.
     pub allocated: u64,
-    /// The file held an older segment: what lies behind the end is not zero.
+    /// True if the file held an older segment, so the bytes after the end are not zero.
     pub is_recycled: bool,
 }
 
@@ -123,7 +128,8 @@ impl SegmentHeader {
         block
     }
 
-    /// `Ok(None)`: no valid header, as in a file that was never begun or is damaged. Errors: another version, another log.
+    /// Decodes a segment header. Returns `Ok(None)` if there is no valid header, as in an unused or
+    /// damaged file. Fails if the header is of another version or another log.
     pub fn decode(
         file: &str,
         bytes: &[u8],
@@ -189,8 +195,8 @@ pub(super) struct BatchHeader {
     pub kind: BatchKind,
     /// Batches count from 1 without gaps, through all segments. A mark repeats the number of the last batch.
     pub seq: u64,
-    /// Every batch up to this one was durable when this header was written. This is what turns a bad batch into a proof
-    /// of corruption.
+    /// Every batch up to this number was durable when this header was written. This proves that an
+    /// invalid batch among them is corruption.
     pub durable_seq: u64,
     /// End of the last batch in the segment before this one.
     pub previous_end: u64,
@@ -222,7 +228,7 @@ impl BatchHeader {
         block
     }
 
-    /// The header at the beginning of `bytes`, if it was written exactly here.
+    /// Decodes the header at the start of `bytes`, if it was written at exactly this position.
     pub fn decode(bytes: &[u8], place: Place) -> Option<BatchHeader> {
         let block = bytes.first_chunk::<BATCH_HEADER_BYTES>()?;
         if u32_at(block, 0)? != BATCH_MAGIC || u32_at(block, 4)? != place.checksum(&block[8..]) {
@@ -247,7 +253,7 @@ impl BatchHeader {
         (header.body_bytes as usize <= BODY_BYTES_MAX).then_some(header)
     }
 
-    /// The body behind the header in `bytes`, if it is whole.
+    /// Returns the body after the header in `bytes`, if it is intact.
     pub fn body<'a>(&self, bytes: &'a [u8], place: Place) -> Option<&'a [u8]> {
         let body = bytes.get(BATCH_HEADER_BYTES..)?.get(..self.body_bytes as usize)?;
         (place.checksum(body) == self.body_crc).then_some(body)

@@ -1,8 +1,10 @@
-//! Group commit: many waiters, one fdatasync; and the marks that prove it to a later open.
+//! Group commit: one fdatasync for many waiters, and the marks that prove durability to a later
+//! open.
 //!
-//! `append` writes into the page cache under the writer's lock and returns. The first thread that waits becomes the
-//! syncer: it takes everything written so far, syncs it without holding a lock, and wakes all whose batch is covered;
-//! meanwhile the next group forms. There is no commit delay, the fsync itself is the delay.
+//! `append` writes into the page cache under the writer's lock and returns. The first thread that
+//! waits becomes the syncer. It syncs everything written so far without holding a lock, and wakes
+//! the waiters whose batches are covered. Meanwhile the next group forms. There is no commit delay
+//! other than the fsync itself.
 
 use std::mem;
 use std::sync::Arc;

@@ -1,8 +1,10 @@
-//! The metadata file: log id, purge point, and a small key-value map (vote, and whatever the shard adds).
+//! The metadata file: log ID, purge point, and a small key-value map (the vote, and the shard's own
+//! keys).
 //!
-//! Replaced as a whole: written to `meta.tmp`, synced, renamed to `meta`, directory synced. So it is the old or the new
-//! one after a crash, never a mixture, and every change rewrites the vote and the purge point together. It is also what
-//! makes a directory a log: it is created last, and a segment without it is refused.
+//! The file is replaced atomically: write `meta.tmp`, sync it, rename it to `meta`, sync the
+//! directory. A crash leaves the old or the new version, never a mixture. Every change rewrites the
+//! vote and the purge point together. The file also marks a directory as a log: it is created last,
+//! and a segment without it is rejected.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,13 +30,14 @@ const VOTE_KEY: &str = ".vote";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Metadata {
     pub log_id: LogId,
-    /// Entries up to here are given up.
+    /// Entries up to this point are purged.
     pub purged: LogPoint,
-    /// The oldest segment that counts; older files are leftovers of a purge.
+    /// The oldest live segment. Older files are leftovers of a purge.
     pub first_segment: u64,
     /// Sequence number of the first batch in it.
     pub first_seq: u64,
-    /// Batches up to here were durable when this was written: one more proof, in another file.
+    /// Batches up to this number were durable when the file was written. This is an additional
+    /// proof, kept outside the segments.
     pub durable_seq: u64,
     pub values: BTreeMap<String, Bytes>,
 }

@@ -1,25 +1,29 @@
-//! The shard log: the one source of truth and order of a shard.
+//! The shard log: the authoritative, ordered history of a shard.
 //!
-//! Lives here: the segmented, checksummed, group-committed log, its recovery, and the file layer below it. Not here: what
-//! an entry means (`txn`, `storage`), and who may write (`replication`). The log is the WAL, the stream that followers
-//! pull, and the Raft log, so it knows terms, truncation and a vote, but takes no decision about them.
+//! This module has the segmented, checksummed, group-committed log, its recovery and its file
+//! layer. `txn` and `storage` interpret entries, and `replica` decides which replica may write. The
+//! log is the WAL, the stream that followers pull, and the Raft log. So it stores terms and a vote
+//! and supports truncation, but makes no decisions about them.
 //!
 //! ```text
-//!   append ──► encode batch ──► pwrite ──────────► readable, Ticket          (one sequencer thread)
-//!                                  │
-//!   wait(ticket) ──► first waiter fdatasyncs for everyone ──► durable         (group commit)
-//!                                  │
-//!                    nothing newer? write the idle mark
+//!  append ──► encode batch ──► pwrite ──────────► readable, Ticket          (one sequencer thread)
+//!                                 │
+//!  wait(ticket) ──► first waiter fdatasyncs for everyone ──► durable         (group commit)
+//!                                 │
+//!                   nothing newer? write the idle mark
 //! ```
 //!
-//! - **Order.** Indexes are contiguous from 1. What is durable is always a prefix of what was appended.
-//! - **Truth.** An acknowledged entry is either read back exactly or the log refuses to open (`LogError::Corrupt`). Only
-//!   a tail that nothing proves durable is dropped, and `OpenReport` says so. One loss is invisible from inside: the last
-//!   batch together with both of its marks; so a shard refuses a state that is ahead of its log.
-//! - **Fail-stop.** After a failed write or fsync the page cache and the disk may disagree for ever. The log is then
-//!   poisoned: every later append, wait or purge fails, until the process restarts and recovers from the disk.
+//! - **Order.** Indexes are contiguous from 1. The durable entries are always a prefix of the
+//!   appended entries.
+//! - **Integrity.** An acknowledged entry is read back exactly, or the log refuses to open
+//!   (`LogError::Corrupt`). Only a tail that is not proven durable is dropped, and `OpenReport`
+//!   reports it. The log cannot detect the loss of the last batch together with both of its marks.
+//!   So a shard rejects a state that is ahead of its log.
+//! - **Fail-stop.** After a failed write or fsync, the page cache and the disk may disagree
+//!   permanently. The log is then poisoned: every later append, wait or purge fails until the
+//!   process restarts and recovers from the disk.
 //!
-//! The bytes are described in `docs/format/log.md`.
+//! The format is described in `docs/format/log.md`.
 
 pub mod crash_files;
 
@@ -68,7 +72,7 @@ pub(crate) use metadata::carry_vote;
 pub use recovery::OpenReport;
 pub use segmented::SegmentedLog;
 
-/// One entry: what a shard does, in order. The payload belongs to `txn`.
+/// One entry of the log. `txn` defines the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub term: Term,
@@ -77,14 +81,14 @@ pub struct Entry {
     pub payload: Bytes,
 }
 
-/// A position with the term in which it was written; what Raft calls a log id.
+/// A log index with the term in which it was written. Raft calls this a log ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogPoint {
     pub index: LogIndex,
     pub term: Term,
 }
 
-/// A promise of [`ShardLog::append`], kept by [`ShardLog::wait`].
+/// A handle that [`ShardLog::append`] returns and [`ShardLog::wait`] takes to wait for durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     /// The last batch that must be synced.
@@ -93,27 +97,28 @@ pub struct Ticket {
     pub last: LogIndex,
 }
 
-/// Raft's vote: fsynced before it is answered.
+/// A Raft vote. It is fsynced before the reply is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
     pub term: Term,
-    /// For whom; `None` when the term is known but nobody was voted for.
+    /// The node voted for, or `None` if the term is known but no vote was cast.
     pub node: Option<u64>,
-    /// A quorum granted it (openraft distinguishes the two).
+    /// True if a quorum granted the vote (openraft distinguishes the two cases).
     pub is_committed: bool,
 }
 
-/// How to open a log.
+/// Options for opening a log.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
     /// Size of a segment once the log is busy. The first segments are smaller, so that small shards stay small.
     pub segment_bytes: u64,
-    /// Who writes the zeros ahead of the log.
+    /// How segments are filled with zeros before use.
     pub prefill: Prefill,
     /// Create the log if the directory holds none. Without it a missing log is an error: a shard that lost its log must
     /// not start as an empty one.
     pub create: bool,
-    /// The id that a new log gets and an existing log must have. `None`: random, or whatever is there.
+    /// The ID that a new log gets and an existing log must have. With `None`, a new log gets a
+    /// random ID and any existing log is accepted.
     pub log_id: Option<LogId>,
 }
 
@@ -128,8 +133,11 @@ impl Default for LogOptions {
     }
 }
 
-/// Overwriting blocks that exist costs one disk write per fsync; growing a file costs a journal commit too. So the next
-/// segment is filled with zeros before it is needed (1.4 to 2 times the throughput).
+/// The strategy for preallocating segments.
+///
+/// Overwriting existing blocks costs one disk write per fsync, while growing a file also costs a
+/// journal commit. So the next segment is filled with zeros before it is needed, which gives 1.4 to
+/// 2 times the throughput.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prefill {
     /// Files grow as they are written. For tests, and where space matters more than speed.
@@ -146,7 +154,7 @@ pub enum Prefill {
 /// - An entry is readable when `append` returns, and durable when `wait` returns. Apply and send only what is durable.
 /// - Errors: after an I/O error every mutation fails with [`LogError::Poisoned`].
 pub trait ShardLog: Send + Sync {
-    /// The id in every file of this log; two histories never share one.
+    /// Returns the ID stored in every file of this log. Two histories never share an ID.
     fn log_id(&self) -> LogId;
 
     /// Writes entries whose indexes continue the log. A gap is [`LogError::Gap`] and writes nothing.
@@ -158,47 +166,50 @@ pub trait ShardLog: Send + Sync {
     /// Makes everything appended so far durable.
     fn sync(&self) -> Result<(), LogError>;
 
-    /// The oldest entry that can be read; `last_index + 1` when there is none.
+    /// Returns the oldest readable index, or `last_index + 1` if the log is empty.
     fn first_index(&self) -> LogIndex;
 
-    /// The newest entry, durable or not; the purge point's index when there is none.
+    /// Returns the newest index, durable or not, or the purge point's index if the log is empty.
     fn last_index(&self) -> LogIndex;
 
-    /// `last_index` with its term.
+    /// Returns `last_index` with its term.
     fn last_point(&self) -> LogPoint;
 
-    /// The newest entry that survives a crash.
+    /// Returns the newest index that survives a crash.
     fn durable_index(&self) -> LogIndex;
 
-    /// Entries from `range`, in order, as many as fit in `max_bytes` of payload but at least one; empty when the range
-    /// begins after the end. [`LogError::Purged`] when it begins before `first_index`.
+    /// Returns entries from `range` in order: as many as fit in `max_bytes` of payload, but at
+    /// least one. The result is empty if the range begins after the end. Fails with
+    /// [`LogError::Purged`] if it begins before `first_index`.
     fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> Result<Vec<Entry>, LogError>;
 
     /// Removes `index` and everything after it, durably.
     fn truncate_from(&self, index: LogIndex) -> Result<(), LogError>;
 
-    /// Gives up everything up to and including `index`, which must be durable. Whole segments are reused.
+    /// Discards everything up to and including `index`, which must be durable. Whole segments are
+    /// reused.
     fn purge_to(&self, index: LogIndex) -> Result<(), LogError>;
 
-    /// Where the log was purged: the entry before `first_index`.
+    /// Returns the purge point: the entry before `first_index`.
     fn purge_point(&self) -> LogPoint;
 
-    /// Forgets every entry and continues after `point`: a follower installed a snapshot.
+    /// Discards every entry and continues after `point`. Used when a follower has installed a
+    /// snapshot.
     fn reset_to(&self, point: LogPoint) -> Result<(), LogError>;
 
-    /// A small durable value.
+    /// Returns a small durable value.
     fn metadata(&self, key: &str) -> Option<Bytes>;
 
     /// Sets a small durable value (`None` removes it); durable on return.
     fn set_metadata(&self, key: &str, value: Option<Bytes>) -> Result<(), LogError>;
 
-    /// The last vote that was set.
+    /// Returns the last vote that was set.
     fn vote(&self) -> Option<Vote>;
 
     /// Sets the vote; durable on return.
     fn set_vote(&self, vote: Vote) -> Result<(), LogError>;
 
-    /// Why the log refuses to write, if it does.
+    /// Returns the reason why the log rejects writes, if it does.
     fn poisoned(&self) -> Option<String>;
 }
 
@@ -212,7 +223,7 @@ impl dyn ShardLog + '_ {
     }
 }
 
-/// Iterator of [`ShardLog::read`], made by `replay`.
+/// Iterator over [`ShardLog::read`], returned by `replay`.
 pub struct Replay<'a> {
     log: &'a dyn ShardLog,
     range: Range<LogIndex>,

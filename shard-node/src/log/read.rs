@@ -1,4 +1,4 @@
-//! Reading while others append and purge.
+//! Reads entries concurrently with appends and purges.
 
 use std::io;
 use std::ops::Range;

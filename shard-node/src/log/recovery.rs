@@ -1,10 +1,11 @@
-//! Opening a log: walk the batches, decide what the end is, repair only what nothing proves durable.
+//! Opens a log: scans the batches, finds the end, and repairs only data that is not proven durable.
 //!
-//! The walk stops at the first place that is not the batch expected there. Three explanations exist: the end of the log,
-//! a tail torn by a crash, or damage to acknowledged entries. They are told apart by looking at everything behind that
-//! place (the rest of the segment, its mark, all later segments): each valid header names the batches that were durable
-//! when it was written. If one of them covers the missing batch, the log is corrupt and does not open. Otherwise nobody
-//! was ever told that the batch is durable, so it and what follows is zeroed, removed, and reported.
+//! The scan stops at the first offset that does not hold the expected batch. The cause is the end
+//! of the log, a tail torn by a crash, or damage to acknowledged entries. To distinguish them,
+//! recovery examines everything after that offset: the rest of the segment, its mark and all later
+//! segments. Each valid header records which batches were durable when it was written. If a header
+//! covers the missing batch, the log is corrupt and does not open. Otherwise the batch was never
+//! acknowledged as durable, so it and everything after it is zeroed, removed and reported.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,11 +26,11 @@ const SEGMENT_FILE_BYTES_MAX: u64 = 2 << 30;
 /// Beginning of the names of prepared segments.
 pub(super) const SPARE_PREFIX: &str = "spare-";
 
-/// What opening found and did. Worth a line in the shard's own log.
+/// The findings and repairs of opening a log, for the server log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenReport {
     pub log_id: LogId,
-    /// The directory held no log, so one was made.
+    /// True if the directory held no log and a new log was created.
     pub is_new: bool,
     pub first_index: LogIndex,
     pub last_index: LogIndex,

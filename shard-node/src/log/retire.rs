@@ -1,5 +1,5 @@
-//! Giving entries up: at the end (truncate), at the beginning (purge), or all of them (reset); and the metadata, which
-//! remembers where the log begins.
+//! Removes entries at the end (truncate), at the start (purge) or entirely (reset), and updates the
+//! metadata that records where the log begins.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,5 @@
-//! Segments in memory: the open files, the sparse map from index to place, and reading a stretch of batches.
+//! In-memory state of segments: the open files, the sparse map from log index to file offset, and
+//! reads of a run of batches.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub(super) struct Segment {
     pub number: u64,
     pub file: Arc<dyn LogFile>,
     pub first_seq: u64,
-    /// Where its last batch ends, and the next one goes if it is the active segment.
+    /// The end offset of the last batch. In the active segment, the next batch is written there.
     pub end: u64,
     pub previous_end: u64,
 }
@@ -30,7 +31,7 @@ pub(super) struct Segment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Run {
     pub first: u64,
-    /// Inclusive. The last batch may hold more, which a truncation removed.
+    /// The last index, inclusive. The last batch may hold later entries that a truncation removed.
     pub last: u64,
     pub segment: u64,
     pub start: u64,
@@ -61,7 +62,7 @@ impl Runs {
         }
     }
 
-    /// Forgets `index` and what follows.
+    /// Removes `index` and all later indexes.
     pub fn truncate_from(&mut self, index: u64) {
         while self.runs.back().is_some_and(|run| run.first >= index) {
             self.runs.pop_back();
@@ -71,7 +72,7 @@ impl Runs {
         }
     }
 
-    /// Forgets runs that lie completely at or below `index`.
+    /// Removes the runs that lie completely at or below `index`.
     pub fn purge_to(&mut self, index: u64) {
         while self.runs.front().is_some_and(|run| run.last <= index) {
             self.runs.pop_front();

@@ -1,9 +1,9 @@
-//! The running log: what it consists of, how it opens and closes, and the facade over its parts.
+//! `SegmentedLog`: its fields, opening and closing, and the facade over its parts.
 //!
-//! The parts: `append` (the writer), `group_commit` (waiting and syncing), `read`, `retire` (truncate, purge, reset) and
-//! `filler` (segments prepared ahead).
+//! The parts are `append` (the writer), `group_commit` (waiting and syncing), `read`, `retire`
+//! (truncate, purge, reset) and `filler` (preallocated segments).
 //!
-//! Locks, in the order in which they may be taken: `metadata`, `writer`, then `commit` or `fill`.
+//! Lock order: `metadata`, `writer`, then `commit` or `fill`.
 
 use std::io;
 use std::ops::Range;
@@ -54,7 +54,7 @@ pub(super) struct Inner {
 }
 
 impl SegmentedLog {
-    /// Opens or creates the log in a directory, repairs a torn tail, and says what it found.
+    /// Opens or creates the log in a directory, repairs a torn tail, and returns a report.
     pub fn open(
         files: Arc<dyn LogFiles>,
         options: LogOptions,

@@ -1,4 +1,5 @@
-//! Comparing both sides of a move: rows counted and summed up, index entries checked against them.
+//! Verifies both sides of a move: counts and checksums the rows, and checks index entries against
+//! them.
 
 use bytes::Bytes;
 use cortex_functions::session::EvalContext;

@@ -1,8 +1,9 @@
-//! Deleting what a move has left behind, piece by piece, through the log.
+//! Deletes the rows that a move left behind, in batches, through the log.
 //!
-//! Each piece is one entry: rows with their index entries, which are found from the rows, for entries of range tables do not say
-//! which range they belong to. A crash goes on where it was. Nobody writes in these ranges meanwhile: their maps say that they
-//! are another shard's, and a move that comes back waits for the end.
+//! Each batch is one entry with rows and their index entries. The index entries are derived from
+//! the rows, because those of range tables do not identify their range. After a crash, deletion
+//! resumes where it stopped. No transaction writes in these ranges meanwhile: the shard maps assign
+//! them to another shard, and a move back waits until deletion ends.
 
 use std::sync::{Arc, atomic::Ordering};
 

@@ -1,11 +1,14 @@
-//! Holds: writers are kept out of moving ranges for the moment of a cutover.
+//! Holds: block writers from moving ranges during a cutover.
 //!
-//! A writer locks what it writes and then asks whether it may go on (`Holds::enter`); a hold is put up and then looks at the
-//! locks. So one of the two sees the other: a transaction either counts as inside, and is waited for, or it waits itself. Who is
-//! inside goes on as before until the grace is over; then it is doomed (`LockManager::doom`) and cannot commit any more. What was
-//! committed before is in the log once the sequencer has passed a barrier. Not here: that writers with an old map are refused
-//! afterwards (`fences`); a hold makes the time until then short and quiet. A fence that is raised under a complete hold lets
-//! those commit who wrote other parts of the tables (`seal`): nothing that moved can be theirs.
+//! A writer locks its keys and then checks for a hold (`Holds::enter`). A hold is installed and
+//! then inspects the locks. So one always sees the other: either the hold counts the transaction as
+//! inside and waits for it, or the transaction waits. A transaction inside continues until the
+//! grace period ends. It is then doomed (`LockManager::doom`) and can no longer commit. Earlier
+//! commits are in the log once the sequencer has passed a barrier.
+//!
+//! `fences` rejects writers with an old map afterwards; a hold keeps the time until then short and
+//! free of writes. A fence that is raised under a complete hold still lets transactions commit that
+//! wrote other parts of the tables (`seal`), because they cannot have written moved rows.
 
 use std::{
     sync::{

@@ -1,14 +1,14 @@
-//! Moves, as one shard takes part in them: it gives rows away, takes them in, keeps writers out, or cleans up.
+//! One shard's part in a move: it sends rows, receives rows, blocks writers, or cleans up.
 //!
-//! Lives here: what the shard knows of moves, durable (`Known`, under `move/` in the state) and not (leases on the log, holds).
-//! The source's reading is in `source`, the target's storing in `target`, keeping writers out in `hold`, deleting what is not
-//! needed any more in `clean`, comparing both sides in `checksum`. Not here: the order of the steps (the gateway's moves) and who
-//! owns what (shard maps and `fences`).
+//! This file has the shard's move state, both durable (`Known`, under `move/` in the state) and in
+//! memory (log leases, holds). `source` reads on the source, `target` stores on the target, `hold`
+//! blocks writers, `clean` deletes obsolete rows, and `checksum` compares both sides. The `cluster`
+//! crate's `moves` orders the steps. Shard maps and `fences` define ownership.
 //!
 //! ```text
-//!   source: read_moving ─► pages, log ─────────► target: apply_moving ─► one entry: rows, index entries, position
-//!           hold_ranges ─► the last of the log ─►
-//!           drop_ranges ─► entries of deletions, in the background
+//!  source: read_moving ─► pages, log ─────────► target: apply_moving ─► one entry: rows, index entries, position
+//!          hold_ranges ─► the rest of the log ─►
+//!          drop_ranges ─► entries of deletions, in the background
 //! ```
 
 pub(crate) mod checksum;

@@ -1,6 +1,7 @@
-//! The source of a move: pages of a snapshot, then what the log says about the moving rows.
+//! The source of a move: returns pages of a snapshot, then the logged changes of the moving rows.
 //!
-//! What is read is durable and applied, so a target is never ahead of its source, whatever crashes.
+//! Only durable, applied data is read, so a target is never ahead of its source, even after a
+//! crash.
 
 use bytes::Bytes;
 use cortex_shard_api::{

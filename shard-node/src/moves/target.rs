@@ -1,10 +1,11 @@
-//! The target of a move: rows come as they are on the source, their index entries are made here.
+//! The target of a move: stores rows exactly as on the source, and builds their index entries.
 //!
-//! A request is one transaction with the position it reaches, so a crash leaves all of it or nothing, and repeating it changes
-//! nothing. While a move is under way the rows are those of some moment of the source only now and then: a chunk of a big
-//! transaction, or old rows that a page has not reached yet, may give a unique index two rows for one entry. So an entry belongs
-//! to the row that came last, and a row that goes takes only its own with it. Two rows in one request are an error; what
-//! remains in the end is found by `checksum`.
+//! A request is one transaction that includes the position it reaches, so it is atomic and
+//! idempotent. During a move, the rows match a consistent state of the source only at times. A
+//! chunk of a large transaction, or old rows that a page has not reached yet, may give a unique
+//! index two rows for one entry. So an entry belongs to the row that arrived last, and deleting a
+//! row deletes only the entries that belong to it. Two such rows in one request are an error.
+//! `checksum` detects any conflict that remains at the end.
 
 use std::collections::BTreeMap;
 

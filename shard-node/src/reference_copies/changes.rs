@@ -1,6 +1,8 @@
-//! Reading changes of reference tables where their primary copies are: from the log, or from a snapshot.
+//! Reads changes of reference tables on the shard with their primary copies, from the log or from a
+//! snapshot.
 //!
-//! What is read is durable and applied, so a copy is never ahead of its primary copy, whatever crashes.
+//! Only durable, applied data is read, so a copy is never ahead of its primary copy, even after a
+//! crash.
 
 use std::{collections::BTreeSet, ops::Bound};
 

@@ -1,7 +1,8 @@
-//! Following: a shard's copies of another shard's reference tables, brought to what that shard has committed.
+//! Updates a shard's copies of another shard's reference tables with that shard's commits.
 //!
-//! One task for each source. It asks for changes, collects them in a transaction of its own, and commits it together with the
-//! position reached. A task that fails starts again from the durable position. Not here: reading them (`changes`).
+//! One task runs per source. It requests changes, collects them in its own transaction, and commits
+//! them together with the position reached. After a failure, the task restarts from the durable
+//! position. `changes` is the reading side.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -28,7 +29,7 @@ const QUESTION_WAIT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A shard that follows another one, until this is dropped.
+/// Handle of the task that follows another shard's reference tables. Dropping it stops the task.
 #[derive(Debug)]
 pub struct Follower(JoinHandle<()>);
 

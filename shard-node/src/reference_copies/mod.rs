@@ -1,18 +1,20 @@
-//! Reference tables across shards: copies that follow the log of the shard with the primary copy.
+//! Copies of reference tables, which follow the log of the shard with the primary copy.
 //!
-//! Lives here: what the log and the state say about changes of reference tables (this file), reading them on the shard that
-//! made them (`changes`), and applying them on another (`follow`). Not here: who waits for a copy (the gateway).
+//! This file defines how the log and the state record changes of reference tables. `changes` reads
+//! them on the shard that made them, and `follow` applies them on another shard. Waiting for a copy
+//! is the gateway's job.
 //!
 //! ```text
-//!   primary's shard: commit ─► log entry, with a link that names the storages of reference tables that it changes
-//!                                  │ read_changes: in log order, in parts, or pages of a snapshot
-//!   copy's shard:    follow ─► one transaction: keys and values as stored + the position reached
+//!  primary's shard: commit ─► log entry, with a link that names the storages of reference tables that it changes
+//!                                 │ read_changes: in log order, in parts, or pages of a snapshot
+//!  copy's shard:    follow ─► one transaction: keys and values as stored + the position reached
 //! ```
 //!
-//! - Each checkpoint knows the newest link before it. So a reader knows whether it missed one where
-//!   the log is purged, and takes pages of a snapshot then.
-//! - A copy's changes and its position are one entry of its own log: after a crash it goes on where it was.
-//! - What comes from one transaction becomes visible at once; changes of several transactions may.
+//! - Each checkpoint records the newest link before it. So a reader can detect that it missed a
+//!   link in the purged part of the log, and then reads pages of a snapshot instead.
+//! - A copy's changes and its position are one entry of its own log, so it resumes after a crash.
+//! - The changes of one transaction become visible atomically. Several transactions may become
+//!   visible together.
 
 pub(crate) mod changes;
 
@@ -49,7 +51,7 @@ pub(crate) type Positions = BTreeMap<ShardId, LogIndex>;
 /// What a transaction says in the log about the reference tables that it changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Link {
-    /// Where it is committed.
+    /// The log index of the transaction's commit.
     pub index: LogIndex,
     /// Storages of its reference tables and of their indexes.
     pub storages: BTreeSet<StorageId>,

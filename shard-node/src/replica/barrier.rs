@@ -1,8 +1,8 @@
-//! Reads that take no clock's word for it: more than half of the replicas say that they follow this
-//! leader, after the read was asked for.
+//! Quorum reads, which do not rely on clocks: after the read is requested, a majority of the
+//! replicas confirms that it follows this leader.
 //!
-//! Followers say so with their next question, and a leader holds questions while it has nothing
-//! new. So whoever waits here has them answered.
+//! Followers confirm with their next request, and a leader holds requests while it has no new
+//! entries. So a read that waits here makes the leader answer the held requests.
 
 use std::time::{Duration, Instant};
 

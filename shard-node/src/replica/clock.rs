@@ -1,8 +1,8 @@
-//! The clock by which replicas trust one another.
+//! The clock for leases and election timeouts.
 //!
-//! A leader's lease and a follower's silence are lengths of time, each on the clock of its own
-//! process. No two clocks are compared; they must only run at about the same speed. Tests move them
-//! by hand.
+//! A leader's lease and a follower's silence are durations, each measured on the clock of its own
+//! process. Clocks are never compared; they must only run at about the same rate. Tests advance
+//! them manually.
 
 #[cfg(test)]
 use std::sync::{

@@ -44,7 +44,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How often the leader is asked which vector indexes it has.
 const INDEXES_PAUSE: Duration = Duration::from_secs(10);
 
-/// A replica that follows its leader, until this is dropped.
+/// Handle of the task that follows the leader. Dropping it stops the task.
 #[derive(Debug)]
 pub struct Replication {
     _task: AbortOnDropHandle<()>,
@@ -64,7 +64,7 @@ impl Replication {
 }
 
 impl Shard {
-    /// The newest term that this replica knows.
+    /// Returns the newest term that this replica has seen.
     pub fn term(&self) -> Term {
         self.core.standing.term()
     }
@@ -73,12 +73,12 @@ impl Shard {
         self.core.standing.role()
     }
 
-    /// Whether it led in that term; `None`: it has never been said who does.
+    /// Returns whether this replica led in that term, or `None` if no leader was ever assigned.
     pub fn was_leader(&self) -> Option<bool> {
         self.core.log.vote().map(|vote| vote.is_committed && vote.term >= self.term())
     }
 
-    /// Takes no writes any more: another replica leads, or may.
+    /// Stops accepting writes, because another replica leads or may lead.
     pub fn step_down(&self) {
         let standing = &self.core.standing;
         standing.follow(standing.term());

@@ -1,4 +1,4 @@
-//! A leader's followers: how far they are, and which part of the log they still need.
+//! Tracks the progress of a leader's followers, and the part of the log that they still need.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},

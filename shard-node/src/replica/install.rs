@@ -1,8 +1,8 @@
-//! A new replica: a leader's whole state, brought into a directory of its own.
+//! Creates a replica by copying a leader's entire state into a new directory.
 //!
-//! The directory is made beside its place and gets its name when it is whole, so a copy that ends
-//! half way leaves nothing that opens. What a replica has that nobody else will have is kept first.
-//! A backup is such a copy that waits in a file: `restore_shard` makes a shard of it.
+//! The directory is built beside its final path and renamed when it is complete, so an interrupted
+//! copy leaves nothing that opens. Data that only the replaced replica has is saved first. A backup
+//! is such a copy stored in a file, and `restore_shard` creates a shard from it.
 
 use std::{
     fmt::Display,
@@ -54,10 +54,11 @@ enum Piece {
 /// Keys with their values, in order.
 type Entries = Vec<(Bytes, Bytes)>;
 
-/// Parts of a state, counted from 1.
+/// The number of parts of a state. Parts are numbered from 1.
 pub const PARTS: u8 = Keyspace::ALL.len() as u8;
 
-/// Gives the next page of a part of the state, counted from 1; `None` at its end.
+/// Returns the next page of a part of the state (numbered from 1), or `None` at the end of the
+/// part.
 pub type NextPage<'a> = dyn FnMut(u8) -> io::Result<Option<Entries>> + 'a;
 
 fn beside(directory: &Path, suffix: &str) -> PathBuf {
@@ -66,8 +67,8 @@ fn beside(directory: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Makes a follower's directory from all that the leader has now, beside its place: `put_in_place`
-/// gives it its name.
+/// Copies the leader's current state into a follower's directory beside the final path.
+/// `put_in_place` renames it.
 pub async fn copy_shard(
     config: &ShardConfig,
     node: NodeId,
@@ -161,11 +162,11 @@ pub(crate) async fn transfer(
     built.map_err(|error| failed(shard, &error))
 }
 
-/// Makes a shard in an empty directory of pages that were read earlier, as they were when `start`
-/// was said. What ends half way does not open.
+/// Creates a shard in an empty directory from pages that were read earlier, as of `start`. An
+/// interrupted restore does not open.
 ///
-/// It is another shard than the one that was read: it forgets who wrote the log up to there, so
-/// nobody who followed that one has a place in this one's.
+/// The result is a different shard from the original: it discards the record of earlier leader
+/// incarnations. So log positions of the original's followers are invalid in its log.
 pub fn restore_shard(
     config: &ShardConfig,
     start: &CopyStart,
@@ -184,8 +185,8 @@ pub fn restore_shard(
     build(config.id, parts, start, &mut next_page)
 }
 
-/// Shuts a shard down and waits until nobody has it any more. Until then it may write to files by
-/// their names, also where another shard has them by now.
+/// Shuts a shard down and waits until all references to it are dropped. Until then it may write to
+/// files by name, even if another shard now owns those paths.
 pub async fn release_shard(shard: Arc<Shard>) -> Result<(), ShardError> {
     let (id, core) = (shard.core.id, Arc::downgrade(&shard.core));
     shard.shutdown().await?;
@@ -201,9 +202,9 @@ pub async fn release_shard(shard: Arc<Shard>) -> Result<(), ShardError> {
     Ok(())
 }
 
-/// Replaces a replica whose log has parted from its leader's, or whose place that has given up.
-/// Tells where the entries are that nobody else has, if there are any. `let_go` is called when it
-/// is copied: from then on nobody else may hold the shard.
+/// Replaces a replica whose log has diverged from the leader's, or whose position the leader has
+/// purged. Returns the location of the entries that only this replica had, if any. `let_go` is
+/// called once the copy is complete; from then on no other reference to the shard may be held.
 pub async fn replace_shard(
     shard: Arc<Shard>,
     config: &ShardConfig,
@@ -240,7 +241,7 @@ pub async fn replace_shard(
     Ok(is_lost.then_some(lost))
 }
 
-/// Gives a directory that is whole its name, also one that an earlier process left so.
+/// Renames a complete directory to its final path, even if an earlier process left it behind.
 pub fn put_in_place(directory: &Path) -> io::Result<()> {
     let (new, old) = (beside(directory, ".new"), beside(directory, ".old"));
     if Shard::exists(&new) {

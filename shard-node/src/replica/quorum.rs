@@ -333,8 +333,8 @@ impl Shard {
         core.followers.set_voters(others.unwrap_or_default());
     }
 
-    /// Whether a follower may vote from now on: this replica leads, counts on those that vote now,
-    /// and the follower has all that is committed.
+    /// Returns true if a follower may become a voter: this replica leads, uses the current set of
+    /// voters, and the follower has all committed entries.
     pub async fn can_admit(&self, node: NodeId) -> bool {
         let core = &self.core;
         let newcomer = ConfirmRequest::quorum(vec![node], ADMIT_WAIT);
@@ -347,23 +347,23 @@ impl Shard {
             && matches!(source::confirm(core, newcomer).await, Ok(true))
     }
 
-    /// Whether reads that want the newest state are answered here.
+    /// Returns true if this replica serves reads of the newest state.
     pub fn is_readable(&self) -> bool {
         self.core.check_readable().is_ok()
     }
 
-    /// For how long this replica has heard of no leader.
+    /// Returns the time since this replica last heard from a leader.
     pub fn leader_silence(&self) -> Duration {
         let quorum = &self.core.quorum;
         quorum.clock.since(*quorum.heard.lock())
     }
 
-    /// Whether it answers already, where replicas vote.
+    /// Returns true if this replica has started serving requests under Raft (see `settle`).
     pub fn is_settled(&self) -> bool {
         self.core.quorum.is_settled.load(Ordering::Acquire)
     }
 
-    /// Begins to answer, once more than half of the replicas have all that this one had when it was
+    /// Starts serving requests once a majority has all entries that this replica had when it was
     /// elected.
     pub async fn settle(&self) -> Result<(), ShardError> {
         let quorum = &self.core.quorum;

@@ -1,4 +1,4 @@
-//! What a leader gives its followers: entries of its log, or pages of all that it has.
+//! The leader's answers to followers: log entries, or pages of its entire state.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,7 @@
 //! The facade of a shard: one engine with its log, as the gateway sees it.
 //!
-//! Lives here: opening and shutting down, which transaction and snapshot a request means, and the hand-over to `scan`,
-//! `write`, `exec` and the sequencer. Not here: any rule of SQL.
+//! This module opens and shuts down the shard, resolves a request's transaction and snapshot, and
+//! dispatches to `scan`, `write`, `exec` and the sequencer. It contains no SQL rules.
 
 mod client;
 
@@ -80,7 +80,7 @@ const FENCES_MAX: usize = 1 << 17;
 /// Set in the ids of transactions that live for one request; those of sessions never have it.
 const OWN_TXN_BIT: u64 = 1 << 63;
 
-/// What a shard keeps for those who ask it: nothing is left when they have all ended.
+/// Resources that a shard holds for its clients. None remain once all clients have finished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenWork {
     pub transactions: usize,
@@ -89,7 +89,7 @@ pub struct OpenWork {
     pub lock_holders: usize,
 }
 
-/// One shard. See `ShardClient` for what it does.
+/// One shard. See `ShardClient` for its operations.
 pub struct Shard {
     pub(crate) core: Arc<Core>,
     pub(crate) requests: mpsc::Sender<Request>,
@@ -115,7 +115,7 @@ impl fmt::Debug for Shard {
 }
 
 impl Shard {
-    /// Whether a shard was made in a directory.
+    /// Returns true if the directory contains a shard.
     pub fn exists(directory: &Path) -> bool {
         recovery::exists(directory)
     }
@@ -126,7 +126,7 @@ impl Shard {
         Shard::open_parts(config, parts, ReplicaRole::Leader)
     }
 
-    /// Opens a replica that follows a leader (`replicate`): it answers reads, and takes no writes
+    /// Opens a replica that follows a leader (`replicate`). It serves reads, and rejects writes
     /// until it leads.
     pub fn open_follower(config: ShardConfig) -> Result<(Arc<Shard>, OpenReport), OpenError> {
         let parts = Parts::on_disk(&config)?;
@@ -276,13 +276,14 @@ impl Shard {
         answer.await.map_err(|_closed| self.stopped())?
     }
 
-    /// Nodes that have the shard's other replicas: for nobody else is the log kept.
+    /// Sets the nodes that hold the shard's other replicas. The log is not retained for any other
+    /// node.
     pub fn keep_followers(&self, nodes: &[NodeId]) {
         self.core.followers.keep(nodes);
     }
 
-    /// Finishes what was begun, takes a checkpoint so that the next open is quick, and stops the threads. Requests that
-    /// come later fail. Transactions that are still open are lost.
+    /// Finishes work in progress, takes a checkpoint so that the next open is quick, and stops the
+    /// threads. Later requests fail. Open transactions are lost.
     pub async fn shutdown(&self) -> Result<(), ShardError> {
         self.is_closed.store(true, Ordering::Release);
         self.core.is_stopping.store(true, Ordering::Release);
@@ -320,7 +321,7 @@ impl Shard {
         answer.await.map_err(|_closed| self.stopped())?
     }
 
-    /// What is open at this moment.
+    /// Returns the resources that are currently open.
     pub fn open_work(&self) -> OpenWork {
         OpenWork {
             transactions: self.transactions.lock().len(),
@@ -358,7 +359,7 @@ impl Shard {
         if self.is_closed.load(Ordering::Acquire) { Err(self.stopped()) } else { Ok(()) }
     }
 
-    /// Whether it has been shut down.
+    /// Returns true if the shard has been shut down.
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }

@@ -1,8 +1,9 @@
 //! Storage in fjall, an LSM tree.
 //!
-//! fjall's own journal is never trusted: a flipped bit in it opens silently and loses what is behind it. The shard log
-//! is replayed from the last checkpoint anyway, so `open` empties the journals first, and the state is exactly what
-//! reached SSTables. See docs/adr/0004-state-from-sstables.md.
+//! fjall's own journal is never trusted: with a flipped bit it opens silently and loses all later
+//! data. The shard log is replayed from the last checkpoint anyway, so `open` empties the journals
+//! first. The state is then exactly the contents of the SSTables. See
+//! docs/adr/0004-state-from-sstables.md.
 
 use std::{
     fs,
@@ -110,7 +111,7 @@ pub(crate) enum Expect {
 pub(crate) struct DiskOptions {
     /// Memory for blocks read from disk.
     pub cache_bytes: u64,
-    /// Tables that are kept open, at least 10.
+    /// Maximum number of open SSTables, at least 10.
     pub open_tables_max: usize,
     pub expect: Expect,
 }

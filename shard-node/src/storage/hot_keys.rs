@@ -1,8 +1,8 @@
-//! Notices when a memtable is mostly keys that came and went.
+//! Detects a memtable that consists mostly of keys that were inserted and deleted again.
 //!
-//! A memtable keeps a deleted key until it is flushed, and a scan passes them all, so a queue with
-//! ten rows can be as slow as a table with a million. Such a memtable is flushed early. Updates never
-//! cause that: scans seek past old versions, and each flush leads to compactions.
+//! A memtable keeps a deleted key until it is flushed, and a scan visits all such keys. So a queue
+//! with ten rows can be as slow as a table with a million. Such a memtable is flushed early.
+//! Updates never trigger this: scans seek past old versions, and each flush leads to compactions.
 
 /// Recent keys that are deleted before a flush: some hundred microseconds for a scan, and a few
 /// small flushes each second under the fastest writers.
@@ -25,7 +25,7 @@ impl Default for HotKeys {
 }
 
 impl HotKeys {
-    /// Takes note of a write.
+    /// Records a write.
     pub fn note(&mut self, key: &[u8], is_delete: bool) {
         let checksum = crc32fast::hash(key);
         let last = &mut self.last[checksum as usize % PLACES];
@@ -33,7 +33,7 @@ impl HotKeys {
         *last = checksum;
     }
 
-    /// Whether it is time for a flush; begins anew then.
+    /// Returns true if a flush is due, and in that case resets the tracking.
     pub fn take_due(&mut self) -> bool {
         let is_due = self.n_rewrites >= REWRITES_MAX;
         if is_due {

@@ -1,7 +1,8 @@
-//! Storage in a map, for tests and simulations: no files, no threads.
+//! Storage in a map, without files or threads, for tests and simulations.
 //!
-//! Each key has its versions by sequence number, so that a snapshot is a number. Versions that no snapshot can see are
-//! dropped when their key is written again. `flush` copies the maps: what a crash would leave of the state.
+//! Each key stores its versions by sequence number, so a snapshot is just a number. Versions that
+//! no snapshot can see are dropped when their key is written again. `flush` copies the maps, and
+//! that copy is the state that survives a crash.
 
 use std::{
     collections::BTreeMap,

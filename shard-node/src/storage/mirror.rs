@@ -1,4 +1,4 @@
-//! Two storages side by side; every read is asked of both and must agree. For tests.
+//! A test storage that sends every read to two storages and checks that they agree.
 
 use std::sync::Arc;
 

@@ -1,9 +1,11 @@
-//! The state of a shard: what its log adds up to.
+//! The state of a shard: the result of applying its log.
 //!
-//! Lives here: ordered keyspaces with snapshots, behind the small `Storage` trait; `disk` keeps them in fjall, `memory`
-//! in a map, and `mirror` runs both and compares every answer. Not here: what keys and values mean (`cortex_shard_api::
-//! key` and `row`), durability (the log alone is durable; a storage only promises what `flush` said is on disk) and
-//! transactions (`txn`). Only the sequencer's thread writes; any thread reads snapshots.
+//! The `Storage` trait provides ordered keyspaces with snapshots. `disk` stores them in fjall,
+//! `memory` in a map, and `mirror` runs both and compares every result. Only the sequencer's thread
+//! writes; any thread reads snapshots.
+//!
+//! Only the log is durable: a storage guarantees only the data that `flush` reported as on disk.
+//! `cortex_shard_api::key` and `row` define keys and values, and `txn` implements transactions.
 
 pub(crate) mod disk;
 
@@ -139,11 +141,11 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
 /// Bytes that work behind the scenes may still write.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ahead {
-    /// What is in memory alone, with the compaction that it will cause.
+    /// Bytes needed to flush the data that is only in memory, including the resulting compaction.
     pub flush: u64,
-    /// The largest compaction of what is on disk.
+    /// Bytes needed for the largest compaction of the data on disk.
     pub compaction: u64,
-    /// One is under way: some of that is written, and what it replaces is still there.
+    /// True if a compaction is running: part of its output is written, and its input still exists.
     pub is_compacting: bool,
 }
 

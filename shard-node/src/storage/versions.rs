@@ -1,9 +1,9 @@
-//! Whether each keyspace's folder is as new as the last checkpoint left it.
+//! Checks that each keyspace's directory is at least as new as at the last checkpoint.
 //!
-//! The log index in the state tells how old the state is as a whole; not that one folder of it came
-//! back from an older backup. Every flush and compaction gives a keyspace a higher version, and
-//! lsm-tree names the newest in the file `current`, in its first 8 bytes. The versions at a
-//! checkpoint are kept beside it.
+//! The log index in the state gives the age of the state as a whole. It does not reveal that one
+//! directory was restored from an older backup. Every flush and compaction increases a keyspace's
+//! version, and lsm-tree stores the newest version in the first 8 bytes of the file `current`. The
+//! versions at a checkpoint are stored beside the checkpoint.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,5 @@
-//! Copies for backups: a shard at one place of its log while it is written, and another shard of it.
+//! Tests backups: copying a shard at one log position during writes, and restoring a new shard from
+//! the copy.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

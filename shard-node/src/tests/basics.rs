@@ -1,4 +1,4 @@
-//! Rows go in, are seen by the right readers, and are there after a restart.
+//! Tests that rows are inserted, are visible to the right readers, and survive a restart.
 
 use std::{path::Path, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! A write that commits itself and is cancelled: it is taken back, or its outcome is waited for.
+//! Tests cancelling an autocommit write: it is rolled back, or its outcome is awaited.
 
 use std::{
     sync::{Arc, mpsc},

@@ -1,4 +1,4 @@
-//! Several sessions at once: nobody's change is lost, nobody reads half a transaction.
+//! Tests concurrent sessions: no update is lost, and no reader sees a partial transaction.
 
 use std::sync::{
     Arc,

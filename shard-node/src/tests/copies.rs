@@ -1,4 +1,4 @@
-//! Reference tables on two shards: whatever crashes at whatever moment, the copy becomes what the primary copy is.
+//! Tests reference tables on two shards: the copy converges to the primary copy after any crash.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Crashes at any moment: what was acknowledged is there, what was not is whole or absent, indexes agree with rows.
+//! Tests crashes at any moment: acknowledged commits survive, other commits are atomic, and indexes
+//! agree with rows.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! A replica whose disks forget what was not synced, for simulations of several.
+//! A replica whose disks lose unsynced data, for simulations of several replicas.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 

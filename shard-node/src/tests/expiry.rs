@@ -1,4 +1,5 @@
-//! Rows that expire: who reads decides by its own time, and the sweeper takes them away without getting in anybody's way.
+//! Tests TTL: each reader decides expiry by its own time, and the sweeper deletes rows without
+//! blocking other work.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Writes that the shard computes: updates by key, ON CONFLICT, CHECK; and tables cut into slots.
+//! Tests writes that the shard computes (updates by key, ON CONFLICT, CHECK), and tables divided
+//! into slots.
 
 use std::sync::Arc;
 

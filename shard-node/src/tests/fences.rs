@@ -1,4 +1,5 @@
-//! Fences: what was planned with an older version of a table or of a shard map is refused, and nothing else is.
+//! Tests that fences reject exactly the requests planned with an older version of a table or shard
+//! map.
 
 use std::sync::Arc;
 

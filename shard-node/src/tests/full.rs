@@ -1,6 +1,6 @@
-//! Disks that fill up: new rows are refused before, deletes are not, and what they give back is
-//! written again. Each disk is a small file system of the test's own; where none can be mounted,
-//! the tests say so and end.
+//! Tests full disks: new rows are rejected early, deletes are accepted, and the freed space is
+//! reused. Each disk is a small file system that the test mounts. If mounting fails, the tests
+//! report that and return.
 
 use std::{
     fs,

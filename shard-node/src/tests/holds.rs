@@ -1,4 +1,4 @@
-//! Holds: writers of what moves wait, for a moment; others do not notice.
+//! Tests holds: writers of moving rows wait briefly, and other writers are unaffected.
 
 use std::{
     sync::Arc,

@@ -1,4 +1,4 @@
-//! Indexes over expressions and over some rows alone follow their rows.
+//! Tests that expression indexes and partial indexes stay consistent with their rows.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Locks: who waits for whom, in which order, and who is told that it is hopeless.
+//! Tests locks: which transactions wait, in which order, and which fail.
 
 use std::{sync::Arc, time::Duration};
 

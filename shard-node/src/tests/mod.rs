@@ -1,4 +1,4 @@
-//! The shard through its facade: what a gateway can see of it.
+//! Tests of the shard through its facade, as a gateway uses it.
 
 mod backups;
 

@@ -1,4 +1,5 @@
-//! Random transactions against a map: what is committed, what each transaction sees, what fails.
+//! Checks random transactions against a map: committed data, each transaction's reads, and
+//! failures.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

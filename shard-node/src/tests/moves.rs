@@ -1,8 +1,10 @@
-//! A move between two shards, simulated: transactions, crashes, lost and doubled requests at every step.
+//! Simulates a move between two shards, with transactions, crashes, and lost and duplicated
+//! requests at every step.
 //!
-//! A small coordinator moves half of the slots there and back while clients read and write with maps that may be old. Whatever
-//! happens, each row is where the map says, once, and indexes and counts agree with the rows. A seed replays a run's decisions;
-//! threads and timeouts are real, so what they do in between may differ.
+//! A small coordinator moves half of the slots and moves them back, while clients read and write
+//! with possibly stale maps. Each row must exist exactly once, on the shard that the map assigns,
+//! and indexes and counts must agree with the rows. A seed replays a run's decisions. Threads and
+//! timeouts are real, so their interleaving may differ.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! The parts of a move one by one: whole tables, ranges, what the log keeps, what is damaged.
+//! Tests the parts of a move separately: whole tables, ranges, log retention and corruption.
 
 use std::{sync::Arc, time::Duration};
 

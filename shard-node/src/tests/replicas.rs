@@ -1,8 +1,7 @@
-//! Three replicas of a shard under faults: whatever is cut off, crashes or is promoted, no
-//! confirmed write is lost, and in the end all are equal.
+//! Tests three replicas under partitions, crashes and promotions: no acknowledged write is lost,
+//! and all replicas converge.
 //!
-//! A seed that failed runs again by `CORTEX_REPLICA_SEEDS=seed..seed+1` and the test over many
-//! seeds.
+//! To repeat a failed seed, run the many-seeds test with `CORTEX_REPLICA_SEEDS=seed..seed+1`.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 

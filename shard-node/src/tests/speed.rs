@@ -1,5 +1,5 @@
-//! Figures for whoever works on speed: `cargo test -p cortex-shard-node --lib speed -- --ignored --nocapture`. They assert
-//! nothing; compare before and after a change, with optimization.
+//! Microbenchmarks: `cargo test -p cortex-shard-node --lib speed -- --ignored --nocapture`. They
+//! assert nothing. Compare optimized builds before and after a change.
 
 use std::{
     sync::Arc,

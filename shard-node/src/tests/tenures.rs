@@ -1,4 +1,4 @@
-//! The gate, and the end of a leader's state in memory when it steps down.
+//! Tests the lease check, and that a leader's in-memory state is discarded when it steps down.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Nearest rows, against brute force over what the test knows.
+//! Checks nearest-neighbor searches against brute force over the test's own data.
 
 use std::{
     collections::BTreeMap,

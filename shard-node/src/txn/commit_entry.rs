@@ -1,4 +1,4 @@
-//! What a transaction leaves in the log: its rows, and what goes with them.
+//! Builds a transaction's log entry: its rows and the accompanying metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ use crate::{
 
 /// What a transaction leaves besides its rows.
 pub(super) struct Left {
-    /// The versions with which it has written.
+    /// The table and map versions that the transaction wrote with.
     pub used: SmallVec<[Used; 2]>,
     /// Fences that it raises, each with the highest version of all its statements.
     pub fences: BTreeMap<FenceKey, u64>,
-    /// Versions that bind others from now on, without being logged.
+    /// Minimum versions that apply to other transactions from now on, without being logged.
     pub versions: BTreeMap<FenceKey, u64>,
     pub copied: BTreeSet<StorageId>,
     pub follows: Option<Follows>,
@@ -30,7 +30,7 @@ pub(super) struct Left {
 }
 
 impl Left {
-    /// Takes it out of a transaction that commits.
+    /// Extracts the metadata from a committing transaction.
     pub fn by(txn: &Txn) -> Left {
         let mut state = txn.state.lock();
         let mut fences = BTreeMap::new();
@@ -63,13 +63,14 @@ impl CommitEntry<'_> {
         CommitEntry { linked, left, reached, sums: DeltaSum::default() }
     }
 
-    /// Before the first row: who follows reference tables finds its way by the links.
+    /// Writes the part before the first row: the link that followers of reference tables navigate
+    /// by.
     pub fn begin(&self, writer: &mut OpWriter) {
         self.linked.write(&self.left.copied, writer);
     }
 
-    /// One row or index entry. Who follows another shard has them as they are stored there,
-    /// versions included.
+    /// Writes one row or index entry. A follower of another shard has them as stored there,
+    /// including their versions.
     pub fn push(&self, writer: &mut OpWriter, write: &FinalWrite) {
         match self.left.follows {
             Some(_) => writer.push_stored(write.keyspace, &write.key, write.value.as_deref()),
@@ -77,7 +78,7 @@ impl CommitEntry<'_> {
         }
     }
 
-    /// Behind the last row.
+    /// Writes the part after the last row.
     pub fn end(&self, writer: &mut OpWriter) {
         fences::ops(&self.left.fences).for_each(|op| writer.put(&op));
         self.reached.iter().for_each(|op| writer.put(op));
@@ -86,7 +87,7 @@ impl CommitEntry<'_> {
         }
     }
 
-    /// Adds what a row changes of the numbers of rows and bytes.
+    /// Adds a write's effect on the row and byte counts.
     pub fn count(&mut self, write: &FinalWrite) {
         let size = |value: &Bytes| match self.left.follows {
             Some(_) => (write.key.len() + value.len()) as u64,

@@ -1,10 +1,11 @@
 //! Row and table locks, held to the end of the transaction. ROLLBACK TO SAVEPOINT releases the row
 //! locks that were taken after the savepoint.
 //!
-//! Lives here: who holds what, who waits, fairness, timeouts and deadlock detection. Not here: which locks a statement
-//! needs (`write`, `foreign_keys`). A row lock is on a key's bytes: row keys and the keys of unique index entries have
-//! different storage ids, so both fit in one space. Waiters are served in order; one that conflicts with nobody in front
-//! of it may pass. A request that closes a cycle in the wait-for graph is the deadlock's victim.
+//! This module tracks holders and waiters, and implements fairness, timeouts and deadlock
+//! detection. `write` and `foreign_keys` decide which locks a statement needs. A row lock covers a
+//! key's bytes. Row keys and keys of unique index entries have different storage IDs, so they share
+//! one lock space. Waiters are served in order, but a waiter that conflicts with no earlier waiter
+//! may pass. A request that closes a cycle in the wait-for graph is the deadlock victim.
 
 use std::{
     collections::VecDeque,
@@ -102,7 +103,7 @@ impl LockMode {
 /// How a lock was got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Granted {
-    /// Somebody else had it first, so what was read before may be old.
+    /// True if another transaction held the lock first, so earlier reads may be stale.
     pub has_waited: bool,
     /// A schema change of the table was committed while we waited.
     pub schema_changed: bool,

@@ -1,12 +1,11 @@
-//! Transactions in one shard, READ COMMITTED.
+//! Transactions in one shard, at READ COMMITTED.
 //!
-//! Lives here: what a transaction owns (`write_set`, its locks), what a reader sees (`snapshot`),
-//! and how a commit becomes durable and visible (`sequencer`). Not here: the rules of SQL writes
-//! (`write`).
+//! `write_set` and `locks` hold a transaction's state, `snapshot` defines what a reader sees, and
+//! `sequencer` makes a commit durable and visible. The rules of SQL writes are in `write`.
 //!
 //! ```text
-//!   statement ─► locks ─► newest published snapshot ∪ own writes ─► write set
-//!   commit    ─► sequencer: append ─► fdatasync (one for the group) ─► apply ─► publish ─► release locks ─► answer
+//!  statement ─► locks ─► newest published snapshot ∪ own writes ─► write set
+//!  commit    ─► sequencer: append ─► fdatasync (one for the group) ─► apply ─► publish ─► release locks ─► answer
 //! ```
 
 /// Entries of a commit.
@@ -48,7 +47,7 @@ use write_set::WriteSet;
 /// A transaction as one shard knows it.
 pub(crate) struct Txn {
     pub id: TxnId,
-    /// The tenure in which it began. Its locks protect nothing in any other.
+    /// The tenure in which the transaction began. Its locks are invalid in any other tenure.
     pub tenure: u64,
     pub writes: Arc<RwLock<WriteSet>>,
     pub state: Mutex<TxnState>,
@@ -56,33 +55,35 @@ pub(crate) struct Txn {
 
 #[derive(Default)]
 pub(crate) struct TxnState {
-    /// Tables of which it holds a lock, so that the next statement need not ask.
+    /// Tables on which the transaction holds a lock, so that later statements need not request it.
     pub tables: HashSet<Oid>,
     /// Row locks taken by table, until they escalate.
     pub row_locks: HashMap<Oid, usize>,
-    /// Tables that nobody else can write.
+    /// Tables that no other transaction can write.
     pub sole: HashSet<Oid>,
     /// Tables that it holds exclusively: it may be changing their schema.
     pub exclusive: HashSet<Oid>,
-    /// The oldest versions with which it has written: no fence may pass them before it commits.
+    /// The oldest versions that the transaction wrote with. No fence may pass them before it
+    /// commits.
     pub used: SmallVec<[Used; 2]>,
     /// Fences that it raises, each with the mark of its statement.
     pub fences: Vec<(u32, FenceKey, u64)>,
-    /// Versions of tables that it wrote while it held them exclusively. They bind others once it
-    /// commits, until a restart. Each has the mark of the first statement that wrote with it.
+    /// Versions of tables that the transaction wrote under an exclusive lock. After the commit they
+    /// apply to other transactions, until a restart. Each has the mark of the first statement that
+    /// wrote with it.
     pub versions: BTreeMap<(FenceKey, u64), u32>,
-    /// What the running statement still owes to foreign keys of a table that refers to itself.
+    /// The running statement's pending checks of self-referencing foreign keys.
     pub deferred: Option<crate::write::Deferred>,
-    /// What must be checked before the commit.
+    /// Deferred checks that must run before the commit.
     pub put_off: crate::write::PutOff,
     /// Storages of reference tables that it may have written, on their primary copy.
     pub copied: BTreeSet<StorageId>,
-    /// It applies what another shard's reference tables have become: its values are as stored,
-    /// their versions included.
+    /// Set if the transaction applies changes of another shard's reference tables. Its values are
+    /// in stored form, including their versions.
     pub follows: Option<Follows>,
-    /// It is a step of a move on its target.
+    /// Set if the transaction is a step of a move on the target shard.
     pub moving: Option<Step>,
-    /// It was committed or rolled back; a request that is still under way must not write.
+    /// True after commit or rollback. A request that is still running must not write.
     pub is_over: bool,
     pub commit: CommitStep,
 }
@@ -103,7 +104,7 @@ pub(crate) struct Follows {
     pub source: ShardId,
     pub from: LogIndex,
     pub to: LogIndex,
-    /// Which opening of the source wrote `to`.
+    /// The source's leader incarnation that wrote `to`.
     pub opening: u64,
 }
 

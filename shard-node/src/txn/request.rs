@@ -1,4 +1,4 @@
-//! What can be asked of the sequencer.
+//! Requests to the sequencer.
 
 use std::{collections::BTreeMap, sync::Arc};
 

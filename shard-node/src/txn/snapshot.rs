@@ -1,7 +1,8 @@
-//! What a reader sees: a published state and, inside a transaction, its own writes on top.
+//! A reader's view: a published state, overlaid with the transaction's own writes.
 //!
-//! Lives here: `Published` (made by the sequencer after each group), who may still read which (`Readers`), `ReadView` (one
-//! statement's view) and the merge of both in key order. Not here: SQL (`scan`) and leases (`shard`).
+//! The sequencer creates a `Published` after each group. `Readers` tracks which states are still
+//! read. `ReadView` is one statement's view, and merges the state and the write set in key order.
+//! SQL scans are in `scan`, and leases are in `shard`.
 
 use std::{
     collections::VecDeque,
@@ -33,7 +34,7 @@ const SCANNED_ROWS_PER_KEY: usize = 8;
 pub(crate) struct Published {
     pub snapshot: Arc<dyn StorageSnapshot>,
     pub applied: LogIndex,
-    /// Where the log is behind that entry.
+    /// The LSN after that entry.
     pub lsn: Lsn,
 }
 

@@ -1,12 +1,12 @@
-//! Sorted runs: the part of a big write set that is on disk until its commit.
+//! Sorted runs: the part of a large write set that stays on disk until commit.
 //!
-//! Lives here: writing a run, looking a key up in it, reading it in order. A run is private scratch, not a format: it
-//! dies with its transaction or, after a crash, with the next open. Its memory is one index entry per block and twelve
-//! bits per key.
+//! This module writes a run, looks up keys in it and reads it in order. A run is a private
+//! temporary file without a stable format. It is deleted when its transaction ends or, after a
+//! crash, at the next open. It keeps one index entry per block and twelve bits per key in memory.
 //!
 //! ```text
-//!   block:  [entry]...  [where each entry begins, u16]...  [their number, u16]
-//!   entry:  [keyspace u8][length u32][key][base][number of versions][version]...
+//!  block:  [entry]...  [offset of each entry, u16]...  [number of entries, u16]
+//!  entry:  [keyspace u8][length u32][key][base][number of versions][version]...
 //! ```
 
 use std::{

@@ -1,14 +1,16 @@
-//! The keys of a write set in order, quick where they come in order.
+//! The ordered map of a write set's keys, optimized for ascending inserts.
 //!
 //! ```text
-//!   tree (any order)            tail (ascending)
-//!   [ every key below ] ...  <  [ k1 < k2 < k3 ... ]  ◄── a greater key is pushed
+//!  tree (any order)            tail (ascending)
+//!  [ every key below ] ...  <  [ k1 < k2 < k3 ... ]  ◄── a greater key is pushed
 //! ```
 //!
-//! Loads, rewritten tables and keys from sequences bring each key above the last: it costs one comparison instead of a way
-//! down the tree. A key between those of the tail moves the tail into the tree, which each key goes through once at most.
+//! Bulk loads, table rewrites and sequence keys insert each key above the last. That costs one
+//! comparison instead of a tree descent. A key that falls inside the tail moves the tail into the
+//! tree, which happens at most once per key.
 //!
-//! Each index, and each slot of a hash table, has its own tree and tail, because keys often ascend within each of them.
+//! Each index, and each slot of a hash table, has its own tree and tail, because keys often ascend
+//! within each of them.
 
 use std::{collections::BTreeMap, ops::Bound};
 

@@ -1,16 +1,17 @@
-//! What a transaction has written in a shard and not committed: private, ordered, undoable.
+//! A transaction's uncommitted writes in a shard: private, ordered and undoable.
 //!
-//! Lives here: the set in memory, its pins (what an open snapshot sees of it), undo by mark, and the merge with sorted
-//! runs on disk (`spill`) once the set outgrows its budget. Not here: locks, constraints, and the commit itself.
+//! This module has the in-memory set, its pins (the part that an open snapshot sees), and undo by
+//! mark. Once the set outgrows its budget, it is merged with sorted runs on disk (`spill`). Locks,
+//! constraints and the commit are handled elsewhere.
 //!
 //! ```text
-//!   key ──► versions [(epoch, mark, value | deleted), ...]    newest last
-//!            │ epoch: counts pins; a reader pinned at p sees versions with epoch <= p
-//!            └ mark:  statement or savepoint; rollback_to(m) removes versions with mark >= m
+//!  key ──► versions [(epoch, mark, value | deleted), ...]    newest last
+//!           │ epoch: counts pins; a reader pinned at p sees versions with epoch <= p
+//!           └ mark:  statement or savepoint; rollback_to(m) removes versions with mark >= m
 //! ```
 //!
-//! Each key also remembers the size of what is committed under it, as its first writer saw it under the key's lock:
-//! the exact counts of `stats` come from there.
+//! Each key also records the size of its committed value, as its first writer saw it under the
+//! key's lock. The exact counts of `stats` are derived from these sizes.
 
 use std::{collections::VecDeque, ops::Bound, path::PathBuf, sync::Arc};
 
@@ -51,7 +52,7 @@ pub(crate) struct Version {
 /// One key's writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Written {
-    /// Stored size of what is committed; `None` if nothing is.
+    /// Stored size of the committed value, or `None` if there is none.
     pub base: Option<u64>,
     pub versions: SmallVec<[Version; 1]>,
 }

@@ -1,7 +1,8 @@
-//! Bulk work of DDL inside a transaction that holds its table: filling an index, rewriting a table.
+//! Bulk DDL work inside a transaction that has locked its table: building an index and rewriting a
+//! table.
 //!
-//! What they write belongs to the transaction like any other write, on fresh storage ids: a crash or a rollback leaves
-//! nothing. They spill like any big write set.
+//! The writes belong to the transaction like any others and use fresh storage IDs, so a crash or
+//! rollback leaves nothing. They spill like any large write set.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! What a row must satisfy by itself, and the wording of what it violates.
+//! Single-row constraints, and the messages for their violations.
 //!
-//! Lives here: generated columns, NOT NULL, CHECK, the columns a constraint watches, index entries of a row, and the details of errors in
-//! Postgres's words. Not here: looking for duplicates (`insert`, `update`).
+//! This module covers generated columns, NOT NULL, CHECK, the columns that a constraint depends on,
+//! a row's index entries, and error details in Postgres's wording. `insert` and `update` check for
+//! duplicates.
 
 use bytes::Bytes;
 use cortex_functions::{scalar, session::EvalContext};
@@ -222,8 +223,8 @@ pub(crate) struct IndexEntry {
     pub index: usize,
     pub key: Bytes,
     pub value: Bytes,
-    /// What is locked, so that no other transaction gives it to another row; `None` if any number
-    /// of rows may have it.
+    /// The key to lock, so that no other transaction gives the value to another row. `None` if
+    /// duplicates are allowed.
     pub claim: Option<Bytes>,
     is_unique: bool,
 }

@@ -1,12 +1,13 @@
-//! Constraints whose check is put off until COMMIT or SET CONSTRAINTS.
+//! Constraints whose check is deferred until COMMIT or SET CONSTRAINTS.
 //!
-//! Lives here: which constraints wait, and the check of foreign keys (UNIQUE: `distinct`). No list
-//! of rows is kept, however many there are: the write set has them. What was committed before fits
-//! together, so a foreign key holds if each row that the transaction wrote has its parent now, and
-//! no key that it took from a parent has children now. The locks are those of a check at once
-//! (`foreign_keys`): the parents of new children are locked and then looked for, and those that
-//! went are locked since. So of a transaction that commits a child and one that deletes its parent,
-//! one sees the other, in whatever order they come.
+//! This module tracks the deferred constraints and checks foreign keys; `distinct` checks UNIQUE.
+//! No list of rows is kept, because the write set has them. Committed data is consistent, so a
+//! foreign key holds under two conditions. Each row that the transaction wrote now has its parent,
+//! and no key that it removed from a parent now has children.
+//!
+//! Locking is the same as for an immediate check (`foreign_keys`). Parents of new children are
+//! locked and then looked up, and removed parents have been locked since their removal. So if one
+//! transaction commits a child and another deletes its parent, one sees the other, in either order.
 
 use std::{
     collections::{BTreeMap, HashSet},

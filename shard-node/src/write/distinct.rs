@@ -1,10 +1,10 @@
-//! UNIQUE constraints that are DEFERRABLE: two rows may be alike until the end of the statement, or
-//! until COMMIT.
+//! DEFERRABLE UNIQUE constraints: duplicates may exist until the end of the statement, or until
+//! COMMIT.
 //!
-//! Their indexes have an entry for each row, as those that are not unique. The values are locked as
-//! in a unique index, so that of two transactions that give the same one to a row, the second waits
-//! for the first and then sees its row. What rows became alike is looked for at the end of each
-//! request; with constraints that wait, when `deferred` checks them.
+//! Their indexes have one entry per row, like non-unique indexes. Values are locked as in a unique
+//! index. So if two transactions write the same value, the second waits for the first and then sees
+//! its row. Duplicates are checked at the end of each request, or, for deferred constraints, when
+//! `deferred` checks them.
 
 use std::sync::Arc;
 

@@ -1,8 +1,10 @@
-//! Rows that have expired and are still stored: nobody sees them, but they have keys and index entries.
+//! Deletes expired rows that are still stored. They are invisible, but still have keys and index
+//! entries.
 //!
-//! Lives here: deleting them when they stand in somebody's way, and when the sweeper finds them (`expiry::sweeper`). Like every
-//! deletion it happens in a transaction, under the row's lock, and takes the index entries along. Nobody refers to rows that expire, so
-//! foreign keys ask nothing.
+//! Such a row is deleted when it conflicts with a write, or when the sweeper finds it
+//! (`expiry::sweeper`). Like every deletion, this runs in a transaction under the row's lock and
+//! removes the index entries too. Foreign keys never reference rows with a TTL, so none are
+//! checked.
 
 use std::{sync::Arc, time::Duration};
 
@@ -162,11 +164,11 @@ enum Attempt {
 
 /// What became of rows that the sweeper had found.
 pub(crate) struct Swept {
-    /// So many were looked at, from the first one on.
+    /// The number of rows examined, counted from the first.
     pub n_seen: usize,
-    /// So many of these were deleted.
+    /// The number of examined rows that were deleted.
     pub n_rows: u64,
-    /// The earliest end of those that somebody had locked.
+    /// The earliest expiry time among the rows that other transactions had locked.
     pub left_micros: Option<i64>,
 }
 

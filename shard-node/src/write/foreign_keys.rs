@@ -1,10 +1,12 @@
-//! Foreign keys inside a shard: what a changed row asks of its parents, and what it does to its children.
+//! Foreign keys inside a shard: checks a changed row's parents, and applies actions to its
+//! children.
 //!
-//! Lives here: both sides, after the statement's own rows are written. A child locks its parent's row (`KeyShare`) and
-//! then looks for it; a parent that goes away or changes its key holds its own row's strongest lock and then looks for
-//! children. So neither can miss the other. Cascades are a work list, not recursion: each change they make is followed
-//! like the statement's own. NO ACTION is checked last, when the statement's net effect is known. Not here: what is checked
-//! later still (`deferred`).
+//! Both sides run after the statement's own rows are written. A child locks its parent's row
+//! (`KeyShare`) and then looks it up. A parent that is deleted or changes its key holds the
+//! strongest lock on its own row and then looks for children. So neither can miss the other.
+//! Cascades use a work list instead of recursion, and each cascaded change is processed like the
+//! statement's own. NO ACTION is checked last, when the statement's net effect is known. Deferred
+//! checks are in `deferred`.
 
 use std::{
     collections::{BTreeMap, HashSet, VecDeque},

@@ -1,7 +1,7 @@
 //! INSERT, with ON CONFLICT.
 //!
-//! A new row locks its primary key and its keys in unique indexes before it looks whether they are taken: of two
-//! transactions that insert the same key, the second waits for the first and then sees its row.
+//! A new row locks its primary key and its unique index keys before it checks for duplicates. If
+//! two transactions insert the same key, the second waits for the first and then sees its row.
 
 use std::sync::Arc;
 

@@ -1,12 +1,13 @@
-//! Writes: one request changes rows of one table, and everything that must follow from it.
+//! Writes: one request changes rows of one table and applies all consequences.
 //!
-//! Lives here: the frame of a request (transaction, table lock, undo on failure, commit). What all
-//! operations need of it is in `statement`, the operations are in `insert` and `update`, what rows
-//! must satisfy in `constraints` and `foreign_keys`, bulk work of DDL in `build`. Not here: waiting
-//! (`txn::locks`), durability (`txn::sequencer`).
+//! This file handles a request's transaction, table lock, undo on failure and commit. `statement`
+//! has the code shared by the operations in `insert` and `update`. Constraints are in `constraints`
+//! and `foreign_keys`, and bulk DDL work is in `build`. `txn::locks` handles waiting, and
+//! `txn::sequencer` durability.
 //!
-//! READ COMMITTED: locks first, then the newest published state. A row that is not what the statement saw makes the whole
-//! request undo itself and answer `Retry`; its locks stay, so that the second run meets no surprise.
+//! Under READ COMMITTED, a request takes its locks first and then reads the newest published state.
+//! If a row differs from what the statement saw, the whole request is undone and returns `Retry`.
+//! Its locks are kept, so those rows cannot change again before the retry.
 
 mod build;
 

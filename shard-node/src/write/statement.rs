@@ -1,5 +1,5 @@
-//! A running request: its transaction, the locks on its keys, and rows and index entries on their
-//! way into the write set.
+//! A running write request: its transaction, its key locks, and the rows and index entries that it
+//! adds to the write set.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -45,7 +45,7 @@ pub(super) struct Claim {
     pub table: Arc<TableDescriptor>,
     /// Position in `TableDescriptor::indexes`.
     pub index: usize,
-    /// What entries with this value begin with.
+    /// The key prefix of the entries with this value.
     pub columns: Bytes,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Undo<'a> {
     pub mark: u32,
     pub is_own: bool,
     pub is_armed: bool,
-    /// With which versions the transaction had written before.
+    /// The versions that the transaction had written with before.
     pub used: SmallVec<[Used; 2]>,
 }
 

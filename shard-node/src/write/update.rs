@@ -1,7 +1,7 @@
-//! UPDATE and DELETE: of rows that a query found, or of one row by its key.
+//! UPDATE and DELETE of rows that a query found, or of one row by its key.
 //!
-//! A set of updates first takes away what changes of the old rows and then adds the new ones, so that keys may be
-//! shifted within one statement.
+//! A set of updates first removes the changing parts of the old rows and then adds the new rows, so
+//! that keys can be shifted within one statement.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! Seeing to it that every node finds itself.
+//! Ensures that a search for each node's own vector finds that node.
 //!
-//! A node may be linked only from where a search for it does not pass. Here each is searched for, and one that is not found becomes
-//! a child, in the tree, of the nearest node that was: since the links of a child and its parent are never dropped, the next search
-//! meets it there. Builds look for all nodes, collections for the next ones in turn.
+//! A node may be linked only from nodes that a search for it does not visit. This module searches
+//! for each node. A node that is not found becomes a tree child of the nearest node that was found.
+//! Links between a child and its parent are never dropped, so the next search reaches it. A build
+//! checks all nodes, and each collection checks the next nodes in rotation.
 
 use std::sync::atomic::Ordering::*;
 

@@ -1,7 +1,12 @@
-//! Taking ended entries out of the graph: whoever led to them is led around them, and the slots are used again.
+//! Garbage collection: removes ended entries from the graph, reroutes the links to them, and reuses
+//! their slots.
 //!
-//! In four steps, each of which leaves a graph that can be searched: mark nodes as doomed, so that no new link leads there;
-//! give their children in the tree new parents; mend every list that names them; when nobody can know them any more, free them.
+//! There are four steps, and each leaves a searchable graph:
+//!
+//! 1. Mark the nodes as doomed, so that no new link points to them.
+//! 2. Give their children in the tree new parents.
+//! 3. Repair every neighbor list that contains them.
+//! 4. Free them once no thread can still refer to them.
 
 use std::{
     collections::{BTreeSet, HashSet},

@@ -1,7 +1,7 @@
-//! A search that can be continued: what was met and not given out stays in a heap.
+//! A resumable search. Entries that were visited but not returned stay in a heap.
 //!
-//! When the graph has nothing more, what was never met is scanned: so every entry comes once, whatever happened to the graph
-//! between two calls.
+//! When the graph is exhausted, the entries never visited are scanned. So every entry is returned
+//! once, however the graph changes between calls.
 
 use std::{cmp::Reverse, collections::BinaryHeap, sync::atomic::Ordering::*};
 

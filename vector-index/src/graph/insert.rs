@@ -1,4 +1,5 @@
-//! Linking a new node: neighbours by diversity, links back with the same pruning, and a parent in the tree.
+//! Links a new node: selects diverse neighbours, adds back links with the same pruning, and assigns
+//! a tree parent.
 
 use std::sync::atomic::Ordering::*;
 

@@ -1,4 +1,5 @@
-//! Our engine: a hierarchical navigable small world graph (Malkov and Yashunin) in flat arrays.
+//! The built-in engine: a hierarchical navigable small world graph (Malkov and Yashunin) in flat
+//! arrays.
 //!
 //! ```text
 //! layer 2        o───────────────o           few nodes, m links each
@@ -6,15 +7,18 @@
 //! layer 0  o─o─o─o─o─o─o─o─o─o─o─o─o─o─o     every node, 2·m links each
 //! ```
 //!
-//! `insert` links a node, `traverse` searches, `collect` takes ended entries out, `cursor` searches on. What differs from the paper:
+//! `insert` links a node, `traverse` searches, `collect` removes ended entries, and `cursor`
+//! resumes a search. Differences from the paper:
 //!
-//! - **A tree inside the lowest layer.** Each node has a parent that it names and that names it, and pruning never drops these
-//!   links. So every node can be reached from every other one, whatever was pruned.
-//! - **Twins.** An entry whose vector a node has already is chained to that node and takes no links, so that a thousand equal
-//!   vectors do not become a clique, and ties among them are broken by key.
-//! - **Levels by slot.** A node's level is a hash of its slot number, so a slot keeps its place in the upper layers for all its lives.
+//! - **A tree inside the lowest layer.** Each node and its parent link to each other, and pruning
+//!   never drops these links. So every node stays reachable from every other node.
+//! - **Twins.** An entry with the same vector as an existing node is chained to that node and has no
+//!   links. So a thousand equal vectors do not form a clique, and their ties are broken by key.
+//! - **Levels by slot.** A node's level is a hash of its slot number, so a reused slot keeps its
+//!   position in the upper layers.
 //!
-//! Links are atomics: searches read them without locks. Whoever changes a list holds the stripe lock of its node, one at a time.
+//! Links are atomics, which searches read without locks. A writer holds the stripe lock of the node
+//! whose list it changes, and only one such lock at a time.
 
 mod anchor;
 mod collect;

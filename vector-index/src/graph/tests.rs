@@ -1,4 +1,4 @@
-//! The shape of the graph: what searches rely on without looking.
+//! Tests the structural invariants of the graph that searches rely on.
 
 use std::collections::HashSet;
 

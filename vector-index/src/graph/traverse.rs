@@ -1,4 +1,5 @@
-//! Walks over the graph: greedy down the upper layers, then best first in the lowest one, with or without a filter.
+//! Graph traversal: greedy descent through the upper layers, then best-first search in the lowest
+//! layer, with or without a filter.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 

@@ -1,4 +1,5 @@
-//! Which nodes a search has seen: one mark per slot, cleared by counting up, and kept from search to search.
+//! The set of nodes that a search has visited: one mark per slot, cleared by incrementing a
+//! counter, and reused across searches.
 
 use parking_lot::Mutex;
 

@@ -1,8 +1,8 @@
-//! Distance kernels and the choice between them at run time.
+//! Distance kernels, selected at run time.
 //!
-//! Lives here: inner products and squared distances over padded slices, a portable form of each and SIMD forms
-//! for x86-64, and prefetching. Not here: norms, scales and what they mean (`quantize`, `store`).
-//! Every slice is padded with zeros to whole lines, so no kernel has a tail.
+//! This module has inner products and squared distances over padded slices, in portable and x86-64
+//! SIMD forms, and prefetching. Norms and scales are in `quantize` and `store`. Every slice is
+//! padded with zeros to whole cache lines, so no kernel needs a remainder loop.
 
 mod portable;
 #[cfg(target_arch = "x86_64")]
@@ -55,7 +55,7 @@ pub(crate) fn best() -> &'static Kernels {
     &BEST
 }
 
-/// Which kernels this machine runs, for logs and benchmarks.
+/// Returns the name of the kernels that this machine uses, for logs and benchmarks.
 #[must_use]
 pub fn kernel_name() -> &'static str {
     best().name

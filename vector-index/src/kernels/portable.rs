@@ -1,4 +1,4 @@
-//! Kernels in plain Rust. Sixteen sums side by side let the compiler use whatever vectors the target has.
+//! Kernels in plain Rust. Sixteen independent sums let the compiler vectorize for any target.
 
 use super::{F32_LANES, Kernels};
 use crate::quantize::fixed;

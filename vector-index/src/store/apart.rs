@@ -1,7 +1,7 @@
-//! Vectors of different lengths, kept beside the records: the sparse ones.
+//! Stores sparse vectors, which vary in length, outside the records.
 //!
-//! One is written once in the life of its slot, so that reading takes no lock; the end of a life
-//! takes all slots for itself.
+//! A vector is written once per use of its slot, so reads take no lock. Freeing a slot requires
+//! exclusive access to all slots.
 
 use std::sync::{
     OnceLock,

@@ -1,8 +1,9 @@
 //! Memory for vectors: cache lines that may be written while others are read.
 //!
-//! Everything is made of atomics, so writing is safe code. Reading by SIMD needs plain slices; that cast is the
-//! one promise of this module. The protocol that keeps it: a payload is written only while its slot is unpublished,
-//! that is, fresh, or taken back after every search that could know it has ended (`Store::allocate`, `collect`).
+//! The memory consists of atomics, so writing is safe code. SIMD reads need plain slices, and that
+//! cast is the module's only unsafe assumption. It is sound because a payload is written only while
+//! its slot is unpublished. Such a slot is fresh, or was reclaimed after every search that could
+//! refer to it had ended (`Store::allocate`, `collect`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,13 +1,14 @@
-//! Entries of an index whatever finds them: slots, keys, versions of a key, and who sees which.
+//! The entries of an index, independent of the engine: slots, keys, versions and visibility.
 //!
-//! Lives here: placing and ending entries and handing out slots. Scans over them are in `flat`, links in `graph`.
+//! This module inserts and ends entries and allocates slots. Scans are in `flat`, and links are in
+//! `graph`.
 //!
-//! An entry is one version of a point: it is seen by readers at log index `s` with `from <= s < to`. What a log says
-//! twice is done once: an event that is not newer than the newest of its key changes nothing, so a log tail may be
-//! replayed over a snapshot that holds some of it already.
+//! An entry is one version of a point. It is visible to readers at log index `s` with `from <= s <
+//! to`. Events are idempotent: an event that is not newer than its key's newest event changes
+//! nothing. So a log tail may be replayed over a snapshot that already holds part of it.
 //!
-//! Locks: whoever knows ids holds the shared side of `slots`, so taking the other side for a moment waits for all who
-//! might know an id that is out of use. The order is `slots`, `keys`, then the others.
+//! A thread that uses slot IDs holds `slots` shared. So briefly locking `slots` exclusively waits
+//! for all threads that might hold a retired ID. Lock order: `slots`, `keys`, then the others.
 
 mod apart;
 pub(crate) mod lines;

@@ -1,14 +1,16 @@
-//! The arena: slots of a fixed size in chunks, each with a record, what codes leave out of the vector, and links.
+//! The arena: chunks of fixed-size slots. Each slot has a record, the part of the vector that codes
+//! omit, and links.
 //!
 //! ```text
 //! record   payload (codes, values or bits), padded to 32 bytes; sparse vectors are kept `apart`
 //!          key · from · to · (factor, norm²) · (residual, Σ codes) · (twin, kind)      six words
-//! exact    only if the payload is codes: rests of 16 bits (see `quantize`), or halves
+//! exact    only if the payload is codes: 16-bit remainders (see `quantize`), or halves
 //! links    2·m ids of the lowest layer, ended by NONE
 //! upper    blocks of m ids, one for each layer above
 //! ```
 //!
-//! A record lies on whole cache lines and is all that a traversal reads of a node. Memory grows by a chunk and never moves.
+//! A record occupies whole cache lines, and a traversal reads nothing else of a node. Memory grows
+//! one chunk at a time and never moves.
 
 mod ranks;
 

@@ -1,4 +1,5 @@
-//! Searches while others insert, remove and collect: never an error, a key twice, or an entry its reader must not see.
+//! Tests searches during concurrent inserts, removals and collections: no errors, duplicate keys or
+//! invisible entries.
 
 use std::{
     collections::HashSet,

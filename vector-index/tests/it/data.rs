@@ -1,4 +1,5 @@
-//! Vectors to test with: the real ones beside the repository where they are there, else clustered ones of the same shape.
+//! Test vectors: the real data set beside the repository if it exists, otherwise clustered vectors
+//! of the same shape.
 
 #![allow(dead_code, reason = "each of the two users needs its part")]
 

@@ -1,4 +1,4 @@
-//! How much graphs find whose vectors have no codes: sparse ones, bits, and sums of differences.
+//! Tests the recall of graphs without codes: sparse vectors, bit vectors and L1 distance.
 
 use cortex_vector_index::{Element, Options, Point, Quantization, Request, VectorIndex, build};
 

@@ -1,4 +1,5 @@
-//! The crate through its facade: against brute force, on real data, under threads, and with damaged bytes.
+//! Tests of the public API: against brute force, on real data, with concurrency, and with corrupt
+//! input.
 
 mod concurrent;
 mod data;

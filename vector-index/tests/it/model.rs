@@ -1,4 +1,5 @@
-//! Random inserts, updates, removals, collections, snapshots and reopening, compared with a list of what happened.
+//! Checks random inserts, updates, removals, collections, snapshots and reopens against a list of
+//! the events.
 
 use std::collections::HashSet;
 

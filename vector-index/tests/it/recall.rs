@@ -1,4 +1,5 @@
-//! How much the graph finds, on real data if it is there: at defaults, with filters, and every point itself.
+//! Tests the graph's recall, on real data if available: with defaults, with filters, and for each
+//! point's own vector.
 
 use std::collections::HashSet;
 

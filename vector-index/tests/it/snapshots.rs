@@ -1,4 +1,5 @@
-//! Snapshots: bytes that are damaged anywhere are refused, and a log tail may be applied twice.
+//! Tests that snapshots with damage anywhere are rejected, and that a log tail may be applied
+//! twice.
 
 use cortex_vector_index::{
     Engine, Error, Metric, Options, Request, Vector, VectorIndex, create, open,

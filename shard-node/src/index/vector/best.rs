@@ -1,4 +1,4 @@
-//! The nearest rows of one query, while they are being found.
+//! Collects the nearest rows of one query during a search.
 
 use std::{cmp::Ordering, collections::BinaryHeap};
 

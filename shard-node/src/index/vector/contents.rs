@@ -1,4 +1,4 @@
-//! What an index has taken in: row versions by number, and the graph over these numbers.
+//! The contents of a vector index: numbered row versions, and the graph over these numbers.
 
 use std::sync::{Arc, atomic::AtomicBool};
 
@@ -20,7 +20,7 @@ const NUMBERS_PER_ROW_MAX: usize = 3;
 pub(super) struct Contents {
     pub rows: RowVersions,
     pub graph: Arc<dyn VectorIndex>,
-    /// Whether a row that the index would have was ever seen without a vector.
+    /// True if a row that belongs in the index was ever seen without a vector.
     pub lacks_vectors: AtomicBool,
 }
 

@@ -1,12 +1,13 @@
-//! What changed in a table and is not in its index yet, by row key alone.
+//! The keys of the rows that changed in a table and are not in its vector index yet.
 //!
-//! A search reads these rows itself, on its own view. So it is right whatever the index has taken in, and the sequencer, which
-//! tells of every change, does no more than append a key. Two kinds of rows are looked at so:
+//! A search reads these rows directly from its own view. So its result is correct however far the
+//! index lags, and the sequencer only appends a key for each change. Two kinds of rows are read
+//! directly:
 //!
 //! ```text
-//!   log index     10      20      30      40
-//!   row a          *───────────────────────►    changed at 10, not taken in: readers from 10 on
-//!   row b                  *───────*            changed at 20 and 30, taken in as of 30: readers from 20 to below 30
+//!  log index     10      20      30      40
+//!  row a          *───────────────────────►    changed at 10, not indexed: readers from 10 on
+//!  row b                  *───────*            changed at 20 and 30, indexed as of 30: readers from 20 to below 30
 //! ```
 
 use std::collections::{HashMap, VecDeque};

@@ -1,4 +1,5 @@
-//! Distances to the query vectors of a request, by the kernels behind the SQL operators: the same bits as `SELECT e <=> $1`.
+//! Computes distances to a request's query vectors with the kernels of the SQL operators. The
+//! results are bit-identical to `SELECT e <=> $1`.
 
 use cortex_functions::distance::{Distance, To, hamming, jaccard, sparse};
 use cortex_shard_api::{

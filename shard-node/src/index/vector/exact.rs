@@ -1,4 +1,4 @@
-//! The exact answer: every row of the table is looked at, once for all queries of the request.
+//! Exact search: scans every row of the table, once for all queries of the request.
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
-//! From the sequencer to the indexes: which rows a group of entries changes.
+//! Passes the rows that a group of entries changes from the sequencer to the vector indexes.
 //!
-//! A group that changes nothing in tables with vector indexes costs a lookup for each of its changes, and nothing at all while the
-//! shard has no vector index.
+//! A group that changes no table with a vector index costs one lookup per change. It costs nothing
+//! while the shard has no vector index.
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! One vector index of a shard: what it has taken in, what it lacks, and what searches and its worker share of it.
+//! One vector index of a shard: its contents, its pending changes, and the state shared by searches
+//! and its worker.
 
 use std::{
     sync::{
@@ -30,7 +31,7 @@ pub(super) struct IndexId {
 /// What searches use.
 pub(super) struct Built {
     pub contents: Contents,
-    /// Readers from before find something else in it than they should.
+    /// Readers of earlier log indexes must not use these contents: they would get wrong results.
     pub since: LogIndex,
 }
 
@@ -38,7 +39,7 @@ pub(super) struct Built {
 #[derive(Default)]
 pub(super) struct Progress {
     pub is_linking: AtomicBool,
-    /// Rows that a build has gone through, and those that were linked since the shard was opened.
+    /// Rows that a build has processed, and rows linked since the shard was opened.
     pub rows_done: AtomicU64,
     pub rows_linked: AtomicU64,
     /// Rows linked since the graph settled.
@@ -49,25 +50,26 @@ pub(super) struct Index {
     pub id: IndexId,
     pub shard: ShardId,
     pub spec: Arc<VectorIndexSpec>,
-    /// In its newest version that anybody has named.
+    /// The newest version of the table that any request has supplied.
     pub table: ArcSwap<TableDescriptor>,
     pub options: Options,
-    /// The version of the table that rows here were written with, if nobody has named it yet: the index waits for it.
+    /// The table version that stored rows were written with, if no request has supplied it yet. The
+    /// index waits for that version.
     pub table_needed: AtomicU32,
     pub delta: Delta,
     pub built: ArcSwapOption<Built>,
     pub progress: Progress,
-    /// Why it cannot be made; searches are exact then.
+    /// The reason why the index cannot be built. Searches are exact in that case.
     pub failure: Mutex<Option<ShardError>>,
-    /// It takes in no rows, for there is no memory for them.
+    /// True while indexing is paused for lack of memory.
     pub is_held: AtomicBool,
-    /// Memory that there must be before it is tried again.
+    /// The memory that must be available before the next attempt.
     pub bytes_wanted: AtomicUsize,
     is_gone: AtomicBool,
     pub turn: Turn,
-    /// Entries that ended up to here are collected.
+    /// Entries that ended up to this log index have been garbage-collected.
     pub collected: AtomicU64,
-    /// Changes taken in since it was saved.
+    /// The number of changes indexed since the index was last saved.
     pub unsaved: AtomicU64,
     pub saved_at: Mutex<Option<Instant>>,
 }

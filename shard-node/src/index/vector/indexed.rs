@@ -1,8 +1,10 @@
-//! The answer by way of an index: what the graph finds, the rows that it does not have yet, and the transaction's own.
+//! Indexed search: combines the graph's results, the rows not yet indexed, and the transaction's
+//! own writes.
 //!
-//! The graph gives candidates. What counts is the row as the reader sees it: its distance is computed from it, and a candidate whose
-//! row has changed since, as the reader sees it, is left out, for such rows are looked at by themselves. When that, or a filter that
-//! only rows can decide, leaves fewer than were wanted, the search goes on where it was, and in the end compares all rows.
+//! The graph returns candidates. Distances are computed from each row as the reader sees it. A
+//! candidate whose row has since changed for that reader is skipped, because changed rows are read
+//! directly. This, or a filter that needs the stored rows, can leave fewer rows than requested. The
+//! search then resumes, and finally compares all rows.
 
 use std::{
     collections::HashSet,

@@ -1,7 +1,8 @@
-//! Taking rows into an index: all that a state has, or what changed since.
+//! Adds rows to a vector index: all rows of a state, or the changes since that state.
 //!
-//! One thread at a time does this for an index; searches go on meanwhile and see what they should, because every entry says from
-//! which log index to which it is seen, and `delta` says which rows they look at themselves.
+//! One thread at a time does this for an index. Concurrent searches remain correct: every entry
+//! records the range of log indexes in which it is visible, and `delta` lists the rows that
+//! searches read directly.
 
 use std::{
     sync::{

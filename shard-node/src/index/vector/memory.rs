@@ -1,4 +1,5 @@
-//! How much memory vector indexes may take: the process as a whole leaves a part of the machine to others.
+//! The memory limit for vector indexes: the process as a whole leaves part of the machine's memory
+//! to other programs.
 
 use cortex_limits::{machine, process};
 use cortex_shard_api::ShardError;
@@ -9,7 +10,7 @@ const PERCENT_MAX: usize = 80;
 /// What the indexes of a shard ask before they grow.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// As if there were none left.
+    /// Simulates exhausted memory.
     #[cfg(test)]
     pub is_full: std::sync::atomic::AtomicBool,
 }

@@ -1,17 +1,19 @@
-//! Nearest rows, and the vector indexes that find them.
+//! Nearest-neighbor search and the vector indexes that speed it up.
 //!
-//! An index holds nothing that the rows do not say: it is no part of the log, and writers do nothing for it. The shard makes it from a
-//! state of the table and follows what the sequencer applies. Any search is right at any time; what varies is how long it takes.
+//! An index is derived entirely from the rows: it is not logged, and writers do no work for it. The
+//! shard builds it from a state of the table and then follows the changes that the sequencer
+//! applies. A search is correct at any time; only its duration varies.
 //!
 //! ```text
-//!   sequencer ──keys of changed rows──► delta ◄──reads the same rows itself── search ──► graph (crate vector-index)
-//!   (feed)                                │                                     │  ▲
-//!                                         ▼                                     ▼  │ numbers that match a filter
-//!   worker (upkeep) ──reads rows, links them──► contents: graph over numbers  +  rows: number ↔ key, columns for filters
+//!  sequencer ──keys of changed rows──► delta ◄──reads the same rows itself── search ──► graph (crate vector-index)
+//!  (feed)                                │                                     │  ▲
+//!                                        ▼                                     ▼  │ numbers that match a filter
+//!  worker (upkeep) ──reads rows, links them──► contents: graph over numbers  +  rows: number ↔ key, columns for filters
 //! ```
 //!
-//! A search is exact, over all rows, while there is no index, while it lacks too much, and for readers from before its time. Not here:
-//! how a graph works, and distances (crate `functions`).
+//! A search scans all rows exactly while there is no index, while the index lags too far, and for
+//! readers older than the index. The graph is in the crate `vector-index`, and distances are in the
+//! crate `functions`.
 
 /// Rows by number: keys, versions, and columns for filters.
 mod rows;

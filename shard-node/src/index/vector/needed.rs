@@ -1,4 +1,4 @@
-//! Rows with the columns that some expressions read, and nothing else decoded.
+//! Decodes only the columns of a row that given expressions read.
 
 use std::sync::Arc;
 

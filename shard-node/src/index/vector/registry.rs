@@ -1,4 +1,5 @@
-//! The vector indexes of a shard: which there are, whom the sequencer tells, and their threads.
+//! The registry of a shard's vector indexes, of those that the sequencer notifies, and of their
+//! threads.
 
 use std::{
     collections::HashMap,

@@ -1,6 +1,8 @@
-//! Snapshot files of vector indexes, so that a start does not link everything anew. Format: docs/format/vector-snapshot.md.
+//! Snapshot files of vector indexes, which avoid a full rebuild at startup. Format:
+//! docs/format/vector-snapshot.md.
 //!
-//! A file may be of any moment, or missing: rows say what is to be taken in since. What cannot be read is reported and made anew.
+//! A file may be of any age, or missing: the rows determine what must be indexed since. An
+//! unreadable file is reported, and the index is rebuilt.
 
 use std::{
     collections::HashSet,

@@ -1,6 +1,8 @@
-//! What a request for the nearest rows asks of a single row: whether it counts, and how far it is from each query.
+//! Evaluates one row for a nearest-neighbor request: whether it matches, and its distance to each
+//! query.
 //!
-//! Everything that finds rows, by scanning or by an index, judges them here, so an answer does not depend on how it was found.
+//! Scans and indexed searches both evaluate rows here, so a result does not depend on the execution
+//! path.
 
 use std::{borrow::Cow, ops::Range, sync::Arc};
 
@@ -39,7 +41,7 @@ pub(super) struct Found<'a> {
     pub best: Vec<Best>,
     /// Rows that passed the filter of each query.
     pub passed: Vec<u64>,
-    /// Whether one of these has no vector.
+    /// For each query, whether a row that passed the filter has no vector.
     pub lacks_vector: Vec<bool>,
     pub budget: Budget,
 }

@@ -1,4 +1,4 @@
-//! Whose turn an index is: it waits for a worker once at the most, and one worker at a time has it.
+//! Scheduling state of an index: it is queued at most once, and one worker at a time processes it.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 

@@ -1,5 +1,5 @@
-//! What a worker does for an index, one thing after the other: open or build it, take in what changed, collect what nobody sees any
-//! more, build it anew when most of it is gone, and save it.
+//! A worker's steps for one index, in order: open or build it, index the changes, collect invisible
+//! entries, rebuild it when most entries are deleted, and save it.
 
 use std::{
     sync::{Arc, atomic::Ordering},

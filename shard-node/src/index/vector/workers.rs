@@ -1,4 +1,5 @@
-//! Threads that look after the vector indexes of a shard, and how many may link at a time in the whole process.
+//! The threads that maintain a shard's vector indexes, and the process-wide limit on concurrent
+//! linking.
 
 use std::{
     num::NonZero,

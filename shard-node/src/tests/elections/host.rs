@@ -1,5 +1,5 @@
-//! A process with a replica, and what it does with it. The gateway's `roles::replicas` is what it
-//! stands for: the same calls in the same order, a step in each round of the world.
+//! A model of a process that holds a replica. It stands in for the gateway's `process::replicas`:
+//! the same calls in the same order, one step per simulation round.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 

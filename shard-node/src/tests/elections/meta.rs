@@ -1,5 +1,5 @@
-//! What the meta shard says of a shard, small: who holds it, who votes, and who leads in which
-//! term. The gateway's `cluster::held` is what it stands for.
+//! A small model of the meta shard's record of a shard: its replicas, voters, leader and term. It
+//! stands in for the `cluster` crate's `held`.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 

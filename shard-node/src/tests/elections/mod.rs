@@ -1,14 +1,14 @@
-//! Replicas that elect their leader, under faults: no write that was answered is lost or there
-//! twice, no read is stale, at no moment two of them answer reads, and in the end all are equal.
+//! Tests leader election under faults. No acknowledged write is lost or duplicated, no read is
+//! stale, two replicas never serve reads at once, and all replicas converge.
 //!
-//! Every replica is the production shard on disks that forget. Around it stands a small model of
-//! what the processes do with it (`host`), and of the meta shard (`meta`). The network and the
-//! disks are simulated, and so is time: whoever waits for an answer, for a disk or for a vote waits
-//! until the world's clock has moved on, and nobody sleeps.
+//! Every replica is the production shard on disks that lose unsynced data. Small models stand in
+//! for the processes (`host`) and the meta shard (`meta`). The network, the disks and time are
+//! simulated. A wait for a reply, a disk or a vote lasts until the simulated clock advances, and no
+//! thread sleeps.
 //!
-//! A seed chooses the events (`plan`). Threads of the shards run beside them, so that two runs of a
-//! seed differ a little. `CORTEX_REPLICA_SEEDS=seed..seed+1` and the test over many seeds run one
-//! again.
+//! A seed chooses the events (`plan`). The shards' threads run concurrently, so two runs of a seed
+//! differ a little. To repeat a seed, run the many-seeds test with
+//! `CORTEX_REPLICA_SEEDS=seed..seed+1`.
 
 mod host;
 

@@ -1,4 +1,4 @@
-//! The network between processes, and the time that passes: messages are lost, late, or come twice.
+//! The simulated network and time: messages are lost, delayed or duplicated.
 
 use std::{
     fmt,

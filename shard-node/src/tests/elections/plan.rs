@@ -1,5 +1,5 @@
-//! What a seed chooses: nothing here depends on what has happened, so the same seed chooses the
-//! same.
+//! The events that a seed chooses. They do not depend on the run, so a seed always chooses the same
+//! events.
 
 use rand::{Rng, rngs::StdRng, seq::SliceRandom};
 

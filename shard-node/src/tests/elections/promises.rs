@@ -1,4 +1,5 @@
-//! What a leader may count on, one rule at a time, where the simulation meets it only by chance.
+//! Tests each guarantee that a leader relies on, in cases that the simulation reaches only by
+//! chance.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! How near entries are: to a vector that is searched for, and to one another.
+//! Computes distances from entries to a query vector, and between entries.
 
 use super::{Payload, Slots, plain_f32, plain_i8, plain_u16};
 use crate::{

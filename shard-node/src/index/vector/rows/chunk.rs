@@ -1,4 +1,5 @@
-//! A run of `CHUNK_ROWS` numbers: whole ones, which only ever lose rows, and the one that grows.
+//! Chunks of `CHUNK_ROWS` row numbers: full chunks, which only lose rows, and the growing last
+//! chunk.
 
 use std::sync::Arc;
 
@@ -44,7 +45,7 @@ impl Chunk {
         self.ended.write().push((row as u16, at));
     }
 
-    /// Puts the rows in that a reader sees.
+    /// Sets the bits of the rows that a reader at `at` sees.
     pub fn select_visible(&self, at: u64, selected: &mut [u64]) {
         if self.since.last() <= at {
             numbers::fill(selected, self.keys.len());
@@ -77,7 +78,7 @@ impl Tail {
         self.ended.push((row as u16, at));
     }
 
-    /// As `Chunk::select_visible`.
+    /// Sets the bits of the visible rows, like `Chunk::select_visible`.
     pub fn select_visible(&self, at: u64, selected: &mut [u64]) {
         if self.newest <= at {
             numbers::fill(selected, self.since.len());
@@ -88,7 +89,7 @@ impl Tail {
         remove_ended(&self.ended, at, selected);
     }
 
-    /// Yields the chunk once it is whole, and starts the next.
+    /// Returns the chunk once it is full, and starts the next chunk.
     pub fn take_whole(&mut self) -> Option<Chunk> {
         if self.keys.len() < CHUNK_ROWS {
             return None;

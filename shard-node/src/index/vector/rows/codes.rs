@@ -1,7 +1,9 @@
-//! Texts, numerics and uuids of a whole chunk as codes: the distinct values in order, and for each row the place of its own.
+//! Dictionary encoding of a full chunk's text, numeric and uuid columns: the sorted distinct
+//! values, and a code per row.
 //!
-//! So a comparison with a constant is a look-up and a scan over 16-bit numbers, and any other condition on one column is asked once of each
-//! value. It is an Arrow dictionary whose values are sorted by their bytes, which is how Postgres orders these types.
+//! A comparison with a constant becomes a lookup and a scan over 16-bit codes. Any other condition
+//! on one column is evaluated once per distinct value. The encoding is an Arrow dictionary whose
+//! values are sorted by their bytes, which is how Postgres orders these types.
 
 use std::sync::Arc;
 
@@ -23,7 +25,7 @@ pub(super) struct Codes<'a>(&'a DictionaryArray<UInt16Type>);
 pub(super) struct Bound {
     pub operator: Operator,
     pub constant: Box<[u8]>,
-    /// Bytes at the end of each value that are no part of it: the display scale of numerics.
+    /// Trailing bytes of each value that comparisons ignore: the display scale of numerics.
     pub ignored: usize,
 }
 
@@ -78,7 +80,7 @@ impl<'a> Codes<'a> {
         self.0.values()
     }
 
-    /// Rows whose value is within the bound; NULL never is.
+    /// Returns the rows whose value is within the bound. NULL never is.
     pub fn within(&self, bound: &Bound) -> BooleanBuffer {
         let n_values = self.values().len();
         let first = |is_before: fn(&[u8], &[u8]) -> bool| {
@@ -109,7 +111,7 @@ impl<'a> Codes<'a> {
         self.rows(|code| (code.wrapping_sub(from) < len) == is_inside, false)
     }
 
-    /// Rows whose value is among these; `null` says whether NULL is.
+    /// Returns the rows whose value is selected in `values`. `null` selects NULL.
     pub fn among(&self, values: &BooleanBuffer, null: bool) -> BooleanBuffer {
         // Rows with NULL have code 0, even if there is no value.
         let holds = values.iter().chain([false]).collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! The small columns of some rows, in the order of their numbers.
+//! The small columns of a set of rows, ordered by row number.
 
 use std::sync::Arc;
 
@@ -87,12 +87,13 @@ impl Columns {
         Columns { len, arrays: Some((0..n_columns).map(column).collect()) }
     }
 
-    /// The rows of all parts, one part after the other.
+    /// Concatenates the rows of all parts.
     pub fn joined(parts: &[Columns]) -> Columns {
         Columns::combined(parts, parts.iter().map(Columns::len).sum(), concat)
     }
 
-    /// Rows of the parts in a new order: each by its part and its place there. `None` is a row that nobody will see.
+    /// Reorders the rows of the parts. Each row is given by its part and its offset in that part.
+    /// `None` is a row that no reader will see.
     pub fn arranged(parts: &[Columns], rows: &[Option<(usize, usize)>]) -> Columns {
         let mut used = rows.iter().flatten().map(|(part, _)| *part).collect::<Vec<_>>();
         used.sort_unstable();
@@ -109,7 +110,8 @@ impl Columns {
         })
     }
 
-    /// For a whole chunk, whose rows are read from now on and no longer copied.
+    /// Returns the encoded form for a full chunk, whose rows are from now on read and no longer
+    /// copied.
     pub fn encoded(&self) -> Columns {
         self.map(codes::encode)
     }
@@ -148,7 +150,7 @@ impl Columns {
         }
     }
 
-    /// Adds columns that the table got after these rows were written.
+    /// Adds the columns that were added to the table after these rows were written.
     pub fn widen(&mut self, table: &TableDescriptor) {
         let Some(arrays) = &mut self.arrays else { return };
         let newer = table.columns.iter().skip(arrays.len());
@@ -217,14 +219,14 @@ impl ColumnsBuilder {
         }
     }
 
-    /// Continues with rows that are columns already.
+    /// Continues from rows that are already in columnar form.
     pub fn start_with(&mut self, part: Columns) {
         if part.len > 0 {
             self.parts.push(part);
         }
     }
 
-    /// From now on rows may be of this newer version of the table.
+    /// Accepts rows of this newer version of the table from now on.
     pub fn alter(&mut self, table: &Arc<TableDescriptor>) {
         self.flush();
         let given_up = |position: &usize| {
@@ -251,18 +253,18 @@ impl ColumnsBuilder {
         }
     }
 
-    /// Appends a row whose columns nobody has.
+    /// Appends a row whose column values are unknown.
     pub fn push_unknown(&mut self) {
         self.is_broken = true;
         self.pending += 1;
     }
 
-    /// Whether rows wait.
+    /// Returns true if rows are waiting for `flush`.
     pub fn is_pending(&self) -> bool {
         self.pending > 0
     }
 
-    /// All rows so far; none may be pending.
+    /// Returns all rows so far. No row may be pending.
     pub fn parts(&self) -> &[Columns] {
         debug_assert!(!self.is_pending(), "flush first");
         &self.parts
@@ -272,7 +274,7 @@ impl ColumnsBuilder {
         self.parts.iter().map(Columns::memory_bytes).sum()
     }
 
-    /// Makes columns of the rows that wait.
+    /// Converts the pending rows to columns.
     pub fn flush(&mut self) {
         let len = std::mem::take(&mut self.pending);
         if len == 0 {
@@ -303,7 +305,7 @@ impl ColumnsBuilder {
         self.trim_last();
     }
 
-    /// Yields all rows as one part, encoded, and starts anew.
+    /// Returns all rows as one encoded part, and resets the builder.
     pub fn finish(&mut self) -> Columns {
         self.flush();
         let parts = std::mem::take(&mut self.parts);

@@ -1,8 +1,9 @@
-//! A query's filter over columns: its conditions, compiled for this query's parameters.
+//! A query's filter over columns: its conditions, compiled for the query's parameters.
 //!
-//! What stands between ANDs is decided one by one, and each condition only looks at rows that those before it left. So a condition that
-//! columns cannot decide leaves a few rows to be read instead of all, and one that fails on some rows (a division by zero) need not be
-//! asked about them. Conditions that cannot fail come first.
+//! Conjuncts are evaluated one by one, each only on the rows that the earlier conjuncts left. So a
+//! condition that the columns cannot decide requires reading only a few rows. A condition that
+//! fails on some rows (division by zero) is not evaluated on rows that are already excluded.
+//! Conditions that cannot fail come first.
 
 use std::{
     cell::RefCell,
@@ -123,8 +124,8 @@ impl Filter {
         }
     }
 
-    /// Takes rows out that do not match; `columns` has those from the bit `start` on. Says whether all that are left match: if not,
-    /// each of them is to be read and tested.
+    /// Removes the rows that do not match. `columns` holds the rows from bit `start` on. Returns
+    /// true if all remaining rows match; otherwise the caller must read and test each of them.
     pub fn retain(&self, columns: &Columns, start: usize, selected: &mut [u64]) -> bool {
         let mut failed = self.conditions.iter().collect::<Vec<_>>();
         failed.retain(|condition| condition.retain(columns, start, selected).is_none());

@@ -1,4 +1,4 @@
-//! Row keys and versions in the order of their numbers, packed.
+//! Packed row keys and versions, ordered by row number.
 
 /// Byte strings, one after the other; nothing is kept beside them as long as all have the same length, as most keys have.
 #[derive(Clone, Debug, Default)]

@@ -1,23 +1,27 @@
-//! Rows behind a vector index: the number of each row version, its key, when it was there, and its small columns.
+//! The rows of a vector index: each row version's number, key, visibility range and small columns.
 //!
 //! ```text
-//!  number      0 ............ 8191   8192 ........ 16383   16384 ...
-//!            ┌──────────────────────┬─────────────────────┬───────────┐
-//!  keys      │ slot, primary key    │                     │           │   key ──hash──► number
-//!  since     │ log index            │                     │   grows   │   seen from here ..
-//!  ended     │ (row, log index) ... │                     │           │   .. to here
-//!  columns   │ Arrow, immutable     │                     │           │   filters run over these
-//!            └──────────────────────┴─────────────────────┴───────────┘
+//! number      0 ............ 8191   8192 ........ 16383   16384 ...
+//!           ┌──────────────────────┬─────────────────────┬───────────┐
+//! keys      │ slot, primary key    │                     │           │   key ──hash──► number
+//! since     │ log index            │                     │   grows   │   visible from here ..
+//! ended     │ (row, log index) ... │                     │           │   .. to here
+//! columns   │ Arrow, immutable     │                     │           │   filters run over these
+//!           └──────────────────────┴─────────────────────┴───────────┘
 //! ```
 //!
-//! A row version never changes, so whatever is said of its number stays true, and filters are evaluated thousands of rows at a time:
-//! `matching` says which rows count, and how many, before the graph is asked. The truth is still the stored row: what columns cannot
-//! decide is to be read and tested there. Not here: vectors and distances (the graph), own writes of a transaction (the caller).
+//! A row version is immutable, so the data stored under its number stays valid, and filters are
+//! evaluated on thousands of rows at a time. `matching` returns the matching rows and their count
+//! before the graph is searched. The stored row remains authoritative: a condition that the columns
+//! cannot decide must be tested on it. The graph handles vectors and distances, and the caller
+//! handles a transaction's own writes.
 //!
-//! One writer, many readers: readers take the chunks and let go of the lock before they evaluate anything.
+//! There is one writer and many readers. Readers take the chunks and release the lock before they
+//! evaluate anything.
 //!
-//! A row with a bigint as its key and five small columns takes 55 bytes, all included. To compare a column of 100,000 rows with a constant
-//! takes about 40 µs for integers and 15 µs for texts and numerics, of one core (`tests/figures.rs`).
+//! A row with a bigint key and five small columns takes 55 bytes in total. Comparing a column of
+//! 100,000 rows with a constant takes about 40 µs for integers and 15 µs for texts and numerics, on
+//! one core (`tests/figures.rs`).
 
 use cortex_shard_api::{
     Datum, LogIndex, Oid, ScalarExpr, ShardId, TableDescriptor,
@@ -122,7 +126,8 @@ pub(crate) struct Counts {
 #[derive(Debug)]
 pub(crate) struct Matching {
     pub set: KeySet,
-    /// Whether they match for sure. If not, some are there because columns could not tell, and their rows are to be tested.
+    /// True if all rows certainly match. Otherwise the columns could not decide some rows, which
+    /// must be tested.
     #[cfg_attr(not(test), expect(dead_code, reason = "rows of candidates are tested anyway"))]
     pub is_decided: bool,
 }
@@ -144,10 +149,11 @@ impl RowVersions {
         }
     }
 
-    /// Gives a row version the next number and ends the one before it. `table` must be at least as new as the row; a row that is newer
-    /// is taken, but only reading it tells whether it matches.
+    /// Assigns the next number to a row version and ends the previous version. `table` must be at
+    /// least as new as the row. A newer row is accepted, but must be read to decide whether it
+    /// matches.
     ///
-    /// Versions of one key come in their order; one that comes again changes nothing.
+    /// Versions of one key must arrive in order. A repeated version changes nothing.
     pub fn add(
         &self,
         table: &Arc<TableDescriptor>,
@@ -169,7 +175,8 @@ impl RowVersions {
         added
     }
 
-    /// Ends the version of a deleted row: readers at `at` and later do not see it. `None` if there is none, or only a newer one.
+    /// Ends the version of a deleted row, so that readers at `at` and later do not see it. Returns
+    /// `None` if there is no version, or only a newer one.
     pub fn end(&self, key: &[u8], at: LogIndex) -> Option<u64> {
         let key = self.tail_of(key);
         let mut state = self.state.write();
@@ -183,7 +190,7 @@ impl RowVersions {
         self.state.read().find(self.tail_of(key)).map(|number| number as u64)
     }
 
-    /// The row key and the version behind a number.
+    /// Returns the row key and the version for a number.
     pub fn row_of(&self, number: u64) -> Option<(Bytes, LogIndex)> {
         let state = self.state.read();
         let number = usize::try_from(number).ok().filter(|number| *number < state.len())?;
@@ -203,13 +210,15 @@ impl RowVersions {
         chunks + state.tail.memory_bytes() + state.open.allocation_size()
     }
 
-    /// Whether the shard owns all rows, so that without a filter whatever is visible counts.
+    /// Returns true if the shard owns all rows, so that every visible row matches when there is no
+    /// filter.
     pub fn is_all_owned(&self, table: &TableDescriptor, shard: ShardId) -> bool {
         self.foreign(&self.state.read(), table, shard).is_empty()
     }
 
-    /// The row versions that a reader at this log index sees, that the shard owns as `table` says, and that match the filter.
-    /// Everything up to `at` must have been added. NULL is no match.
+    /// Returns the row versions that are visible at this log index, are owned by the shard
+    /// according to `table`, and match the filter. Everything up to `at` must have been added. NULL
+    /// does not match.
     pub fn matching(
         &self,
         table: &TableDescriptor,

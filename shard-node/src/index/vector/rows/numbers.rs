@@ -1,4 +1,4 @@
-//! Sets of numbers, a bit for each.
+//! Bitmaps of row numbers.
 
 use arrow::buffer::{BooleanBuffer, Buffer};
 

@@ -1,6 +1,7 @@
-//! Row versions that keep their numbers: what is saved beside a snapshot of the graph.
+//! Saves and restores the numbers of row versions, alongside a snapshot of the graph.
 //!
-//! Saved are keys and versions alone, for rows are read again when a shard starts. Format: docs/format/row-numbers.md.
+//! Only keys and versions are saved, because the rows are read again when a shard starts. Format:
+//! docs/format/row-numbers.md.
 
 use std::sync::Arc;
 
@@ -45,12 +46,13 @@ pub(crate) struct Refill {
 }
 
 impl RowVersions {
-    /// Every number with its key and version, for `Refill::open`.
+    /// Serializes every number with its key and version, for `Refill::open`.
     pub fn numbering(&self) -> Vec<u8> {
         self.numbering_by(|_, version| Some(version))
     }
 
-    /// The same with other names for the versions that have not ended, by their row keys. One without a name is lost.
+    /// Like `numbering`, but `name` replaces each version that has not ended, given its row key. A
+    /// version for which `name` returns `None` is lost.
     pub fn numbering_by(&self, name: impl Fn(Bytes, LogIndex) -> Option<LogIndex>) -> Vec<u8> {
         let view = self.view(u64::MAX);
         let mut bytes = vec![FORMAT];
@@ -81,7 +83,7 @@ impl RowVersions {
 }
 
 impl Refill {
-    /// Begins with no numbers.
+    /// Creates a refill without saved numbers.
     pub fn new(table: &Arc<TableDescriptor>) -> Refill {
         Refill {
             state: State::new(table),
@@ -97,7 +99,7 @@ impl Refill {
         self.state.len() == 0
     }
 
-    /// Begins with what `RowVersions::numbering` wrote.
+    /// Creates a refill from the output of `RowVersions::numbering`.
     pub fn open(table: &Arc<TableDescriptor>, numbering: &Bytes) -> Result<Refill, NumberingError> {
         let Some((content, checksum)) = numbering.split_last_chunk::<CHECKSUM>() else {
             return Err(NumberingError::Checksum);
@@ -129,7 +131,8 @@ impl Refill {
         Ok(refill)
     }
 
-    /// Takes a row of the newest state: `Known` if it has a number from before, and the graph its vector. Each row comes once.
+    /// Adds a row of the newest state. Returns `Known` if the row has a saved number and the graph
+    /// has its vector. Each row is added once.
     pub fn add(&mut self, key: &[u8], version: LogIndex, row: &[u8]) -> Added {
         let key = key.get(self.state.prefix().len()..).unwrap_or_default();
         let other = self.state.find(key).filter(|number| self.state.since(*number) != version.0);
@@ -150,7 +153,7 @@ impl Refill {
         added
     }
 
-    /// Readers see all rows from `at` on, whatever their versions were called.
+    /// Makes all rows visible from `at` on, regardless of their recorded versions.
     pub fn see_since(&mut self, at: LogIndex) {
         let chunks = Arc::make_mut(&mut self.state.chunks).iter_mut();
         for chunk in chunks.filter_map(Arc::get_mut) {
@@ -160,7 +163,8 @@ impl Refill {
         self.state.tail.newest = at.0;
     }
 
-    /// Ends with the numbers whose rows did not come: nobody will see them.
+    /// Returns the row versions, and the numbers whose rows were not added. No reader will see
+    /// those numbers.
     pub fn finish(mut self) -> (RowVersions, Vec<u64>) {
         self.cut();
         let gone = (0..self.places.len()).filter(|number| self.places[*number].is_none());

@@ -1,4 +1,4 @@
-//! What rows take and what filters cost.
+//! Measures the memory of rows and the cost of filters.
 
 use std::{hint::black_box, sync::Arc, time::Instant};
 

@@ -1,4 +1,4 @@
-//! What a filter finds is what it says of each row.
+//! Checks that a columnar filter agrees with evaluating it row by row.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Row versions against a model: every version that ever was, and filters evaluated on each row alone.
+//! Checks row versions against a model that keeps every version and evaluates filters row by row.
 
 mod figures;
 

@@ -1,4 +1,4 @@
-//! Numbers that are saved and read.
+//! Tests saving and restoring row numbers.
 
 use std::sync::Arc;
 
