@@ -1,7 +1,7 @@
-//! The data directory as a whole: made, claimed by one process, and of a known format.
+//! Creates and locks the data directory, and checks its format version.
 //!
-//! Lives here: the lock file and the format file at its top, and the identity of a process of a cluster. Not here: what is inside
-//! the shards' own directories, which they version themselves.
+//! This module owns the top-level files: the lock file, the format file and the identity of a
+//! cluster process. Shards version the contents of their own directories.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -24,21 +24,21 @@ const FORMAT_VERSION_MIN: u32 = 1;
 const FORMAT_FILE: &str = "cortexdb.format";
 const LOCK_FILE: &str = "cortexdb.lock";
 const IDENTITY_FILE: &str = "cortexdb.identity";
-/// Stands there while a backup is restored into the directory.
+/// Marker file that exists while a backup is being restored into the directory.
 const RESTORING_FILE: &str = "cortexdb.restoring";
 
-/// A data directory that belongs to this process until this is dropped.
+/// A data directory that this process has locked until the value is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     pub path: PathBuf,
-    /// Data shards in it.
+    /// Number of data shards.
     pub shards: u32,
-    /// It was empty before.
+    /// True if the directory was empty.
     pub is_new: bool,
     _lock: File,
 }
 
-/// Whose data directory it is.
+/// The process type that a data directory belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Owner {
@@ -89,16 +89,16 @@ pub struct NodeDir {
     _lock: File,
 }
 
-/// Who the process is, for as long as the directory exists.
+/// Identity of a process. It lasts as long as the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// Drawn when the directory was made.
+    /// Random ID, generated when the directory was created.
     pub node: Identity,
     /// The cluster that it belongs to, once it has joined one.
     pub cluster: Option<Identity>,
-    /// Its number, once the cluster has said so: of the shard that it has made, if it has one.
+    /// The ID that the cluster assigned. It is also the ID of the process's own shard, if any.
     pub shard: Option<u32>,
-    /// Whether it has made a shard, once that is decided. Others hold replicas alone.
+    /// Whether the process has created a shard, once decided. Otherwise it hosts only replicas.
     pub has_own: Option<bool>,
 }
 
@@ -108,19 +108,19 @@ struct StoredIdentity {
     node: String,
     cluster: Option<String>,
     shard: Option<u32>,
-    /// Always so where nothing is said.
+    /// A missing value means true.
     has_own: Option<bool>,
 }
 
 impl NodeDir {
-    /// Opens or makes the data directory of a meta or shard process.
+    /// Opens or creates the data directory of a meta or shard process.
     pub fn open(path: &Path, owner: Owner) -> Result<NodeDir> {
         let (format, is_new, lock) = claim(path, owner, 0)?;
         let identity_path = path.join(IDENTITY_FILE);
         let identity = match fs::read_to_string(&identity_path) {
             Ok(text) => read_identity(&text)
                 .with_context(|| format!("{} cannot be read", identity_path.display()))?,
-            // Nothing was written behind it yet: the format file comes after it.
+            // Nothing else has been written yet: the format file follows the identity file.
             Err(error) if error.kind() == ErrorKind::NotFound && is_new => NodeIdentity {
                 node: Identity(rand::random()),
                 cluster: None,
@@ -140,13 +140,14 @@ impl NodeDir {
         Ok(dir)
     }
 
-    /// Where its shard is.
+    /// Returns the directory of a shard.
     pub fn shard_directory(&self, name: &str) -> Result<PathBuf> {
         self.check_shard(name)?;
         Ok(self.path.join(name))
     }
 
-    /// The identity names a cluster once the shard is made: one that is not there then was lost.
+    /// Fails if the shard's directory was lost. The identity names a cluster only after the shard
+    /// was created, so the directory must exist then.
     pub fn check_shard(&self, name: &str) -> Result<()> {
         let path = self.path.join(name);
         if self.identity.cluster.is_some() && !Shard::exists(&path) {
@@ -161,7 +162,7 @@ impl NodeDir {
         Ok(())
     }
 
-    /// Remembers what the cluster said. Called when the shard is made, if it has one.
+    /// Stores the IDs that the cluster assigned. Call it after creating the own shard, if any.
     pub fn joined(&mut self, cluster: Identity, shard: Option<u32>, has_own: bool) -> Result<()> {
         let (node, cluster, has_own) = (self.identity.node, Some(cluster), Some(has_own));
         let identity = NodeIdentity { node, cluster, shard, has_own };
@@ -195,13 +196,13 @@ fn write_format(path: &Path, format: &Format) -> Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// A data directory that a backup is restored into: nobody opens it before it is whole.
+/// A data directory into which a backup is being restored. It cannot be opened until complete.
 pub(crate) struct Restoring {
     path: PathBuf,
 }
 
 impl Restoring {
-    /// Makes it, or takes an empty one.
+    /// Creates the directory, or uses an empty one.
     pub fn begin(path: &Path) -> Result<Restoring> {
         make_durably(path).with_context(|| format!("cannot make {}", path.display()))?;
         let file = path.join(RESTORING_FILE);
@@ -209,12 +210,12 @@ impl Restoring {
         Ok(Restoring { path: path.to_owned() })
     }
 
-    /// It holds all shards of `cortexdb start`.
+    /// Completes the restore as a data directory of `cortexdb start`.
     pub fn finish(self, shards: u32) -> Result<()> {
         self.end(Owner::Embedded, shards)
     }
 
-    /// It holds what a process of a cluster has.
+    /// Completes the restore as the data directory of one cluster process.
     pub fn finish_process(self, owner: Owner, identity: &NodeIdentity) -> Result<()> {
         write_identity(&self.path, identity)?;
         self.end(owner, 0)
@@ -228,7 +229,7 @@ impl Restoring {
     }
 }
 
-/// Refuses a directory in which there is something.
+/// Fails if the directory is not empty.
 pub(crate) fn refuse_full(path: &Path, hint: &str) -> Result<()> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -256,7 +257,8 @@ fn read_identity(text: &str) -> Result<NodeIdentity> {
 }
 
 impl DataDir {
-    /// Opens or makes the data directory of an embedded database. `shards` is what was asked for, if anything was.
+    /// Opens or creates the data directory of an embedded database. `shards` is the requested
+    /// number of shards, if any.
     pub fn open(path: &Path, shards: Option<u32>) -> Result<DataDir> {
         let (format, is_new, lock) =
             claim(path, Owner::Embedded, shards.unwrap_or(SHARDS_DEFAULT))?;
@@ -275,7 +277,8 @@ impl DataDir {
     }
 }
 
-/// Locks a directory, made if it is not there, and reads its format; a new one has this one, not written yet.
+/// Locks a directory, creating it if needed, and reads its format. For a new directory, returns a
+/// format built from the arguments, which is not written yet.
 fn claim(path: &Path, owner: Owner, shards: u32) -> Result<(Format, bool, File)> {
     let shown = path.display();
     make_durably(path).with_context(|| format!("cannot make data directory {shown}"))?;
@@ -308,16 +311,16 @@ fn claim(path: &Path, owner: Owner, shards: u32) -> Result<(Format, bool, File)>
     Ok((format, is_new, lock))
 }
 
-/// Makes the directory if it is not there. Its name is durable only when its parent was synced, and
-/// of one that is there nobody knows whether that was done.
+/// Creates the directory if needed and syncs its parent, which makes the name durable. The parent
+/// of an existing directory may never have been synced.
 pub(crate) fn make_durably(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let n_missing = path.ancestors().take_while(|it| !it.exists()).count();
-    // Readable for its owner alone, as Postgres's is.
+    // Only the owner may read it, as in PostgreSQL.
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     for parent in path.ancestors().skip(1).take(n_missing.max(1)) {
         match File::open(parent).and_then(|parent| parent.sync_all()) {
-            // Who may enter a directory may not always read it.
+            // A directory can be searchable without being readable.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
             synced => synced?,
         }
@@ -325,7 +328,7 @@ pub(crate) fn make_durably(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The lock ends with the process, however it ends.
+/// Locks the directory. The lock is released when the process exits, even after a crash.
 fn lock(path: &Path) -> Result<File> {
     let lock_path = path.join(LOCK_FILE);
     let mut file = OpenOptions::new()
@@ -348,7 +351,7 @@ fn lock(path: &Path) -> Result<File> {
             return Err(error).with_context(|| format!("cannot lock {}", lock_path.display()));
         }
     }
-    // For whoever finds it locked; the lock itself is the operating system's.
+    // The contents only inform a process that finds the file locked. The OS holds the lock.
     file.set_len(0)?;
     writeln!(file, "{}", std::process::id())?;
     Ok(file)
@@ -370,7 +373,7 @@ fn read_format(text: &str, path: &Path) -> Result<Format> {
     Ok(format)
 }
 
-/// A directory with other things in it is probably a mistake in a path.
+/// Rejects a directory with unrelated files, which usually means a mistyped path.
 fn refuse_foreign(path: &Path) -> Result<()> {
     let entries = fs::read_dir(path).with_context(|| format!("cannot read {}", path.display()))?;
     for entry in entries {
@@ -387,7 +390,8 @@ fn refuse_foreign(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Durable before the first shard writes: a directory without its format would be taken for something else.
+/// Writes a file durably. The format file must be durable before the first shard writes, or the
+/// directory would not be recognized.
 pub(crate) fn write_durably(path: &Path, text: &str) -> Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");

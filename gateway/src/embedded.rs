@@ -1,7 +1,8 @@
-//! Gateway and shards in one process.
+//! Runs the gateway and the shards in one process.
 //!
-//! The only place that knows that a shard is in the same process: everything else has `ShardClient`s. Shard 0 is the meta
-//! shard, 1 to N hold rows; each has its directory under the data directory.
+//! Only this module knows that the shards are local; all other code uses `ShardClient`. Shard 0 is
+//! the meta shard, and shards 1 to N hold rows. Each shard has a subdirectory of the data
+//! directory.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -23,10 +24,10 @@ use crate::{
     statement::SqlService,
 };
 
-/// Replaying fewer entries than this is not worth a line.
+/// Minimum number of replayed entries that is reported.
 const REPLAY_WORTH_SAYING: u64 = 1;
 
-/// A query that does not end with its connection is left behind after this.
+/// A query that outlives its connection is abandoned after this time.
 const QUERIES_END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens every shard and the catalog.
@@ -60,7 +61,7 @@ pub async fn open(request: OpenRequest) -> Result<Opened> {
             for shard in shards {
                 shard.shutdown().await?;
             }
-            // The directory is another process's to claim only when its shards are closed.
+            // Unlock the directory only after its shards are closed.
             drop(data_dir);
             Ok(())
         }
@@ -74,7 +75,7 @@ fn data_shards(shards: &[Arc<Shard>]) -> impl Iterator<Item = &Arc<Shard>> {
     shards.iter().filter(|shard| shard.id() != ShardId::META)
 }
 
-/// Every data shard follows every other one's reference tables.
+/// Makes each data shard follow the reference tables of all other data shards.
 fn follow(shards: &[Arc<Shard>]) -> Vec<Follower> {
     let mut followers = Vec::new();
     for copy in data_shards(shards) {
@@ -84,7 +85,7 @@ fn follow(shards: &[Arc<Shard>]) -> Vec<Follower> {
     followers
 }
 
-/// Opens shards 0 to n, one after the other: each is bound by the disk.
+/// Opens shards 0 to n sequentially, because opening is disk-bound.
 fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec<Arc<Shard>>> {
     let mut shards = Vec::new();
     let name = |id| if id == 0 { "meta".to_owned() } else { format!("shard-{id}") };
@@ -93,8 +94,7 @@ fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec
     let mut holds_data = false;
     for id in known.into_iter().chain(new.iter().copied()) {
         let name = name(id);
-        // Nothing is stored before all shards are made: one that is not there now was lost, with
-        // its rows.
+        // No data is stored until all shards exist, so a missing shard was lost with its rows.
         if holds_data && new.contains(&id) {
             bail!(
                 "{} is missing, but other shards hold data. Bring it back as it was (is a volume \
@@ -123,12 +123,12 @@ fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec
 /// The runtime of analytic queries.
 pub(crate) struct Queries {
     pub handle: Handle,
-    /// `None` once it was taken to be ended, and in a simulation.
+    /// `None` after shutdown has begun, and in a simulation.
     runtime: Option<Runtime>,
 }
 
 impl Queries {
-    /// Ends it without blocking the thread that asks.
+    /// Shuts the runtime down without blocking the calling thread.
     pub fn end(mut self) {
         if let Some(runtime) = self.runtime.take() {
             std::thread::spawn(move || runtime.shutdown_timeout(QUERIES_END_TIMEOUT));
@@ -195,7 +195,7 @@ mod tests {
         let _ = std::fs::remove_dir_all(&directory);
         let open = || open_shards(&directory, 2, 100);
         drop(open().expect("new ones"));
-        // A first start that was cut off goes on.
+        // An interrupted first start resumes.
         std::fs::remove_dir_all(directory.join("shard-2")).expect("not made yet");
         let shards = open().expect("nothing was stored");
         let (start, increment, min, max, cycle) = (1, 1, 1, i64::MAX, false);

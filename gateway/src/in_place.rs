@@ -1,8 +1,8 @@
-//! Waiting on a thread that serves connections: another thread takes over the rest meanwhile.
+//! Runs blocking work on a runtime thread while another thread serves its connections.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Does what keeps this thread for long.
+/// Runs a step that blocks the current thread for a long time.
 pub(crate) fn in_place<T>(step: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(step),

@@ -1,7 +1,7 @@
-//! Socket → connection: accepting, the connection limit, and the graceful end.
+//! Accepts connections, enforces the connection limit and shuts down gracefully.
 //!
-//! Lives here: what all connections share. Not here: anything that one connection says (`session`). Connections are spawned
-//! here and nowhere else, and `serve` returns only when the last one has ended.
+//! This module holds the state that all connections share; `wire` handles the messages of one
+//! connection. Connections are spawned only here, and `serve` returns after the last one has ended.
 
 use std::{
     fmt, io,
@@ -24,12 +24,12 @@ use crate::{
     wire::{self, registry::Registry},
 };
 
-/// Connections beyond the limit that may be in their startup at once: cancel requests must get through when all places
-/// are taken, and whoever is refused should read why.
+/// Number of connections above the limit that may be in startup. Cancel requests must get through
+/// when all slots are taken, and rejected clients should receive the reason.
 const STARTUP_EXTRA: usize = 64;
 /// A pause after an accept that failed (out of file descriptors), so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// When an idle connection is first asked whether its client still exists, and how often then.
+/// Idle time before the first TCP keepalive probe, and the interval between probes.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -43,7 +43,7 @@ pub(crate) struct PortSettings {
     /// The hash of the certificate for channel binding (`tls::end_point`).
     pub end_point: Option<Vec<u8>>,
     pub connections_max: usize,
-    /// The last so many connections are for superusers.
+    /// Number of connection slots reserved for superusers.
     pub n_reserved: usize,
     /// How long running statements may go on at shutdown.
     pub grace: Duration,
@@ -57,20 +57,20 @@ impl fmt::Debug for PortSettings {
 
 /// What all connections of a server share.
 pub(crate) struct Shared {
-    /// Empty while the shards are opening: clients read 57P03.
+    /// Empty while the shards are opening; clients then get 57P03.
     pub(crate) service: OnceLock<Arc<dyn SqlService>>,
     pub(crate) registry: Arc<Registry>,
-    /// The server stops; nobody new is let in.
+    /// Cancelled at shutdown, after which no new client is admitted.
     pub(crate) stopping: CancellationToken,
 }
 
-/// A server on its addresses.
+/// A server that is bound to its addresses.
 pub struct Server {
     listeners: Vec<TcpListener>,
     shared: Arc<Shared>,
 }
 
-/// Lets the SQL side be handed in once it is ready, while `serve` is already running.
+/// Handle for installing the SQL service once it is ready, while `serve` is already running.
 #[derive(Clone)]
 pub struct Gate(Arc<Shared>);
 
@@ -79,7 +79,7 @@ impl Gate {
         self.0.registry.configure(settings);
     }
 
-    /// From now on connections are let in.
+    /// Installs the SQL service and starts admitting connections.
     pub fn open(&self, service: Arc<dyn SqlService>) {
         service.attach(self.0.registry.clone());
         if self.0.service.set(service).is_err() {
@@ -101,7 +101,7 @@ impl Server {
         for address in lookup_host(listen).await? {
             match TcpListener::bind(address).await {
                 Ok(listener) => listeners.push(listener),
-                // A name may stand for addresses that this machine does not have.
+                // A host name may resolve to addresses that this machine does not have.
                 Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
                     refused = Some(error);
                 }
@@ -120,7 +120,7 @@ impl Server {
         Ok(Server { listeners, shared })
     }
 
-    /// Clients may bind their logins to the certificate that has this hash (`tls::end_point`).
+    /// Offers SCRAM channel binding to the certificate with this hash (`tls::end_point`).
     pub fn offer_channel_binding(&self, end_point: Vec<u8>) {
         let settings = PortSettings::clone(&self.shared.registry.settings());
         self.gate().configure(PortSettings { end_point: Some(end_point), ..settings });
@@ -130,14 +130,15 @@ impl Server {
         Gate(self.shared.clone())
     }
 
-    /// The first address, with the port that the system chose if 0 was asked for.
+    /// Returns the first address. If port 0 was requested, it has the port that the OS chose.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listeners
             .first()
             .map_or_else(|| Err(io::ErrorKind::AddrNotAvailable.into()), TcpListener::local_addr)
     }
 
-    /// Accepts until `stop`, then lets running statements finish within the grace time, ends the rest, and returns.
+    /// Accepts connections until `stop`. Then gives running statements the grace period, terminates
+    /// the remaining sessions and returns.
     pub async fn serve(self, stop: CancellationToken) {
         let Server { listeners, shared } = self;
         let sockets_max = || shared.registry.settings().connections_max + STARTUP_EXTRA;
@@ -150,7 +151,7 @@ impl Server {
                         set_up(&stream);
                         connections.spawn(wire::run(stream, peer, shared.clone()));
                     }
-                    // No task is spent on telling why: that bound has been used up.
+                    // Close without an error message: the extra startup slots are used up too.
                     Ok((stream, _)) => drop(stream),
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a connection");
@@ -176,11 +177,11 @@ impl Server {
     }
 }
 
-/// An option that the system refuses makes a connection slower, not wrong.
+/// Sets the socket options. Errors are ignored, because they only make the connection slower.
 fn set_up(stream: &TcpStream) {
-    // A small answer must not wait for the acknowledgement of the last one.
+    // A small response must not wait for the ACK of the previous one.
     let _ = stream.set_nodelay(true);
-    // A client whose machine has vanished gives its place and its locks back.
+    // Keepalives release the slot and the locks of a client whose machine has vanished.
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL);
     let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
 }

@@ -1,4 +1,4 @@
-//! `cortexdb`: flags → config → run.
+//! The `cortexdb` binary: parses the flags, loads the configuration and runs a command.
 
 mod allocator;
 
@@ -24,14 +24,14 @@ use cortex_gateway::{
 };
 use tracing_subscriber::EnvFilter;
 
-/// Threads that are stuck (a disk that hangs) do not keep the process from ending.
+/// Maximum wait for stuck threads at exit, for example on a hung disk.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// With mimalloc, a COPY takes a fifth less CPU time than with the allocator of glibc.
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
-/// A database cluster that any Postgres client can use.
+/// A sharded, PostgreSQL-compatible database.
 #[derive(Parser)]
 #[command(name = "cortexdb", args_conflicts_with_subcommands = true)]
 #[command(override_usage = "cortexdb [COMMAND] [FLAGS]")]
@@ -44,21 +44,21 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Starts a gateway with embedded shards; this is also what happens without a command
+    /// Starts a gateway with embedded shards (the default command)
     Start(StartFlags),
-    /// Starts the process of a cluster that knows its members, its catalog and where rows are
+    /// Starts a meta process, which stores the membership, catalog and shard maps
     Meta(NodeFlags<MetaFlags>),
-    /// Starts a process of a cluster that holds rows
+    /// Starts a shard process, which stores rows
     Shard(NodeFlags<ShardFlags>),
-    /// Starts a process of a cluster that clients connect to
+    /// Starts a gateway process, which accepts client connections
     Gateway(AllGatewayFlags),
-    /// Exits with 0 if the process at an address serves
+    /// Exits with 0 if the process at an address is ready
     Ready(ReadyFlags),
-    /// Makes a cluster's authority and certificates for its processes
+    /// Creates a cluster CA and certificates for the processes
     Certs(CertsFlags),
-    /// Copies a running cluster into a folder
+    /// Backs up a running cluster into a directory
     Backup(BackupFlags),
-    /// Makes a cluster of a backup
+    /// Creates a new cluster from a backup
     Restore(RestoreFlags),
     /// Makes a stopped meta process the only one, after the others are permanently lost
     Recover(RecoverFlags),
@@ -69,7 +69,7 @@ fn main() -> ExitCode {
     version::built_from(cortex_commit::commit!());
     let shown: &str = version::program().leak();
     let command = without_empty_variables(Cli::command().version(shown));
-    // Without a command they are those of `start`, whose help has them.
+    // The top-level flags are those of `start`, whose help lists them.
     let command = command.mut_args(|arg| arg.hide(true)).mut_subcommands(with_short_help);
     let cli = match command.clone().try_get_matches().and_then(|it| Cli::from_arg_matches(&it)) {
         Ok(cli) => cli,
@@ -82,7 +82,7 @@ fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| EnvFilter::new("warn,connections=info"));
     let out = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // Colours are for people, not for files.
+    // Use colours only on a terminal.
     out.with_ansi(std::io::stderr().is_terminal()).init();
     let command = cli.command.unwrap_or(Command::Start(cli.flags));
     match run_command(command) {

@@ -1,10 +1,11 @@
-//! What has a name in a session: prepared statements, and portals, which SQL calls cursors.
+//! The named objects of a session: prepared statements and portals (cursors in SQL).
 //!
-//! Protocol and SQL share one space of names, as in Postgres: EXECUTE runs what Parse has made,
-//! FETCH reads a portal that Bind has made, Close ends a cursor that DECLARE has opened. Not here:
-//! how a portal is run and read (`session::portal`, `exec::cursor`, `cursor`). Plans look into it
-//! while they run (`pg_prepared_statements`, `pg_cursors`); nobody holds the lock for longer than a
-//! look, and nothing that was named is dropped under it.
+//! The protocol and SQL share one namespace, as in PostgreSQL. EXECUTE runs a statement from Parse,
+//! FETCH reads a portal from Bind, and Close closes a cursor from DECLARE. `wire::portal`,
+//! `exec::read::cursor` and `cursor` run and read portals.
+//!
+//! Running plans read these objects (`pg_prepared_statements`, `pg_cursors`). The lock is therefore
+//! held only for a lookup, and no statement or portal is dropped while it is held.
 
 use std::{collections::HashMap, fmt, mem, sync::Arc};
 
@@ -20,12 +21,12 @@ use crate::{
     wire::message::Formats,
 };
 
-/// A session that names more statements leaks them.
+/// A session with more prepared statements than this is leaking them.
 const STATEMENTS_MAX: usize = 10_000;
 /// Each open portal may hold a snapshot on every shard.
 const PORTALS_MAX: usize = 1_000;
 
-/// What Parse or PREPARE made.
+/// A prepared statement, created by Parse or PREPARE.
 #[derive(Clone)]
 pub(crate) struct Statement {
     /// `None` is an empty query.
@@ -35,7 +36,7 @@ pub(crate) struct Statement {
     pub is_from_sql: bool,
     /// Microseconds since 1970-01-01 UTC.
     pub prepared_micros: i64,
-    /// How often it was bound. The plan does not depend on the parameters.
+    /// Number of times it was bound. The plan does not depend on the parameters.
     pub runs: i64,
 }
 
@@ -49,7 +50,7 @@ impl Statement {
     }
 }
 
-/// What Bind or DECLARE made.
+/// A portal, created by Bind or DECLARE.
 pub(crate) struct Portal {
     pub prepared: Option<Arc<Prepared>>,
     /// The statement, or the whole DECLARE.
@@ -57,22 +58,22 @@ pub(crate) struct Portal {
     pub formats: Formats,
     pub state: PortalState,
     pub lifetime: Lifetime,
-    /// Simple queries that FETCH get its values in binary.
+    /// True if FETCH in a simple query returns binary values.
     pub is_binary: bool,
     /// Microseconds since 1970-01-01 UTC.
     pub created_micros: i64,
-    /// Which one of the session's portals it is.
+    /// Ordinal of the portal within its session.
     number: u64,
 }
 
-/// When a portal is closed, if nobody does it before.
+/// The point at which a portal closes automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lifetime {
-    /// With the transaction.
+    /// At the end of the transaction.
     Transaction,
-    /// WITH HOLD, in the transaction that declared it: with that, unless it commits.
+    /// WITH HOLD, while the declaring transaction is open: closes unless that transaction commits.
     IfRolledBack,
-    /// WITH HOLD, after that.
+    /// WITH HOLD, after the commit: closes with the session.
     Session,
 }
 
@@ -95,7 +96,7 @@ impl Portal {
         }
     }
 
-    /// The portal for a run. What stays in its place cannot be run.
+    /// Takes the portal for execution and leaves a placeholder that cannot be executed.
     fn taken(&mut self) -> Portal {
         Portal {
             prepared: self.prepared.clone(),
@@ -106,13 +107,13 @@ impl Portal {
         }
     }
 
-    /// What its rows look like; `None` if there are none.
+    /// Returns the result columns, or `None` if the portal returns no rows.
     pub(crate) fn columns(&self) -> Option<Arc<[OutputColumn]>> {
         self.prepared.as_ref().and_then(|prepared| prepared.columns.clone())
     }
 }
 
-/// How far a portal has come.
+/// Execution state of a portal.
 pub(crate) enum PortalState {
     /// Not executed yet.
     Bound(Vec<Datum>),
@@ -123,8 +124,8 @@ pub(crate) enum PortalState {
 }
 
 impl PortalState {
-    /// After the last row. RETURNING is complete with its first run; a query may be asked again and
-    /// has no more rows.
+    /// Returns the state after the last row. RETURNING is complete after its first execution. A
+    /// query may be executed again and then returns no rows.
     pub(crate) fn after_rows(cursor: Cursor) -> PortalState {
         match cursor.tag {
             RowsTag::Select | RowsTag::Fetch { .. } => PortalState::Open(cursor),
@@ -133,7 +134,7 @@ impl PortalState {
     }
 }
 
-/// What `pg_cursors` says of a portal.
+/// A row of `pg_cursors`.
 pub(crate) struct PortalFacts {
     pub name: String,
     pub sql: Arc<str>,
@@ -143,7 +144,7 @@ pub(crate) struct PortalFacts {
     pub created_micros: i64,
 }
 
-/// Things with names; the empty name is special because each new one replaces the last.
+/// Objects by name. Each new unnamed object replaces the previous one.
 struct Named<T> {
     unnamed: Option<T>,
     named: HashMap<Box<str>, T>,
@@ -164,7 +165,7 @@ impl<T> Named<T> {
         if name.is_empty() { self.unnamed.as_mut() } else { self.named.get_mut(name) }
     }
 
-    /// What had the name before.
+    /// Inserts a value and returns the value that had the name before.
     fn insert(&mut self, name: &str, value: T) -> Option<T> {
         if name.is_empty() {
             self.unnamed.replace(value)
@@ -197,7 +198,7 @@ struct Inner {
     opened: u64,
 }
 
-/// The names of one session.
+/// The prepared statements and portals of one session.
 #[derive(Default)]
 pub struct Names(Mutex<Inner>);
 
@@ -212,12 +213,12 @@ impl fmt::Debug for Names {
 }
 
 impl Names {
-    /// A prepared statement; 26000 if there is none.
+    /// Returns a prepared statement. Fails with 26000 if it does not exist.
     pub(crate) fn statement(&self, name: &str) -> Result<Statement, PgError> {
         self.0.lock().statements.get(name).cloned().ok_or_else(|| no_statement(name))
     }
 
-    /// The same, to be run.
+    /// Returns a prepared statement for execution. Fails with 26000 if it does not exist.
     pub(crate) fn statement_to_run(&self, name: &str) -> Result<Statement, PgError> {
         let mut inner = self.0.lock();
         let statement = inner.statements.get_mut(name).ok_or_else(|| no_statement(name))?;
@@ -225,7 +226,7 @@ impl Names {
         Ok(statement.clone())
     }
 
-    /// 42P05 for a name in use. A new unnamed statement replaces the last one.
+    /// Fails with 42P05 if the name is in use. A new unnamed statement replaces the previous one.
     pub(crate) fn check_new_statement(&self, name: &str) -> Result<(), PgError> {
         if name.is_empty() || self.0.lock().statements.get(name).is_none() {
             return Ok(());
@@ -245,18 +246,18 @@ impl Names {
         Ok(())
     }
 
-    /// Whether there was such a statement.
+    /// Drops a prepared statement. Returns true if it existed.
     pub(crate) fn drop_statement(&self, name: &str) -> bool {
         let dropped = self.0.lock().statements.remove(name);
         dropped.is_some()
     }
 
-    /// DEALLOCATE ALL: all that have names.
+    /// Drops all named statements, for DEALLOCATE ALL.
     pub(crate) fn drop_statements(&self) {
         let _dropped = mem::take(&mut self.0.lock().statements.named);
     }
 
-    /// Those that have names, by name.
+    /// Returns the named statements, sorted by name.
     pub(crate) fn statements(&self) -> Vec<(String, Statement)> {
         let inner = self.0.lock();
         let named = inner.statements.named.iter();
@@ -266,7 +267,7 @@ impl Names {
         all
     }
 
-    /// 42P03 for a name in use.
+    /// Fails with 42P03 if the name is in use.
     pub(crate) fn check_new_portal(&self, name: &str) -> Result<(), PgError> {
         if name.is_empty() || self.0.lock().portals.get(name).is_none() {
             return Ok(());
@@ -287,12 +288,13 @@ impl Names {
         Ok(())
     }
 
-    /// A portal to be run. Its place is kept: a run that fails leaves a portal that cannot be run.
+    /// Takes a portal for execution. Its name stays reserved, so a failed execution leaves a portal
+    /// that cannot be executed.
     pub(crate) fn portal_to_run(&self, name: &str) -> Option<Portal> {
         self.0.lock().portals.get_mut(name).map(Portal::taken)
     }
 
-    /// Back to its place after a run, unless that has given its name away.
+    /// Puts a portal back after execution, unless the execution has released its name.
     pub(crate) fn return_portal(&self, name: &str, portal: Portal) {
         let mut inner = self.0.lock();
         let is_given = inner.portals.get(name).is_some_and(|other| other.number != portal.number);
@@ -301,13 +303,13 @@ impl Names {
         drop(left);
     }
 
-    /// A portal to be closed.
+    /// Removes a portal so that the caller can close it.
     pub(crate) fn take_portal(&self, name: &str) -> Option<Portal> {
         self.0.lock().portals.remove(name)
     }
 
-    /// What Describe tells: its columns, if it has any, and their formats. `None`: there is no such
-    /// portal.
+    /// Returns the columns, if any, and their formats, for Describe. Returns `None` if the portal
+    /// does not exist.
     pub(crate) fn describe_portal(
         &self,
         name: &str,
@@ -316,17 +318,17 @@ impl Names {
         inner.portals.get(name).map(|portal| (portal.columns(), portal.formats.clone()))
     }
 
-    /// All of them.
+    /// Closes all portals.
     pub(crate) fn close_portals(&self) {
         let _closed = mem::take(&mut self.0.lock().portals);
     }
 
-    /// Those that need the transaction, which ends.
+    /// Closes the portals that depend on the ending transaction.
     pub(crate) fn close_unheld(&self) {
         self.close_where(|portal| portal.lifetime == Lifetime::Transaction);
     }
 
-    /// Cursors WITH HOLD whose transaction is still open.
+    /// Returns the WITH HOLD cursors whose transaction is still open.
     pub(crate) fn holdable(&self) -> Vec<String> {
         let inner = self.0.lock();
         let named = inner.portals.named.iter();
@@ -336,7 +338,7 @@ impl Names {
             .collect()
     }
 
-    /// The transaction has ended. If it has committed, its cursors WITH HOLD are there to stay.
+    /// Handles the end of a transaction. After a commit, its WITH HOLD cursors stay open.
     pub(crate) fn end_transaction(&self, is_committed: bool) {
         self.close_where(|portal| {
             if is_committed && portal.lifetime == Lifetime::IfRolledBack {
@@ -346,12 +348,13 @@ impl Names {
         });
     }
 
-    /// How many were opened so far.
+    /// Returns the number of portals opened so far.
     pub(crate) fn opened_portals(&self) -> u64 {
         self.0.lock().opened
     }
 
-    /// Those that were opened later, as `opened_portals` counted: their savepoint is undone.
+    /// Closes the portals opened since `opened_portals` returned `opened`, for a savepoint
+    /// rollback.
     pub(crate) fn close_portals_after(&self, opened: u64) {
         self.close_where(|portal| portal.number > opened);
     }
@@ -365,7 +368,7 @@ impl Names {
         drop((named, unnamed));
     }
 
-    /// What each is, by name.
+    /// Returns the rows of `pg_cursors`, sorted by name.
     pub(crate) fn portals(&self) -> Vec<PortalFacts> {
         let inner = self.0.lock();
         let named = inner.portals.named.iter().map(|(name, portal)| (&**name, portal));
@@ -384,7 +387,7 @@ impl Names {
     }
 }
 
-/// 26000
+/// Returns the error 26000 for a prepared statement that does not exist.
 pub(crate) fn no_statement(name: &str) -> PgError {
     let message = if name.is_empty() {
         "unnamed prepared statement does not exist".to_owned()

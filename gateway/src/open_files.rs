@@ -1,27 +1,28 @@
-//! File descriptors: what connections, logs and the tables of the shards share.
+//! Divides the file descriptors among connections, logs and the table files of the shards.
 //!
-//! Shells and service managers allow a process 1,024 unless it asks for more, and a shard that
-//! finds none left for a flush or a compaction takes no more writes. So a process asks for more,
-//! and each shard keeps only so many tables open that the rest goes round.
+//! Shells and service managers limit a process to 1,024 descriptors by default. A shard that has
+//! none left for a flush or a compaction stops accepting writes. The process therefore raises its
+//! limit, and each shard caps its open table files so that enough descriptors remain.
 
-/// What is asked for. The system may allow less.
+/// The requested limit. The OS may allow less.
 const WANTED: u64 = 1 << 16;
 
-/// What is assumed if the system does not say.
+/// The assumed limit if the OS does not report one.
 const ASSUMED: u64 = 1024;
 
-/// Of a shard beside its tables: segments of its log, files that are being written.
+/// Descriptors of a shard other than table files: log segments and files being written.
 const OF_SHARD: u64 = 64;
 
-/// Of the process.
+/// Descriptors of the process itself.
 const OF_PROCESS: u64 = 64;
 
-/// Open tables of a shard: some hundred keep it quick, and more than it has are of no use.
+/// Range of open table files per shard. A few hundred keep it fast, and more than it has are
+/// useless.
 const TABLES_MIN: u64 = 32;
 const TABLES_MAX: u64 = 8192;
 
-/// Asks for as many files as the system allows; returns how many each shard may keep open of its
-/// tables.
+/// Raises the limit of open files as far as the OS allows. Returns the number of table files that
+/// each shard may keep open.
 pub(crate) fn tables_of_each_shard(connections_max: usize, n_shards: u32) -> usize {
     let files = rlimit::increase_nofile_limit(WANTED).unwrap_or(ASSUMED);
     share(files, connections_max as u64, u64::from(n_shards.max(1)))

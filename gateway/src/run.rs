@@ -1,7 +1,9 @@
-//! One process from its configuration to its end: claim the directory and the port, open the database, serve, stop.
+//! Runs a server process: takes the port and the data directory, opens the database, serves and
+//! stops.
 //!
-//! Lives here: the order of these steps, the lines that tell a user about them, and signals. Not here: what a database is
-//! (`embedded`). The port is taken first and answers 57P03 while the shards open, so that a mistake shows at once.
+//! This module also prints the progress messages and handles signals; `embedded` opens the
+//! database. The port is bound first, so that a configuration error shows at once. It answers 57P03
+//! while the shards open.
 
 use std::{
     fmt::Display,
@@ -32,26 +34,26 @@ use crate::{
     wire::auth::scram_verifier,
 };
 
-/// What opening a database needs.
+/// Parameters for opening a database.
 #[derive(Debug)]
 pub struct OpenRequest {
     pub config: Config,
-    /// Claimed by this process as long as this lives: keep it until the shards are closed.
+    /// Holds the directory lock. Keep it until the shards are closed.
     pub data_dir: DataDir,
-    /// For role postgres of a new data directory: the verifier of `POSTGRES_PASSWORD`.
+    /// SCRAM verifier of `POSTGRES_PASSWORD`, for role postgres of a new data directory.
     pub initial_verifier: Option<String>,
 }
 
-/// A database that is open.
+/// An open database.
 pub struct Opened {
     pub service: Arc<dyn SqlService>,
-    /// Called when the process is told to stop, before connections are ended.
+    /// Called when shutdown begins, before connections are closed.
     pub stopping: Box<dyn FnOnce() -> BoxFuture<'static, ()> + Send>,
     /// Closes the shards cleanly. Called once all connections have ended.
     pub close: Box<dyn FnOnce() -> BoxFuture<'static, Result<()>> + Send>,
 }
 
-/// Tells whoever started the process what it is doing. A closed terminal is no reason to stop.
+/// Prints a progress message for the operator. Ignores write errors, such as a closed terminal.
 pub fn say(line: impl Display) {
     match simulation::system() {
         Some(system) => system.say(&line.to_string()),
@@ -59,7 +61,7 @@ pub fn say(line: impl Display) {
     }
 }
 
-/// The port that Postgres's clients connect to.
+/// The port for PostgreSQL clients.
 #[derive(Clone, Debug)]
 pub struct SqlPort {
     pub listen: String,
@@ -104,7 +106,7 @@ where
     .await
 }
 
-/// Takes the port, opens a database behind it with `begin`, and serves until Ctrl-C or SIGTERM.
+/// Binds the port, opens a database with `begin`, and serves until Ctrl-C or SIGTERM.
 pub async fn serve_sql<F, Opening>(port: SqlPort, begin: F) -> Result<()>
 where
     F: FnOnce(SocketAddr) -> Result<Opening>,
@@ -129,7 +131,7 @@ where
     let opened = tokio::select! {
         opened = opening => opened?,
         () = signals.next() => {
-            // Nothing was acknowledged, and what the log holds is read again at the next start.
+            // Nothing was acknowledged, and the next start replays the log.
             say("stopped while starting");
             return Ok(());
         }
@@ -157,7 +159,7 @@ where
     Ok(())
 }
 
-/// What to paste into another terminal.
+/// Returns a psql command that connects to the server.
 fn psql_line(address: SocketAddr) -> String {
     let host = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => "127.0.0.1".to_owned(),

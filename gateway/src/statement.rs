@@ -1,7 +1,8 @@
-//! The boundary between the wire (`session`) and the execution of statements (`exec`).
+//! The interface between the wire protocol (`wire`) and statement execution (`exec`).
 //!
-//! The wire turns messages into calls of `SqlSession` and answers into bytes; it knows no SQL. The execution side knows
-//! SQL and no wire. A test drives the wire with a scripted `SqlSession`.
+//! The wire layer turns messages into `SqlSession` calls and results into bytes, and contains no
+//! SQL logic. The execution layer contains no protocol logic. Tests drive the wire layer with a
+//! scripted `SqlSession`.
 
 use std::{any::Any, net::SocketAddr, pin::Pin, sync::Arc};
 
@@ -17,24 +18,25 @@ pub use crate::cluster::shield::{CommitShield, RaisedShield, Shielded};
 use crate::error::PgError;
 pub use crate::names::Names;
 
-/// One statement of a query text, not bound yet.
+/// One parsed, unbound statement of a query string.
 #[derive(Clone, Debug)]
 pub struct ParsedStatement {
-    /// Its own text, without the neighbours in a multi-statement query.
+    /// Text of this statement, without the other statements of the query string.
     pub sql: Arc<str>,
-    /// Characters of the query text before it. Errors of `prepare` and `execute` give positions in the whole query text.
+    /// Number of characters before the statement. Errors of `prepare` and `execute` report
+    /// positions in the whole query string.
     pub offset: usize,
     /// The AST, opaque to the wire.
     pub ast: Arc<dyn Any + Send + Sync>,
 }
 
-/// A statement bound to the catalog: what Parse makes and Describe tells.
+/// A statement bound to the catalog. Parse creates it and Describe describes it.
 #[derive(Clone)]
 pub struct Prepared {
     pub parameters: Vec<SqlType>,
     /// `None` for statements that return no rows (NoData).
     pub columns: Option<Arc<[OutputColumn]>>,
-    /// What execution needs, opaque to the wire.
+    /// The execution plan, opaque to the wire layer.
     pub plan: Arc<dyn Any + Send + Sync>,
 }
 
@@ -47,9 +49,9 @@ impl std::fmt::Debug for Prepared {
     }
 }
 
-/// What executing a statement gives.
+/// The result of executing a statement.
 pub enum Execution {
-    /// Rows, then a tag that may need their number.
+    /// Rows, followed by a command tag that may include their count.
     Rows { columns: Arc<[OutputColumn]>, rows: RowSource, tag: RowsTag },
     /// No rows: `INSERT 0 5`, `CREATE TABLE`.
     Command(String),
@@ -62,26 +64,26 @@ pub enum Execution {
 }
 
 impl Execution {
-    /// No rows, and this tag.
+    /// Returns a result with this command tag and no rows.
     pub fn command(tag: impl Into<String>) -> Execution {
         Execution::Command(tag.into())
     }
 }
 
-/// How the tag of a statement with rows reads.
+/// The command tag of a statement that returns rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowsTag {
     /// `SELECT n`
     Select,
-    /// `FETCH n`. Simple queries get values in binary from a cursor that was declared so.
+    /// `FETCH n`. A simple query gets binary values from a BINARY cursor.
     Fetch { is_binary: bool },
     /// `SHOW`, `EXPLAIN`: the word alone.
     Word(&'static str),
-    /// `INSERT 0 n`, `UPDATE n`, `DELETE n` with RETURNING: the prefix, a blank, the number.
+    /// `INSERT 0 n`, `UPDATE n`, `DELETE n` with RETURNING: the prefix, a space and the count.
     Counted(&'static str, u64),
 }
 
-/// Rows, lazily: nothing is read before it is polled, nothing is collected.
+/// A lazy source of rows. It reads nothing until polled and does not materialize the result.
 pub enum RowSource {
     /// The analytic path. Columns are as `value::arrow` represents the output columns' types.
     Batches(Pin<Box<dyn Stream<Item = Result<RecordBatch, PgError>> + Send>>),
@@ -96,20 +98,21 @@ pub struct CopyShape {
     pub columns: usize,
 }
 
-/// Data rows of COPY TO as they go out, each item with the number of rows it holds.
+/// Output of COPY TO. Each item holds encoded rows and their count.
 pub type CopyStream = Pin<Box<dyn Stream<Item = Result<(Bytes, u64), PgError>> + Send>>;
 
-/// Takes the data of COPY FROM. Dropping it without `finish` undoes everything.
+/// Receives the data of COPY FROM. Dropping it without `finish` rolls everything back.
 #[async_trait]
 pub trait CopySink: Send {
-    /// Any cut of the stream; waits while the shards are behind, which stops reading from the socket.
+    /// Accepts a chunk, split at any byte. Waits while the shards lag, which applies backpressure
+    /// to the socket.
     async fn data(&mut self, bytes: Bytes) -> Result<(), PgError>;
 
-    /// All data is here: returns the number of rows. `SqlSession::sync` commits them.
+    /// Ends the input and returns the number of rows. `SqlSession::sync` commits them.
     async fn finish(self: Box<Self>) -> Result<u64, PgError>;
 }
 
-/// ReadyForQuery's byte.
+/// The transaction status byte of ReadyForQuery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionStatus {
     Idle,
@@ -127,39 +130,44 @@ pub struct Notice {
     pub hint: Option<String>,
 }
 
-/// What of a session the server's log has.
+/// The settings that decide what the server logs about a session.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogSettings {
-    /// Statements that fail: `log_min_error_statement`.
+    /// True to log failed statements (`log_min_error_statement`).
     pub failures: bool,
-    /// Statements that take so long or longer: `log_min_duration_statement`.
+    /// Logs statements that take at least this long (`log_min_duration_statement`).
     pub slower_than: Option<std::time::Duration>,
     pub connections: bool,
     pub disconnections: bool,
 }
 
-/// The SQL side of one connection. Calls come one after the other. Cancellation is dropping the future (or the
-/// returned rows); `failed` must be called after any error, also one that the wire found itself.
+/// The SQL layer of one connection.
+///
+/// Calls are sequential. The caller cancels by dropping the future or the returned rows. It must
+/// call `failed` after every error, including errors of the wire layer.
 #[async_trait]
 pub trait SqlSession: Send {
-    /// Splits and parses a query text. Empty for one of blanks and comments.
+    /// Splits and parses a query string. Returns no statements for only whitespace and comments.
     fn parse(&mut self, sql: &str) -> Result<Vec<ParsedStatement>, PgError>;
 
-    /// Binds. `parameter_oids` are the client's; 0 means unspecified.
+    /// Binds a statement. `parameter_oids` come from the client; 0 means unspecified.
     async fn prepare(
         &mut self,
         statement: &ParsedStatement,
         parameter_oids: &[u32],
     ) -> Result<Arc<Prepared>, PgError>;
 
-    /// The plan of a simple query that came before with other constants, and the values of these: it
-    /// need not be parsed and bound.
+    /// Returns the cached plan of a simple query that differed only in its constants, with the new
+    /// constants. The caller can then skip parsing and binding.
     fn repeated(&mut self, _sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
         None
     }
 
-    /// Runs. `autocommit`: nothing else can come before the implicit transaction ends (the next message is Sync, or this is the
-    /// only statement of a simple query), so a statement outside a transaction block may commit by itself.
+    /// Executes a statement.
+    ///
+    /// `autocommit` is true if no other statement precedes the end of the implicit transaction: the
+    /// next message is Sync, or this is the only statement of a simple query. A statement outside a
+    /// transaction block may then commit immediately.
     async fn execute(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -174,31 +182,33 @@ pub trait SqlSession: Send {
     /// Ends the implicit transaction: Sync, or the end of a simple query. Commits it, or rolls it back after an error.
     async fn sync(&mut self) -> Result<(), PgError>;
 
-    /// An error was sent to the client: the transaction is failed.
+    /// Marks the transaction as failed after an error was sent to the client.
     async fn failed(&mut self);
 
     fn transaction_status(&self) -> TransactionStatus;
 
-    /// For reading and printing values in this session.
+    /// Returns the session's settings for parsing and formatting values.
     fn value_settings(&self) -> ValueSettings;
 
-    /// How `regclass` and its like print an OID: the object's name, with its schema where the search path does not find
-    /// it. `None`: there is no such object (the number is printed).
+    /// Returns the name that a `reg*` type prints for an OID, qualified if the search path does not
+    /// find it. Returns `None` if the object does not exist; the OID is printed then.
     fn object_name(&self, ty: SqlType, oid: u32) -> Option<String>;
 
-    /// How `regclass` and its like read a parameter that is a name; 42P01 and its like if there is no such object.
+    /// Resolves a name given as a `reg*` parameter. Fails with the object type's SQLSTATE, such as
+    /// 42P01, if the object does not exist.
     fn object_oid(&self, ty: SqlType, name: &str) -> Result<u32, PgError>;
 
-    /// Raised around commits; the same for the whole session.
+    /// Returns the shield that protects commits from cancellation. It is the same for the whole
+    /// session.
     fn shield(&self) -> Arc<CommitShield>;
 
-    /// Prepared statements and portals, which protocol and SQL know by the same names; the same for
-    /// the whole session.
+    /// Returns the prepared statements and portals, which the protocol and SQL share. The value is
+    /// the same for the whole session.
     fn names(&self) -> Arc<Names> {
         Arc::default()
     }
 
-    /// The columns of an open cursor that is not among the names.
+    /// Returns the columns of an open cursor that is not in `names`.
     fn cursor_columns(&self, _name: &str) -> Option<Arc<[OutputColumn]>> {
         None
     }
@@ -211,8 +221,8 @@ pub trait SqlSession: Send {
         Monitor::DEFAULT_BUDGET
     }
 
-    /// How long the client may be silent from now on, and the error that ends the session then.
-    /// `None` is no limit.
+    /// Returns how long the client may stay idle from now, and the error that then ends the
+    /// session. `None` means no limit.
     fn idle_limit(&self) -> Option<(std::time::Duration, PgError)> {
         None
     }
@@ -221,34 +231,34 @@ pub trait SqlSession: Send {
         LogSettings::default()
     }
 
-    /// Notices since the last call.
+    /// Returns the notices raised since the last call.
     fn take_notices(&mut self) -> Vec<Notice>;
 
     /// Settings marked GUC_REPORT that changed since the last call: ParameterStatus messages.
     fn take_parameter_changes(&mut self) -> Vec<(String, String)>;
 
-    /// Prepared statements that SQL has dropped elsewhere than among the names, since the last call
-    /// (`None`: all).
+    /// Returns the prepared statements that SQL has dropped outside of `names` since the last call.
+    /// An entry of `None` means all statements.
     fn take_deallocated(&mut self) -> Vec<Option<String>> {
         Vec::new()
     }
 
-    /// The connection is gone: rolls back and releases everything.
+    /// Rolls back and releases all resources after the connection has closed.
     async fn close(&mut self);
 }
 
-/// The connections of a server, for functions that are about them.
+/// The connections of a server, for SQL functions that inspect or signal them.
 pub trait Connections: Send + Sync + std::fmt::Debug {
-    /// Ends what a session runs (57014). False if there is no such session, here and below.
+    /// Cancels the session's statement with 57014. Returns false if the session does not exist.
     fn cancel(&self, process_id: i32) -> bool;
 
-    /// Ends the session (57P01).
+    /// Terminates the session with 57P01. Returns false if the session does not exist.
     fn terminate(&self, process_id: i32) -> bool;
 
-    /// The client's address and ours; `None` once the session is gone.
+    /// Returns the client and server addresses, or `None` if the session has ended.
     fn addresses(&self, process_id: i32) -> Option<(SocketAddr, SocketAddr)>;
 
-    /// How many there may be.
+    /// Returns the connection limit.
     fn max(&self) -> usize;
 
     /// Returns how many of `max` only superusers may use.
@@ -280,10 +290,10 @@ pub struct Encryption {
     pub bits: i32,
 }
 
-/// Makes the SQL side of connections: the rest of the gateway, as the wire sees it.
+/// Creates SQL sessions. The wire layer reaches the rest of the gateway through this trait.
 #[async_trait]
 pub trait SqlService: Send + Sync {
-    /// Told once, before the first `open`: the connections that sessions belong to.
+    /// Receives the server's connections. Called once, before the first `open`.
     fn attach(&self, _connections: Arc<dyn Connections>) {}
 
     /// Returns the high bits of this gateway's process IDs.
@@ -299,11 +309,13 @@ pub trait SqlService: Send + Sync {
         true
     }
 
-    /// What authentication needs: `None` if there is no such role that may log in.
+    /// Returns the credentials of a role, or `None` if no such role may log in.
     fn login(&self, user: &str) -> Option<LoginRole>;
 
-    /// After authentication. `options` are the startup parameters other than user and database. 3D000 for an unknown database;
-    /// the initial ParameterStatus values are `take_parameter_changes` of the new session.
+    /// Opens a session after authentication. Fails with 3D000 for an unknown database.
+    ///
+    /// `options` are the startup parameters other than user and database. The new session's
+    /// `take_parameter_changes` returns the initial ParameterStatus values.
     async fn open(
         &self,
         user: &str,
@@ -313,7 +325,7 @@ pub trait SqlService: Send + Sync {
     ) -> Result<Box<dyn SqlSession>, PgError>;
 }
 
-/// How a role logs in.
+/// The credentials of a role.
 #[derive(Clone, Debug)]
 pub struct LoginRole {
     /// `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`, or none: trust, on loopback only.

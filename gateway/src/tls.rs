@@ -1,4 +1,4 @@
-//! TLS: certificate and key from PEM files to an acceptor.
+//! Builds the TLS acceptor from the PEM files of a certificate and its key.
 
 use std::{path::Path, sync::Arc};
 
@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{config::TlsFiles, statement::Encryption};
 
-/// Reads both files; clients are not asked for certificates of their own.
+/// Reads both files and returns an acceptor that does not request client certificates.
 pub fn acceptor(files: &TlsFiles) -> Result<TlsAcceptor> {
     let describe = |path: &Path| format!("cannot read {}", path.display());
     let chain = chain(files)?;
@@ -32,9 +32,8 @@ pub fn acceptor(files: &TlsFiles) -> Result<TlsAcceptor> {
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// The hash of the server's certificate to which clients bind their logins: `tls-server-end-point`
-/// of RFC 5929. `None` if its signature names no hash, as Ed25519 does; then there is nothing that
-/// both sides would compute.
+/// Returns the certificate hash for channel binding: `tls-server-end-point` of RFC 5929. Returns
+/// `None` if the signature algorithm names no hash function, as with Ed25519.
 pub fn end_point(files: &TlsFiles) -> Result<Option<Vec<u8>>> {
     let chain = chain(files)?;
     let own = chain.first().and_then(|own| Some((own, signature_hash(own)?)));
@@ -61,8 +60,8 @@ fn chain(files: &TlsFiles) -> Result<Vec<CertificateDer<'static>>> {
     Ok(chain)
 }
 
-/// The hash that a certificate's signature is over; SHA-256 in place of the broken ones, as the RFC
-/// says.
+/// Returns the hash function of a certificate's signature. SHA-256 replaces the broken ones, as the
+/// RFC requires.
 fn signature_hash(certificate: &[u8]) -> Option<&'static digest::Algorithm> {
     const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01];
     const ECDSA_SHA2: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03];
@@ -81,7 +80,7 @@ fn signature_hash(certificate: &[u8]) -> Option<&'static digest::Algorithm> {
     }
 }
 
-/// The contents of a DER element, and what is behind it.
+/// Returns the contents of a DER element and the bytes after it.
 fn element(der: &[u8]) -> Option<(&[u8], &[u8])> {
     let (first, rest) = der.get(1..)?.split_first()?;
     let (length, rest) = match first {

@@ -1,7 +1,9 @@
-//! `cargo xtask bench pg`: pgbench's point reads and COPY of the package table, in alternating runs against PostgreSQL.
+//! `cargo xtask bench pg`: compares pgbench point reads and a COPY of the package table with
+//! PostgreSQL.
 //!
-//! Alternating, because a machine's speed drifts; medians, because it jumps. Both servers run with their durable defaults.
-//! A measurement that must be quick to repeat lives here; what it says is written down in docs/benchmarks.md.
+//! Runs alternate because a machine's speed drifts, and medians remove outliers. Both servers use
+//! their durable defaults. These measurements are quick to repeat; docs/benchmarks.md has the
+//! results.
 
 use std::{
     path::{Path, PathBuf},
@@ -27,7 +29,7 @@ use crate::{
 
 pub const POSTGRES_AND_US: [&str; 2] = ["PostgreSQL", "CortexDB"];
 
-/// Clients of a pgbench run, as the target figure says.
+/// Number of pgbench clients, as specified by the target figure.
 const CLIENTS: &str = "4";
 
 pub struct Plan {
@@ -53,7 +55,7 @@ pub fn against_postgres(plan: &Plan) -> Result<()> {
     copies(&both, plan)
 }
 
-/// pgbench over every placement of its tables.
+/// Runs pgbench with every placement of its tables.
 pub fn over_placements(load: &pgbench::Load) -> Result<()> {
     let Some(bin) = pgbench::program() else {
         println!("skipped: pgbench is not installed");
@@ -63,22 +65,22 @@ pub fn over_placements(load: &pgbench::Load) -> Result<()> {
     pgbench::run(&bin, &server.target, load)
 }
 
-/// Shards as processes beside embedded ones.
+/// Compares shard processes with embedded shards.
 pub fn over_processes(plan: &bench_cluster::Plan) -> Result<()> {
     bench_cluster::run(&measured_binary()?, plan)
 }
 
-/// What followers cost.
+/// Measures the cost of followers.
 pub fn of_replicas(plan: &bench_replicas::Plan) -> Result<()> {
     bench_replicas::run(&measured_binary()?, plan)
 }
 
-/// Replicas that elect their leader.
+/// Measures Raft elections.
 pub fn of_elections(plan: &bench_elections::Plan) -> Result<()> {
     bench_elections::run(&measured_binary()?, pgbench::program().as_deref(), plan)
 }
 
-/// Commands of CortexQL beside SQL.
+/// Compares CortexQL commands with SQL.
 pub fn of_languages(plan: &bench_cortexql::Plan) -> Result<()> {
     let Some(bin) = postgres::bin_dir() else {
         println!("skipped: pgbench is not installed");
@@ -87,12 +89,12 @@ pub fn of_languages(plan: &bench_cortexql::Plan) -> Result<()> {
     bench_cortexql::run(&bin, &measured_binary()?, plan)
 }
 
-/// Vector searches.
+/// Measures vector searches.
 pub fn of_vectors(plan: &bench_vector::Plan) -> Result<()> {
     bench_vector::run(&measured_binary()?, plan)
 }
 
-/// Queries that read much.
+/// Measures analytic queries.
 pub fn of_analytics(plan: &bench_analytics::Plan) -> Result<()> {
     let Some(bin) = postgres::bin_dir() else {
         println!("skipped: no PostgreSQL is installed");
@@ -101,7 +103,7 @@ pub fn of_analytics(plan: &bench_analytics::Plan) -> Result<()> {
     bench_analytics::run(&bin, &measured_binary()?, plan)
 }
 
-/// Short transactions of applications.
+/// Measures short application transactions.
 pub fn of_transactions(plan: &transactions::Plan) -> Result<()> {
     let Some(bin) = postgres::bin_dir() else {
         println!("skipped: no PostgreSQL is installed");
@@ -110,7 +112,7 @@ pub fn of_transactions(plan: &transactions::Plan) -> Result<()> {
     transactions::run(&bin, &measured_binary()?, plan)
 }
 
-/// Statements that write many rows.
+/// Measures bulk writes.
 pub fn of_bulk_writes(plan: &bulk::Plan) -> Result<()> {
     let Some(bin) = postgres::bin_dir() else {
         println!("skipped: no PostgreSQL is installed");
@@ -194,7 +196,7 @@ fn copies(both: &Both<'_>, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// The package table so many times over, with ids that go on.
+/// Returns the package table repeated `copies` times, with consecutive IDs.
 fn copied_table(copies: u32) -> Result<(String, u64)> {
     let csv = packages::csv()?;
     let body = csv.split_once('\n').context("the package table is empty")?.1;
@@ -219,14 +221,14 @@ fn copied_table(copies: u32) -> Result<(String, u64)> {
     Ok((out, id))
 }
 
-/// Prints the medians of both sides, and how much the second is of the first.
+/// Prints the medians of both sides and the ratio of the second to the first.
 pub fn ratio(what: &str, names: [&str; 2], rates: &mut [Vec<f64>; 2]) {
     let [first, second] = rates.each_mut().map(|rates| median(rates));
     let [one, other] = names;
     println!("{what}: {other} {second:.0}, {one} {first:.0}, ratio {:.2}", second / first);
 }
 
-/// What pgbench says of a run; its failure is an error.
+/// Runs pgbench and returns its output. Fails if pgbench fails.
 pub fn pgbench(bin: &Path, target: &Target, options: &[&str]) -> Result<String> {
     let out = Command::new(bin.join("pgbench"))
         .args(["-h", &target.host, "-p", &target.port.to_string(), "-U", &target.user])

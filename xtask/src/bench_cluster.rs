@@ -1,7 +1,8 @@
-//! `cargo xtask bench cluster`: what it costs that shards are processes, and what a client sees of a move.
+//! `cargo xtask bench cluster`: measures the overhead of shard processes, and the client stalls
+//! during a shard move.
 //!
-//! The same release binary twice, embedded and as a cluster on loopback, in alternating runs; medians count. Both serve three
-//! data shards, so that only the way to them differs.
+//! The same release binary runs embedded and as a loopback cluster, in alternating runs, and
+//! medians are reported. Both have three data shards, so only the transport differs.
 
 use std::{
     path::Path,
@@ -23,12 +24,13 @@ use cortex_sql_tests::{
 use crate::measure::median;
 
 const SHARDS: usize = 3;
-/// Point reads: how many clients at a time, and how they ask. What several ask at once travels together, so the ratio grows with them.
+/// Client counts and query protocols of the point reads. Concurrent requests are batched, so the
+/// ratio grows with the clients.
 const POINT_READS: [(&str, &str); 5] =
     [("prepared", "1"), ("prepared", "4"), ("prepared", "16"), ("prepared", "64"), ("simple", "4")];
 /// Groups of the table that is aggregated.
 const GROUPS: u32 = 1_000;
-/// Runs of the aggregation inside one turn; the first warms up.
+/// Executions of the aggregation in one run; the first warms up.
 const QUERIES: u32 = 5;
 /// Clients that write while slots move.
 const WRITERS: i64 = 4;
@@ -136,8 +138,8 @@ fn aggregation(both: &Both, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// Slots go to the next shard and come back under load; what counts is the longest time in which a client's transfers were
-/// not acknowledged.
+/// Moves slots to the next shard and back under load. Reports the longest time in which a client
+/// got no acknowledgement of a transfer.
 fn write_stall(target: &Target, plan: &Plan) -> Result<()> {
     let bank = Bank { branches: 1_000 };
     let mut client = Client::connect(target)?;

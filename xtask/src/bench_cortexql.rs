@@ -1,5 +1,7 @@
-//! `cargo xtask bench cortexql`: commands of CortexQL beside the SQL that does the same, in alternating runs of pgbench on one
-//! server. Both go the same way behind the parser, so a ratio away from one is a finding.
+//! `cargo xtask bench cortexql`: compares CortexQL commands with equivalent SQL, in alternating
+//! pgbench runs on one server.
+//!
+//! Both share the execution path after the parser, so a ratio far from 1 indicates a problem.
 
 use std::path::Path;
 
@@ -14,13 +16,13 @@ pub struct Plan {
     pub clients: u32,
 }
 
-/// Keys of six digits over four shards: a prefix of four digits has a hundred.
+/// Six-digit keys on four shards. A four-digit prefix matches 100 keys.
 const KEYS: &str = "
     CREATE KEYSPACE kv SPLIT AT ('325000', '550000', '775000');
     INSERT INTO kv (key, value)
         SELECT i::text, jsonb_build_object('name', 'n' || i, 'n', i) FROM generate_series(100000, 999999) i";
 
-/// What is compared, with the variables that both use: in SQL, then in CortexQL.
+/// The compared scripts with their shared variables: first in SQL, then in CortexQL.
 const PAIRS: &[(&str, &str, [&str; 2])] = &[
     (
         "GET",

@@ -174,7 +174,7 @@ fn transactions(binary: &Path, pgbench: &Path, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// One process follows a shard of each of the others.
+/// Measures one process that follows one shard of each other process.
 fn idle(binary: &Path, plan: &Plan) -> Result<()> {
     let (cluster, target) = start(binary, plan.groups + 1)?;
     let mut client = Client::connect(&target)?;

@@ -1,8 +1,8 @@
-//! `cargo xtask bench replicas`: what a follower costs a commit, how fast one catches up, and how
-//! long a promotion takes.
+//! `cargo xtask bench replicas`: measures the commit overhead of a follower, its catch-up rate and
+//! the promotion time.
 //!
-//! One shard with a follower in another process, on loopback. Commits with and without it
-//! alternate, and medians count.
+//! One shard has a follower in another process, on loopback. Runs with and without the follower
+//! alternate, and medians are reported.
 
 use std::{
     path::Path,
@@ -21,9 +21,9 @@ use crate::measure::median;
 
 /// Clients that commit at the same time.
 const CLIENTS: [usize; 2] = [1, 16];
-/// Bytes of a row of the load that a follower catches up with.
+/// Row size in bytes of the catch-up load.
 const ROW_BYTES: usize = 1_000;
-/// Rows of a statement of it.
+/// Rows per statement of the catch-up load.
 const ROWS: usize = 5_000;
 const POLL: Duration = Duration::from_millis(5);
 
@@ -64,7 +64,7 @@ fn commits(target: &Target, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// Rows that clients insert in a second, each in a transaction of its own.
+/// Returns the rows inserted per second, each in its own transaction.
 fn rate(target: &Target, standbys: &str, n_clients: usize, seconds: u32) -> Result<f64> {
     let time = Duration::from_secs(seconds.into());
     let insert = || -> Result<f64> {

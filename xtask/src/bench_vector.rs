@@ -1,8 +1,10 @@
-//! `cargo xtask bench vector`: recall against speed of vector searches over the wire, and what an index costs.
+//! `cargo xtask bench vector`: measures recall and speed of vector searches over the wire, and the
+//! cost of an index.
 //!
-//! The same table, statements and client for CortexDB and, where one is given, a PostgreSQL with pgvector on this machine. What
-//! counts is the server's CPU time for each query at equal recall: it does not depend on the client, and little on what else the
-//! machine does. The exact answers are those of CortexDB before the table has an index.
+//! CortexDB and an optional local PostgreSQL with pgvector get the same table, statements and
+//! client. The main figure is server CPU time per query at equal recall. It is independent of the
+//! client and depends little on other load. The exact results come from CortexDB before the table
+//! has an index.
 
 use std::{path::Path, time::Instant};
 
@@ -19,9 +21,9 @@ const K: usize = 10;
 /// Queries whose exact answers are computed: each of them reads the whole table.
 const QUERIES: usize = 300;
 const EF: [usize; 7] = [10, 20, 40, 64, 100, 200, 400];
-/// Of a thousand values of `bucket`: half, a tenth, a hundredth, a thousandth of the rows.
+/// Filters that select 50 %, 10 %, 1 % and 0.1 % of the rows, by the 1,000 values of `bucket`.
 const BUCKETS: [usize; 4] = [500, 100, 10, 1];
-/// What an answer is worth comparing at.
+/// The minimum recall at which searches are compared.
 const RECALL: f64 = 0.95;
 /// The recall at which searches are compared by latency, and the number of alternating runs.
 const HIGH_RECALL: f64 = 0.99;
@@ -52,7 +54,8 @@ pub fn run(binary: &Path, plan: &Plan) -> Result<()> {
         Some(url) => Some(Side {
             name: "pgvector",
             target: Target::parse(url).context("not postgres://user@host:port/database")?,
-            // Without it a filter leaves fewer than k rows, and there is nothing to compare.
+            // Without this setting, a filter leaves fewer than k rows, and the results are not
+            // comparable.
             setup: &["SET hnsw.iterative_scan = relaxed_order", "SET max_parallel_workers = 2"],
             server: None,
         }),
@@ -231,7 +234,7 @@ impl Side {
 
     fn build(&self, client: &mut Client) -> Result<()> {
         let (since, before) = (Instant::now(), self.cpu_seconds(client)?);
-        // What a build of this size wants; CortexDB has no such setting and needs none.
+        // A build of this size needs the memory. CortexDB has no such setting and needs none.
         if self.server.is_none() {
             client.simple("SET maintenance_work_mem = '4GB'")?;
             client.simple("SET max_parallel_maintenance_workers = 1")?;
@@ -304,7 +307,7 @@ fn prepare(client: &mut Client, bucket: Option<usize>) -> Result<()> {
     Ok(client.prepare("search", &sql, &[])?)
 }
 
-/// Asks every query once.
+/// Runs every query once.
 fn answers(client: &mut Client, data: &Data) -> Result<Vec<Vec<u64>>> {
     let mut found = Vec::with_capacity(QUERIES);
     for query in data.queries.iter().take(QUERIES) {

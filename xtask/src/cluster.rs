@@ -1,7 +1,8 @@
-//! `cargo xtask cluster`: a cluster of processes on loopback, for whoever wants to try one without containers.
+//! `cargo xtask cluster`: runs a cluster of processes on loopback, without containers.
 //!
-//! `up` stays in the foreground: it starts the processes, says how to connect, and ends them on Ctrl-C. `status` and `down`
-//! find them by the file of process ids that `up` leaves beside the data. The data stays until somebody deletes it.
+//! `up` stays in the foreground: it starts the processes, prints how to connect, and stops them on
+//! Ctrl-C. `status` and `down` find them through the file of process IDs that `up` writes next to
+//! the data. The data is never deleted automatically.
 
 use std::{
     fs,
@@ -20,9 +21,9 @@ const GATEWAY_PORT: u16 = 5433;
 const META_PORT: u16 = 7400;
 /// Lines of name, process id and address.
 const FILE: &str = "processes";
-/// How often somebody looks whether a process has ended.
+/// Interval between checks for exited processes.
 const POLL: Duration = Duration::from_millis(200);
-/// Each process may take as long as a drain; they end one after the other.
+/// The processes stop sequentially, and each may take the full drain time.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
@@ -31,11 +32,11 @@ pub struct Up {
     shards: usize,
     #[arg(long, default_value_t = 2)]
     gateways: usize,
-    /// Copies of each shard and of the meta process, the leader's included; each is on another
+    /// Replicas of each shard and of the meta process, including the leader, each on a different
     /// process
     #[arg(long, default_value_t = 1)]
     replicas: usize,
-    /// raft: copies elect their leader; async: one of them leads when it is told to
+    /// raft: the replicas elect their leader; async: a replica leads after a promotion
     #[arg(long, default_value = "async", value_parser = ["async", "raft"])]
     replication: String,
     /// Where data and logs are kept [default: target/cluster]
@@ -97,7 +98,7 @@ pub fn up(up: Up) -> Result<()> {
     };
     let mut cluster = ClusterServer::start_with(ClusterOptions {
         binary: fs::canonicalize(&binary).with_context(|| binary.display().to_string())?,
-        // Whatever may die has a copy then.
+        // With several meta processes, every process has a replica.
         n_metas: up.replicas,
         n_shards: up.shards,
         n_gateways: up.gateways,
@@ -134,7 +135,7 @@ pub fn up(up: Up) -> Result<()> {
     Ok(())
 }
 
-/// Gives each shard its replicas, on the processes behind its own.
+/// Adds the replicas of each shard, on the processes that follow its own.
 fn replicate(
     cluster: &ClusterServer,
     n_shards: usize,
@@ -159,7 +160,7 @@ fn replicate(
     Ok(())
 }
 
-/// Waits for Ctrl-C or SIGTERM. Tells of processes that end; when all have, so has the cluster.
+/// Waits for Ctrl-C or SIGTERM, or until all processes have exited. Reports each exit.
 fn wait(cluster: &mut ClusterServer) -> Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -238,7 +239,7 @@ fn running(directory: &Path) -> Result<Vec<(String, u32)>> {
     Ok(found)
 }
 
-/// Whether this process is one of ours: the system gives an id again to another one.
+/// Returns true if the process is a CortexDB process. The OS reuses process IDs.
 fn is_running(id: u32, directory: &Path) -> bool {
     let same_place = fs::read_link(format!("/proc/{id}/cwd"))
         .is_ok_and(|cwd| fs::canonicalize(directory).is_ok_and(|directory| cwd == directory));

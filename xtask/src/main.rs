@@ -1,20 +1,23 @@
-//! `cargo xtask`: the project's own commands, with nothing to install.
+//! `cargo xtask`: the project's development commands, which need no installation.
 //!
-//! - `bench pg`: point reads and COPY beside PostgreSQL, in alternating runs on the same machine.
-//! - `bench transactions`: workloads in the style of sysbench and TPC-C, and TPC-B, beside PostgreSQL.
-//! - `bench bulk`: COPY, CREATE INDEX and DELETE beside PostgreSQL.
-//! - `bench pgbench`: pgbench without an error in every protocol and placement, and balances that agree.
-//! - `bench cluster`: shards as processes beside embedded ones, and the longest write stall of a move.
-//! - `bench replicas`: what a follower costs a commit, how fast it catches up, how long a promotion
-//!   takes.
-//! - `bench elections`: failover and rejoin times of a Raft shard, and the cost of a quorum.
-//! - `bench cortexql`: commands of CortexQL beside the SQL that does the same.
-//! - `bench vector`: recall against speed of vector searches over the wire, beside pgvector where one is given.
-//! - `bench analytics`: scans, groups, joins and TPC-H beside PostgreSQL, by wall time and CPU time.
-//! - `cluster up|status|down`: meta, shards and gateways as processes on loopback.
-//! - `package`: an archive for servers and a wheel for Python, of a release build.
-//! - `kill9 [rounds]`: kill -9 under load, and what must have survived it. 5 rounds are part of `cargo test`; 100 are a
-//!   night's work: `cargo xtask kill9 100`.
+//! - `bench pg`: compares point reads and COPY with PostgreSQL, in alternating runs on one machine.
+//! - `bench transactions`: compares sysbench-style, TPC-C-style and TPC-B workloads with
+//!   PostgreSQL.
+//! - `bench bulk`: compares COPY, CREATE INDEX and DELETE with PostgreSQL.
+//! - `bench pgbench`: checks that pgbench runs without errors and with consistent balances, in
+//!   every protocol and placement.
+//! - `bench cluster`: compares shard processes with embedded shards, and measures the longest write
+//!   stall of a shard move.
+//! - `bench replicas`: measures a follower's commit overhead, catch-up rate and promotion time.
+//! - `bench elections`: measures failover and rejoin times of a Raft shard, and the quorum's cost.
+//! - `bench cortexql`: compares CortexQL commands with equivalent SQL.
+//! - `bench vector`: measures recall and speed of vector searches, optionally against pgvector.
+//! - `bench analytics`: compares scans, aggregations, joins and TPC-H with PostgreSQL, by wall time
+//!   and CPU time.
+//! - `cluster up|status|down`: runs meta, shard and gateway processes on loopback.
+//! - `package`: builds a server archive and a Python wheel from a release build.
+//! - `kill9 [rounds]`: runs kill -9 under load and checks durability. `cargo test` runs 5 rounds;
+//!   `cargo xtask kill9 100` takes a night.
 
 mod bench;
 mod bench_analytics;
@@ -43,19 +46,19 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measures CortexDB beside another database
+    /// Runs a benchmark
     Bench {
         #[command(subcommand)]
         against: Against,
     },
-    /// A cluster of processes on loopback
+    /// Runs a cluster of processes on loopback
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
     },
-    /// Makes an archive for servers and a wheel for Python
+    /// Builds a server archive and a Python wheel
     Package(package::Options),
-    /// Kills the database under load and checks what it kept
+    /// Kills the database under load and checks durability
     Kill9 {
         #[arg(default_value_t = 5)]
         rounds: u32,
@@ -64,28 +67,28 @@ enum Command {
 
 #[derive(Subcommand)]
 enum ClusterCommand {
-    /// Starts it, and ends it on Ctrl-C
+    /// Starts the cluster, and stops it on Ctrl-C
     Up(cluster::Up),
-    /// Shows its processes
+    /// Shows the cluster's processes
     Status(cluster::Directory),
-    /// Ends it from another terminal
+    /// Stops the cluster from another terminal
     Down(cluster::Directory),
 }
 
 #[derive(Subcommand)]
 enum Against {
-    /// Scans, groups, joins and TPC-H's 22 queries beside PostgreSQL, by wall time and CPU time
+    /// Compares scans, aggregations, joins and TPC-H with PostgreSQL, by wall time and CPU time
     Analytics(bench_analytics::Plan),
-    /// Workloads in the style of sysbench and TPC-C, and TPC-B, beside PostgreSQL
+    /// Compares sysbench-style, TPC-C-style and TPC-B workloads with PostgreSQL
     Transactions(bench_applications::transactions::Plan),
-    /// COPY, CREATE INDEX and DELETE beside PostgreSQL
+    /// Compares COPY, CREATE INDEX and DELETE with PostgreSQL
     Bulk(bench_applications::bulk::Plan),
-    /// Shards as processes beside embedded ones
+    /// Compares shard processes with embedded shards
     Cluster {
         /// Seconds of each pgbench run
         #[arg(long, default_value_t = 10)]
         seconds: u32,
-        /// Turns of each side
+        /// Alternating runs of each side
         #[arg(long, default_value_t = 3)]
         runs: u32,
         /// Scale of pgbench's tables
@@ -98,30 +101,30 @@ enum Against {
         #[arg(long, default_value_t = 6)]
         moves: u32,
     },
-    /// PostgreSQL, as installed on this machine
+    /// Compares point reads and COPY with the PostgreSQL installed on this machine
     Pg {
         /// Seconds of each pgbench run
         #[arg(long, default_value_t = 10)]
         seconds: u32,
-        /// Runs of each database, taken in turns
+        /// Alternating runs of each database
         #[arg(long, default_value_t = 3)]
         runs: u32,
         /// Scale of pgbench's tables
         #[arg(long, default_value_t = 10)]
         scale: u32,
-        /// How often the package table is copied
+        /// Number of copies of the package table
         #[arg(long, default_value_t = 20)]
         copies: u32,
     },
-    /// What a follower costs a commit, how fast it catches up, how long a promotion takes
+    /// Measures a follower's commit overhead, catch-up rate and promotion time
     Replicas {
         /// Seconds of each run
         #[arg(long, default_value_t = 5)]
         seconds: u32,
-        /// Runs with and without a follower, taken in turns
+        /// Alternating runs with and without a follower
         #[arg(long, default_value_t = 5)]
         runs: u32,
-        /// Log that a follower catches up with
+        /// Size of the log that a follower must catch up on
         #[arg(long, default_value_t = 500)]
         megabytes: usize,
         #[arg(long, default_value_t = 10)]
@@ -129,20 +132,21 @@ enum Against {
     },
     /// Failover and rejoin times of a Raft shard, large commits, and the cost of a quorum
     Elections(bench_elections::Plan),
-    /// Commands of CortexQL beside the SQL that does the same
+    /// Compares CortexQL commands with equivalent SQL
     Cortexql {
         /// Seconds of each pgbench run
         #[arg(long, default_value_t = 5)]
         seconds: u32,
-        /// Runs of each language, taken in turns
+        /// Alternating runs of each language
         #[arg(long, default_value_t = 5)]
         runs: u32,
         #[arg(long, default_value_t = 4)]
         clients: u32,
     },
-    /// Vector searches over the wire: recall, queries per second and CPU time, and what an index costs
+    /// Measures vector searches over the wire: recall, throughput, CPU time and index cost
     Vector {
-        /// Rows; beyond the 30,000 that there are, the others are near them
+        /// Number of rows; beyond the 30,000 of the data set, vectors are generated near existing
+        /// ones
         #[arg(long, default_value_t = 30_000)]
         rows: usize,
         #[arg(long, default_value_t = 1)]
@@ -150,7 +154,7 @@ enum Against {
         /// Seconds of each measured point
         #[arg(long, default_value_t = 2.0)]
         seconds: f64,
-        /// Without filters: their exact answers take long on many rows
+        /// Skips filtered searches, whose exact results are slow to compute on many rows
         #[arg(long)]
         unfiltered: bool,
         /// Skips the series of ef_search values, and runs only the comparison with pgvector

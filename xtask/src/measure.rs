@@ -1,4 +1,4 @@
-//! What several benchmarks measure alike: medians, and the CPU time of processes.
+//! Measurement helpers that the benchmarks share: medians and the CPU time of processes.
 
 use std::{
     collections::HashMap,
@@ -11,9 +11,9 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::Client;
 
-/// The kernel counts CPU time in these.
+/// The kernel counts CPU time in ticks.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// From so many seconds on, ticks are exact enough.
+/// Ticks are precise enough for at least this many seconds.
 const TICKS_MIN: f64 = 1.0;
 
 /// A server is idle if it uses at most `IDLE_CPU_SECONDS` in this time. The window is longer than
@@ -23,7 +23,7 @@ const IDLE_WINDOW: Duration = Duration::from_secs(1);
 const IDLE_CPU_SECONDS: f64 = 0.025;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The one in the middle.
+/// Returns the median.
 pub fn median(values: &mut [f64]) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
@@ -40,7 +40,7 @@ impl Times {
     pub fn of(process: u32) -> Result<Times> {
         let stat = fs::read_to_string(format!("/proc/{process}/stat"))
             .context("the server has to run on this machine, under Linux")?;
-        // The program's name stands in brackets and may hold anything.
+        // The program name is in parentheses and may contain any character.
         let rest = stat.rsplit_once(") ").context("/proc/.../stat has no name")?.1;
         let fields: Vec<&str> = rest.split(' ').collect();
         let seconds = |at: usize| -> f64 {
@@ -114,10 +114,11 @@ impl ServerProcesses {
     }
 }
 
-/// What some processes have used so far, to measure queries of milliseconds.
+/// A snapshot of the CPU time of some processes, precise enough for queries of milliseconds.
 ///
-/// The kernel counts a process in ticks, and each of its threads to the nanosecond, but forgets threads that end. Those of a
-/// server do after seconds without work: so short times are sums over threads, and long ones are counted in ticks.
+/// The kernel counts a process in ticks and each thread in nanoseconds, but drops the counts of
+/// exited threads. Server threads exit after a few idle seconds. Short times are therefore summed
+/// over threads, and long times are counted in ticks.
 #[derive(Default)]
 pub struct Usage {
     processes: f64,
@@ -131,7 +132,7 @@ impl Usage {
             usage.processes += Times::of(*process)?.own;
             for thread in fs::read_dir(format!("/proc/{process}/task"))? {
                 let thread = thread?.path();
-                // It may have ended meanwhile.
+                // The thread may have exited meanwhile.
                 let Ok(stat) = fs::read_to_string(thread.join("schedstat")) else { continue };
                 let ns: f64 = stat.split(' ').next().context("schedstat is empty")?.parse()?;
                 usage.threads.insert(thread, ns / 1e9);
@@ -140,7 +141,7 @@ impl Usage {
         Ok(usage)
     }
 
-    /// Seconds of CPU between the two.
+    /// Returns the CPU seconds between two snapshots.
     pub fn since(&self, before: &Usage) -> f64 {
         let seconds = self.processes - before.processes;
         if seconds >= TICKS_MIN {

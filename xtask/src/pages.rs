@@ -1,5 +1,7 @@
-//! The pages have commands of this program that it takes. That they do what is said there is shown
-//! elsewhere: of clusters in `tests/it`, of packages in `sql-tests/tests/it/installed.rs`.
+//! Tests that the `cargo xtask` commands in the documentation parse.
+//!
+//! Their behaviour is tested elsewhere: clusters in `tests/it`, and packages in
+//! `sql-tests/tests/it/installed.rs`.
 
 use std::{fs, path::Path};
 
@@ -10,7 +12,7 @@ use super::Cli;
 
 const FOLDERS: [&str; 5] = ["", "docker", "docs", "docs/adr", "docs/format"];
 
-/// What follows `cargo xtask` in blocks and between backquotes.
+/// Returns the arguments after `cargo xtask` in code blocks and inline code.
 fn commands(text: &str) -> Vec<String> {
     let mut commands = Vec::new();
     for (n, part) in text.split("```").enumerate() {

@@ -1,8 +1,8 @@
-//! The commit that a program is built from, as a text in it.
+//! Macro that embeds the git commit of the build as a string.
 //!
-//! A macro and no build script: whatever a build script says, all of its package is compiled again
-//! and with it all that depends on that. Only the crate that calls this is, which is the program's
-//! `main.rs`: the macro names the files of git in which a new commit shows.
+//! A build script would recompile its whole package and every dependent on each commit. A macro
+//! recompiles only the calling crate, which is the binary's `main.rs`. The macro depends on the git
+//! files that change with each commit.
 
 use std::{path::PathBuf, process::Command};
 
@@ -11,8 +11,8 @@ use proc_macro::TokenStream;
 /// Files in git's folder that change with each commit and checkout.
 const CHANGED: [&str; 2] = ["HEAD", "logs/HEAD"];
 
-/// A `&'static str`: the variable `CORTEX_COMMIT` of the build, for packages, or else the short hash
-/// of the repository's HEAD. Empty where there is neither.
+/// Expands to a `&'static str`: the build variable `CORTEX_COMMIT`, which packages set, or else the
+/// short hash of HEAD. The string is empty if neither exists.
 #[proc_macro]
 pub fn commit(_: TokenStream) -> TokenStream {
     let (hash, files) = head().unwrap_or_default();
@@ -24,7 +24,7 @@ pub fn commit(_: TokenStream) -> TokenStream {
     text.parse().expect("an expression")
 }
 
-/// The commit of the repository that the crate belongs to, and what to look at for the next one.
+/// Returns the commit of the crate's repository, and the files that change with the next commit.
 fn head() -> Option<(String, Vec<PathBuf>)> {
     let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
     let git = |arguments: &[&str]| {
@@ -32,7 +32,7 @@ fn head() -> Option<(String, Vec<PathBuf>)> {
         let text = String::from_utf8(out.stdout).ok()?;
         out.status.success().then(|| text.trim_end().to_owned())
     };
-    // Sources that were unpacked somewhere in another project's repository are not of its commit.
+    // Ignore the commit of an unrelated repository into which the sources were unpacked.
     let folder = package.file_name()?.to_str()?;
     if git(&["rev-parse", "--show-prefix"])? != format!("{folder}/") {
         return None;

@@ -1,10 +1,11 @@
-//! What a running cluster gives for a backup: the state of each shard at one place of its log.
+//! Pins and reads the state of each shard of a running cluster, for a backup.
 //!
-//! All states are taken while this has the DDL lock, the meta shard's last. So the catalog is the
-//! one under which all rows were stored, it knows every storage, and what a schema change or a move
-//! had only begun on a shard is written down there, too: whoever opens the copy undoes it.
-//! Writers are not blocked between shards. So reference tables are taken after the rows that refer
-//! to them (`order`), and sequences are read after all rows.
+//! All states are pinned under the DDL lock, each at one log position and the meta shard's last.
+//! The catalog therefore matches all rows and lists every storage. It also records unfinished
+//! schema changes and shard moves, which are undone when the copy is opened.
+//!
+//! Writers are not blocked between shards. Reference tables are therefore pinned after the rows
+//! that reference them (`order`), and sequences are read after all rows.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,29 +29,29 @@ use crate::{
     error::{PgError, SqlState},
 };
 
-/// How long schema changes that are being committed may take.
+/// Maximum wait for schema changes that are committing.
 const LOCK_WAIT: Duration = Duration::from_secs(60);
 
-/// A publisher that has lost the lock without knowing may come between, once.
+/// Maximum number of attempts. A publisher that has lost the lock unknowingly can interfere once.
 const TRIES_MAX: usize = 5;
 
-/// A shard whose state is held to be read.
+/// A shard whose state is pinned for reading.
 pub struct Begun {
     pub shard: ShardId,
-    /// Names the state to `read`.
+    /// ID of the pinned state, to pass to `read`.
     pub copy: u64,
     pub start: Start,
 }
 
-/// Pages of a shard, and where the next ones begin.
+/// A chunk of a shard's pages, with the start of the next chunk.
 pub struct Piece {
-    /// As a shard's file has them.
+    /// Pages in the format of the shard's backup file.
     pub pages: Vec<u8>,
-    /// `None`: that was all.
+    /// Start of the next chunk, or `None` after the last chunk.
     pub next: Option<Vec<u8>>,
 }
 
-/// Takes the state of every shard, the meta shard's last.
+/// Pins the state of every shard, the meta shard's last.
 pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<Begun>, PgError> {
     for _ in 0..TRIES_MAX {
         let Some(guard) = cluster.lock(ClusterLock::Ddl, LOCK_WAIT).await? else {
@@ -109,7 +110,7 @@ async fn add_sequences(
     Ok(())
 }
 
-/// Reads on. `from` is what the last piece said comes next; empty: the beginning.
+/// Reads the next chunk. `from` is `next` of the previous chunk, or empty for the first chunk.
 pub async fn read(shard: &dyn ShardClient, copy: u64, from: &[u8]) -> Result<Piece, ShardError> {
     let (part, start) = from.split_first().map_or((1, &[][..]), |(part, key)| (*part, key));
     let request = PageRequest { copy, part, start: start.to_vec().into() };

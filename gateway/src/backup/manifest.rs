@@ -1,4 +1,6 @@
-//! `cortexdb.backup`: what a backup consists of. It is written last, so a folder without it holds none.
+//! The manifest `cortexdb.backup`, which lists the files of a backup.
+//!
+//! It is written last, so a directory without it holds no complete backup.
 
 use std::{
     fs::File,
@@ -16,21 +18,21 @@ use crate::data_dir::write_durably;
 
 pub const MANIFEST_FILE: &str = "cortexdb.backup";
 
-/// Of the folder and of the files in it. A program reads its own version and no other.
+/// Format version of the directory and its files. A release reads only its own version.
 const FORMAT: u32 = 1;
 
-/// Stands before the checksum of all lines above it, in the last one.
+/// Prefix of the last line, which holds the checksum of all preceding lines.
 const CHECKSUM: &str = "# xxh3 ";
 
 const READ_BYTES: usize = 1 << 20;
 
-/// See the module.
+/// Contents of the manifest file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
     /// The version of the program that wrote it.
     pub written_by: String,
-    /// When the states were taken, RFC 3339.
+    /// Time at which the states were pinned, in RFC 3339 format.
     pub taken_at: String,
     pub shards: Vec<ShardFile>,
 }
@@ -40,14 +42,14 @@ pub struct Manifest {
 pub struct ShardFile {
     pub shard: ShardId,
     pub file: String,
-    /// The last entry of the shard's log that it has.
+    /// Index of the last log entry that the file includes.
     pub log_index: u64,
     pub bytes: u64,
     /// XXH3 of the file, 128 bits.
     pub xxh3: String,
 }
 
-/// A checksum as the manifest has it.
+/// Formats a checksum for the manifest.
 pub fn shown(checksum: &Xxh3) -> String {
     format!("{:032x}", checksum.digest128())
 }
@@ -76,7 +78,7 @@ impl Manifest {
         if !is_whole {
             bail!("it is damaged: its checksum does not fit");
         }
-        /// What every version has.
+        /// The part of the manifest that all format versions share.
         #[derive(Deserialize)]
         struct Version {
             format: u32,
@@ -91,14 +93,14 @@ impl Manifest {
         toml::from_str(text).map_err(|error| anyhow!("{}", error.message()))
     }
 
-    /// Makes the files in a folder a backup.
+    /// Writes the manifest, which completes the backup.
     pub fn write(&self, folder: &Path) -> Result<()> {
         let path = folder.join(MANIFEST_FILE);
         write_durably(&path, &self.print()?)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// What a folder holds, each file compared with its checksum.
+    /// Reads the manifest of a directory and verifies the checksum of each file.
     pub fn read(folder: &Path) -> Result<Manifest> {
         let path = folder.join(MANIFEST_FILE);
         let text = match std::fs::read_to_string(&path) {

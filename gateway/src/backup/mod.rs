@@ -1,30 +1,24 @@
-//! Backups: `cortexdb backup` copies a running cluster into a folder, `cortexdb restore` makes another one of it.
+//! Backup and restore: `cortexdb backup` copies a running cluster into a directory, and `cortexdb
+//! restore` creates a new cluster from it.
 //!
-//! A shard is copied as for a new replica: one state, page by page, while writers go on. All these states are taken while
-//! nobody can publish a schema change, so the catalog fits the rows. Lives here: what a running cluster gives
-//! (`copy`), how the commands reach it (`source`), the folder (`manifest`, `pages`), and both commands. Format:
-//! docs/format/backup.md.
+//! Each shard is copied as for a new replica: one state, page by page, while writes continue. No
+//! schema change can be published while the states are pinned, so the catalog matches the rows.
+//!
+//! `copy` is the cluster's side, `source` connects to it, and `manifest` and `pages` define the
+//! files. docs/format/backup.md describes the format.
 
-/// What a cluster gives for a backup.
 pub(crate) mod copy;
 
-/// The order in which shards are copied.
 mod order;
 
-/// The file of one shard.
 pub(crate) mod pages;
 
-/// What a whole backup consists of.
 mod manifest;
 
-/// A connection to a cluster that is copied.
 mod source;
 
-/// The check of a gateway's certificate.
 mod verifier;
 
-/// `cortexdb backup`
 pub mod save;
 
-/// `cortexdb restore`
 pub mod restore;

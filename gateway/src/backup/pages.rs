@@ -1,11 +1,11 @@
-//! The file of one shard in a backup: where its log was, then pages of its state.
+//! Reads and writes the backup file of one shard: its log position, then the pages of its state.
 //!
 //! ```text
 //!   CXBKUP01 │ length u32 │ Start, CBOR │ part u8, length u32, entries │ ... │ 0
 //!                                          └ key length u32, value length u32, key, value
 //! ```
 //!
-//! Integers are big-endian. Checksums are in the manifest, of whole files.
+//! Integers are big-endian. The manifest holds a checksum of each whole file.
 
 use std::{
     io::{self, BufReader, Read},
@@ -27,16 +27,17 @@ const FORMAT_VERSION: u32 = 3;
 
 pub const MAGIC: &[u8; 8] = b"CXBKUP01";
 
-/// In place of a page's part: there is none any more.
+/// End marker, written in place of a page's part number.
 pub const END: u8 = 0;
 
-/// Longer beginnings are no such file's: each storage takes some 30 bytes.
+/// Maximum size of a valid header. Each storage takes about 30 bytes.
 const START_BYTES_MAX: u32 = 256 << 20;
 
-/// Where a shard was when it was copied.
+/// File header: the position of a shard at the time of the copy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Start {
-    /// Of the shard's state: a later release may store what this one does not know.
+    /// Format version of the shard's state. A later release may store data that this one cannot
+    /// read.
     pub format: u32,
     pub index: LogIndex,
     pub lsn: Lsn,
@@ -81,7 +82,7 @@ impl Start {
         Ok(start)
     }
 
-    /// As whoever makes a shard of its pages wants it.
+    /// Converts the header to the form needed to create a shard from the pages.
     pub fn copy(&self) -> CopyStart {
         let stats = |(storage, rows, bytes): &(StorageId, u64, u64)| {
             (*storage, StorageStats { rows: *rows, bytes: *bytes })
@@ -96,7 +97,7 @@ impl Start {
     }
 }
 
-/// A page as the file has it; nothing, for one without entries.
+/// Encodes a page for the file. A page without entries produces no bytes.
 pub fn encode(part: u8, entries: &[(Bytes, Bytes)]) -> Vec<u8> {
     if entries.is_empty() {
         return Vec::new();
@@ -118,7 +119,7 @@ pub fn encode(part: u8, entries: &[(Bytes, Bytes)]) -> Vec<u8> {
 pub struct Reader {
     file: BufReader<std::fs::File>,
     pub start: Start,
-    /// The part of the page that comes next.
+    /// Part number of the next page.
     part: u8,
 }
 
@@ -149,7 +150,7 @@ impl Reader {
         Ok(byte[0])
     }
 
-    /// The next page of a part; `None` behind its last one.
+    /// Returns the next page of a part, or `None` after its last page.
     pub fn next_page(&mut self, part: u8) -> io::Result<Option<Vec<(Bytes, Bytes)>>> {
         if self.part != part || part == END {
             return Ok(None);
@@ -162,7 +163,7 @@ impl Reader {
         entries(Bytes::from(bytes)).map(Some)
     }
 
-    /// Whether all pages have been taken.
+    /// Returns true if all pages have been read.
     pub fn is_at_end(&self) -> bool {
         self.part == END
     }

@@ -1,8 +1,8 @@
-//! `cortexdb restore`: another cluster of what a backup holds.
+//! `cortexdb restore`: creates a new cluster from a backup.
 //!
-//! It has identities of its own, so processes and replicas of the cluster that was copied refuse it, and it refuses them.
-//! Each shard begins another part of its log, in a later term: what the old one has written since is nothing that
-//! anybody here knows.
+//! The new cluster has its own identities, so it and the processes and replicas of the original
+//! cluster reject each other. Each shard continues its log in a later term, unrelated to anything
+//! that the original shard has written since.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Instant};
 
@@ -26,13 +26,13 @@ use crate::{
     run::say,
 };
 
-/// Makes data directories, and says how they are started.
+/// Creates the data directories and prints the commands that start them.
 pub async fn run(config: RestoreConfig) -> Result<()> {
     let since = Instant::now();
     let (folder, target) = (&config.folder, &config.data_dir);
     refuse_full(target, "restore into a new directory")?;
     let mut manifest = Manifest::read(folder)?;
-    // The meta shard comes last: it says who the others are.
+    // The meta shard comes last, because it records the identities of the other shards.
     manifest.shards.sort_by_key(|file| (file.shard == ShardId::META, file.shard));
     check_shards(&manifest.shards, config.as_cluster)?;
 
@@ -102,7 +102,7 @@ fn name_of(shard: ShardId) -> String {
     }
 }
 
-/// `shards`: ascending, the meta shard last.
+/// Validates the list of shards, which is in ascending order with the meta shard last.
 fn check_shards(shards: &[ShardFile], as_cluster: bool) -> Result<()> {
     let Some((meta, data)) = shards.split_last().filter(|(it, _)| it.shard == ShardId::META) else {
         bail!("the backup has no catalog");
@@ -122,7 +122,7 @@ fn check_shards(shards: &[ShardFile], as_cluster: bool) -> Result<()> {
     Ok(())
 }
 
-/// Makes a shard of its file, and opens it as the leader of a new term.
+/// Creates a shard from its file and opens it as the leader of a new term.
 async fn open(shard: ShardId, directory: &Path, file: &Path) -> Result<Arc<Shard>> {
     let (config, file) = (ShardConfig::new(shard, directory), file.to_owned());
     let opening = tokio::task::spawn_blocking(move || {
@@ -136,7 +136,7 @@ async fn open(shard: ShardId, directory: &Path, file: &Path) -> Result<Arc<Shard
     });
     let (opened, sequences) = opening.await??;
     opened.lead(Term(opened.term().0 + 1)).await?;
-    // Says in the log that somebody else writes it from here on.
+    // Records the change of leader in the log.
     opened.settle().await?;
     for (spec, state) in sequences {
         match opened.sequence_set(&spec, SequenceState { turn: 0, ..state }).await {

@@ -1,4 +1,5 @@
-//! `cortexdb backup`: every shard of a running cluster, each as it was at one place of its log, in a folder.
+//! `cortexdb backup`: copies every shard of a running cluster into a directory, each as of one log
+//! position.
 
 use std::{fs::File, io::Write, path::Path, time::Instant};
 
@@ -19,7 +20,7 @@ use crate::{
     run::say,
 };
 
-/// Writes a backup, and says what is in it.
+/// Writes a backup and prints a summary.
 pub async fn run(config: BackupConfig) -> Result<()> {
     let since = Instant::now();
     let folder = &config.folder;
@@ -28,7 +29,7 @@ pub async fn run(config: BackupConfig) -> Result<()> {
     let begun = source.begin().await?;
     let taken_at = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
     make_durably(folder).with_context(|| format!("cannot make {}", folder.display()))?;
-    // All at once: a state is held for as long as it is read without a pause.
+    // Copy concurrently: a state stays pinned only while it is being read.
     let files = try_join_all(begun.iter().map(|begun| save(&source, begun, folder))).await?;
     let n_bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let n_shards = files.len() - 1;
@@ -69,7 +70,7 @@ async fn save(source: &Source, begun: &Begun, folder: &Path) -> Result<ShardFile
     Ok(ShardFile { shard, file: name, log_index: begun.log_index, bytes, xxh3 })
 }
 
-/// A file whose checksum is known at its end.
+/// A file writer that computes the checksum of the file.
 struct Summed {
     file: File,
     checksum: Xxh3,

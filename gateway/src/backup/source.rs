@@ -1,5 +1,7 @@
-//! How `cortexdb backup` reaches a cluster: as a client of a gateway, with user and password, or as a process of the
-//! cluster, with its certificates. Both read the same (`copy`).
+//! Connects `cortexdb backup` to a cluster.
+//!
+//! The command is either a client of a gateway, with user and password, or a process of the
+//! cluster, with cluster certificates. Both read the same data (`copy`).
 
 use std::{error::Error as _, io::ErrorKind, path::Path, sync::Arc, time::Duration};
 
@@ -19,13 +21,13 @@ use crate::{
     process::visitor::Visitor,
 };
 
-/// A cluster that does not let anybody in for so long is away.
+/// A cluster that accepts no connection within this time is unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a client sends that wants TLS: a length, and a number in place of the protocol's version.
+/// The SSLRequest message: a length, and a special code in place of the protocol version.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
-/// A state of a shard that is held to be read.
+/// A shard state that is pinned for reading.
 pub struct Begun {
     pub shard: ShardId,
     pub copy: u64,
@@ -33,7 +35,7 @@ pub struct Begun {
     pub start: Vec<u8>,
 }
 
-/// See the module.
+/// A connection to the cluster that is backed up.
 pub enum Source {
     Gateway { client: Client, read: Statement },
     Cluster(Visitor),
@@ -69,7 +71,7 @@ impl Source {
         Ok(Source::Gateway { client, read })
     }
 
-    /// Has the cluster hold the state of every shard.
+    /// Asks the cluster to pin the state of every shard.
     pub async fn begin(&self) -> Result<Vec<Begun>> {
         match self {
             Source::Gateway { client, .. } => {
@@ -95,7 +97,7 @@ impl Source {
         }
     }
 
-    /// Pages of a state, and where the next ones begin.
+    /// Returns a chunk of pages of a state, and the start of the next chunk.
     pub async fn read(&self, of: &Begun, from: &[u8]) -> Result<(Vec<u8>, Option<Vec<u8>>)> {
         match self {
             Source::Gateway { client, read } => {
@@ -113,7 +115,7 @@ impl Source {
 
     pub async fn leave(self) {
         if let Source::Cluster(visitor) = self {
-            // It is forgotten a little later otherwise.
+            // If this fails, the membership expires a little later.
             let _ = visitor.cluster.report(Report::Leaving).await;
         }
     }
@@ -125,7 +127,7 @@ where
 {
     let mut config = tokio_postgres::Config::new();
     config.user(&login.user).dbname("postgres").application_name("cortexdb backup");
-    // It is encrypted by now, or shall not be.
+    // The stream is already encrypted if TLS was requested.
     config.ssl_mode(SslMode::Disable);
     if let Some(password) = &login.password {
         config.password(password);
@@ -137,12 +139,12 @@ where
             _ => said(error),
         }
     })?;
-    // Whoever asks hears how it ended.
+    // A connection error surfaces in the next query.
     tokio::spawn(connection);
     Ok(client)
 }
 
-/// Begins TLS as Postgres's clients do. The certificate must be good for the host's name.
+/// Starts TLS as a PostgreSQL client does. The certificate must be valid for the host name.
 async fn encrypt(
     mut stream: TcpStream,
     address: &str,
@@ -171,7 +173,7 @@ async fn encrypt(
     })
 }
 
-/// An error as the server said it.
+/// Converts an error, keeping the server's message.
 fn said(error: tokio_postgres::Error) -> anyhow::Error {
     match error.as_db_error() {
         Some(said) => match said.hint() {

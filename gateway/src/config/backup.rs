@@ -13,19 +13,19 @@ use super::{
 /// Flags of `cortexdb backup`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct BackupFlags {
-    /// The folder to make; it must be new or empty
+    /// Backup directory; it must be new or empty
     #[arg(value_name = "FOLDER")]
     pub folder: PathBuf,
     /// Address of `cortexdb start` or of a gateway [default: 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub connect: Option<String>,
-    /// A superuser; PGPASSWORD is the password [default: PGUSER or postgres]
+    /// Superuser name, with password in PGPASSWORD [default: PGUSER or postgres]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// PEM file with the authority of the gateway's certificate: uses TLS
+    /// PEM file with the CA of the gateway's certificate; enables TLS
     #[arg(long, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Meta process: copies by the cluster's certificates, without a user
+    /// Connects to this meta process with cluster certificates, not as a user
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["user", "tls_ca"])]
     pub meta: Option<String>,
     #[command(flatten)]
@@ -35,18 +35,18 @@ pub struct BackupFlags {
 /// Flags of `cortexdb restore`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct RestoreFlags {
-    /// What `cortexdb backup` has made
+    /// Directory written by `cortexdb backup`
     #[arg(value_name = "FOLDER")]
     pub folder: PathBuf,
-    /// The data directory to make; it must be new or empty
+    /// Data directory to create; it must be new or empty
     #[arg(value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Makes a data directory for each process of a cluster: DIR/meta, DIR/shard-1, ...
+    /// Creates one data directory per process: DIR/meta, DIR/shard-1, ...
     #[arg(long)]
     pub cluster: bool,
 }
 
-/// A user of a gateway.
+/// Address and credentials for logging in to a gateway.
 #[derive(Clone, Debug)]
 pub struct Login {
     pub address: String,
@@ -55,7 +55,7 @@ pub struct Login {
     pub tls_ca: Option<PathBuf>,
 }
 
-/// The cluster that is copied.
+/// The connection method for the cluster that is backed up.
 #[derive(Clone, Debug)]
 pub enum Reached {
     Gateway(Login),
@@ -81,14 +81,14 @@ pub struct BackupConfig {
 pub struct RestoreConfig {
     pub folder: PathBuf,
     pub data_dir: PathBuf,
-    /// For a process each.
+    /// True to create one data directory per process.
     pub as_cluster: bool,
 }
 
 impl BackupConfig {
     pub fn load(flags: BackupFlags) -> Result<BackupConfig> {
         let file = File::default();
-        // Not as a variable: that is where a process listens.
+        // Only the flag conflicts: its environment variable is a server's listen address.
         let is_told = std::env::args().any(|it| it.starts_with("--connect"));
         if flags.meta.is_some() && is_told {
             bail!("--connect and --meta are two ways to one cluster: leave one of them out");

@@ -1,15 +1,12 @@
-//! Configuration: flags → environment → `cortexdb.toml` → defaults, in this order of precedence.
+//! Reads the configuration of a process from flags, the environment, `cortexdb.toml` and defaults,
+//! in this order of precedence.
 //!
-//! Lives here: which settings a process has and where they come from; those of a cluster's processes are in `node`. Not here:
-//! session settings (`SET`), which are the catalog's.
+//! The settings of cluster processes are in `node`. Session settings (`SET`) are not handled here.
 
-/// Processes of a cluster.
 mod node;
 
-/// Backups.
 mod backup;
 
-/// Settings of every server process.
 mod process;
 
 pub use backup::{BackupConfig, BackupFlags, Login, Reached, RestoreConfig, RestoreFlags};
@@ -39,28 +36,29 @@ const LISTEN_HOST_DEFAULT: &str = "127.0.0.1";
 const PORT_DEFAULT: u16 = 5432;
 const DATA_DIR_DEFAULT: &str = "./cortex-data";
 const FILE_DEFAULT: &str = "cortexdb.toml";
-/// Data shards of a new data directory.
+/// Default number of data shards in a new data directory.
 pub const SHARDS_DEFAULT: u32 = 4;
-/// Each shard has its threads, files and memtables; more on one machine only cost.
+/// Maximum number of embedded shards. Each has its own threads, files and memtables, so more shards
+/// on one machine only add cost.
 pub const SHARDS_MAX: u32 = 64;
-/// As Postgres's default is 100, but our sessions are tasks and not processes.
+/// Higher than PostgreSQL's default of 100, because sessions are tasks and not processes.
 const CONNECTIONS_DEFAULT: usize = 500;
 const CONNECTIONS_MAX: usize = 100_000;
-/// How long running statements may go on at shutdown. Docker Compose and Kubernetes wait 30 s.
+/// Time that running statements get at shutdown. Docker Compose and Kubernetes wait 30 s.
 const GRACE: Duration = Duration::from_secs(20);
 
-/// Everything a process knows when it starts.
+/// Configuration of `cortexdb start`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// `host:port`; a name may stand for several addresses, all are listened on.
+    /// `host:port`. The server listens on every address that the host name resolves to.
     pub listen: String,
     pub data_dir: PathBuf,
-    /// Data shards, if somebody said a number; an existing data directory knows its own.
+    /// Number of data shards, if specified. An existing data directory stores its own number.
     pub shards: Option<u32>,
     pub connections_max: usize,
     pub tls: Option<TlsFiles>,
     pub shutdown_grace: Duration,
-    /// `POSTGRES_PASSWORD`: given to role postgres when a new data directory is made.
+    /// `POSTGRES_PASSWORD`: the password of role postgres in a new data directory.
     pub initial_password: Option<String>,
 }
 
@@ -77,22 +75,22 @@ pub struct Flags {
     /// Address for clients; PGPORT gives the port [default: 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
-    /// Where the shards keep their data [default: ./cortex-data]
+    /// Data directory [default: ./cortex-data]
     #[arg(long, env = "CORTEX_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Number of data shards of a new data directory [default: 4]
     #[arg(long, env = "CORTEX_SHARDS", value_name = "N", value_parser = number::<u32>)]
     pub shards: Option<u32>,
-    /// Connections at the same time [default: 500]
+    /// Maximum number of connections [default: 500]
     #[arg(long, env = "CORTEX_MAX_CONNECTIONS", value_name = "N", value_parser = number::<usize>)]
     pub max_connections: Option<usize>,
-    /// PEM file with the certificate chain; turns TLS on with --tls-key
+    /// PEM file with the certificate chain; enables TLS with --tls-key
     #[arg(long, env = "CORTEX_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// PEM file with the private key
     #[arg(long, env = "CORTEX_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
-    /// Configuration file [default: cortexdb.toml, if there is one]
+    /// Configuration file [default: cortexdb.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }
@@ -120,7 +118,7 @@ struct File {
     reserved_slots: Option<usize>,
 }
 
-/// Variables that are set to nothing count as not set: compose files pass on what nobody has given.
+/// Treats empty environment variables as unset. Compose files pass unset variables as empty.
 pub fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |arg: &clap::Arg| {
         let value = arg.get_env().and_then(std::env::var_os);
@@ -130,7 +128,8 @@ pub fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_subcommands(without_empty_variables)
 }
 
-/// Help that fits a terminal: variables are named as their flags are, so one line stands for all.
+/// Shortens the help to fit a terminal. Environment variables are named after their flags, so one
+/// example line replaces them all.
 pub fn with_short_help(command: clap::Command) -> clap::Command {
     let example = command
         .get_arguments()
@@ -144,7 +143,7 @@ pub fn with_short_help(command: clap::Command) -> clap::Command {
     }
 }
 
-/// What clap says of a flag that nobody has given, said of the variable that stands for it.
+/// Rewords clap's error about a flag if the invalid value came from the environment variable.
 pub fn wrong_variable(command: &clap::Command, error: &clap::Error) -> Option<String> {
     let named = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text),
@@ -161,22 +160,22 @@ pub fn wrong_variable(command: &clap::Command, error: &clap::Error) -> Option<St
     Some(format!("{} is {}", arg.get_env()?.display(), error.source()?))
 }
 
-/// A number as people write it into a file of variables.
+/// Parses a number, ignoring the surrounding whitespace that environment files may have.
 fn number<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     text.trim().parse().map_err(|error| format!("not a number: {error}"))
 }
 
-/// A variable that is no flag's.
+/// Reads an environment variable that has no flag.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Where data is kept, from flag or file.
+/// Returns the data directory from the flag or the file.
 fn data_dir(flag: Option<PathBuf>, file: &File) -> PathBuf {
     flag.or_else(|| file.data_dir.clone()).unwrap_or_else(|| PathBuf::from(DATA_DIR_DEFAULT))
 }
 
-/// Connections at a time, from flag or file.
+/// Returns the connection limit from the flag or the file.
 fn connections(flag: Option<usize>, file: &File) -> Result<usize> {
     let n = flag.or(file.max_connections).unwrap_or(CONNECTIONS_DEFAULT);
     if !(1..=CONNECTIONS_MAX).contains(&n) {
@@ -185,7 +184,7 @@ fn connections(flag: Option<usize>, file: &File) -> Result<usize> {
     Ok(n)
 }
 
-/// Where Postgres's clients connect, from flag, `PGPORT` or file.
+/// Returns the address of the SQL port from the flag, `PGPORT` or the file.
 fn sql_listen(
     flag: Option<String>,
     env: impl Fn(&str) -> Option<String>,
@@ -202,7 +201,7 @@ fn sql_listen(
     Ok(with_port(listen, port.unwrap_or(PORT_DEFAULT)))
 }
 
-/// Certificate and key for Postgres's clients, from flags or file.
+/// Returns the certificate and key of the SQL port from the flags or the file.
 fn tls_files(cert: Option<PathBuf>, key: Option<PathBuf>, file: &File) -> Result<Option<TlsFiles>> {
     match (cert.or_else(|| file.tls_cert.clone()), key.or_else(|| file.tls_key.clone())) {
         (Some(cert), Some(key)) => Ok(Some(TlsFiles { cert, key })),
@@ -213,7 +212,8 @@ fn tls_files(cert: Option<PathBuf>, key: Option<PathBuf>, file: &File) -> Result
 }
 
 impl Config {
-    /// What the flags and their variables leave open, the file says.
+    /// Loads the configuration. The file supplies the settings that flags and variables leave
+    /// unset.
     pub fn load(flags: Flags) -> Result<Config> {
         let file = read_file(flags.config.as_deref())?;
         Config::merge(flags, variable, &file)
@@ -236,7 +236,7 @@ impl Config {
     }
 }
 
-/// `localhost` alone means its default port; `[::1]:5433` and `host:5433` stay as they are.
+/// Adds the default port to a bare host. `[::1]:5433` and `host:5433` are unchanged.
 fn with_port(listen: String, port: u16) -> String {
     let after_bracket = listen.rsplit(']').next().unwrap_or(&listen);
     if after_bracket.contains(':') { listen } else { format!("{listen}:{port}") }
@@ -251,7 +251,7 @@ fn read_file(named: Option<&Path>) -> Result<File> {
         }
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     };
-    // The parser's own text is a picture over several lines.
+    // The parser's own message is a multi-line diagram.
     toml::from_str(&text).map_err(|error| {
         let line = error.span().map_or(0, |span| text[..span.start].lines().count().max(1));
         anyhow!("{} is not right: line {line}: {}", path.display(), error.message())

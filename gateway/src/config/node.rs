@@ -1,4 +1,4 @@
-//! Settings of a cluster's processes: `cortexdb meta`, `shard`, `gateway`, and of the commands that go with them.
+//! Settings of `cortexdb meta`, `shard` and `gateway`, and of the related commands.
 
 use std::{
     path::{Path, PathBuf},
@@ -14,36 +14,36 @@ use super::{
 };
 pub use crate::cluster::remote::addresses;
 
-/// Ports of meta and shard processes unless something else is said.
+/// Default ports of meta and shard processes.
 const META_PORT_DEFAULT: u16 = 7400;
 const SHARD_PORT_DEFAULT: u16 = 7401;
 
 /// How long `cortexdb ready` waits for an answer.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Certificates between the processes of a cluster, and how others find this one.
+/// Flags for the cluster certificates and the advertised address.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ClusterFlags {
-    /// Address that other processes reach it by [default: where it listens]
+    /// Address that other processes connect to [default: the listen address]
     #[arg(long, env = "CORTEX_ADVERTISE", value_name = "HOST:PORT")]
     pub advertise: Option<String>,
     #[command(flatten)]
     pub certificates: CertificateFlags,
-    /// Configuration file [default: cortexdb.toml, if there is one]
+    /// Configuration file [default: cortexdb.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }
 
-/// What `cortexdb certs` has made.
+/// Flags for the files that `cortexdb certs` creates.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct CertificateFlags {
-    /// PEM file with the cluster's authority, which others must be of, too
+    /// PEM file with the cluster's CA, which must have signed all peers
     #[arg(long, env = "CORTEX_CLUSTER_CA", value_name = "FILE")]
     pub cluster_ca: Option<PathBuf>,
     /// PEM file with this process's certificate
     #[arg(long, env = "CORTEX_CLUSTER_CERT", value_name = "FILE")]
     pub cluster_cert: Option<PathBuf>,
-    /// PEM file with its key
+    /// PEM file with this process's private key
     #[arg(long, env = "CORTEX_CLUSTER_KEY", value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
 }
@@ -54,10 +54,10 @@ pub struct MetaFlags {
     /// Address to listen on [default: 127.0.0.1:7400]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
-    /// Where the meta shard keeps its data [default: ./cortex-data]
+    /// Data directory of the meta shard [default: ./cortex-data]
     #[arg(long, env = "CORTEX_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Follows this meta process and can take its place; of several: A,B
+    /// Meta process to follow as a failover replica; list several as A,B
     #[arg(long, env = "CORTEX_JOIN", value_name = "HOST:PORT")]
     pub join: Option<String>,
     #[command(flatten)]
@@ -78,13 +78,13 @@ pub struct ShardFlags {
     /// Address to listen on [default: 127.0.0.1:7401]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
-    /// Where the shard keeps its data [default: ./cortex-data]
+    /// Data directory [default: ./cortex-data]
     #[arg(long, env = "CORTEX_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Address of the meta process; of several: A,B
+    /// Address of the meta process; list several as A,B
     #[arg(long, env = "CORTEX_JOIN", value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// Holds a replica of this shard, and makes no shard of its own
+    /// Hosts a replica of this shard instead of creating a new shard
     #[arg(long, env = "CORTEX_REPLICA_OF", value_name = "SHARD", value_parser = number::<u32>)]
     pub replica_of: Option<u32>,
     #[command(flatten)]
@@ -97,19 +97,19 @@ pub struct GatewayFlags {
     /// Address for clients; PGPORT gives the port [default: 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
-    /// Address of the meta process; of several: A,B
+    /// Address of the meta process; list several as A,B
     #[arg(long, env = "CORTEX_JOIN", value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// A standby: reads from followers, and refuses writes
+    /// Runs as a standby: reads from followers and rejects writes
     #[arg(long, env = "CORTEX_READ_ONLY")]
     pub read_only: bool,
-    /// Address for health checks over HTTP, with the paths of Patroni
+    /// Address for HTTP health checks, with Patroni's paths
     #[arg(long, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
     pub health: Option<String>,
-    /// Connections at the same time [default: 500]
+    /// Maximum number of connections [default: 500]
     #[arg(long, env = "CORTEX_MAX_CONNECTIONS", value_name = "N", value_parser = number::<usize>)]
     pub max_connections: Option<usize>,
-    /// PEM file with the certificate chain for Postgres's clients
+    /// PEM file with the certificate chain for SQL clients
     #[arg(long, env = "CORTEX_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// PEM file with the private key
@@ -132,37 +132,37 @@ pub struct ReadyFlags {
 /// Flags of `cortexdb certs`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct CertsFlags {
-    /// Where the files go; an authority there is used again
+    /// Output directory; an existing CA there is reused
     #[arg(long, value_name = "DIR", default_value = "cortex-certs")]
     pub dir: PathBuf,
     /// Days until the processes' certificates expire [default: 1826]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=7305))]
     pub days: Option<u32>,
-    /// Processes to make a certificate for: NAME.crt and NAME.key each
+    /// Processes that each get a certificate: NAME.crt and NAME.key
     #[arg(value_name = "NAME", default_value = "node")]
     pub names: Vec<String>,
 }
 
-/// A certificate of the cluster.
+/// TLS configuration for connections between cluster processes.
 pub type NodeTls = TlsConfig;
 
-/// A meta or shard process.
+/// Configuration of a meta or shard process.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     pub listen: String,
     pub advertise: Option<String>,
     pub data_dir: PathBuf,
-    /// The meta process, or several with commas between; `None` for the first one itself.
+    /// Comma-separated addresses of meta processes; `None` for the first meta process.
     pub join: Option<String>,
-    /// The shard that a process without one of its own holds a replica of.
+    /// The shard to replicate, for a process that creates no shard of its own.
     pub replica_of: Option<u32>,
     pub tls: Option<NodeTls>,
     pub shutdown_grace: Duration,
-    /// `POSTGRES_PASSWORD`: given to role postgres of a new cluster.
+    /// `POSTGRES_PASSWORD`: the password of role postgres in a new cluster.
     pub initial_password: Option<String>,
 }
 
-/// A gateway process.
+/// Configuration of a gateway process.
 #[derive(Clone, Debug)]
 pub struct GatewayConfig {
     pub listen: String,
@@ -171,14 +171,14 @@ pub struct GatewayConfig {
     pub read_only: bool,
     pub health: Option<String>,
     pub connections_max: usize,
-    /// For Postgres's clients.
+    /// Certificate and key of the SQL port.
     pub tls: Option<TlsFiles>,
     pub node_tls: Option<NodeTls>,
     pub shutdown_grace: Duration,
     pub initial_password: Option<String>,
 }
 
-/// A question whether a process serves.
+/// Configuration of `cortexdb ready`.
 #[derive(Clone, Debug)]
 pub struct ReadyConfig {
     pub connect: String,
@@ -280,7 +280,7 @@ impl ReadyConfig {
     }
 }
 
-/// Whoever listens everywhere also listens here.
+/// Replaces a wildcard listen address with the loopback address.
 pub(super) fn reachable(listen: String) -> String {
     match listen.rsplit_once(':') {
         Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),

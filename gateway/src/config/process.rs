@@ -29,10 +29,10 @@ pub struct ProcessFlags {
     pub drain_delay: Option<u64>,
 }
 
-/// The flag for health checks, which `GatewayFlags` has by itself.
+/// The health check flag. `GatewayFlags` declares its own.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct HealthFlag {
-    /// Address for health checks over HTTP, with the paths of Patroni
+    /// Address for HTTP health checks, with Patroni's paths
     #[arg(long, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
     pub health: Option<String>,
 }

@@ -1,25 +1,25 @@
-//! Values in binary, each behind its length, as Postgres's send functions write them.
+//! Encodes length-prefixed values in binary format, as PostgreSQL's send functions do.
 
 use cortex_shard_api::{Datum, SqlType, value};
 
 use super::text::{null, raw};
 
-/// A value of fixed width, already in network order.
+/// Writes a fixed-width value that is already in network byte order.
 #[inline]
 pub(crate) fn fixed<const N: usize>(out: &mut Vec<u8>, bytes: [u8; N]) {
     out.extend_from_slice(&(N as u32).to_be_bytes());
     out.extend_from_slice(&bytes);
 }
 
-/// jsonb: version 1, then its text.
+/// Writes a jsonb value: version 1, then the text.
 pub(crate) fn jsonb(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(&(text.len() as u32 + 1).to_be_bytes());
     out.push(1);
     out.extend_from_slice(text.as_bytes());
 }
 
-/// One value in binary. The type decides the form: a value of another type than its column goes through
-/// `value::binary`, which knows what the type's width is.
+/// Writes one value in the binary format of the column's type. A value of another type goes through
+/// `value::binary`, which uses the width of the column's type.
 #[inline]
 pub(crate) fn datum(out: &mut Vec<u8>, ty: SqlType, datum: &Datum) {
     match (ty, datum) {

@@ -1,7 +1,7 @@
-//! Answers → bytes of the Postgres protocol.
+//! Encodes the backend messages of the PostgreSQL protocol.
 //!
-//! Lives here: every backend message (this file), values in text and binary (`text`, `binary`), rows of Arrow columns
-//! (`rows`). Not here: what is sent when, and flushing (`session`). Everything appends to a `Vec<u8>`; nothing can fail.
+//! `text` and `binary` encode values, and `rows` encodes Arrow batches. `wire` decides what to send
+//! and when to flush. The message encoders append to a `Vec<u8>` and cannot fail.
 
 use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::SqlType;
@@ -12,13 +12,10 @@ use crate::{
     wire::message::Formats,
 };
 
-/// Values in binary.
 pub(crate) mod binary;
 
-/// DataRows from record batches and from rows of datums.
 pub(crate) mod rows;
 
-/// Values in text.
 pub(crate) mod text;
 
 /// Appends a message: its type, its length, and what `body` appends.
@@ -42,7 +39,7 @@ fn end(out: &mut [u8], start: usize) {
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// A text and its NUL; a NUL inside would end it early, so it is cut there.
+/// Writes a NUL-terminated string, truncated at the first embedded NUL.
 fn text(out: &mut Vec<u8>, text: &str) {
     let text = text.split('\0').next().unwrap_or_default();
     out.extend_from_slice(text.as_bytes());
@@ -84,7 +81,7 @@ pub(crate) fn authentication_sasl_final(out: &mut Vec<u8>, data: &str) {
     });
 }
 
-/// The newest version we speak, and the protocol options we do not know.
+/// Writes NegotiateProtocolVersion: the newest supported version and the unrecognized options.
 pub(crate) fn negotiate_protocol_version(out: &mut Vec<u8>, version: i32, unknown: &[String]) {
     message(out, b'v', |out| {
         i32(out, version);
@@ -145,7 +142,7 @@ pub(crate) fn command_complete(out: &mut Vec<u8>, tag: &str) {
     message(out, b'C', |out| text(out, tag));
 }
 
-/// `SELECT 5` and its like, without making a string.
+/// Writes a command tag with a count, such as `SELECT 5`, without allocating.
 pub(crate) fn command_complete_counted(out: &mut Vec<u8>, word: &str, count: u64) {
     message(out, b'C', |out| {
         out.extend_from_slice(word.as_bytes());
@@ -162,7 +159,7 @@ pub(crate) fn parameter_description(out: &mut Vec<u8>, types: &[SqlType]) {
     });
 }
 
-/// A literal's undecided type is text to clients.
+/// Returns the type that clients see. A literal of unknown type appears as text.
 pub(crate) fn visible_type(ty: SqlType) -> SqlType {
     if ty == SqlType::Unknown { SqlType::Text } else { ty }
 }
@@ -175,10 +172,11 @@ pub(crate) fn row_description(out: &mut Vec<u8>, columns: &[OutputColumn], forma
             text(out, &column.name);
             i32(out, column.source.0 as i32);
             i16(out, column.source.1);
-            // Drivers know int2vector and oidvector by their OIDs, and take their text, `1 2`, apart at the blanks.
+            // Drivers recognize int2vector and oidvector by OID and split their text, `1 2`, at
+            // spaces.
             i32(out, column.ty.vector_oid().unwrap_or_else(|| ty.oid()) as i32);
             i16(out, ty.wire_len());
-            // These modifiers mean something to the planner alone.
+            // Only the planner uses these type modifiers.
             let is_ours =
                 column.ty.counts_from_zero() || cortex_shard_api::value::record::is_in(ty);
             i32(out, if is_ours { -1 } else { column.ty.typmod });
@@ -205,7 +203,7 @@ fn copy_response(out: &mut Vec<u8>, kind: u8, shape: CopyShape) {
     });
 }
 
-/// One CopyData of these parts.
+/// Writes one CopyData message that concatenates the parts.
 pub(crate) fn copy_data(out: &mut Vec<u8>, parts: &[&[u8]]) {
     message(out, b'd', |out| parts.iter().for_each(|part| out.extend_from_slice(part)));
 }

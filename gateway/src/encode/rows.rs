@@ -1,7 +1,7 @@
-//! DataRows from record batches and from rows of datums.
+//! Encodes DataRow messages from record batches and from rows of datums.
 //!
-//! A batch is written row by row, because the protocol wants rows, but how a column is written is decided once per batch:
-//! each array is downcast once, and a value then costs one predictable match.
+//! The protocol requires rows, so a batch is written row by row. Each array is downcast once per
+//! batch, and a value then costs one predictable match.
 
 use arrow::{
     array::{
@@ -31,10 +31,10 @@ use crate::{
     wire::{framing::FLUSH_BYTES, message::Formats},
 };
 
-/// A row that does not fit into a message; Postgres's own bound (1 GiB) is kept.
+/// Maximum size of a row message: 1 GiB, as in PostgreSQL.
 const ROW_BYTES_MAX: usize = 1 << 30;
 
-/// One DataRow from datums.
+/// Writes one DataRow from datums.
 pub(crate) fn encode_row(
     out: &mut Vec<u8>,
     row: &[Datum],
@@ -61,7 +61,8 @@ pub(crate) fn encode_row(
     message.end()
 }
 
-/// DataRows from a batch, from row `from` on, at most `rows_max`, and no more than fill the output buffer. Returns how many.
+/// Writes DataRows from a batch, starting at row `from`. Stops after `rows_max` rows or when the
+/// output buffer is full, and returns the number of rows written.
 pub(crate) fn encode_batch(
     out: &mut Vec<u8>,
     batch: &RecordBatch,
@@ -166,7 +167,7 @@ pub(crate) fn check_row_width(n_columns: usize) -> Result<(), PgError> {
     ))
 }
 
-/// An array as clients get it whose first subscript is 0.
+/// Converts an array to the form that clients receive, with a lower bound of 0.
 fn from_zero(datum: Datum) -> Datum {
     match datum {
         Datum::Array(array) => Datum::Array(Box::new(ArrayValue { lower_bound: 0, ..*array })),
@@ -181,7 +182,7 @@ fn width_mismatch(found: usize, expected: usize) -> PgError {
 /// How one column of one batch is written.
 struct Writer<'a> {
     values: Values<'a>,
-    /// For NULLs; `None` if there are none.
+    /// The array to check for NULLs; `None` if it has none.
     nullable: Option<&'a dyn Array>,
     ty: SqlType,
     binary: bool,
@@ -210,7 +211,7 @@ enum Values<'a> {
     Interval(&'a IntervalMonthDayNanoArray),
     Uuid(&'a FixedSizeBinaryArray),
     Oid(&'a UInt32Array),
-    /// No value at all: functions that return nothing print an empty string.
+    /// Type void, which prints as an empty string.
     Void,
     /// NULLs without a type of their own.
     Nulls,
@@ -324,8 +325,8 @@ impl<'a> Values<'a> {
             (SqlType::Numeric, DataType::Binary) => Values::Numeric(array.as_binary::<i32>()),
             (SqlType::Bytea, DataType::Binary) => Values::Bytea(array.as_binary::<i32>()),
             (SqlType::Jsonb, DataType::Utf8) => Values::Jsonb(array.as_string::<i32>()),
-            // "char" is one byte in binary even when it is empty, so it is read as a value; what hstore and addresses are
-            // kept as is none of their binary forms.
+            // "char" is one byte in binary even when empty, so it is read as a value. The stored
+            // forms of hstore and network addresses differ from their binary formats.
             (
                 SqlType::Char
                 | SqlType::Hstore

@@ -1,16 +1,17 @@
-//! Values in text, each behind its length.
+//! Encodes length-prefixed values in text format.
 //!
-//! The common types are written without an allocation; the rest goes through `value::text::format` and a string that is kept.
+//! Common types are written without allocating. Other types go through `value::text::format` and a
+//! reused string.
 
 use cortex_shard_api::{
     Datum, SqlType,
     value::{self, ArrayValue, ValueSettings},
 };
 
-/// What text needs besides the value.
+/// Session state needed to format values.
 pub(crate) struct TextContext<'a> {
     pub settings: &'a ValueSettings,
-    /// How `regclass` and its like print an OID (`SqlSession::object_name`).
+    /// Maps an OID to its name for the `reg*` types (`SqlSession::object_name`).
     pub object_name: &'a dyn Fn(SqlType, u32) -> Option<String>,
     /// Reused by every value that is formatted.
     pub scratch: &'a mut String,
@@ -22,7 +23,7 @@ pub(crate) fn null(out: &mut Vec<u8>) {
     out.extend_from_slice(&[0xff; 4]);
 }
 
-/// Bytes as they are.
+/// Writes bytes unchanged.
 #[inline]
 pub(crate) fn raw(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
@@ -39,7 +40,7 @@ pub(crate) fn boolean(out: &mut Vec<u8>, value: bool) {
     raw(out, if value { b"t" } else { b"f" });
 }
 
-/// `\x0102`, unless the session wants the escape format.
+/// Writes a bytea as `\x0102`, unless the session uses the escape format.
 pub(crate) fn bytea(out: &mut Vec<u8>, bytes: &[u8], context: &mut TextContext<'_>) {
     if context.settings.bytea_escape {
         return formatted(out, SqlType::Bytea, &Datum::Bytea(bytes.into()), context);
@@ -107,7 +108,7 @@ pub(crate) fn vector(out: &mut Vec<u8>, ty: SqlType, datum: &Datum, context: &mu
     }
     context.scratch.clear();
     value::text::format(datum, ty, context.settings, context.scratch);
-    // Without the bounds in front.
+    // Strip the leading array bounds.
     let list = context.scratch.split_once('=').map_or(&**context.scratch, |(_, list)| list);
     let elements = list.trim_matches(['{', '}']).replace(',', " ");
     raw(out, elements.as_bytes());

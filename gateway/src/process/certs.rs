@@ -1,4 +1,4 @@
-//! `cortexdb certs`: a cluster's authority, and certificates for its processes.
+//! `cortexdb certs`: creates a cluster's certificate authority and certificates for its processes.
 
 use std::{
     fs::{self, DirBuilder, OpenOptions},
@@ -17,10 +17,10 @@ const AUTHORITY: &str = "ca";
 /// The authority's name in its certificates.
 const CLUSTER: &str = "cortexdb";
 
-/// Makes what is not there yet.
+/// Creates the files that do not exist yet.
 pub fn run(flags: &CertsFlags) -> Result<()> {
     let dir = &flags.dir;
-    // The keys are readable for their owner alone.
+    // Only the owner may read the keys.
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -54,7 +54,7 @@ pub fn run(flags: &CertsFlags) -> Result<()> {
     Ok(())
 }
 
-/// A file that is there already is not written over.
+/// Writes a new file. Never overwrites an existing one.
 fn write(path: &Path, pem: &str) -> Result<()> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let mut file = opened.with_context(|| format!("cannot make {}", path.display()))?;

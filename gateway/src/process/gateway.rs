@@ -1,4 +1,4 @@
-//! `cortexdb gateway`: the SQL side of a cluster, without data of its own.
+//! `cortexdb gateway`: runs the SQL layer of a cluster. It stores no data of its own.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -26,7 +26,7 @@ use crate::{
 
 /// Runs until Ctrl-C or SIGTERM.
 pub async fn run(config: GatewayConfig) -> Result<()> {
-    // It has no shards, but connections.
+    // A gateway has no shards, but needs file descriptors for its connections.
     tables_of_each_shard(config.connections_max, 0);
     let port = SqlPort::from(&config);
     run::serve_sql(port, |listening| Ok(open(config, listening))).await

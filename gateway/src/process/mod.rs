@@ -1,39 +1,29 @@
-//! The processes of a cluster: meta, shard, gateway, and the commands that go with them.
+//! The process types of a cluster (meta, shard and gateway) and the related commands.
 //!
-//! Each claims its port first, then its data directory, joins, and serves until it is told to stop. Lives here: these orders, and
-//! what the processes have in common. Not here: what they serve (`cluster`, `exec`, `cortex_shard_node`), bytes between them
-//! (`cortex_shard_rpc`).
+//! Each process binds its port, locks its data directory, joins the cluster and serves until it is
+//! stopped. This module holds that sequence and the shared code. The services are in `cluster`,
+//! `exec` and `cortex_shard_node`, and the transport is in `cortex_shard_rpc`.
 
-/// `cortexdb meta`
 pub mod meta;
 
-/// `cortexdb shard`
 pub mod shard;
 
-/// What a shard process holds.
 mod replicas;
 
 mod elections;
 
-/// `cortexdb gateway`
 pub mod gateway;
 
-/// The shard of a gateway's temporary tables.
 pub mod temporary;
 
-/// `cortexdb ready`
 pub mod ready;
 
-/// `cortexdb recover`
 pub mod recover;
 
-/// `cortexdb certs`
 pub mod certs;
 
-/// Commands that read a cluster.
 pub(crate) mod visitor;
 
-/// Limits, reload, health checks and shutdown.
 pub mod control;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
@@ -60,10 +50,10 @@ use crate::{
 /// Pause between attempts to reach the meta process at the start.
 const JOIN_PAUSE: Duration = Duration::from_millis(200);
 
-/// Attempts that fail before it is worth a line.
+/// Number of failed attempts before a message is printed.
 const JOIN_QUIET: usize = 5;
 
-/// Looks an address up to listen on.
+/// Resolves a listen address.
 async fn resolve(listen: &str) -> Result<SocketAddr> {
     let mut found = tokio::net::lookup_host(listen)
         .await
@@ -71,7 +61,7 @@ async fn resolve(listen: &str) -> Result<SocketAddr> {
     found.next().ok_or_else(|| anyhow!("cannot listen on {listen}: the name has no address"))
 }
 
-/// What others are told: an address that means this process on their hosts, too.
+/// Returns the advertised address, which must reach this process from other hosts too.
 fn advertised(advertise: Option<&str>, listening: SocketAddr) -> Result<String> {
     match advertise {
         Some(address) => {
@@ -88,7 +78,8 @@ fn advertised(advertise: Option<&str>, listening: SocketAddr) -> Result<String> 
     }
 }
 
-/// Claims the port of a meta or shard process; its cluster is not known yet. The second is what others are told.
+/// Binds the port of a meta or shard process before its cluster is known. Returns the server and
+/// the advertised address.
 async fn bind(config: &NodeConfig) -> Result<(Server, String)> {
     let listen = resolve(&config.listen).await?;
     let server = ServerConfig::new(String::new(), config.tls.clone());
@@ -98,7 +89,7 @@ async fn bind(config: &NodeConfig) -> Result<(Server, String)> {
     Ok((server, address))
 }
 
-/// A port that is open to other hosts without certificates is open to everybody there.
+/// Warns if other hosts can reach the port without a certificate, which gives them full access.
 fn warn_if_open(listening: SocketAddr, tls: Option<&NodeTls>) {
     if tls.is_none() && !listening.ip().is_loopback() {
         say(format_args!(
@@ -140,11 +131,11 @@ async fn join(
     }
 }
 
-/// Clients of the shards, with the addresses at which they are now.
+/// Clients of the shards, with their current addresses.
 #[derive(Debug)]
 struct RemoteShards {
     shards: Shards,
-    /// The same, as what can be given another address.
+    /// The same clients as concrete types, so that their addresses can be changed.
     clients: Mutex<Vec<Arc<RemoteShard>>>,
     cluster: Identity,
     caller: String,
@@ -162,8 +153,8 @@ impl RemoteShards {
         }
     }
 
-    /// Where a shard is asked: at its leader's, or at a follower's that is up. One that was chosen
-    /// before stays.
+    /// Returns the address for requests to a shard: the leader's, or that of a follower that is up.
+    /// A follower that was chosen before is kept.
     fn place_of(&self, members: &Members, shard: &Member, from_followers: bool) -> String {
         let id = ShardId(shard.id);
         let followers =
@@ -174,7 +165,7 @@ impl RemoteShards {
         stays.or(followers.first()).map_or(&shard.address, |it| &it.address).clone()
     }
 
-    /// Of a replica that stays where it is, whoever leads the shard.
+    /// Returns a client for one fixed replica, regardless of which replica leads.
     fn client(&self, shard: ShardId, address: &str) -> Arc<RemoteShard> {
         let endpoint = Endpoint {
             shard,
@@ -185,7 +176,7 @@ impl RemoteShards {
         RemoteShard::connect_lazy(endpoint, self.config.clone())
     }
 
-    /// Of a shard, which may go elsewhere.
+    /// Returns a client for a shard whose address may change.
     fn connect(&self, shard: ShardId, address: &str) -> Arc<RemoteShard> {
         let client = self.client(shard, address);
         self.clients.lock().push(client.clone());
@@ -198,12 +189,13 @@ impl RemoteShards {
         self.shards.keep(&[ShardId::META], |_| client.clone());
     }
 
-    /// Follows the members: new ones get clients, moved ones another address, removed ones are forgotten.
+    /// Applies a new membership: adds clients for new members, updates addresses and drops removed
+    /// members.
     fn follow(&self, members: &Members) {
         self.follow_from(members, false);
     }
 
-    /// The same. `from_followers`: these are asked, where there are any.
+    /// Like `follow`. With `from_followers`, requests go to followers where a shard has any.
     fn follow_from(&self, members: &Members, from_followers: bool) {
         let place = |it: &Member| (ShardId(it.id), self.place_of(members, it, from_followers));
         let mut known: Vec<_> = members.shards().map(place).collect();

@@ -1,7 +1,8 @@
-//! `cortexdb ready`: whether the process at an address serves. For health checks.
+//! `cortexdb ready`: checks whether the process at an address is ready, for health checks.
 //!
-//! A gateway is asked as Postgres's clients begin, which shows whether it lets them in; a meta or shard process, by a call
-//! that it answers once it serves. Which of them is there shows in the first byte.
+//! A gateway receives a PostgreSQL startup packet, which shows whether it admits clients. A meta or
+//! shard process receives an RPC that it answers once it is ready. The first byte of the response
+//! identifies the process type.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -20,18 +21,19 @@ const SERVICE: &str = "cortexdb.Ready";
 /// A startup packet's protocol version, 3.0.
 const PROTOCOL_VERSION: u32 = 3 << 16;
 
-/// A server that speaks HTTP/2 answers Postgres's first bytes in its own way, or ends the connection.
+/// An HTTP/2 server answers a PostgreSQL startup packet in its own protocol, or closes the
+/// connection.
 const FIRST_ANSWER_WAIT: Duration = Duration::from_millis(500);
 
-/// Longer first answers are not a server's of this kind.
+/// A longer first response does not come from a gateway.
 const ANSWER_BYTES_MAX: usize = 1 << 14;
 
-/// What answers on the port of a meta or shard process that serves.
+/// Returns the readiness service of a meta or shard process.
 pub(super) fn serve() -> Service {
     Service::new(SERVICE).unary("check", |(): ()| async {})
 }
 
-/// Exit code 0 if the process serves; otherwise one line says why not.
+/// Returns exit code 0 if the process is ready. Otherwise prints one line with the reason.
 pub async fn run(config: ReadyConfig) -> ExitCode {
     match check(&config).await {
         Ok(()) => ExitCode::SUCCESS,
@@ -61,7 +63,7 @@ async fn check(config: &ReadyConfig) -> Result<()> {
     }
 }
 
-/// Whether a gateway is there; an error if it does not let clients in.
+/// Returns true if the process is a gateway. Fails if the gateway admits no clients.
 async fn gateway(address: &str) -> Result<bool> {
     let mut stream = TcpStream::connect(address).await.context("cannot connect")?;
     let parameters = b"user\0postgres\0database\0postgres\0\0";
@@ -92,7 +94,7 @@ async fn gateway(address: &str) -> Result<bool> {
     match field(b'C').as_str() {
         // Starting or stopping.
         "57P01" | "57P03" => bail!("{}", field(b'M')),
-        // It lets clients in, if not this one (a password, too many connections).
+        // The gateway admits clients, although not this one (password, too many connections).
         _ => Ok(true),
     }
 }

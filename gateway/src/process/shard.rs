@@ -1,4 +1,4 @@
-//! `cortexdb shard`: a shard of its own, and replicas of others.
+//! `cortexdb shard`: runs the process's own shard and replicas of other shards.
 
 use std::{
     sync::Arc,
@@ -30,10 +30,10 @@ use crate::{
     run::{Signals, say},
 };
 
-/// How long the meta process holds a question for members that has no news.
+/// Timeout of the long poll for membership changes.
 const QUESTION_WAIT: Duration = Duration::from_secs(30);
 
-/// Pause after a question that failed.
+/// Pause after a failed poll.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a process that ends tries to store the last positions of its replicas.
@@ -106,7 +106,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
             (true, None) => host.create(own).await?,
             (true, Some(_)) => host.prepare(own).await?,
         };
-        // Before anything is stored: the directory is this shard's from now on.
+        // Bind the directory to this shard before any data is stored.
         directory.joined(cluster, Some(joined.member), has_own)?;
         host.prepare_others(own).await;
         let holds_others =
@@ -208,7 +208,7 @@ fn warn_of_predecessor(members: &Members, node: NodeId, address: &str) {
     }
 }
 
-/// Has this process hold a replica, if it does not yet.
+/// Registers a replica for this process, unless it has one already.
 async fn add_replica(
     meta: &dyn MetaClient,
     shard: ShardId,
@@ -221,7 +221,7 @@ async fn add_replica(
     meta.change_replicas(shard, ReplicaChange::Add(node)).await
 }
 
-/// Says that the process serves, until that has been heard.
+/// Reports that the process is up, retrying until the meta service acknowledges it.
 async fn up(meta: Arc<RemoteMeta>) {
     while let Err(error) = meta.report(Report::Up).await {
         tracing::debug!(%error, "the meta process does not know yet that the shard is up");

@@ -1,7 +1,7 @@
-//! A gateway's own shard, for the temporary tables of its sessions.
+//! The gateway's private shard, which stores the temporary tables of its sessions.
 //!
-//! It waits for no disk and ends with its process: nothing of it is ever read again. It is made when the first session
-//! wants a temporary table, in a folder that is emptied by whoever finds it left behind.
+//! The shard never syncs to disk, and its data is not read again after the process exits. It is
+//! created for the first temporary table. A process that finds an abandoned directory deletes it.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -16,16 +16,16 @@ use futures::FutureExt;
 
 use crate::cluster::shards::{OpenTemporary, TemporaryShard};
 
-/// What the folders' names begin with.
+/// Prefix of the directory names.
 const PREFIX: &str = "cortexdb-temporary-";
 
-/// Locked for as long as a folder is in use; the operating system lets go when the process ends.
+/// Lock file of a directory in use. The OS releases the lock when the process exits.
 const LOCK: &str = "in-use";
 
-/// Memory for blocks read from disk: most temporary tables never leave the operating system's.
+/// Size of the block cache. Most temporary tables never leave the OS page cache.
 const CACHE_BYTES: u64 = 16 << 20;
 
-/// A folder of a running process, with the lock that says so.
+/// A directory of a running process, with the lock that marks it as in use.
 struct Folder {
     path: PathBuf,
     _lock: File,
@@ -39,13 +39,13 @@ impl Drop for Folder {
     }
 }
 
-/// The shard and then its folder, which go in this order.
+/// The shard and its directory, which are dropped in this order.
 struct Files {
     _shard: Arc<Shard>,
     _folder: Folder,
 }
 
-/// Temporary tables have their files in a new folder below `parent`.
+/// Returns an opener that stores temporary tables in a new directory below `parent`.
 pub fn below(parent: PathBuf) -> OpenTemporary {
     Box::new(move || {
         let parent = parent.clone();
@@ -70,7 +70,7 @@ fn open(parent: &Path) -> Result<TemporaryShard> {
     Ok(TemporaryShard { client: shard, files: Box::new(files) })
 }
 
-/// Folders of processes that were killed.
+/// Deletes the directories of processes that were killed.
 fn remove_left_behind(parent: &Path) {
     let Ok(entries) = fs::read_dir(parent) else { return };
     for entry in entries.flatten() {

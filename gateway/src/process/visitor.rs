@@ -1,4 +1,4 @@
-//! A command that reads a cluster as one of its processes: it joins as a gateway does, and serves nobody.
+//! Lets a command read a cluster as a member. It joins like a gateway but serves no clients.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use crate::{
     config::NodeTls,
 };
 
-/// See the module.
+/// A command's membership in a cluster.
 pub(crate) struct Visitor {
     pub cluster: Arc<Cluster>,
 }
 
 impl Visitor {
-    /// Waits for the meta process for as long as it takes.
+    /// Joins the cluster, waiting for the meta process without a timeout.
     pub async fn join(address: &str, tls: Option<&NodeTls>, name: &str) -> Result<Visitor> {
         let (meta, joined) = join(address, tls, new_gateway(name.to_owned())).await?;
         let remote = RemoteShards::new(joined.cluster, name.to_owned(), tls);

@@ -1,13 +1,14 @@
-//! Which functions change the cluster, or show how it changes: `cortex.move_slots`, `create_distributed_table` and their like.
+//! Declares the administration functions, such as `cortex.move_slots` and
+//! `create_distributed_table`, which change the cluster or report on changes.
 //!
-//! They wait for shards and for other gateways, so they are no kernels: a statement calls one by itself, and the session runs
-//! it. Lives here: names, arguments and results, as pg_proc shows them. Not here: how a call is found and run
-//! (`exec::administration`).
+//! They wait for shards and other gateways, so they are not expression kernels. Each call is its
+//! own statement, which the session executes. This module has the names, arguments and results that
+//! pg_proc shows. `exec::administration` recognizes and executes calls.
 
 use cortex_planner::catalog::edit::{CORTEX, PG_CATALOG};
 use cortex_shard_api::{Oid, SqlType, TypeMod, value::text::type_name};
 
-/// What a call does; `exec::administration` has an arm for each.
+/// The operation of an administration function. `exec::administration` handles each variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Administration {
     SplitRange,
@@ -42,23 +43,23 @@ pub enum Administration {
     BackupRead,
 }
 
-/// A function that a statement can call by itself.
+/// An administration function, which must be called as its own statement.
 #[derive(Debug)]
 pub struct Function {
     pub id: Administration,
-    /// Below `Oid::FIRST_USER`, where PostgreSQL has none.
+    /// An OID below `Oid::FIRST_USER` that PostgreSQL does not use.
     pub oid: u32,
     pub schema: &'static str,
     pub name: &'static str,
     pub arguments: &'static [Argument],
-    /// Columns of the result; one with the function's own name for functions that return a value.
+    /// Result columns. A scalar function has one column, named after the function.
     pub columns: &'static [(&'static str, SqlType)],
-    /// Any number of rows: it stands in FROM.
+    /// True for a set-returning function, which is called in FROM.
     pub returns_table: bool,
-    /// It changes the catalog alone, inside the session's transaction. Others refuse to run in a transaction block: they
-    /// could not be undone.
+    /// True if the function changes only the catalog, within the session's transaction. Other
+    /// functions cannot be rolled back and refuse to run in a transaction block.
     pub in_block: bool,
-    /// It changes nothing.
+    /// True if the function changes nothing.
     pub reads_only: bool,
     pub description: &'static str,
 }
@@ -70,10 +71,10 @@ pub struct Argument {
     pub default: DefaultValue,
 }
 
-/// What an argument is when it is left out.
+/// The default of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefaultValue {
-    /// It must be given.
+    /// The argument has no default.
     Required,
     Null,
     /// Text of a constant of the argument's type.
@@ -438,7 +439,7 @@ pub static FUNCTIONS: &[Function] = &[
         reads_only: false,
         description: "pages of a state that cortex.backup_begin holds, and where the next ones begin",
     },
-    // PostgreSQL's own.
+    // Functions that PostgreSQL also has.
     Function {
         id: Administration::EndStandby,
         oid: 3436,
@@ -504,7 +505,7 @@ pub static FUNCTIONS: &[Function] = &[
         reads_only: true,
         description: "what share of the k nearest rows the column's vector indexes find, and how long that takes beside comparing all rows",
     },
-    // Names and arguments of Citus, for those who come from there.
+    // Citus-compatible names and arguments.
     Function {
         id: Administration::CreateDistributedTable,
         oid: 9240,
@@ -560,7 +561,7 @@ pub fn by_oid(oid: Oid) -> Option<&'static Function> {
 }
 
 impl Function {
-    /// `cortex.move_slots`; functions of pg_catalog without their schema.
+    /// Returns the name with its schema, as in `cortex.move_slots`. Omits the schema pg_catalog.
     pub fn qualified_name(&self) -> String {
         match self.schema {
             "pg_catalog" => self.name.to_owned(),
@@ -572,12 +573,12 @@ impl Function {
         if self.schema == "cortex" { CORTEX } else { PG_CATALOG }
     }
 
-    /// How many arguments at the end may be left out.
+    /// Returns the number of trailing arguments that have defaults.
     pub fn defaults(&self) -> usize {
         self.arguments.iter().filter(|argument| argument.default != DefaultValue::Required).count()
     }
 
-    /// What `prorettype` says.
+    /// Returns the type for `prorettype`.
     pub fn result_type(&self) -> SqlType {
         match self.columns {
             [(_, ty)] => *ty,
@@ -585,7 +586,7 @@ impl Function {
         }
     }
 
-    /// As `pg_get_function_result` prints it.
+    /// Returns the result as `pg_get_function_result` prints it.
     pub fn result_text(&self) -> String {
         let shown = |ty: SqlType| type_name(TypeMod::plain(ty));
         if !self.returns_table {
@@ -596,7 +597,7 @@ impl Function {
         format!("TABLE({})", columns.join(", "))
     }
 
-    /// As `pg_get_function_arguments` prints them.
+    /// Returns the arguments as `pg_get_function_arguments` prints them.
     pub fn arguments_text(&self, defaults: bool) -> String {
         let arguments = self.arguments.iter().map(|argument| {
             let ty = type_name(TypeMod::plain(argument.ty));

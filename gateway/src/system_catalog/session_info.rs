@@ -1,4 +1,4 @@
-//! What system relations and functions ask of the session they run in.
+//! The interface through which system relations and functions access their session.
 
 use std::{fmt, net::SocketAddr, sync::Arc};
 
@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 
 use crate::{catalog::statistics::StatisticsCache, cluster::catalog::CatalogStore, names::Names};
 
-/// A session as `pg_settings`, `pg_stat_activity` and functions see it. Implemented by the session; called from inside
-/// plans, so nothing here may wait for the session itself.
+/// The session state that `pg_settings`, `pg_stat_activity` and functions read. The session
+/// implements it. Running plans call it, so no method may wait for the session itself.
 pub trait SessionInfo: Send + Sync + fmt::Debug {
     /// The catalog as the session sees it now: its transaction's own version if there is one.
     fn catalog(&self) -> Arc<Catalog>;
@@ -37,10 +37,10 @@ pub trait SessionInfo: Send + Sync + fmt::Debug {
 
     fn value_settings(&self) -> ValueSettings;
 
-    /// The value that SHOW prints; `None` for a name nobody knows.
+    /// Returns the value that SHOW prints, or `None` for an unknown setting.
     fn setting(&self, name: &str) -> Option<String>;
 
-    /// `set_config`: the value now in force, or why not.
+    /// Implements `set_config`. Returns the new value.
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String, ValueError>;
 
     fn settings(&self) -> Vec<SettingRow>;
@@ -63,8 +63,8 @@ pub trait SessionInfo: Send + Sync + fmt::Debug {
         Box::pin(std::future::ready(Vec::new()))
     }
 
-    /// Functions that need more of the session than this (cancelling backends, `current_query`);
-    /// `None` if it does not know the signature either.
+    /// Executes functions that need other session state, such as cancelling backends and
+    /// `current_query`. Returns `None` for an unknown signature.
     fn call_other(
         &self,
         signature: &str,
@@ -107,13 +107,13 @@ pub struct ActivityRow {
     pub state_changed_micros: i64,
     pub state: String,
     pub query: String,
-    /// The vector index that it waits for.
+    /// The vector index that the session is waiting for.
     pub index: Option<Oid>,
-    /// Its transaction, or the last one.
+    /// The current or most recent transaction.
     pub txn: Option<TxnId>,
-    /// It waits until followers have what it has committed.
+    /// True while the session waits for followers to receive its commit.
     pub awaits_followers: bool,
-    /// Where it comes from.
+    /// The client's address.
     pub client: Option<SocketAddr>,
     pub encryption: Option<crate::statement::Encryption>,
 }

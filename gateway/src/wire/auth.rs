@@ -1,9 +1,10 @@
-//! Who may log in, and how a password is proven.
+//! Decides which clients may log in, and verifies passwords.
 //!
-//! Lives here: SCRAM-SHA-256 (RFC 5802 and 7677, the server's half) as a small state machine over
-//! texts, with the binding to the TLS connection that it goes through (RFC 5929), and the verifier
-//! that stands for a password in the catalog. Not here: messages and sockets (`startup`). A
-//! password is never stored, logged or compared; a role that does not exist goes through the same
+//! This module implements the server side of SCRAM-SHA-256 (RFC 5802 and 7677) as a state machine
+//! over strings, with TLS channel binding (RFC 5929). It also creates the verifier that the catalog
+//! stores instead of a password. `startup` handles the messages and sockets.
+//!
+//! A password is never stored, logged or compared. A role that does not exist goes through the same
 //! exchange and fails at its end.
 
 use std::{net::IpAddr, num::NonZeroU32, sync::LazyLock};
@@ -16,32 +17,31 @@ use crate::{
     statement::LoginRole,
 };
 
-/// What we offer,
+/// The SASL mechanism that is always offered.
 pub(crate) const MECHANISM: &str = "SCRAM-SHA-256";
-/// and first, over TLS: whoever stands between client and server has another certificate, and fails
-/// with it.
+/// The mechanism offered first over TLS. A man in the middle has another certificate and fails.
 pub(crate) const MECHANISM_PLUS: &str = "SCRAM-SHA-256-PLUS";
-/// The one kind of binding: to the server's certificate.
+/// The only supported channel binding type, which binds to the server's certificate.
 const BINDING: &str = "p=tls-server-end-point";
 /// Postgres's default.
 const ITERATIONS: u32 = 4096;
-/// A verifier from elsewhere may ask for more; the client pays for them.
+/// An imported verifier may have more iterations. The client bears their cost.
 const ITERATIONS_MAX: u32 = 10_000_000;
 const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 18;
 const KEY_BYTES: usize = digest::SHA256_OUTPUT_LEN;
 
-/// What a connection must do before it is let in.
+/// The authentication that a connection requires.
 pub(crate) enum Demand {
     /// Loopback, and the role has no password.
     Trust,
-    /// The exchange with this verifier.
+    /// A SCRAM exchange with this verifier.
     Scram(Verifier),
-    /// There is no way in.
+    /// The login is rejected.
     Refuse(PgError),
 }
 
-/// Decides from the role and where the client is.
+/// Chooses the authentication from the role and the client's address.
 pub(crate) fn demand(role: Option<LoginRole>, user: &str, peer: IpAddr) -> Demand {
     let loopback = peer.to_canonical().is_loopback();
     match role {
@@ -63,8 +63,7 @@ pub(crate) fn demand(role: Option<LoginRole>, user: &str, peer: IpAddr) -> Deman
                  new data directory.",
             ),
         ),
-        // Whoever is on this machine may connect without a password, so there is nothing to hide
-        // from it.
+        // Local clients may connect without a password, so there is nothing to hide from them.
         None if loopback => Demand::Refuse(PgError::fatal(
             SqlState::INVALID_AUTHORIZATION,
             format!("role \"{user}\" does not exist"),
@@ -73,7 +72,7 @@ pub(crate) fn demand(role: Option<LoginRole>, user: &str, peer: IpAddr) -> Deman
     }
 }
 
-/// 28P01, the same whatever was wrong.
+/// Returns the error 28P01, which is identical for all causes.
 pub(crate) fn wrong_password(user: &str) -> PgError {
     PgError::fatal(
         SqlState::INVALID_PASSWORD,
@@ -81,7 +80,7 @@ pub(crate) fn wrong_password(user: &str) -> PgError {
     )
 }
 
-/// What is stored instead of a password: enough to check a proof, not enough to make one.
+/// The stored form of a password. It can verify a proof but cannot produce one.
 #[derive(Clone, Debug)]
 pub(crate) struct Verifier {
     iterations: u32,
@@ -89,7 +88,7 @@ pub(crate) struct Verifier {
     salt: String,
     stored_key: [u8; KEY_BYTES],
     server_key: [u8; KEY_BYTES],
-    /// Of a role that does not exist: no proof is right.
+    /// True for a role that does not exist. Every proof fails.
     fake: bool,
 }
 
@@ -112,8 +111,8 @@ impl Verifier {
         })
     }
 
-    /// The same salt for the same name each time, or a second try would tell that the role does not
-    /// exist.
+    /// Returns a mock verifier. Its salt is stable per name, or a second attempt would reveal that
+    /// the role does not exist.
     fn fake(user: &str) -> Verifier {
         static SECRET: LazyLock<[u8; KEY_BYTES]> = LazyLock::new(rand::random);
         let salt = hmac_sha256(SECRET.as_slice(), user.as_bytes());
@@ -127,7 +126,7 @@ impl Verifier {
     }
 
     fn from_password(password: &str, salt: &[u8]) -> Verifier {
-        // Like Postgres: what SASLprep refuses is taken as it is.
+        // As in PostgreSQL, a password that SASLprep rejects is used unchanged.
         let prepared = stringprep::saslprep(password).unwrap_or(password.into());
         let mut salted = [0; KEY_BYTES];
         let iterations = NonZeroU32::new(ITERATIONS).unwrap_or(NonZeroU32::MIN);
@@ -151,8 +150,8 @@ impl std::fmt::Display for Verifier {
     }
 }
 
-/// `SCRAM-SHA-256$4096:<salt>$<StoredKey>:<ServerKey>` for a new password, with a random salt. A
-/// text that is a verifier already is kept, as `ALTER ROLE` in Postgres does.
+/// Returns `SCRAM-SHA-256$4096:<salt>$<StoredKey>:<ServerKey>` for a new password, with a random
+/// salt. A string that is already a verifier is kept, as by PostgreSQL's `ALTER ROLE`.
 pub fn scram_verifier(password: &str) -> String {
     if Verifier::parse(password).is_some() {
         return password.to_owned();
@@ -161,31 +160,31 @@ pub fn scram_verifier(password: &str) -> String {
     Verifier::from_password(password, &salt).to_string()
 }
 
-/// Whether a login is bound to its TLS connection.
+/// The channel binding of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Binding<'a> {
-    /// There is nothing to bind it to.
+    /// The server cannot offer channel binding.
     Impossible,
-    /// The client had the choice, and does without.
+    /// The server offered channel binding, and the client declined.
     Declined,
-    /// To this hash of the server's certificate.
+    /// The login is bound to this hash of the server's certificate.
     To(&'a [u8]),
 }
 
-/// The server's half of one exchange.
+/// The server side of one SCRAM exchange.
 pub(crate) struct Exchange {
     verifier: Verifier,
     /// The client's first message without its GS2 header.
     client_first_bare: String,
-    /// What the client's last message must say of the binding: the GS2 header, and the
-    /// certificate's hash.
+    /// Expected binding data in the client's final message: the GS2 header and the certificate
+    /// hash.
     bound: Vec<u8>,
     server_first: String,
     nonce: String,
 }
 
 impl Exchange {
-    /// Takes the client's first message; `server_first` is the answer.
+    /// Processes the client's first message. `server_first` is the response.
     pub(crate) fn begin(
         verifier: Verifier,
         client_first: &str,
@@ -239,8 +238,8 @@ impl Exchange {
         &self.server_first
     }
 
-    /// Takes the client's final message: the server's final one if the proof is right, `None` if it
-    /// is wrong.
+    /// Processes the client's final message. Returns the server's final message, or `None` if the
+    /// proof is wrong.
     pub(crate) fn finish(&self, client_final: &str) -> Result<Option<String>, PgError> {
         let (without_proof, proof) = client_final.rsplit_once(",p=").ok_or_else(malformed)?;
         let mut attributes = without_proof.split(',');
@@ -265,7 +264,7 @@ impl Exchange {
         let signature = hmac_sha256(&self.verifier.stored_key, message.as_bytes());
         let mut client_key = proof;
         client_key.iter_mut().zip(signature).for_each(|(byte, mask)| *byte ^= mask);
-        // Comparing hashes: where they first differ tells nothing about the key.
+        // The comparison is of hashes, so its timing reveals nothing about the key.
         if self.verifier.fake || sha256(&client_key) != self.verifier.stored_key {
             return Ok(None);
         }
@@ -274,14 +273,14 @@ impl Exchange {
     }
 }
 
-/// The client's word on the binding must go with the mechanism that it has chosen.
+/// Checks that the client's channel binding flag matches the selected mechanism.
 fn check_binding(wanted: &str, binding: Binding<'_>) -> Result<(), PgError> {
     let wrong = match (wanted, binding) {
         ("n", Binding::Impossible | Binding::Declined) | ("y", Binding::Impossible) => {
             return Ok(());
         }
         (BINDING, Binding::To(_)) => return Ok(()),
-        // Somebody has taken the better mechanism off our list.
+        // A downgrade: the stronger mechanism was removed from the server's list in transit.
         ("y", Binding::Declined) => {
             let error = PgError::fatal(
                 SqlState::INVALID_AUTHORIZATION,
@@ -310,8 +309,7 @@ fn malformed() -> PgError {
 fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     if ring::rand::SystemRandom::new().fill(&mut bytes).is_err() {
-        // The operating system gives no randomness; the thread's generator was seeded from it
-        // earlier.
+        // The OS provides no randomness now, but it seeded the thread's generator earlier.
         rand::fill(&mut bytes[..]);
     }
     bytes
@@ -367,7 +365,7 @@ mod tests {
             let bound = [b"p=tls-server-end-point,,".as_slice(), hash].concat();
             format!("c={},r=nonceown,p={}", BASE64.encode(bound), BASE64.encode([0; KEY_BYTES]))
         };
-        // A wrong proof is told from another certificate.
+        // A wrong proof is distinguished from a wrong certificate.
         assert!(bound.finish(&last(hash)).expect("the right certificate").is_none());
         let code = bound.finish(&last(other)).map(|_| ()).map_err(|error| error.code);
         assert_eq!(code, Err(SqlState::INVALID_AUTHORIZATION));

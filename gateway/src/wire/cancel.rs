@@ -1,9 +1,8 @@
-//! Cancellation: what may end a running statement from outside, and how it does.
+//! Interrupts running statements: cancel requests, `statement_timeout`, shutdown and disconnects.
 //!
-//! Lives here: the handle each session listens to, and `Guard`, which runs a
-//! statement's future next to everything that may end it: cancel, statement_timeout, shutdown, a client that has gone.
-//! Ending a statement is dropping its future; only a write that may be committing is asked to stop,
-//! and says what became of it.
+//! Each session listens to a `Signal`, and `Guard` polls a statement's future together with these
+//! events. A statement is interrupted by dropping its future. A write that may be committing is
+//! only asked to stop, and reports its outcome.
 
 use std::{
     future::Future,
@@ -25,18 +24,18 @@ use crate::{
     statement::{CommitShield, Shielded, SqlSession},
 };
 
-/// A statement shall end.
+/// Cancel the running statement.
 pub(super) const CANCEL: u8 = 1;
-/// The server stops: end the connection when it is idle.
+/// Shutdown: close the connection once it is idle.
 pub(super) const DRAIN: u8 = 2;
-/// The server stops: end the connection now.
+/// Shutdown: close the connection now.
 pub(super) const TERMINATE: u8 = 4;
 
-/// What a session listens to.
+/// The cancel and shutdown flags of a session.
 #[derive(Debug, Default)]
 pub(crate) struct Signal {
     bits: AtomicU8,
-    /// Why this session ends, if it is not the server's stop.
+    /// The reason for terminating the session, if other than a shutdown.
     reason: OnceLock<PgError>,
     waker: AtomicWaker,
     /// Reaches a session that is computing and cannot be woken.
@@ -62,13 +61,13 @@ impl Signal {
         self.interrupt();
     }
 
-    /// Ends the session now, whatever it is doing.
+    /// Terminates the session immediately, even during a statement.
     pub(crate) fn end(&self, reason: PgError) {
         let _ = self.reason.set(reason);
         self.raise(TERMINATE);
     }
 
-    /// What the client is told at the end.
+    /// Returns the error that the client receives on termination.
     pub(crate) fn reason(&self) -> PgError {
         self.reason.get().cloned().unwrap_or_else(admin_shutdown)
     }
@@ -77,7 +76,7 @@ impl Signal {
         self.bits.load(Ordering::SeqCst) & bits != 0
     }
 
-    /// A cancel that found no statement running is forgotten, as in Postgres.
+    /// Discards a cancel request that arrived between statements, as PostgreSQL does.
     pub(crate) fn forget_cancel(&self) {
         if self.has(CANCEL) {
             self.bits.fetch_and(!CANCEL, Ordering::SeqCst);
@@ -104,12 +103,12 @@ impl Signal {
     }
 }
 
-/// 57P01, the end of a connection when the server stops.
+/// Returns the error 57P01, which closes a connection at shutdown.
 pub(crate) fn admin_shutdown() -> PgError {
     PgError::fatal(SqlState::ADMIN_SHUTDOWN, "terminating connection due to administrator command")
 }
 
-/// Runs futures of statements next to everything that may end them.
+/// Runs the futures of statements and watches for events that interrupt them.
 pub(crate) struct Guard {
     signal: Arc<Signal>,
     shield: Arc<CommitShield>,
@@ -142,8 +141,8 @@ impl Guard {
         self.signal.restart_monitor();
     }
 
-    /// The statement's result, or the error that ended it. A statement that is committing is not dropped: its outcome counts,
-    /// whatever interrupted it. So 57014 means that nothing happened.
+    /// Returns the statement's result, or the error that interrupted it. A committing statement is
+    /// not dropped and its outcome takes precedence, so 57014 means that nothing was committed.
     pub(crate) async fn run<T>(
         &mut self,
         wire: &mut Wire,
@@ -154,7 +153,7 @@ impl Guard {
         std::future::poll_fn(|cx| {
             if let Poll::Ready(done) = work.as_mut().poll(cx) {
                 return Poll::Ready(match (done, interruption.take()) {
-                    // It ended because it was told to; why, we know better.
+                    // The statement stopped on request. Report the actual reason.
                     (Err(error), why) if error.code == SqlState::QUERY_CANCELED => {
                         Err(why.or_else(|| self.interrupted(cx)).unwrap_or(error))
                     }
@@ -194,10 +193,11 @@ impl Guard {
         if wire.is_closed() { Err(client_gone()) } else { Ok(()) }
     }
 
-    /// Sends rows while a statement runs: a client that does not read holds the statement up, and may still cancel it.
+    /// Sends rows during a statement. A client that does not read blocks the statement, but can
+    /// still cancel it.
     pub(crate) async fn flush(&mut self, wire: &mut Wire) -> Result<(), PgError> {
         std::future::poll_fn(|cx| {
-            // Looked at first: rows that are always ready and a client that reads fast never wait anywhere.
+            // Check first: with rows always ready and a fast client, nothing else ever yields.
             if let Some(error) = self.interrupted(cx) {
                 return Poll::Ready(Err(error));
             }
@@ -207,7 +207,7 @@ impl Guard {
         if wire.is_closed() { Err(client_gone()) } else { Ok(()) }
     }
 
-    /// Sends what ends a command; only the server's stop ends it early.
+    /// Sends the final messages of a command. Only a shutdown interrupts this.
     pub(crate) async fn flush_end(&mut self, wire: &mut Wire) -> Result<(), PgError> {
         std::future::poll_fn(|cx| {
             if wire.poll_flush(cx).is_ready() {
@@ -237,7 +237,8 @@ impl Guard {
     }
 }
 
-/// The client closed its socket in the middle of a statement. Nobody reads this error; it ends the session.
+/// Returns the error that ends a session whose client disconnected during a statement. It is never
+/// delivered.
 fn client_gone() -> PgError {
     PgError::fatal(SqlState::CONNECTION_FAILURE, "the client has closed the connection")
 }

@@ -1,7 +1,7 @@
-//! COPY data between the socket and the SQL side, in either protocol.
+//! Transfers COPY data between the socket and the SQL layer, in both query protocols.
 //!
-//! Both directions hold each other back: a sink that waits for its shards stops the reading of the socket, a client that
-//! does not read stops the stream.
+//! Both directions have backpressure. A sink that waits for its shards stops socket reads, and a
+//! client that does not read stops the stream.
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
@@ -17,11 +17,11 @@ use crate::{
     statement::{CopyShape, CopySink, CopyStream},
 };
 
-/// CopyData messages are often one row each; they are handed on in pieces of about this size.
+/// CopyData messages often hold one row each. They are merged into chunks of about this size.
 const PIECE_BYTES: usize = 64 << 10;
 
 impl Session {
-    /// COPY FROM STDIN; returns the number of rows. `autocommit`: they are committed by then.
+    /// Runs COPY FROM STDIN and returns the number of rows. With `autocommit`, also commits them.
     pub(super) async fn copy_in(
         &mut self,
         shape: CopyShape,
@@ -81,7 +81,8 @@ impl Session {
         }
     }
 
-    /// One piece from this message and those that have arrived behind it, and the first message that is no data.
+    /// Merges this message with the CopyData already buffered. Also returns the first other
+    /// message.
     fn gather(&mut self, first: Bytes) -> Result<(Bytes, Option<Frame>), PgError> {
         if first.len() >= PIECE_BYTES {
             return Ok((first, None));

@@ -1,7 +1,7 @@
-//! Messages in the client's encoding.
+//! Converts outgoing messages to the client encoding.
 //!
-//! All messages are written in UTF-8, and a client that speaks UTF-8 gets them as they are. For any other, the text in them is
-//! rewritten in the output buffer before it goes out. COPY data is not touched: COPY has an encoding of its own.
+//! All messages are written in UTF-8. For any other client encoding, their strings are converted in
+//! the output buffer before sending. COPY data is not converted, because COPY has its own encoding.
 
 use cortex_functions::encoding::{Encoding, TextConversion, convert_value};
 use cortex_planner::bind::OutputColumn;
@@ -9,23 +9,25 @@ use cortex_planner::bind::OutputColumn;
 use super::message::Formats;
 use crate::error::PgError;
 
-/// What the fields of a DataRow are.
+/// The types and formats of a DataRow's fields.
 #[derive(Clone, Copy)]
 pub(crate) struct Columns<'a> {
     pub columns: &'a [OutputColumn],
     pub formats: &'a Formats,
 }
 
-/// What becomes of a character that the client's encoding does not have.
+/// Handling of a character that the client encoding cannot represent.
 #[derive(Clone, Copy)]
 pub(crate) enum Unfit<'a> {
-    /// In rows and their descriptions an error, in other messages a question mark: an error's own text shall arrive.
+    /// An error in rows and row descriptions. Other messages get a question mark, so that error
+    /// messages are always delivered.
     Refuse(Option<Columns<'a>>),
     /// A question mark everywhere.
     Replace,
 }
 
-/// Rewrites the messages from byte `from` on. After an error the buffer ends before the message that does not fit.
+/// Converts the messages from byte `from` on. After an error, the buffer ends before the message
+/// that could not be converted.
 pub(crate) fn translate(
     out: &mut Vec<u8>,
     from: usize,
@@ -47,7 +49,7 @@ pub(crate) fn translate(
         let done = match (kind, unfit) {
             (b'D', Unfit::Refuse(Some(columns))) => row(body, columns, encoding, out),
             (b'T', _) => description(body, encoding, matches!(unfit, Unfit::Refuse(_)), out),
-            // Texts with their ends, and bytes of ASCII.
+            // These hold only NUL-terminated strings and ASCII bytes.
             (b'E' | b'N' | b'S' | b'C', _) => {
                 encoding.encode_lossy(&String::from_utf8_lossy(body), out);
                 Ok(())
@@ -67,7 +69,7 @@ pub(crate) fn translate(
     Ok(())
 }
 
-/// DataRow: the number of fields, each behind its length.
+/// Converts a DataRow: the field count, then length-prefixed fields.
 fn row(
     body: &[u8],
     Columns { columns, formats }: Columns<'_>,
@@ -105,7 +107,7 @@ fn description(
     refuses: bool,
     out: &mut Vec<u8>,
 ) -> Result<(), PgError> {
-    /// Behind a name: table, column, type, length, modifier, format.
+    /// Bytes after a name: table, column, type, length, modifier, format.
     const NUMBERS: usize = 18;
     let (count, mut rest) = body.split_at(2);
     out.extend_from_slice(count);

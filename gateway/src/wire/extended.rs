@@ -1,7 +1,7 @@
-//! The extended protocol: Parse, Bind, Describe, Execute, Close, Sync.
+//! The extended query protocol: Parse, Bind, Describe, Execute, Close and Sync.
 //!
-//! Answers collect in the output buffer and go out at Sync or Flush. A statement whose next message is Sync may commit by
-//! itself; in a longer pipeline the statements share the implicit transaction that Sync ends.
+//! Responses are buffered and sent at Sync or Flush. A statement whose next message is Sync may
+//! autocommit. In a longer pipeline, the statements share the implicit transaction that Sync ends.
 
 use std::mem;
 
@@ -95,7 +95,7 @@ impl Session {
         Ok(())
     }
 
-    /// An object by number or by name; only the catalog knows names.
+    /// Parses an object given as an OID, or as a name that the catalog resolves.
     fn object_parameter(&self, ty: SqlType, text: &str) -> Result<u32, PgError> {
         match text.trim() {
             none if none == ty.no_object() => Ok(0),
@@ -223,7 +223,7 @@ impl Session {
         done.write(&mut self.wire.out);
     }
 
-    /// Close; a name that does not exist is no error.
+    /// Handles Close. An unknown name is not an error.
     pub(super) fn close(&mut self, body: Bytes) -> Result<(), PgError> {
         let encoding = self.wire.encoding();
         match Target::decode(body, "Close")? {
@@ -247,7 +247,7 @@ impl Session {
         self.ready().await
     }
 
-    /// A portal lives no longer than its transaction, but for cursors WITH HOLD.
+    /// Closes the portals whose transaction has ended, except WITH HOLD cursors.
     pub(super) fn drop_portals_outside_transaction(&mut self) {
         if self.sql.transaction_status() == TransactionStatus::Idle {
             self.names.close_unheld();
@@ -259,7 +259,7 @@ fn no_portal(name: &str) -> PgError {
     PgError::new(SqlState::INVALID_CURSOR_NAME, format!("portal \"{name}\" does not exist"))
 }
 
-/// The numbers in Bind must fit the statement; `columns` is `None` if it returns no rows.
+/// Checks the counts in Bind against the statement. `columns` is `None` if it returns no rows.
 fn check_counts(
     bind: &Bind,
     n_types: usize,
@@ -305,7 +305,7 @@ fn decode_binary(
     index: usize,
     settings: &ValueSettings,
 ) -> Result<Datum, PgError> {
-    // The keys of point queries, without a detour.
+    // Fast path for the key types of point queries.
     match ty {
         SqlType::Int4 => {
             if let Ok(bytes) = bytes.try_into() {

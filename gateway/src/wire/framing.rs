@@ -1,8 +1,8 @@
-//! Framing: bytes of the socket ↔ whole messages.
+//! Splits the socket's byte stream into messages and buffers the output.
 //!
-//! Lives here: the connection's two buffers, the bound on each kind of message, and the cut of the inbound bytes into
-//! frames. Not here: what a message means (`message`), and when to flush (`session`). A frame's length is checked before its
-//! body is waited for, and memory grows with what has arrived, never with what a length field promises.
+//! This module also enforces the size limit of each message type. `message` decodes the bodies, and
+//! the session loop in `wire` decides when to flush. A frame's length is checked before its body is
+//! awaited. Memory grows with the bytes received, never with the declared length.
 
 use std::{
     io,
@@ -21,9 +21,10 @@ use tokio_rustls::server::TlsStream;
 use super::encoding::{self, Columns, Unfit};
 use crate::error::{PgError, SqlState};
 
-/// Before authentication nobody may make us hold more, as in Postgres (`MAX_STARTUP_PACKET_LENGTH`).
+/// Message size limit before authentication, as in PostgreSQL (`MAX_STARTUP_PACKET_LENGTH`).
 pub(crate) const STARTUP_BYTES_MAX: usize = 10_000;
-/// Statement texts, parameters and COPY data. Postgres takes 1 GiB; here 500 connections share one process.
+/// Size limit for SQL strings, parameters and COPY data. PostgreSQL allows 1 GiB, but here 500
+/// connections share one process.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Messages that hold a name and a number or two.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -32,9 +33,9 @@ const READ_BYTES: usize = 8 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
 /// While a query runs, no more than this is read ahead.
 const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
-/// What a client may still have sent when its connection is closed.
+/// Maximum number of unread client bytes that are discarded at close.
 const LINGER_BYTES_MAX: usize = 1 << 20;
-/// A buffer that one big message has grown beyond this is given back afterwards.
+/// A buffer that a large message has grown beyond this size is released afterwards.
 const KEEP_BYTES_MAX: usize = 256 << 10;
 /// Rows are flushed when this much is waiting.
 pub(crate) const FLUSH_BYTES: usize = 32 << 10;
@@ -43,7 +44,7 @@ pub(crate) const FLUSH_BYTES: usize = 32 << 10;
 pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
-    /// Between the two, and after the end.
+    /// During the TLS handshake, and after the close.
     Closed,
 }
 
@@ -112,10 +113,11 @@ pub(crate) struct Wire {
     pub(crate) stream: Stream,
     inbound: BytesMut,
     read_bytes: usize,
-    /// Messages not sent yet. Append to it; `flush` sends it.
+    /// Unsent messages. Callers append to it, and `flush` sends it.
     pub(crate) out: Vec<u8>,
     sent: usize,
-    /// The client's, and how much of `out` is in it. Everything is written in UTF-8 first.
+    /// The client encoding, and how much of `out` is converted. Messages are first written in
+    /// UTF-8.
     encoding: Encoding,
     translated: usize,
     /// The client has closed, or the socket failed: nothing can be sent or read.
@@ -142,14 +144,14 @@ impl Wire {
         self.encoding
     }
 
-    /// What is written from now on goes out in this encoding.
+    /// Sets the encoding of all messages written from now on.
     pub(crate) fn set_encoding(&mut self, encoding: Encoding) {
         self.translate_rest();
         self.encoding = encoding;
     }
 
-    /// Puts what has been written into the client's encoding. `columns` are those of the rows among it. 22P05 for a
-    /// character in a row or a column's name that the client does not have: the message is taken back.
+    /// Converts the buffered messages to the client encoding. `columns` describes their rows. Fails
+    /// with 22P05 and removes the message if a row or column name has an unconvertible character.
     pub(crate) fn translate(&mut self, columns: Option<Columns<'_>>) -> Result<(), PgError> {
         if !self.encoding.is_foreign() {
             return Ok(());
@@ -160,10 +162,10 @@ impl Wire {
         done
     }
 
-    /// The same for messages that go out whatever is in them: errors, notices, tags.
+    /// Converts the messages that must always be sent: errors, notices and command tags.
     fn translate_rest(&mut self) {
         if self.encoding.is_foreign() {
-            // Nothing is refused here.
+            // This cannot fail.
             let _ =
                 encoding::translate(&mut self.out, self.translated, self.encoding, Unfit::Replace);
             self.translated = self.out.len();
@@ -183,17 +185,17 @@ impl Wire {
         crate::tls::encryption(stream.get_ref().1)
     }
 
-    /// Whether bytes are waiting that no message has claimed.
+    /// Returns true if the input buffer holds unconsumed bytes.
     pub(crate) fn has_unread(&self) -> bool {
         !self.inbound.is_empty()
     }
 
-    /// Whether the next message is here already, and is a Sync.
+    /// Returns true if the next message is already buffered and is a Sync.
     pub(crate) fn next_is_sync(&self) -> bool {
         self.inbound.starts_with(&[b'S', 0, 0, 0, 4])
     }
 
-    /// Cuts the next message off the inbound bytes; `None` if it is not whole yet.
+    /// Takes the next message from the input buffer. Returns `None` if it is incomplete.
     pub(crate) fn take_frame(&mut self, phase: Phase) -> Result<Option<Frame>, PgError> {
         let Some(&kind) = self.inbound.first() else { return Ok(None) };
         let bound = body_bytes_max(kind, phase)?;
@@ -276,7 +278,8 @@ impl Wire {
         Poll::Ready(())
     }
 
-    /// While a query runs: notices that the client has closed. Ready means closed; what arrives is kept, up to a bound.
+    /// Detects a disconnect during a query; ready means closed. Buffers incoming bytes up to a
+    /// limit.
     pub(crate) fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while !self.closed {
             if self.inbound.len() >= READ_AHEAD_BYTES_MAX {
@@ -287,12 +290,12 @@ impl Wire {
         Poll::Ready(())
     }
 
-    /// Whether enough is waiting that it should go out before more is appended.
+    /// Returns true if the output buffer should be flushed before more is appended.
     pub(crate) fn should_flush(&self) -> bool {
         self.out.len() >= FLUSH_BYTES
     }
 
-    /// Sends what is waiting. May be dropped and called again; nothing is sent twice.
+    /// Sends the buffered output. It is cancellation-safe: nothing is sent twice.
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.translate_rest();
         while self.sent < self.out.len() && !self.closed {
@@ -318,7 +321,7 @@ impl Wire {
         std::future::poll_fn(|cx| self.poll_flush(cx)).await;
     }
 
-    /// The end of what we say: what is waiting goes out.
+    /// Sends the remaining output and ends the server's side of the connection.
     pub(crate) async fn finish(&mut self) {
         self.flush().await;
         if !self.closed && self.stream.shutdown().await.is_err() {
@@ -326,8 +329,8 @@ impl Wire {
         }
     }
 
-    /// After `finish`: the client's unread bytes are swallowed, because closing on top of them would reset the connection and take
-    /// the last message away from it. Ready when it has closed, too.
+    /// Discards the client's unread bytes after `finish`, until the client closes. Closing with
+    /// unread bytes would reset the connection, and the client would lose the last message.
     pub(crate) async fn linger(&mut self) {
         let mut swallowed = 0;
         while swallowed < LINGER_BYTES_MAX && !self.closed {
@@ -337,7 +340,7 @@ impl Wire {
         }
     }
 
-    /// Between two commands: gives back a buffer that a big message has left.
+    /// Releases a buffer that a large message has grown. Called between commands.
     pub(crate) fn shrink(&mut self) {
         if self.inbound.is_empty() && self.inbound.capacity() > KEEP_BYTES_MAX {
             self.inbound = BytesMut::new();

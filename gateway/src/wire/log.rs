@@ -1,8 +1,7 @@
-//! What the server's log has of its clients: statements that fail or take long, and who comes and
-//! goes.
+//! Logs failed statements, slow statements, connections and disconnections.
 //!
-//! Settings of PostgreSQL's names decide (`LogSettings`). Passwords do not get into the log, and a
-//! line stays one line whatever a client sends.
+//! Settings with PostgreSQL's names control this (`LogSettings`). Passwords are masked, and client
+//! input cannot split a log line.
 
 use std::{borrow::Cow, net::SocketAddr, sync::Arc, time::Instant};
 
@@ -16,11 +15,11 @@ use crate::{
 /// Bytes of a statement that are logged.
 const STATEMENT_BYTES_MAX: usize = 8 << 10;
 
-/// What stands in the place of a password.
+/// Replacement for a password.
 const MASK: &str = "********";
 const PASSWORD: &str = "password";
 
-/// Who is connected, and what they said last.
+/// The identity of a client and its current statement.
 pub(super) struct SessionLog {
     user: String,
     database: String,
@@ -29,12 +28,12 @@ pub(super) struct SessionLog {
     said: Said,
 }
 
-/// The statement that runs, as it came: it costs something only when it is logged.
+/// The running statement in raw form. It is decoded only when it is logged.
 enum Said {
     Nothing,
-    /// Of a Query.
+    /// Body of a Query message.
     Query(Bytes),
-    /// Of a Parse: the statement stands behind its name.
+    /// Body of a Parse message, where the statement follows its name.
     Parse(Bytes),
     Portal(Arc<str>),
 }
@@ -63,7 +62,7 @@ impl SessionLog {
         }
     }
 
-    /// A message comes that has a statement.
+    /// Records a message that contains a statement.
     pub fn hear(&mut self, kind: u8, body: &Bytes) {
         self.said = match kind {
             b'Q' => Said::Query(body.clone()),
@@ -71,12 +70,12 @@ impl SessionLog {
         };
     }
 
-    /// A statement runs that has come before.
+    /// Records the execution of a prepared statement.
     pub fn run(&mut self, sql: &Arc<str>) {
         self.said = Said::Portal(sql.clone());
     }
 
-    /// The client has its answer. Its statement may be large, and is not kept while it is silent.
+    /// Releases the statement after the response, so that an idle session keeps no large string.
     pub fn forget(&mut self) {
         self.said = Said::Nothing;
     }
@@ -100,7 +99,7 @@ impl SessionLog {
         }
     }
 
-    /// A statement is over that began then.
+    /// Logs a finished statement if it was slow. `begun` is its start time.
     pub fn done(&self, settings: LogSettings, begun: Option<Instant>) {
         let (Some(limit), Some(begun)) = (settings.slower_than, begun) else { return };
         let took = begun.elapsed();
@@ -124,13 +123,13 @@ impl SessionLog {
             }
         };
         let end = message.iter().position(|byte| *byte == 0).unwrap_or(message.len());
-        // A word more than is logged, so that a password at the end is seen as one.
+        // Read past the logged length, so that a password at the cut is still recognized.
         let end = end.min(2 * STATEMENT_BYTES_MAX);
         logged(&String::from_utf8_lossy(&message[..end]))
     }
 }
 
-/// A statement as the log has it.
+/// Formats a statement for the log.
 fn logged(sql: &str) -> String {
     let mut sql = without_passwords(sql).into_owned();
     if sql.len() > STATEMENT_BYTES_MAX {
@@ -141,8 +140,8 @@ fn logged(sql: &str) -> String {
     sql
 }
 
-/// Masks what follows the word "password": a literal of any kind, or a word behind `=` as
-/// connection strings have it.
+/// Masks the value after the word "password": any kind of literal, or a word after `=` as in
+/// connection strings.
 fn without_passwords(sql: &str) -> Cow<'_, str> {
     let lower = sql.to_ascii_lowercase();
     let mut masked = String::new();
@@ -171,7 +170,7 @@ fn without_passwords(sql: &str) -> Cow<'_, str> {
     Cow::Owned(masked)
 }
 
-/// Bytes of a secret that a text begins with.
+/// Returns the length in bytes of the secret at the start of a string.
 fn secret(text: &str, is_assigned: bool) -> Option<usize> {
     let quoted = text.trim_start_matches(['e', 'E', 'u', 'U', '&']);
     let head = text.len() - quoted.len();

@@ -1,8 +1,8 @@
-//! What clients say: the bodies of messages, decoded.
+//! Decodes the bodies of frontend messages.
 //!
-//! Every decoder reads its whole body: bytes that are missing or left over are a protocol violation that ends the connection,
-//! because then client and server do not agree on where messages end. A text that is not UTF-8 is 22021 and ends only
-//! the statement.
+//! Every decoder consumes its whole body. Missing or extra bytes are a protocol violation that
+//! closes the connection, because client and server then disagree on message boundaries. Invalid
+//! UTF-8 fails only the statement, with 22021.
 
 use std::borrow::Cow;
 
@@ -39,7 +39,8 @@ impl Body {
         self.bytes.try_get_i32().map_err(|_| self.malformed())
     }
 
-    /// The number of elements that follow; each takes at least `element_bytes`, so a lie is found before memory is taken.
+    /// Reads an element count. Each element takes at least `element_bytes`, so a false count is
+    /// detected before memory is allocated.
     fn count(&mut self, element_bytes: usize) -> Result<usize, PgError> {
         // Unsigned, as in Postgres: up to 65,535 parameters.
         let count = usize::from(self.i16()? as u16);
@@ -56,7 +57,7 @@ impl Body {
         Ok(self.bytes.split_to(length))
     }
 
-    /// A text up to its NUL.
+    /// Reads a NUL-terminated string.
     pub(crate) fn text(&mut self) -> Result<Text, PgError> {
         let Some(end) = memchr::memchr(0, &self.bytes) else {
             return Err(PgError::protocol(format!(
@@ -69,7 +70,7 @@ impl Body {
         Ok(Text(bytes))
     }
 
-    /// The body must be used up.
+    /// Fails if bytes are left over.
     pub(crate) fn finish(&self) -> Result<(), PgError> {
         if self.bytes.is_empty() {
             return Ok(());
@@ -82,7 +83,7 @@ impl Body {
     }
 }
 
-/// A text as it came, in the client's encoding and perhaps not valid in it.
+/// A raw string in the client encoding, not yet validated.
 #[derive(Clone, Debug)]
 pub(crate) struct Text(Bytes);
 
@@ -96,7 +97,7 @@ impl Text {
     }
 }
 
-/// Text from a client: what is UTF-8 already is taken as it stands.
+/// Decodes a string from the client. UTF-8 input is not copied.
 #[inline]
 pub(crate) fn read(bytes: &[u8], encoding: Encoding) -> Result<Cow<'_, str>, PgError> {
     if encoding.is_foreign() {
@@ -105,11 +106,11 @@ pub(crate) fn read(bytes: &[u8], encoding: Encoding) -> Result<Cow<'_, str>, PgE
     utf8(bytes).map(Cow::Borrowed)
 }
 
-/// The text in these bytes, or 22021 with the bytes that are wrong, as Postgres words it.
+/// Validates UTF-8. Fails with 22021 and the invalid bytes, in PostgreSQL's wording.
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, PgError> {
     std::str::from_utf8(bytes).map_err(|error| {
         let wrong = &bytes[error.valid_up_to()..];
-        // As many bytes as the first one promises.
+        // Report as many bytes as the lead byte announces.
         let promised = match wrong.first() {
             Some(0xc0..=0xdf) => 2,
             Some(0xe0..=0xef) => 3,
@@ -120,7 +121,7 @@ pub(crate) fn utf8(bytes: &[u8]) -> Result<&str, PgError> {
     })
 }
 
-/// 22021
+/// Returns the error 22021 for an invalid UTF-8 sequence.
 pub(crate) fn invalid_bytes(wrong: &[u8]) -> PgError {
     let hex: Vec<String> = wrong.iter().map(|byte| format!("0x{byte:02x}")).collect();
     PgError::new(
@@ -151,7 +152,7 @@ impl Parse {
     }
 }
 
-/// Format codes as they stand in Bind: none (all text), one for all, or one each. True is binary.
+/// The format codes of Bind: none (all text), one for all, or one each. True means binary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Formats(SmallVec<[bool; 16]>);
 
@@ -228,7 +229,7 @@ impl Bind {
     }
 }
 
-/// What Describe and Close are about.
+/// The target of a Describe or Close message.
 pub(crate) enum Target {
     Statement(Text),
     Portal(Text),
@@ -266,7 +267,7 @@ impl Execute {
     }
 }
 
-/// The one text of Query and CopyFail.
+/// Decodes the single string of a Query or CopyFail message.
 pub(crate) fn decode_text(body: Bytes, kind: &'static str) -> Result<Text, PgError> {
     let mut body = Body::new(body, kind);
     let text = body.text()?;

@@ -1,8 +1,10 @@
-//! Wire message → statement text and parameters, and answers → messages: one connection from accept to close.
+//! Serves one connection of the PostgreSQL wire protocol, from accept to close.
 //!
-//! Lives here: the loop that reads messages and what ends it. Not here: SQL and transactions (`exec`, behind `SqlSession`),
-//! bytes of values (`encode`). Invariants: nothing executes before AuthenticationOk; after a FATAL nothing is read; a panic
-//! ends this connection and no other.
+//! This file holds the message loop. `exec` handles SQL and transactions behind `SqlSession`, and
+//! `encode` encodes values.
+//!
+//! Invariants: nothing executes before AuthenticationOk, nothing is read after a FATAL error, and a
+//! panic closes only its own connection.
 
 use std::{
     net::SocketAddr,
@@ -23,40 +25,28 @@ use crate::{
     statement::{Connections, SqlSession},
 };
 
-/// Passwords.
 pub mod auth;
 
-/// Cancellation, timeouts and shutdown.
 pub(crate) mod cancel;
 
-/// COPY data.
 mod copy;
 
-/// Messages in the client's encoding.
 mod encoding;
 
-/// Parse, Bind, Describe, Execute, Close, Sync.
 mod extended;
 
-/// Bytes ↔ messages.
 pub(crate) mod framing;
 
-/// The server's log of statements and connections.
 mod log;
 
-/// Bodies of the client's messages.
 pub(crate) mod message;
 
-/// Rows of a portal.
 mod portal;
 
-/// Sessions by process ID.
 pub(crate) mod registry;
 
-/// Query.
 mod simple;
 
-/// TLS, startup packet, authentication.
 mod startup;
 
 use cancel::{Guard, Signal};
@@ -65,13 +55,14 @@ use log::SessionLog;
 use registry::{Addresses, Client, Registration};
 use startup::{Parameters, Start};
 
-/// From accept to the first ReadyForQuery; who takes longer holds a place that others want.
+/// Time limit from accept to the first ReadyForQuery, so that a slow client cannot hold a slot.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a last message may take to go out.
+/// Time limit for sending the last message.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the client's own end is waited for after it,
+/// Time to wait for the client to close after the last message.
 const LINGER: Duration = Duration::from_secs(2);
-/// and when the server stops: an idle client learns of it only with its next statement, and nobody shall wait for that.
+/// Replaces `LINGER` at shutdown. An idle client notices only at its next statement, and the
+/// shutdown must not wait for that.
 const LINGER_STOPPING: Duration = Duration::from_millis(100);
 
 /// One authenticated connection.
@@ -88,7 +79,7 @@ struct Session {
     /// An error waits in the buffer; the client may want to read it before it sends Sync.
     flushes_when_idle: bool,
     log: SessionLog,
-    /// The client was told that it is its turn: from here on its silence is counted.
+    /// True after ReadyForQuery was sent. Idle time counts from then.
     is_ready: bool,
 }
 
@@ -99,7 +90,7 @@ enum Next {
     Close,
 }
 
-/// Serves one connection to its end. Never fails: whatever goes wrong ends here.
+/// Serves one connection until it closes. Handles all errors itself.
 pub(crate) async fn run(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>) {
     // A socket without an address of its own has closed already.
     let Ok(here) = stream.local_addr() else { return };
@@ -110,7 +101,7 @@ pub(crate) async fn run(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>
         Ok(Err(error)) => Some(error),
         Err(panic) => Some(panicked(panic.as_ref())),
     };
-    // Health checks ask again and again, and close when they are asked for a password.
+    // Health checks connect repeatedly and close when they are asked for a password.
     let is_worth_a_word = |error: &&PgError| {
         ![SqlState::CANNOT_CONNECT_NOW, SqlState::ADMIN_SHUTDOWN, SqlState::CONNECTION_FAILURE]
             .contains(&error.code)
@@ -122,7 +113,7 @@ pub(crate) async fn run(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>
     end(&mut wire, error).await;
 }
 
-/// Tells the client why, and closes.
+/// Sends the error, if any, and closes the connection.
 async fn end(wire: &mut Wire, error: Option<PgError>) {
     let mut linger = LINGER;
     if let Some(mut error) = error {
@@ -154,7 +145,7 @@ fn panicked(panic: &(dyn std::any::Any + Send)) -> PgError {
         .with_hint("This is a bug in CortexDB; the server's log has more.")
 }
 
-/// Startup within its time, then the session.
+/// Runs the startup with a timeout, then the session.
 async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> Result<(), PgError> {
     let startup = tokio::time::timeout(STARTUP_TIMEOUT, start(wire, addresses, shared));
     let started = tokio::select! {
@@ -188,25 +179,25 @@ async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> R
         Err(panic) => Some(panicked(panic.as_ref())),
     };
     session.log.disconnected(session.sql.log_settings());
-    // Rows and snapshots go before the transaction that they belong to.
+    // Release rows and snapshots before their transaction.
     session.names.close_portals();
     if let Err(panic) = AssertUnwindSafe(session.sql.close()).catch_unwind().await {
         panicked(panic.as_ref());
     }
-    // Its place is free once the SQL side has let go, not when a slow client has read its last message.
+    // Free the slot once the SQL session has closed, without waiting for a slow client to read.
     drop(registration);
     end(&mut session.wire, error).await;
     Ok(())
 }
 
-/// What startup leads to.
+/// The result of a successful startup.
 struct Started {
     sql: Box<dyn SqlSession>,
     registration: Registration,
     log: SessionLog,
 }
 
-/// `None`: nothing more to do for this connection.
+/// Runs the startup. Returns `None` if the connection needs no session.
 async fn start(
     wire: &mut Wire,
     addresses: Addresses,
@@ -235,7 +226,7 @@ async fn start(
     let end_point = settings.end_point.as_deref();
     let service = service.as_ref();
     startup::authenticate(wire, service, &parameters, addresses.0.ip(), end_point).await?;
-    // After the password, so that nobody without one takes a place away.
+    // Take the slot after authentication, so that unauthenticated clients cannot use up slots.
     let may_use_reserve = service.may_use_reserve(&parameters.user);
     let client = Client { addresses, encryption: wire.encryption(), may_use_reserve };
     let registration = shared.registry.register(service.process_prefix(), client)?;
@@ -253,7 +244,7 @@ async fn start(
     Ok(Some(Started { sql, registration, log }))
 }
 
-/// Sends the settings that have changed. From a new `client_encoding` on the connection speaks it.
+/// Sends the changed settings. A new `client_encoding` takes effect from that point.
 fn report_parameters(wire: &mut Wire, sql: &mut dyn SqlSession) {
     for (name, value) in sql.take_parameter_changes() {
         if name == "client_encoding" {
@@ -282,7 +273,7 @@ impl Session {
         Ok(())
     }
 
-    /// The next message; `None` when the client has gone.
+    /// Returns the next message, or `None` if the client has disconnected.
     async fn next_frame(&mut self) -> Result<Option<Frame>, PgError> {
         let mut silence = None;
         loop {
@@ -345,7 +336,7 @@ impl Session {
             }
             b'C' => self.close(frame.body)?,
             b'H' => self.guard.flush_end(&mut self.wire).await?,
-            // What is left of a COPY that has failed.
+            // Leftover messages of a failed COPY.
             b'd' | b'c' | b'f' => {}
             b'F' => self.function_call().await?,
             kind => {
@@ -355,12 +346,12 @@ impl Session {
         Ok(Next::Continue)
     }
 
-    /// Now, if the log wants to know how long a statement takes.
+    /// Returns the current time if statement durations are logged.
     fn begun(&self) -> Option<Instant> {
         self.sql.log_settings().slower_than.map(|_| Instant::now())
     }
 
-    /// The function call protocol, which nobody uses: an error, and the client may go on.
+    /// Rejects the obsolete function call protocol. The session continues.
     async fn function_call(&mut self) -> Result<(), PgError> {
         let error = PgError::unsupported(
             "the function call protocol is not supported",
@@ -388,14 +379,14 @@ impl Session {
         self.sql.sync().await
     }
 
-    /// After an error: whatever is open ends, and no second error can come of it.
+    /// Rolls back the implicit transaction after an error, without sending a second error.
     async fn roll_back_implicit(&mut self) {
         if let Err(error) = self.end_implicit().await {
             tracing::warn!(code = error.code.0, %error, "rolling back after an error");
         }
     }
 
-    /// Passes on what the SQL side has to say besides its answers.
+    /// Sends the messages that the SQL layer produced besides its results.
     fn tell(&mut self) {
         for notice in self.sql.take_notices() {
             encode::notice_response(&mut self.wire.out, &notice);
@@ -403,7 +394,7 @@ impl Session {
         report_parameters(&mut self.wire, self.sql.as_mut());
     }
 
-    /// What the SQL side has dropped by itself.
+    /// Removes the prepared statements that the SQL layer has deallocated.
     fn forget_deallocated(&mut self) {
         for name in self.sql.take_deallocated() {
             match name {
@@ -413,7 +404,7 @@ impl Session {
         }
     }
 
-    /// ReadyForQuery, and everything goes out.
+    /// Sends ReadyForQuery and flushes the output.
     async fn ready(&mut self) -> Result<(), PgError> {
         self.tell();
         encode::ready_for_query(&mut self.wire.out, self.sql.transaction_status());

@@ -1,8 +1,8 @@
-//! Rows that go out as the client asks for them.
+//! Sends the rows of a portal as the client requests them.
 //!
-//! A portal keeps the `RowSource` itself. Nothing is collected: a row limit leaves the rest unread,
-//! and closing the portal drops it. Not here: the portals and their names (`crate::names`), going
-//! back (`crate::cursor`).
+//! A portal keeps its `RowSource` and does not materialize it. A row limit leaves the remaining
+//! rows unread, and closing the portal drops them. `crate::names` stores the portals, and
+//! `crate::cursor` scrolls backward.
 
 use super::{
     cancel::Guard,
@@ -17,10 +17,10 @@ use crate::{
     statement::{RowSource, SqlSession},
 };
 
-/// How a run of a cursor ended.
+/// The outcome of one execution of a cursor.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// No more rows; how many were sent in this run.
+    /// The rows are exhausted. Holds the number of rows sent in this execution.
     Finished(u64),
     /// The row limit was reached.
     Suspended,
@@ -69,7 +69,8 @@ impl Cursor {
         }
     }
 
-    /// Encodes rows that are here, until the buffer is full or `left` are written. `None`: there are none.
+    /// Encodes available rows until the buffer is full or `left` are written. `None` if there are
+    /// none.
     fn encode_some(
         &mut self,
         out: &mut Vec<u8>,
@@ -83,13 +84,14 @@ impl Cursor {
             n = rows::encode_batch(out, batch, from, left, &self.columns, formats, context)? as u64;
             *next += n as usize;
             if *next >= batch.num_rows() {
-                // Let go before the next one is waited for.
+                // Release the batch before waiting for the next one.
                 self.batch = None;
             }
         } else if self.kept.is_none()
             && let RowSource::Rows(source) = &mut self.source
         {
-            // One at least, as of a batch: answers to a pipeline may have filled the buffer before.
+            // Write at least one row, as for a batch: earlier pipeline responses may have filled
+            // the buffer.
             while n < left
                 && (n == 0 || out.len() < FLUSH_BYTES)
                 && let Some(row) = source.next()

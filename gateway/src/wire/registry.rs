@@ -12,7 +12,7 @@ use crate::{
     statement::{Connections, Encryption},
 };
 
-/// The client's address and ours.
+/// The client and server addresses.
 pub(crate) type Addresses = (SocketAddr, SocketAddr);
 
 /// A client that has logged in.

@@ -1,4 +1,5 @@
-//! The simple protocol: one text, any number of statements, one implicit transaction around them.
+//! The simple query protocol: one string with any number of statements, in one implicit
+//! transaction.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::{
     statement::{Execution, ParsedStatement, Prepared, RowsTag},
 };
 
-/// What CommandComplete will say. It is held back at the end of a query until the implicit transaction has committed.
+/// The contents of CommandComplete. The last one of a query is withheld until the implicit
+/// transaction has committed.
 pub(super) enum Completion {
     Rows(RowsTag, u64),
     Tag(String),
@@ -46,7 +48,7 @@ impl Completion {
 }
 
 impl Session {
-    /// Query. Only what ends the connection comes back as an error.
+    /// Handles a Query message. Returns an error only if the connection must close.
     pub(super) async fn query(&mut self, body: Bytes) -> Result<(), PgError> {
         match self.run_query(body).await {
             Ok(()) => {}
@@ -125,7 +127,7 @@ impl Session {
         Ok(done)
     }
 
-    /// Sends what a statement gives, all but its completion.
+    /// Sends a statement's result, except for CommandComplete.
     async fn deliver(
         &mut self,
         execution: Execution,

@@ -1,7 +1,7 @@
-//! From an accepted socket to a session that may execute: TLS, the startup packet, authentication.
+//! Handles the start of a connection: TLS negotiation, the startup packet and authentication.
 //!
-//! Lives here: what is said before the first query. Not here: how a password is proven (`auth`).
-//! Nothing executes before AuthenticationOk, and no byte that came before TLS is read after it.
+//! `auth` verifies passwords. Nothing executes before AuthenticationOk, and bytes received before
+//! the TLS handshake are never read after it.
 
 use std::net::IpAddr;
 
@@ -22,20 +22,19 @@ use crate::{
 const SSL_REQUEST: i32 = 80_877_103;
 const GSSENC_REQUEST: i32 = 80_877_104;
 const CANCEL_REQUEST: i32 = 80_877_102;
-/// Protocol 3.0, the one that we speak.
+/// Protocol 3.0, the only supported version.
 const PROTOCOL: i32 = 3 << 16;
-/// One for TLS, one for GSS, one that is a startup packet: who asks more often only wastes a
-/// connection.
+/// One TLS request, one GSS request and the startup packet. More would only waste a connection.
 const NEGOTIATIONS_MAX: usize = 3;
 
-/// What a client wants with its new connection.
+/// The purpose of a new connection.
 pub(crate) enum Start {
     Session(Parameters),
     Cancel {
         process_id: i32,
         secret: i32,
     },
-    /// It closed without a word, as port scanners and health checks do.
+    /// The client closed without sending anything, as port scanners and health checks do.
     Gone,
 }
 
@@ -44,9 +43,9 @@ pub(crate) enum Start {
 pub(crate) struct Parameters {
     pub user: String,
     pub database: String,
-    /// Settings for the session, `options` taken apart.
+    /// Session settings, including those parsed from `options`.
     pub options: Vec<(String, String)>,
-    /// Protocol options that we do not know, to be told to the client.
+    /// Unrecognized protocol options, which are reported to the client.
     unknown: Vec<String>,
     minor: i32,
 }
@@ -95,7 +94,7 @@ pub(crate) async fn negotiate(
     Err(PgError::protocol("too many negotiation requests before the startup packet"))
 }
 
-/// Bytes behind a request for encryption came from somebody between client and server.
+/// Rejects bytes that follow an encryption request, because a man in the middle injected them.
 fn nothing_behind(wire: &Wire) -> Result<(), PgError> {
     if wire.has_unread() {
         return Err(PgError::protocol("received unencrypted data after an encryption request")
@@ -107,7 +106,7 @@ fn nothing_behind(wire: &Wire) -> Result<(), PgError> {
     Ok(())
 }
 
-/// False if the handshake failed, which leaves nobody to talk to.
+/// Answers an SSLRequest. Returns false if the handshake failed and the connection is unusable.
 async fn answer_tls(wire: &mut Wire, tls: Option<&TlsAcceptor>) -> Result<bool, PgError> {
     nothing_behind(wire)?;
     let Some(acceptor) = tls else {
@@ -178,8 +177,8 @@ fn refuse_replication(value: &str) -> Result<(), PgError> {
     }
 }
 
-/// `-c name=value`, `-cname=value` and `--name=value`, separated by blanks; a backslash takes the
-/// next character as it is.
+/// Parses `-c name=value`, `-cname=value` and `--name=value`, separated by whitespace. A backslash
+/// escapes the next character.
 fn split_options(text: &str) -> Result<Vec<(String, String)>, PgError> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -214,8 +213,8 @@ fn split_options(text: &str) -> Result<Vec<(String, String)>, PgError> {
     Ok(options)
 }
 
-/// Lets the client in or says why not. Ends with AuthenticationOk in the buffer. `end_point`: what
-/// a login over TLS can be bound to.
+/// Authenticates the client and leaves AuthenticationOk in the buffer. `end_point` is the
+/// certificate hash for channel binding.
 pub(crate) async fn authenticate(
     wire: &mut Wire,
     service: &dyn SqlService,
@@ -275,13 +274,12 @@ async fn scram(
     }
 }
 
-/// Sends what is waiting and reads the client's answer to it. What comes behind the answer is read
-/// only when it was right.
+/// Flushes the output and reads the client's response. Later bytes are read only if it was correct.
 async fn answer(wire: &mut Wire) -> Result<Bytes, PgError> {
     wire.flush().await;
     match wire.read_frame(Phase::Authentication).await? {
         Some(frame) if frame.kind == b'p' => Ok(frame.body),
-        // psql closes here to ask for a password, and comes again.
+        // psql closes here to prompt for a password, and then reconnects.
         Some(_) | None => Err(PgError::fatal(
             SqlState::CONNECTION_FAILURE,
             "the client has closed the connection during authentication",

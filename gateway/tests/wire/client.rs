@@ -1,4 +1,4 @@
-//! A server on a port of its own, and a client that says exactly the bytes it is told to.
+//! A test server on its own port, and a client that sends raw bytes.
 
 use std::{
     io::{Read, Write},
@@ -58,7 +58,7 @@ impl TestServer {
         TestServer { address, counters, stop, thread: Some(thread) }
     }
 
-    /// A socket that has said nothing yet.
+    /// Opens a connection without sending anything.
     pub fn connect(&self) -> Client {
         let stream = TcpStream::connect(self.address).expect("connect");
         stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
@@ -75,7 +75,7 @@ impl TestServer {
         client
     }
 
-    /// Others must not notice what one connection did.
+    /// Asserts that the server still serves other connections.
     pub fn still_serves(&self) {
         let mut client = self.session();
         client.query("rows 1");
@@ -276,7 +276,7 @@ impl Client {
         error
     }
 
-    /// The server has closed without another word.
+    /// Asserts that the server closes without sending another message.
     pub fn expect_closed(&mut self) {
         let mut rest = Vec::new();
         let _ = self.stream.read_to_end(&mut rest);

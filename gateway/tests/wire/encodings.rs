@@ -1,4 +1,4 @@
-//! Clients that speak another encoding than UTF-8: statements, parameters, rows, errors and names of columns.
+//! Tests client encodings other than UTF-8: statements, parameters, rows, errors and column names.
 
 use crate::client::{
     Client, TestServer, bind_as, describe, execute, message, parse, startup, sync,
@@ -82,7 +82,7 @@ fn errors_and_notices_arrive_whatever_is_in_them() {
     let error = client.expect_error("42P05");
     assert!(contains(&error.body, b"prepared statement \"\xfc\" already exists\0"));
 
-    // The notice was written before the client knew fewer characters.
+    // The notice was written before the client switched to a smaller character set.
     let mut client = server.session();
     client.send(&[parse("euro", "notice 5 €", &[]), sync()].concat());
     client.until_ready();

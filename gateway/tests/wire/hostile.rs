@@ -1,4 +1,5 @@
-//! Bytes that no client should send. Each ends its connection or its statement with an error; others go on.
+//! Tests malformed input. Each case fails its connection or statement and leaves other connections
+//! intact.
 
 use std::sync::atomic::Ordering;
 
@@ -44,7 +45,7 @@ fn a_startup_packet_is_read_to_its_end_and_no_further() {
         packet.extend(body);
         packet
     };
-    // Without the last NUL, without any, with bytes behind the end, not UTF-8.
+    // Without the last NUL, without any NUL, with trailing bytes, and with invalid UTF-8.
     for body in [
         &good[4..good.len() - 1],
         &good[4..good.len() - 2],
@@ -283,7 +284,7 @@ fn a_function_call_is_refused() {
     goes_on(&mut client);
 }
 
-/// A small generator, so that a failure repeats.
+/// A small deterministic generator, so that failures are reproducible.
 struct Random(u64);
 
 impl Random {

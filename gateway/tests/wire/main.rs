@@ -1,6 +1,6 @@
-//! The wire against raw sockets: what well-behaved clients see, and what hostile ones do not get.
+//! Tests the wire protocol over raw sockets, with well-behaved and malformed clients.
 //!
-//! Behind the wire stands a scripted SQL side (`script`), so that every byte here is the wire's own doing.
+//! The SQL layer is scripted (`script`), so the tests cover only the wire layer.
 
 mod client;
 mod script;

@@ -167,7 +167,7 @@ fn an_error_skips_to_sync_and_is_not_held_back() {
     let mut client = server.session();
     let pipeline = [parse("", "fail", &[]), bind("", "", &[], &[]), execute("", 0)].concat();
     client.send(&pipeline);
-    // No Sync and no Flush: the error comes all the same.
+    // The error arrives even without Sync or Flush.
     let kinds: Vec<u8> = (0..3).filter_map(|_| client.next()).map(|answer| answer.kind).collect();
     assert_eq!(kinds, b"12E");
     client.send(&[query("insert"), parse("", "insert", &[]), sync()].concat());
@@ -244,7 +244,7 @@ fn a_cancel_request_needs_the_secret() {
     let server = TestServer::start();
     let mut client = server.session();
     let (process_id, secret) = (client.process_id, client.secret);
-    // Nothing runs: forgotten.
+    // A cancel request between statements is ignored.
     cancel(&server, process_id, secret);
     client.query("begin; rows 1");
     assert_eq!(client.kinds_until_ready(), "CTDCZ");
@@ -360,7 +360,7 @@ fn there_is_a_place_for_so_many() {
     third.expect_fatal("53300");
     second.query("hang");
     wait_for(&server.counters.executed, 1);
-    // A cancel needs no place.
+    // A cancel request needs no connection slot.
     cancel(&server, second.process_id, second.secret);
     second.expect_error("57014");
     drop(second);

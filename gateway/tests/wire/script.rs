@@ -1,4 +1,4 @@
-//! A SQL side that understands a handful of words, and counts what the wire does with it.
+//! A scripted SQL layer that understands a few keywords and counts the wire layer's calls.
 
 use std::{
     sync::{
@@ -25,7 +25,7 @@ use cortex_gateway::{
 use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::ValueSettings};
 
-/// What happened behind the wire.
+/// Counts of the calls that reached the SQL layer.
 #[derive(Default)]
 pub struct Counters {
     pub executed: AtomicUsize,
@@ -33,7 +33,7 @@ pub struct Counters {
     pub dropped: AtomicUsize,
     pub failed: AtomicUsize,
     pub closed: AtomicUsize,
-    /// Executions that were told that they may commit by themselves.
+    /// Executions with `autocommit` set.
     pub autocommits: AtomicUsize,
     /// Batches that were asked for.
     pub batches: AtomicUsize,

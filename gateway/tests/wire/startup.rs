@@ -1,4 +1,4 @@
-//! Startup: what is negotiated, who is let in, TLS.
+//! Tests connection startup: negotiation, authentication and TLS.
 
 use std::{io::Read, sync::Arc, time::Duration};
 
@@ -102,7 +102,7 @@ fn tls_begins_with_an_empty_buffer() {
     let acceptor = tls::acceptor(&files).expect("acceptor");
     let server = TestServer::with(10, Duration::from_secs(5), Some(acceptor));
 
-    // Bytes behind the request came from somebody in between.
+    // Bytes after the request must have been injected by a man in the middle.
     let mut client = server.connect();
     client.send(&[&SSL_REQUEST[..], &startup(&[("user", "postgres")])].concat());
     client.expect_fatal("08P01");
@@ -118,7 +118,7 @@ fn tls_begins_with_an_empty_buffer() {
     let _ = client.stream.read_to_end(&mut rest);
     assert!(!rest.contains(&b'Z'), "{rest:?}");
 
-    // And a session as it should be.
+    // A normal TLS session.
     let mut roots = rustls::RootCertStore::empty();
     roots.add(made.cert.der().clone()).expect("root");
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -1,15 +1,15 @@
-//! Whether two databases gave one answer, as far as the query says what it is.
+//! Compares the results of two databases, as far as the query determines them.
 //!
-//! Columns have the same names and types, rows the same values. Numbers of double precision may differ by `TOLERANCE`: a sum
-//! depends on the order in which it is added up. Rows that ORDER BY does not tell apart may come in any order; where LIMIT cuts
-//! through them, any of them may come.
+//! Column names, column types and values must match. Double precision values may differ by
+//! `TOLERANCE`, because a sum depends on the order of addition. Rows that tie under ORDER BY may
+//! come in any order, and LIMIT may return any of the tied rows.
 
 use std::cmp::Ordering;
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Reply, client::Column};
 
-/// Part of a number of double precision.
+/// Relative tolerance for double precision values.
 const TOLERANCE: f64 = 1e-9;
 const FLOAT8_OID: u32 = 701;
 
@@ -50,7 +50,7 @@ pub fn compare(query: &str, expected: &Reply, found: &Reply) -> Result<()> {
     Ok(())
 }
 
-/// What a query says about the order of its rows.
+/// The row order that a query specifies.
 #[derive(Default)]
 struct Order {
     /// Positions of columns.
@@ -59,7 +59,7 @@ struct Order {
 }
 
 impl Order {
-    /// Reads the last ORDER BY of a text, which names columns of the answer, and LIMIT behind it.
+    /// Parses the last ORDER BY of a query, which names result columns, and the LIMIT after it.
     fn of(query: &str, columns: &[Column]) -> Result<Order> {
         let Some((_, order)) = query.rsplit_once("ORDER BY ") else { return Ok(Order::default()) };
         let (keys, limit) = match order.split_once("LIMIT ") {
@@ -91,8 +91,7 @@ fn is_equal(columns: &[Column], at: usize, a: &Row, b: &Row) -> bool {
     }
 }
 
-/// An order in which equal answers have equal rows side by side: first by what must be the same to
-/// the letter.
+/// Orders rows so that equal results align. Columns that must match exactly sort first.
 fn compare_rows(columns: &[Column], a: &Row, b: &Row) -> Ordering {
     let all = || (0..columns.len()).map(move |at| (columns[at].oid == FLOAT8_OID, at));
     let exact = all().filter(|(is_float, _)| !is_float).map(|(_, at)| a[at].cmp(&b[at]));

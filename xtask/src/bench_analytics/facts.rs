@@ -1,4 +1,5 @@
-//! One large table: scans, groups and a join of it, right after a start, warm, and after updates.
+//! Measures scans, aggregations and a join on one large table: after a start, warm, and after
+//! updates.
 
 use std::{
     thread,
@@ -30,7 +31,7 @@ const QUERIES: [(&str, &str); 7] = [
 ];
 
 const CATEGORIES: u64 = 1_000;
-/// One row in so many is updated.
+/// One in this many rows is updated.
 const UPDATED: u64 = 100;
 /// Rows of one UPDATE.
 const UPDATE_ROWS: usize = 1_000;
@@ -42,7 +43,7 @@ pub fn run(sides: &mut [Side; 2], place: &str, plan: &Plan) -> Result<()> {
     }
     let update = |side: &mut Side| update(side, plan.rows);
     let update_and_pause = |side: &mut Side| update(side).map(|()| thread::sleep(PAUSE));
-    // A start that nobody scans in saves no columns.
+    // A server run without scans saves no column cache.
     let forget = |side: &mut Side| side.restart().and_then(|()| side.restart());
     let states: [(&str, Option<Before<'_>>); 5] = [
         ("first scan", Some(&forget)),
@@ -83,8 +84,8 @@ fn line(id: u64) -> String {
     format!("{id}\t{category}\t{whole}.{rest:06}\tnote {number:016x}")
 }
 
-/// The same rows each time, anywhere in the table, so that its state does not depend on how often it
-/// was measured.
+/// Updates the same scattered rows each time, so that the table's state does not depend on the
+/// number of measurements.
 fn update(side: &Side, n_rows: u64) -> Result<()> {
     let mut client = side.connect()?;
     let ids = (1..=n_rows).filter(|id| scatter(n_rows + id).is_multiple_of(UPDATED));
@@ -96,7 +97,7 @@ fn update(side: &Side, n_rows: u64) -> Result<()> {
     Ok(())
 }
 
-/// Numbers that look random and are the same for both databases: SplitMix64 by Steele, Lea and Flood.
+/// Returns pseudorandom numbers, the same for both databases: SplitMix64 by Steele, Lea and Flood.
 fn scatter(n: u64) -> u64 {
     let n = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,5 @@
-//! What a group of queries costs both databases: a line for each query, their sums, and those without a figure.
+//! Measures a group of queries on both databases, and prints each query, the totals and the
+//! failures.
 
 use anyhow::{Context, Result};
 use cortex_sql_tests::tpch::Query;
@@ -9,7 +10,7 @@ use super::{
 };
 use crate::measure::median;
 
-/// What comes before each run of a query, and does not count.
+/// Untimed preparation before each run of a query.
 pub type Before<'a> = &'a dyn Fn(&mut Side) -> Result<()>;
 
 pub struct Figures {
@@ -21,7 +22,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Each query has so many runs on each database, taken in turns.
+    /// Creates a group in which each query runs `n_runs` times per database, in alternating runs.
     pub fn new(what: String, n_runs: u32) -> Figures {
         Figures { what, n_runs, n_measured: 0, sums: Default::default(), failures: Vec::new() }
     }
@@ -63,7 +64,7 @@ impl Figures {
                 let ready = before.map_or(Ok(()), |before| before(side));
                 ready.and_then(|()| side.measure(query)).context(side.name)
             });
-            // CortexDB's failure is the one to tell if both fail.
+            // If both fail, report CortexDB's error.
             let (found, ours) = cortex?;
             let (expected, theirs) = postgres?;
             answers::compare(&query.text, &expected, &found).context("the answers differ")?;
@@ -78,7 +79,7 @@ impl Figures {
         }))
     }
 
-    /// Prints the sums over all queries that have a figure, and names the others.
+    /// Prints the totals over the measured queries, and names the failed queries.
     pub fn finish(self, sides: &[Side; 2]) {
         let n = self.n_measured as usize + self.failures.len();
         println!("{}, {} of {n} queries: {}", self.what, self.n_measured, line(sides, &self.sums));

@@ -1,25 +1,20 @@
-//! `cargo xtask bench analytics`: queries that read much, beside PostgreSQL without parallel workers.
+//! `cargo xtask bench analytics`: compares analytic queries with PostgreSQL without parallel
+//! workers.
 //!
-//! Both databases have the same rows and answer in turns, and their answers must be equal. What counts is the wall time and
-//! the CPU time of the servers, each as a ratio. A query that fails, or takes longer than the limit, is named and counted, and
-//! the run goes on.
+//! Both databases hold the same rows, run alternately and must return equal results. The figures
+//! are the ratios of wall time and of server CPU time. A query that fails or exceeds the time limit
+//! is reported and counted, and the run continues.
 
-/// Whether two answers are equal.
 mod answers;
 
-/// One large table: scans, groups and a join of it, cold, warm and after updates.
 mod facts;
 
-/// Medians of both databases, their ratios and sums.
 mod figures;
 
-/// One of the databases.
 mod side;
 
-/// The 22 queries of TPC-H.
 mod tpch;
 
-/// A writer at full speed, alone and beside scans.
 mod updates;
 
 use std::path::Path;
@@ -30,27 +25,27 @@ use self::side::Side;
 
 #[derive(clap::Args)]
 pub struct Plan {
-    /// TPC-H's scale; 0 leaves it out
+    /// TPC-H scale factor; 0 skips TPC-H
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// Rows of the table beside TPC-H's; 0 leaves it out
+    /// Rows of the single large table; 0 skips it
     #[arg(long, default_value_t = 3_000_000)]
     rows: u64,
     /// Numbers of shards, measured one after the other
     #[arg(long, value_delimiter = ',', default_values_t = [1, 4])]
     shards: Vec<usize>,
-    /// Runs of each query, taken in turns
+    /// Alternating runs of each query
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
     /// Seconds of each run of the writer
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// A query that takes longer has no figure
+    /// Time limit of a query; a slower query gets no figure
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     limit_seconds: u64,
 }
 
-/// `bin` has PostgreSQL's programs, `binary` is CortexDB.
+/// Runs the benchmark. `bin` holds PostgreSQL's programs, and `binary` is CortexDB.
 pub fn run(bin: &Path, binary: &Path, plan: &Plan) -> Result<()> {
     println!("ratios: PostgreSQL's time by CortexDB's, and the same of CPU time");
     for &n_shards in &plan.shards {

@@ -1,4 +1,4 @@
-//! One of the databases: started, asked, timed, and started again when it has to be.
+//! Starts one of the two databases, times its queries and restarts it when needed.
 
 use std::{
     io::ErrorKind,
@@ -17,24 +17,24 @@ use cortex_sql_tests::{
 
 use crate::measure::Usage;
 
-/// No parallel workers, and memory for pages, sorts and groups as a machine of some gigabytes has it.
-/// All else is PostgreSQL's default.
+/// No parallel workers, and memory for pages, sorts and groups that suits a machine with a few
+/// gigabytes. All other settings are PostgreSQL's defaults.
 const POSTGRES: [&str; 6] =
     ["-c", "max_parallel_workers_per_gather=0", "-c", "shared_buffers=2GB", "-c", "work_mem=256MB"];
 
-/// What a server that ends a statement at its limit may take for that.
+/// Time that a server may take to cancel a statement at its limit.
 const END_MAX: Duration = Duration::from_secs(30);
-/// What PostgreSQL has for pages, all shards together have for columns.
+/// Total column cache of all shards, equal to PostgreSQL's memory for pages.
 const COLUMN_MEMORY_MB: usize = 2048;
 
-/// Longer than any table is loaded or index made.
+/// Longer than any table load or index build.
 const LOAD_MAX: Duration = Duration::from_secs(3600);
 
 pub struct Side {
     pub name: &'static str,
     server: Server,
     limit_seconds: u64,
-    /// `None` once it is broken, until the next query.
+    /// `None` after the connection broke, until the next query.
     session: Option<Session>,
 }
 
@@ -46,7 +46,7 @@ enum Server {
 /// The connection that queries are measured on.
 struct Session {
     client: Client,
-    /// Those that work for it.
+    /// IDs of the processes that execute its queries.
     processes: Vec<u32>,
 }
 
@@ -82,21 +82,20 @@ impl Side {
         self.server.target()
     }
 
-    /// A connection without the limit.
+    /// Opens a connection without the time limit.
     pub fn connect(&self) -> Result<Client> {
         let client = Client::connect(&self.target()?)?;
         client.set_read_timeout(LOAD_MAX)?;
         Ok(client)
     }
 
-    /// Ends the processes and starts them again over their data, of which only the system's cache
-    /// has something then.
+    /// Restarts the processes on the same data. Only the OS page cache stays warm.
     pub fn restart(&mut self) -> Result<()> {
         self.session = None;
         match &mut self.server {
             Server::Postgres(postgres) => postgres.restart()?,
             Server::Cortex(cluster) => {
-                // One that has died is no reason to go on without the others.
+                // Restart the other processes even if one has died.
                 if let Err(error) = cluster.stop_all() {
                     println!("{}: {error:#}", self.name);
                 }
@@ -107,8 +106,7 @@ impl Side {
         Ok(())
     }
 
-    /// Runs a query once. Its error may have cost a process or the connection; the next query has
-    /// both again.
+    /// Runs a query once. If it fails, a lost process or connection is restored for the next query.
     pub fn measure(&mut self, query: &Query) -> Result<(Reply, Cost)> {
         if self.session.is_none() || self.server.has_lost_a_process()? {
             self.restart()?;
@@ -150,7 +148,7 @@ impl Server {
         client.set_read_timeout(Duration::from_secs(limit_seconds) + END_MAX)?;
         client.simple(&format!("SET statement_timeout = '{limit_seconds}s'"))?;
         let processes: Vec<u32> = match self {
-            // Without parallel workers nobody helps it.
+            // Without parallel workers, the backend does all the work.
             Server::Postgres(_) => {
                 let id = client.simple("SELECT pg_backend_pid()")?.text();
                 let id = id.first().and_then(|row| row[0].as_deref()).context("a process id")?;
@@ -172,7 +170,7 @@ impl Server {
 
     fn has_lost_a_process(&mut self) -> Result<bool> {
         match self {
-            // Its postmaster starts what it loses.
+            // The postmaster restarts its own processes.
             Server::Postgres(_) => Ok(false),
             Server::Cortex(cluster) => Ok(cluster.ended()?.is_some()),
         }

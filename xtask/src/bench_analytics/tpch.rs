@@ -1,4 +1,4 @@
-//! TPC-H: the validation run's queries, one after the other.
+//! Runs the queries of the TPC-H validation run in sequence.
 
 use std::time::Instant;
 
@@ -29,8 +29,8 @@ pub fn run(sides: &mut [Side; 2], place: &str, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// What is small and joined by everything is on every shard. Lines are with their orders, and what
-/// suppliers ask for parts with the parts, so that the largest joins stay in the shards.
+/// Returns a table's placement. Small, often joined tables are on every shard. Line items are
+/// co-located with orders, and supplier prices with parts, so the largest joins are shard-local.
 fn placement(table: &str) -> &'static str {
     match table {
         "part" => "shard_by = 'hash(p_partkey)'",

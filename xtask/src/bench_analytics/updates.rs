@@ -41,7 +41,7 @@ pub fn run(bin: &Path, sides: &[Side; 2], place: &str, plan: &Plan) -> Result<()
     Ok(())
 }
 
-/// Updates in a second, each in a transaction of its own.
+/// Returns the updates per second, each in its own transaction.
 fn write(bin: &Path, target: &Target, script: &str, plan: &Plan) -> Result<f64> {
     let (rows, seconds) = (format!("rows={}", plan.rows), plan.seconds.to_string());
     let options = ["-n", "-f", script, "-M", "prepared", "-D", &rows, "-T", &seconds];
@@ -49,7 +49,7 @@ fn write(bin: &Path, target: &Target, script: &str, plan: &Plan) -> Result<f64> 
     rate(&said).with_context(|| format!("no rate in {said}"))
 }
 
-/// The same, and how many scans ended meanwhile.
+/// Measures the update rate during concurrent scans, and counts the completed scans.
 fn write_beside_scans(
     bin: &Path,
     target: &Target,

@@ -1,4 +1,4 @@
-//! Which machine and which glibc a program needs, read from the versions of the symbols that it links.
+//! Reads the architecture and the required glibc version of a binary from its symbol versions.
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -7,17 +7,17 @@ const VERSIONS_NEEDED: u32 = 0x6fff_fffe;
 
 const SECTION_BYTES: usize = 64;
 
-/// What Rust's own libraries need, though they name no symbol of it.
+/// The glibc version that Rust's standard library requires, even if no symbol has that version.
 const GLIBC_MIN: (u32, u32) = (2, 17);
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Needs {
-    /// As wheels name it: `x86_64`, `aarch64`.
+    /// The architecture as wheels name it: `x86_64` or `aarch64`.
     pub machine: &'static str,
     pub glibc: (u32, u32),
 }
 
-/// Of a 64-bit little-endian ELF file.
+/// Reads the requirements of a 64-bit little-endian ELF file.
 pub fn needs(file: &[u8]) -> Result<Needs> {
     ensure!(
         file.starts_with(b"\x7fELF\x02\x01"),
@@ -50,7 +50,7 @@ pub fn needs(file: &[u8]) -> Result<Needs> {
     Ok(Needs { machine, glibc })
 }
 
-/// `GLIBC_2.34`; nothing for others, and for `GLIBC_PRIVATE`.
+/// Parses a version such as `GLIBC_2.34`. Returns `None` for other names and `GLIBC_PRIVATE`.
 fn parse(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.strip_prefix("GLIBC_")?.split('.').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))

@@ -1,15 +1,12 @@
-//! `cargo xtask package`: what is given to those who do not build: an archive for servers, and a wheel for Python.
+//! `cargo xtask package`: builds the binary packages, a server archive and a Python wheel.
 //!
-//! Lives here: building, and what goes into each. Not here: the formats (`elf`, `zip`). What is packed besides the program is
-//! in `packaging/`.
+//! This file builds the binary and chooses the contents of each package. `elf` and `zip` handle the
+//! file formats. The other packaged files are in `packaging/`.
 
-/// Which glibc a program needs.
 mod elf;
 
-/// The wheel.
 mod wheel;
 
-/// Files in one, as wheels are.
 mod zip;
 
 use std::{
@@ -30,18 +27,18 @@ const SERVICE: &str = include_str!("../../../packaging/cortexdb.service");
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// How the program is built; `dev` is for tests, and not compressed
+    /// Build profile; `dev` is for tests and is not compressed
     #[arg(long, default_value = "release")]
     profile: String,
-    /// Where the packages go
+    /// Output directory
     #[arg(long, default_value = "target/packages", value_name = "DIR")]
     out: PathBuf,
-    /// Root of an older system, whose glibc is enough then [default: this system's is needed]
+    /// Sysroot of an older system, whose glibc then suffices [default: requires this system's]
     #[arg(long, value_name = "DIR")]
     sysroot: Option<PathBuf>,
 }
 
-/// The program, as it was built.
+/// The built binary.
 struct Program {
     bytes: Vec<u8>,
     needs: elf::Needs,
@@ -65,8 +62,8 @@ pub fn make(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Builds `cortexdb`. `cargo rustc` gives the arguments behind `--` to the program alone, so no library is compiled for
-/// them again.
+/// Builds `cortexdb`. `cargo rustc` passes the arguments after `--` only to the binary, so no
+/// library is recompiled.
 fn build(profile: &str, sysroot: Option<&Path>) -> Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
@@ -77,15 +74,15 @@ fn build(profile: &str, sysroot: Option<&Path>) -> Result<PathBuf> {
         command.args(link_with(sysroot)?);
     }
     ensure!(command.current_dir(&root).status()?.success(), "cortexdb could not be built");
-    // Beside the folder of this command.
+    // The output is next to the directory of this command's executable.
     let own = std::env::current_exe()?;
     let target = own.ancestors().nth(2).context("this command lies in no target directory")?;
     let folder = if profile == "dev" { "debug" } else { profile };
     Ok(target.join(folder).join("cortexdb"))
 }
 
-/// A program needs the newest versions of symbols that were there when it was linked: with an older system's libraries, the
-/// older ones. It is compiled with this system's headers.
+/// Links against a sysroot. A binary requires the newest symbol versions available at link time, so
+/// older libraries lower the requirement. Compilation still uses this system's headers.
 fn link_with(sysroot: &Path) -> Result<Vec<String>> {
     let sysroot = sysroot.canonicalize().with_context(|| sysroot.display().to_string())?;
     let root = sysroot.to_str().context("the sysroot's name is not UTF-8")?;
@@ -93,11 +90,11 @@ fn link_with(sysroot: &Path) -> Result<Vec<String>> {
     ensure!(start.exists(), "{} is missing: {root} is no sysroot", start.display());
     let arguments = [
         format!("--sysroot={root}"),
-        // Debian's compilers look for none of these by themselves.
+        // Debian's compilers do not search these directories by default.
         format!("-B{root}/usr/lib64"),
         format!("-L{root}/usr/lib64"),
         format!("-L{root}/lib64"),
-        // This system's libgcc_s wants its glibc, and the one that will be there wants another.
+        // This system's libgcc_s requires this system's glibc, unlike the libgcc_s of the target.
         "-Wl,--allow-shlib-undefined".to_owned(),
     ];
     Ok(arguments.map(|it| format!("-Clink-arg={it}")).to_vec())
@@ -113,7 +110,7 @@ fn archive(program: &Program, out: &Path) -> Result<PathBuf> {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
         header.set_mode(mode);
-        // The same files make the same archive, and tar warns of 1970.
+        // Keep the archive reproducible. tar warns about timestamps in 1970.
         header.set_mtime(MADE_AT);
         tar.append_data(&mut header, format!("{name}/{file}"), bytes)
     };
@@ -126,7 +123,7 @@ fn archive(program: &Program, out: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The project's, if it has one.
+/// Returns the project's licence, if it has one.
 fn licence() -> Result<Option<Vec<u8>>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../LICENSE");
     Ok(if path.exists() { Some(fs::read(path)?) } else { None })

@@ -1,4 +1,4 @@
-//! The wheel: the program with a module around it that starts throw-away servers.
+//! Builds the Python wheel: the binary and a module that starts temporary servers.
 
 use std::{
     fmt::Write as _,
@@ -48,7 +48,7 @@ pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
         let hash = URL_SAFE_NO_PAD.encode(Sha256::digest(bytes));
         writeln!(record, "{name},sha256={hash},{}", bytes.len())?;
     }
-    // It has no checksum of itself.
+    // The RECORD file has no checksum of itself.
     writeln!(record, "{info}/RECORD,,")?;
     files.push((format!("{info}/RECORD"), 0o644, record.into()));
 

@@ -1,17 +1,17 @@
-//! Zip archives, as far as wheels need them: names in UTF-8, below 4 GiB.
+//! Writes the subset of the zip format that wheels need: UTF-8 names and less than 4 GiB.
 
 use std::io::{self, Seek, Write};
 
 use flate2::{Compression, Crc, write::DeflateEncoder};
 
-/// What unpacking needs: version 2.0, which has DEFLATE.
+/// Version needed to extract: 2.0, which has DEFLATE.
 const VERSION: u16 = 20;
-/// The system that modes of files are of: Unix.
+/// Host system of the file modes: Unix.
 const MADE_BY: u16 = 3 << 8 | VERSION;
 /// Names are UTF-8.
 const FLAGS: u16 = 1 << 11;
 const DEFLATED: u16 = 8;
-/// 1980-01-01, so that the same files make the same archive.
+/// 1980-01-01, so that archives are reproducible.
 const DATE: u16 = 1 << 5 | 1;
 
 pub struct Zip<W: Write + Seek> {
@@ -30,7 +30,7 @@ impl<W: Write + Seek> Zip<W> {
         Zip { out, directory: Vec::new(), n_files: 0, compression }
     }
 
-    /// `mode`: of the file, as `chmod` takes it.
+    /// Adds a file. `mode` holds its permissions, as for `chmod`.
     pub fn add(&mut self, name: &str, mode: u32, bytes: &[u8]) -> io::Result<()> {
         let offset = u32::try_from(self.out.stream_position()?).map_err(too_large)?;
         let mut crc = Crc::new();
@@ -38,7 +38,7 @@ impl<W: Write + Seek> Zip<W> {
         let mut packed = DeflateEncoder::new(Vec::new(), self.compression);
         packed.write_all(bytes)?;
         let packed = packed.finish()?;
-        // Both headers have these.
+        // The local and the central header share these fields.
         let mut entry = Vec::new();
         for field in [VERSION, FLAGS, DEFLATED, 0, DATE] {
             entry.extend(field.to_le_bytes());
@@ -57,7 +57,7 @@ impl<W: Write + Seek> Zip<W> {
         self.directory.extend(b"PK\x01\x02");
         self.directory.extend(MADE_BY.to_le_bytes());
         self.directory.extend(entry);
-        // No comment, on this disk, no attributes of its contents.
+        // No comment, disk 0, no internal attributes.
         self.directory.extend([0; 6]);
         // A regular file.
         self.directory.extend(((0o100_000 | mode) << 16).to_le_bytes());

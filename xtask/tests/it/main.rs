@@ -1,5 +1,5 @@
-//! `cargo xtask cluster` as the pages have it: a cluster comes up, answers, and ends from another
-//! terminal.
+//! Tests `cargo xtask cluster` as documented: a cluster starts, answers queries and is stopped from
+//! another terminal.
 
 use std::{
     io::{self, BufRead, BufReader},
@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use cortex_sql_tests::{Client, KillAtEnd, client::Target, cluster::free_port, server};
 
-/// Stands in the last line that `up` prints before somebody ends it.
+/// Part of the last line that `up` prints before it waits.
 const UP: &str = "Ctrl-C ends it";
 
 const PORT_TRIES: usize = 100;
@@ -22,8 +22,8 @@ fn xtask(arguments: &[&str]) -> Result<Command> {
     Ok(command)
 }
 
-/// For the meta process and the first gateway, with free ones around them: followers of the meta
-/// process have those before it, shards and gateways those behind.
+/// Returns ports for the meta process and the first gateway, with free ports around them. Meta
+/// followers use the preceding ports; shards and gateways use the following ones.
 fn free_ports() -> Result<(u16, u16)> {
     for _ in 0..PORT_TRIES {
         let meta = free_port()?;
@@ -35,7 +35,7 @@ fn free_ports() -> Result<(u16, u16)> {
     bail!("no free ports")
 }
 
-/// Ends the processes that `up` has started, whatever becomes of the test.
+/// Stops the processes that `up` has started, even if the test fails.
 struct Down<'a>(&'a str);
 
 impl Drop for Down<'_> {
@@ -53,7 +53,7 @@ fn comes_up_and_down(arguments: &str) -> Result<()> {
     words.extend(["--dir", &directory, "--meta-port", &meta, "--port", &first]);
     let mut up = KillAtEnd(xtask(&words)?.stdout(Stdio::piped()).spawn()?);
     let _down = Down(&directory);
-    // Read to its end: who prints needs somebody who reads.
+    // Read all output, because the process needs a reader for its pipe.
     let mut said = BufReader::new(up.0.stdout.take().context("output")?).lines();
     let mut lines = Vec::new();
     while !lines.last().is_some_and(|line: &String| line.contains(UP)) {

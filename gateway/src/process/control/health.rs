@@ -24,13 +24,13 @@ use crate::{
     exec::settings::parse_bytes,
 };
 
-/// Requests under way at a time; balancers ask every few seconds.
+/// Maximum number of concurrent requests. Load balancers poll every few seconds.
 const CONNECTIONS_MAX: usize = 64;
 
-/// For a request's head, and for what shards say.
+/// Timeout for the request header and for responses from shards.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A follower that has not heard of its leader for so long is no standby.
+/// A follower that has not heard from its leader for this long does not count as a standby.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// Returns the replicas that a shard or meta process has open.
@@ -196,7 +196,7 @@ async fn probe(shard: &dyn ShardClient) -> Option<Probe> {
     tokio::time::timeout(WAIT_MAX, ask).await.ok()?
 }
 
-/// Bytes that a standby may lack: `lag=16MB`. `None`: not a size.
+/// Parses the allowed lag in bytes, as in `lag=16MB`. Returns `None` for an invalid size.
 fn lag_max(query: Option<&str>) -> Option<u64> {
     let lag = query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("lag="));
     let Some(lag) = lag else { return Some(u64::MAX) };

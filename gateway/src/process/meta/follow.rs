@@ -161,7 +161,8 @@ impl MetaProcess {
         std::future::pending().await
     }
 
-    /// Becomes a member of the cluster at its leader, for as long as the answer is held.
+    /// Joins the cluster through its leader. The membership lasts while the caller holds the
+    /// result.
     async fn join(&self, shard: &Shard, leader: &Peer) -> Result<(Arc<RemoteMeta>, NodeId)> {
         let who = (self.identity, self.run);
         let request = follower(who, Some(self.cluster), &self.address, shard.term());

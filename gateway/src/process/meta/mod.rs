@@ -1,8 +1,9 @@
-//! `cortexdb meta`: the meta shard and the service beside it, or a follower of them.
+//! `cortexdb meta`: runs the meta shard and the meta service, as leader or follower.
 //!
-//! One meta process leads; others, started with `--join`, hold replicas of its shard. Only their
-//! terms record who leads (`cluster::metas`). A follower leads when `cortex.promote(0)` asks it to,
-//! or when the others elect it. A process is identified by the identity in its data directory.
+//! One meta process leads; the others, started with `--join`, hold replicas of its shard. Only
+//! their terms record which process leads (`cluster::metas`). A follower becomes leader through
+//! `cortex.promote(0)` or an election. A process is identified by the identity in its data
+//! directory.
 
 mod follow;
 mod lead;
@@ -51,22 +52,22 @@ use crate::{
     wire::auth::scram_verifier,
 };
 
-/// Interval at which a process checks who leads.
+/// Interval at which a process checks which process leads.
 const TICK: Duration = Duration::from_millis(50);
 
-/// How long a process that ends tries to have another one lead.
+/// Time limit for the switchover at shutdown.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 
-/// Pause after something failed.
+/// Pause before a retry.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// A meta process, whether it leads or follows.
 struct MetaProcess {
     identity: Identity,
-    /// Drawn at the start.
+    /// Random ID of this start of the process.
     run: u64,
     cluster: Identity,
-    /// Whether this process made the meta shard.
+    /// True if this process created the meta shard.
     is_first: bool,
     address: String,
     /// Addresses of `--join`.
@@ -126,7 +127,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         Some(cluster) => cluster,
         None => {
             shard.lead(shard.term()).await?;
-            // Made with the shard's first entry.
+            // The cluster's identity is created with the shard's first entry.
             let cluster = MetaService::open(shard.clone()).await.map_err(failed)?.cluster().await;
             let verifier = config.initial_password.as_deref().map(scram_verifier);
             match bootstrap(&*shard, ShardId::HOME, verifier).await {
@@ -211,7 +212,7 @@ fn failed(error: impl std::fmt::Display) -> anyhow::Error {
     anyhow!("{error}")
 }
 
-/// Makes a new process a copy of the meta shard; the cluster's identity.
+/// Copies the meta shard into a new process. Returns the cluster's identity.
 async fn copy(config: &NodeConfig, request: Join, shard: &ShardConfig) -> Result<Identity> {
     let join_address = config.join.as_deref().unwrap_or_default();
     let (meta, joined) = join(join_address, config.tls.as_ref(), request).await?;
@@ -224,7 +225,7 @@ async fn copy(config: &NodeConfig, request: Join, shard: &ShardConfig) -> Result
     Ok(joined.cluster)
 }
 
-/// `who`: the process's identity, and the number of its start.
+/// `who` is the identity of the process and the ID of its current start.
 fn follower(
     who: (Identity, u64),
     cluster: Option<Identity>,
@@ -237,7 +238,7 @@ fn follower(
 }
 
 impl MetaProcess {
-    /// The shard, opened if it is not.
+    /// Returns the shard, opening it if needed.
     async fn shard(&self) -> Result<Arc<Shard>> {
         if let Some(shard) = &*self.shard.lock() {
             return Ok(shard.clone());
@@ -342,7 +343,8 @@ impl MetaProcess {
         Outdated(message).into()
     }
 
-    /// Has a follower lead before the process ends, if there is one and somebody to notice.
+    /// Switches over to a follower before shutdown, if there is a follower and a process that needs
+    /// it.
     async fn hand_over(&self) -> Result<()> {
         let Some(service) = self.seat.service() else { return Ok(()) };
         let session = service.connect();

@@ -1,10 +1,10 @@
-//! The replicas that a process holds: it does with each what the cluster says.
+//! Keeps each replica of a process in the state that the meta shard assigns to it.
 //!
-//! The meta shard says who holds a shard, who leads it and since which term. Each replica has a
-//! task that makes it so: it copies a shard that is new here, follows the leader, or leads. Lives
-//! here: these tasks, and what only a leader does besides (reference tables of other shards,
-//! expired rows). Not here: who is to lead (`exec::administration::replicas`), and how a log is
-//! followed (`cortex_shard_node`).
+//! The meta shard records the replicas of each shard, its leader and the leader's term. One task
+//! per replica applies that record: it copies a new replica, follows the leader, or leads. A leader
+//! also follows the reference tables of other shards and deletes expired rows.
+//!
+//! `exec::administration::replicas` chooses leaders, and `cortex_shard_node` replicates the log.
 
 mod directory;
 mod positions;
@@ -43,30 +43,29 @@ use crate::{
     run::say,
 };
 
-/// Pause after something failed.
+/// Pause before a retry.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How often a leader looks whether it still is one.
+/// Interval at which a leader checks that it still leads.
 const TICK: Duration = Duration::from_millis(200);
 
-/// How long a process that ends tries to have others lead its shards, and then lets gateways go
-/// there.
+/// Time limit for switchovers at shutdown, and the wait for gateways to find the new leaders.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 const NEWS_WAIT: Duration = Duration::from_secs(1);
 
-/// How often a leader looks whether a new follower can vote.
+/// Interval at which a leader checks whether a new follower can become a voter.
 const ADMISSION_POLL: Duration = Duration::from_millis(100);
 
 /// Interval at which a replica that waits for an operator checks again.
 const RECHECK: Duration = Duration::from_secs(10);
 
-/// What the cluster wants of this process for one shard.
+/// The state that the cluster assigns to this process for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Duty {
     Lead {
         term: Term,
         followers: Vec<NodeId>,
-        /// Those that elect the leader; empty: nobody does.
+        /// The voters. Empty if the shard has no elections.
         voters: BTreeSet<NodeId>,
     },
     Follow {
@@ -76,7 +75,7 @@ enum Duty {
         term: Term,
         voters: BTreeSet<NodeId>,
     },
-    /// Others hold the shard.
+    /// Only other processes hold the shard.
     Nothing,
     /// There is no such shard.
     Unknown,
@@ -100,13 +99,13 @@ impl Duty {
     }
 }
 
-/// The members of the cluster as they are known here.
+/// This process's view of the cluster membership.
 pub(super) type Known = watch::Receiver<Arc<Members>>;
 
-/// See the module.
+/// The replicas of one shard process.
 pub(super) struct Host {
     pub node: NodeId,
-    /// Whether the process has made the shard of its number.
+    /// True if the process has created the shard that has its ID.
     pub has_own: bool,
     pub data_dir: PathBuf,
     pub cluster: Identity,
@@ -128,7 +127,7 @@ impl Host {
         RemoteShards::new(self.cluster, format!("node {}", self.node), self.tls.as_ref())
     }
 
-    /// Holds all that the cluster wants here, until this is dropped.
+    /// Maintains all replicas assigned to this process, until the future is dropped.
     pub async fn run(self: Arc<Host>) {
         let mut tasks = JoinSet::new();
         let mut held: BTreeMap<ShardId, tokio::task::AbortHandle> = BTreeMap::new();
@@ -160,7 +159,7 @@ impl Host {
                     Ok(()) if self.record(shard).is_none() => return,
                     done => done,
                 },
-                // Whoever does not know it any more may be wrong.
+                // Keep the data: the membership that lacks the shard may be wrong.
                 Duty::Unknown => members.changed().await.map_err(anyhow::Error::from),
             };
             if let Err(error) = done {
@@ -269,7 +268,7 @@ impl Host {
         }
     }
 
-    /// Has a follower vote that has all.
+    /// Admits one follower that has caught up as a voter.
     async fn admit(&self, shard: &Shard, newcomers: &[NodeId], voters: BTreeSet<NodeId>) {
         for node in newcomers {
             if shard.can_admit(*node).await {
@@ -277,7 +276,7 @@ impl Host {
                 if let Err(error) = self.meta.change_replicas(shard.id(), change).await {
                     tracing::debug!(shard = %shard.id(), %node, %error, "it does not vote yet");
                 }
-                // Whoever is next counts on this one.
+                // The next admission needs the new set of voters.
                 return;
             }
         }
@@ -341,7 +340,7 @@ impl Host {
         Ok(elections::is_ahead(&ours, &theirs, record.lossless_since()))
     }
 
-    /// Deletes a replica that others hold, if they have all that it has.
+    /// Deletes an unassigned replica, unless its log is ahead of the leader's.
     async fn give_up(&self, id: ShardId) -> Result<()> {
         self.stopped.lock().remove(&id);
         let open = self.open.lock().get(&id).cloned();
@@ -373,12 +372,12 @@ impl Host {
         Ok(())
     }
 
-    /// Has others lead what is led here, before the process ends: statements wait for them and go
-    /// on.
+    /// Switches over the shards that this process leads, before shutdown. Statements wait for the
+    /// new leaders and then continue.
     pub async fn hand_over(&self) {
         let known = self.members.borrow().clone();
         if !known.gateways().any(|it| it.state == MemberState::Up) {
-            // The cluster ends, and nobody waits.
+            // The whole cluster is shutting down, so no statement is waiting.
             return;
         }
         let mut others = (*known).clone();
@@ -401,7 +400,7 @@ impl Host {
             }
         });
         if !join_all(handed).await.is_empty() {
-            // Until gateways have heard of it.
+            // Wait until the gateways have learned of the new leaders.
             tokio::time::sleep(NEWS_WAIT).await;
         }
     }

@@ -1,11 +1,11 @@
-//! `acldefault`: who may do what with an object on which nobody has said anything.
+//! Implements `acldefault`, which returns the default privileges of an object type.
 
 use cortex_planner::catalog::deparse;
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::ArrayValue};
 
 use super::{Call, Result};
 
-/// Kinds of objects by their letters, with the rights of everybody and of the owner.
+/// Object type letters, with the privileges of PUBLIC and of the owner.
 const DEFAULTS: [(&str, &str, &str); 13] = [
     ("c", "", ""),
     ("r", "", "arwdDxt"),

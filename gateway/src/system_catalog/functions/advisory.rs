@@ -1,4 +1,4 @@
-//! pg_advisory_lock and its like, as SQL calls them.
+//! Implements the SQL functions for advisory locks: `pg_advisory_*` and `pg_try_advisory_*`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,12 +17,12 @@ use crate::{
     system_catalog::functions::wait_for,
 };
 
-/// A wait without `lock_timeout` of a transaction that holds row or table locks ends after this:
-/// others may wait for those and hold the advisory lock, a circle that neither the shards nor the
-/// meta process sees whole.
+/// Wait limit for a transaction that holds row or table locks and has no `lock_timeout`. The holder
+/// of the advisory lock may be waiting for those locks. Neither the shards nor the meta process can
+/// detect that deadlock.
 const HOLDING_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// What a function does.
+/// The operation of an advisory lock function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Lock { scope: Scope, tries: bool },
@@ -48,7 +48,7 @@ fn action(name: &str) -> Option<(Action, bool)> {
     })
 }
 
-/// Answers a call if it is of these functions.
+/// Executes the call if it names an advisory lock function.
 pub(crate) fn call(
     locks: &Arc<SessionLocks>,
     database: Oid,
@@ -62,12 +62,12 @@ pub(crate) fn call(
     let key = match args {
         [Datum::Int8(key)] => AdvisoryKey::of_bigint(*key),
         [Datum::Int4(first), Datum::Int4(second)] => AdvisoryKey::of_ints(*first, *second),
-        // What unlocks all names none.
+        // `pg_advisory_unlock_all` takes no key.
         _ => AdvisoryKey::of_bigint(0),
     };
     let database = if database == DATABASE { 0 } else { database.0 };
     let lock = AdvisoryLock { key: AdvisoryKey { database, ..key }, is_shared };
-    // Of type void.
+    // The value of type void.
     let nothing = Datum::Text("".into());
     let locks = locks.clone();
     Some(match action {
@@ -102,7 +102,7 @@ pub(crate) fn call(
     })
 }
 
-/// Nobody reads it: the statement has ended.
+/// Returns the error for a statement that has already ended. No client receives it.
 fn stopped() -> ValueError {
     ValueError::new(ValueErrorKind::Internal, "the statement ended while it waited for a lock")
 }

@@ -1,4 +1,5 @@
-//! `pg_get_indexdef`, `pg_get_constraintdef`, `pg_get_viewdef` and their like.
+//! Implements the functions that print definitions, such as `pg_get_indexdef`,
+//! `pg_get_constraintdef` and `pg_get_viewdef`.
 
 use cortex_planner::catalog::deparse::{self, IndexPart, ViewFormat};
 use cortex_shard_api::{Datum, Oid};
@@ -30,7 +31,7 @@ impl Call<'_> {
                     deparse::constraint_definition(&catalog, oid, self.boolean(1), &name_of)
                 })
             }
-            // Expressions are kept in the relations as the text that this prints.
+            // The system relations already hold expressions as SQL text.
             "pg_get_expr" => self.text(0).map(|text| self.with_names_in_sight(text)),
             "pg_get_viewdef" => {
                 let oid = match self.text(0) {
@@ -83,7 +84,7 @@ impl Call<'_> {
                 format!("relation \"{table}\" does not exist"),
             ));
         };
-        // Views, also those of the system, have no columns with sequences.
+        // Views, including system views, have no columns with sequences.
         let Some(table) = catalog.tables.get(&oid) else { return Ok(Datum::Null) };
         let Some(position) = table.descriptor.column(column) else {
             return Err(ValueError::new(

@@ -1,5 +1,6 @@
-//! Definitions as a session can run them: names are qualified where its search path does not find
-//! them. Dumps are made and restored with an empty one.
+//! Qualifies the names in printed definitions that the session's search path does not find.
+//!
+//! Dumps need this, because they are created and restored with an empty search path.
 
 use cortex_functions::registry;
 use cortex_planner::{bind::ddl::plan::VECTOR_CLASSES, catalog::deparse};
@@ -10,13 +11,13 @@ use super::{
 };
 
 impl Call<'_> {
-    /// The text of an expression, in which relations are named as the search path finds them.
+    /// Returns an expression with its relation names qualified as the search path requires.
     pub(super) fn with_names_in_sight(&self, expression: &str) -> String {
         let catalog = self.session.catalog();
         let in_sight = |literal: &str| {
             let name = literal.strip_prefix('\'')?.strip_suffix('\'')?.replace("''", "'");
             let mut name = split_name(&name).ok()?;
-            // A name without a schema is of `public`, whatever the search path is.
+            // An unqualified stored name belongs to `public`, regardless of the search path.
             if name.len() == 1 {
                 name.insert(0, "public".to_owned());
             }
@@ -36,13 +37,13 @@ impl Call<'_> {
         out
     }
 
-    /// Whether the session finds what extensions have.
+    /// Returns true if the search path includes `public`, the schema of extension objects.
     pub(super) fn sees_public(&self) -> bool {
         self.session.search_path().iter().any(|schema| schema == "public")
     }
 
-    /// The same for users' types, and for types, functions and operator classes of extensions,
-    /// outside of literals.
+    /// Qualifies user-defined types, and the types, functions and operator classes of extensions,
+    /// as the search path requires. String literals are unchanged.
     pub(super) fn with_types_in_sight(&self, definition: &str) -> String {
         let catalog = self.session.catalog();
         let mut names: Vec<(String, String)> = Vec::new();
@@ -99,7 +100,7 @@ fn split_at_literal(text: &str) -> (&str, &str, &str) {
     (before, literal, after)
 }
 
-/// Replaces a name where it is not the beginning of a longer one.
+/// Replaces a name, except where it is the prefix of a longer name.
 fn replace_name(text: &str, name: &str, with: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -112,7 +113,7 @@ fn replace_name(text: &str, name: &str, with: &str) -> String {
     out + rest
 }
 
-/// Names the schema of functions of extensions where they are called.
+/// Qualifies calls of extension functions with their schema.
 fn with_called_schemas(text: &str) -> String {
     let is_word = |sign: char| sign.is_alphanumeric() || sign == '_';
     let mut out = String::with_capacity(text.len());
@@ -120,7 +121,7 @@ fn with_called_schemas(text: &str) -> String {
         let called = piece.strip_suffix('(').unwrap_or_default();
         let before = called.trim_end_matches(is_word);
         let name = &called[before.len()..];
-        // Behind these words a relation is named, with its columns.
+        // These words precede a relation name with a column list, not a function call.
         let word = before.split_whitespace().next_back().unwrap_or_default();
         let is_relation = ["AS", "REFERENCES"].iter().any(|it| word.eq_ignore_ascii_case(it));
         if !is_relation && !before.ends_with(['.', '"']) && registry::is_of_extension(name) {

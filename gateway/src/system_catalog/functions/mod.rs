@@ -1,6 +1,8 @@
-//! Functions that ask the catalog: definitions, names, visibility, privileges, sizes, comments, sequences.
+//! Implements the SQL functions that read the catalog: definitions, names, visibility, privileges,
+//! sizes, comments and sequences.
 //!
-//! `call` answers by the signature's name; what it does not know goes to the session (`SessionInfo::call_other`).
+//! `call` dispatches on the signature's name. It passes unknown names to the session
+//! (`SessionInfo::call_other`).
 
 use std::time::Duration;
 
@@ -13,51 +15,40 @@ use cortex_shard_api::{
 use super::{administration, relations};
 use crate::{catalog::SessionInfo, error::SHARD_DOWN_HINT};
 
-/// Rights that nobody has changed.
 mod acl;
 
-/// Objects by name, and names of objects.
 mod names;
 
-/// Functions and operators by name and signature.
 mod procedures;
 
-/// `pg_get_*def` and their like.
 mod definitions;
 
-/// Names in definitions, qualified where that is needed.
 mod in_sight;
 
-/// `has_*_privilege`.
 mod privileges;
 
-/// nextval, currval, setval, lastval.
 mod sequences;
 
-/// Bytes of relations.
 mod sizes;
 
-/// `pg_relation_is_updatable` and `pg_column_is_updatable`.
 mod updatable;
 
-/// Waiting inside of a function.
 mod waiting;
 
-/// pg_advisory_lock and its like.
 pub(crate) mod advisory;
 
 pub(crate) use waiting::wait_for;
 
 type Result<T> = std::result::Result<T, ValueError>;
 
-/// One call.
+/// The context and arguments of one function call.
 pub(crate) struct Call<'a> {
     session: &'a dyn SessionInfo,
     signature: &'a str,
     args: &'a [Datum],
 }
 
-/// Answers a call of a function that depends on the catalog or the session.
+/// Executes a function that depends on the catalog or the session.
 pub fn call(session: &dyn SessionInfo, signature: &str, args: &[Datum]) -> Result<Datum> {
     let call = Call { session, signature, args };
     let name = signature.split('(').next().unwrap_or(signature);
@@ -110,7 +101,7 @@ impl Call<'_> {
             "pg_get_functiondef" => {
                 procedures::definition(self.oid(0).unwrap_or_default()).map(maybe_text)
             }
-            // Nothing of the kind exists, so there is nothing to print.
+            // Objects of these kinds do not exist, so there is nothing to print.
             "pg_get_triggerdef"
             | "pg_get_function_sqlbody"
             | "pg_get_function_arg_default"
@@ -167,13 +158,13 @@ impl Call<'_> {
                 Ok(Datum::Oid(schema.map_or(0, |schema| schema.oid.0)))
             }
             "pg_trigger_depth" => Ok(Datum::Int4(0)),
-            // Nobody counts them.
+            // Scans are not counted.
             "pg_stat_get_numscans" => Ok(Datum::Null),
             _ => return None,
         })
     }
 
-    /// Whether the search path finds an object that is no relation.
+    /// Returns true if the search path finds an object other than a relation.
     fn is_in_sight(&self) -> bool {
         let oid = self.oid(0).unwrap_or_default();
         let schema = match administration::by_oid(oid) {
@@ -213,7 +204,7 @@ impl Call<'_> {
         }
     }
 
-    /// Schemas of the search path that exist, pg_catalog in front where it is implied.
+    /// Returns the existing schemas of the search path, with pg_catalog first if it is implied.
     fn schemas(&self, implicit: bool) -> Vec<String> {
         let catalog = self.session.catalog();
         let path = self.session.search_path();
@@ -303,7 +294,7 @@ impl Call<'_> {
     }
 }
 
-/// What a shard answers to a call from inside a plan, within `limit`.
+/// Waits at most `limit` for a shard's response, from inside a plan.
 fn ask<T: Send + 'static>(
     shard: ShardId,
     limit: Duration,
@@ -315,7 +306,7 @@ fn ask<T: Send + 'static>(
     })
 }
 
-/// A shard's error as a function's.
+/// Converts a shard error to a function error.
 fn shard_error(error: ShardError) -> ValueError {
     match error {
         ShardError::Value(error) => error,

@@ -1,4 +1,4 @@
-//! Objects by name, and names of objects: regclass and its like, visibility.
+//! Converts between object names and OIDs for the `reg*` types, and checks visibility.
 
 use cortex_functions::registry;
 use cortex_planner::catalog::{
@@ -13,7 +13,7 @@ use crate::{
     system_catalog::{administration, relations, row_types},
 };
 
-/// Splits `"a".b` into its parts, folded. 42602 for what is no name.
+/// Splits `"a".b` into case-folded parts. Fails with 42602 for an invalid name.
 pub fn split_name(name: &str) -> Result<Vec<String>> {
     let invalid = || ValueError::new(ValueErrorKind::InvalidName, "invalid name syntax");
     split_qualified(name).ok_or_else(invalid)
@@ -25,7 +25,7 @@ fn check_database(catalog: &Catalog, parts: &[String]) -> Result<()> {
     catalog.check_database_of(parts).map_err(|error| unsupported(error.message))
 }
 
-/// What an unqualified or qualified relation name means in a session.
+/// Resolves a qualified or unqualified relation name in a session.
 pub fn relation_by_name(session: &dyn SessionInfo, parts: &[String]) -> Result<Option<Oid>> {
     let catalog = session.catalog();
     let in_schema = |schema: &str, name: &str| -> Option<Oid> {
@@ -77,7 +77,7 @@ pub fn relation_name(session: &dyn SessionInfo, catalog: &Catalog, oid: Oid) -> 
     })
 }
 
-/// A user's type as regtype prints it; `[]` behind the type of arrays.
+/// Returns a user-defined type's name as regtype prints it, with `[]` for an array type.
 pub fn user_type_name(session: &dyn SessionInfo, catalog: &Catalog, oid: Oid) -> Option<String> {
     let ty = catalog.type_by_oid(oid)?;
     let schema = catalog.schemas.get(&ty.schema)?;
@@ -151,7 +151,7 @@ fn user_type_by_name(session: &dyn SessionInfo, name: &str) -> Result<Option<Oid
 }
 
 impl Call<'_> {
-    /// `text(regclass)` and its like; NULL for what is not there.
+    /// Casts a `reg*` value to text. Returns NULL if the object does not exist.
     pub(super) fn name_of_object(&self) -> Result<Datum> {
         let oid = self.oid(0).unwrap_or_default();
         let catalog = self.session.catalog();
@@ -164,7 +164,7 @@ impl Call<'_> {
             "regnamespace" => catalog.schemas.get(&oid).map(|schema| deparse::quote(&schema.name)),
             "regrole" => catalog.roles.get(&oid).map(|role| deparse::quote(&role.name)),
             "regcollation" => procedures::collation_name(oid),
-            // There is no text search that could be configured.
+            // Text search is not supported, so no such objects exist.
             "regconfig" | "regdictionary" => None,
             _ => match SqlType::from_oid(oid.0) {
                 Some(ty) if self.is_in_sight() => Some(ty.sql_name().to_owned()),
@@ -177,7 +177,7 @@ impl Call<'_> {
         }))
     }
 
-    /// `to_regclass` and its like: NULL for what is not there.
+    /// Implements the `to_reg*` functions. Returns NULL if the object does not exist.
     pub(super) fn object_if_any(&self, ty: &str) -> Result<Datum> {
         if let Some(oid) = self.text(0).and_then(|name| name.trim().parse().ok()) {
             return Ok(Datum::Oid(oid));
@@ -189,7 +189,7 @@ impl Call<'_> {
         }
     }
 
-    /// The object of a name; an error if there is none.
+    /// Returns the OID for a name. Fails if the object does not exist.
     pub(super) fn object_of_name(&self, ty: &str) -> Result<Oid> {
         let name = self.text(0).unwrap_or_default();
         if let Some(kind) = procedures::Kind::of(ty) {
@@ -336,7 +336,7 @@ fn user_object(catalog: &Catalog, class: Oid, oid: Oid, column: i64) -> Option<O
     }
 }
 
-/// What PostgreSQL says about its own objects.
+/// Returns PostgreSQL's comment on a built-in object.
 pub fn builtin_description(object: Oid, wanted: Option<Oid>) -> Option<&'static str> {
     let functions = include_str!("../relations/facts/pg_proc_description.tsv").lines();
     if wanted.is_none_or(|class| class == class::PROC) {

@@ -1,4 +1,5 @@
-//! `has_*_privilege`, `pg_has_role`: every role has every right on what exists.
+//! Implements `has_*_privilege` and `pg_has_role`. Every role has every privilege on existing
+//! objects.
 
 use cortex_shard_api::{Datum, Oid, ValueError, ValueErrorKind};
 

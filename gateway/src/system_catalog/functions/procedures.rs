@@ -1,8 +1,8 @@
-//! Functions and operators as `regproc`, `regprocedure`, `regoper` and `regoperator` read and print
-//! them.
+//! Parses and prints functions and operators for `regproc`, `regprocedure`, `regoper` and
+//! `regoperator`.
 //!
-//! All of them are built in; nobody can make others. Not here: what they take and return
-//! (`definitions`).
+//! All functions and operators are built in; users cannot create any. `definitions` implements the
+//! SQL functions that print their arguments and results.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -18,7 +18,7 @@ use crate::{
 
 const PG_CATALOG: &str = "pg_catalog";
 
-/// A function or operator. Of an operator's two operands the first may be missing: 0.
+/// A function or operator. A missing left operand has type 0.
 struct Procedure {
     schema: &'static str,
     name: &'static str,
@@ -54,11 +54,11 @@ fn schema_of(oid: u32) -> &'static str {
     if Oid::EXTENSIONS.contains(&oid) { "public" } else { PG_CATALOG }
 }
 
-/// One of the four types.
+/// One of `regproc`, `regprocedure`, `regoper` and `regoperator`.
 #[derive(Clone, Copy)]
 pub(super) struct Kind {
     is_operator: bool,
-    /// Its text has the types of the arguments.
+    /// True if the text form includes the argument types.
     has_args: bool,
 }
 
@@ -78,7 +78,7 @@ impl Kind {
         if self.is_operator { &OPERATORS } else { &FUNCTIONS }
     }
 
-    /// How an object prints; `None` if there is none with this OID.
+    /// Returns the text form of an object, or `None` if the OID is unknown.
     pub fn shown(self, session: &dyn SessionInfo, oid: Oid) -> Option<String> {
         let procedure = self.procedures().get(&oid.0)?;
         let name = match self.is_operator {
@@ -108,7 +108,7 @@ impl Kind {
         Some(format!("{name}({})", args.join(",")))
     }
 
-    /// The one object that a text names.
+    /// Returns the OID of the single object that the string names.
     pub fn find(self, text: &str) -> Result<Oid> {
         let (name, args) = match self.has_args {
             true => {
@@ -150,7 +150,7 @@ impl Kind {
     }
 }
 
-/// `pg_catalog.+` or `+`; an operator's name has no point.
+/// Splits `pg_catalog.+` or `+` into schema and name. An operator name contains no dot.
 fn operator_name(text: &str) -> (Option<String>, String) {
     match text.split_once('.') {
         Some((schema, name)) => (Some(schema.trim_matches('"').to_owned()), name.to_owned()),
@@ -180,7 +180,7 @@ fn signature(text: &str) -> Result<(&str, Vec<u32>)> {
     Ok((name, args.split(',').map(arg).collect::<Result<_>>()?))
 }
 
-/// What `pg_get_function_*` says beside the signature, where arguments have names.
+/// Output of `pg_get_function_*` for a function with named arguments.
 struct NamedArguments {
     shown: &'static str,
     identity: &'static str,
@@ -222,7 +222,7 @@ pub(super) fn result(oid: Oid) -> Option<String> {
     Some(format!("{set}{}", registry::type_name_by_oid(function.returns, None)))
 }
 
-/// `pg_get_functiondef`: NULL for functions that nobody could make by a statement.
+/// Implements `pg_get_functiondef`. Returns NULL for functions that no statement could create.
 pub(super) fn definition(oid: Oid) -> Result<Option<String>> {
     let Some(function) = registry::functions().into_iter().find(|it| it.oid == oid.0) else {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! nextval, currval, setval, lastval.
+//! Implements `nextval`, `currval`, `setval` and `lastval`.
 
 use std::{
     sync::Arc,
@@ -15,10 +15,12 @@ use cortex_shard_api::{
 use super::{Call, Result, ask, shard_error};
 use crate::error::{LOST_QUORUM_HINT, PgError};
 
-/// A sequence's shard answers in milliseconds; a thread that waits for it can do nothing else.
+/// Wait limit for a sequence's shard. It normally answers in milliseconds, and the wait blocks a
+/// thread.
 const SEQUENCE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Between a sequence's end on one shard and the catalog that names the other; a few milliseconds.
+/// Pause while a moved sequence has left its old shard but the catalog does not name the new one
+/// yet. That takes a few milliseconds.
 const MOVE_PAUSE: Duration = Duration::from_millis(5);
 
 impl Call<'_> {
@@ -40,8 +42,8 @@ impl Call<'_> {
         })
     }
 
-    /// Asks the sequence's shard: where it has moved to, if it moves or gets another leader
-    /// meanwhile.
+    /// Sends a request to the sequence's shard. Retries if the sequence moves or the leader
+    /// changes.
     fn ask<T: Send + 'static, F>(
         &self,
         sequence: &Sequence,
@@ -82,7 +84,8 @@ impl Call<'_> {
         }
     }
 
-    /// The shard of a sequence that its shard has given away, a little later: the move may not be published yet.
+    /// Returns the current shard of a moved sequence after a pause, because the move may not be
+    /// published yet.
     fn home_now(&self, sequence: &Sequence) -> Result<ShardId> {
         let store = self.session.store().clone();
         let refreshed = async move {
@@ -157,7 +160,8 @@ impl Call<'_> {
         Ok(Datum::Int8(value))
     }
 
-    /// The last value and whether it was given out, for who reads the sequence like a table.
+    /// Returns the last value and whether it was used, for queries that read the sequence as a
+    /// table.
     pub(super) fn sequence_state(&self) -> Result<Datum> {
         let sequence = self.sequence()?;
         let state =
@@ -180,7 +184,7 @@ impl Call<'_> {
     }
 }
 
-/// A shard's error in Postgres's words.
+/// Converts a shard error, using PostgreSQL's wording.
 fn failed(sequence: &Sequence, error: ShardError) -> ValueError {
     match error {
         ShardError::SequenceExhausted { bound, value } => ValueError::new(

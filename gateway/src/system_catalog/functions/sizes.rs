@@ -1,4 +1,4 @@
-//! Bytes of relations: asked of the shards, summed.
+//! Computes the sizes of relations by summing the sizes that the shards report.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -8,18 +8,18 @@ use cortex_shard_api::{
 
 use super::{Call, Result, ask, shard_error};
 
-/// `\d+` and dashboards ask for sizes: one that is not there soon is not worth the wait.
+/// Wait limit for a size. `\d+` and dashboards request sizes and should not be held up.
 const SIZE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 fn shown(bytes: Option<i64>) -> Datum {
     bytes.map_or(Datum::Null, Datum::Int8)
 }
 
-/// What takes room on a shard.
+/// The parts of a relation that use space on a shard.
 #[derive(Default)]
 struct Parts {
     storages: Vec<StorageId>,
-    /// In memory: each shard says how much. By table and position.
+    /// Vector indexes by table and position. They are in memory, and each shard reports their size.
     vector_indexes: Vec<(Arc<TableDescriptor>, usize)>,
 }
 
@@ -43,7 +43,7 @@ impl Call<'_> {
     pub(super) fn relation_size(&self, name: &str) -> Result<Datum> {
         match self.text(1) {
             None | Some("main") => {}
-            // Rows are all that a relation is made of here.
+            // Relations have only the main fork.
             Some("fsm" | "vm" | "init") => return Ok(Datum::Int8(0)),
             Some(_) => {
                 return Err(ValueError::new(ValueErrorKind::InvalidParameter, "invalid fork name")
@@ -54,7 +54,7 @@ impl Call<'_> {
         let catalog = self.session.catalog();
         let mut parts = Parts::default();
         if let Some((table, position)) = catalog.index(oid) {
-            // The primary key is the table itself: it takes no room of its own.
+            // The primary key is the table itself and uses no extra space.
             if let Some(position) = position {
                 parts.add_index(&table.descriptor, position);
             }
@@ -99,7 +99,7 @@ impl Call<'_> {
         Ok(Datum::Int8(total))
     }
 
-    /// `None` while one of the shards is down: a part of the size is not the size.
+    /// Returns the total size, or `None` if a shard is down, because a partial sum would be wrong.
     fn bytes(&self, shards: &[ShardId], parts: Parts) -> Result<Option<i64>> {
         let parts = Arc::new(parts);
         let mut bytes = 0;

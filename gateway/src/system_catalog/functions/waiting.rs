@@ -1,5 +1,4 @@
-//! Waiting inside of a function: plans call functions on threads that tasks of tokio may be running
-//! on.
+//! Lets an SQL function block on a future. Plans may call functions on tokio's worker threads.
 
 use std::{
     sync::mpsc::{Receiver, RecvTimeoutError},
@@ -12,16 +11,18 @@ use tokio::runtime::Handle;
 
 use crate::{in_place::in_place, simulation};
 
-/// How long a statement that has ended may go on waiting.
+/// Maximum time that the wait continues after its statement has ended.
 const SLICE: Duration = Duration::from_millis(20);
 
-/// What an answer comes to. One that is there at once, as in the same process, is taken without
-/// ado. One that is not is waited for at most `limit`, by the thread's own clock: the runtime's
-/// would stand still if all of its threads waited here. `None`: the time was up, or the statement
-/// has ended; then the answer is dropped.
+/// Waits for a future and returns its result. Returns `None` and drops the future on timeout or if
+/// the statement has ended.
 ///
-/// Unconstrained: the task's cooperative budget is not renewed meanwhile, and an exhausted one
-/// would make every channel answer "not yet" for ever.
+/// A future that is ready at once, as with an embedded shard, returns directly. Otherwise the wait
+/// lasts at most `limit`, by the thread's own clock. The runtime's timers would stop if all its
+/// threads waited here.
+///
+/// The future is unconstrained. The task's cooperative budget is not renewed during the wait, and
+/// an exhausted budget would leave every channel pending forever.
 pub(crate) fn wait_for<T: Send + 'static>(
     answer: impl Future<Output = T> + Send + 'static,
     limit: Option<Duration>,
@@ -49,7 +50,7 @@ pub(crate) fn wait_for<T: Send + 'static>(
             Err(_) => return None,
         }
     };
-    // What this thread was to do next may be the task just spawned, or the one that reads the answer.
+    // This thread's next task may be the one just spawned, or the one that reads the response.
     let received = in_place(wait);
     if received.is_none() {
         task.abort();

@@ -1,4 +1,4 @@
-//! Types, functions, operators and other objects that do not change: under PostgreSQL's OIDs, as far as they exist here.
+//! Lists the built-in types, functions, operators and other fixed objects, with PostgreSQL's OIDs.
 
 use std::collections::{HashMap, HashSet};
 
@@ -29,7 +29,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 
 const INTERNAL_LANGUAGE: Oid = Oid(12);
 
-/// Where a built-in function or operator is: those of extensions are in public, as in PostgreSQL.
+/// Returns the schema of a built-in function or operator. Extensions use public, as in PostgreSQL.
 fn schema_of(object: u32) -> Oid {
     if Oid::EXTENSIONS.contains(&object) { PUBLIC } else { PG_CATALOG }
 }
@@ -109,7 +109,7 @@ fn pg_proc(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// Functions that change the cluster.
+/// Adds the administration functions.
 fn administration(rows: &mut Rows) {
     for function in FUNCTIONS {
         let types = || function.arguments.iter().map(|argument| argument.ty.oid());
@@ -146,7 +146,8 @@ fn administration(rows: &mut Rows) {
     }
 }
 
-/// The functions behind types and aggregates that cannot be called: OID, name, types of arguments.
+/// Returns OID, name and argument types of the non-callable support functions of types and
+/// aggregates.
 pub fn support_functions() -> impl Iterator<Item = (u32, &'static str, Vec<u32>)> {
     include_str!("facts/pg_proc_support.tsv").lines().filter_map(|line| {
         let fields: Vec<&str> = line.split('\t').collect();
@@ -155,8 +156,8 @@ pub fn support_functions() -> impl Iterator<Item = (u32, &'static str, Vec<u32>)
     })
 }
 
-/// What built-in functions call their arguments: OID, all types, modes, names, and how
-/// `pg_get_function_arguments` and `pg_get_function_identity_arguments` show them.
+/// Returns the argument names of built-in functions: OID, all types, modes, names, and the output
+/// of `pg_get_function_arguments` and `pg_get_function_identity_arguments`.
 pub fn named_arguments() -> impl Iterator<Item = [&'static str; 6]> {
     let lines = include_str!("facts/pg_proc_arguments.tsv").lines();
     lines.filter_map(|line| line.split('\t').collect::<Vec<_>>().try_into().ok())

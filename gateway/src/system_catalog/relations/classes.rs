@@ -1,4 +1,4 @@
-//! pg_class, pg_attribute, pg_attrdef, pg_sequence.
+//! Builds the rows of pg_class, pg_attribute, pg_attrdef and pg_sequence.
 
 use std::{collections::HashMap, sync::LazyLock};
 
@@ -30,7 +30,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 
 const HEAP: Oid = Oid(2);
 
-/// What pg_attribute repeats of pg_type.
+/// The pg_type columns that pg_attribute repeats.
 #[derive(Clone, Copy)]
 pub struct TypeFacts {
     pub len: i16,
@@ -44,7 +44,8 @@ static TYPES: LazyLock<HashMap<u32, TypeFacts>> =
     LazyLock::new(|| include_str!("facts/pg_type.tsv").lines().filter_map(type_facts).collect());
 
 impl TypeFacts {
-    /// pg_dump writes SET STORAGE for a column whose facts are not those of its type.
+    /// Returns the properties of a type. pg_dump writes SET STORAGE for a column that differs from
+    /// them.
     pub fn of(ty: TypeMod) -> TypeFacts {
         let known = TYPES.get(&ty.vector_oid().unwrap_or_else(|| ty.ty.oid())).copied();
         known.unwrap_or(match ty.ty {
@@ -73,7 +74,8 @@ fn type_facts(line: &str) -> Option<(u32, TypeFacts)> {
     ))
 }
 
-/// The OID of a column's collation: the one that it was declared with, or else its type's; 0 where that has none.
+/// Returns the OID of a column's declared collation, or else of its type's. Returns 0 if the type
+/// has no collation.
 pub fn collation_of(ty: SqlType, declared: Option<Collation>) -> u32 {
     let of_type = || TYPES.get(&ty.oid()).map_or(0, |facts| facts.collation);
     declared.map_or_else(of_type, Collation::oid)
@@ -231,7 +233,7 @@ struct Attribute<'a> {
     statistics_target: Option<i32>,
     identity: Option<Identity>,
     is_generated: bool,
-    /// Its type, if that is one.
+    /// The column's type, if it is a domain.
     domain: Option<Oid>,
     collation: u32,
     dropped: bool,
@@ -368,7 +370,7 @@ fn table_attributes(table: &Table, rows: &mut Rows) {
     for (index, _) in table.relation_names().into_iter().skip(1) {
         let collations = key_collations(table, index);
         for (position, (name, ty)) in deparse::index_columns(table, index).iter().enumerate() {
-            // Columns that it INCLUDEs have none.
+            // INCLUDE columns have no collation.
             let collation = collations.get(position).copied().unwrap_or(0);
             let attribute = Attribute::plain(index, position + 1, name, *ty);
             let statistics_target = table.statistics_targets.get(&(index, position)).copied();
@@ -409,7 +411,7 @@ fn pg_sequence(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// For information_schema: what a table's column is called, with its table.
+/// Returns each column that is not dropped as its table and position, for information_schema.
 pub fn live_columns(catalog: &Catalog) -> impl Iterator<Item = (&Table, usize)> {
     catalog.tables.values().flat_map(|table| {
         table.descriptor.live_columns().map(move |(position, _)| (&**table, position))

@@ -1,7 +1,7 @@
-//! cortex.shards, cortex.snapshots, cortex.placements, cortex.gateways, cortex.nodes: members and
-//! what they hold, asked now.
+//! Builds cortex.shards, cortex.snapshots, cortex.placements, cortex.gateways and cortex.nodes by
+//! querying the members at each scan.
 //!
-//! Who does not answer in time is shown as down, with NULL for what nobody else knows.
+//! A member that does not answer in time is shown as down, with NULL for values that only it has.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) async fn members(store: &CatalogStore) -> Arc<Members> {
     let cluster = store.cluster();
     match timeout(ANSWER_WAIT, cluster.fresh_members()).await {
         Ok(Ok(members)) => members,
-        // The meta process is away: what was known last.
+        // The meta process is unreachable, so use the cached membership.
         Ok(Err(_)) | Err(_) => cluster.members(),
     }
 }
@@ -40,7 +40,7 @@ fn address(member: Option<&Member>) -> Datum {
     maybe_text(member.map(|member| &member.address).filter(|address| !address.is_empty()))
 }
 
-/// cortex.shards
+/// Builds the rows of cortex.shards.
 pub async fn shards(
     catalog: &Catalog,
     store: &CatalogStore,
@@ -59,7 +59,7 @@ pub async fn shards(
         let state = match is_up {
             false => "down",
             true if is_draining => "draining",
-            // It lacks copies of reference tables: nothing is placed on it before it has them.
+            // The shard lacks copies of reference tables, and receives no data until it has them.
             true if !placeable.contains(&id) => "joining",
             true => "up",
         };
@@ -67,7 +67,7 @@ pub async fn shards(
         let (n_rows, bytes) =
             of_tables.fold((0, 0), |(rows, bytes), held| (rows + held.rows, bytes + held.bytes));
         let known = |n| if is_up { count(n) } else { Datum::Null };
-        // Of the follower that is furthest behind.
+        // Report the largest lag of any follower.
         let leader = leaders.get(&id);
         let followers =
             || leader.into_iter().flat_map(|it| it.followers.iter().map(move |f| (it, f)));
@@ -94,8 +94,7 @@ pub async fn shards(
     Ok(())
 }
 
-/// cortex.snapshots: since when the oldest read of each shard goes on, and the memory that reads
-/// keep it from giving back.
+/// Builds cortex.snapshots: the start of each shard's oldest read, and the memory that reads pin.
 pub async fn snapshots(store: &CatalogStore, rows: &mut Rows) -> Result<(), ValueError> {
     let asked = store.data_shards().into_iter().map(async |id| {
         let status = async { store.shard(id).ok()?.status().await.ok() };
@@ -151,13 +150,13 @@ pub async fn placements(
     Ok(())
 }
 
-/// cortex.gateways
+/// Builds the rows of cortex.gateways.
 pub async fn gateways(store: &CatalogStore, rows: &mut Rows) -> Result<(), ValueError> {
     let members = members(store).await;
     let this = store.cluster().number();
     for member in members.gateways() {
         let is_this = member.id == this;
-        // This one serves, whatever the meta process knows.
+        // This gateway is up, regardless of the meta process's record.
         let state = if is_this { MemberState::Up } else { member.state };
         let version = if is_this { store.version() } else { member.catalog_version };
         rows.push([
@@ -173,8 +172,8 @@ pub async fn gateways(store: &CatalogStore, rows: &mut Rows) -> Result<(), Value
     Ok(())
 }
 
-/// cortex.nodes: every process, and which versions of the protocol between them it speaks. Empty
-/// where the meta process is of a release that does not say.
+/// Builds cortex.nodes: every process with its supported internal protocol versions. The view is
+/// empty if the meta process runs a release that does not report them.
 pub async fn nodes(store: &CatalogStore, rows: &mut Rows) -> Result<(), ValueError> {
     let members = members(store).await;
     let number = |version: u32| Datum::Int4(version as i32);

@@ -1,4 +1,4 @@
-//! cortex.keyspaces, cortex.collections, cortex.indexes: what there is, with what it holds now.
+//! Builds cortex.keyspaces, cortex.collections and cortex.indexes, with their current sizes.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::cluster::{catalog::vector_indexes::progress, clock::ANSWER_WAIT};
 
-/// cortex.keyspaces
+/// Builds the rows of cortex.keyspaces.
 pub async fn keyspaces(
     tables: &[&Arc<Table>],
     source: &Source<'_>,
@@ -48,7 +48,7 @@ pub async fn keyspaces(
     Ok(())
 }
 
-/// cortex.collections
+/// Builds the rows of cortex.collections.
 pub async fn collections(
     tables: &[&Arc<Table>],
     source: &Source<'_>,
@@ -84,7 +84,8 @@ pub async fn collections(
     Ok(())
 }
 
-/// The index that VSEARCH uses: over `embedding` as it is, with the collection's metric.
+/// Returns the index that VSEARCH uses: on the plain `embedding` column, with the collection's
+/// metric.
 fn searched_index(table: &Table) -> Option<&VectorIndexSpec> {
     let embedding = table.descriptor.column("embedding")?;
     let metric = metric(table)?;
@@ -97,7 +98,7 @@ fn searched_index(table: &Table) -> Option<&VectorIndexSpec> {
     fitting.next().map(|spec| &**spec)
 }
 
-/// As `WITH (quantization = ...)` says it.
+/// Returns the name used in `WITH (quantization = ...)`.
 fn quantization(quantization: Quantization) -> &'static str {
     match quantization {
         Quantization::None => "none",
@@ -105,7 +106,8 @@ fn quantization(quantization: Quantization) -> &'static str {
     }
 }
 
-/// cortex.indexes. Vector indexes are in memory, others on disk; the primary key is the table itself and takes no room of its own.
+/// Builds the rows of cortex.indexes. Vector indexes are in memory and other indexes on disk. The
+/// primary key is the table itself and uses no extra space.
 pub async fn indexes(
     tables: &[&Arc<Table>],
     source: &Source<'_>,

@@ -1,4 +1,5 @@
-//! cortex.column_copies: tables of which shards keep columns in memory, asked now.
+//! Builds cortex.column_copies, which shows the column caches of the shards at the time of the
+//! scan.
 
 use std::collections::HashMap;
 
@@ -9,7 +10,7 @@ use futures::future::join_all;
 use super::rows::{Rows, count, oid, text, text_array};
 use crate::cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
 
-/// A row for each table and shard that has something of it. A shard that does not answer has none.
+/// Adds a row for each table and shard with cached columns. Unreachable shards are omitted.
 pub async fn column_copies(
     catalog: &Catalog,
     store: &CatalogStore,
@@ -24,7 +25,7 @@ pub async fn column_copies(
     });
     for (shard, copies) in join_all(asked).await {
         for copy in copies {
-            // One that is being dropped, or another database's.
+            // The table is being dropped, or belongs to another database.
             let Some(table) = tables.get(&copy.storage) else { continue };
             let columns = copy.columns.iter().filter_map(|at| table.columns.get(*at));
             let coverage = copy.rows.min(copy.rows_total) as f64 / copy.rows_total.max(1) as f64;

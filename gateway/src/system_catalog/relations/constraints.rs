@@ -1,4 +1,4 @@
-//! pg_constraint.
+//! Builds the rows of pg_constraint.
 
 use cortex_planner::catalog::{Catalog, Deferral, Table};
 use cortex_shard_api::{
@@ -18,10 +18,10 @@ pub const RELATIONS: &[(&str, Fill)] = &[("pg_constraint", pg_constraint)];
 pub struct Constraint<'a> {
     pub oid: Oid,
     pub name: &'a str,
-    /// p, u, c, f.
+    /// The value of `contype`: p, u, c or f.
     pub kind: char,
     pub columns: Vec<usize>,
-    /// The index behind it (the parent's, for a foreign key).
+    /// The backing index. For a foreign key, the index of the referenced table.
     pub index: Oid,
     pub foreign_key: Option<&'a ForeignKeyDescriptor>,
     /// Position in `descriptor.checks`.
@@ -62,7 +62,7 @@ pub fn constraints<'a>(catalog: &Catalog, table: &'a Table) -> Vec<Constraint<'a
         });
     }
     for (position, check) in descriptor.checks.iter().enumerate() {
-        // Those of a domain are listed with the domain.
+        // The checks of a domain are listed with the domain.
         if check.oid == Oid::INVALID {
             continue;
         }
@@ -98,7 +98,7 @@ fn check_columns(expr: &cortex_shard_api::ScalarExpr) -> Vec<usize> {
     used.into_iter().collect()
 }
 
-/// The unique index that a foreign key rests on.
+/// Returns the unique index that a foreign key references.
 pub fn parent_index(catalog: &Catalog, key: &ForeignKeyDescriptor) -> Option<Oid> {
     let parent = catalog.tables.get(&key.parent)?;
     let sorted = |mut columns: Vec<usize>| {

@@ -1,4 +1,4 @@
-//! pg_depend, pg_description, pg_shdescription, pg_shdepend.
+//! Builds the rows of pg_depend, pg_description, pg_shdescription and pg_shdepend.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_shdescription", pg_shdescription),
 ];
 
-/// One row: what depends (class, object, column), on what, and how.
+/// Adds a row: the dependent (class, object, column), the referenced object and the dependency
+/// type.
 fn depend(rows: &mut Rows, dependent: (Oid, Oid, i32), on: (Oid, Oid, i32), kind: char) {
     rows.push([
         ("classid", oid(dependent.0)),
@@ -76,7 +77,7 @@ fn pg_depend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_description(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    // COMMENT ON replaces what an object came with.
+    // COMMENT ON replaces an object's built-in description.
     let is_replaced = |class: u32, object: u32| {
         let key = CommentKey { class: Oid(class), object: Oid(object), column: 0 };
         source.catalog.comments.contains_key(&key)
@@ -92,7 +93,7 @@ fn pg_description(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError
         let (object, description) = line.split_once('\t')?;
         Some((object.parse().ok()?, description))
     });
-    // Some of PostgreSQL's functions are ours, too.
+    // Some PostgreSQL functions are administration functions with their own description.
     let theirs = theirs.filter(|(object, _)| FUNCTIONS.iter().all(|it| it.oid != *object));
     for (object, description) in theirs.chain(ours) {
         if !is_replaced(class::PROC.0, object) {

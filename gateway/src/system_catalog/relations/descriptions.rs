@@ -1,4 +1,4 @@
-//! cortex.descriptions: what `DESCRIBE` shows of a relation, line by line.
+//! Builds cortex.descriptions, which holds the output lines of `DESCRIBE` for each relation.
 
 use cortex_functions::document::Schema;
 use cortex_planner::{
@@ -25,7 +25,7 @@ use super::{
 
 pub const RELATIONS: &[(&str, Fill)] = &[("descriptions", descriptions)];
 
-/// Storage parameters that the first line has said already.
+/// Storage parameters that the first line already shows.
 const PLACEMENT_OPTIONS: &[&str] = &["shard_by", "colocate_with", "split_at"];
 
 fn descriptions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
@@ -40,7 +40,7 @@ fn descriptions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
         let names = (schema, view.name.as_str(), view.oid);
         let mut lines = Lines { names, position: 0, rows };
         lines.push("view", &view.name, None, Some(view.sql.clone()));
-        // Those of a materialized one are its table's.
+        // A materialized view is described through its table.
         let has_table = source.catalog.tables.contains_key(&view.oid);
         for (name, ty) in view.columns.iter().filter(|_| !has_table) {
             lines.push("column", name, Some(&shown_type(source.catalog, *ty)), None);
@@ -74,7 +74,8 @@ impl Lines<'_> {
     }
 }
 
-/// A type's name. One that somebody made is called as the catalog has it: types do not keep that on their way to a disk.
+/// Returns a type's name. Names of user-defined types come from the catalog, because stored types
+/// do not include them.
 fn shown_type(catalog: &Catalog, ty: TypeMod) -> String {
     let (scalar, brackets) = match ty.ty {
         SqlType::Array(element) => (*element, "[]"),
@@ -129,7 +130,7 @@ fn describe_table(catalog: &Catalog, table: &Table, lines: &mut Lines<'_>) {
     }
 }
 
-/// Where the rows are.
+/// Describes the placement of a table.
 fn placement(table: &Table) -> String {
     let descriptor = &table.descriptor;
     let shards = descriptor.shards();
@@ -147,7 +148,7 @@ fn placement(table: &Table) -> String {
     format!("{how}, on {word} {}", shards.join(", "))
 }
 
-/// As CREATE TABLE says it.
+/// Describes a column in CREATE TABLE syntax.
 fn column_details(catalog: &Catalog, table: &Table, position: usize) -> String {
     let mut words = Vec::new();
     if table.descriptor.columns[position].not_null {
@@ -164,7 +165,7 @@ fn column_details(catalog: &Catalog, table: &Table, position: usize) -> String {
     words.join(" ")
 }
 
-/// How long keys live that are put without TTL, and what their documents must look like.
+/// Describes a keyspace's default TTL and document schema.
 fn describe_keyspace(table: &Table, lines: &mut Lines<'_>) {
     if let Some(ttl) = default_ttl(table) {
         let mut shown = String::new();

@@ -1,8 +1,7 @@
-//! pg_extension, pg_available_extensions, and what belongs to an extension: dumps leave that out
-//! and name the extension instead.
+//! Builds pg_extension, pg_available_extensions and the extension membership of objects.
 //!
-//! All extensions are part of every database. `vector` has the objects that pgvector has elsewhere,
-//! `cortex` the schema of that name.
+//! Dumps omit the members and name the extension instead. All extensions are built into every
+//! database. `vector` owns the objects of pgvector, and `cortex` owns the schema of that name.
 
 use cortex_functions::registry;
 use cortex_planner::catalog::{
@@ -29,11 +28,11 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_available_extension_versions", pg_available_extension_versions),
 ];
 
-/// Extensions that PostgreSQL has as well, with what expressions that need them mention.
+/// Extensions that also exist for PostgreSQL, with the words that mark an expression as using them.
 ///
-/// Tools take objects below 16384 for parts of every database, and dump no statement that creates
-/// them. An extension has its second OID until something needs it: a dump without vectors can then be
-/// restored where pgvector is not installed.
+/// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
+/// An extension reports its second, built-in OID until an object needs it. A dump without vectors
+/// can then be restored where pgvector is not installed.
 const OPTIONAL: [(&str, Oid, &[&str]); 5] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
@@ -44,7 +43,7 @@ const OPTIONAL: [(&str, Oid, &[&str]); 5] = [
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);
 
-/// Extensions with one type: where the OIDs of their functions, operators and casts begin.
+/// Extensions that provide one type, with the first OID of their functions, operators and casts.
 const WITH_TYPE: [(&str, SqlType, u32); 2] =
     [("citext", SqlType::Citext, 9_010_000), ("hstore", SqlType::Hstore, 9_040_000)];
 
@@ -101,12 +100,12 @@ fn pg_available_extension_versions(source: &Source<'_>, rows: &mut Rows) -> Resu
     Ok(())
 }
 
-/// Whether an extension is listed as one of the database.
+/// Returns true if the extension is listed as installed in the database.
 fn is_installed(catalog: &Catalog, name: &str) -> bool {
     !OPTIONAL_EXTENSIONS.contains(&name) || edit::extension(name) == Some(oid_of(catalog, name))
 }
 
-/// The OID of an extension that need not be there.
+/// Returns the OID of an optional extension.
 fn oid_of(catalog: &Catalog, name: &str) -> Oid {
     let known = edit::extension(name).unwrap_or(Oid::INVALID);
     let Some((_, unused, words)) = OPTIONAL.iter().find(|(other, ..)| *other == name) else {
@@ -131,7 +130,7 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
     if is_used { known } else { *unused }
 }
 
-/// Which extension has the object, by its OID.
+/// Returns the name of the extension that owns an OID.
 fn extension_of(object: u32) -> &'static str {
     let has = |(_, ty, first): &&(&str, SqlType, u32)| {
         (*first..first + 10_000).contains(&object) || [ty.oid(), ty.oid() + 1].contains(&object)
@@ -139,7 +138,7 @@ fn extension_of(object: u32) -> &'static str {
     WITH_TYPE.iter().find(has).map_or("vector", |(name, ..)| name)
 }
 
-/// What belongs to extensions: class and OID of the object, OID of the extension.
+/// Returns the members of extensions: the object's class and OID, and the extension's OID.
 pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
     let of_extensions = |oid: &u32| Oid::EXTENSIONS.contains(oid);
     let functions = registry::functions().into_iter().map(|it| it.oid);
@@ -156,7 +155,7 @@ pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
     let objects = objects
         .into_iter()
         .flat_map(|(class, oids)| oids.into_iter().map(move |object| (class, Oid(object))));
-    // Objects of extensions that are not listed come with the server, as those of `cortex`.
+    // Objects of unlisted extensions count as built in, like those of `cortex`.
     let extensions = ["vector", "citext", "hstore"].map(|name| {
         let is_installed = is_installed(catalog, name);
         (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })

@@ -1,7 +1,8 @@
-//! Which system relations there are, with their columns: facts from PostgreSQL 15, in `facts/relations.tsv`.
+//! Loads the system relations and their columns from `facts/relations.tsv`, which follows
+//! PostgreSQL 15.
 //!
-//! Types that we do not have are replaced where the file was made: `pg_lsn` by text,
-//! `int2vector` and `oidvector` by arrays; domains of information_schema by their base types.
+//! The file replaces unsupported types: `pg_lsn` with text, `int2vector` and `oidvector` with
+//! arrays, and the domains of information_schema with their base types.
 
 use std::{collections::HashMap, sync::LazyLock};
 
@@ -13,7 +14,7 @@ pub struct RelationFacts {
     pub oid: Oid,
     pub schema: &'static str,
     pub name: &'static str,
-    /// `r` or `v`.
+    /// The value of `relkind`: `r` or `v`.
     pub kind: char,
     pub columns: Vec<ColumnFacts>,
     /// Column name → position.
@@ -71,7 +72,7 @@ fn parse_column(text: &'static str) -> Option<ColumnFacts> {
     Some(ColumnFacts { name, ty: TypeMod { ty, typmod }, not_null: fields.next()? == "n" })
 }
 
-/// Keys of catalogs beside `oid`, by which tools find single rows.
+/// Catalog keys other than `oid`, which tools use to look up single rows.
 const KEYS: [(&str, &[&str]); 6] = [
     ("pg_attrdef", &["adrelid", "adnum"]),
     ("pg_attribute", &["attrelid", "attnum"]),
@@ -88,7 +89,7 @@ impl RelationFacts {
         self.schema != "cortex"
     }
 
-    /// Columns that no two rows have the same values in, for each of the relation's keys.
+    /// Returns the columns of each unique key of the relation.
     pub fn keys(&self) -> Vec<Vec<&'static str>> {
         if self.schema != "pg_catalog" || self.kind != 'r' {
             return Vec::new();
@@ -104,7 +105,7 @@ impl RelationFacts {
 }
 
 impl ColumnFacts {
-    /// What a row holds that does not say: NULL, or the type's nothing where NULL is not allowed.
+    /// Returns the default for an omitted column: NULL, or the type's zero value if it is NOT NULL.
     pub fn unsaid(&self) -> Datum {
         if !self.not_null {
             return Datum::Null;

@@ -1,4 +1,4 @@
-//! Schemas, roles, the database, tablespaces.
+//! Builds the system relations for schemas, roles, databases and tablespaces.
 
 use cortex_functions::quoting::quote_identifier;
 use cortex_planner::catalog::{
@@ -45,7 +45,7 @@ fn pg_namespace(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
     Ok(())
 }
 
-/// What everybody may do with `public`, which is more than a schema allows by itself.
+/// Returns the ACL of schema `public`, which grants all roles more than the default does.
 fn open_to_all(source: &Source<'_>, owner: Oid) -> Datum {
     let owner = source.catalog.roles.get(&owner);
     let owner = owner.map_or_else(String::new, |role| quote_identifier(&role.name));
@@ -77,7 +77,7 @@ fn push_database(rows: &mut Rows, database: Oid, name: &str, owner: Oid, locale:
     ]);
 }
 
-/// Without a password the column is NULL, else masked where Postgres masks it.
+/// Returns NULL for a role without a password. Masks the password where PostgreSQL does.
 fn role_password(role: &Role, masked: bool) -> Datum {
     match &role.password {
         _ if masked => text("********"),

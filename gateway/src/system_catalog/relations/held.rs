@@ -1,7 +1,8 @@
-//! What tables hold on their shards, asked now.
+//! Fetches the current row counts and sizes of tables from their shards.
 //!
-//! Who does not answer in time is left out: a view never waits for a shard that is away, and never fails because of it. Rows are
-//! counted by the commits themselves (`shard-node/src/stats.rs`), so nothing is scanned, and nothing is estimated.
+//! Shards that do not answer in time are omitted, so an unreachable shard never blocks or fails a
+//! view. Commits maintain the counts (`shard-node/src/stats.rs`), so they are exact and need no
+//! scan.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,20 +16,20 @@ use futures::future::join_all;
 use super::rows::count;
 use crate::cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
 
-/// By table: its rows, then its indexes in their order.
+/// Statistics by table: first its rows, then its indexes in order.
 type Answer = BTreeMap<Oid, Vec<StorageStats>>;
 
-/// What each shard said; `None`: nothing.
+/// The statistics from each shard; `None` if the shard did not answer.
 pub struct Held(BTreeMap<ShardId, Option<Answer>>);
 
 impl Held {
-    /// Asks the shards that have the tables, all at once.
+    /// Queries all shards of the tables concurrently.
     pub async fn by(tables: &[&Arc<Table>], store: &CatalogStore) -> Held {
         let shards = tables.iter().flat_map(|table| table.descriptor.shards());
         Held::on(shards.collect(), tables, store).await
     }
 
-    /// Asks these shards for what they have of the tables.
+    /// Queries the given shards for their parts of the tables.
     pub async fn on(
         shards: BTreeSet<ShardId>,
         tables: &[&Arc<Table>],
@@ -53,8 +54,8 @@ impl Held {
         Some(StorageStats { rows: parts.first()?.rows, bytes })
     }
 
-    /// The same on all of its shards; rows of a reference table count once, its copies take their bytes. `None` while a shard does
-    /// not answer: a part is not the whole.
+    /// Returns a table's totals over all its shards. Rows of a reference table count once, but the
+    /// bytes of every copy count. Returns `None` if a shard did not answer.
     pub fn in_all(&self, table: &Table) -> Option<StorageStats> {
         let descriptor = &table.descriptor;
         let mut sum = StorageStats::default();
@@ -87,7 +88,7 @@ impl Held {
 
 async fn ask(id: ShardId, tables: &[&Arc<Table>], store: &CatalogStore) -> Option<Answer> {
     let client = store.shard(id).ok()?;
-    // Also when it has no tables: whether it answers is shown.
+    // Contact a shard without tables too, because views show whether it answers.
     client.status().await.ok()?;
     let here = tables.iter().filter(|table| table.descriptor.shards().contains(&id));
     let held = here.map(|table| {
@@ -102,7 +103,7 @@ async fn ask(id: ShardId, tables: &[&Arc<Table>], store: &CatalogStore) -> Optio
     join_all(held).await.into_iter().collect()
 }
 
-/// Rows and bytes; NULL for what is not known.
+/// Returns the row count and the bytes as datums, NULL if unknown.
 pub fn rows_and_bytes(held: Option<StorageStats>) -> (Datum, Datum) {
     held.map_or((Datum::Null, Datum::Null), |held| (count(held.rows), count(held.bytes)))
 }

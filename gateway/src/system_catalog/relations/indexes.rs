@@ -1,4 +1,4 @@
-//! pg_index, and the access methods and operator classes of indexes.
+//! Builds pg_index and the rows for index access methods and operator classes.
 
 use std::{collections::HashMap, sync::LazyLock};
 
@@ -31,11 +31,12 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 
 pub const BTREE: Oid = Oid(403);
 
-/// pgvector's objects have other OIDs in every database; ours are behind those of its types.
+/// OIDs of a vector access method. pgvector's OIDs differ in every database; CortexDB's follow the
+/// OIDs of the vector types.
 struct MethodOids {
     method: Oid,
     handler: u32,
-    /// They count on from here, by position in `VECTOR_CLASSES`.
+    /// OID of the first operator class. The others follow in the order of `VECTOR_CLASSES`.
     first_class: u32,
     first_family: u32,
 }
@@ -63,7 +64,7 @@ const fn oids_of(method: VectorMethod) -> &'static MethodOids {
     }
 }
 
-/// That of `pg_am`.
+/// Returns the `pg_am` OID of a vector access method.
 pub const fn method_oid(method: VectorMethod) -> Oid {
     oids_of(method).method
 }
@@ -133,7 +134,7 @@ pub fn vector_objects() -> impl Iterator<Item = (Oid, Oid)> {
     const FAMILY: Oid = Oid(2753);
     let classes =
         vector_classes().flat_map(|it| [(CLASS, Oid(it.class)), (FAMILY, Oid(it.family))]);
-    // Those for btree indexes are among the facts.
+    // The btree operator classes come from the facts files.
     let facts = [
         (CLASS, include_str!("facts/pg_opclass.tsv")),
         (FAMILY, include_str!("facts/pg_opfamily.tsv")),
@@ -261,14 +262,14 @@ struct IndexRow {
     oid: Oid,
     is_unique: bool,
     is_primary: bool,
-    /// No two rows are alike even for a moment.
+    /// True if uniqueness is checked immediately.
     is_immediate: bool,
 }
 
-/// What an index is over, as pg_index has it.
+/// The keys of an index, as pg_index shows them.
 #[derive(Default)]
 struct Keys {
-    /// Attribute numbers; 0 for an expression. Columns that it INCLUDEs have a number alone.
+    /// Attribute numbers; 0 for an expression. INCLUDE columns appear only in this list.
     columns: Vec<i16>,
     classes: Vec<u32>,
     options: Vec<i16>,

@@ -1,4 +1,4 @@
-//! information_schema, as far as there is something to say.
+//! Builds the information_schema views that can have rows.
 
 use std::sync::Arc;
 
@@ -132,13 +132,13 @@ struct ShownColumn<'a> {
     is_updatable: bool,
 }
 
-/// The collation of a column as the standard has it: the database's own is not shown.
+/// Returns a column's collation for information_schema, which omits the database default.
 fn shown_collation(ty: TypeMod, declared: Option<Collation>) -> Option<Collation> {
     let collation = Collated::of_column(ty.ty, declared).known();
     collation.filter(|it| *it != Collation::DEFAULT)
 }
 
-/// Where a collation is and how it is called; NULL without one.
+/// Returns the catalog, schema and name of a collation, or NULLs if there is none.
 fn collation_columns(rows: &Rows, collation: Option<Collation>) -> [(&'static str, Datum); 3] {
     let when_there = |value: Datum| if collation.is_some() { value } else { Datum::Null };
     [
@@ -261,7 +261,7 @@ fn sequences(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                 table.columns.get(column).is_some_and(|c| c.identity.is_some())
             })
         });
-        // The standard counts sequences of identity columns to the column.
+        // The SQL standard treats the sequence of an identity column as part of the column.
         if identity {
             continue;
         }
@@ -291,7 +291,7 @@ fn each_constraint(catalog: &Catalog, mut visit: impl FnMut(&Table, &Constraint<
     }
 }
 
-/// Postgres's name for the NOT NULL of a column, which the standard counts to the checks.
+/// Returns PostgreSQL's name for a NOT NULL constraint, which the standard lists as a check.
 fn not_null_name(table: &Table, position: usize) -> String {
     format!("{}_{}_{}_not_null", table.schema, table.descriptor.oid, position + 1)
 }
@@ -500,7 +500,7 @@ fn enabled_roles(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError>
     Ok(())
 }
 
-/// What the owner may do with each table. `role_table_grants` has the same columns.
+/// Lists the owner's privileges on each table. `role_table_grants` has the same columns.
 fn privileges(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     const ALL: &[&str] =
         &["INSERT", "SELECT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
@@ -522,7 +522,7 @@ fn privileges(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// The same for each column.
+/// Lists the owner's privileges on each column.
 fn column_privileges(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for (table, position) in live_columns(source.catalog) {
         let owner = maybe_text(source.catalog.roles.get(&table.owner).map(|role| &role.name));

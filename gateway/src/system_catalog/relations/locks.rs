@@ -1,5 +1,5 @@
-//! pg_locks: the table locks of this gateway; advisory locks and those of the catalog's objects
-//! over all gateways.
+//! Builds pg_locks: the table locks of this gateway, and the advisory and catalog object locks of
+//! all gateways.
 
 use cortex_planner::catalog::edit::DATABASE;
 use cortex_shard_api::{Datum, Oid, TxnId, ValueError, advisory::AdvisoryEntry, client::TableLock};
@@ -55,7 +55,7 @@ pub async fn pg_locks(session: &dyn SessionInfo, rows: &mut Rows) -> Result<(), 
             ("classid", Datum::Oid(class)),
             ("objid", Datum::Oid(object)),
             ("objsubid", Datum::Int2(form)),
-            // Sessions of two gateways may have one process number.
+            // Sessions on two gateways may have the same process ID.
             ("virtualtransaction", text(format!("{gateway}/{}", request.session))),
             ("pid", Datum::Int4(request.process_id)),
             ("mode", text(mode)),

@@ -1,7 +1,9 @@
-//! System relations: pg_catalog, information_schema and cortex, computed from one version of the catalog.
+//! Computes the system relations of pg_catalog, information_schema and cortex from one catalog
+//! version.
 //!
-//! `facts` says which there are and what columns they have; each has a function here that makes its rows, or none and is
-//! empty. Rows are made when a scan begins; those that depend on the catalog alone are kept with its version.
+//! `facts` lists the relations and their columns. A relation has a function that builds its rows,
+//! or is empty. Rows are built when a scan begins. Rows that depend only on the catalog are cached
+//! with its version.
 
 use std::{
     collections::HashMap,
@@ -26,91 +28,62 @@ use parking_lot::Mutex;
 use self::{facts::RelationFacts, rows::Rows, source::Fill};
 use super::{administration, session_info::SessionInfo};
 
-/// Which relations there are.
 pub mod facts;
 
-/// Making rows.
 mod rows;
 
-/// pg_class, pg_attribute and their like.
 mod classes;
 
-/// Row counts in pg_class.
 mod class_sizes;
 
-/// pg_stats.
 mod column_statistics;
 
-/// pg_index, access methods and operator classes.
 mod indexes;
 
-/// pg_type, pg_enum.
 mod user_types;
 
-/// pg_type: row types of tables and views.
 mod row_types;
 
-/// pg_constraint.
 mod constraints;
 
-/// pg_depend, pg_description.
 mod dependencies;
 
-/// Types, functions, operators and other objects that do not change.
 mod builtins;
 
-/// pg_extension, and what belongs to extensions.
 mod extensions;
 
-/// Schemas, roles, the database.
 mod globals;
 
-/// pg_tables, pg_views, pg_indexes, pg_rewrite, and statistics by table and index.
 pub(crate) mod views;
 
-/// pg_settings, pg_stat_activity.
 mod sessions;
 
-/// pg_locks.
 mod locks;
 
-/// information_schema.
 mod information_schema;
 
-/// What it says of types.
 mod standard_types;
 
-/// cortex: which shard holds what, as the catalog says.
 mod placement;
 
-/// What tables hold on their shards.
 mod held;
 
-/// cortex: members and what they hold.
 mod cluster;
 
-/// cortex.replicas, pg_stat_replication.
 pub(crate) mod replicas;
 
-/// cortex: keyspaces, collections and indexes with what they hold.
 mod collections;
 
-/// cortex: relations as DESCRIBE shows them.
 mod descriptions;
 
-/// pg_stat_progress_create_index.
 mod progress;
 
-/// cortex.column_copies.
 mod columns;
 
-/// cortex.ttl.
 mod ttl;
 
-/// The table of views that query the cluster.
 mod live;
 
-/// What they are made from.
 mod source;
 
 pub use self::{
@@ -118,16 +91,16 @@ pub use self::{
     source::Source,
 };
 
-/// How a relation's rows are made.
+/// The source of a relation's rows.
 #[derive(Clone, Copy)]
 enum Content {
-    /// From the catalog version alone: kept with it.
+    /// Built from the catalog version alone, and cached with it.
     Catalog(Fill),
-    /// From the session, or from what changes without a new version.
+    /// Built from the session, or from state that changes without a new catalog version.
     Session(Fill),
     /// Requested from the shards or the meta process.
     Live(&'static live::LiveView),
-    /// Nothing of the kind exists here.
+    /// CortexDB has no objects of this kind.
     Empty,
 }
 
@@ -173,12 +146,13 @@ pub struct SystemCatalog {
     made: Arc<MadeRows>,
 }
 
-/// Batches made of a catalog version, by relation.
+/// Cache of the batches built from one catalog version, by relation.
 #[derive(Debug, Default)]
 pub struct MadeRows(Mutex<HashMap<(&'static str, &'static str), RecordBatch>>);
 
 impl SystemCatalog {
-    /// `made` may be shared by everyone who has the same version (the same `Arc`).
+    /// Creates the view of one session. Sessions with the same catalog version (the same `Arc`) may
+    /// share `made`.
     pub fn new(
         catalog: Arc<Catalog>,
         session: Arc<dyn SessionInfo>,
@@ -216,12 +190,12 @@ impl SystemRelations for SystemCatalog {
     }
 }
 
-/// Made once for each relation: catalog queries name many.
+/// Returns a relation's Arrow schema. It is cached, because catalog queries name many relations.
 fn schema_of(facts: &RelationFacts) -> SchemaRef {
     static SCHEMAS: LazyLock<Mutex<HashMap<Oid, SchemaRef>>> = LazyLock::new(Mutex::default);
     let mut schemas = SCHEMAS.lock();
     let schema = schemas.entry(facts.oid).or_insert_with(|| {
-        // Outer joins and views make NULLs of anything, so no column promises not to be NULL.
+        // All columns are nullable, because outer joins and views can make any column NULL.
         let columns = facts.columns.iter();
         let fields = columns.map(|column| plan_field(column.name, column.ty, true));
         Arc::new(Schema::new(fields.collect::<Vec<_>>()))
@@ -277,7 +251,7 @@ impl TableProvider for SystemTable {
         TableType::Base
     }
 
-    /// `table_oid = ...` saves asking for all other tables; it is applied again above.
+    /// `table_oid = ...` avoids requests for other tables. The plan still applies the filter.
     fn supports_filters_pushdown(
         &self,
         filters: &[&Expr],

@@ -1,4 +1,4 @@
-//! cortex: which shard holds what.
+//! Builds the `cortex` views that show the placement of data on shards, and pg_sequences.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -12,12 +12,12 @@ use super::{
 };
 use crate::cluster::catalog::CatalogStore;
 
-/// A view does not wait longer for a shard than this.
+/// Maximum time that a view waits for a shard.
 const SHARD_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub const RELATIONS: &[(&str, Fill)] = &[("tables", tables), ("slots", slots)];
 
-/// Of cortex, too, but not of a version of the catalog.
+/// The `cortex` views here that do not depend on the catalog version alone.
 pub const LIVE_RELATIONS: &[(&str, Fill)] = &[("table_changes", table_changes)];
 
 fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
@@ -40,7 +40,7 @@ fn tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// What a table's placement is called, and its shard key.
+/// Returns the name of a table's placement, and its shard key.
 pub fn placement_of(table: &TableDescriptor) -> (&'static str, &[usize]) {
     match &table.placement {
         Placement::Home(_) => ("home", &[]),
@@ -64,7 +64,7 @@ fn chosen_by(table: &Table) -> &'static str {
     }
 }
 
-/// Runs of slots with one owner.
+/// Lists the runs of consecutive slots that one shard owns.
 fn slots(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for (group_oid, group) in &source.catalog.groups {
         let mut first = 0;
@@ -106,7 +106,7 @@ fn table_changes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError>
     Ok(())
 }
 
-/// pg_sequences, with what each has given last.
+/// Builds the rows of pg_sequences, with each sequence's last value.
 pub async fn sequences(
     catalog: &Catalog,
     store: &Arc<CatalogStore>,
@@ -114,7 +114,8 @@ pub async fn sequences(
 ) -> Result<(), ValueError> {
     let mut down = BTreeSet::new();
     for sequence in catalog.sequences.values() {
-        // Not known while its shard is down, which must not hide the sequence, nor hold up who looks: asked once a shard.
+        // The value is unknown while its shard is down. The sequence is still listed, and each
+        // shard is waited for only once.
         let state = match store.shard(sequence.home) {
             Ok(client) if !down.contains(&sequence.home) => {
                 let asked = client.sequence_get(&sequence.spec);

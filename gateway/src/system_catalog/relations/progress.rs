@@ -1,4 +1,4 @@
-//! pg_stat_progress_create_index: vector indexes that a shard has not made yet, asked now.
+//! Builds pg_stat_progress_create_index from the vector indexes that shards are still building.
 
 use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{Datum, ValueError};
@@ -9,7 +9,7 @@ use crate::{
     cluster::{catalog::vector_indexes::progress, clock::ANSWER_WAIT},
 };
 
-/// A row for each index that is not ready. Partitions are shards.
+/// Adds a row for each index that is not ready. The partition columns count shards.
 pub async fn create_index(
     catalog: &Catalog,
     session: &dyn SessionInfo,

@@ -1,6 +1,7 @@
-//! cortex.replicas and pg_stat_replication: who holds each shard, and how far the followers are.
+//! Builds cortex.replicas and pg_stat_replication: the replicas of each shard and their lag.
 //!
-//! Leaders are asked, now; of a shard whose leader does not answer, the members alone tell.
+//! Each scan queries the leaders. If a leader does not answer, its shard's rows use only the
+//! membership.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -24,7 +25,7 @@ use crate::{
     system_catalog::session_info::SessionInfo,
 };
 
-/// What each leader that answers says.
+/// The status of each leader that answered.
 type Leaders = BTreeMap<ShardId, ReplicaStatus>;
 
 pub(super) async fn leaders(store: &CatalogStore) -> Leaders {
@@ -36,7 +37,7 @@ pub(super) async fn leaders(store: &CatalogStore) -> Leaders {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// As PostgreSQL writes positions of its log.
+/// Formats an LSN as PostgreSQL does.
 pub(crate) fn lsn_text(lsn: Lsn) -> String {
     format!("{:X}/{:X}", lsn.0 >> 32, lsn.0 as u32)
 }
@@ -46,12 +47,12 @@ fn follower<'a>(leaders: &'a Leaders, replica: &Replica) -> Option<&'a FollowerS
     followers.iter().find(|follower| follower.node == replica.node)
 }
 
-/// What a follower has not applied of its leader's log.
+/// Returns the bytes of the leader's log that a follower has not applied.
 pub(super) fn lag_bytes(leader: &ReplicaStatus, follower: &FollowerStatus) -> u64 {
     leader.progress.applied.lsn.0.saturating_sub(follower.progress.applied.lsn.0)
 }
 
-/// cortex.replicas
+/// Builds the rows of cortex.replicas.
 pub async fn replicas(store: &CatalogStore, rows: &mut Rows) -> Result<(), ValueError> {
     let (members, leaders) = tokio::join!(members(store), leaders(store));
     for replica in &members.replicas {

@@ -1,4 +1,4 @@
-//! Rows of system relations, made column by column name.
+//! Builder for the rows of a system relation, with values given by column name.
 
 use std::net::IpAddr;
 
@@ -11,12 +11,12 @@ use cortex_shard_api::{
 
 use super::facts::RelationFacts;
 
-/// Rows of one relation so far, as columns.
+/// The rows added to one relation, stored as columns.
 pub struct Rows {
     facts: &'static RelationFacts,
-    /// Whose objects they are: a column of most relations in information_schema.
+    /// The current database's name, which most information_schema views have as a column.
     database: String,
-    /// The schema `public` of that database: built-in objects are said to be in that of the first one.
+    /// OID of this database's schema `public`. Built-in objects name that of the first database.
     public: Oid,
     columns: Vec<Vec<Datum>>,
     count: usize,
@@ -39,7 +39,7 @@ impl Rows {
         text(&self.database)
     }
 
-    /// Adds a row; columns that are not named get their type's nothing, NULL where that is allowed.
+    /// Adds a row. Omitted columns are NULL, or the type's zero value if they are NOT NULL.
     pub fn push<'a>(&mut self, values: impl IntoIterator<Item = (&'a str, Datum)>) {
         for (name, value) in values {
             let position = self.facts.position(name);
@@ -101,12 +101,12 @@ pub fn parse(ty: impl Into<TypeMod>, field: &str) -> Result<Datum, ValueError> {
         return Ok(Datum::Null);
     }
     let ty = match ty.ty {
-        // Facts hold numbers.
+        // The facts files hold numeric OIDs.
         ty if ty.is_oid_like() => SqlType::Oid,
         ty => ty,
     };
     if ty == SqlType::Array(&SqlType::Oid) && !field.starts_with('{') {
-        // An oidvector prints its elements with blanks between them.
+        // The elements of an oidvector are separated by spaces.
         let elements: Result<Vec<Datum>, ValueError> = field
             .split_whitespace()
             .map(|oid| value::text::parse(SqlType::Oid, oid, settings))
@@ -120,7 +120,7 @@ pub fn oid(oid: Oid) -> Datum {
     Datum::Oid(oid.0)
 }
 
-/// A number of things, as int8.
+/// Returns a count as an int8.
 pub fn count(n: u64) -> Datum {
     Datum::Int8(i64::try_from(n).unwrap_or(i64::MAX))
 }
@@ -129,12 +129,12 @@ pub fn text(text: impl AsRef<str>) -> Datum {
     Datum::Text(text.as_ref().into())
 }
 
-/// NULL for `None`.
+/// Returns a text value, or NULL for `None`.
 pub fn maybe_text(value: Option<impl AsRef<str>>) -> Datum {
     value.map_or(Datum::Null, text)
 }
 
-/// An inet.
+/// Returns an inet value.
 pub fn address(address: IpAddr) -> Datum {
     Inet::host(address).datum(SqlType::Inet)
 }

@@ -1,5 +1,5 @@
-//! pg_settings, pg_prepared_statements, pg_cursors, pg_stat_activity, pg_stat_database,
-//! pg_stat_bgwriter, pg_timezone_names: what changes without a new version of the catalog.
+//! Builds the views that change without a new catalog version: pg_settings, pg_prepared_statements,
+//! pg_cursors, pg_stat_activity, pg_stat_database, pg_stat_bgwriter and pg_timezone_names.
 
 use chrono::{DateTime, Offset};
 use chrono_tz::{OffsetComponents, TZ_VARIANTS};

@@ -1,4 +1,4 @@
-//! What the rows of system relations are made from.
+//! The inputs from which the rows of system relations are built.
 
 use cortex_planner::catalog::Catalog;
 use cortex_shard_api::ValueError;
@@ -6,11 +6,11 @@ use cortex_shard_api::ValueError;
 use super::rows::Rows;
 use crate::system_catalog::session_info::SessionInfo;
 
-/// What a function that makes rows may see.
+/// The inputs of a function that builds rows.
 pub struct Source<'a> {
     pub catalog: &'a Catalog,
     pub session: &'a dyn SessionInfo,
 }
 
-/// Makes the rows of a relation.
+/// A function that builds the rows of a relation.
 pub(super) type Fill = fn(&Source<'_>, &mut Rows) -> Result<(), ValueError>;

@@ -1,4 +1,4 @@
-//! What information_schema says of the types of columns, domains and elements of arrays.
+//! Describes the types of columns, domains and array elements for information_schema.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ const OCTETS_MAX: i32 = 1_073_741_824;
 /// Some columns of a row.
 type Fields = Vec<(&'static str, Datum)>;
 
-/// A type's name and limits.
+/// Returns the columns that hold a type's name and limits.
 pub fn described(catalog: &Catalog, rows: &Rows, ty: TypeMod) -> Fields {
     let limits = limits(ty).into_iter().map(|(name, limit)| (name, Datum::Int4(limit)));
     type_name(catalog, rows, ty.ty).into_iter().chain([data_type(ty.ty)]).chain(limits).collect()
@@ -83,7 +83,8 @@ fn limits(ty: TypeMod) -> Vec<(&'static str, i32)> {
         | SqlType::Timestamp
         | SqlType::Timestamptz
         | SqlType::Interval => {
-            // Intervals have their fields in the upper half; a full lower half is no precision.
+            // An interval's typmod has the fields in its upper half. All ones in the lower half
+            // mean no precision.
             vec![(DIGITS, (ty.typmod & 0xffff).min(6))]
         }
         _ => Vec::new(),
@@ -184,7 +185,7 @@ fn column_udt_usage(
     Ok(())
 }
 
-/// Of the arrays in tables and views.
+/// Lists the element types of the array columns of tables and views.
 fn element_types(&Source { catalog, .. }: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let mut push = |schema: Oid, relation: &str, position: usize, ty: TypeMod| {
         let Some(element) = ty.ty.element() else { return };

@@ -1,4 +1,4 @@
-//! cortex.ttl: tables whose rows expire, and how far their shards are with deleting them, asked now.
+//! Builds cortex.ttl: the tables with a TTL, and each shard's progress in deleting expired rows.
 
 use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{Datum, ValueError};
@@ -6,7 +6,7 @@ use cortex_shard_api::{Datum, ValueError};
 use super::rows::{Rows, count, oid, text};
 use crate::cluster::catalog::{CatalogStore, expiring};
 
-/// A row for each table and each shard that writes rows of it; NULL for what a shard does not say.
+/// Adds a row for each table and each shard that writes its rows. Unreported values are NULL.
 pub async fn ttl(
     catalog: &Catalog,
     store: &CatalogStore,

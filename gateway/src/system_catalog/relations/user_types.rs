@@ -1,4 +1,4 @@
-//! pg_type, pg_enum: types that are built in, and those that users made.
+//! Builds pg_type and pg_enum for built-in and user-defined types.
 
 use cortex_planner::catalog::{Catalog, TypeDefinition, UserType, deparse::default_text};
 use cortex_shard_api::{Datum, Oid, ValueError, value::enumerated::label};
@@ -42,7 +42,7 @@ fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// What a type and the type of its arrays differ in.
+/// The properties in which a type differs from its array type.
 struct Shape {
     oid: Oid,
     name: String,
@@ -114,10 +114,10 @@ fn pg_enum(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// Values have no OID; clients want one that stays the same.
+/// Computes a stable OID for an enum value. Values have no stored OID, but clients expect one.
 fn value_oid(ty: Oid, value: &str) -> u32 {
     let place = cortex_shard_api::value::enumerated::place(value);
     let hash = xxhash_rust::xxh3::xxh3_64_with_seed(place.as_bytes(), ty.0.into());
-    // Above all others that are given.
+    // The result is above all other assigned OIDs.
     (hash as u32) | 0xf000_0000
 }

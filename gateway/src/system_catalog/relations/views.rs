@@ -1,4 +1,4 @@
-//! pg_tables, pg_views, pg_indexes, pg_rewrite, and statistics by table and index.
+//! Builds pg_tables, pg_views, pg_indexes, pg_rewrite and the table and index statistics views.
 
 use std::sync::Arc;
 
@@ -155,7 +155,7 @@ fn pg_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// With the rows that shards have now; scans and writes are not counted.
+/// Builds pg_stat_user_tables with the current row counts. Scans and writes are not counted.
 pub async fn pg_stat_user_tables(source: &Source<'_>, rows: &mut Rows) {
     let tables: Vec<_> = source.catalog.tables.values().collect();
     let held = Held::by(&tables, source.session.store()).await;
@@ -181,7 +181,7 @@ fn pg_statio_user_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), Val
     Ok(())
 }
 
-/// Names only, too.
+/// Names only: nothing is counted.
 fn pg_stat_user_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for table in source.catalog.tables.values() {
         for (index, name) in table.relation_names().into_iter().skip(1) {
@@ -197,8 +197,8 @@ fn pg_stat_user_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), Valu
     Ok(())
 }
 
-/// The rule behind each view. It has the view's OID: those of two catalogs have nothing to do with
-/// each other.
+/// Lists the rule of each view. It reuses the view's OID, because the two catalogs have independent
+/// OIDs.
 fn pg_rewrite(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let views = source.catalog.views.keys().copied();
     let system = facts::listed().filter(|facts| facts.kind == 'v').map(|facts| facts.oid);

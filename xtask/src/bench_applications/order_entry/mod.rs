@@ -1,7 +1,7 @@
 //! An order entry application with the five transaction types and the mix of TPC-C.
 //!
 //! This is not the TPC-C benchmark: keys are uniform, clients do not pause, and a transaction stays
-//! in one warehouse. Lives here: the schema, the initial rows and the consistency check.
+//! in one warehouse. This file has the schema, the initial rows and the consistency check.
 
 mod transactions;
 
