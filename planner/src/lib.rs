@@ -1,14 +1,14 @@
-//! From an AST and the catalog to something that runs: names and types bound, routed, distributed.
+//! Turns an AST and the catalog into an executable plan: binds, routes and distributes it.
 //!
-//! No sockets, no disk. Modules in reading order.
+//! The crate uses no sockets and no disk. The modules are listed in reading order.
 
 /// The catalog as statements see it: an immutable, versioned snapshot.
 pub mod catalog;
 
-/// Names, types and parameters of statements; what we run ourselves (fast plans, DML).
+/// Binding of names, types and parameters; fast plans and DML.
 pub mod bind;
 
-/// Predicates and shard maps to the shards that can hold matching rows.
+/// Shard pruning from predicates and shard maps.
 pub mod route;
 
 /// Statistics of tables, and the selectivity of conditions.
@@ -19,10 +19,10 @@ pub mod rows;
 /// Rewrites of plans, in order.
 pub mod rules;
 
-/// Table providers and operators that reach over shards.
+/// Table providers and distributed operators.
 pub mod operators;
 
-/// CortexQL's statements, as SQL's.
+/// Lowering of CortexQL to SQL.
 pub mod cortexql;
 
 /// Plans as EXPLAIN shows them.

@@ -1,7 +1,7 @@
-//! Calls of functions, aggregates and window functions.
+//! Binds calls of functions, aggregates and window functions.
 //!
-//! Lives here: what a name followed by parentheses is, and the few names that are syntax rather than functions (COALESCE,
-//! NULLIF, GREATEST, CURRENT_DATE, GROUPING).
+//! Also binds the few names that are syntax rather than functions: COALESCE, NULLIF, GREATEST,
+//! CURRENT_DATE and GROUPING.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -192,7 +192,7 @@ impl Binder<'_> {
                 FunctionArg::Unnamed(FunctionArgExpr::Wildcard) => found.star = true,
                 FunctionArg::Unnamed(_) => {
                     return Err(PlanError::unsupported(
-                        "such arguments are not supported",
+                        "this form of function argument is not supported",
                         "Name the columns.",
                     )
                     .at(position));
@@ -206,7 +206,7 @@ impl Binder<'_> {
                 FunctionArg::Named { .. } | FunctionArg::ExprNamed { .. } => {
                     return Err(PlanError::new(
                         PlanErrorKind::Syntax,
-                        "the value of a named argument is an expression",
+                        "the value of a named argument must be an expression",
                     )
                     .at(position));
                 }
@@ -219,7 +219,7 @@ impl Binder<'_> {
                 other => {
                     return Err(PlanError::unsupported(
                         format!("{other} in a function call is not supported"),
-                        "PostgreSQL 15 does not have it either.",
+                        "Remove the clause. PostgreSQL 15 does not support it either.",
                     )
                     .at(position));
                 }
@@ -660,7 +660,7 @@ fn normal_form(function: &str, index: usize, arg: &Expr) -> Option<TypedExpr> {
 /// A function that changes the cluster, called inside another statement.
 pub(crate) fn stands_alone(name: &str) -> PlanError {
     PlanError::unsupported(
-        format!("function {name} can only be called by itself"),
+        format!("function {name} can only be called as its own statement"),
         format!(
             "Use SELECT {name}(...) without FROM, or SELECT ... FROM {name}(...) without other relations, with constants and \
              parameters as arguments."

@@ -1,9 +1,9 @@
-//! Which collation an expression has, and what that means for orders.
+//! Derives the collation of an expression and applies it to sorts and comparisons.
 //!
-//! As in PostgreSQL, a collation comes from COLLATE, or else from the columns that an expression is made of. Equality does not
-//! depend on it (`cortex_functions::collation`), and strings are kept, indexed and compared by code point. So an order by
-//! another collation is one of keys that are computed from the strings: whatever knows the order of a column does not
-//! mistake it for this one.
+//! As in PostgreSQL, a collation comes from COLLATE, or else from the expression's columns.
+//! Equality does not depend on it (`cortex_functions::collation`), and strings are stored, indexed
+//! and compared by code point. Ordering by another collation therefore uses keys computed from the
+//! strings. Code that knows a column's sort order cannot mistake it for the collated order.
 
 use std::sync::Arc;
 
@@ -26,26 +26,26 @@ use super::{
 };
 use crate::{PlanError, PlanErrorKind};
 
-/// The collation of an expression and how it came to it: a stronger one wins over a weaker one.
+/// The collation of an expression and its derivation. A stronger derivation overrides a weaker one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Collated {
     /// Not a string.
     #[default]
     Not,
-    /// A column of a query in which nothing says it.
+    /// A query column whose collation could not be determined.
     Missing,
-    /// Of a column, or the type's.
+    /// The collation of a column, or the type's default.
     Implicit(Collation),
-    /// Columns with these two met, and nothing says which one counts.
+    /// Two implicit collations conflict, and no COLLATE clause resolves the conflict.
     Unclear(Collation, Collation),
-    /// COLLATE says it.
+    /// Set by a COLLATE clause.
     Explicit(Collation),
-    /// COLLATE says both: an error, whether it matters or not.
+    /// Two COLLATE clauses conflict. This is an error even if no collation is needed.
     Contradictory(Collation, Collation),
 }
 
 impl Collated {
-    /// What a value of a type has by itself.
+    /// Returns the default collation of a type.
     pub fn of_type(ty: SqlType) -> Collated {
         match ty.element().unwrap_or(ty) {
             SqlType::Text
@@ -58,12 +58,12 @@ impl Collated {
         }
     }
 
-    /// A column that was declared with a collation, or without.
+    /// Returns the collation of a column, declared with or without COLLATE.
     pub fn of_column(ty: SqlType, declared: Option<Collation>) -> Collated {
         declared.map_or_else(|| Collated::of_type(ty), Collated::Implicit)
     }
 
-    /// What a function gets of two arguments.
+    /// Combines the collations of two function arguments.
     pub fn and(self, other: Collated) -> Collated {
         use Collated::{Contradictory, Explicit, Implicit, Missing, Not, Unclear};
         match (self, other) {
@@ -82,7 +82,7 @@ impl Collated {
         }
     }
 
-    /// As the column of a subquery or a view has it: COLLATE inside counts no more than a column's.
+    /// Returns the collation as a column of a subquery or view, where COLLATE becomes implicit.
     pub fn as_column(self) -> Collated {
         match self {
             Collated::Explicit(collation) => Collated::Implicit(collation),
@@ -91,7 +91,7 @@ impl Collated {
         }
     }
 
-    /// The one collation that it is.
+    /// Returns the collation if it is unambiguous.
     pub fn known(self) -> Option<Collation> {
         match self {
             Collated::Implicit(collation) | Collated::Explicit(collation) => Some(collation),
@@ -102,7 +102,8 @@ impl Collated {
         }
     }
 
-    /// What a column that is made of the expression is declared with, unless it is what its type has anyway.
+    /// Returns the collation to declare for a column created from the expression, unless it is the
+    /// type's default.
     pub fn declared(self, ty: SqlType) -> Option<Collation> {
         self.known().filter(|collation| Collated::of_type(ty) != Collated::Implicit(*collation))
     }
@@ -215,7 +216,7 @@ fn purpose(function: &str) -> Option<&'static str> {
 }
 
 impl TypedExpr {
-    /// The same value with another collation.
+    /// Returns this expression with another collation.
     pub fn with_collation(mut self, collated: Collated) -> TypedExpr {
         self.collated = collated;
         self

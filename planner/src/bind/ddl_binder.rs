@@ -25,7 +25,7 @@ use crate::{
     cortexql::{Context, in_from::expand},
 };
 
-/// Binds what schema changes contain.
+/// Binds the expressions and queries inside schema changes.
 #[derive(Debug)]
 pub struct StatementBinder<'a> {
     pub settings: &'a ValueSettings,
@@ -182,7 +182,7 @@ fn scalar(binder: &Binder<'_>, expr: TypedExpr, clause: &str) -> Result<ScalarEx
             format!("cannot use subquery in {clause}"),
         )
         .with_hint(format!(
-            "Expressions over the row nest at most {DEPTH_MAX} deep and have no queries."
+            "Use no subqueries, and nest expressions at most {DEPTH_MAX} levels deep."
         ))
     })?;
     resolve_relations(binder.namespace, &mut expr);

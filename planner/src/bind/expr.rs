@@ -1,7 +1,8 @@
-//! Expressions: from AST to typed.
+//! Binds expressions: turns the AST into typed expressions.
 //!
-//! Lives here: one `match` over the AST's forms and those that need a few lines only. Operators are in `operators`, calls in
-//! `calls`, subqueries in `lower::subquery`. Flat AND and OR chains are walked, not nested: 20,000 terms are one node.
+//! Contains the `match` over all AST forms, and the forms that need only a few lines. Operators are
+//! in `operators`, calls in `calls` and subqueries in `query::subquery`. AND and OR chains are
+//! flattened: 20,000 terms become one node.
 
 use cortex_functions::registry::{self, CastContext};
 use cortex_shard_api::{
@@ -42,7 +43,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds an expression whose type is what it is; untyped literals become text.
+    /// Binds an expression whose context requires no type. Untyped literals become text.
     pub fn bind_typed(
         &mut self,
         expr: &Expr,
@@ -70,7 +71,8 @@ impl Binder<'_> {
         self.condition(bound, name)
     }
 
-    /// Binds the value of a column: DEFAULT, SET, VALUES of an INSERT. Cast as assignments are; 42804 where there is no such cast.
+    /// Binds a column value (DEFAULT, SET, or VALUES of an INSERT) with an assignment cast. Fails
+    /// with 42804 if there is no such cast.
     pub fn bind_assignment(
         &mut self,
         expr: &Expr,
@@ -685,7 +687,7 @@ impl Binder<'_> {
                 Ok(ArraySubscript::Slice(bound(lower_bound)?, bound(upper_bound)?))
             }
             Subscript::Slice { .. } => {
-                Err(PlanError::new(PlanErrorKind::Syntax, "array slices have no stride"))
+                Err(PlanError::new(PlanErrorKind::Syntax, "array slices cannot have a stride"))
             }
             Subscript::Index { index } => whole(index).map(ArraySubscript::Index),
         }

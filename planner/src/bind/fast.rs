@@ -1,7 +1,8 @@
-//! SELECT by primary key, recognized: the form that never sees DataFusion.
+//! Recognizes SELECT by primary key, which runs on the fast path without DataFusion.
 //!
-//! A statement qualifies when it reads one table, its WHERE fixes the whole primary key, and everything else is a scalar
-//! expression over the row; also one that only asks whether there is such a row. Whatever does not fit is left to the analytic path, which also reports all errors.
+//! A statement qualifies if it reads one table, its WHERE fixes the whole primary key, and
+//! everything else is a scalar expression over the row. An EXISTS test for such a row also
+//! qualifies. Other statements fall back to the analytic path, which also reports all errors.
 
 use std::sync::Arc;
 
@@ -27,29 +28,29 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct FastSelect {
     pub table: Arc<Table>,
-    /// Primary key values in key order, over no row.
+    /// Primary key values in key order. They reference no columns.
     pub key: Vec<ScalarExpr>,
-    /// What is left of WHERE, over the row.
+    /// The remaining WHERE terms, over the row.
     pub predicate: Option<ScalarExpr>,
     pub projection: Vec<ScalarExpr>,
     /// Positions of the projected columns when the projection is nothing but columns.
     pub plain_columns: Option<Vec<usize>>,
     pub columns: Arc<[OutputColumn]>,
-    /// `SELECT EXISTS (...)`: the answer is one row that says whether there is one.
+    /// True for `SELECT EXISTS (...)`, which returns one boolean row.
     pub asks_existence: bool,
 }
 
-/// SELECT without FROM: one row of values. Drivers and pools ask `SELECT 1` to see whether anybody answers.
+/// SELECT without FROM: one row of values. Drivers and pools send `SELECT 1` as a health check.
 #[derive(Clone, Debug)]
 pub struct FastRow {
-    /// Over no row, without volatile functions.
+    /// Expressions without column references or volatile functions.
     pub projection: Vec<ScalarExpr>,
     pub columns: Arc<[OutputColumn]>,
 }
 
 impl Binder<'_> {
-    /// The fast form of a query without FROM, or `None`. Parameter types found on the way are kept only on
-    /// success.
+    /// Returns the fast plan of a query without FROM, if any. Keeps inferred parameter types only
+    /// on success.
     pub fn bind_fast_row(&mut self, query: &Query) -> Option<FastRow> {
         let select = plain_select(query)?;
         let is_bare = select.from.is_empty() && select.selection.is_none();
@@ -79,7 +80,7 @@ impl Binder<'_> {
         has_row.then(|| FastRow { projection, columns: columns.into() })
     }
 
-    /// The fast form of a query, or `None`. Parameter types found on the way are kept only on success.
+    /// Returns the fast plan of a query, if any. Keeps inferred parameter types only on success.
     pub fn bind_fast_select(&mut self, query: &Query) -> Option<FastSelect> {
         let select = plain_select(query)?;
         // ORMs send `LIMIT 1` with what can only be one row.

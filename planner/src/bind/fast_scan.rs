@@ -1,8 +1,11 @@
-//! SELECT of rows in the order of their keys, recognized: the form that never sees DataFusion.
+//! Recognizes SELECT in row key order, which runs without DataFusion.
 //!
-//! `SELECT scalars FROM t [WHERE filter] ORDER BY key [LIMIT k] [OFFSET o]`, where `key` is how the row keys begin: the primary key
-//! or its first columns, all ascending or all descending. Whatever does not fit is left to the analytic path, which also reports all
-//! errors. The gateway runs these statements by `crate::rows`; this module stays for callers of earlier releases.
+//! The form is `SELECT scalars FROM t [WHERE filter] ORDER BY key [LIMIT k] [OFFSET o]`. `key` is
+//! the primary key or a prefix of it with which the row keys begin, all ascending or all
+//! descending. Other statements fall back to the analytic path, which also reports all errors.
+//!
+//! The gateway runs these statements with `crate::rows`. This module remains for callers of earlier
+//! releases.
 
 use std::sync::Arc;
 
@@ -25,7 +28,7 @@ pub struct FastScan {
     /// Over the row, without volatile functions.
     pub predicate: Option<ScalarExpr>,
     pub descending: bool,
-    /// Over no row; int8, NULL for none.
+    /// An int8 expression without column references. NULL means no limit.
     pub limit: Option<ScalarExpr>,
     pub offset: Option<ScalarExpr>,
     /// Over the row.
@@ -34,7 +37,7 @@ pub struct FastScan {
 }
 
 impl Binder<'_> {
-    /// The fast form of a query, or `None`. Parameter types found on the way are kept only on success.
+    /// Returns the fast plan of a query, if any. Keeps inferred parameter types only on success.
     pub fn bind_fast_scan(&mut self, query: &Query) -> Option<FastScan> {
         query.order_by.as_ref()?;
         let parameters = self.parameters.clone();

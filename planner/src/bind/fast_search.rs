@@ -1,8 +1,8 @@
-//! SELECT of the nearest rows, recognized: the form that never sees DataFusion.
+//! Recognizes nearest-neighbor SELECTs, which run on the fast path without DataFusion.
 //!
-//! `SELECT scalars FROM t [WHERE filter] ORDER BY e <=> q [, more keys] LIMIT k [OFFSET o]`, where an index gives the order
-//! (`bind::search`). Whatever does not fit is left to the analytic path, which also reports all errors. Not here: how the rows are
-//! found (`operators::nearest`).
+//! The form is `SELECT scalars FROM t [WHERE filter] ORDER BY e <=> q [, more keys] LIMIT k [OFFSET
+//! o]`, where an index provides the order (`bind::search`). Other statements fall back to the
+//! analytic path, which also reports all errors. `operators::nearest` runs the search.
 
 use std::sync::Arc;
 
@@ -25,29 +25,30 @@ pub struct FastSearch {
     pub table: Arc<Table>,
     /// Position in the table's indexes.
     pub index: usize,
-    /// What is searched near, over no row.
+    /// The query vector. It references no columns.
     pub vector: ScalarExpr,
     /// Over the table's row and `parameters`.
     pub filter: Option<ScalarExpr>,
-    /// Over no row.
+    /// Expressions without column references.
     pub parameters: Vec<ScalarExpr>,
-    /// Over `parameters`.
+    /// The maximum distance, over `parameters`.
     pub distance_max: Option<ScalarExpr>,
-    /// What rows found must satisfy, over the distance and `parameters`.
+    /// The condition on result rows, over the distance and `parameters`.
     pub radius: Option<ScalarExpr>,
-    /// Rows without a vector may follow behind those of the index.
+    /// True if rows without a vector may follow the rows from the index.
     pub may_lack_vector: bool,
-    /// Over no row; int8.
+    /// An int8 expression without column references.
     pub limit: ScalarExpr,
     pub offset: Option<ScalarExpr>,
-    /// Columns that are read of each row found. What follows is over the distance and, behind it, their values.
+    /// The columns read from each result row. The expressions below are evaluated over the distance
+    /// followed by these values.
     pub read: Vec<usize>,
     pub further_keys: Vec<FurtherKey>,
     pub projection: Vec<ScalarExpr>,
     pub columns: Arc<[OutputColumn]>,
 }
 
-/// A key of ORDER BY behind the distance.
+/// An ORDER BY key after the distance.
 #[derive(Clone, Debug)]
 pub struct FurtherKey {
     pub expr: ScalarExpr,
@@ -57,7 +58,7 @@ pub struct FurtherKey {
 }
 
 impl Binder<'_> {
-    /// The fast form of a query, or `None`. Parameter types found on the way are kept only on success.
+    /// Returns the fast plan of a query, if any. Keeps inferred parameter types only on success.
     pub fn bind_fast_search(&mut self, query: &Query) -> Option<FastSearch> {
         if query.order_by.is_none() || query.limit_clause.is_none() {
             return None;

@@ -1,10 +1,11 @@
-//! Names, types and parameters of statements; what we run ourselves (fast plans, DML).
+//! Resolves the names, types and parameters of a statement's AST.
 //!
-//! Lives here: from AST to typed statements. SELECT continues in `lower`; INSERT, UPDATE and DELETE become `BoundWrite`;
-//! the simplest forms become a `FastPlan` that never sees DataFusion.
+//! SELECT continues in `query`. INSERT, UPDATE and DELETE become a `BoundWrite`. The simplest forms
+//! become fast plans, which run without DataFusion.
 //!
-//! Entry points for everyone: `Binder::new`, `Scope::of_table`, `Binder::bind_expr`, `Binder::bind_predicate`,
-//! `Binder::bind_assignment`, `TypedExpr::to_scalar`, `Binder::bind_query`, `Binder::bind_target_query`.
+//! The entry points are `Binder::new`, `Scope::of_table`, `Binder::bind_expr`,
+//! `Binder::bind_predicate`, `Binder::bind_assignment`, `TypedExpr::to_scalar`,
+//! `Binder::bind_query` and `Binder::bind_target_query`.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -18,7 +19,7 @@ use crate::{PlanError, PlanErrorKind, catalog::Namespace, query::from::mentioned
 /// Typed expressions.
 pub mod typed;
 
-/// Which names an expression may use, and what they mean.
+/// Scopes and name resolution.
 pub mod names;
 
 /// Types by name, literals, coercions.
@@ -30,7 +31,7 @@ pub mod parameters;
 /// Expressions: from AST to typed.
 pub mod expr;
 
-/// Which collation an expression has, and what orders compare.
+/// Collation derivation and sort keys.
 pub mod collation;
 
 /// Operators, comparisons, LIKE, IN, BETWEEN.
@@ -96,7 +97,7 @@ pub mod fast;
 /// SELECT in the order of row keys.
 pub mod fast_scan;
 
-/// What a vector index can answer.
+/// Recognition of vector index searches.
 pub mod search;
 
 /// SELECT of the nearest rows.
@@ -120,7 +121,7 @@ pub(crate) mod resolution;
 /// Stored SQL that keeps its meaning.
 pub(crate) mod spelled_out;
 
-/// One column of a statement's answer.
+/// One column of a statement's result.
 #[derive(Clone, Debug)]
 pub struct OutputColumn {
     pub name: String,
@@ -129,12 +130,12 @@ pub struct OutputColumn {
     pub source: (u32, i16),
 }
 
-/// What binding a statement needs and collects.
+/// The context and collected state for binding one statement.
 #[derive(Debug)]
 pub struct Binder<'a> {
     pub namespace: &'a Namespace,
     pub settings: &'a ValueSettings,
-    /// Types of `$1`...: given by the client, or found from context while binding. `None`: not known yet.
+    /// Parameter types, declared by the client or inferred while binding. `None` if not known yet.
     pub parameters: Vec<Option<SqlType>>,
     /// The statement's text, for positions in errors.
     pub sql: Arc<str>,
@@ -172,9 +173,10 @@ pub struct Binder<'a> {
     /// True if the statement is the stored query of a view, which an earlier release may have
     /// accepted under other rules.
     pub is_stored_query: bool,
-    /// Whether rows are searched by vector indexes. Without, ORDER BY distance LIMIT k sorts all that match.
+    /// True if vector indexes may be used. Otherwise ORDER BY distance LIMIT k sorts all matching
+    /// rows.
     pub uses_vector_indexes: bool,
-    /// Whether views may be read, but for those of the system.
+    /// True if non-system views may be read.
     pub allows_views: bool,
     /// True if queries also get a `Shape`, from which the row executor's plan is compiled.
     pub records_shapes: bool,

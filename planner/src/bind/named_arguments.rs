@@ -1,6 +1,7 @@
-//! `make_interval(days => 3)`: arguments by name, put in their places.
+//! Maps named arguments to their positions: `make_interval(days => 3)`.
 //!
-//! Built-in functions alone have names here; `gateway::exec::administration` has those of its own functions.
+//! Covers only built-in functions. `gateway::exec::administration` has the argument names of its
+//! own functions.
 
 use std::{borrow::Cow, sync::LazyLock};
 
@@ -11,7 +12,7 @@ use crate::{PlanError, PlanErrorKind};
 /// What stands for an argument that is not given, though one behind it is.
 #[derive(Clone, Copy)]
 enum Missing {
-    /// It must be given.
+    /// The argument is required.
     Never,
     Zero,
     True,

@@ -1,7 +1,7 @@
-//! Which names an expression may use, and what they mean.
+//! Resolves column references.
 //!
-//! Lives here: scopes (the relations of a FROM clause and what is visible of them) and the lookup of column references through
-//! the queries around. Not here: how FROM makes a scope (`lower::from`).
+//! A scope holds the relations of a FROM clause and their visible columns. Lookup continues through
+//! the enclosing queries. `query::from` builds the scopes.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{PlanError, PlanErrorKind, catalog::Table};
 
-/// Where an expression stands: what is allowed in it, and what its errors call it.
+/// The clause that contains an expression. It determines what is allowed and is named in errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clause {
     Select,
@@ -96,7 +96,7 @@ impl Clause {
     }
 }
 
-/// A column as it is seen by name. Usually a column reference; COALESCE for merged columns of a full join.
+/// A column visible by name: a column reference, or COALESCE for a merged column of a full join.
 #[derive(Clone, Debug)]
 pub struct ScopeColumn {
     pub name: String,
@@ -109,16 +109,16 @@ pub struct ScopeRelation {
     pub name: String,
     /// Schema, unless the relation has an alias.
     pub schema: Option<String>,
-    /// Table name behind an alias, for hints.
+    /// The table name that an alias hides, for hints.
     pub table_name: Option<String>,
     pub oid: Option<Oid>,
     pub columns: Vec<ScopeColumn>,
     /// The hidden identity columns `cortex_key` and `cortex_version`, where the scan has them.
     pub identity: Option<(Column, Column)>,
     pub table: Option<Arc<Table>>,
-    /// In sight but not to be used: the left side of RIGHT and FULL JOIN for LATERAL.
+    /// True if visible but not referenceable: the left side of a RIGHT or FULL JOIN, for LATERAL.
     pub blocked: bool,
-    /// A function in FROM that returns one column: its name is the value.
+    /// True for a single-column function in FROM, whose name denotes the value.
     pub scalar: bool,
     /// Where its rows are those of one table that has vector indexes.
     pub(crate) rows: Option<Arc<TableRows>>,
@@ -143,7 +143,7 @@ pub struct Scope {
 #[derive(Clone, Debug)]
 pub(crate) struct Joined {
     pub kind: JoinType,
-    /// Instances of the relations.
+    /// Instance IDs of the relations.
     pub left: Vec<usize>,
     pub right: Vec<usize>,
     /// The terms of its condition.
@@ -161,18 +161,19 @@ impl ScopeRelation {
 }
 
 impl Scope {
-    /// No relations: DEFAULT, VALUES, LIMIT.
+    /// Returns a scope without relations, for DEFAULT, VALUES and LIMIT.
     pub fn empty() -> Scope {
         Scope::default()
     }
 
-    /// One table's row, for expressions over it: CHECK, UPDATE by key, RETURNING.
+    /// Returns the scope of one table's row, for CHECK, UPDATE by key and RETURNING.
     pub fn of_table(table: &Arc<Table>, alias: Option<&str>) -> Scope {
         let relation = table_relation(table, alias, 0, 0, None);
         Scope { visible: relation.columns.clone(), relations: vec![relation], ..Scope::default() }
     }
 
-    /// ON CONFLICT DO UPDATE: the existing row, and behind it the excluded one, named `excluded`.
+    /// Returns the scope of ON CONFLICT DO UPDATE: the existing row, followed by the `excluded`
+    /// row.
     pub fn with_excluded(table: &Arc<Table>, alias: Option<&str>) -> Scope {
         let mut scope = Scope::of_table(table, alias);
         let offset = table.descriptor.columns.len();

@@ -1,4 +1,4 @@
-//! `$1` and its type: what the client said, or what the first use wants.
+//! Determines parameter types: declared by the client, or inferred from the first use.
 
 use cortex_shard_api::{Datum, SqlType, value::arrow::array_from_datums};
 use datafusion::common::ScalarValue;
@@ -40,7 +40,7 @@ impl Binder<'_> {
         *self.parameters[index].get_or_insert(ty)
     }
 
-    /// Every parameter's type; those nobody used are text.
+    /// Returns the type of each parameter. Unused parameters are text.
     pub fn parameter_types(&self) -> Vec<SqlType> {
         self.parameters.iter().map(|ty| ty.unwrap_or(SqlType::Text)).collect()
     }

@@ -1,6 +1,6 @@
-//! Characters of the statement that an error points to.
+//! Computes the error position within a statement.
 //!
-//! The parser knows lines and columns; Postgres's protocol wants characters from 1.
+//! The parser reports lines and columns. PostgreSQL's protocol requires a 1-based character offset.
 
 use sqlparser::{
     ast::{Expr, Query, Spanned},

@@ -1,7 +1,7 @@
-//! Arguments that stand more than once in what their construct becomes.
+//! Evaluates a volatile argument once when its construct expands to several uses of it.
 //!
-//! `nullif(a, b)` is `CASE WHEN a = b THEN NULL ELSE a END`. That is the same only while `a` has
-//! the same value twice: a volatile argument is computed once before, and named after that.
+//! `nullif(a, b)` becomes `CASE WHEN a = b THEN NULL ELSE a END`. That is correct only if `a` has
+//! the same value both times, so a volatile argument is computed first and then referenced by name.
 
 use super::{
     typed::{Kind, TypedExpr},
@@ -13,7 +13,7 @@ use super::{
 pub(super) struct Repeated(Vec<TypedExpr>);
 
 impl Repeated {
-    /// The argument in a form that may stand in several places.
+    /// Returns the argument in a form that may be used several times.
     pub fn argument(&mut self, arg: TypedExpr) -> TypedExpr {
         // Rows are taken apart, their columns are asked one by one.
         if is_stable(&arg) || matches!(arg.kind, Kind::Row(_)) {
@@ -25,7 +25,7 @@ impl Repeated {
         named
     }
 
-    /// The construct that those arguments went into.
+    /// Wraps the construct so that its volatile arguments are computed first.
     pub fn around(self, construct: TypedExpr) -> TypedExpr {
         self.0.into_iter().enumerate().rev().fold(construct, |body, (name, value)| {
             let (ty, position) = (body.ty, body.position);

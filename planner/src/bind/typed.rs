@@ -1,8 +1,7 @@
-//! Typed expressions: what the expression binder makes of an AST.
+//! Typed expression trees, their comparison and their conversion to `ScalarExpr`.
 //!
-//! Lives here: the tree, its comparison and its reduction to a `ScalarExpr`. Every node has its Postgres type; casts and
-//! overloads are explicit. Not here: how it is made (`bind::expr` and its neighbours), what DataFusion sees of it
-//! (`lower::expr`).
+//! Every node has a PostgreSQL type; casts and overloads are explicit. `bind::expr` and its sibling
+//! modules build the tree, and `query::expr` converts it for DataFusion.
 
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ use super::{
 };
 use crate::catalog::Table;
 
-/// An expression with its type and where it stands in the statement (characters from 1).
+/// An expression with its type and its 1-based character position in the statement.
 #[derive(Clone, Debug)]
 pub struct TypedExpr {
     pub kind: Kind,
@@ -35,7 +34,7 @@ pub struct TypedExpr {
 /// A column of one relation of one FROM clause.
 #[derive(Debug)]
 pub struct ColumnRef {
-    /// Tells relations of a statement apart, also those of the same table.
+    /// Identifies the relation within the statement, even if a table appears twice.
     pub instance: usize,
     /// Position in the row: attribute position in a table, index in any other relation. In the scope of ON CONFLICT the
     /// excluded row follows the existing one.
@@ -64,7 +63,7 @@ impl ColumnRef {
     }
 }
 
-/// What an expression is. Arguments already have the types that the call, cast or construct wants.
+/// The kind of an expression. Arguments already have the types that the node requires.
 #[derive(Clone, Debug)]
 pub enum Kind {
     /// With type `Unknown` (text or NULL) until something gives it a type.
@@ -118,13 +117,13 @@ pub enum Kind {
     /// `GROUPING(...)`
     Grouping(Vec<TypedExpr>),
     Subquery(Box<SubqueryExpr>),
-    /// `body`, in which `Again(name)` is the one value of `value`.
+    /// Evaluates `value` once, then `body`, in which `Again(name)` refers to that value.
     Once {
         name: usize,
         value: Box<TypedExpr>,
         body: Box<TypedExpr>,
     },
-    /// The value of that name that is nearest around.
+    /// The value of the innermost enclosing `Once` with this name.
     Again(usize),
     /// `(a, b)`, which compares field by field (`records`).
     Row(Vec<TypedExpr>),
@@ -192,18 +191,18 @@ pub enum FrameBound {
 pub struct SubqueryExpr {
     pub kind: SubqueryKind,
     pub plan: Arc<LogicalPlan>,
-    /// Columns of the query around it that it uses.
+    /// The columns of the enclosing query that the subquery uses.
     pub outer: Vec<OuterColumn>,
     pub shape: Option<Arc<crate::rows::Shape>>,
 }
 
-/// A column of the query around a subquery, as the subquery uses it first.
+/// A column of the enclosing query, at its first use in a subquery.
 #[derive(Clone, Debug)]
 pub struct OuterColumn {
     pub column: Arc<ColumnRef>,
     pub ty: TypeMod,
     pub position: Option<usize>,
-    /// The aggregate that the query around computes into the column, if it is not a stored column.
+    /// The aggregate of the enclosing query that computes the column, if it is not a stored column.
     pub aggregate: Option<Arc<TypedExpr>>,
 }
 
@@ -220,7 +219,7 @@ pub enum SubqueryKind {
         all: bool,
     },
     Array,
-    /// A column of the subquery's only row. Others of the same row have the same plan.
+    /// A column of the subquery's only row. The other columns of that row share the plan.
     Field(usize),
 }
 
@@ -249,7 +248,7 @@ impl TypedExpr {
         self
     }
 
-    /// The conjunction; a single term is itself.
+    /// Returns the conjunction. A single term is returned unchanged.
     pub fn and(mut terms: Vec<TypedExpr>) -> TypedExpr {
         match terms.pop() {
             Some(only) if terms.is_empty() => only,
@@ -261,7 +260,7 @@ impl TypedExpr {
         }
     }
 
-    /// The disjunction; a single term is itself.
+    /// Returns the disjunction. A single term is returned unchanged.
     pub fn or(mut terms: Vec<TypedExpr>) -> TypedExpr {
         match terms.pop() {
             Some(only) if terms.is_empty() => only,
@@ -394,7 +393,7 @@ impl TypedExpr {
         self.any(&mut |expr| matches!(expr.kind, Kind::Subquery(_)))
     }
 
-    /// Whether it yields rows rather than a value.
+    /// True if the expression returns a set.
     pub fn has_set(&self) -> bool {
         self.any(&mut |expr| matches!(&expr.kind, Kind::Call { call, .. } if call.returns_set))
     }
@@ -404,14 +403,15 @@ impl TypedExpr {
         self.any(&mut |expr| matches!(expr.kind, Kind::Column { level: 0, .. } | Kind::Plan(_)))
     }
 
-    /// Whether both compute the same, wherever they stand: their collations may differ. Of subqueries only copies
-    /// of one are the same.
+    /// True if both compute the same value, ignoring source positions and collations. Subqueries
+    /// are equal only if they are copies of one subquery.
     pub fn same(&self, other: &TypedExpr) -> bool {
         self.ty == other.ty && same_kind(&self.kind, &other.kind)
     }
 
-    /// `to_scalar` where there is no other way, as in CHECK and RETURNING: with `= ANY` too.
-    /// A WHERE that has it is better off as a query, which finds rows by the elements.
+    /// Like `to_scalar`, but also accepts `= ANY`. Used where no query can run instead, as in CHECK
+    /// and RETURNING. A WHERE with `= ANY` runs better as a query, which looks rows up by the
+    /// elements.
     pub fn to_row_scalar(&self) -> Option<ScalarExpr> {
         fn as_calls(expr: &mut TypedExpr) {
             expr.children_mut().into_iter().for_each(as_calls);
@@ -425,7 +425,7 @@ impl TypedExpr {
         expr.to_scalar()
     }
 
-    /// The expression for evaluation over one row, if it is one: without subqueries, aggregates and
+    /// Returns the expression for evaluation over one row, unless it has subqueries, aggregates or
     /// windows.
     pub fn to_scalar(&self) -> Option<ScalarExpr> {
         let all =

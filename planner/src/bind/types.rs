@@ -1,7 +1,6 @@
-//! Types by name, literals, coercions.
+//! Resolves type names, types literals and applies casts in PostgreSQL's coercion contexts.
 //!
-//! Lives here: what a type written in a statement is, what type a literal has, and how an expression becomes another type
-//! in the contexts that Postgres knows. Not here: which casts exist (`functions::registry`).
+//! `functions::registry` defines which casts exist.
 
 use cortex_functions::{
     registry::{self, CastContext},
@@ -88,7 +87,7 @@ pub fn data_type(ty: &DataType) -> Result<TypeMod, PlanError> {
                 Some(typmod) => Ok(TypeMod { ty: SqlType::Interval, typmod }),
                 None => Err(PlanError::new(
                     PlanErrorKind::Syntax,
-                    "only seconds of an interval have a precision",
+                    "only the seconds of an interval can have a precision",
                 )),
             }
         }
@@ -315,7 +314,7 @@ impl Binder<'_> {
     /// `INTERVAL '1' DAY` and its like.
     pub(crate) fn bind_interval(&mut self, interval: &Interval) -> Result<TypedExpr, PlanError> {
         let Expr::Value(value) = &*interval.value else {
-            return Err(PlanError::new(PlanErrorKind::Syntax, "INTERVAL wants a string literal"));
+            return Err(PlanError::new(PlanErrorKind::Syntax, "INTERVAL requires a string literal"));
         };
         let position = self.position(value.span);
         let text = match self.bind_value(&value.value, position)?.kind {
@@ -323,7 +322,7 @@ impl Binder<'_> {
             _ => {
                 return Err(PlanError::new(
                     PlanErrorKind::Syntax,
-                    "INTERVAL wants a string literal",
+                    "INTERVAL requires a string literal",
                 )
                 .at(position));
             }
@@ -344,7 +343,8 @@ impl Binder<'_> {
         self.coerce(literal, TypeMod::plain(SqlType::Interval), CastContext::Explicit)
     }
 
-    /// The expression as `to`, or why it cannot be: 42846 "cannot cast type x to y".
+    /// Casts the expression to `to`. Fails with 42846, "cannot cast type x to y", if no cast
+    /// exists.
     pub fn coerce(
         &mut self,
         expr: TypedExpr,
@@ -522,7 +522,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A value that is stored in a column, cast as assignments are.
+    /// Applies the assignment cast to a value that is stored in a column.
     pub fn assign(&mut self, expr: TypedExpr, target: Target<'_>) -> Result<TypedExpr, PlanError> {
         let position = expr.position;
         match self.try_coerce(expr, target.ty, CastContext::Assignment)? {

@@ -1,4 +1,4 @@
-//! Types that users made, in expressions: by name, in casts, and what can be asked of them.
+//! Binds user-defined types in expressions: type names, casts and the functions on these types.
 
 use cortex_functions::scalar::repeated::EACH_ELEMENT;
 use cortex_shard_api::{
@@ -241,7 +241,7 @@ fn range(
 
 pub(super) fn parsed(sql: &str) -> Result<Expr, PlanError> {
     cortex_sql_parser::parse_stored_expr(sql).map_err(|error| {
-        PlanError::new(PlanErrorKind::Internal, format!("the stored expression {sql}: {error}"))
+        PlanError::new(PlanErrorKind::Internal, format!("invalid stored expression {sql}: {error}"))
     })
 }
 

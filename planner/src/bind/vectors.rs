@@ -1,7 +1,9 @@
-//! `int2vector` and `oidvector`: arrays of the catalogs that count from 0 (`indkey[0]`).
+//! Binds functions on `int2vector` and `oidvector`, the 0-based arrays of the catalogs
+//! (`indkey[0]`).
 //!
-//! They are stored as arrays that count from 1, and say by their type's modifier what they are. Lives here: the functions whose
-//! results depend on where an array begins. Not here: how clients see them (`gateway::encode`).
+//! They are stored as 1-based arrays and identified by their type modifier. This module handles the
+//! functions whose results depend on the lower bound. `gateway::encode` formats the values for
+//! clients.
 
 use cortex_shard_api::{Datum, SqlType, TypeMod};
 

@@ -48,8 +48,8 @@ thread_local! {
     static NAMES_SCHEMAS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Prints what `work` prints for a session that finds nothing in schema public: a dump, or whoever
-/// restores it.
+/// Runs `work` so that it prints names for a session without `public` in its search path, such as a
+/// dump or a restore.
 pub fn with_schemas<T>(names_schemas: bool, work: impl FnOnce() -> T) -> T {
     let before = NAMES_SCHEMAS.replace(names_schemas);
     let done = work();
@@ -91,7 +91,7 @@ static OPERATORS: LazyLock<HashMap<String, OperatorName>> = LazyLock::new(|| {
 /// Prints expressions over one table's columns.
 pub struct Deparser<'a> {
     pub catalog: &'a Catalog,
-    /// Names of the columns by position. A domain's value is one without a name.
+    /// Column names by position. The value of a domain is a column without a name.
     pub columns: &'a [String],
     /// Fewer parentheses, as `pg_get_constraintdef(oid, true)` prints.
     pub pretty: bool,
@@ -153,7 +153,8 @@ fn quote_function(name: &str) -> String {
     }
 }
 
-/// A user's relation's name, qualified unless it is in `public`; its OID as text if there is none.
+/// Returns a user relation's name, qualified unless it is in `public`. Returns the OID as text if
+/// the relation does not exist.
 pub fn relation_name(catalog: &Catalog, oid: Oid) -> String {
     match relation_parts(catalog, oid) {
         Some((schema, name)) => qualified(catalog, schema, &name),
@@ -161,7 +162,7 @@ pub fn relation_name(catalog: &Catalog, oid: Oid) -> String {
     }
 }
 
-/// A user's type's name, qualified unless it is in `public`.
+/// Returns a user-defined type's name, qualified unless it is in `public`.
 pub fn user_type_name(catalog: &Catalog, ty: &UserType) -> String {
     qualified(catalog, ty.schema, &ty.name)
 }
@@ -235,8 +236,8 @@ pub fn default_text(catalog: &Catalog, default: &ColumnDefault) -> String {
     Deparser { catalog, columns: &[], pretty: false }.top(expr)
 }
 
-/// What `pg_get_constraintdef` prints. `name_of`: a relation's name, qualified where that is
-/// needed.
+/// Returns the text of `pg_get_constraintdef`. `name_of` returns a relation's name, qualified if
+/// necessary.
 pub fn constraint_definition(
     catalog: &Catalog,
     oid: Oid,
@@ -324,7 +325,7 @@ fn foreign_key_definition(
     out
 }
 
-/// `None` for NO ACTION, the default.
+/// Returns the SQL keywords of an action, or `None` for the default, NO ACTION.
 pub fn action_words(action: ReferentialAction) -> Option<&'static str> {
     match action {
         ReferentialAction::NoAction => None,

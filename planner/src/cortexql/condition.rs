@@ -1,7 +1,8 @@
-//! WHERE and FILTER.
+//! Lowers the conditions of WHERE and FILTER.
 //!
-//! What is inside of a document is compared by its type: number with number, text with text; any other pair does not match. For
-//! equality jsonb does so by itself; for the rest its order of types would have an opinion, so the type is asked for as well.
+//! Document fields compare by type: number with number, text with text. Any other pair does not
+//! match. jsonb equality already behaves this way. jsonb ordering also ranks values of different
+//! types, so the other comparisons check the type as well.
 
 use cortex_shard_api::SqlType;
 use cortexql::{
@@ -265,7 +266,7 @@ impl Side {
             Side::Bytes(_) => {
                 return Err(PlanError::new(
                     PlanErrorKind::DatatypeMismatch,
-                    "a document holds no bytes that could be compared",
+                    "cannot compare a document field with bytes",
                 )
                 .with_hint("Compare with text, a number, true or false.")
                 .at(context.position(span)));

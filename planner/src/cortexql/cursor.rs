@@ -1,7 +1,8 @@
-//! CURSOR: a scan page by page, with nothing kept between the pages.
+//! Lowers CURSOR: a paginated scan that keeps no state between pages.
 //!
-//! Each row has one column more, `cursor`: the token with which the next page begins behind that row. A token holds the row's key and a
-//! fingerprint of the pipeline, so the walk is exact whatever is written meanwhile, and a token of another pipeline is refused.
+//! Each row has an extra column, `cursor`, with the token that starts the next page after that row.
+//! A token holds the row's key and a fingerprint of the pipeline. Pagination is therefore exact
+//! under concurrent writes, and a token from another pipeline is rejected.
 
 use std::collections::BTreeSet;
 
@@ -17,14 +18,15 @@ pub(super) const COLUMN: &str = "cursor";
 
 /// What CURSOR adds to a SELECT over a keyspace.
 pub(super) struct Cursor {
-    /// What must hold of `key` on this page; none on the first one.
+    /// The condition on `key` for this page. `None` on the first page.
     pub position: Option<Sql>,
     /// The token of a row.
     pub token: Sql,
 }
 
 impl Cursor {
-    /// The cursor of a pipeline over `keyspace`, if it has one. Where its stage stands makes no difference.
+    /// Returns the cursor of a pipeline over `keyspace`, if any. The stage's position does not
+    /// matter.
     pub fn of(pipeline: &Pipeline, keyspace: &str, parameters: &[ParameterUse]) -> Option<Cursor> {
         let (token, span) = pipeline.stages.iter().find_map(|stage| match &stage.node {
             Stage::Cursor(token) => Some((token.as_ref(), stage.span)),

@@ -1,7 +1,7 @@
-//! Fields of a row and of its document.
+//! Lowers references to the fields of a row and of its document.
 //!
-//! What is inside of a document is jsonb as long as it is compared, sorted or looked into, and text once it is an answer. So a
-//! name that PROJECT gives to a field still knows where it comes from.
+//! A document field is jsonb while it is compared, sorted or traversed, and text in the result. A
+//! name that PROJECT gives to a field therefore keeps a reference to its source.
 
 use cortexql::{
     Span, Spanned,
@@ -14,13 +14,13 @@ use crate::{PlanError, PlanErrorKind};
 /// A column or a field.
 #[derive(Clone, Debug)]
 pub(super) enum Value {
-    /// Of the type that SQL gives it.
+    /// A value with its SQL type.
     Plain(Sql),
     /// A column of text.
     Text(Sql),
     /// A whole document: jsonb, for the client as well.
     Document(Sql),
-    /// What is at a path of a document; at no path, if `document` holds nothing else.
+    /// The value at a path of a document. The path is empty if `document` holds only that value.
     Field { document: Sql, path: Vec<Step> },
 }
 
@@ -34,16 +34,16 @@ pub(super) struct Column {
 /// What a stage can use.
 #[derive(Clone, Debug)]
 pub(super) struct Columns {
-    /// What the rows have.
+    /// The current columns of the rows.
     pub shown: Vec<Column>,
-    /// What they had before PROJECT: a later stage may still ask for it.
+    /// The columns from before PROJECT, which a later stage may still reference.
     pub hidden: Vec<Column>,
-    /// What `JSON(path)` looks into, whatever PROJECT calls by its name.
+    /// The document that `JSON(path)` reads, even if PROJECT reuses its name.
     pub document: Option<Column>,
 }
 
 impl Value {
-    /// What is compared: jsonb, if it is of a document.
+    /// Returns the expression for comparisons, which is jsonb for a document value.
     pub fn compared(&self, span: Span) -> Sql {
         match self {
             Value::Plain(sql) | Value::Text(sql) | Value::Document(sql) => sql.moved(span),
@@ -55,7 +55,7 @@ impl Value {
         }
     }
 
-    /// What is sorted and grouped: JSON's null is no value, like a field that is missing.
+    /// Returns the expression for sorting and grouping. JSON null is NULL, like a missing field.
     pub fn ranked(&self, span: Span) -> Sql {
         let (document, path) = match self {
             Value::Plain(_) | Value::Text(_) => return self.compared(span),
@@ -68,7 +68,7 @@ impl Value {
         sql.sql(",").text(path_text(path)).sql(")")
     }
 
-    /// What the client gets: of a field its text.
+    /// Returns the expression for the client. A field is returned as text.
     pub fn shown(&self, span: Span) -> Sql {
         match self {
             Value::Plain(sql) | Value::Text(sql) | Value::Document(sql) => sql.moved(span),
@@ -76,7 +76,7 @@ impl Value {
         }
     }
 
-    /// The text of what is at the path, NULL for JSON's null; only of documents.
+    /// Returns the text at the path, or NULL for JSON null. Applies only to documents.
     pub fn text(&self, span: Span) -> Sql {
         let (document, path) = match self {
             Value::Plain(sql) | Value::Text(sql) => return sql.moved(span),
@@ -87,7 +87,7 @@ impl Value {
         sql.sql("#>>").text(path_text(path)).sql(")")
     }
 
-    /// The same kind of value, held by `sql` alone.
+    /// Returns a value of the same kind that is held directly by `sql`.
     pub fn of(&self, sql: Sql) -> Value {
         match self {
             Value::Plain(_) => Value::Plain(sql),
@@ -138,7 +138,7 @@ impl Columns {
         }
     }
 
-    /// What a field means here, and the name of a column that has it.
+    /// Resolves a field, and returns its value and the name for its column.
     pub fn find(
         &self,
         field: &Spanned<Field>,
@@ -186,16 +186,16 @@ impl Columns {
         let names = names.collect::<Vec<_>>().join(", ");
         let (message, hint) = match field {
             Field::Json(_) => (
-                "there is no document any more that JSON(...) could look into".to_owned(),
-                format!("There are {names}."),
+                "JSON(...) has no document to read at this stage".to_owned(),
+                format!("Available columns: {names}."),
             ),
             Field::Column { name, .. } => (
                 format!("column \"{name}\" does not exist"),
                 match self.document {
                     Some(_) => {
-                        format!("There are {names}; a field of the document is JSON(\"$.{name}\").")
+                        format!("Available columns: {names}. A document field is JSON(\"$.{name}\").")
                     }
-                    None => format!("There are {names}."),
+                    None => format!("Available columns: {names}."),
                 },
             ),
         };

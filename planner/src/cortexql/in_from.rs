@@ -1,8 +1,8 @@
-//! `cortexql('...')` in FROM: what a CortexQL statement reads, as a subquery.
+//! Lowers `cortexql('...')` in FROM to a subquery.
 //!
-//! The text is lowered like a statement of its own, and the query that it becomes takes the call's place in the syntax tree. So it joins,
-//! nests and takes aliases as any subquery does, and a view keeps the query itself: names in it mean what they meant when it was made,
-//! whatever the session's keyspace becomes.
+//! The string is lowered like a standalone statement, and the resulting query replaces the call in
+//! the syntax tree. It joins, nests and takes aliases like any subquery. A view stores the lowered
+//! query, so its names keep their meaning when the session's keyspace changes.
 
 use std::ops::ControlFlow;
 
@@ -32,14 +32,15 @@ pub(crate) struct Call<'a> {
 /// What stands in the place of a call.
 pub(crate) struct Subquery {
     pub factor: TableFactor,
-    /// The character (from 1) at which the text begins.
+    /// The 1-based character position at which the string begins.
     pub position: Option<usize>,
-    /// Whether the places in it are places in the statement. They are not where the text has quotes that are written twice.
+    /// True if positions in the string map to positions in the statement. Doubled quotes prevent
+    /// that.
     pub has_places: bool,
 }
 
 impl<'a> Call<'a> {
-    /// The call, if the relation is one.
+    /// Returns the call if the relation is a `cortexql(...)` call.
     pub fn find(factor: &'a TableFactor) -> Option<Call<'a>> {
         let (name, args, alias, with_ordinality) = match factor {
             TableFactor::Table { name, args: Some(args), alias, with_ordinality, .. } => {
@@ -73,12 +74,13 @@ impl<'a> Call<'a> {
             }
         }
         Err(PlanError::unsupported(
-            "cortexql(...) takes one constant text",
+            "cortexql(...) takes one string constant",
             "Write the statement in quotes, with its parameters inside: cortexql('SCAN PREFIX $1').",
         ))
     }
 
-    /// The subquery that says the same. `position` finds characters (from 1) of `context.source`, the whole statement.
+    /// Returns the equivalent subquery. `position` computes 1-based character positions in
+    /// `context.source`, the whole statement.
     pub fn subquery(
         &self,
         context: &Context<'_>,
@@ -148,7 +150,7 @@ fn query(part: Span, context: &Context<'_>) -> Result<Box<Query>, PlanError> {
         }
         _ => Err(PlanError::unsupported(
             format!("{} is not supported in cortexql(...)", verb(&parsed.statement.node)),
-            "A relation is only read: send it as a statement of its own.",
+            "Send it as its own statement: cortexql(...) can only read.",
         )
         .at(context.position(parsed.statement.span))),
     }
@@ -187,7 +189,8 @@ pub(crate) fn expand(query: &mut Query, context: &Context<'_>) -> Result<(), Pla
     }
 }
 
-/// Whether a part of a statement of SQL reads the default keyspace through `cortexql(...)`, and it is not there yet.
+/// True if SQL reads the default keyspace through `cortexql(...)` and the keyspace does not exist
+/// yet.
 pub fn reads_missing_default_keyspace(statement: &impl Visit, context: &Context<'_>) -> bool {
     struct Finder<'a>(&'a Context<'a>);
     impl Visitor for Finder<'_> {

@@ -1,4 +1,4 @@
-//! DESCRIBE, STATS and SHOW: queries over the system views of schema `cortex`, which SQL has as well.
+//! Lowers DESCRIBE, STATS and SHOW to queries over the system views in schema `cortex`.
 
 use cortexql::{
     Span,
@@ -18,7 +18,7 @@ pub(super) fn describe(
         Relation::Table(table) => table.descriptor.oid,
         Relation::View(view) => view.oid,
         other @ (Relation::Sequence(_) | Relation::System(_)) => {
-            let hint = "SELECT reads it; psql describes it with \\d.";
+            let hint = "Read it with SELECT, or describe it in psql with \\d.";
             return Err(not_for(name, &other, "has no description", context).with_hint(hint));
         }
     };
@@ -92,7 +92,7 @@ pub(super) fn show(what: Show, span: Span, context: &Context<'_>) -> Result<Lowe
 fn relation(name: &Name, context: &Context<'_>) -> Result<Relation, PlanError> {
     context.namespace.relation(None, &name.node).ok_or_else(|| {
         PlanError::new(PlanErrorKind::UndefinedTable, format!("\"{}\" does not exist", name.node))
-            .with_hint("SHOW KEYSPACES and SHOW COLLECTIONS list what there is.")
+            .with_hint("List the names with SHOW KEYSPACES or SHOW COLLECTIONS.")
             .at(context.position(name.span))
     })
 }

@@ -1,6 +1,7 @@
-//! PUT, GET and the other commands on keys.
+//! Lowers PUT, GET and the other key commands.
 //!
-//! Each names its row by the primary key, which is what the fast paths of SELECT, INSERT, UPDATE and DELETE look for.
+//! Each identifies its row by primary key, so it qualifies for the fast path of SELECT, INSERT,
+//! UPDATE or DELETE.
 
 use cortex_shard_api::SqlType;
 use cortexql::{

@@ -1,11 +1,11 @@
-//! CortexQL statements as SQL's syntax trees.
+//! Lowers CortexQL statements to SQL syntax trees.
 //!
-//! Keyspaces and collections are tables, so every CortexQL statement says something that SQL can say as well. Lives here:
-//! what it says, written as SQL tokens that carry their places in the CortexQL text, so that errors found later point into it.
-//! Behind it there is one binder, one planner and one set of fast paths for both languages. Not here: the language itself (crate
-//! `cortexql`), running statements (`gateway::exec`).
+//! Keyspaces and collections are tables, so every CortexQL statement has an SQL equivalent. It is
+//! built from SQL tokens that carry their positions in the CortexQL source, so later errors point
+//! into that source. Both languages then share one binder, one planner and one set of fast paths.
 //!
-//! Modules in reading order.
+//! The crate `cortexql` parses the language, and `gateway::exec` runs the statements. The modules
+//! are listed in reading order.
 
 /// SQL, token by token, each with its place in the CortexQL text.
 mod sql;
@@ -57,22 +57,22 @@ use cortexql::{
 
 use crate::{PlanError, PlanErrorKind, bind::ddl::DdlCommand, catalog::Namespace};
 
-/// The keyspace of a session that has not chosen one; it is made when it is first used.
+/// The keyspace of a session that has not chosen one. It is created on first use.
 pub const DEFAULT_KEYSPACE: &str = "kv";
 
-/// What a statement becomes.
+/// The result of lowering a statement.
 #[derive(Clone, Debug)]
 pub enum Lowered {
     /// A query or a write.
     Sql(Box<sqlparser::ast::Statement>),
-    /// Schema changes, to be made together.
+    /// Schema changes to apply together.
     Ddl(Vec<DdlCommand>),
     /// USE: the session's keyspace from now on.
     Use(String),
 }
 
-/// What a statement is called in its command tag: the word or words that it begins with. Queries have SQL's `SELECT`, from which
-/// drivers take the number of rows.
+/// Returns the command tag of a statement: its leading keywords. Queries use SQL's `SELECT`, from
+/// which drivers read the row count.
 pub fn verb(statement: &Statement) -> &'static str {
     match statement {
         Statement::KeyValue { command, .. } => match command {
@@ -104,7 +104,7 @@ pub fn verb(statement: &Statement) -> &'static str {
     }
 }
 
-/// Whether a statement uses the default keyspace, and it is not there yet.
+/// True if a statement uses the default keyspace and that keyspace does not exist yet.
 pub fn wants_default_keyspace(statement: &Statement, context: &Context<'_>) -> bool {
     let keyspace = match statement {
         Statement::KeyValue { keyspace, .. }
@@ -118,7 +118,7 @@ pub fn wants_default_keyspace(statement: &Statement, context: &Context<'_>) -> b
     keyspace == DEFAULT_KEYSPACE && context.namespace.relation(None, keyspace).is_none()
 }
 
-/// What names and parameters mean to a statement.
+/// The context in which a statement's names and parameters are resolved.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
     pub namespace: &'a Namespace,
@@ -130,7 +130,8 @@ pub struct Context<'a> {
     pub source: &'a str,
 }
 
-/// Lowers a statement. EXPLAIN and transactions are the gateway's: what EXPLAIN explains comes here by itself.
+/// Lowers a statement. The gateway handles EXPLAIN and transaction control, and passes only the
+/// explained statement to this function.
 pub fn lower(parsed: &Parsed, context: &Context<'_>) -> Result<Lowered, PlanError> {
     let statement = &parsed.statement;
     let span = statement.span;
@@ -160,7 +161,7 @@ pub fn lower(parsed: &Parsed, context: &Context<'_>) -> Result<Lowered, PlanErro
         Statement::Stats { name } => introspection::stats(name, span, context),
         Statement::Show(what) => introspection::show(*what, span, context),
         Statement::Explain { .. } | Statement::Begin | Statement::Commit | Statement::Rollback => {
-            Err(PlanError::new(PlanErrorKind::Internal, "not a statement that is lowered"))
+            Err(PlanError::new(PlanErrorKind::Internal, "statement cannot be lowered to SQL"))
         }
     }
 }

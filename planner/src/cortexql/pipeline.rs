@@ -1,7 +1,8 @@
-//! SCAN and VSEARCH with their stages, as one SELECT where that says the same, else as one inside of another.
+//! Lowers SCAN and VSEARCH with their stages to one SELECT, or to nested SELECTs if necessary.
 //!
-//! A stage takes what the stages before it left: `| LIMIT 5 | WHERE ...` looks at five rows. So a stage that SQL would run earlier
-//! than one before it begins a SELECT around what there is (`Select::enclose`); the others only fill a clause.
+//! Each stage reads the output of the previous one: `| LIMIT 5 | WHERE ...` filters five rows. If
+//! SQL would evaluate a stage before an earlier stage, the query so far becomes a subquery
+//! (`Select::enclose`). Other stages only fill a clause.
 
 use cortexql::{
     ParameterUse, Span, Spanned,
@@ -49,12 +50,12 @@ pub(super) fn lower(
 /// A SELECT under construction.
 pub(super) struct Select {
     pub from: Sql,
-    /// What its columns are called behind. ORDER BY takes a bare name for one of the answer's first.
+    /// The qualifier of its columns. ORDER BY resolves a bare name to an output column first.
     pub relation: String,
     pub columns: Columns,
     /// Terms that must all hold.
     pub filter: Vec<Sql>,
-    /// `None`: rows as they are. Empty: all of them are one group.
+    /// `None` means no grouping. An empty list puts all rows into one group.
     pub groups: Option<Vec<Sql>>,
     pub order: Vec<SortedBy>,
     pub limit: Option<Sql>,
@@ -93,8 +94,8 @@ impl Select {
         match &stage.node {
             Stage::Where(_) if self.cursor.is_some() && self.limit.is_some() => {
                 return Err(PlanError::unsupported(
-                    "WHERE behind LIMIT cannot be combined with CURSOR",
-                    "A page without rows ends the walk, so a page must not lose any: put WHERE before LIMIT.",
+                    "WHERE after LIMIT cannot be combined with CURSOR",
+                    "Put WHERE before LIMIT. Otherwise it could empty a page, which ends the scan.",
                 )
                 .at(context.position(stage.span)));
             }

@@ -1,4 +1,5 @@
-//! CREATE KEYSPACE, VCREATE and the like: tables with the columns that `storage` knows, and their indexes.
+//! Lowers schema commands such as CREATE KEYSPACE and VCREATE to DDL for the tables that `storage`
+//! defines, and their indexes.
 
 use cortex_functions::document::Schema;
 use cortex_shard_api::descriptor::Placement;
@@ -106,7 +107,7 @@ fn invalid(message: impl Into<String>) -> PlanError {
     PlanError::new(PlanErrorKind::InvalidParameterValue, message)
 }
 
-/// The keyspace that is there without being made.
+/// Returns the command that creates the default keyspace.
 pub fn default_keyspace() -> Result<DdlCommand, PlanError> {
     Sql::default()
         .sql("CREATE TABLE IF NOT EXISTS")
@@ -178,7 +179,7 @@ fn check_index(
             quote(keyspace),
             quote_literal(&path_text(&create.path.node.steps))
         );
-        let hint = format!("Say it in SQL: {sql}");
+        let hint = format!("Use SQL instead: {sql}");
         let error = PlanError::unsupported("CortexQL has no CREATE INDEX CONCURRENTLY", hint);
         return Err(error.at(context.position(name.span)));
     }
@@ -190,8 +191,8 @@ fn check_index(
     };
     if create.is_unique && is_spread {
         return Err(PlanError::unsupported(
-            format!("\"{keyspace}\" is sharded by key, so no index makes a field of its documents unique"),
-            "A keyspace that is made without SHARD BY is on one shard, where that works.",
+            format!("\"{keyspace}\" is sharded by key, so a document field cannot have a unique index"),
+            "Create the keyspace without SHARD BY, so that it is on one shard.",
         )
         .at(place));
     }

@@ -1,6 +1,7 @@
-//! SQL, token by token, each with its place in the CortexQL text.
+//! Builds SQL as tokens, each with its position in the CortexQL source.
 //!
-//! What the user wrote becomes tokens, never text that is read again: no value can turn into SQL, and nothing is quoted.
+//! User input becomes tokens and is never tokenized again, so no value can inject SQL and no
+//! quoting is needed.
 
 use cortex_shard_api::SqlType;
 use cortex_sql_parser::{
@@ -29,12 +30,12 @@ struct Placed {
 }
 
 impl Sql {
-    /// Nothing yet; what comes stands for `span`.
+    /// Returns an empty builder whose tokens get the position `span`.
     pub fn at(span: Span) -> Sql {
         Sql { tokens: Vec::new(), span }
     }
 
-    /// Fixed SQL.
+    /// Appends fixed SQL.
     pub fn sql(mut self, text: &'static str) -> Sql {
         // Our own text: one that is no SQL fails in the parser, and in the first test that comes by.
         let tokens = tokenize(text).unwrap_or_default().into_iter().map(|token| token.token);
@@ -44,17 +45,17 @@ impl Sql {
         self
     }
 
-    /// A name as it is stored.
+    /// Appends an identifier in its stored form.
     pub fn name(self, name: &str) -> Sql {
         self.push(Token::make_word(name, Some('"')))
     }
 
-    /// A string constant.
+    /// Appends a string constant.
     pub fn text(self, text: impl Into<String>) -> Sql {
         self.push(Token::SingleQuotedString(text.into()))
     }
 
-    /// A number as JSON writes it.
+    /// Appends a number in JSON notation.
     pub fn number(self, digits: &str) -> Sql {
         match digits.strip_prefix('-') {
             // In parentheses, because a cast binds tighter than a sign.
@@ -71,36 +72,36 @@ impl Sql {
         self.push(Token::Placeholder(format!("${index}")))
     }
 
-    /// `$1::int8`
+    /// Appends a parameter with a cast, such as `$1::int8`.
     pub fn cast(self, index: ParameterIndex, ty: SqlType) -> Sql {
         self.parameter(index).sql("::").name(ty.catalog_name())
     }
 
-    /// Other SQL, with its places.
+    /// Appends other SQL and keeps its positions.
     pub fn add(mut self, other: &Sql) -> Sql {
         self.tokens.extend(other.tokens.iter().cloned());
         self
     }
 
-    /// The same with another place.
+    /// Returns a copy with another source position.
     pub fn moved(&self, span: Span) -> Sql {
         let tokens = self.tokens.iter().map(|placed| Placed { token: placed.token.clone(), span });
         Sql { tokens: tokens.collect(), span }
     }
 
-    /// Whether both say the same, wherever they stand.
+    /// True if both have the same tokens, ignoring positions.
     pub fn is_same(&self, other: &Sql) -> bool {
         let tokens = self.tokens.iter().zip(&other.tokens);
         self.tokens.len() == other.tokens.len()
             && tokens.into_iter().all(|(a, b)| a.token == b.token)
     }
 
-    /// Whether it is a column's name and nothing else.
+    /// True if the SQL is a bare column name.
     pub fn is_name(&self) -> bool {
         matches!(&self.tokens[..], [Placed { token: Token::Word(_), .. }])
     }
 
-    /// Parts with something between them.
+    /// Appends parts with a separator between them.
     pub fn list<'a>(
         mut self,
         parts: impl IntoIterator<Item = &'a Sql>,
@@ -120,12 +121,12 @@ impl Sql {
         self
     }
 
-    /// The query or write that it says.
+    /// Parses the tokens as a query or a write.
     pub fn statement(self, source: &str) -> Result<Box<Statement>, PlanError> {
         statement_from_tokens(source, self.located(source)).map(Box::new).map_err(wrong)
     }
 
-    /// The schema change that it says. Its errors have no place, as in Postgres.
+    /// Parses the tokens as a schema change. Its errors have no position, as in PostgreSQL.
     pub fn schema_change(self) -> Result<DdlCommand, PlanError> {
         let tokens = self.tokens.into_iter();
         let tokens = tokens.map(|placed| TokenWithSpan::new(placed.token, SqlSpan::empty()));
@@ -152,7 +153,7 @@ fn wrong(error: ParseError) -> PlanError {
         }
         _ => PlanError::new(
             PlanErrorKind::Internal,
-            format!("a statement of CortexQL became wrong SQL: {error}"),
+            format!("a CortexQL statement was lowered to invalid SQL: {error}"),
         ),
     }
 }

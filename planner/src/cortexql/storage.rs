@@ -1,14 +1,16 @@
-//! Keyspaces and collections among the tables, keys and values as they are stored.
+//! Defines how keyspaces and collections are stored as tables.
 //!
-//! What a table is follows from its columns, so one that SQL has made or restored is as good as one of CREATE KEYSPACE.
+//! They are recognized by their columns, so a table created or restored with SQL works like one
+//! from CREATE KEYSPACE.
 //!
 //! | | columns |
 //! |---|---|
 //! | keyspace | `key text PRIMARY KEY, value jsonb, raw bytea, expires_at timestamptz` |
 //! | collection | `id text PRIMARY KEY, embedding vector(n), meta jsonb` |
 //!
-//! A text value is a JSON string in `value`, bytes are in `raw`. A key of bytes is stored as Postgres prints bytea, which
-//! keeps order and prefixes: `X'00ff'` is the key `\x00ff`.
+//! A text value is a JSON string in `value`, and a binary value is in `raw`. A binary key is stored
+//! in PostgreSQL's bytea output format, which preserves order and prefixes: `X'00ff'` is the key
+//! `\x00ff`.
 
 use std::fmt::Write;
 
@@ -82,15 +84,15 @@ pub(super) fn keyspace<'a>(
             format!("\"{word}\" is not a keyspace"),
         )
         .with_detail("A keyspace has the columns key, value, raw and expires_at, and key is its primary key.")
-        .with_hint("SELECT reads every table."),
+        .with_hint("Use SELECT to read other tables."),
         None => PlanError::new(
             PlanErrorKind::UndefinedTable,
             format!("keyspace \"{word}\" does not exist"),
         )
         .with_hint(if word == DEFAULT_KEYSPACE {
-            "It is made by the first statement that uses it outside of a read-only transaction.".to_owned()
+            "The first statement that uses it outside a read-only transaction creates it.".to_owned()
         } else {
-            format!("Make it: CREATE KEYSPACE {}", quote(word))
+            format!("Create it: CREATE KEYSPACE {}", quote(word))
         }),
     };
     Err(error.at(span.and_then(|span| context.position(span))))
@@ -107,10 +109,10 @@ pub(super) fn collection<'a>(
             Some(metric) => return Ok((word, metric)),
             None => PlanError::new(
                 PlanErrorKind::WrongObjectType,
-                format!("\"{word}\" does not say how distances are measured"),
+                format!("\"{word}\" has no distance metric"),
             )
             .with_hint(format!(
-                "Say it: ALTER TABLE {} SET (metric = 'cosine'); or make an hnsw index.",
+                "Run ALTER TABLE {} SET (metric = 'cosine'), or create an hnsw index.",
                 quote(word)
             )),
         },
@@ -121,12 +123,12 @@ pub(super) fn collection<'a>(
         .with_detail(
             "A collection has the columns id, embedding and meta, and id is its primary key.",
         )
-        .with_hint("SELECT reads every table."),
+        .with_hint("Use SELECT to read other tables."),
         None => PlanError::new(
             PlanErrorKind::UndefinedTable,
             format!("collection \"{word}\" does not exist"),
         )
-        .with_hint(format!("Make it: VCREATE {} DIM 768 METRIC cosine", quote(word))),
+        .with_hint(format!("Create it: VCREATE {} DIM 768 METRIC cosine", quote(word))),
     };
     Err(error.at(context.position(name.span)))
 }
@@ -164,7 +166,7 @@ pub(super) fn check_free(
     Err(PlanError::new(PlanErrorKind::DuplicateTable, message).at(context.position(name.span)))
 }
 
-/// The schema that documents of a keyspace must fit, as jsonb, behind the CHECK that says it.
+/// Returns the CHECK constraint that validates a keyspace's documents, and its schema as jsonb.
 pub fn document_schema(table: &TableDescriptor) -> Option<(Oid, &str)> {
     table.checks.iter().find_map(|check| match &check.expr {
         ScalarExpr::Call { function, args, .. } if function == "cortexql_document(jsonb,jsonb)" => {
@@ -179,7 +181,8 @@ pub fn document_schema(table: &TableDescriptor) -> Option<(Oid, &str)> {
     })
 }
 
-/// How long keys live that are put without TTL; `None`: for ever, or by a default of another form than CREATE KEYSPACE writes.
+/// Returns the lifetime of keys that are written without TTL. `None` if they never expire, or if
+/// the default is not in the form that CREATE KEYSPACE writes.
 pub fn default_ttl(table: &Table) -> Option<Interval> {
     let expires_at = table.descriptor.column("expires_at")?;
     match &table.columns.get(expires_at)?.default.as_ref()?.expr {
@@ -198,7 +201,7 @@ pub fn default_ttl(table: &Table) -> Option<Interval> {
     }
 }
 
-/// How distances are measured: what the table says, or else its vector index.
+/// Returns the distance metric of the table, or else that of its vector index.
 pub fn metric(table: &Table) -> Option<VectorMetric> {
     let said = table.option("metric").and_then(metric_by_name);
     said.or_else(|| {
@@ -215,13 +218,13 @@ const METRICS: &[(&str, VectorMetric)] = &[
     ("dot", VectorMetric::InnerProduct),
 ];
 
-/// The storage parameter `metric` of a table.
+/// Parses the storage parameter `metric` of a table.
 pub fn metric_by_name(name: &str) -> Option<VectorMetric> {
     let found = METRICS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     found.map(|(_, metric)| *metric)
 }
 
-/// What VCREATE calls a metric.
+/// Returns the name of a metric in VCREATE.
 pub fn metric_name(metric: VectorMetric) -> &'static str {
     METRICS.iter().find(|(_, known)| *known == metric).map_or(metric.name(), |(name, _)| name)
 }

@@ -1,4 +1,5 @@
-//! Expressions as a user would write them: names without positions, values without their representation.
+//! Prints expressions as a user would write them, without column positions or internal value
+//! formats.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
@@ -28,10 +29,10 @@ use datafusion::{
 /// Characters of one expression at the most: a plan is read line by line.
 const CHARS_MAX: usize = 300;
 
-/// What columns are called: the binder's names of computed columns (`aggregate#3`) to what computes them.
+/// Maps the binder's names of computed columns (`aggregate#3`) to their expressions.
 pub type Names = HashMap<String, String>;
 
-/// An expression.
+/// Prints an expression.
 pub fn expression(expr: &Arc<dyn PhysicalExpr>, names: &Names) -> String {
     let text = operand(expr, 0, names);
     match text.char_indices().nth(CHARS_MAX) {
@@ -40,7 +41,7 @@ pub fn expression(expr: &Arc<dyn PhysicalExpr>, names: &Names) -> String {
     }
 }
 
-/// `amount DESC, id ASC`
+/// Prints sort keys: `amount DESC, id ASC`.
 pub fn order<'a>(keys: impl IntoIterator<Item = &'a PhysicalSortExpr>, names: &Names) -> String {
     let key = |key: &PhysicalSortExpr| {
         let direction = if key.options.descending { "DESC" } else { "ASC" };
@@ -54,13 +55,13 @@ pub fn order<'a>(keys: impl IntoIterator<Item = &'a PhysicalSortExpr>, names: &N
     list(keys.into_iter().map(key))
 }
 
-/// `[a, b]`
+/// Prints a list: `[a, b]`.
 pub fn list(items: impl IntoIterator<Item = String>) -> String {
     let items: Vec<String> = items.into_iter().collect();
     format!("[{}]", items.join(", "))
 }
 
-/// The name of a column: what computes it, or its name without what the binder adds to keep columns apart
+/// Returns a column's expression, or its name without the part that makes it unique
 /// (`Binder::fresh`).
 pub fn name(name: &str, names: &Names) -> String {
     if let Some(known) = names.get(name) {

@@ -1,9 +1,10 @@
-//! EXPLAIN: a plan as a tree of our stages, as text or as the JSON that Postgres plan viewers read.
+//! Formats a plan for EXPLAIN, as text or as the JSON that PostgreSQL plan viewers read.
 //!
-//! Lives here: the tree and its two forms; `nodes` makes it from a physical plan, `expression` prints expressions as a user
-//! would write them. Not here: who asks, and what EXPLAIN's options are (`gateway::exec`). For each table the tree says which
-//! shards are reached and how they find the rows; what stands below `ShardFragment` runs in the shards, what stands above it in
-//! the gateway.
+//! `nodes` builds the tree from a physical plan, and `expression` prints expressions.
+//! `gateway::exec` handles the statement and its options.
+//!
+//! For each table, the tree shows the shards that are read and their access path. Nodes below
+//! `ShardFragment` run in the shards, and nodes above it run in the gateway.
 
 use std::{fmt::Write, sync::Arc, time::Duration};
 
@@ -41,11 +42,11 @@ pub struct Explain {
     root: Node,
 }
 
-/// How much of what happened is shown.
+/// The level of detail of execution statistics.
 #[derive(Clone, Copy, Debug)]
 pub struct Detail {
     pub times: bool,
-    /// In text, what every operator of a fragment did on each shard: VERBOSE. JSON has it always.
+    /// True for VERBOSE: text output shows each operator of a fragment per shard. JSON always does.
     pub parts: bool,
 }
 
@@ -86,7 +87,7 @@ struct Actual {
     time: Option<Duration>,
 }
 
-/// Explains a plan. With `analyze`, which needs a plan that was run to its end, also what happened.
+/// Explains a plan. `analyze` adds execution statistics and requires a plan that ran to completion.
 pub fn explain(plan: &Arc<dyn ExecutionPlan>, analyze: bool) -> Explain {
     let root = nodes::tree(plan, analyze);
     if plan.output_partitioning().partition_count() == 1 {
@@ -104,7 +105,7 @@ pub fn explain(plan: &Arc<dyn ExecutionPlan>, analyze: bool) -> Explain {
     Explain { root: gather }
 }
 
-/// Explains a statement that never sees DataFusion: `FastPath: select orders, route=One(shard 2), access=1 key`.
+/// Explains a fast-path statement: `FastPath: select orders, route=One(shard 2), access=1 key`.
 pub fn explain_fast(
     operation: &str,
     table: &TableDescriptor,
@@ -122,7 +123,7 @@ pub fn explain_fast(
 }
 
 impl Explain {
-    /// The plan as the input of a stage that is not DataFusion's: `Update: orders`, over the rows it reads.
+    /// Puts the plan below a stage that runs outside DataFusion, such as `Update: orders`.
     pub fn below(self, name: &str, detail: &str) -> Explain {
         Explain {
             root: Node {
@@ -135,7 +136,7 @@ impl Explain {
         }
     }
 
-    /// A row that is made of nothing.
+    /// Explains a single row that reads no table.
     pub fn one_row() -> Explain {
         let details = vec![("", "one row of values".to_owned())];
         let name = "FastPath".to_owned();

@@ -66,9 +66,9 @@ pub fn tree(plan: &Arc<dyn ExecutionPlan>, analyze: bool) -> Node {
 #[derive(Clone, Copy)]
 enum Counted<'a> {
     Not,
-    /// It ran in the gateway and has them.
+    /// The operator ran in the gateway and holds its own metrics.
     Here,
-    /// It ran in shards, which have reported.
+    /// The operator ran in shards, which reported its metrics.
     InShards(&'a Reports<'a>),
 }
 

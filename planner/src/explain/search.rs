@@ -1,4 +1,4 @@
-//! Searches by vector indexes as EXPLAIN shows them, whichever road they take.
+//! Explains vector index searches on every execution path.
 //!
 //! ```text
 //! TopKMerge: k=10, order=[distance, key]
@@ -49,7 +49,8 @@ struct Told<'a> {
     asked: Option<&'a [Asked]>,
 }
 
-/// Explains a search on the fast path: where it goes, with which values in its filter, and with ANALYZE what the shards did.
+/// Explains a fast-path search: its route, its filter values and, with ANALYZE, per-shard
+/// statistics.
 pub fn explain_fast_search(
     fast: &FastSearch,
     (k, parameters): (usize, &[Datum]),

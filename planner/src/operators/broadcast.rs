@@ -1,14 +1,14 @@
-//! The small sides of joins that run in the shards: computed in the gateway, then sent along with the fragment.
+//! Computes the small side of a broadcast join in the gateway and sends it with the fragment.
 //!
 //! ```text
 //!   gateway   small side ──► rows, up to a bound ──► one copy with the fragment of each shard
 //!   shards                                           HashJoin(rows, scan), and what was pushed above it
 //! ```
 //!
-//! How small the side is shows when it is computed. Rows beyond `BROADCAST_BYTES_MAX` are not sent: then the operators that the
-//! shards would have run from the join upwards run here, over the shards' part of what is below, as if nothing had been
-//! pushed (`here`). So a wrong guess of the planner costs what it would have cost without the rule. Not here: which joins
-//! may be done so (`rules::broadcast_join`).
+//! The size of the small side is known only once it is computed. If it exceeds
+//! `BROADCAST_BYTES_MAX`, nothing is sent. The join and the operators above it then run in the
+//! gateway (`here`), over the shards' output from below the join. A wrong estimate therefore costs
+//! the same as a plan without the rule. `rules::broadcast_join` selects the joins.
 
 use std::{
     fmt,
@@ -43,9 +43,9 @@ pub(super) type Gathering = OnceCell<Gathered>;
 
 #[derive(Debug)]
 pub(super) enum Gathered {
-    /// The rows of each, to be sent.
+    /// The rows of each small side, ready to send.
     Sent(Vec<Vec<RecordBatch>>),
-    /// One was too large: the plan that runs in the gateway instead, one partition for each shard.
+    /// A side was too large. This plan runs in the gateway instead, with one partition per shard.
     Here(Arc<dyn ExecutionPlan>),
 }
 
@@ -98,7 +98,7 @@ fn here(
 ) -> Result<Arc<dyn ExecutionPlan>> {
     if let Some(awaited) = node.downcast_ref::<BroadcastRowsExec>() {
         let Some(side) = sides.get_mut(awaited.number()).and_then(Option::take) else {
-            return internal_err!("a broadcast without its rows");
+            return internal_err!("the rows of a broadcast are missing");
         };
         return Ok(Arc::new(GatheredExec::new(awaited.schema_ref().clone(), side)));
     }

@@ -101,7 +101,7 @@ impl UserDefinedLogicalNodeCore for DistinctRecursion {
 
     fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
         let Ok([input]) = <[LogicalPlan; 1]>::try_from(inputs) else {
-            return internal_err!("DistinctRecursion has one input");
+            return internal_err!("DistinctRecursion requires one input");
         };
         Ok(DistinctRecursion { types: self.types.clone(), input })
     }
@@ -232,7 +232,7 @@ impl ExecutionPlan for NewRowsExec {
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("NewRowsExec has one input");
+            return internal_err!("NewRowsExec requires one input");
         };
         Ok(Arc::new(NewRowsExec::new(input, self.seen.clone(), self.is_start)))
     }

@@ -1,4 +1,4 @@
-//! What went wrong in a plan, in our own words.
+//! Converts DataFusion errors to CortexDB's error classes.
 
 use cortex_functions::failure::find;
 use cortex_shard_api::{ShardError, ValueError};
@@ -6,21 +6,21 @@ use datafusion::error::DataFusionError;
 
 use crate::error::PlanError;
 
-/// An error of ours that was inside DataFusion's, or the class of one of DataFusion's own.
+/// A CortexDB error unwrapped from a DataFusion error, or the class of DataFusion's own error.
 #[derive(Clone, Debug)]
 pub enum Failure {
     Plan(PlanError),
     Shard(ShardError),
     Value(ValueError),
-    /// 53200: the query's memory limit.
+    /// SQLSTATE 53200, `out_of_memory`: the query exceeded its memory limit.
     OutOfMemory(String),
-    /// DataFusion cannot do this: 0A000.
+    /// SQLSTATE 0A000, `feature_not_supported`: DataFusion cannot run the plan.
     Unsupported(String),
     /// Everything else.
     Other(String),
 }
 
-/// Digs our own error out of a DataFusion error, however it is wrapped.
+/// Extracts the CortexDB error from a DataFusion error, however it is wrapped.
 pub fn find_error(error: &DataFusionError) -> Failure {
     if let Some(found) = find::<PlanError>(error) {
         return Failure::Plan(found.clone());

@@ -1,4 +1,4 @@
-//! Partitions one after the other, as UNION ALL gives its arms.
+//! Concatenates partitions in order, as UNION ALL returns its branches.
 
 use std::{fmt, sync::Arc};
 
@@ -22,7 +22,7 @@ use futures::{StreamExt, stream};
 /// Batches that a partition may have ready before its turn.
 const BATCHES_AHEAD: usize = 1;
 
-/// Gathers partitions in their order. They run side by side, each as far as `BATCHES_AHEAD`.
+/// Gathers partitions in order. They run concurrently, each up to `BATCHES_AHEAD` batches ahead.
 #[derive(Debug)]
 pub struct InOrderExec {
     /// What it is but for the order.
@@ -73,7 +73,7 @@ impl ExecutionPlan for InOrderExec {
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("partitions are gathered from one input");
+            return internal_err!("InOrderExec requires one input");
         };
         Ok(Arc::new(InOrderExec::new(input, self.fetch())))
     }

@@ -1,4 +1,4 @@
-//! Limits inside a fragment: each shard stops after so many rows.
+//! Applies a row limit inside a fragment, so that each shard stops early.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use datafusion::physical_plan::{
     projection::ProjectionExec,
 };
 
-/// The plan, at most `limit` rows of each partition. A scan without a filter above it is told, so that it does not read more
-/// than it must; the operator above it makes the limit exact whatever the scan does with it.
+/// Limits each partition to `limit` rows. A scan without a filter above it also receives the limit,
+/// so that it reads no more than necessary. The operator above the scan enforces the exact limit.
 pub fn limited(plan: &Arc<dyn ExecutionPlan>, limit: usize) -> Option<Arc<dyn ExecutionPlan>> {
     if plan.fetch().is_some_and(|fetch| fetch <= limit) {
         return Some(plan.clone());

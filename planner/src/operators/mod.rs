@@ -1,13 +1,13 @@
-//! Table providers and operators that reach over shards.
+//! Table providers and distributed operators.
 //!
-//! Lives here: how tables enter a DataFusion plan (`table`), what a statement holds open on shards (`statement`), and the
-//! operator that sends a fragment to each shard (`scatter`). Not here: which shards hold what (`route`) and how far a
-//! fragment reaches (`rules`).
+//! `table` exposes tables to DataFusion, `statement` holds a statement's snapshots on shards, and
+//! `scatter` sends a fragment to each shard. `route` selects the shards, and `rules` decides which
+//! operators go into a fragment.
 
 /// Tables as DataFusion sees them.
 pub mod table;
 
-/// What one statement holds open on shards.
+/// Per-statement state on shards.
 pub mod statement;
 
 /// Sends a fragment to each shard.
@@ -19,7 +19,7 @@ pub mod nearest;
 /// The nearest rows as an operator.
 pub mod vector_top_k;
 
-/// Rows that are computed once, whoever reads them.
+/// Rows that are computed once for all readers.
 pub mod once;
 
 /// Subqueries that run for each row.
@@ -30,7 +30,7 @@ pub(crate) mod distinct_recursion;
 
 /// Small sides of joins, sent along with a fragment.
 mod broadcast;
-/// Answers without the shards that are down.
+/// Partial reads that skip unreachable shards.
 pub mod partial;
 
 /// What a plan reads, opened on all shards at a time.

@@ -1,4 +1,4 @@
-//! The nearest rows of all shards: who is asked for how many, and when there are enough.
+//! Runs a nearest-neighbor search across shards and merges the results.
 //!
 //! ```text
 //!   query vector ──► shard 1: its nearest ──┐
@@ -6,11 +6,12 @@
 //!                ──► shard 3: its nearest ──┘
 //! ```
 //!
-//! What a shard is asked for is its share of the rows: each costs a read. One that has more of them is asked again.
+//! Each row costs a read, so a shard is first asked only for its share of the rows. A shard that
+//! may have more of the nearest rows is queried again.
 //!
-//! Both roads go through here: the fast path, which has one query vector, and `VectorTopKExec`, which may have many. A shard gets one
-//! request for all of its queries. Not here: how a shard finds them (`shard_node::index::vector`), and what a search is
-//! (`bind::search`).
+//! The fast path (one query vector) and `VectorTopKExec` (possibly many) both use this module. A
+//! shard receives one request for all of its queries. `bind::search` recognizes searches, and
+//! `shard_node::index::vector` runs them in a shard.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc};
 
@@ -34,22 +35,22 @@ const TIES_AHEAD: usize = 8;
 /// How much more a shard is asked for whose rows had no end.
 const GROWTH: usize = 4;
 
-/// What all query vectors of a search have in common.
+/// The properties that all query vectors of a search share.
 #[derive(Clone, Copy, Debug)]
 pub struct Nearest<'a> {
     /// Position in the table's indexes.
     pub index: usize,
     pub filter: Option<&'a ScalarExpr>,
-    /// Rows at the same distance as the last one are all needed: further keys order them, then the
-    /// primary key. An index alone takes any of them.
+    /// True if all rows tied with the last one are needed, because further keys and then the
+    /// primary key order them. Otherwise the index returns any of the tied rows.
     pub with_ties: bool,
-    /// Rows without a vector may follow behind those found.
+    /// True if rows without a vector may follow the rows from the index.
     pub may_lack_vector: bool,
-    /// Bytes of the table's keys before the primary key, which orders rows at one distance.
+    /// Length in bytes of the row key's prefix before the primary key, which breaks distance ties.
     pub key_header: usize,
 }
 
-/// What is searched near, as an index takes it.
+/// A query vector in the index's format.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// `NearestQuery::vector`
@@ -62,27 +63,27 @@ pub struct Target {
 #[derive(Clone, Debug)]
 pub struct Wanted {
     pub vector: Target,
-    /// Rows, OFFSET included; at most `NEAREST_ROWS_MAX`.
+    /// Number of rows, including OFFSET. At most `NEAREST_ROWS_MAX`.
     pub rows: usize,
-    /// What the filter's parameters mean.
+    /// The values of the filter's parameters.
     pub parameters: Arc<[Datum]>,
     pub distance_max: Option<f64>,
-    /// Where matching rows can be.
+    /// The shards that can hold matching rows.
     pub shards: Vec<ShardId>,
 }
 
-/// What was found for one query vector.
+/// The result for one query vector.
 #[derive(Debug)]
 pub enum Found {
-    /// In order. As many as wanted, or all there are; with ties, more.
+    /// Sorted rows: the requested number, or all that exist. Ties can add more.
     Rows(Vec<Neighbor>),
-    /// Fewer than wanted: the search ended where the user has set it to.
+    /// Fewer rows than requested, because the search reached a limit that the user set.
     CutShort { rows: Vec<Neighbor>, wanted: usize },
-    /// The index cannot tell: all rows must be sorted.
+    /// The index cannot answer the query, so all rows must be sorted.
     Unknown,
 }
 
-/// What one shard did for one request.
+/// Statistics of one request to one shard.
 #[derive(Clone, Debug)]
 pub struct Asked {
     pub shard: ShardId,
@@ -92,7 +93,8 @@ pub struct Asked {
     pub statistics: SearchStatistics,
 }
 
-/// LIMIT and OFFSET together; `None` if that is more than an index is asked for. Negative ones are refused elsewhere.
+/// Returns LIMIT plus OFFSET, or `None` if that exceeds the maximum for an index search. Negative
+/// values are rejected elsewhere.
 pub fn rows_wanted(limit: &Datum, offset: &Datum) -> Option<usize> {
     let Datum::Int8(limit) = limit else { return None };
     let offset = if let Datum::Int8(offset) = offset { *offset } else { 0 };
@@ -100,8 +102,8 @@ pub fn rows_wanted(limit: &Datum, offset: &Datum) -> Option<usize> {
     (rows <= NEAREST_ROWS_MAX).then_some(rows)
 }
 
-/// A vector that the index can be asked for; `None` for NULL, and for one of other dimensions,
-/// which is an error where there is a row to compare it with.
+/// Converts a vector for the index. Returns `None` for NULL and for wrong dimensions. Wrong
+/// dimensions are an error only if there is a row to compare with.
 pub fn target(vector: &Datum, spec: &VectorIndexSpec) -> Option<Target> {
     let (elements, other): (Arc<[f32]>, Datum) = match vector {
         Datum::Vector(elements) => (elements.as_ref().into(), Datum::Null),
@@ -114,7 +116,8 @@ pub fn target(vector: &Datum, spec: &VectorIndexSpec) -> Option<Target> {
     spec.fits(&elements, &other).then_some(Target { elements, other })
 }
 
-/// The value of a search's greatest distance. An error also where it is NULL: no row can match.
+/// Evaluates the maximum distance of a search. Also returns an error for NULL, which no row
+/// matches.
 pub fn distance_limit(
     limit: Option<&ScalarExpr>,
     parameters: &[Datum],
@@ -124,7 +127,7 @@ pub fn distance_limit(
     match scalar::evaluate(limit, &[], parameters, eval)? {
         // Everything is nearer than NaN.
         Datum::Float8(limit) => Ok(Some(limit).filter(|limit| !limit.is_nan())),
-        _ => Err(ValueError::new(ValueErrorKind::Internal, "a distance that is none")),
+        _ => Err(ValueError::new(ValueErrorKind::Internal, "invalid distance value")),
     }
 }
 
@@ -140,7 +143,8 @@ pub fn is_inside(
     Ok(matches!(scalar::evaluate(radius, &row, parameters, eval)?, Datum::Bool(true)))
 }
 
-/// Finds the nearest rows to each query vector. `ask` sends a request to a shard; what each did is added to `asked`.
+/// Finds the nearest rows to each query vector. `ask` sends a request to a shard. The statistics of
+/// each shard are added to `asked`.
 pub async fn find<E, F>(
     nearest: Nearest<'_>,
     wanted: &[Wanted],
@@ -366,7 +370,7 @@ where
 }
 
 impl Asked {
-    /// Adds what the same shard did for another request.
+    /// Adds the statistics of another request to the same shard.
     pub fn add(&mut self, other: Asked) {
         self.queries += other.queries;
         self.rows += other.rows;

@@ -1,12 +1,12 @@
-//! Rows that are computed once, whoever reads them and whatever of them.
+//! `Once`, an optimization barrier that computes its rows exactly once for all readers.
 //!
-//! To an optimizer an expression is its value: it leaves out what nobody reads, puts the rest where
-//! it is read, in a branch of CASE or in two places, and sorts no column that it takes for
-//! constant. `nextval('s')` is then called another number of times, and one row has two values of
-//! one column. This node stands above such columns, and no rule looks through it. With a name it is
-//! also where two readers meet: all nodes of that name have the rows of the first one that is
-//! asked, as a WITH query that is named twice must. Not here: where it is needed
-//! (`lower::volatile`).
+//! The optimizer treats expressions as pure. It removes unused ones, inlines others into a CASE
+//! branch or into two places, and skips sorting columns that it considers constant. `nextval('s')`
+//! would then be called the wrong number of times, and one row could have two values for a column.
+//! This node is placed above such columns, and no rule looks through it.
+//!
+//! Nodes with the same name share the rows of the first one that runs, as a WITH query that is
+//! referenced twice requires. `query::volatile` decides where the node is needed.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -47,12 +47,12 @@ use futures::{
 };
 use parking_lot::Mutex;
 
-/// See the module.
+/// Logical node that computes its input once and blocks optimizer rules.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Hash)]
 pub struct Once {
-    /// Columns that are computed even if nobody reads them.
+    /// Columns that are computed even if they are unused.
     pub kept: Vec<String>,
-    /// What readers of the same rows know them by.
+    /// The name under which several readers share the rows.
     pub name: Option<String>,
     pub input: LogicalPlan,
 }
@@ -62,7 +62,7 @@ impl Once {
         LogicalPlan::Extension(Extension { node: Arc::new(self) })
     }
 
-    /// The node of a plan that is one.
+    /// Returns the plan's root node if it is a `Once`.
     pub fn of(plan: &LogicalPlan) -> Option<&Once> {
         match plan {
             LogicalPlan::Extension(extension) => extension.node.as_any().downcast_ref(),
@@ -105,7 +105,7 @@ impl UserDefinedLogicalNodeCore for Once {
 
     fn with_exprs_and_inputs(&self, _: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
         let Ok([input]) = <[LogicalPlan; 1]>::try_from(inputs) else {
-            return internal_err!("rows that are computed once have one input");
+            return internal_err!("Once requires one input");
         };
         Ok(Once { input, ..self.clone() })
     }
@@ -126,7 +126,7 @@ impl UserDefinedLogicalNodeCore for Once {
     }
 }
 
-/// How many nodes have each name.
+/// Counts the nodes with each name.
 pub fn readers(plan: &LogicalPlan) -> Result<HashMap<String, usize>> {
     let mut readers: HashMap<String, usize> = HashMap::new();
     plan.apply_with_subqueries(|plan| {
@@ -180,7 +180,7 @@ fn is_sorted(plan: &Arc<dyn ExecutionPlan>) -> bool {
         }
 }
 
-/// The rows, once somebody has asked for them.
+/// The shared rows, set when the first reader requests them.
 #[derive(Default)]
 pub struct SharedRows(Mutex<Option<Answer>>);
 
@@ -197,11 +197,11 @@ impl fmt::Debug for SharedRows {
     }
 }
 
-/// `Once` as it runs.
+/// The physical operator for `Once`.
 ///
-/// - With one reader: the input's streams as they are.
-/// - With several: one partition. Whoever is asked first collects the rows, within the memory of
-///   queries; all read those.
+/// - With one reader, it passes the input's streams through.
+/// - With several, it has one partition. The first reader collects the rows within the query
+///   memory budget, and all readers use them.
 #[derive(Debug)]
 pub struct OnceExec {
     input: Arc<dyn ExecutionPlan>,
@@ -227,7 +227,7 @@ impl OnceExec {
         OnceExec { input, shared, order, properties }
     }
 
-    /// Whether several readers have its rows.
+    /// True if several readers share the rows.
     pub fn is_shared(&self) -> bool {
         self.shared.is_some()
     }
@@ -286,7 +286,7 @@ impl ExecutionPlan for OnceExec {
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("rows that are computed once have one input");
+            return internal_err!("Once requires one input");
         };
         Ok(Arc::new(OnceExec::new(input, self.shared.clone(), self.order.clone())))
     }

@@ -1,13 +1,13 @@
-//! What a plan reads is opened on every shard before the first of them gives rows, all at a time.
+//! Opens a plan's reads on all shards concurrently, before any shard returns rows.
 //!
-//! A shard refuses a fragment that was planned on an older schema or shard map, and the statement is planned anew; but only as long
-//! as no row was sent, and one shard's rows may be on their way while another has not been asked yet. So nobody's rows are read
-//! before everybody has taken its part. That costs one round trip:
+//! A shard rejects a fragment that was planned on an older schema or shard map, and the statement
+//! is then replanned. That is possible only before the client receives a row. No rows are therefore
+//! read until every shard has accepted its part. This costs one round trip:
 //!
-//! ```text
-//!   one fragment, run once      execute on each shard: no other request reads there, so none needs to know the snapshot
-//!   several, or run again       open_snapshot on each shard, with the tables that will be read there; fragments name it
-//! ```
+//! - A single fragment that runs once uses `execute` on each shard. No other request reads there,
+//!   so no request needs the snapshot's ID.
+//! - Several fragments, or one that runs repeatedly, use `open_snapshot` on each shard, with the
+//!   tables to read there. The fragments refer to that snapshot.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -39,9 +39,10 @@ use super::{InOrderExec, RowWiseExec, ShardFragmentExec, StatementContext, scatt
 /// The tables that a plan reads on each shard.
 type Tables = BTreeMap<ShardId, BTreeMap<Oid, Arc<TableDescriptor>>>;
 
-/// Opens what the plan reads; a statement's first plan alone, for there is one. The plan must be run with the same context.
+/// Opens the plan's reads. Call it only for a statement's first plan, and run the plan with the
+/// same context.
 ///
-/// Errors: one for each shard that is not there or does not take its part.
+/// Returns one error for each shard that is unreachable or rejects its part.
 pub async fn open_shards(
     plan: &Arc<dyn ExecutionPlan>,
     context: &Arc<TaskContext>,

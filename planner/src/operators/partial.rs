@@ -1,8 +1,9 @@
-//! Answers without the shards that are down, for those who ask for them (`cortex.partial_reads`).
+//! Decides whether a plan may skip unreachable shards (`cortex.partial_reads`).
 //!
-//! Lives here: which shards a plan reads, and whether leaving some out only takes rows away. It does not where a row is there
-//! *because* another is not: the anti side of a join, the side that an outer join fills with NULL. Such an answer would have
-//! rows that the whole one has not, so it is never given. Not here: who decides that a shard is down (the gateway).
+//! Skipping shards is allowed only if it can only remove result rows. That is not so if a row
+//! exists *because* another is missing: on the anti side of a join, or the nullable side of an
+//! outer join. Such a result could contain rows that the complete result lacks, so it is never
+//! returned. The gateway decides which shards are unreachable.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,9 +21,9 @@ use super::{ShardFragmentExec, for_each_row::ForEachRowExec};
 /// Why shards cannot be left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed {
-    /// Some part of the plan reads no other shard: nothing would be left of it.
+    /// Some part of the plan reads only the skipped shards, so it would be empty.
     Alone,
-    /// The answer would have rows that the whole one has not.
+    /// The result could contain rows that the complete result lacks.
     Absence,
 }
 
@@ -40,7 +41,7 @@ fn collect(plan: &Arc<dyn ExecutionPlan>, shards: &mut BTreeSet<ShardId>) {
     plan.children().into_iter().for_each(|child| collect(child, shards));
 }
 
-/// Whether the plan's answer without these shards is a part of its answer with them.
+/// True if the plan's result without these shards is a subset of its complete result.
 pub fn can_leave_out(
     plan: &Arc<dyn ExecutionPlan>,
     missing: &BTreeSet<ShardId>,

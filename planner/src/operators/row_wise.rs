@@ -92,7 +92,7 @@ impl ExecutionPlan for RowWiseExec {
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("a projection has one input");
+            return internal_err!("a projection requires one input");
         };
         let projection = ProjectionExec::try_new(self.projection.expr().to_vec(), input)?;
         Ok(Arc::new(RowWiseExec::new(projection)))

@@ -1,4 +1,4 @@
-//! Sends a fragment to each shard and gives what they answer, one partition for each shard.
+//! Sends a fragment to each shard and returns the results, one partition per shard.
 //!
 //! ```text
 //!   gateway     ShardFragmentExec          partition 0   partition 1   partition 2
@@ -7,10 +7,10 @@
 //!   shards      fragment, cut to one shard   shard 1       shard 2       shard 4
 //! ```
 //!
-//! For the optimizer this is a leaf: what is inside belongs to the shards, and rules that wrap more into it
-//! (`rules::push_to_shards`) make a new one. Only the small sides of joins that are broadcast to the shards are children: they
-//! are computed in the gateway first (`broadcast`). Not here: how far a fragment reaches (`rules`), how it is run
-//! (`shard_node::exec`).
+//! The optimizer treats this operator as a leaf, because its contents run in the shards. Rules that
+//! push more into a fragment (`rules::push_to_shards`) create a new operator. Its only children are
+//! the small sides of broadcast joins, which the gateway computes first (`broadcast`).
+//! `shard_node::exec` runs the fragment.
 
 use std::{
     fmt,
@@ -54,7 +54,7 @@ use super::{
     statement::StatementContext,
 };
 
-/// The metric of each partition: from the request to the shard to its last row.
+/// Per-partition metric: the time from the request to the shard's last row.
 pub const SHARD_TIME: &str = "shard_time";
 
 /// Adds the time of its life to a metric.
@@ -92,10 +92,10 @@ struct Answer {
 
 /// Runs a fragment on each of its shards.
 ///
-/// - Output: partition `i` is what shard `i` answers, in the order the fragment promises. Nothing is known about how rows are
-///   spread over partitions.
-/// - Errors: the first error of a shard ends the partition, as `DataFusionError::External(ShardError)`.
-/// - The fragment sees one shard only: it is cut to it first, so that nothing is shared between shards.
+/// - Output: partition `i` is the result of shard `i`, in the fragment's output order. The
+///   distribution of rows over partitions is unknown.
+/// - Errors: a shard's first error ends the partition, as `DataFusionError::External(ShardError)`.
+/// - The fragment is first restricted to one shard, so shards share no state.
 #[derive(Debug)]
 pub struct ShardFragmentExec {
     fragment: Arc<dyn ExecutionPlan>,
@@ -109,7 +109,8 @@ pub struct ShardFragmentExec {
 }
 
 impl ShardFragmentExec {
-    /// A fragment of which partition `i` belongs to `shards[i]`; its leaves are `TableScanExec`s.
+    /// Creates the operator. Partition `i` belongs to `shards[i]`, and the leaves are
+    /// `TableScanExec`s.
     pub fn try_new(
         fragment: Arc<dyn ExecutionPlan>,
         shards: Vec<ShardId>,
@@ -117,7 +118,7 @@ impl ShardFragmentExec {
         ShardFragmentExec::with_broadcasts(fragment, shards, Vec::new())
     }
 
-    /// The same, whose `BroadcastRowsExec`s give the rows of these plans.
+    /// Like `try_new`, for a fragment whose `BroadcastRowsExec`s return the rows of these plans.
     pub fn with_broadcasts(
         fragment: Arc<dyn ExecutionPlan>,
         shards: Vec<ShardId>,
@@ -146,7 +147,7 @@ impl ShardFragmentExec {
         })
     }
 
-    /// On the same shards and with the same broadcasts, around what is in this one.
+    /// Returns an operator with the same shards and broadcasts, for a fragment that wraps this one.
     pub fn around(&self, fragment: Arc<dyn ExecutionPlan>) -> Result<ShardFragmentExec> {
         let (shards, broadcasts) = (self.shards.clone(), self.broadcasts.clone());
         ShardFragmentExec::with_broadcasts(fragment, shards, broadcasts)
@@ -162,13 +163,13 @@ impl ShardFragmentExec {
         self.gathered.get().map(|gathered| matches!(gathered, Gathered::Here(_)))
     }
 
-    /// A table read in the shards that the scan names.
+    /// Creates the operator for a table scan, on the shards that the scan lists.
     pub fn of_scan(scan: TableScanExec) -> Result<ShardFragmentExec> {
         let shards = scan.partitions().iter().map(|partition| partition.shard).collect();
         ShardFragmentExec::try_new(Arc::new(scan), shards)
     }
 
-    /// What the shards run, before it is cut to each.
+    /// Returns the fragment before it is restricted to each shard.
     pub fn fragment(&self) -> &Arc<dyn ExecutionPlan> {
         &self.fragment
     }
@@ -177,7 +178,8 @@ impl ShardFragmentExec {
         &self.shards
     }
 
-    /// What the operators did on each shard that was asked; empty where a part was not run to its end.
+    /// Returns the operator statistics of each queried shard. They are empty for a part that did
+    /// not finish.
     pub fn reports(&self) -> impl Iterator<Item = (ShardId, &FragmentReport)> {
         let parts = self.shards.iter().copied().zip(self.parts.iter());
         parts.filter_map(|(shard, part)| Some((shard, &**part.report.get()?)))
@@ -320,7 +322,7 @@ impl ExecutionPlan for ShardFragmentExec {
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         if children.len() != self.broadcasts.len() {
-            return internal_err!("a fragment with another number of broadcasts");
+            return internal_err!("wrong number of broadcasts for a fragment");
         }
         let (fragment, shards) = (self.fragment.clone(), self.shards.clone());
         Ok(Arc::new(ShardFragmentExec::with_broadcasts(fragment, shards, children)?))
@@ -460,7 +462,7 @@ impl ShardFragmentExec {
                     let context = statement.context(shard).await.map_err(external)?;
                     request.send(&statement, context).await?
                 }
-                (None, None) => return internal_err!("a fragment without a request"),
+                (None, None) => return internal_err!("a fragment has no request"),
             };
             let Answer { batches, elapsed } = answer;
             let batches = if statement.wants_reports() { one_ahead(batches) } else { batches };

@@ -26,15 +26,15 @@ use crate::{
 const MEMORY_PER_BATCH_ROW: usize = 4096;
 const BATCH_ROWS_MIN: usize = 64;
 
-/// Settings of every statement.
+/// Returns the DataFusion settings of a statement.
 ///
-/// - `target_partitions = 1`: partitions are shards and nothing else. Scans still come in one partition for each shard, so
-///   aggregates are made in two steps (partial in the shards, final in the gateway), the build side of a join is
-///   collected once, and its probe side stays spread over the shards' streams; but nothing is shuffled between threads
-///   of the gateway, which for the sizes that reach it costs more than it gives and would stand between a fragment and
-///   the operators that belong into it.
-/// - No dynamic filters: they are shared state between a fragment and the gateway, which a remote shard could not see.
-/// - Statistics are not collected: we have none to give while planning.
+/// - `target_partitions = 1`: the only partitions are shards. Scans still have one partition per
+///   shard, so aggregates run in two steps (partial in the shards, final in the gateway). The build
+///   side of a join is collected once, and the probe side stays spread over the shards' streams.
+///   Nothing is repartitioned between gateway threads. At the sizes that reach the gateway, that
+///   costs more than it saves, and it would separate a fragment from operators to push into it.
+/// - No dynamic filters: they are state shared with the gateway, which a remote shard cannot see.
+/// - Statistics are not collected, because none are available while planning.
 pub fn session_config(batch_rows: usize, memory_bytes: usize) -> SessionConfig {
     static COMMON: LazyLock<SessionConfig> = LazyLock::new(common_config);
     let batch_rows =
@@ -68,11 +68,11 @@ pub fn runtime(memory_bytes: usize) -> Result<Arc<RuntimeEnv>> {
     cortex_functions::bounded::runtime(Monitor::new(memory_bytes))
 }
 
-/// A state that plans distributed statements: DataFusion's planner with our rules, logical and physical. Its plans run in a
-/// `task_context`.
+/// Returns a state that plans distributed statements with our logical and physical rules. Its plans
+/// run in a `task_context`.
 ///
-/// One is needed for each execution, so what all have in common is made once. It holds no more than planning asks for: names of
-/// functions are the binder's matter, only DISTINCT ON looks an aggregate up by its name.
+/// Each execution needs a state, so the common parts are built once and limited to what planning
+/// needs. The binder resolves function names; only DISTINCT ON looks up an aggregate by name.
 pub fn session_state(config: SessionConfig) -> SessionState {
     static COMMON: LazyLock<SessionState> = LazyLock::new(|| {
         SessionStateBuilder::new()
@@ -91,8 +91,8 @@ pub fn session_state(config: SessionConfig) -> SessionState {
     state
 }
 
-/// The same state for a plan that reads no table of the shards, but values and catalogs: it has only the
-/// rules without which such a plan would not run. The others would cost more than they give.
+/// Returns the state for a plan that reads only values and catalogs. It has only the rules that
+/// such a plan needs to run, because the others would cost more than they save.
 pub fn without_shards(state: &SessionState) -> SessionState {
     static COMMON: LazyLock<SessionState> = LazyLock::new(|| {
         SessionStateBuilder::new()
@@ -110,7 +110,7 @@ pub fn without_shards(state: &SessionState) -> SessionState {
     local
 }
 
-/// What a plan of the state runs with.
+/// Returns the context in which the state's plans run.
 pub fn task_context(state: &SessionState, runtime: Arc<RuntimeEnv>) -> Arc<TaskContext> {
     Arc::new(TaskContext::new(
         None,

@@ -1,9 +1,11 @@
-//! What one statement holds open on shards while it runs.
+//! Holds the snapshots and other state of a running statement on shards.
 //!
-//! A statement sees one snapshot of each shard, shared by everything the statement does there: its fragments, its reads before
-//! writes, its fetches. One that sends a shard a single request need not open it: that request reads one view anyway (`open`). Lives in the session config of the statement's
-//! execution, as an extension, where `operators::scatter` finds it. Not here: transactions and writes
-//! (`gateway::exec`).
+//! A statement has one snapshot per shard, shared by its fragments, its reads before writes and its
+//! fetches. A statement that sends a shard a single request need not open a snapshot, because one
+//! request reads a consistent view anyway (`open`).
+//!
+//! The state is an extension of the execution's session config, where `operators::scatter` finds
+//! it. `gateway::exec` handles transactions and writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,17 +31,18 @@ use crate::statistics::TableStatistics;
 /// Finds the client of a shard; `None` if there is no such shard.
 pub type Shards = dyn Fn(ShardId) -> Option<Arc<dyn ShardClient>> + Send + Sync;
 
-/// How hard each of so many shards searches for the nearest rows, by an index of this engine.
+/// Returns the per-shard search effort for an index engine and a number of shards.
 pub type Effort = dyn Fn(VectorEngine, usize) -> SearchEffort + Send + Sync;
 
 /// Returns the cached statistics of a table without waiting.
 pub type FindStatistics =
     dyn Fn(&Arc<TableDescriptor>) -> Option<Arc<TableStatistics>> + Send + Sync;
 
-/// How far copies of reference tables are.
+/// Reports the replication progress of reference table copies.
 #[async_trait]
 pub trait Copies: Send + Sync {
-    /// What the copies on a shard are known to have of tables whose primary copies are on `source`, without asking anybody.
+    /// Returns the cached position of the copies on `shard` whose primary copies are on `source`.
+    /// Sends no request.
     fn known(&self, source: ShardId, shard: ShardId) -> Option<LogIndex>;
 
     /// The newest change on `source` that the statement must see.
@@ -52,17 +55,17 @@ pub trait Copies: Send + Sync {
 /// Which copies of reference tables a statement may read.
 #[derive(Clone, Default)]
 pub enum CopyUse {
-    /// Whichever is at hand.
+    /// Any available copy.
     #[default]
     Any,
-    /// The primary ones: its transaction has changed them.
+    /// Only primary copies, because the transaction has changed them.
     PrimaryOnly,
-    /// Others too, once they have caught up.
+    /// Also other copies, once they have caught up.
     After(Arc<dyn Copies>),
 }
 
-/// The shards as one statement sees them. Snapshots are closed when the last clone of its `Arc` is dropped, that is when
-/// neither the statement nor any of its streams can read any more.
+/// The shards as one statement sees them. Snapshots close when the last clone of its `Arc` is
+/// dropped, which is when neither the statement nor its streams can read any more.
 pub struct StatementContext {
     shards: Arc<Shards>,
     base: RequestContext,
@@ -102,7 +105,8 @@ impl Drop for Pinned {
 }
 
 impl StatementContext {
-    /// `base` is what every request says: transaction, mark, time. Its own snapshot is ignored.
+    /// Creates a context. Every request carries the transaction, mark and time of `base`. The
+    /// snapshot of `base` is ignored.
     pub fn new(shards: Arc<Shards>, base: RequestContext) -> StatementContext {
         StatementContext {
             shards,
@@ -123,12 +127,12 @@ impl StatementContext {
         }
     }
 
-    /// The same, whose searches by vector indexes are as hard as this says.
+    /// Sets the effort of vector index searches.
     pub fn with_effort(self, effort: Arc<Effort>) -> StatementContext {
         StatementContext { effort, ..self }
     }
 
-    /// The same, whose shards may take so many bytes for copies of tables as columns; with 0 they read rows.
+    /// Sets the bytes that shards may use for the column cache. 0 disables the cache.
     pub fn with_column_memory(self, bytes: u64) -> StatementContext {
         StatementContext { column_memory: Some(bytes), ..self }
     }
@@ -155,17 +159,18 @@ impl StatementContext {
         self.cut_short.lock().push((found, wanted));
     }
 
-    /// Searches that found fewer rows than wanted because the user has set an end to them: rows found, and wanted.
+    /// Returns the rows found and requested by each search that stopped at a limit that the user
+    /// set.
     pub fn cut_short(&self) -> Vec<(usize, usize)> {
         self.cut_short.lock().clone()
     }
 
-    /// The same, for a statement that must see certain changes of reference tables.
+    /// Sets the readable copies, for a statement that must see certain changes of reference tables.
     pub fn with_copies(self, copies: CopyUse) -> StatementContext {
         StatementContext { copies, ..self }
     }
 
-    /// The same, for a statement that does without some shards. Its plan must allow that (`partial::can_leave_out`).
+    /// Sets the shards to skip. The plan must allow that (`partial::can_leave_out`).
     pub fn without(self, left_out: BTreeSet<ShardId>) -> StatementContext {
         StatementContext { left_out, ..self }
     }
@@ -179,13 +184,15 @@ impl StatementContext {
         matches!(self.copies, CopyUse::PrimaryOnly)
     }
 
-    /// The plan may read any of these copies of a reference table, of which the first is the primary one.
+    /// Records that the plan may read any of these copies of a reference table. The first is the
+    /// primary copy.
     pub fn plan_copies(&self, replicas: &[ShardId]) {
         let Some((source, others)) = replicas.split_first() else { return };
         self.planned.lock().extend(others.iter().map(|copy| (*copy, *source)));
     }
 
-    /// Shards of whose reference tables the statement may have read copies without knowing that they are up to date.
+    /// Returns the shards whose reference tables the statement may have read from copies that were
+    /// not confirmed to be up to date.
     pub fn unasked(&self) -> BTreeSet<ShardId> {
         self.unasked.lock().clone()
     }
@@ -241,7 +248,7 @@ impl StatementContext {
         })
     }
 
-    /// From now on, shards are asked what the operators of their fragments do.
+    /// Makes later fragments request operator statistics from their shards.
     pub fn ask_for_reports(&self) {
         self.wants_reports.store(true, Ordering::Relaxed);
     }
@@ -250,7 +257,7 @@ impl StatementContext {
         self.wants_reports.load(Ordering::Relaxed)
     }
 
-    /// Plans without asking shards how many rows they have: nothing in the statement depends on it.
+    /// Disables row count requests to shards, for a statement whose plan does not depend on them.
     pub fn plan_without_counts(&self) {
         self.counts_rows.store(false, Ordering::Relaxed);
     }
@@ -291,7 +298,7 @@ impl StatementContext {
         Ok(RequestContext { snapshot: None, ..self.base.clone() })
     }
 
-    /// The context of requests to a shard, with the statement's snapshot there; opens it if this is the first.
+    /// Returns the request context for a shard. Opens the statement's snapshot there on first use.
     pub async fn context(&self, shard: ShardId) -> Result<RequestContext, ShardError> {
         let snapshot = Some(self.pinned(shard, &[]).await?);
         Ok(RequestContext { snapshot, ..self.base.clone() })
@@ -322,14 +329,14 @@ impl StatementContext {
         Ok(pinned.snapshot)
     }
 
-    /// What every request of the statement says, without a snapshot.
+    /// Returns the context common to all requests of the statement, without a snapshot.
     pub fn base(&self) -> &RequestContext {
         &self.base
     }
 }
 
 fn not_alone(shard: ShardId) -> ShardError {
-    let what = "a statement that was to read the shard once reads it again".to_owned();
+    let what = "a statement planned to read the shard once read it again".to_owned();
     ShardError::Internal { shard, what }
 }
 

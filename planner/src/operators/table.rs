@@ -1,7 +1,8 @@
-//! Tables as DataFusion sees them: one partition for each shard that can hold matching rows.
+//! Exposes tables to DataFusion, with one partition for each shard that can hold matching rows.
 //!
-//! Lives here: schema, pushdown decisions and the scan's plan. Not here: pruning itself (`route`), reading
-//! (`functions::table_scan`). Filters are always kept above the scan, because a route may name too many rows.
+//! Provides the schema, the pushdown decisions and the scan's plan. `route` prunes shards, and
+//! `functions::table_scan` reads the rows. Filters always stay above the scan, because a route may
+//! include extra rows.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -271,7 +272,7 @@ pub fn has_joins(plan: &LogicalPlan) -> Result<bool> {
     Ok(found)
 }
 
-/// What EXPLAIN says of a scan.
+/// The details of a scan that EXPLAIN shows.
 #[derive(Clone, Debug)]
 pub struct ScanNote {
     pub route: Route,

@@ -1,8 +1,8 @@
-//! GROUP BY, aggregates, HAVING.
+//! Plans GROUP BY, aggregates and HAVING.
 //!
-//! One aggregation computes all aggregates of a query; the expressions above it then name its columns. Grouping is by comparison
-//! keys, so that 1.0 and 1.00 meet; the value shown is then the least of the group's. Grouping sets are a UNION ALL of one
-//! aggregation for each set.
+//! One aggregation computes all aggregates of a query, and the expressions above it reference its
+//! columns. Rows are grouped by comparison keys, so 1.0 and 1.00 form one group, which shows its
+//! least value. Grouping sets become a UNION ALL of one aggregation per set.
 
 use cortex_functions::lower as functions;
 use cortex_shard_api::{Datum, SqlType};

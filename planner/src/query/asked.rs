@@ -1,10 +1,10 @@
-//! Correlated subqueries that a row can make fail: computed for the rows that ask for them only.
+//! Restricts a correlated subquery that can fail to the rows that need it.
 //!
-//! DataFusion makes joins of subqueries, and so computes
-//! `(SELECT x.s::int FROM x WHERE x.id = y.id)` for every row of `x`. One of those that no row of
-//! `y` asks for may hold no number. Such a subquery goes the longer way of `lower::dependent`,
-//! which begins with the rows that ask; in a branch of CASE, behind COALESCE, AND and OR these are
-//! the rows that get there.
+//! DataFusion turns subqueries into joins, so it computes `(SELECT x.s::int FROM x WHERE x.id =
+//! y.id)` for every row of `x`. The cast may then fail on a row that matches no row of `y`. Such a
+//! subquery uses the slower method of `query::dependent`, which starts from the outer rows. In a
+//! CASE branch or a later operand of COALESCE, AND or OR, these are only the rows that reach the
+//! subquery.
 
 use cortex_functions::lower::can_refuse;
 use cortex_shard_api::{Datum, SqlType};
@@ -85,12 +85,12 @@ impl Asked {
         !self.0.is_empty()
     }
 
-    /// Where the condition is true.
+    /// Restricts the rows to those for which the condition is true.
     pub fn if_true(&mut self, condition: &TypedExpr) {
         self.add(condition.clone());
     }
 
-    /// Where it is not.
+    /// Excludes the rows for which the condition equals `value`.
     pub fn unless(&mut self, condition: &TypedExpr, value: bool) {
         let decides = match value {
             true => condition.clone(),
@@ -116,7 +116,7 @@ impl Asked {
         }
     }
 
-    /// The rows of the plan that get there.
+    /// Returns the rows of the plan that reach the expression.
     pub fn rows(&self, plan: &LogicalPlan) -> Result<LogicalPlan, PlanError> {
         match self.0.is_empty() {
             true => Ok(plan.clone()),

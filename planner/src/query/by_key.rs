@@ -1,9 +1,10 @@
-//! Correlated subqueries that find their row by its key: `(SELECT name FROM people WHERE id = owner)`.
+//! Plans correlated subqueries that look up a row by key: `(SELECT name FROM people WHERE id =
+//! owner)`.
 //!
-//! Before: a row of the outer plan, and the value of the only row of a subquery. After: an outer join
-//! with the subquery's rows, and the value computed of what stands beside each row then. Nothing has
-//! to be numbered, grouped or counted, because a key finds one row at the most; in a join of several
-//! tables one row finds the next. Does not touch subqueries that group, sort or limit their rows.
+//! The subquery becomes an outer join, and its value is computed from the joined row. A key matches
+//! at most one row, so no numbering, grouping or counting is needed. In a join of several tables,
+//! each row provides the key of the next. Subqueries that group, sort or limit their rows are not
+//! rewritten.
 
 use std::collections::HashSet;
 

@@ -1,5 +1,5 @@
-//! What aggregates and window functions read is not computed for rows that FILTER or a condition
-//! inside of it excludes.
+//! Avoids evaluating the arguments of aggregates and window functions for rows that FILTER, or a
+//! condition inside the argument, excludes.
 
 use cortex_functions::lower::can_fail;
 use datafusion::{

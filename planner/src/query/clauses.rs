@@ -1,4 +1,4 @@
-//! Queries: WITH in front of a body, ORDER BY, LIMIT and locking behind it.
+//! Binds the clauses around a query body: WITH, ORDER BY, LIMIT and locking.
 
 use cortex_functions::registry::CastContext;
 use cortex_shard_api::{Datum, SqlType, TypeMod, ValueErrorKind};
@@ -30,7 +30,7 @@ use crate::{
 pub(crate) struct Counts {
     pub limit: Option<TypedExpr>,
     pub offset: Option<TypedExpr>,
-    /// Rows stay that ORDER BY does not tell from the last one.
+    /// True if rows that tie with the last row under ORDER BY are kept.
     pub with_ties: bool,
 }
 
@@ -71,8 +71,9 @@ impl Binder<'_> {
         self.bind_whole(query, None)
     }
 
-    /// Binds the query of an INSERT: literals and parameters without a type in its select list take those of the targets. 42601
-    /// when there are more columns than targets; fewer, and casts of other columns, are the caller's matter.
+    /// Binds the query of an INSERT. Untyped literals and parameters in its select list take the
+    /// types of the target columns. Fails with 42601 if there are more columns than targets. The
+    /// caller handles missing columns and other casts.
     pub fn bind_query_into(
         &mut self,
         query: &Query,

@@ -1,9 +1,10 @@
-//! Correlated scalar subqueries that DataFusion cannot decorrelate: those whose condition is more than equalities, and those
-//! that compute with the outer row.
+//! Decorrelates the scalar subqueries that DataFusion cannot: those with non-equality conditions,
+//! and those that compute with the outer row.
 //!
-//! Before: a row of the outer plan, and a subquery `aggregate(rows where condition(outer, row))`.
-//! After: number the outer rows, join them with the rows (outer join on the condition, matches marked), aggregate by number
-//! over the marked rows. Costs a join and an aggregation of the outer plan, so it is the second choice.
+//! The subquery has the form `aggregate(rows where condition(outer, row))`. The rewrite numbers the
+//! outer rows, outer-joins them with the inner rows, marks the matches, and aggregates the marked
+//! rows by number. It costs a join and an aggregation of the outer plan, so it is the second
+//! choice.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 

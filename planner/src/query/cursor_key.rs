@@ -1,8 +1,9 @@
-//! Where a page of a cursor begins: the key in its token, when the statement runs.
+//! Extracts the start key of a cursor page from its token at execution time.
 //!
-//! Before: `key > cortex_cursor_key($1, md5(...))`. After: `key > 'user:17'`, by which shards are pruned and the scan begins there.
-//! The optimizer folds constants too, but it leaves a call that fails for rows that may never come; a token that is refused must be an
-//! error, not a page without rows, which is how a walk ends.
+//! `key > cortex_cursor_key($1, md5(...))` becomes `key > 'user:17'`, which prunes shards and
+//! positions the scan. The optimizer also folds constants, but it defers a failing call until a row
+//! arrives. An invalid token must raise an error, because an empty page signals the end of the
+//! scan.
 
 use cortex_functions::lower::is_cursor_key;
 use datafusion::{
@@ -15,8 +16,8 @@ use datafusion::{
 use super::{engine_error, row_count::constant};
 use crate::PlanError;
 
-/// The plan with the keys of its cursors computed, as far as their parameters are in place. 22023 for a token that is damaged or of
-/// another pipeline.
+/// Computes the cursor keys whose parameters are bound. Fails with 22023 if a token is corrupt or
+/// belongs to another pipeline.
 pub fn compute_cursor_keys(
     plan: LogicalPlan,
     state: &SessionState,

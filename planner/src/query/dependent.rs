@@ -1,10 +1,15 @@
-//! Correlated subqueries of any shape: LATERAL with ORDER BY and LIMIT, aggregates, windows, set operations, unnested arrays.
+//! Decorrelates arbitrary subqueries: LATERAL with ORDER BY and LIMIT, aggregates, windows, set
+//! operations and unnested arrays.
 //!
-//! Before: `outer APPLY subquery(outer row)`. After: the *domain*, the distinct values of the outer columns that the subquery
-//! names, is joined to the leaves of the subquery; every operator on the way up keeps it apart (groups by it, partitions by it);
-//! and the outer rows are joined with the result on the domain. Costs a second evaluation of the outer plan, so DataFusion's own
-//! decorrelation comes first where it is right. Inner joins with a subquery of filters and projections need no domain: the
-//! outer rows themselves go up (`Domain::Rows`).
+//! The input is `outer APPLY subquery(outer row)`. The *domain* is the set of distinct values of
+//! the outer columns that the subquery references. It is joined to the leaves of the subquery, and
+//! every operator above groups or partitions by it. The outer rows are then joined with the result
+//! on the domain.
+//!
+//! This evaluates the outer plan twice, so DataFusion's own decorrelation is preferred where it is
+//! correct. An inner join with a subquery of only filters and projections needs no domain and uses
+//! the outer rows directly (`Domain::Rows`).
+//!
 //! Source: Neumann and Kemper, "Unnesting Arbitrary Queries", BTW 2015.
 
 use std::{collections::HashMap, sync::Arc};
@@ -52,9 +57,9 @@ pub(super) struct Dependent {
 
 /// What is joined to the subquery's leaves.
 enum Domain {
-    /// Distinct values of what the subquery names.
+    /// The distinct values of the referenced outer columns.
     Values(LogicalPlan),
-    /// The outer rows. They can be placed once, and nothing may need to tell equal ones apart.
+    /// The outer rows. They can be used once, and only if no operator must distinguish duplicates.
     Rows(Option<LogicalPlan>),
 }
 

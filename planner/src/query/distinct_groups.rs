@@ -71,7 +71,7 @@ fn column(name: impl Into<String>) -> Expr {
 
 fn rewrite(aggregate: &Aggregate) -> Result<LogicalPlan> {
     let Some(calls) = aggregate.aggr_expr.iter().map(call_of).collect::<Option<Vec<_>>>() else {
-        return internal_err!("an aggregation has an expression that is no aggregate");
+        return internal_err!("an aggregation has an expression that is not an aggregate");
     };
     let name = |kind: &str, number: usize| format!("distinct {kind} {number}");
     let has_tag = |tag: usize, call: &AggregateFunction| {

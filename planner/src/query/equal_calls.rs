@@ -1,18 +1,22 @@
-//! Aggregates and window functions that are the same are computed once.
+//! Computes identical aggregates and window functions only once.
 //!
 //! Before:
+//!
 //! ```text
 //! Window: sum(a) OVER () AS x, sum(a) OVER () AS y
 //! ```
+//!
 //! After:
+//!
 //! ```text
 //! Projection: x, x AS y
 //!   Window: sum(a) OVER () AS x
 //! ```
-//! They become the same when what is in them is simplified, as in `sum(a)` and `sum(a + 0)`, or
-//! `avg(length('a'))` and `count(*)`. DataFusion's search for common expressions (55.2) would
-//! compute a window function in a projection, which has no window, and loses the tables of an
-//! aggregate's columns. Does not fire on volatile functions.
+//!
+//! Calls can become identical through simplification, as with `sum(a)` and `sum(a + 0)`, or
+//! `avg(length('a'))` and `count(*)`. DataFusion's common subexpression elimination (55.2) would
+//! move a window function into a projection, which has no window. It also loses the table
+//! qualifiers of an aggregate's columns. The rule skips volatile functions.
 
 use std::sync::Arc;
 
@@ -23,7 +27,7 @@ use datafusion::{
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},
 };
 
-/// See the module.
+/// Optimizer rule that merges identical aggregate and window calls.
 #[derive(Debug)]
 pub struct EqualCalls;
 

@@ -1,7 +1,7 @@
-//! Typed expressions as DataFusion expressions.
+//! Converts typed expressions to DataFusion expressions.
 //!
-//! Everything is typed already; nothing here chooses a type. Subqueries that only joins can compute were replaced by
-//! `lower::subquery` before; what is left of them here is what DataFusion decorrelates by itself.
+//! All types are already resolved. `query::subquery` has replaced the subqueries that need explicit
+//! joins, and DataFusion decorrelates the remaining ones.
 
 use std::sync::Arc;
 
@@ -111,7 +111,7 @@ fn lower_kind(expr: &TypedExpr) -> Result<Expr, PlanError> {
         )),
         Kind::Once { .. } | Kind::Again(_) => Err(PlanError::new(
             PlanErrorKind::Internal,
-            "a value is named that nobody has computed",
+            "reference to a value that was not computed",
         )),
     }
 }
@@ -214,7 +214,7 @@ fn lower_subquery(subquery: &SubqueryExpr) -> Result<Expr, PlanError> {
         }
         SubqueryKind::Exists | SubqueryKind::Quantified { .. } | SubqueryKind::Field(_) => {
             Err(PlanError::unsupported(
-                "EXISTS, IN and subqueries with several columns are not supported in this place",
+                "EXISTS, IN and subqueries with several columns are not supported here",
                 "Move the condition to WHERE, or join with the subquery.",
             ))
         }

@@ -1,11 +1,11 @@
-//! DataFusion's `PushDownFilter` without the moves that change PostgreSQL's answer.
+//! DataFusion's `PushDownFilter` without the moves that would change PostgreSQL's result.
 //!
-//! - An aggregation without groups gives a row whatever it reads. A condition that names none of
-//!   its columns (`'two' = 'one'`, a column that is a constant) would move below it and empty the
-//!   input, and the row would still come:
+//! - An aggregation without groups returns a row even for empty input. A condition that references
+//!   none of its columns (`'two' = 'one'`, or a constant column) would move below it and empty the
+//!   input, but the row would still be returned:
 //!   `SELECT * FROM (SELECT 1 AS k, max(b) FROM t) z WHERE k = 2`. Such conditions stay above.
-//! - A condition with a volatile function is decided once for each row that reaches it. Below a
-//!   join, a DISTINCT or an aggregation other rows would, and the condition would be copied to both
+//! - A condition with a volatile function is evaluated once for each row that reaches it. Below a
+//!   join, a DISTINCT or an aggregation it would see different rows, and it would be copied to both
 //!   sides of a join. It stays above.
 //!
 //! A condition also stays above a projection whose expressions it would copy many times. Through

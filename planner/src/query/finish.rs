@@ -1,6 +1,6 @@
-//! The end of a SELECT: its select list computed, DISTINCT, ORDER BY.
+//! Plans the last steps of a SELECT: the select list, DISTINCT and ORDER BY.
 //!
-//! Not here: what its clauses mean (`select`), LIMIT (`query`).
+//! `select` binds the clauses, and `clauses` applies LIMIT.
 
 use std::{
     collections::{HashMap, HashSet},

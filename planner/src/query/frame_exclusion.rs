@@ -1,10 +1,11 @@
-//! `EXCLUDE CURRENT ROW`, `GROUP` and `TIES` of window frames.
+//! Plans `EXCLUDE CURRENT ROW`, `GROUP` and `TIES` in window frames.
 //!
-//! DataFusion's frames have no holes. So the rows are numbered in the order of the window, the
-//! frame says from which number to which it reaches, and a correlated subquery aggregates the rows
-//! between them but for those that are excluded. It costs a join of each partition with itself.
-//! sqlparser does not know the clause: the parser takes it out of the text and puts
-//! it in front of PARTITION BY, as a placeholder of a name that nobody can write.
+//! DataFusion's frames cannot have gaps. The rows are therefore numbered in window order, and the
+//! frame yields its first and last row number. A correlated subquery aggregates the rows in that
+//! range, except the excluded ones. This costs a self-join of each partition.
+//!
+//! sqlparser does not support the clause. Our parser removes it from the SQL string and inserts it
+//! before PARTITION BY, as a placeholder with a name that users cannot write.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! Conditions that a row can make fail are asked where they stand, or lower on rows that the same
-//! conditions guard.
+//! Keeps conditions that can fail from being evaluated on rows that the query excludes.
 //!
-//! DataFusion moves a condition towards the table that it is about. Below a join it then meets rows
-//! that find no partner, and a cast fails that no row of the join would make fail. Here the
-//! condition stays above, and only a copy moves that lets pass what it fails on
+//! DataFusion pushes a condition down to its table. Below a join, the condition sees rows without a
+//! match, so a cast can fail although it succeeds for every joined row. This rule keeps the
+//! condition above the join and pushes down a copy that passes the rows on which it fails
 //! (`functions::lower::marked`):
+//!
 //! ```text
 //! Filter: a.s::int > 5                       Filter: a.s::int > 5
 //!   Join: a.id = b.id                →         Join: a.id = b.id
@@ -12,9 +12,10 @@
 //!     TableScan: b                                 TableScan: a
 //!                                                TableScan: b
 //! ```
-//! An equality of both sides is what the join itself compares, and goes there. Through projections,
-//! unions and to the table of a scan all conditions move together, and there `functions::condition`
-//! keeps them from each other's rows.
+//!
+//! An equality between the two sides becomes a join key. Through projections and unions, and into a
+//! scan, all conditions move together. There `functions::condition` prevents errors on rows that
+//! another condition excludes.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -34,7 +35,7 @@ use datafusion::{
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
-/// The rule that moves filters down, for those that may move.
+/// Wraps the filter pushdown rule so that it moves only the conditions that are safe to move.
 #[derive(Debug)]
 pub struct HoldConditions(pub Rule);
 
@@ -205,8 +206,7 @@ fn filtered(terms: Vec<Expr>, input: Arc<LogicalPlan>) -> LogicalPlan {
     }
 }
 
-/// A rule that computes common parts of expressions once, below: not those of filters that can
-/// fail.
+/// Wraps common subexpression elimination so that it skips filters that can fail.
 #[derive(Debug)]
 pub struct KeepWhole(pub Rule);
 

@@ -1,8 +1,10 @@
-//! IN lists beside each other.
+//! Protects several IN lists in one expression from incorrect merging.
 //!
-//! DataFusion's optimizer merges lists over one expression and takes an empty result for TRUE or FALSE. For NULL that is wrong: `a NOT IN (1, 2)
-//! OR a NOT IN (3, 4)` is NULL then, and a DELETE must leave the row. Where that can happen, the lists are written as `a = ANY
-//! (array)`, which the optimizer leaves alone. Where only truth counts and nothing is negated, its result is right and the lists stay.
+//! DataFusion's optimizer merges lists over one expression and folds an empty result to TRUE or
+//! FALSE. That is wrong for NULL: `a NOT IN (1, 2) OR a NOT IN (3, 4)` is then NULL, and a DELETE
+//! must keep the row. Affected lists are rewritten to `a = ANY (array)`, which the optimizer does
+//! not merge. If NULL counts as false and nothing is negated, the merge is correct and the lists
+//! stay.
 
 use std::sync::Arc;
 

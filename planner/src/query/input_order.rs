@@ -1,7 +1,8 @@
-//! The order in which a subquery gives its rows.
+//! Passes the sort order of a subquery on to aggregates that build lists.
 //!
-//! `SELECT json_agg(r) FROM (SELECT ... ORDER BY at) r` lists the rows by `at`: PostgreSQL does so without promising it, and APIs are
-//! built on it. Shards give their rows side by side, so an aggregate that makes a list sorts by the same keys.
+//! In PostgreSQL, `SELECT json_agg(r) FROM (SELECT ... ORDER BY at) r` lists the rows by `at`. That
+//! is not guaranteed, but APIs rely on it. Shards return rows concurrently, so the aggregate sorts
+//! by the same keys.
 
 use std::{collections::HashMap, sync::Arc};
 

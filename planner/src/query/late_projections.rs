@@ -1,6 +1,7 @@
-//! What a row can make fail is computed behind the joins that drop rows.
+//! Moves expressions that can fail above the joins that drop rows.
 //!
 //! Before:
+//!
 //! ```text
 //! Join: x.id = y.id
 //!   SubqueryAlias: x
@@ -8,7 +9,9 @@
 //!       TableScan: g
 //!   TableScan: y
 //! ```
+//!
 //! After:
+//!
 //! ```text
 //! Projection: x.id, x.late::int AS x.i, y.id
 //!   Join: x.id = y.id
@@ -17,10 +20,11 @@
 //!         TableScan: g
 //!     TableScan: y
 //! ```
-//! A view or a subquery may so have a cast that only fits the rows that its readers ask for, as in
-//! PostgreSQL, which computes such a column when it is needed. Does not fire for what the join
-//! itself compares, nor, on a side that NULLs are put in for, for what makes anything else of
-//! NULLs.
+//!
+//! A view or subquery can therefore contain a cast that is valid only for the rows that its readers
+//! select. PostgreSQL also computes such a column only when it is needed. The rule skips
+//! expressions that the join compares. On the nullable side of a join, it also skips expressions
+//! that can return non-NULL for NULL input.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -37,7 +41,7 @@ use datafusion::{
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},
 };
 
-/// See the module.
+/// Optimizer rule that moves fallible expressions above joins.
 #[derive(Debug)]
 pub struct LateProjections;
 

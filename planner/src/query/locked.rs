@@ -1,13 +1,13 @@
-//! Queries whose answer depends on the locks that they get: how job queues take their work.
+//! Plans subqueries that lock rows, as job queues use them.
 //!
 //! ```sql
 //! UPDATE jobs SET taken = true
 //! WHERE id IN (SELECT id FROM jobs WHERE NOT taken ORDER BY id LIMIT 5 FOR UPDATE SKIP LOCKED)
 //! ```
 //!
-//! No operator locks rows: a session does, between plans. So a subquery that locks is a leaf of its
-//! statement's plan. It runs first, once, and its rows take its place. Not here: the locks
-//! (`gateway::exec::locking`).
+//! Operators do not lock rows; the session does, between plans (`gateway::exec::read::locking`). A
+//! locking subquery is therefore a leaf of its statement's plan. It runs first, once, and is
+//! replaced by its rows.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl Binder<'_> {
         if is_open(&rows.plan) {
             return Err(PlanError::unsupported(
                 "FOR UPDATE and FOR SHARE in a correlated subquery are not supported",
-                "Lock the rows by a join, or in a subquery that names no row around it.",
+                "Lock the rows with a join, or in an uncorrelated subquery.",
             ));
         }
         let fields = rows.plan.schema().fields().iter().take(rows.columns.len());
@@ -83,7 +83,7 @@ impl LockedSubquery {
         source_as_provider(&scan.source).ok()?.downcast_ref().cloned()
     }
 
-    /// Those of a plan, each once; not those inside of them.
+    /// Returns the distinct locking subqueries of a plan, without those nested inside them.
     pub fn all_in(plan: &LogicalPlan) -> Vec<LockedSubquery> {
         let mut all: Vec<LockedSubquery> = Vec::new();
         let walked = plan.apply_with_subqueries(|node| {
@@ -95,7 +95,7 @@ impl LockedSubquery {
         all
     }
 
-    /// A WITH query stands wherever it is named.
+    /// True if both are the same subquery. A WITH query appears once for each reference.
     pub fn is_same(&self, other: &LockedSubquery) -> bool {
         Arc::ptr_eq(&self.query, &other.query)
     }
@@ -104,7 +104,7 @@ impl LockedSubquery {
         LockedSubquery::of(plan).is_some_and(|read| read.is_same(self))
     }
 
-    /// The plan with these rows in its place.
+    /// Returns the plan with this subquery replaced by `rows`.
     pub fn answered(&self, plan: LogicalPlan, rows: &[RecordBatch]) -> Result<LogicalPlan> {
         let rows = rows.iter().map(|batch| leaf::rename(batch, &self.schema));
         let rows = rows.collect::<Result<Vec<_>>>()?;
@@ -180,7 +180,7 @@ impl LockedSubquery {
     }
 }
 
-/// For EXPLAIN: the plan with its subqueries as they would be if they locked nothing.
+/// Returns the plan with its locking subqueries as ordinary subqueries, for EXPLAIN.
 pub fn without_locks(plan: LogicalPlan) -> Result<LogicalPlan> {
     plan.transform_down_with_subqueries(|node| {
         let Some(locked) = LockedSubquery::of(&node) else { return Ok(Transformed::no(node)) };

@@ -1,8 +1,8 @@
-//! Query AST to DataFusion's logical plan.
+//! Converts the AST of a query, in all forms of SELECT, to a DataFusion logical plan.
 //!
-//! Lives here: SELECT in all its forms. Expressions come typed from `bind`; here they get a plan around them. DataFusion's own
-//! SQL frontend is not used, because types, overloads and names are Postgres's. Modules in the order in which a query goes
-//! through them.
+//! `bind` types the expressions, and this module builds the plan around them. DataFusion's SQL
+//! frontend is not used, because types, overloads and names must follow PostgreSQL. The modules are
+//! listed in the order in which a query passes through them.
 
 /// WITH queries.
 pub mod with;
@@ -31,7 +31,7 @@ mod window;
 /// Window frames that end before they start.
 mod empty_frames;
 
-/// Window frames that leave rows out.
+/// Window frames with EXCLUDE.
 pub mod frame_exclusion;
 
 /// Inputs of aggregates and window functions that can fail.
@@ -113,7 +113,7 @@ pub mod returned;
 /// LIMIT and OFFSET as numbers.
 pub mod row_count;
 
-/// Where a page of a cursor begins.
+/// The start key of a cursor page.
 pub mod cursor_key;
 
 /// Conditions that can fail stay where only their rows are.
@@ -122,7 +122,7 @@ mod held_conditions;
 /// What can fail is computed behind joins.
 mod late_projections;
 
-/// DataFusion's rules that are safe for plans typed by us.
+/// The DataFusion rules that are safe for our typed plans.
 pub mod optimizer;
 
 /// Conditions move towards the tables.
@@ -164,12 +164,12 @@ use crate::{
 /// A SELECT that DataFusion can optimize and run.
 #[derive(Clone, Debug)]
 pub struct BoundQuery {
-    /// Its columns are `columns`, in order; behind them stand the identity columns that `locking` names.
+    /// Returns `columns` in order, followed by the identity columns that `locking` references.
     pub plan: LogicalPlan,
     pub columns: Vec<OutputColumn>,
-    /// By column: what a table or a view that is made of the query has.
+    /// The collation of each column, for a table or view created from the query.
     pub collated: Vec<Collated>,
-    /// FOR UPDATE and FOR SHARE: rows to lock, before LIMIT is to be trusted.
+    /// The rows to lock for FOR UPDATE and FOR SHARE. LIMIT is valid only after they are locked.
     pub locking: Vec<Locking>,
     /// The same query for the row executor. Code that changes `plan` must drop it.
     pub shape: Option<Arc<Shape>>,
@@ -198,7 +198,7 @@ pub struct Locking {
     pub wait: LockWait,
 }
 
-/// A column of a plan with what the user knows of it.
+/// A plan column with its user-visible properties.
 #[derive(Clone, Debug)]
 pub struct PlanColumn {
     pub name: String,

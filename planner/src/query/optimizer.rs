@@ -1,7 +1,7 @@
-//! DataFusion's rules that are safe for plans typed by us.
+//! Selects the DataFusion rules that are safe for our typed plans.
 //!
-//! Plans come fully typed, so no analyzer rule may choose a type. After optimization nothing correlated may be left, because
-//! the physical planner could not run it.
+//! Plans are fully typed, so no analyzer rule may choose a type. No correlation may remain after
+//! optimization, because the physical planner cannot run it.
 
 use std::sync::Arc;
 
@@ -25,13 +25,13 @@ use super::{
 };
 use crate::{PlanError, PlanErrorKind, interruptible::Interruptible, operators::tables_read};
 
-/// No analyzer rule runs: types, names and casts are ours.
+/// Returns no analyzer rules, because the binder resolves types, names and casts.
 pub fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     Vec::new()
 }
 
-/// DataFusion's optimizer rules, but for those that hold for its own semantics only, and kept from
-/// computing what can fail for more rows than the statement does.
+/// Returns DataFusion's optimizer rules, except those that are valid only for its own semantics.
+/// The rules are guarded so that fallible expressions see no more rows than in the statement.
 pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
     rules.insert(0, Arc::new(OnlyReader));
@@ -53,10 +53,11 @@ pub fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     rules.into_iter().map(|rule| Arc::new(Interruptible(rule)) as _).collect()
 }
 
-/// Optimizes a plan by the rules that may change it: each of them walks the whole plan.
+/// Optimizes a plan with only the rules that can change it, because each rule walks the whole plan.
 ///
-/// Catalog queries are small and many, so planning costs them more than running. They get one pass, if that leaves nothing
-/// correlated, and the rules that such a plan cannot run without, or that keep it from sorting all rows and joining every pair.
+/// Catalog queries are small and frequent, so planning costs more than execution. They get one
+/// pass, unless it leaves a correlation. They use only the rules that they need to run, or to avoid
+/// a full sort or a cross product.
 pub fn optimize(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan, DataFusionError> {
     let stack = stack_needed(&plan)?;
     stacker::maybe_grow(stack, 2 * stack, || apply_rules(plan, state))
@@ -179,7 +180,7 @@ pub(super) fn is_subquery(expr: &Expr) -> bool {
     )
 }
 
-/// What must hold after optimization: the columns are the same, and nothing correlated is left. 0A000 for the latter.
+/// Checks that optimization kept the columns. Fails with 0A000 if a correlation remains.
 pub fn verify(before: &LogicalPlan, after: &LogicalPlan) -> Result<(), PlanError> {
     let same = before.schema().fields().len() == after.schema().fields().len()
         && before

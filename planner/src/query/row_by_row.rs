@@ -1,5 +1,5 @@
-//! Which expressions are computed row by row: those in which something volatile would be computed
-//! more than once for a row.
+//! Selects the expressions to evaluate row by row, because a volatile part would otherwise be
+//! evaluated more than once per row.
 
 use cortex_functions::lower as functions;
 use cortex_shard_api::SqlType;

@@ -1,7 +1,7 @@
-//! LIMIT and OFFSET that are more than a literal: their value when the statement runs.
+//! Evaluates LIMIT and OFFSET expressions to literals.
 //!
-//! Before: `LIMIT $1 + 1`, which DataFusion's optimizer would refuse in words of its own, or not run at all. After: a literal;
-//! 2201W or 2201X where it is negative.
+//! DataFusion's optimizer would reject `LIMIT $1 + 1` with its own message, or fail to run it. A
+//! negative value fails with 2201W or 2201X.
 
 use std::sync::Arc;
 
@@ -25,12 +25,12 @@ use datafusion::{
 use super::{engine_error, expr::check_count};
 use crate::PlanError;
 
-/// Which counts have a value.
+/// Selects the counts to evaluate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowCounts {
-    /// The statement is prepared: those that no parameter and no run can change.
+    /// At prepare time: only counts that are the same for all parameters and executions.
     Constant,
-    /// The statement runs, its parameters are in place.
+    /// At execution time, with the parameters bound.
     All,
 }
 

@@ -1,7 +1,8 @@
-//! ORDER BY distance LIMIT k by a vector index.
+//! Plans ORDER BY distance LIMIT k with a vector index.
 //!
-//! Before: `Limit: k > Sort: e <=> q > Project > Filter > TableScan`. After: the same with a `VectorTopK` between projection and
-//! filter, which gives k rows instead of all that match. Not here: which orders an index gives (`bind::search`).
+//! In `Limit: k > Sort: e <=> q > Project > Filter > TableScan`, a `VectorTopK` is inserted between
+//! the projection and the filter. It returns k rows instead of all matching rows. `bind::search`
+//! decides which orders an index provides.
 
 use std::sync::Arc;
 

@@ -1,14 +1,16 @@
-//! Searches by distance below joins and ranks.
+//! Decides when a vector search can run below joins and ranking functions.
 //!
 //! ```text
 //! SELECT ... FROM items i JOIN authors a ON a.id = i.author ORDER BY i.e <=> $1 LIMIT 10
 //! SELECT id, rank() OVER (ORDER BY e <=> $1) FROM items ORDER BY e <=> $1 LIMIT 10
 //! ```
 //!
-//! The first rows of such a query come from the first rows of one table, so an index finds those before anything is joined or
-//! numbered. For joins that holds if no row of the table can drop out by itself: its partners are optional, a foreign key
-//! guarantees them, or all rows that WHERE leaves have the same ones. Lives here: when it is so, and which part of the plan has the
-//! rows. Not here: the search itself (`lower::search`).
+//! The first rows of such a query come from the first rows of one table, so an index can find them
+//! before joining or numbering. For joins, this requires that the join drops no individual row of
+//! the table. Either its matches are optional, a foreign key guarantees them, or all rows that pass
+//! WHERE have the same matches.
+//!
+//! This module also finds the part of the plan that has the rows. `query::search` plans the search.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +37,7 @@ const RANKS: [&str; 3] = ["row_number()", "rank()", "dense_rank()"];
 pub(crate) struct Below {
     pub rows: TableRows,
     pub plan: LogicalPlan,
-    /// What rows of the plan must satisfy.
+    /// The conditions that the plan's rows must satisfy.
     pub conditions: Vec<TypedExpr>,
     /// Their order, over the plan.
     pub keys: Vec<SortKey>,

@@ -45,11 +45,11 @@ pub(crate) struct Stage {
     pub distinct: StageDistinct,
     /// Tables whose identity columns the plan has.
     pub identities: Vec<(String, Arc<Table>, Column, Column)>,
-    /// Why rows of this query cannot be locked, if so: what Postgres calls it.
+    /// PostgreSQL's name for the construct that prevents row locking, if any.
     pub unlockable: Option<&'static str>,
-    /// Where each row of the plan is one of one table that has vector indexes.
+    /// Set if each row of the plan is a row of one table with vector indexes.
     pub rows: Option<TableRows>,
-    /// Where the first rows come from the first ones of a part of the plan.
+    /// Set if the first rows come from the first rows of a part of the plan.
     pub below: Option<Below>,
     /// Numbers the rows of set-returning calls, which keep their order among the ties of ORDER BY.
     pub set_order: Option<Column>,
@@ -73,14 +73,14 @@ pub(crate) enum SortTarget {
 #[derive(Debug)]
 pub(crate) struct StageSort {
     pub target: SortTarget,
-    /// The language in whose order the strings come; `None`: by code point, or no strings.
+    /// The sort collation. `None` for code point order and for non-string types.
     pub collation: Option<Collation>,
     pub ascending: bool,
     pub nulls_first: bool,
 }
 
 impl StageSort {
-    /// What the sort compares of a value that its target has.
+    /// Returns the expression that the sort compares for a value of this key.
     pub fn compared(&self, value: TypedExpr) -> Result<TypedExpr, PlanError> {
         match self.collation {
             Some(collation) => key(value, collation),

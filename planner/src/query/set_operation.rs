@@ -1,8 +1,9 @@
-//! UNION, INTERSECT and EXCEPT.
+//! Plans UNION, INTERSECT and EXCEPT.
 //!
-//! Both sides get their columns' common types while their select lists are still typed expressions, so that `SELECT 'x' UNION
-//! SELECT d FROM t` reads 'x' as what d is. INTERSECT and EXCEPT are semi and anti joins in which NULL equals NULL; with ALL
-//! the n-th copy of a row meets the n-th copy.
+//! Common column types are resolved while both select lists are still typed expressions, so `SELECT
+//! 'x' UNION SELECT d FROM t` reads 'x' as the type of d. INTERSECT and EXCEPT become semi and anti
+//! joins in which NULL equals NULL. With ALL, the n-th duplicate of a row matches the n-th
+//! duplicate on the other side.
 
 use cortex_functions::lower as functions;
 use datafusion::{
@@ -58,7 +59,7 @@ impl Binder<'_> {
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
                 return Err(PlanError::unsupported(
                     "data-modifying statements in WITH are not supported",
-                    "Run them as statements of their own in one transaction; queries in WITH may stand before INSERT, \
+                    "Run them as separate statements in one transaction; queries in WITH may precede INSERT, \
                      UPDATE and DELETE.",
                 ));
             }

@@ -1,7 +1,7 @@
-//! Functions that return sets, in FROM and in the select list.
+//! Plans set-returning functions in FROM and in the select list.
 //!
-//! Such a call is a List; an Unnest makes its elements rows. Several calls side by side run in step, the shorter ones padded with
-//! NULL, as Postgres does.
+//! A call returns a List, and an Unnest turns its elements into rows. Several calls advance in
+//! lockstep, and shorter results are padded with NULL, as in PostgreSQL.
 
 use cortex_functions::{
     lower as functions, registry,

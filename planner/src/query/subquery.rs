@@ -1,8 +1,9 @@
-//! Subqueries in expressions.
+//! Plans subqueries in expressions.
 //!
-//! DataFusion makes joins of scalar subqueries in projections and filters and of EXISTS and IN in filters. Everything else is
-//! prepared here: correlated scalar subqueries are aggregates that insist on one row, and EXISTS, IN, ANY and ALL outside the
-//! top level of a WHERE clause are mark joins, with the NULL of three-valued logic told apart by a second mark.
+//! DataFusion turns scalar subqueries in projections and filters, and EXISTS and IN in filters,
+//! into joins. This module rewrites all other cases. Correlated scalar subqueries become aggregates
+//! that allow only one row. EXISTS, IN, ANY and ALL outside the top level of WHERE become mark
+//! joins, with a second mark for the NULL of three-valued logic.
 
 use std::sync::Arc;
 
@@ -254,7 +255,7 @@ impl Binder<'_> {
                 .with_collation(column.collated);
             let compared = self.compare(op, left, right, position)?;
             let Kind::Call { call, args } = compared.kind else {
-                return Err(PlanError::new(PlanErrorKind::Internal, "comparison is no call"));
+                return Err(PlanError::new(PlanErrorKind::Internal, "comparison is not a call"));
             };
             let mut args = args.into_iter();
             bound_left.extend(args.next());

@@ -1,4 +1,5 @@
-//! The read half of UPDATE and DELETE: which rows of a table, with their identity, and what is computed for each.
+//! Plans the read half of UPDATE and DELETE: the target rows, their identity and their computed
+//! values.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use crate::{
     rows::Shape,
 };
 
-/// A table whose rows are to be changed, and what chooses them.
+/// A table to modify, with the clauses that select its rows.
 #[derive(Clone, Copy, Debug)]
 pub struct TargetQuery<'q> {
     pub table: &'q Arc<Table>,
@@ -37,7 +38,7 @@ pub struct TargetQuery<'q> {
     pub selection: Option<&'q AstExpr>,
 }
 
-/// What is computed for each row: a name and an expression over the target's scope.
+/// The values to compute for each row: names and expressions over the target's scope.
 pub type Outputs = Vec<(String, TypedExpr)>;
 
 /// The row of a target's table, including the columns that views hide.
@@ -49,8 +50,9 @@ pub(crate) struct TableRow {
 }
 
 impl Binder<'_> {
-    /// Binds the rows of a target: columns `cortex_key` and `cortex_version`, then what `outputs` makes of the scope (the target
-    /// first, then the relations of FROM). A row that FROM meets several times comes several times.
+    /// Binds the query for the target rows. It returns `cortex_key`, `cortex_version` and then the
+    /// expressions of `outputs`. The scope has the target first, then the relations of FROM. A row
+    /// with several matches in FROM is returned once per match.
     pub fn bind_target_query(
         &mut self,
         target: TargetQuery<'_>,

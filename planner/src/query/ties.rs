@@ -1,6 +1,6 @@
-//! Rows at one distance from a vector come in the order of their primary keys, with LIMIT and without, as a vector index gives
-//! them. In a table without a primary key that is the number that each row has, mostly the order in
-//! which they came.
+//! Breaks ties in vector distance by primary key, with or without LIMIT, as a vector index does.
+//!
+//! A table without a primary key uses its row number, which mostly follows insertion order.
 
 use cortex_functions::{lower as functions, registry};
 use cortex_shard_api::{SqlType, TypeMod, descriptor::Placement, key::row_key_header};

@@ -1,4 +1,5 @@
-//! VALUES: constants as a plan's own rows, and rows with subqueries as queries of one row each.
+//! Plans VALUES. Constant rows are stored in the plan, and each row with a subquery becomes a
+//! one-row query.
 
 use std::sync::Arc;
 

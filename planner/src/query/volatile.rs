@@ -1,7 +1,7 @@
-//! Columns whose computation is more than their value: `nextval('s')`, `random()`.
+//! Finds the columns of a plan that call volatile functions, such as `nextval('s')` and `random()`.
 //!
-//! Lives here: which columns of a plan these are, and where a plan that is read twice must give the
-//! same rows. Not here: the node that sees to it (`operators::once`).
+//! Also finds where a plan that is read twice must return the same rows. `operators::once` enforces
+//! both.
 
 use cortex_functions::lower::is_volatile;
 use datafusion::{
@@ -71,7 +71,7 @@ fn volatile_columns(plan: &LogicalPlan) -> Vec<bool> {
     }
 }
 
-/// Whether it calls volatile functions each time that it runs.
+/// True if the plan calls volatile functions on each run.
 pub fn is_volatile_plan(plan: &LogicalPlan) -> Result<bool, PlanError> {
     any_node(plan, &mut |plan| {
         let mut volatile = false;
@@ -125,7 +125,7 @@ pub(super) fn is_work_table(scan: &TableScan) -> bool {
     source_as_provider(&scan.source).is_ok_and(|provider| provider.is::<CteWorkTable>())
 }
 
-/// Rows that are to be shared and have one reader after all are rows like any others.
+/// Optimizer rule that stops sharing rows that turn out to have only one reader.
 #[derive(Debug)]
 pub struct OnlyReader;
 

@@ -1,7 +1,7 @@
-//! WITH queries.
+//! Plans WITH queries.
 //!
-//! A WITH query is planned once and stands in the plan wherever it is named; its rows are the same everywhere. A recursive one is DataFusion's `RecursiveQuery`
-//! over a work table.
+//! A WITH query is planned once and inserted at each reference. All references return the same
+//! rows. A recursive query becomes DataFusion's `RecursiveQuery` over a work table.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ use crate::{
     operators::distinct_recursion::DistinctRecursion,
 };
 
-/// A WITH query in sight.
+/// A WITH query in scope.
 #[derive(Clone, Debug)]
 pub struct Cte {
     pub(crate) name: String,

@@ -1,8 +1,7 @@
-//! `FETCH FIRST n ROWS WITH TIES`: the first n rows, and those behind them that ORDER BY does not
-//! tell from the last of them.
+//! Plans `FETCH FIRST n ROWS WITH TIES`: the first n rows, and the rows that tie with the last one.
 //!
-//! Before: a sort, perhaps below projections. After: the same sort over the rows whose `rank()` is
-//! n at the most. The rank of a row counts the rows that come before all of its ties.
+//! The sort, which may be below projections, is restricted to rows whose `rank()` is at most n. A
+//! row's rank counts only the rows that sort before all of its ties.
 
 use std::sync::Arc;
 
@@ -33,7 +32,7 @@ pub(super) fn with_ties(
                 .map_err(engine_error);
         }
         LogicalPlan::Sort(sort) => sort,
-        _ => return Err(PlanError::new(PlanErrorKind::Internal, "ties in rows without an order")),
+        _ => return Err(PlanError::new(PlanErrorKind::Internal, "WITH TIES over unsorted rows")),
     };
     let columns = sort.input.schema().columns();
     let place = ranked(row_number_udwf(), Vec::new(), sort.expr.clone());

@@ -1,7 +1,8 @@
-//! How the rows are found inside a shard: by ranges of row keys, by ranges of an index, or by reading everything.
+//! Chooses the access path within a shard (row key ranges, index ranges or a full scan) and encodes
+//! its ranges.
 //!
-//! Lives here: the choice, and the encoded ranges. A path's columns are followed from the first: as long as a column's values
-//! can be listed they extend the prefix, the first column that has only a range ends it.
+//! The columns of a key are examined in order. Each column with a list of values extends the
+//! prefix. The first column with only a range ends the prefix.
 
 use std::collections::BTreeMap;
 
@@ -28,20 +29,20 @@ const SKIP_RANGES_MAX: usize = 16;
 /// Combinations of listed values that make prefixes, at the most.
 const PREFIXES_MAX: usize = 1000;
 
-/// The way the rows are found, for EXPLAIN.
+/// The access path, for EXPLAIN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Path {
     /// No row can match.
     Empty,
     /// Everything the shards own.
     Full,
-    /// So many slots of a hash table.
+    /// This number of slots of a hash table.
     Slots(usize),
-    /// So many single rows, each by its whole primary key.
+    /// This number of rows, each by its whole primary key.
     KeyPoints(usize),
     /// Rows whose key begins with listed values or lies in a range.
     KeyRanges,
-    /// Rows by primary key columns behind the first ones, which have any value.
+    /// A skip scan by later primary key columns. The leading columns can have any value.
     KeySkips,
     /// Entries of an index (position in the descriptor), then their rows.
     Index { index: usize, name: String },
@@ -86,7 +87,8 @@ struct Reach {
     range: Option<(Vec<Span>, bool)>,
 }
 
-/// Chooses the way and encodes it for each shard. `has_all`: whether a partial index has all rows that are wanted.
+/// Chooses the access path and encodes it for each shard. `has_all` returns true if a partial index
+/// contains all matching rows.
 pub fn choose(
     table: &TableDescriptor,
     constraint: &Constraint,
@@ -372,14 +374,14 @@ fn successor(key: &[u8]) -> Bytes {
     end.into()
 }
 
-/// Where the span begins behind a prefix, in a key that orders the column this way. Too early where the span is open: NULLs
-/// may lie before it.
+/// Returns the start key of the span after a prefix, for a column with this order. For an open span
+/// the key is too early, because NULLs may precede the span.
 pub fn span_start(prefix: &[u8], span: &Span, ty: SqlType, order: KeyOrder) -> Vec<u8> {
     let cut = if order.descending { &span.high } else { &span.low };
     cut_position(prefix, cut, ty, order).unwrap_or_else(|| prefix.to_vec())
 }
 
-/// Where the span ends behind a prefix; `None`: with the prefix.
+/// Returns the end key of the span after a prefix. `None` means the end of the prefix.
 pub fn span_end(prefix: &[u8], span: &Span, ty: SqlType, order: KeyOrder) -> Option<Vec<u8>> {
     let cut = if order.descending { &span.low } else { &span.high };
     cut_position(prefix, cut, ty, order)

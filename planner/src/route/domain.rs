@@ -1,8 +1,8 @@
-//! What a predicate says about one column (`Domain`), and about a row's columns together (`Constraint`).
+//! Sets of values that a predicate allows for one column (`Domain`) and for a row (`Constraint`).
 //!
-//! Lives here: sets of points and ranges over a column's values, their intersection and union. Values are compared by
-//! their key encoding, so this agrees with the order of keys by construction. Not here: where the sets come from
-//! (`predicate`, `scalar`), what they are used for (`prune`). A set may be too big, never too small.
+//! The sets consist of points and ranges, and support intersection and union. Values are compared
+//! by their key encoding, so the order always matches key order. A set may be too large, but never
+//! too small. `predicate` and `scalar` build the sets, and `prune` uses them.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -13,8 +13,8 @@ use cortex_shard_api::{
     key::{KeyOrder, encode_datum},
 };
 
-/// Spans of a domain at the most. Beyond, the hull is used: an IN list that long is cheaper read as a range than
-/// expanded into keys.
+/// Maximum number of spans in a domain. Larger domains use their hull, because such a long IN list
+/// is cheaper to read as a range than as keys.
 pub const SPANS_MAX: usize = 1000;
 
 /// A position between values. `At` is before or after all values that equal `value`.
@@ -32,7 +32,7 @@ pub struct Span {
     pub high: Cut,
 }
 
-/// A set of values of one column, NULL apart.
+/// A set of values of one column. NULL is tracked separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domain {
     /// Ascending and disjoint.
@@ -136,7 +136,8 @@ impl Domain {
         Domain { spans: spans.into_iter().flatten().collect(), nulls: false }
     }
 
-    /// The strings that `string LIKE pattern` can be true of: those with the pattern's beginning, up to its first wildcard.
+    /// Returns the strings that can match `LIKE pattern`: those with the prefix before its first
+    /// wildcard.
     pub fn like(pattern: &str, ty: SqlType) -> Domain {
         match like_prefix(pattern) {
             (whole, true) => Domain::compare(Comparison::Equal, &Datum::Text(whole.into()), ty),
@@ -172,7 +173,7 @@ impl Domain {
         !self.nulls && self.spans.is_empty()
     }
 
-    /// Whether something is known of the least or the greatest value: a gap in the middle (`<>`) narrows no search.
+    /// True if there is a lower or an upper limit. A gap (`<>`) does not narrow a search.
     pub fn is_bounded(&self) -> bool {
         let (first, last) = (self.spans.first(), self.spans.last());
         first.is_none_or(|span| !matches!(span.low, Cut::Min))
@@ -234,7 +235,7 @@ impl Domain {
     }
 }
 
-/// What a predicate says about the columns of a row that satisfies it: each column's value is in its domain.
+/// The domain of each column in the rows that satisfy a predicate.
 #[derive(Clone, Debug)]
 pub struct Constraint {
     /// By column position; a column that is not here may have any value.
@@ -270,7 +271,7 @@ impl Constraint {
         self.never
     }
 
-    /// What is known of a column; `None` is nothing.
+    /// Returns the domain of a column, or `None` if it is unconstrained.
     pub fn domain(&self, position: usize) -> Option<&Domain> {
         self.columns.get(&position)
     }
@@ -283,7 +284,7 @@ impl Constraint {
         self.never || (!other.never && other.columns.iter().all(is_within))
     }
 
-    /// The constraint if it is about one column.
+    /// Returns the constraint if it restricts only one column.
     pub fn of_one_column(self) -> Option<Constraint> {
         (!self.never && self.columns.len() == 1).then_some(self)
     }
@@ -318,7 +319,8 @@ impl Constraint {
         self
     }
 
-    /// Column by column: too big where several columns differ together, never too small.
+    /// Returns the union per column. It is too large if several columns differ, but never too
+    /// small.
     pub fn or(self, other: Constraint) -> Constraint {
         Constraint::any(vec![self, other])
     }

@@ -11,7 +11,7 @@ use super::domain::Constraint;
 /// Combinations of shard key values that are hashed at the most; beyond, most slots would be hit anyway.
 const POINTS_MAX: usize = 1000;
 
-/// The slots that rows under the constraint can be in; `None` if any.
+/// Returns the slots that can hold rows under the constraint. `None` means all slots.
 pub fn slots(
     table: &TableDescriptor,
     key: &[usize],

@@ -1,7 +1,7 @@
-//! What indexes are made of besides columns, recognized in a WHERE clause: expressions and predicates.
+//! Matches index expressions and partial index predicates against a WHERE clause.
 //!
-//! An expression that an index is ordered by is known like a column. It has a stand-in position behind those of the table's
-//! columns, the same for all indexes that have it. Not here: comparing DataFusion's expressions with them (`predicate`).
+//! An indexed expression is treated like a column. It has a virtual position after the table's
+//! columns, shared by all indexes on it. `predicate` compares DataFusion expressions with them.
 
 use cortex_functions::session::EvalContext;
 use cortex_shard_api::{
@@ -12,18 +12,18 @@ use cortex_shard_api::{
 
 use super::{domain::Constraint, scalar};
 
-/// The expressions of a table's indexes with their stand-in positions.
+/// Returns the indexed expressions of a table with their virtual positions.
 pub fn expressions(table: &TableDescriptor) -> impl Iterator<Item = (usize, &ScalarExpr)> {
     let all = table.ordered_indexes().flat_map(|(_, index)| &index.expressions);
     (table.columns.len()..).zip(all.map(|expression| &expression.expr))
 }
 
-/// The stand-in position of an expression over the row, if an index is ordered by it.
+/// Returns the virtual position of an expression over the row, if it is an index key.
 pub fn position_of(table: &TableDescriptor, expr: &ScalarExpr) -> Option<usize> {
     expressions(table).find(|(_, indexed)| indexed.is_same(expr)).map(|(position, _)| position)
 }
 
-/// What an index is ordered by: positions, types, orders.
+/// Returns the keys of an index: positions, types and orders.
 pub fn keys(table: &TableDescriptor, index: &IndexDescriptor) -> Vec<(usize, SqlType, KeyOrder)> {
     let key = |(key, order): (IndexKey<'_>, KeyOrder)| {
         let position = match key {
@@ -35,8 +35,8 @@ pub fn keys(table: &TableDescriptor, index: &IndexDescriptor) -> Vec<(usize, Sql
     index.keys().map_while(key).collect()
 }
 
-/// Whether an index has all rows that a WHERE clause accepts: each term of its predicate follows from what is known of the rows, or is
-/// demanded literally (`is_demanded`).
+/// True if an index contains all rows that a WHERE clause accepts. Each term of its predicate must
+/// follow from the constraint, or appear literally in the clause (`is_demanded`).
 pub fn has_all(
     table: &TableDescriptor,
     index: &IndexDescriptor,
@@ -49,7 +49,7 @@ pub fn has_all(
     })
 }
 
-/// The terms that a predicate demands together.
+/// Returns the AND terms of a predicate.
 pub fn terms(predicate: Option<&ScalarExpr>) -> &[ScalarExpr] {
     match predicate {
         Some(ScalarExpr::And(terms)) => terms,

@@ -1,9 +1,11 @@
-//! Routing: from predicates and shard maps to the shards that can hold matching rows, and how each finds them.
+//! Computes a `Route`: the shards that can hold matching rows, and the access path on each.
 //!
-//! Lives here: what a predicate says about columns (`domain`, `predicate`, `scalar`), hash and range lookup, the choice
-//! between row keys and indexes (`access`), and the `Route` they yield. Not here: connections (`operators::scatter`),
-//! plan rewriting (`rules`). Everything is pure. Invariant: a route may name too many shards and rows, never too few;
-//! whoever uses it applies the whole predicate to what it reads.
+//! `domain`, `predicate` and `scalar` derive column constraints from a predicate. Hash and range
+//! lookup select the shards, and `access` chooses between row keys and indexes. All functions are
+//! pure; `operators::scatter` sends the requests and `rules` rewrites plans.
+//!
+//! Invariant: a route may include too many shards and rows, never too few. The caller applies the
+//! whole predicate to the rows that it reads.
 
 use std::fmt;
 
@@ -16,7 +18,7 @@ use datafusion::logical_expr::Expr;
 /// How the rows are found: by row key or by an index.
 mod access;
 
-/// What a predicate says about one column, and about all of them.
+/// Value sets of columns and rows.
 pub mod domain;
 
 /// Slots of hash tables.
@@ -43,20 +45,20 @@ pub use access::Path;
 pub use domain::Constraint;
 pub(crate) use scalar::comparison;
 
-/// Where a table is read, and how.
+/// The shards and the access path for reading a table.
 #[derive(Clone, Debug)]
 pub struct Route {
     /// The shards that can hold matching rows, ascending, each with what it must visit. Empty: no row can match.
     pub scans: Vec<ShardScan>,
-    /// Shards that hold the table at all; 1 for a reference table, of which any copy will do.
+    /// Number of shards that hold the table. 1 for a reference table, because any copy suffices.
     pub n_shards: usize,
     /// Shards with a whole copy of a reference table; empty for others.
     pub replicas: Vec<ShardId>,
-    /// The same way on every shard.
+    /// The access path, which is the same on every shard.
     pub path: Path,
 }
 
-/// What one shard visits.
+/// The part of a table that one shard scans.
 #[derive(Clone, Debug)]
 pub struct ShardScan {
     pub shard: ShardId,
@@ -73,8 +75,9 @@ pub fn for_filters(table: &TableDescriptor, filters: &[Expr]) -> Route {
     prune::route(table, &constraint, &has_all)
 }
 
-/// Routes a statement of our own by its predicate over whole rows; `None` is every row. Constant parts are evaluated with
-/// the parameters; what cannot be evaluated narrows nothing, and its error surfaces where the predicate is applied.
+/// Routes a statement that runs without DataFusion by its predicate over whole rows. `None` matches
+/// every row. Constant parts are evaluated with the parameters. A part that fails narrows nothing,
+/// and its error is raised when the predicate is applied.
 pub fn for_scalar(
     table: &TableDescriptor,
     predicate: Option<&ScalarExpr>,
@@ -90,8 +93,8 @@ pub fn for_scalar(
     prune::route(table, &constraint, &has_all)
 }
 
-/// The shards that can hold rows for which the predicate is true, without how they find them; of a reference table the one with the
-/// primary copy.
+/// Returns the shards that can hold matching rows, without access paths. For a reference table,
+/// returns the shard with the primary copy.
 pub fn shards_for_scalar(
     table: &TableDescriptor,
     predicate: Option<&ScalarExpr>,
@@ -131,7 +134,7 @@ pub fn understands(table: &TableDescriptor, filter: &Expr) -> bool {
 }
 
 impl Route {
-    /// Reads another copy of a reference table where the one that it would read is on a shard that is left out.
+    /// Switches to another copy of a reference table if the chosen copy is on a skipped shard.
     pub fn use_other_copy(&mut self, is_left_out: impl Fn(ShardId) -> bool) {
         let there = self.replicas.iter().find(|copy| !is_left_out(**copy));
         if let (Some(there), [scan]) = (there, &mut self.scans[..])

@@ -1,8 +1,11 @@
-//! What a DataFusion predicate says about a table's columns.
+//! Derives column constraints from a DataFusion predicate.
 //!
-//! Understood: a column compared with a constant of its own type (or another integer type), IN, = ANY, BETWEEN, LIKE, `^@`, IS [NOT]
-//! NULL, boolean columns, AND, OR and NOT of them. Everything else may be true of any row. Comparison keys of `functions::lower` are looked
-//! through: they keep equality, which is all that is used of them unless the key's order is the value's.
+//! Supports comparisons of a column with a constant of its type (or another integer type), IN, =
+//! ANY, BETWEEN, LIKE, `^@`, `IS [NOT] NULL`, boolean columns, and AND, OR and NOT of these.
+//! Anything else may match any row.
+//!
+//! Comparison keys from `functions::lower` are unwrapped. They preserve equality; their order is
+//! used only if it is the order of the values.
 
 use cortex_functions::lower::{self, Mark, comparison_key_argument};
 use cortex_shard_api::{
@@ -31,7 +34,7 @@ use crate::catalog::domain_casts::remove_markers;
 /// Nesting that is followed; deeper parts narrow nothing.
 const DEPTH_MAX: usize = 200;
 
-/// Filters of a scan, all of which must hold, beside what the indexes of its table are made of.
+/// The filters of a scan, all of which must hold, with the table's index expressions.
 pub struct Filters<'a> {
     table: &'a TableDescriptor,
     /// Expressions that indexes are ordered by: stand-in position (`indexed`), type, form.
@@ -56,12 +59,12 @@ impl<'a> Filters<'a> {
         Filters { table, indexed, terms: terms.collect() }
     }
 
-    /// What holds of the rows for which the filters are true.
+    /// Returns the constraint on the rows that pass the filters.
     pub fn constraint(&self) -> Constraint {
         Constraint::all(self.terms.iter().map(|term| constraint_at(self, term, 0)).collect())
     }
 
-    /// Whether one of the filters is just this.
+    /// True if one of the filters is exactly this term.
     pub fn demand(&self, term: &ScalarExpr) -> bool {
         over_columns(self.table, term).is_some_and(|term| self.terms.contains(&term))
     }

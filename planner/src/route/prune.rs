@@ -1,4 +1,5 @@
-//! From a constraint and a table's placement to a route: which shards, then how each finds the rows.
+//! Builds a route from a constraint and a table's placement: first the shards, then the access
+//! path.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +20,12 @@ use super::{
 /// The slots of a hash table that one shard visits.
 pub struct ShardSlots {
     pub slots: Vec<Slot>,
-    /// Not just all that the shard owns.
+    /// True if these are only some of the shard's slots.
     pub pruned: bool,
 }
 
-/// The route of a table under a constraint. `has_all`: whether a partial index has all rows that are wanted.
+/// Returns the route of a table under a constraint. `has_all` returns true if a partial index
+/// contains all matching rows.
 pub fn route(
     table: &TableDescriptor,
     constraint: &Constraint,

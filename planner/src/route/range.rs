@@ -1,4 +1,4 @@
-//! Range tables: from what is known of the shard key's first column to the ranges, and their shards.
+//! Finds the ranges and shards of a range table from the domain of its first shard key column.
 
 use std::collections::BTreeSet;
 

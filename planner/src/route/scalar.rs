@@ -1,4 +1,5 @@
-//! What a scalar predicate says about a table's columns: the fast path's and DML's side of `predicate`.
+//! Derives column constraints from a scalar predicate, as `predicate` does, for the fast path and
+//! DML.
 //!
 //! Constant parts are evaluated here, with the statement's parameters.
 
@@ -20,7 +21,7 @@ struct Scope<'a> {
     context: &'a EvalContext,
 }
 
-/// What holds of the rows for which the predicate is true.
+/// Returns the constraint on the rows that satisfy the predicate.
 pub fn constraint(
     table: &TableDescriptor,
     predicate: &ScalarExpr,
@@ -101,13 +102,13 @@ fn is_text(ty: SqlType) -> bool {
     matches!(ty, SqlType::Text | SqlType::Varchar)
 }
 
-/// Strings whose key is the string itself.
+/// True for string types whose key is the string itself.
 pub fn is_string(ty: SqlType) -> bool {
     is_text(ty) || ty == SqlType::Name
 }
 
-/// What a function that looks at the beginning of its first argument says of it, from the second: LIKE and `^@`. By its name or
-/// signature.
+/// Looks up a prefix test (LIKE or `^@`) by name or signature. The returned function computes the
+/// domain of the first argument from the second.
 pub fn beginning(function: &str) -> Option<fn(&str, SqlType) -> Domain> {
     match function.split('(').next()? {
         "textlike" | "namelike" => Some(Domain::like),

@@ -87,7 +87,7 @@ pub(super) struct Candidate {
 }
 
 impl Table<'_> {
-    /// Returns the ways to read the table. The list is never empty.
+    /// Returns the candidate access paths. The list is never empty.
     pub fn candidates(&self) -> Vec<Candidate> {
         let (common, keys) = (self.finder.common(self.terms), self.keys());
         let on = |key: &Key, lookups| self.candidate(vec![(key.clone(), lookups)], &common);

@@ -1,10 +1,12 @@
-//! Conditions a part of which can fail are asked closely.
+//! Makes conditions that can fail evaluate term by term.
 //!
-//! Before and after: the same plan, in which `FilterExec: n <> 0 AND 10 / n > 1` asks no row for
-//! `10 / n` that `n <> 0` excludes (`functions::condition`). Runs first, so that the rules behind
-//! it see such a condition as one. Does not touch conditions of comparisons, LIKE and the like, nor
-//! expressions without AND, OR and NOT. A constant that fails (`1 / 0`) does so here, and not with
-//! the first row.
+//! The plan keeps its shape, but `FilterExec: n <> 0 AND 10 / n > 1` no longer evaluates `10 / n`
+//! for rows that `n <> 0` excludes (`functions::condition`). The rule runs first, so later rules
+//! treat such a condition as a unit.
+//!
+//! It skips conditions made only of tests that cannot fail, such as comparisons and LIKE, and
+//! expressions without AND, OR and NOT. A failing constant (`1 / 0`) raises its error here instead
+//! of at the first row.
 
 use std::sync::Arc;
 
@@ -26,7 +28,7 @@ use datafusion::{
     },
 };
 
-/// See the module.
+/// Rule that makes fallible conditions evaluate term by term.
 #[derive(Debug)]
 pub struct AskClosely;
 

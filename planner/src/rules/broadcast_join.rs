@@ -1,24 +1,32 @@
-//! A join whose one side is small runs in the shards that have the other: the small side's rows go there with the fragment.
+//! Runs a join with one small side in the shards of the other side. The small side's rows are sent
+//! with the fragment.
 //!
 //! Before:
+//!
 //! ```text
 //! HashJoinExec: on=[(d.name, o.kind)]
 //!   ShardFragmentExec [TableScanExec: d]
 //!   ShardFragmentExec [TableScanExec: o]
 //! ```
+//!
 //! After:
+//!
 //! ```text
 //! ShardFragmentExec [HashJoinExec: on=[(d.name, o.kind)] > BroadcastRowsExec, TableScanExec: o]
 //!   ShardFragmentExec [TableScanExec: d]
 //! ```
-//! The small side is the join's left one, which joins keep in memory; DataFusion put it there by the same statistics. Fires where
-//! every row of the result belongs to one row of the other side: inner joins, right ones, and semi, anti and mark joins of the
-//! right side. Does not fire on `LEFT JOIN` with the small side on the left, nor on FULL JOIN: each shard would take the rows that
-//! match nothing there for rows that match nothing. Over one shard any join may. Nor when more than `BROADCAST_ROWS_MAX` rows
-//! are expected; when nobody knows how many there are, it shows when they are computed (`operators::broadcast`).
 //!
-//! Runs behind `PushJoinToShards`, which needs no rows to travel. The fragment that comes of it takes part in no other join
-//! but as the large side of another broadcast.
+//! The small side is the left (build) side, which DataFusion chose from the same statistics. The
+//! rule applies if every result row belongs to one row of the other side: inner joins, right joins,
+//! and right semi, anti and mark joins. On a single shard it applies to any join.
+//!
+//! It skips `LEFT JOIN` with the small side on the left, and FULL JOIN, because each shard would
+//! report the rows without a local match as unmatched. It also skips joins whose estimate exceeds
+//! `BROADCAST_ROWS_MAX` rows. Without an estimate, the size is checked at run time
+//! (`operators::broadcast`).
+//!
+//! The rule runs after `PushJoinToShards`, which transfers no rows. The resulting fragment can join
+//! again only as the large side of another broadcast.
 
 use std::sync::Arc;
 
@@ -52,7 +60,7 @@ const BROADCAST_ROWS_MAX: usize = 50_000;
 /// Small sides of one fragment, whose rows travel in one message.
 const BROADCASTS_MAX: usize = 4;
 
-/// See the module.
+/// Rule that broadcasts the small side of a join to the shards.
 #[derive(Debug)]
 pub struct BroadcastJoin;
 

@@ -1,21 +1,26 @@
-//! A nested loop join that tells which rows of its left side found no partner sees its right side as one stream.
+//! Gathers the right side of a nested loop join into one stream if the join reports unmatched left
+//! rows.
 //!
 //! Before:
+//!
 //! ```text
 //! NestedLoopJoinExec: join_type=Left
 //!   CoalescePartitionsExec > ShardFragmentExec [TableScanExec: o]
 //!   ShardFragmentExec [TableScanExec: c]
 //! ```
+//!
 //! After:
+//!
 //! ```text
 //! NestedLoopJoinExec: join_type=Left
 //!   CoalescePartitionsExec > ShardFragmentExec [TableScanExec: o]
 //!   CoalescePartitionsExec > ShardFragmentExec [TableScanExec: c]
 //! ```
-//! DataFusion's join (55.2) goes to disk when its left side does not fit into memory. From then on each partition of the right
-//! side counts for itself which left rows were matched, so a row without a partner in one of them comes out as unmatched although it
-//! has one in another: wrong rows, once for each shard. Does not fire for joins that say nothing of unmatched left rows, nor
-//! inside of shards, where there is one partition.
+//!
+//! DataFusion's join (55.2) spills when its left side does not fit in memory. Each right partition
+//! then tracks matched left rows separately. A row that matches in only one partition is wrongly
+//! returned as unmatched, once for each other shard. The rule skips joins that do not report
+//! unmatched left rows, and joins inside shards, which have one partition.
 
 use std::sync::Arc;
 
@@ -35,7 +40,7 @@ use datafusion::{
 
 use super::with_children;
 
-/// See the module.
+/// Rule that gathers the probe side of a nested loop join.
 #[derive(Debug)]
 pub struct GatherProbeSide;
 

@@ -1,15 +1,17 @@
-//! A window function gets its rows in one stream.
+//! Gathers the input of a window function into one stream.
 //!
 //! Before, and after:
+//!
 //! ```text
 //! WindowAggExec                             WindowAggExec
 //!   ShardFragmentExec: shards=[1, 2]          CoalescePartitionsExec
 //!                                               ShardFragmentExec: shards=[1, 2]
 //! ```
-//! DataFusion plans it so. But each time a `WindowAggExec` gets another input, it forgets that its
-//! rows are not to be spread by the keys of PARTITION BY; then, where a sort stands above and none
-//! is needed below (the keys are constant), the rule that sorts in parallel takes the gathering
-//! away. A window function over one stream, or with a sort below, is left as it is.
+//!
+//! DataFusion plans this itself. But when a `WindowAggExec` gets a new input, it loses the setting
+//! that forbids partitioning by the PARTITION BY keys. If there is a sort above and none is needed
+//! below (the keys are constant), the parallel sort rule then removes the gather. A window function
+//! over one stream, or above a sort, is unchanged.
 
 use std::sync::Arc;
 
@@ -28,7 +30,7 @@ use datafusion::{
 
 use super::with_children;
 
-/// See the module.
+/// Rule that gathers the input of window functions.
 #[derive(Debug)]
 pub struct GatherWindows;
 

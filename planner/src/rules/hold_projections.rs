@@ -1,21 +1,23 @@
-//! What can fail is not computed below a filter or a limit that stands below it.
+//! Keeps projections that can fail above their filters and limits.
 //!
-//! DataFusion's `ProjectionPushdown` moves a projection that drops columns below its input, so that
-//! fewer are carried:
+//! DataFusion's `ProjectionPushdown` moves a narrowing projection below its input, to carry fewer
+//! columns:
+//!
 //! ```text
 //! ProjectionExec: [s, s::int]               FilterExec: s ~ '^[0-9]+$'
 //!   FilterExec: s ~ '^[0-9]+$'        →       ProjectionExec: [s, s::int]
 //! ```
-//! The cast then reads rows that the filter excludes. Here such projections stay; the filter below
-//! still drops the columns that nobody reads. Projections of columns, and of expressions that no
-//! row can make fail, move as before.
 //!
-//! Nor does anything move below a filter that drops columns itself: DataFusion (55.2) takes the
-//! columns behind it for those in front of it.
+//! The cast then reads rows that the filter excludes. This rule keeps such projections in place;
+//! the filter still drops unused columns. Projections of columns and of infallible expressions
+//! still move.
 //!
-//! And all stays where it is if an order would be lost by it. Rows need not be sorted by what WHERE
-//! makes constant; that a value computed from a column is constant is forgotten where a join comes
-//! to pick its columns itself, and the plan would be refused.
+//! Nothing moves below a filter that has its own projection, because DataFusion (55.2) confuses
+//! that filter's output columns with its input columns.
+//!
+//! The plan is also left unchanged if the move would lose an order. Rows need no sort by a value
+//! that WHERE makes constant. When a join absorbs a projection, DataFusion no longer sees that a
+//! computed value is constant, and would reject the plan.
 
 use std::sync::Arc;
 
@@ -42,7 +44,7 @@ use datafusion::{
 
 use super::with_children;
 
-/// `ProjectionPushdown` for what may be moved. See the module.
+/// `ProjectionPushdown`, restricted to the projections that are safe to move.
 #[derive(Debug, Default)]
 pub struct HoldProjections {
     pushdown: ProjectionPushdown,

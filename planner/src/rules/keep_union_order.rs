@@ -1,17 +1,22 @@
-//! The arms of UNION ALL come out in the order in which they are written.
+//! Returns the branches of UNION ALL in the order in which they are written.
 //!
 //! Before:
+//!
 //! ```text
 //! CoalescePartitionsExec
 //!   UnionExec
 //! ```
+//!
 //! After:
+//!
 //! ```text
 //! InOrderExec
 //!   UnionExec
 //! ```
-//! SQL does not promise it, but PostgreSQL's Append does it, and reports are written for it. Does not fire where no union's arms
-//! reach the operator as partitions of their own, such as below a sort.
+//!
+//! SQL does not guarantee this order, but PostgreSQL's Append produces it and reports rely on it.
+//! The rule applies only if the branches reach the operator as separate partitions, so not below a
+//! sort.
 
 use std::sync::Arc;
 
@@ -30,7 +35,7 @@ use datafusion::{
 
 use crate::operators::InOrderExec;
 
-/// See the module.
+/// Rule that preserves the branch order of UNION ALL.
 #[derive(Debug)]
 pub struct KeepUnionOrder;
 

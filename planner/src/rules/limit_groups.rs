@@ -1,15 +1,17 @@
-//! The first groups by one key: the aggregate below keeps no more of them than are wanted.
+//! Limits the groups that an aggregate keeps when a query needs only the first groups by one key.
 //!
 //! Before, and after:
+//!
 //! ```text
 //! SortExec: fetch=10                        SortExec: fetch=10
 //!   AggregateExec: mode=Final                 AggregateExec: mode=Final, lim=[10]
 //!     CoalescePartitionsExec                    CoalescePartitionsExec
 //!       AggregateExec: mode=Partial               AggregateExec: mode=Partial, lim=[10]
 //! ```
-//! Takes the place of DataFusion's rule, which looks for aggregates by the names of columns and
-//! goes on below the first one: through a window function, which counts all groups, and into the
-//! aggregate below a DISTINCT, which needs more of them.
+//!
+//! This replaces DataFusion's rule, which finds aggregates by column name and continues below the
+//! first one. That rule passes through window functions, which count all groups, and limits the
+//! aggregate below a DISTINCT, which needs more groups.
 
 use std::sync::Arc;
 
@@ -32,7 +34,7 @@ use datafusion::{
 
 use super::with_children;
 
-/// See the module.
+/// Rule that pushes a top-k limit into an aggregate.
 #[derive(Debug)]
 pub struct LimitGroups;
 

@@ -1,4 +1,5 @@
-//! Rewrites of physical plans, in order. One file for each rule; what they share is in `placement` and `pushable`.
+//! Physical optimizer rules and their order. Each rule has its own file, and shared code is in
+//! `placement` and `pushable`.
 
 use std::sync::Arc;
 
@@ -70,8 +71,9 @@ pub use push_to_shards::PushToShards;
 pub use sort_merge_inputs::SortMergeInputs;
 pub use where_needed::WhereNeeded;
 
-/// DataFusion's rules with ours among them. Joins are pushed before DataFusion decides how to bring their sides together; all
-/// else after it has made its plan, when limits, sorts and partial aggregates are in their places.
+/// Returns DataFusion's rules interleaved with ours. Joins are pushed down before DataFusion
+/// distributes their inputs. Everything else is pushed down afterwards, once limits, sorts and
+/// partial aggregates are placed.
 pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
     // DataFusion's physical filter pushdown maps columns by name through the projection above a swapped join, and so takes
@@ -105,7 +107,7 @@ pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules.into_iter().map(|rule| Arc::new(Interruptible(rule)) as _).collect()
 }
 
-/// Those of the rules without which plans would be wrong, or would not run or end.
+/// Returns only the rules that a plan needs to be correct, to run and to terminate.
 pub fn local_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     const NEEDED: [&str; 10] = [
         "StreamSeries",

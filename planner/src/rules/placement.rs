@@ -1,8 +1,9 @@
-//! Where the rows of a fragment are: which shards have whole copies, and which output columns hold the shard key.
+//! Tracks the placement of a fragment's rows: the shards with full copies, and the output columns
+//! that hold the shard key.
 //!
-//! Two fragments can be joined in the shards when every pair of rows that can match is on one shard. That is so when both are on
-//! one shard as a whole, when one has a whole copy everywhere, or when the join compares the shard keys of tables that share a
-//! shard map.
+//! Two fragments can be joined in the shards if every pair of matching rows is on one shard. That
+//! holds if both are entirely on one shard, if one has a full copy on every shard, or if the join
+//! compares the shard keys of tables that share a shard map.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -151,16 +152,16 @@ fn is_comparison_key(function: &ScalarUDF) -> bool {
     comparison_key_argument(&call).is_some()
 }
 
-/// One side of a join: what it runs, and where.
+/// One side of a join: its fragment and its shards.
 pub struct Side {
     pub fragment: Arc<dyn ExecutionPlan>,
     pub shards: Vec<ShardId>,
-    /// What travels with it.
+    /// The broadcasts that are sent with the fragment.
     pub broadcasts: Vec<Arc<dyn ExecutionPlan>>,
 }
 
-/// The shards on which the join of two fragments can run by itself, or `None`. `on` are the pairs of columns that it compares;
-/// `null_aware` joins must see all of the right side.
+/// Returns the shards on which two fragments can be joined locally, if any. `on` lists the compared
+/// column pairs. A `null_aware` join must see the whole right side.
 pub fn join_shards(
     left: &Side,
     right: &Side,

@@ -32,7 +32,7 @@ use datafusion::{
 use super::placement::{column, spread};
 use crate::operators::ShardFragmentExec;
 
-/// See the module.
+/// Rule that runs a whole aggregation in the shards if no group spans shards.
 #[derive(Debug)]
 pub struct PushGroupsToShards;
 

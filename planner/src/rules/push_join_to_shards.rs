@@ -1,18 +1,24 @@
-//! Joins of rows that are on the same shard run there, with the filters and projections below them.
+//! Pushes co-located joins into the shards, with the filters and projections below them.
 //!
 //! Before:
+//!
 //! ```text
 //! HashJoinExec: on=[(o.tenant_id, c.tenant_id)]
 //!   ShardFragmentExec [TableScanExec: o]
 //!   ShardFragmentExec [TableScanExec: c]
 //! ```
+//!
 //! After:
+//!
 //! ```text
 //! ShardFragmentExec [HashJoinExec: on=[(o.tenant_id, c.tenant_id)] > TableScanExec: o, TableScanExec: c]
 //! ```
-//! Fires for tables of one co-location group joined by their whole shard key, for reference tables on a side whose unmatched rows
-//! are not wanted, and for tables on one and the same shard. Does not fire for `LEFT JOIN` with the reference table on the
-//! left: its unmatched rows would come once from each shard. Runs before DataFusion decides how to bring the sides together.
+//!
+//! The rule applies to tables of one co-location group that are joined on their whole shard key,
+//! and to tables on the same single shard. It also applies to a reference table on a side whose
+//! unmatched rows are not returned. It skips `LEFT JOIN` with the reference table on the left,
+//! because each shard would return the unmatched rows. It runs before DataFusion distributes the
+//! join's inputs.
 
 use std::sync::Arc;
 
@@ -38,7 +44,7 @@ use super::{
 };
 use crate::operators::ShardFragmentExec;
 
-/// See the module.
+/// Rule that pushes co-located joins into the shards.
 #[derive(Debug)]
 pub struct PushJoinToShards;
 

@@ -1,6 +1,7 @@
-//! The longest chain of operators above a scan that works shard by shard runs in the shards.
+//! Pushes into the shards the longest chain of operators above a scan that can run per shard.
 //!
 //! Before:
+//!
 //! ```text
 //! AggregateExec: mode=Final
 //!   CoalescePartitionsExec
@@ -8,14 +9,17 @@
 //!       FilterExec
 //!         ShardFragmentExec [TableScanExec]
 //! ```
+//!
 //! After:
+//!
 //! ```text
 //! AggregateExec: mode=Final
 //!   CoalescePartitionsExec
 //!     ShardFragmentExec [AggregateExec: mode=Partial > FilterExec > TableScanExec]
 //! ```
-//! Does not fire on a filter with `random()` in it, nor (over several shards) on a whole aggregate or a window: those need
-//! rows of more than one shard. Over one shard everything goes there.
+//!
+//! A filter with `random()` is not pushed. Over several shards, neither is a complete aggregate or
+//! a window, which needs rows from more than one shard. Over a single shard, these are pushed too.
 
 use std::sync::Arc;
 
@@ -43,7 +47,7 @@ use datafusion::{
 use super::pushable::is_pushable;
 use crate::operators::ShardFragmentExec;
 
-/// See the module.
+/// Rule that pushes per-shard operators into fragments.
 #[derive(Debug)]
 pub struct PushToShards;
 
@@ -78,7 +82,7 @@ fn absorb(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionP
     let fragment = super::with_children(node, vec![fragment])?;
     match below.downcast_ref::<ShardFragmentExec>() {
         Some(below) => Ok(Transformed::yes(Arc::new(below.around(fragment)?))),
-        None => internal_err!("a fragment that is none"),
+        None => internal_err!("the plan is not a shard fragment"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a shard can run: expressions that mean the same there.
+//! Decides whether a shard can run an operator: its expressions must have the same meaning there.
 
 use std::sync::Arc;
 

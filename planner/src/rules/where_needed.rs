@@ -1,8 +1,9 @@
-//! Rules of DataFusion that a small plan seldom needs, and that cost it more than running.
+//! Skips DataFusion rules that a small plan rarely needs and that cost more than running the plan.
 //!
-//! `EnsureRequirements` and its helper sort and gather rows for operators that ask for that: they run
-//! where one does, or where rows come in several streams. `join_selection` keeps the larger side of a
-//! join out of memory: catalogs are there already, so it runs where rows come from anything else.
+//! `EnsureRequirements` and its helper add the sorts and gathers that operators require. They run
+//! only if an operator has such a requirement or rows arrive in several streams. `join_selection`
+//! keeps the larger side of a join out of memory. Catalogs are in memory already, so it runs only
+//! if the plan has another source.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use datafusion::{
     },
 };
 
-/// See the module.
+/// Runs the wrapped rule only on plans that need it.
 #[derive(Debug)]
 pub struct WhereNeeded(pub Arc<dyn PhysicalOptimizerRule + Send + Sync>);
 

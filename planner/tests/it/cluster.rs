@@ -1,4 +1,4 @@
-//! Shards in memory that answer fragments, and tables spread over them.
+//! In-memory shards that run fragments, and tables distributed over them.
 
 use std::{
     collections::BTreeMap,
@@ -57,7 +57,7 @@ struct Keys(Arc<BTreeMap<Bytes, Bytes>>);
 /// Tables with their rows.
 pub type Tables = Vec<(Arc<catalog::Table>, Vec<Row>)>;
 
-/// A shard of maps.
+/// A shard that stores its rows in maps.
 pub struct FakeShard {
     id: ShardId,
     keys: Keys,
@@ -116,7 +116,7 @@ impl Cluster {
         SessionContext::new_with_state(state.with_runtime_env(runtime).build())
     }
 
-    /// Snapshots that nobody closed yet.
+    /// Returns the number of open snapshots.
     pub fn open_snapshots(&self) -> i64 {
         self.shards.values().map(|shard| shard.open_snapshots.load(Ordering::SeqCst)).sum()
     }
@@ -279,7 +279,7 @@ impl ShardClient for FakeShard {
     }
 }
 
-/// Makes tables for tests.
+/// Builds tables for tests.
 pub struct TableBuilder {
     descriptor: TableDescriptor,
 }
@@ -317,7 +317,7 @@ impl TableBuilder {
         }
     }
 
-    /// The column refers to the first column of another table.
+    /// Adds a foreign key from the column to the first column of another table.
     pub fn refers(mut self, column: usize, parent: u32) -> Self {
         self.descriptor.foreign_keys.push(ForeignKeyDescriptor {
             oid: Oid(self.descriptor.oid.0 + 1_000),
@@ -334,7 +334,7 @@ impl TableBuilder {
         self
     }
 
-    /// Slots go round the shards 1 to `n_shards`.
+    /// Shards by hash. Slots are assigned round-robin to shards 1 to `n_shards`.
     pub fn hash(mut self, key: &[usize], group: u32, n_shards: u32) -> Self {
         let owner = (0..u32::from(SLOTS)).map(|slot| ShardId(slot % n_shards + 1)).collect();
         let map = Arc::new(SlotMap { group: Oid(group), epoch: 1, owner });
@@ -389,7 +389,7 @@ impl TableBuilder {
         self
     }
 
-    /// Over an expression. `predicate`: of a partial index.
+    /// Adds an expression index, which is partial if `predicate` is given.
     pub fn expression_index(
         mut self,
         name: &str,
@@ -405,7 +405,7 @@ impl TableBuilder {
         self
     }
 
-    /// Over a column of `vector(dim)`. `predicate`: of a partial index.
+    /// Adds an index on a `vector(dim)` column, which is partial if `predicate` is given.
     pub fn vector_index(
         mut self,
         name: &str,

@@ -1,8 +1,9 @@
-//! What CortexQL's statements mean in SQL: `tests/cortexql/*.txt`.
+//! Golden tests of the SQL that CortexQL statements are lowered to: `tests/cortexql/*.txt`.
 //!
-//! A case is a statement, `----`, and the SQL that it is lowered to, or the error. A line `types int4, text` in front gives the
-//! types that a client declares for `$1`, `$2`. `CORTEX_GOLDEN=1 cargo test -p cortex-planner` writes the answers anew; those of
-//! schema changes, which are no syntax trees, are written by hand and compared by what they do.
+//! A case is a statement, `----`, and the resulting SQL or error. A preceding line `types int4,
+//! text` gives the types that a client declares for `$1` and `$2`. `CORTEX_GOLDEN=1 cargo test -p
+//! cortex-planner` rewrites the expected output. Schema changes are not syntax trees, so their
+//! expected SQL is not generated, and is compared by its effect.
 
 use std::{fmt::Write, fs, path::Path};
 

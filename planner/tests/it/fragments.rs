@@ -1,4 +1,4 @@
-//! Distributed plans give what one table in memory gives, over 1, 3 and 4 shards.
+//! Tests that distributed plans over 1, 3 and 4 shards return the same rows as one in-memory table.
 
 use cortex_functions::registry::resolve_operator;
 use cortex_shard_api::{

@@ -1,5 +1,5 @@
-//! Routes name too many rows at times, too few never: every row that a predicate accepts is visited, whatever the placement,
-//! and for predicates on keys few others are.
+//! Tests that a route visits every row that its predicate accepts, for every placement, and few
+//! other rows for predicates on keys.
 
 use cortex_functions::{scalar::index_entry, session::EvalContext};
 use cortex_planner::{catalog::Table, route};

@@ -1,4 +1,4 @@
-//! SQL text to answers and plans, on shards in memory or on one table in memory.
+//! Plans and runs SQL strings on in-memory shards or on one in-memory table.
 
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ impl Scope {
         self.session.state().create_physical_plan(&self.logical(sql)).await
     }
 
-    /// The answer.
+    /// Runs a query and returns its rows.
     pub async fn run(&self, sql: &str) -> Result<Vec<RecordBatch>> {
         collect(self.physical(sql).await?, self.session.task_ctx()).await
     }

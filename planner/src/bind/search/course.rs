@@ -1,6 +1,7 @@
-//! Expressions that follow a distance: `1 - (e <=> q)` falls as it grows, `(e <#> q) * -1` too.
+//! Recognizes monotonic functions of a distance, such as `1 - (e <=> q)` and `(e <#> q) * -1`.
 //!
-//! What follows it can be sorted by it, and a bound on it is a bound on the distance.
+//! Ordering by such an expression is ordering by the distance, and a limit on the expression is a
+//! limit on the distance.
 
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::Datum;
@@ -91,7 +92,7 @@ fn number(expr: &TypedExpr) -> Option<f64> {
 
 /// What a condition says that rows satisfy up to some distance and none beyond.
 pub(super) struct Limit<'e> {
-    /// That distance, if it stands there.
+    /// The distance, if the expression contains it.
     pub distance: Option<&'e TypedExpr>,
 }
 

@@ -1,13 +1,15 @@
-//! Searches by distance, recognized: what a vector index can answer of a query over one table.
+//! Recognizes the parts of a single-table query that a vector index can answer.
 //!
 //! ```text
 //! SELECT ... FROM items WHERE tenant = 7 AND e <=> $1 < 0.3 ORDER BY e <=> $1 LIMIT 10
 //!                             ──filter──     ───radius────           ─distance──
 //! ```
 //!
-//! The order must be that of an index's operator, or follow it (`1 - (e <=> $1)`), and every condition must mean the same in a
-//! shard. Lives here: recognition alone, shared by the fast path (`bind::fast_search`) and the analytic plan (`lower::search`).
-//! Not here: LIMIT, and what runs (`operators::nearest`).
+//! The sort key must be an index's distance operator or a monotonic function of it (`1 - (e <=>
+//! $1)`). Every condition must have the same meaning in a shard.
+//!
+//! The fast path (`bind::fast_search`) and the analytic plan (`query::search`) share this module
+//! and handle LIMIT. `operators::nearest` runs the search.
 
 mod course;
 
@@ -32,32 +34,34 @@ use crate::{catalog::Table, operators::vector_top_k::Output};
 #[derive(Clone, Debug)]
 pub struct TableRows {
     pub table: Arc<Table>,
-    /// What its rows satisfy, over the table's row.
+    /// The conditions that its rows satisfy, over the table's row.
     pub conditions: Vec<TypedExpr>,
-    /// Its columns by position, over the table's row. `None`: they are the table's.
+    /// Its columns by position, over the table's row. `None` means the table's own columns.
     pub columns: Option<Vec<TypedExpr>>,
 }
 
-/// What an index is asked for.
+/// A search of a vector index.
 #[derive(Clone, Debug)]
 pub struct Search {
     pub table: Arc<Table>,
     /// Position in the table's indexes.
     pub index: usize,
-    /// The operator's call that is the distance, over the table's row.
+    /// The call of the distance operator, over the table's row.
     pub distance: TypedExpr,
-    /// What is searched near, over no row of the table.
+    /// The query vector. It references no column of the table.
     pub vector: TypedExpr,
-    /// What rows must satisfy besides, over the table's row and `parameters`.
+    /// The other conditions, over the table's row and `parameters`.
     pub filter: Option<ScalarExpr>,
-    /// What the filter's parameters mean, over no row of the table.
+    /// The values of the filter's parameters. They reference no column of the table.
     pub parameters: Vec<TypedExpr>,
-    /// Rows farther away are not wanted; over `parameters`.
+    /// The maximum distance of a result row, over `parameters`.
     pub distance_max: Option<ScalarExpr>,
-    /// What only rows up to some distance satisfy, over a row of nothing but the distance, and `parameters`. It is checked on the
-    /// rows found: they are the nearest, so none is lost.
+    /// A condition that holds only up to some distance, over `parameters` and a row that contains
+    /// only the distance. It is checked on the result rows. They are the nearest, so no match is
+    /// lost.
     pub radius: Option<ScalarExpr>,
-    /// Rows without a vector may satisfy everything. The index does not have them, and they follow behind all others.
+    /// True if rows without a vector can match. They are not in the index and sort after all
+    /// others.
     pub may_lack_vector: bool,
 }
 
@@ -70,7 +74,7 @@ pub struct FirstKey<'a> {
 }
 
 impl TableRows {
-    /// The rows of a table, if there is an index to search them with.
+    /// Returns the rows of a table if it has a vector index.
     pub fn of_table(table: &Arc<Table>) -> Option<TableRows> {
         let has_vectors = table.descriptor.indexes.iter().any(|index| index.vector().is_some());
         has_vectors.then(|| TableRows {
@@ -80,7 +84,7 @@ impl TableRows {
         })
     }
 
-    /// An expression over the relation as one over the table's row.
+    /// Rewrites an expression over the relation into one over the table's row.
     pub fn over_table(&self, expr: &TypedExpr) -> Option<TypedExpr> {
         let Some(columns) = &self.columns else { return Some(expr.clone()) };
         if let Kind::Column { column, level: 0 } = &expr.kind {
@@ -113,7 +117,8 @@ impl TableRows {
         Some(TableRows { table: self.table.clone(), conditions: self.conditions.clone(), columns })
     }
 
-    /// The search for the first rows in the order of `key`, if an index gives them.
+    /// Returns the search for the first rows in the order of `key`, if an index provides that
+    /// order.
     pub fn search(&self, key: FirstKey<'_>) -> Option<Search> {
         let sorted = self.over_table(key.expr)?;
         let indexes = self.table.descriptor.indexes.iter().enumerate();

@@ -1,7 +1,7 @@
-//! `ON CONFLICT (lower(email)) WHERE deleted IS NULL`: which unique index decides what a conflict is.
+//! Infers the arbiter index of `ON CONFLICT (lower(email)) WHERE deleted IS NULL`.
 //!
-//! sqlparser knows columns alone. The parser takes other targets out of the text and puts them where `overriding` is, too; the
-//! binder finds them there.
+//! sqlparser accepts only columns as the target. Our parser removes other targets from the SQL
+//! string and stores them in the same place as `overriding`, where the binder reads them.
 
 use cortex_shard_api::{
     ScalarExpr, ValueErrorKind,

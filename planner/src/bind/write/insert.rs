@@ -1,4 +1,4 @@
-//! INSERT: where each column's value comes from, and what a conflict means.
+//! Binds INSERT: the source of each column's value, and the ON CONFLICT action.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl<'t> Destination<'t> {
 impl Binder<'_> {
     pub fn bind_insert(&mut self, insert: &Insert) -> Result<BoundInsert, PlanError> {
         let TableObject::TableName(name) = &insert.table else {
-            return Err(PlanError::new(PlanErrorKind::Syntax, "INSERT INTO wants a table name"));
+            return Err(PlanError::new(PlanErrorKind::Syntax, "INSERT INTO requires a table name"));
         };
         let alias = insert.table_alias.as_ref().map(|it| fold_ident(&it.alias));
         let target = self.write_target(name, alias, Verb::Insert)?;
@@ -370,7 +370,7 @@ pub(super) fn default_row(table: &Table) -> Vec<ScalarExpr> {
     (0..table.descriptor.columns.len()).map(|position| table.default_of(position)).collect()
 }
 
-/// `Table::default_of`
+/// Returns the default of a column; see `Table::default_of`.
 pub fn column_default(table: &Table, position: usize) -> ScalarExpr {
     table.default_of(position)
 }

@@ -1,8 +1,10 @@
-//! INSERT, UPDATE and DELETE, bound: which table, which values, which rows.
+//! Binds INSERT, UPDATE and DELETE into a `BoundWrite`.
 //!
-//! Lives here: from the AST to `BoundWrite`. What can be found and computed by primary key alone becomes the `…ByKey` form, which
-//! the shard executes under the row's lock without DataFusion; everything else reads its rows through a bound query with the
-//! hidden identity columns. Not here: sending it to shards (`gateway::exec::write`), constraints (the shard).
+//! A write that needs only the primary key to find and compute its row becomes a `…ByKey` form. The
+//! shard executes that form under the row lock, without DataFusion. Every other write reads its
+//! rows through a bound query with the hidden identity columns.
+//!
+//! `gateway::exec::write` sends writes to the shards, which enforce the constraints.
 
 pub mod conflict_target;
 mod insert;
@@ -33,13 +35,13 @@ use crate::{
     query::{BoundQuery, returned::ReturningQuery},
 };
 
-/// Whether a query is a write behind WITH: the parser has both in one form.
+/// True if a query is a write preceded by WITH. The parser represents both as a query.
 pub fn is_write(query: &Query) -> bool {
     matches!(&*query.body, SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_))
 }
 
 impl Binder<'_> {
-    /// INSERT, UPDATE or DELETE. `by_key`: the forms without DataFusion may be taken.
+    /// Binds INSERT, UPDATE or DELETE. `by_key` allows the forms that run without DataFusion.
     pub fn bind_write(
         &mut self,
         statement: &Statement,
@@ -49,11 +51,11 @@ impl Binder<'_> {
             Statement::Insert(insert) => Ok(BoundWrite::Insert(self.bind_insert(insert)?)),
             Statement::Update(update) => self.bind_update(update, by_key),
             Statement::Delete(delete) => self.bind_delete(delete, by_key),
-            _ => Err(PlanError::new(PlanErrorKind::Internal, "not a statement that writes")),
+            _ => Err(PlanError::new(PlanErrorKind::Internal, "not a write statement")),
         }
     }
 
-    /// A write with WITH queries in front of it: they are in sight of everything in it.
+    /// Binds a write preceded by WITH queries, which are visible in the whole statement.
     pub fn bind_with_write(
         &mut self,
         query: &Query,
@@ -62,7 +64,7 @@ impl Binder<'_> {
         let (SetExpr::Insert(write) | SetExpr::Update(write) | SetExpr::Delete(write)) =
             &*query.body
         else {
-            return Err(PlanError::new(PlanErrorKind::Internal, "not a statement that writes"));
+            return Err(PlanError::new(PlanErrorKind::Internal, "not a write statement"));
         };
         if let Some(with) = &query.with {
             self.bind_with(with)?;
@@ -109,7 +111,7 @@ impl BoundWrite {
         self.returning().filter(|it| it.is_requested).map(|it| &it.columns)
     }
 
-    /// The query that finds the rows, or gives them; `None` for what is computed by key or from values.
+    /// Returns the query that finds or supplies the rows. `None` for writes by key or from values.
     pub fn query(&self) -> Option<&BoundQuery> {
         match self {
             BoundWrite::Insert(it) => match &it.source {
@@ -132,8 +134,9 @@ impl BoundWrite {
     }
 }
 
-/// RETURNING: expressions over the table's row and, behind its columns, what the write's query computes for them of the
-/// tables joined with it (`joined` columns after those that the write itself needs).
+/// A RETURNING list. Its expressions read the table's row, followed by values that the write's
+/// query computes from joined tables. Those `joined` columns follow the columns that the write
+/// itself needs.
 #[derive(Clone, Debug)]
 pub struct Returning {
     pub exprs: Vec<ScalarExpr>,
@@ -158,7 +161,7 @@ pub struct BoundInsert {
 
 #[derive(Clone, Debug)]
 pub enum InsertSource {
-    /// Every column of every row by position (dropped ones NULL), over no input row.
+    /// Every column of every row by position, without column references. Dropped columns are NULL.
     Values(Vec<Vec<ScalarExpr>>),
     /// Every column by position, over the query's row.
     Query { query: Box<BoundQuery>, row: Vec<ScalarExpr> },
@@ -170,7 +173,7 @@ pub enum BoundConflict {
     DoNothing {
         arbiter: Option<Arbiter>,
     },
-    /// Expressions over existing row ++ proposed row.
+    /// Expressions over the existing row followed by the proposed row.
     DoUpdate {
         arbiter: Arbiter,
         assignments: Vec<(usize, ScalarExpr)>,
@@ -212,9 +215,9 @@ pub struct BoundDelete {
 #[derive(Clone, Debug)]
 pub struct BoundUpdateByKey {
     pub table: Arc<Table>,
-    /// Primary key values in key order, over no row.
+    /// Primary key values in key order. They reference no columns.
     pub key: Vec<ScalarExpr>,
-    /// What is left of WHERE, over the row.
+    /// The remaining WHERE terms, over the row.
     pub predicate: Option<ScalarExpr>,
     pub assignments: Vec<(usize, ScalarExpr)>,
     pub returning: Option<Returning>,

@@ -1,7 +1,8 @@
-//! Assignments to parts of a column: `SET a[2] = 5`, `SET a[1:2] = '{3,4}'`, `SET j['k'] = '1'`.
+//! Binds assignments to parts of a column: `SET a[2] = 5`, `SET a[1:2] = '{3,4}'`, `SET j['k'] =
+//! '1'`.
 //!
-//! sqlparser takes names alone on the left. So the parser returns `a = MARK(a[2], 5)`.
-//! Bound, that is the column's whole new value.
+//! sqlparser accepts only names on the left side, so our parser returns `a = MARK(a[2], 5)`. That
+//! call binds to the column's whole new value.
 
 use cortex_shard_api::{Datum, SqlType, TypeMod};
 use sqlparser::ast::{AccessExpr, Expr, Subscript};

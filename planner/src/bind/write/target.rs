@@ -290,6 +290,6 @@ pub(crate) fn refuse_shard_key(table: &Table, position: usize) -> Result<(), Pla
             "cannot change shard key column \"{column}\" of table \"{}\"",
             table.descriptor.name
         ),
-        "Delete the row and insert it anew: rows do not move between shards by UPDATE.",
+        "Delete the row and insert it again: UPDATE does not move rows between shards.",
     ))
 }

@@ -398,7 +398,7 @@ impl Binder<'_> {
 fn old_value(scope: &Scope, name: &str) -> Result<TypedExpr, PlanError> {
     let mut columns = scope.relations.iter().take(1).flat_map(|target| &target.columns);
     let found = columns.find(|column| column.name == name).map(|column| column.expr.clone());
-    found.ok_or_else(|| PlanError::new(PlanErrorKind::Internal, "a target without its column"))
+    found.ok_or_else(|| PlanError::new(PlanErrorKind::Internal, "missing target column"))
 }
 
 /// What stands in the parentheses, if it is a call of this function.

@@ -1,4 +1,4 @@
-//! Indexes as `pg_get_indexdef` prints them, and what their columns are called.
+//! Prints indexes as `pg_get_indexdef` does, and names their columns.
 
 use cortex_shard_api::{
     Oid, ScalarExpr, TypeMod,
@@ -12,16 +12,16 @@ use super::{
 };
 use crate::catalog::vector_classes::{VectorMethod, class_of};
 
-/// What is printed of an index.
+/// Selects the part of an index to print.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IndexPart {
-    /// This column alone, from 1; 0 for the whole definition.
+    /// The 1-based column to print, or 0 for the whole definition.
     pub column: usize,
     /// Fewer parentheses, as psql asks for.
     pub pretty: bool,
 }
 
-/// What `pg_get_indexdef` prints. `index`: position; `None` for the primary key.
+/// Returns the text of `pg_get_indexdef`. `index` is a position, or `None` for the primary key.
 pub fn index_definition(
     catalog: &Catalog,
     table: &Table,
@@ -94,7 +94,7 @@ pub fn index_definition(
     definition
 }
 
-/// ` INCLUDE (b, c)`; nothing without such columns.
+/// Returns ` INCLUDE (b, c)`, or an empty string if there are no included columns.
 pub fn include_clause(table: &Table, columns: &[usize]) -> String {
     if columns.is_empty() {
         return String::new();
@@ -103,7 +103,7 @@ pub fn include_clause(table: &Table, columns: &[usize]) -> String {
     format!(" INCLUDE ({})", names.collect::<Vec<_>>().join(", "))
 }
 
-/// What an index is over, as its definition has it: in parentheses unless it is a column or a call.
+/// Prints an index key, in parentheses unless it is a column or a call.
 pub fn index_key(catalog: &Catalog, table: &Table, key: &ScalarExpr, part: IndexPart) -> String {
     let columns = column_names(table);
     let text = Deparser { catalog, columns: &columns, pretty: part.pretty }.top(key);
@@ -161,8 +161,7 @@ fn vector_index(
     definition
 }
 
-/// Name and type of each column of an index, as pg_attribute has them: its keys, then what it
-/// INCLUDEs.
+/// Returns the name and type of each index column as in `pg_attribute`: keys, then INCLUDE columns.
 pub fn index_columns(table: &Table, index: Oid) -> Vec<(String, TypeMod)> {
     let column = |position: &usize| {
         let column = &table.descriptor.columns[*position];
@@ -184,7 +183,7 @@ pub fn index_columns(table: &Table, index: Oid) -> Vec<(String, TypeMod)> {
     columns
 }
 
-/// What an indexed expression is called: after its column or function, like a column of a query.
+/// Names an indexed expression after its column or function, like an output column of a query.
 pub fn index_column_name(expr: &ScalarExpr, table: &Table) -> String {
     match expr {
         ScalarExpr::Column { position, .. } => table.descriptor.columns[*position].name.clone(),
@@ -196,7 +195,7 @@ pub fn index_column_name(expr: &ScalarExpr, table: &Table) -> String {
     }
 }
 
-/// What an index is over: its definition behind the access method. `index`: as for `index_definition`.
+/// Returns the part of the definition after the access method. `index` is as in `index_definition`.
 pub fn index_key_list(catalog: &Catalog, table: &Table, index: Option<usize>) -> String {
     let part = IndexPart { column: 0, pretty: true };
     let definition = index_definition(catalog, table, index, part);

@@ -32,7 +32,7 @@ use crate::{
     query::output::column_name,
 };
 
-/// Reads the text that a view keeps.
+/// Parses the stored query of a view.
 pub fn parse_view(sql: &str) -> Result<Box<Query>, PlanError> {
     let parsed = parse_stored_query(sql);
     parsed.map_err(|error| {

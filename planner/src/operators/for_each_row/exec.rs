@@ -1,7 +1,7 @@
-//! `ForEachRow` as it runs.
+//! The physical operator for `ForEachRow`.
 //!
-//! Rows of which the subquery asks the same have the same answer, so answers are remembered, within
-//! a bound.
+//! Rows with the same correlated values have the same subquery result, so results are cached up to
+//! a limit.
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
@@ -42,22 +42,22 @@ pub const RUNS: &str = "runs";
 /// `cortex.query_memory`.
 const REMEMBERED_BYTES_MAX: usize = 16 << 20;
 
-/// What does not change when the inputs do.
+/// The parts of the operator that do not depend on its inputs.
 #[derive(Debug)]
 pub struct Each {
-    /// Over the input's rows.
+    /// The correlated values, over the input's rows.
     pub asked: Vec<Arc<dyn PhysicalExpr>>,
-    /// Where the subquery finds their values.
+    /// The slot from which the subquery reads these values.
     pub row: Arc<OuterRow>,
-    /// Whether rows stay for which the subquery has none.
+    /// True if input rows without a subquery row are kept.
     pub is_outer: bool,
     pub schema: SchemaRef,
 }
 
-/// See the module.
+/// Runs a correlated subquery for each input row.
 ///
 /// - Output: one partition, rows in the order of the input.
-/// - Cost: a run of the subquery for each combination of what it asks.
+/// - Cost: one run of the subquery for each combination of correlated values.
 #[derive(Debug)]
 pub struct ForEachRowExec {
     each: Arc<Each>,
@@ -78,7 +78,7 @@ impl ForEachRowExec {
         ForEachRowExec { each, input, subquery, properties, metrics }
     }
 
-    /// What the subquery asks of each row.
+    /// Returns the correlated values that the subquery reads from each row.
     pub fn asked(&self) -> &[Arc<dyn PhysicalExpr>] {
         &self.each.asked
     }
@@ -133,7 +133,7 @@ impl ExecutionPlan for ForEachRowExec {
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Ok([input, subquery]) = <[Arc<dyn ExecutionPlan>; 2]>::try_from(children) else {
-            return internal_err!("a subquery for each row has two inputs");
+            return internal_err!("ForEachRow requires two inputs");
         };
         Ok(Arc::new(ForEachRowExec::new(self.each.clone(), input, subquery)))
     }

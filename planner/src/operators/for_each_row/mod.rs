@@ -1,4 +1,4 @@
-//! `ForEachRow`: a correlated subquery that is run once for each row, as it is written.
+//! `ForEachRow`, the logical node that runs a correlated subquery once for each row.
 //!
 //! ```text
 //!   ForEachRow: x        rows of the input, each with those that the subquery has for it
@@ -6,9 +6,9 @@
 //!   └─ subquery          reads `x` by a function (`functions::lower::outer_value`)
 //! ```
 //!
-//! Subqueries become joins where they can (`lower::dependent`); this is for the others. The
-//! subquery is planned once. Its conditions on the outer row are asked in the gateway, as a shard
-//! does not know that row. Lives here: the logical node. Not here: how it runs (`exec`).
+//! It is used for subqueries that cannot become joins (`query::dependent`). The subquery is planned
+//! once. Its conditions on the outer row are evaluated in the gateway, because shards do not have
+//! that row. `exec` contains the physical operator.
 
 mod exec;
 
@@ -39,7 +39,7 @@ use datafusion::{
 
 pub use self::exec::{ForEachRowExec, RUNS};
 
-/// See the module.
+/// Logical node that joins each input row with the rows of a correlated subquery.
 #[derive(Clone, Debug)]
 pub struct ForEachRow {
     /// What the subquery's functions know the node by.
@@ -56,8 +56,8 @@ pub struct ForEachRow {
 }
 
 impl ForEachRow {
-    /// The rows of `input` with those of `subquery`, which names columns of the input and of rows
-    /// further out. `name` is no other node's.
+    /// Joins `input` with `subquery`, which references columns of the input and of enclosing
+    /// queries. `name` must be unique among the nodes.
     pub fn try_new(
         name: String,
         input: LogicalPlan,
@@ -72,7 +72,7 @@ impl ForEachRow {
             _ => false,
         };
         if subquery.exists(|plan| Ok(is_counted(plan)))? {
-            return not_impl_err!("LIMIT and OFFSET that name the outer row, in this subquery");
+            return not_impl_err!("outer references in LIMIT or OFFSET of this subquery");
         }
         let named = subquery.all_out_ref_exprs();
         let subquery = map_exprs(subquery, &mut |expr| {
@@ -101,7 +101,7 @@ impl ForEachRow {
         LogicalPlan::Extension(Extension { node: Arc::new(self) })
     }
 
-    /// The node of a plan that is one.
+    /// Returns the plan's root node if it is a `ForEachRow`.
     pub fn of(plan: &LogicalPlan) -> Option<&ForEachRow> {
         match plan {
             LogicalPlan::Extension(extension) => extension.node.as_any().downcast_ref(),
@@ -113,8 +113,8 @@ impl ForEachRow {
         &self.input
     }
 
-    /// The same over another input, which has the columns that `asked` names. Rows further out may
-    /// have become a part of it.
+    /// Returns this node over another input, which must have the columns that `asked` references.
+    /// That input may now include the rows of enclosing queries.
     pub fn over(
         &self,
         input: LogicalPlan,
@@ -206,7 +206,7 @@ impl UserDefinedLogicalNodeCore for ForEachRow {
 
     fn with_exprs_and_inputs(&self, asked: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
         let Ok([input, subquery]) = <[LogicalPlan; 2]>::try_from(inputs) else {
-            return internal_err!("a subquery for each row has two inputs");
+            return internal_err!("ForEachRow requires two inputs");
         };
         let schema = joined(&input, &subquery, self.join_type)?;
         Ok(ForEachRow { input, asked, subquery, schema, ..self.clone() })
@@ -265,7 +265,7 @@ impl ExtensionPlanner for ForEachRowPlanner {
             return Ok(None);
         };
         let Some(row) = node.row.clone() else {
-            return internal_err!("a subquery for each row has no place for the row");
+            return internal_err!("ForEachRow has no slot for the outer row");
         };
         let schema: &DFSchema = node.input.schema();
         let asked = node.asked.iter();

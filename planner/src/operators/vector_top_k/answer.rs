@@ -1,4 +1,4 @@
-//! A batch of queries to the rows nearest to each.
+//! Finds the nearest rows for a batch of queries.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ use crate::{
     route,
 };
 
-/// What a run of the operator works with.
+/// The state of one execution of the operator.
 pub struct Answering {
     pub planned: Arc<Planned>,
     pub schema: SchemaRef,
@@ -43,10 +43,10 @@ pub struct Answering {
     pub eval: Arc<EvalContext>,
 }
 
-/// The answer to a batch of queries.
+/// The result of a batch of queries.
 pub struct Answer {
     pub rows: RecordBatch,
-    /// What the queries share with their rows.
+    /// The query columns that are passed on to the result rows.
     pub carried: Vec<ArrayRef>,
     /// Queries that the index could not answer.
     pub unknown: Vec<usize>,
@@ -180,7 +180,7 @@ impl Answering {
         let rows = builder.finish().map_err(value_error)?;
         let (own, identity) = rows.columns().split_at(stored.len());
         let mut stored = own.iter();
-        let lost = || internal_datafusion_err!("a row found lacks a column");
+        let lost = || internal_datafusion_err!("a search result row lacks a column");
         let owners: UInt32Array = hits.iter().map(|hit| hit.query as u32).collect();
         let columns = self.planned.outputs.iter().map(|output| match output {
             Output::Query(place) => Ok(take(&carried[*place], &owners, None)?),
@@ -203,7 +203,7 @@ impl Answering {
     }
 }
 
-/// What the parameters of the search mean for each query.
+/// Evaluates the search parameters for each query.
 pub fn parameters(
     asked: &Asked,
     shape: &SearchShape,

@@ -1,8 +1,10 @@
-//! `VectorTopK` as it runs: query vectors in, the nearest rows to each out.
+//! The physical operator for `VectorTopK`: reads query vectors and returns the nearest rows to
+//! each.
 //!
-//! Queries are answered some at a time, each time with one request to every shard. Those that the index cannot answer are kept
-//! until the end; then the exact plan runs once, and gives the rows of these. Not here: how many rows a shard is asked for
-//! (`operators::nearest`), rows as columns (`answer`).
+//! Queries run in batches, with one request per shard for each batch. Queries that the index cannot
+//! answer are deferred. The exact plan then runs once at the end and returns their rows.
+//! `operators::nearest` decides how many rows to request from a shard, and `answer` builds the
+//! output columns.
 
 use std::{collections::HashSet, fmt, sync::Arc};
 
@@ -40,7 +42,7 @@ use crate::{
 /// Query vectors that are answered together: with 10 rows of a few kilobytes for each, what comes back fits into memory.
 const QUERIES_AT_ONCE: usize = 256;
 
-/// `Asking`, over the rows of the queries' plan.
+/// The physical form of `Asking`, over the rows of the queries' plan.
 #[derive(Clone, Debug)]
 pub struct Asked {
     pub limit: Arc<dyn PhysicalExpr>,
@@ -50,7 +52,7 @@ pub struct Asked {
     pub carried: Vec<Arc<dyn PhysicalExpr>>,
 }
 
-/// What happened, for EXPLAIN ANALYZE.
+/// Execution statistics for EXPLAIN ANALYZE.
 #[derive(Debug, Default)]
 pub struct Happened {
     pub asked: Vec<nearest::Asked>,
@@ -58,10 +60,10 @@ pub struct Happened {
     pub exact: usize,
 }
 
-/// See the module.
+/// Returns the nearest rows to each query vector.
 ///
-/// - Output: one partition, rows of one query after those of another, nearest first; rows of the exact plan at the end.
-/// - Errors: those of shards, as `DataFusionError::External(ShardError)`.
+/// - Output: one partition, grouped by query, nearest first. Rows of the exact plan come last.
+/// - Errors: shard errors, as `DataFusionError::External(ShardError)`.
 #[derive(Debug)]
 pub struct VectorTopKExec {
     pub planned: Arc<Planned>,
@@ -72,13 +74,13 @@ pub struct VectorTopKExec {
     happened: Arc<Mutex<Happened>>,
 }
 
-/// What does not change when the inputs do.
+/// The parts of the operator that do not depend on its inputs.
 #[derive(Debug)]
 pub struct Planned {
     pub shape: Arc<SearchShape>,
     pub asked: Asked,
     pub outputs: Vec<Output>,
-    /// For EXPLAIN, where a plain query goes, and what each shard there does. `None`: each query has its own.
+    /// The route of a plain query, for EXPLAIN. `None` if each query has its own route.
     pub route: Option<Route>,
     pub effort: SearchEffort,
 }
@@ -105,12 +107,12 @@ impl VectorTopKExec {
         &self.queries
     }
 
-    /// What answers where the index cannot.
+    /// Returns the fallback plan for queries that the index cannot answer.
     pub fn exact(&self) -> &Arc<dyn ExecutionPlan> {
         &self.exact
     }
 
-    /// What was done so far.
+    /// Returns the execution statistics so far.
     pub fn happened(&self) -> parking_lot::MutexGuard<'_, Happened> {
         self.happened.lock()
     }
@@ -166,7 +168,7 @@ impl ExecutionPlan for VectorTopKExec {
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Ok([queries, exact]) = <[Arc<dyn ExecutionPlan>; 2]>::try_from(children) else {
-            return internal_err!("a vector search has two inputs");
+            return internal_err!("a vector search requires two inputs");
         };
         Ok(Arc::new(VectorTopKExec::new(self.planned.clone(), queries, exact)))
     }

@@ -1,4 +1,4 @@
-//! `VectorTopK`: the nearest rows of a table to each of some query vectors, by a vector index.
+//! `VectorTopK`, the logical node that finds the nearest rows to each query vector with an index.
 //!
 //! ```text
 //!   plain query                              LATERAL, correlated subqueries
@@ -8,10 +8,11 @@
 //!      └─ exact: the same by sorting all rows   └─ exact: the same, for all of them
 //! ```
 //!
-//! What stands above sorts and cuts once more, so that the node only leaves rows out that cannot be among the first: without it
-//! the plan is as correct. `exact` is that plan. It runs where the index cannot answer alone (rows without a vector, endless ties,
-//! too many rows wanted), and for those queries only. Lives here: the logical node. Not here: which queries get one
-//! (`lower::search`), how it runs (`exec`).
+//! The operators above sort and limit again. The node only removes rows that cannot be among the
+//! first, so the plan is also correct without it. That plan is `exact`. It runs only for queries
+//! that the index cannot answer: rows without a vector, too many ties, or too many requested rows.
+//!
+//! `query::search` decides which queries get the node, and `exec` contains the physical operator.
 
 mod answer;
 mod exec;
@@ -35,13 +36,13 @@ pub(crate) use self::exec::{Planned, VectorTopKExec};
 pub use self::planner::query_planner;
 use crate::catalog::Table;
 
-/// What a search is, however often it runs.
+/// The properties of a search that are the same for all its queries.
 #[derive(Debug)]
 pub struct SearchShape {
     pub table: Arc<Table>,
     /// Position in the table's indexes.
     pub index: usize,
-    /// That of the index's vectors.
+    /// The type of the indexed vectors.
     pub vector_type: SqlType,
     /// Over the table's row and the parameters.
     pub filter: Option<ScalarExpr>,
@@ -56,7 +57,7 @@ pub struct SearchShape {
 /// A column of the node.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Of the query: which of `Asking::carried`.
+    /// A column of the query, as an index into `Asking::carried`.
     Query(usize),
     /// Over the table's row and the parameters.
     Row(ScalarExpr, SqlType),
@@ -66,10 +67,10 @@ pub enum Output {
     Version,
 }
 
-/// What is asked for each row of the queries, over its columns.
+/// The search arguments, as expressions over each row of the queries.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Hash)]
 pub struct Asking {
-    /// LIMIT and OFFSET: int8, NULL is none.
+    /// LIMIT and OFFSET as int8. NULL means that the clause is absent.
     pub limit: Expr,
     pub offset: Expr,
     pub vector: Expr,
@@ -78,13 +79,13 @@ pub struct Asking {
     pub carried: Vec<Expr>,
 }
 
-/// See the module.
+/// Logical node for a top-k search by a vector index.
 #[derive(Clone, Debug)]
 pub struct VectorTopK {
     pub shape: Arc<SearchShape>,
     pub asking: Asking,
     pub queries: LogicalPlan,
-    /// Has the node's columns.
+    /// The fallback plan, with the same columns as the node.
     pub exact: LogicalPlan,
     /// One for each column of `exact`.
     pub outputs: Vec<Output>,
@@ -95,7 +96,7 @@ impl VectorTopK {
         LogicalPlan::Extension(Extension { node: Arc::new(self) })
     }
 
-    /// The node of a plan that is one.
+    /// Returns the plan's root node if it is a `VectorTopK`.
     pub fn of(plan: &LogicalPlan) -> Option<&VectorTopK> {
         match plan {
             LogicalPlan::Extension(extension) => extension.node.as_any().downcast_ref(),
@@ -149,7 +150,7 @@ impl UserDefinedLogicalNodeCore for VectorTopK {
 
     /// Columns that nobody needs may be missing in `exact`; then they are in the node, too.
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
-        let lost = || internal_datafusion_err!("a vector search lost a part");
+        let lost = || internal_datafusion_err!("a vector search lacks an input or expression");
         let [queries, exact] = <[LogicalPlan; 2]>::try_from(inputs).map_err(|_| lost())?;
         let outputs = exact.schema().columns().into_iter().map(|column| {
             let place = self.exact.schema().maybe_index_of_column(&column)?;

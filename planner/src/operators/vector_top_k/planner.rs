@@ -1,4 +1,4 @@
-//! From the logical node to the operator.
+//! Converts the logical `VectorTopK` node to its physical operator.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ use crate::{
     route,
 };
 
-/// DataFusion's planner, which knows our nodes, too.
+/// Returns DataFusion's planner, extended with our nodes.
 pub fn query_planner() -> Arc<dyn QueryPlanner + Send + Sync> {
     Arc::new(Planner)
 }

@@ -1,8 +1,9 @@
-//! `FROM a, b JOIN LATERAL (... a.x ...)`: the items before a comma, as the join behind it sees them.
+//! Exposes the FROM items before a comma to the join after it: `FROM a, b JOIN LATERAL (... a.x
+//! ...)`.
 //!
-//! LATERAL items of the join may name them. From the first one that does, they are part of the join's plan, which changes nothing: an
-//! inner join with all of them, and a left join as well, gives the same rows inside as outside. Conditions of the join do not see
-//! them in either case.
+//! LATERAL items of the join may reference the earlier items. From the first such reference on,
+//! those items are part of the join's plan. For inner and left joins the result is the same as
+//! joining them afterwards. The join's conditions cannot reference them in either case.
 
 use datafusion::{
     common::{Column, JoinType},
@@ -32,14 +33,14 @@ impl Before {
         &self.scope
     }
 
-    /// The items, for a join that begins with them.
+    /// Takes the items, for a join that begins with them.
     pub fn take(&mut self) -> Option<FromItem> {
         let plan = self.plan.take()?;
         self.is_named = true;
         Some(FromItem { plan, scope: self.scope.clone() })
     }
 
-    /// The left side of a join whose right side names these columns.
+    /// Returns the left side for a join whose right side references these columns.
     pub fn part_of(&mut self, left: FromItem, columns: &[&Column]) -> Result<FromItem, PlanError> {
         let is_own = |plan: &LogicalPlan| columns.iter().any(|it| plan.schema().has_column(it));
         if !self.plan.as_ref().is_some_and(is_own) {
@@ -49,18 +50,19 @@ impl Before {
         Ok(FromItem { plan: crossed(items.plan, left.plan)?, scope: left.scope })
     }
 
-    /// RIGHT and FULL JOIN keep rows that no item before the comma has met yet.
+    /// Rejects RIGHT and FULL JOIN once the earlier items are in the plan: their unmatched rows
+    /// would not be combined with those items.
     pub fn check_outer_join(&self) -> Result<(), PlanError> {
         if !self.is_named {
             return Ok(());
         }
         Err(PlanError::unsupported(
-            "RIGHT and FULL JOIN behind a LATERAL item that names relations before a comma are not supported",
-            "Write the join the other way round, as LEFT JOIN.",
+            "RIGHT and FULL JOIN after a LATERAL item that references relations before a comma are not supported",
+            "Swap the sides and use LEFT JOIN.",
         ))
     }
 
-    /// All items, with those of the join behind them.
+    /// Returns the earlier items, followed by those of the join.
     pub fn joined_with(self, joined: FromItem) -> Result<FromItem, PlanError> {
         let Some(plan) = self.plan else {
             return Ok(FromItem { plan: joined.plan, scope: self.scope.join(joined.scope) });

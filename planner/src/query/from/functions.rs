@@ -94,7 +94,7 @@ fn unnamed(args: &[FunctionArg], position: Option<usize>) -> Result<Vec<&Expr>, 
 /// Returns one function of `ROWS FROM`.
 fn listed_function(call: &Expr, position: Option<usize>) -> Result<TableFunction<'_>, PlanError> {
     let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = call else {
-        return Err(PlanError::new(PlanErrorKind::Internal, "ROWS FROM holds no function call"));
+        return Err(PlanError::new(PlanErrorKind::Internal, "ROWS FROM contains no function call"));
     };
     Ok(TableFunction {
         name: function_name(name),

@@ -1,6 +1,7 @@
-//! `json_to_recordset(j) AS r(a int, b text)` and its like: many rows in one value.
+//! Plans functions that expand JSON to records, such as `json_to_recordset(j) AS r(a int, b text)`.
 //!
-//! The function gives objects, and each column is a member of them, read as a text of its type.
+//! The function returns objects. Each column is a member of the object, parsed from text as its
+//! type.
 
 use cortex_functions::registry::CastContext;
 use cortex_shard_api::{Datum, SqlType, TypeMod};
@@ -84,7 +85,7 @@ impl Binder<'_> {
                 .collect());
         }
         Err(PlanError::unsupported(
-            "the record that is populated must be NULL::name of a table",
+            "the record to populate must have the form NULL::table_name",
             "Name the columns: json_to_record(document) AS r(a int, b text).",
         ))
     }

@@ -1,8 +1,8 @@
-//! Columns that a query speaks of.
+//! Finds the columns that a query may reference, to narrow system relations.
 //!
-//! Relations of the system have up to thirty columns, and a query of a tool joins half a dozen of them for
-//! a few. Planning looks at every column again and again, so such a relation has only those
-//! whose names stand somewhere in the query.
+//! System relations have up to thirty columns, and tools often join half a dozen relations to read
+//! a few columns. Planning visits every column many times, so such a relation exposes only the
+//! columns whose names appear in the query.
 
 use std::{collections::HashSet, ops::ControlFlow};
 
@@ -28,7 +28,7 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// Whether the query can mean a column of a relation.
+    /// True if the query may reference this column of a relation.
     pub fn can_mean(&self, relation: &str, column: &str) -> bool {
         self.all.contains(column) || self.alone.contains(relation)
     }

@@ -1,7 +1,8 @@
-//! FROM: relations, joins, table functions.
+//! Plans FROM: relations, joins and table functions.
 //!
-//! Each relation gets a qualifier of its own in the plan, so that DataFusion never sees two columns of one name. LATERAL
-//! subqueries are joins that DataFusion decorrelates; functions over columns of relations to their left are unnested in place.
+//! Each relation gets a unique qualifier in the plan, so DataFusion never sees two columns with the
+//! same name. LATERAL subqueries become joins that DataFusion decorrelates. Functions over columns
+//! of earlier relations are unnested in place.
 
 mod before;
 mod functions;
@@ -467,7 +468,7 @@ impl Binder<'_> {
                 PlanErrorKind::WrongState,
                 format!("access to non-system view \"{}\" is restricted", view.name),
             )
-            .with_hint("RESET restrict_nonsystem_relation_kind allows it again."));
+            .with_hint("Run RESET restrict_nonsystem_relation_kind to allow access."));
         }
         if self.view_depth >= VIEW_DEPTH_MAX {
             return Err(PlanError::new(

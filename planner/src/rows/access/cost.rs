@@ -1,4 +1,4 @@
-//! The estimated effort of the ways to read a table.
+//! Estimates the cost of access paths.
 
 use cortex_functions::scalar::columns_of;
 use cortex_shard_api::descriptor::SLOTS;

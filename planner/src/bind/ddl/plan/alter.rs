@@ -1,4 +1,4 @@
-//! ALTER TABLE and its like: which object, then one action after the other.
+//! Plans ALTER TABLE and ALTER of other relations: resolves the object, then applies each action.
 
 use std::sync::Arc;
 
@@ -150,7 +150,7 @@ impl Ddl<'_> {
             }
             AlterAction::SetStorage { column } => {
                 super::table::column_position(&*self.table_by_oid(oid)?, column)?;
-                self.notice("00000", format!("column \"{column}\" is stored like all others"));
+                self.notice("00000", format!("column \"{column}\" keeps the default storage settings"));
                 Ok(())
             }
             AlterAction::AddIdentity { column, identity, options } => {
@@ -295,7 +295,7 @@ impl Ddl<'_> {
         }
         if table.descriptor.ttl == Some(position) {
             return Err(PlanError::unsupported(
-                format!("cannot drop column \"{name}\": the table's rows expire by it"),
+                format!("cannot drop column \"{name}\": it is the table's TTL column"),
                 "Reset the parameter first: ALTER TABLE ... RESET (ttl).",
             ));
         }
@@ -498,7 +498,7 @@ impl Ddl<'_> {
         }
         if kind == ObjectKind::Index {
             return Err(PlanError::unsupported(
-                "an index is in its table's schema",
+                "cannot move an index out of its table's schema",
                 "Move the table.",
             ));
         }
@@ -531,9 +531,9 @@ impl Ddl<'_> {
             return Ok(());
         }
         Err(PlanError::unsupported(
-            format!("the home of schema \"{}\" is another shard", schema.name),
+            format!("schema \"{}\" has a different home shard", schema.name),
             format!(
-                "Give both schemas one home first: SELECT cortex.move_schema('{}', shard).",
+                "Move both schemas to one shard first: SELECT cortex.move_schema('{}', shard).",
                 schema.name
             ),
         ))
@@ -649,7 +649,7 @@ impl Ddl<'_> {
         {
             return Err(PlanError::unsupported(
                 "the placement of a table cannot be reset",
-                "SET (shard_by = 'none') brings it to its home shard.",
+                "SET (shard_by = 'none') moves the table to its home shard.",
             ));
         }
         let mut table = self.next_version(oid)?;

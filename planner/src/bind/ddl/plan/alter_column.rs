@@ -248,7 +248,7 @@ impl Ddl<'_> {
         if table.descriptor.shard_key().contains(&position) {
             return Err(PlanError::unsupported(
                 "cannot alter the type of a shard key",
-                "Bring the table home first: ALTER TABLE ... SET (shard_by = 'none').",
+                "Move the table to its home shard first: ALTER TABLE ... SET (shard_by = 'none').",
             ));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! ADD and DROP CONSTRAINT: on tables with rows.
+//! Plans ADD and DROP CONSTRAINT on existing tables.
 
 use std::sync::Arc;
 

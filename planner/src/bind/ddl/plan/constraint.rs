@@ -1,4 +1,4 @@
-//! PRIMARY KEY, UNIQUE, CHECK, FOREIGN KEY: made with a table or added to one.
+//! Plans PRIMARY KEY, UNIQUE, CHECK and FOREIGN KEY constraints of new and existing tables.
 
 use std::{collections::BTreeSet, sync::Arc};
 

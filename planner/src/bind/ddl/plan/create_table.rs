@@ -163,7 +163,7 @@ fn without_duplicate_keys<'c>(
     kept
 }
 
-/// CREATE TABLE AS: the command that makes the table for a query's columns.
+/// Returns the CREATE TABLE command for the query columns of CREATE TABLE AS.
 pub fn table_for_query(
     command: &CreateTable,
     columns: Vec<ColumnDefinition>,

@@ -1,4 +1,4 @@
-//! Settings that new sessions begin with, by role, by database and for all.
+//! Plans changes to the default settings of new sessions: per role, per database and global.
 
 use std::sync::Arc;
 

@@ -290,7 +290,7 @@ impl Ddl<'_> {
     }
 }
 
-/// Whether a check belongs to a column's domain: the domain lists it, not the table.
+/// True if a check belongs to a column's domain. It is then listed under the domain, not the table.
 pub fn is_of_domain(check: &CheckDescriptor) -> bool {
     check.oid == Oid::INVALID
 }

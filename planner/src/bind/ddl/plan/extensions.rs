@@ -1,7 +1,7 @@
-//! CREATE, ALTER and DROP EXTENSION.
+//! Plans CREATE, ALTER and DROP EXTENSION.
 //!
-//! All objects of extensions are part of every database. What is created and dropped is that catalogs list an
-//! extension, for those that they do not list anyway.
+//! The objects of all extensions are built into every database. CREATE and DROP only change whether
+//! the system catalogs list an extension. Some extensions are always listed.
 
 use cortex_shard_api::SqlType;
 
@@ -24,7 +24,7 @@ impl Ddl<'_> {
             return Err(PlanError::unsupported(
                 format!("extension \"{name}\" is not available"),
                 format!(
-                    "These are part of every database: {}.",
+                    "These extensions are built into every database: {}.",
                     EXTENSIONS.map(|(name, _)| name).join(", ")
                 ),
             ));
@@ -57,7 +57,7 @@ impl Ddl<'_> {
         }
         self.notice(
             "00000",
-            format!("extension \"{name}\" is up to date: it comes with the server"),
+            format!("extension \"{name}\" is up to date: it is built into the server"),
         );
         Ok(())
     }

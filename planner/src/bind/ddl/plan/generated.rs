@@ -1,6 +1,6 @@
-//! Generated columns: `GENERATED ALWAYS AS (expr) STORED`.
+//! Plans generated columns: `GENERATED ALWAYS AS (expr) STORED`.
 //!
-//! The shard that writes a row computes them, so they follow every write, whichever way it comes.
+//! The shard that writes a row computes them, so they are up to date on every write path.
 
 use std::{collections::BTreeSet, sync::Arc};
 

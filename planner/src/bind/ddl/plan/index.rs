@@ -57,7 +57,7 @@ impl Ddl<'_> {
             {
                 return Err(PlanError::new(
                     PlanErrorKind::Syntax,
-                    "an index is in its table's schema; leave the schema out",
+                    "an index is created in its table's schema; omit the schema name",
                 )
                 .at(name.position));
             }
@@ -119,7 +119,7 @@ impl Ddl<'_> {
         if let Some(method) = &definition.instead_of {
             self.notice(
                 "00000",
-                format!("index \"{name}\" is a btree, which finds all that {method} does"),
+                format!("index \"{name}\" is created as a btree, which finds the same rows as {method}"),
             );
         }
         let mut index = self.new_index(name, command.unique, false, columns)?;

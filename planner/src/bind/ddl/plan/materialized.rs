@@ -1,4 +1,4 @@
-//! Materialized views: a view and a table with one OID. The view has the query, the table its rows.
+//! Plans materialized views. Each is a view (the query) and a table (the rows) with one OID.
 
 use cortex_shard_api::Oid;
 

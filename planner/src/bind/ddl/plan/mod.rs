@@ -1,7 +1,8 @@
-//! Commands to catalog edits and work.
+//! Turns DDL commands into catalog edits and work on shards.
 //!
-//! A `Ddl` takes a version of the catalog through one command: it checks, edits its own copy and notes what must be done
-//! on shards before the edit may be committed. It does nothing itself.
+//! A `Ddl` applies one command to its own copy of a catalog version. It validates the command and
+//! records the work that shards must complete before the edit commits. It executes none of that
+//! work.
 
 use std::sync::Arc;
 
@@ -118,7 +119,7 @@ pub use crate::catalog::vector_classes::{
     CLASSES as VECTOR_CLASSES, VectorMethod, class_of as vector_class_of,
 };
 
-/// What expressions and queries inside DDL mean: asked of the binder.
+/// The binder's interface for expressions and queries inside DDL.
 pub trait DdlBinder {
     /// A column's default, cast to the column's type as assignments are.
     fn default(
@@ -181,15 +182,15 @@ pub trait DdlBinder {
         expr: &Expr,
     ) -> Result<ScalarExpr, PlanError>;
 
-    /// The columns of a query and what it reads.
+    /// Binds a query and returns its columns and the objects that it reads.
     fn query(&self, namespace: &Namespace, query: &Query) -> Result<BoundQuery, PlanError>;
 }
 
-/// What a view needs to know of its query.
+/// The properties of a bound query that a view needs.
 #[derive(Clone, Debug)]
 pub struct BoundQuery {
     pub columns: Vec<(String, TypeMod)>,
-    /// By column.
+    /// The collation of each column.
     pub collated: Vec<Collated>,
     pub relations: Vec<Oid>,
     /// All objects that the query resolved to.
@@ -201,10 +202,10 @@ pub struct BoundQuery {
     pub has_unresolved_names: bool,
 }
 
-/// What a command may see besides the catalog.
+/// The context of a command, apart from the catalog.
 pub struct DdlEnvironment<'a> {
     pub search_path: &'a [String],
-    /// As in `Namespace`.
+    /// The session's keyspace, as in `Namespace`.
     pub keyspace: &'a str,
     pub system: &'a Arc<dyn SystemRelations>,
     pub binder: &'a (dyn DdlBinder + Sync),
@@ -212,16 +213,16 @@ pub struct DdlEnvironment<'a> {
     pub current_role: Oid,
     /// Data shards, ascending.
     pub shards: &'a [ShardId],
-    /// What every process of the cluster speaks, `Members::version`: the catalog has nothing that
-    /// came later.
+    /// The version that every process of the cluster supports (`Members::version`). The catalog
+    /// must not use later features.
     pub version: u32,
     pub default_shard_by: DefaultShardBy,
     pub schema_placement: SchemaPlacement,
-    /// Makes a SCRAM verifier of a password.
+    /// Computes the SCRAM verifier of a password.
     pub password_verifier: &'a (dyn Fn(&str) -> String + Sync),
 }
 
-/// `cortex.default_shard_by`
+/// Values of `cortex.default_shard_by`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DefaultShardBy {
     /// `none`
@@ -231,7 +232,7 @@ pub enum DefaultShardBy {
     PrimaryKey,
 }
 
-/// `cortex.schema_placement`
+/// Values of `cortex.schema_placement`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SchemaPlacement {
     /// All schemas share the home shard.
@@ -241,17 +242,18 @@ pub enum SchemaPlacement {
     RoundRobin,
 }
 
-/// Something to do before the edited catalog may be committed, in order, inside the session's transaction.
+/// A step that must complete before the edited catalog commits. The steps run in order, inside the
+/// session's transaction.
 #[derive(Clone, Debug)]
 pub enum Work {
-    /// Nobody else may write the table until the transaction ends.
+    /// Blocks other writers of the table until the transaction ends.
     Lock(Arc<TableDescriptor>),
     /// Fills a new index.
     BuildIndex { table: Arc<TableDescriptor>, index: usize },
-    /// Copies rows as they are under another key, storage id or set of indexes, shard by shard.
+    /// Copies unchanged rows to another key, storage ID or set of indexes, shard by shard.
     Rewrite { from: Arc<TableDescriptor>, to: Arc<TableDescriptor> },
-    /// Copies rows with columns computed anew, to whatever shard they belong to. One expression for each column of `to`,
-    /// over rows of `from`.
+    /// Recomputes the columns of each row and writes the row to the shard that owns it. Has one
+    /// expression for each column of `to`, over rows of `from`.
     Convert { from: Arc<TableDescriptor>, to: Arc<TableDescriptor>, columns: Arc<[ScalarExpr]> },
     /// Fails if the query, over this version of the catalog, finds a row.
     Verify { catalog: Arc<Catalog>, sql: String, violation: Violation },
@@ -261,18 +263,18 @@ pub enum Work {
     CheckSequence { shard: ShardId, spec: SequenceSpec },
 }
 
-/// What a row found by `Work::Verify` means.
+/// The error to report when `Work::Verify` finds a row.
 #[derive(Clone, Debug)]
 pub enum Violation {
-    /// 23514
+    /// SQLSTATE 23514, `check_violation`.
     Check { table: String, constraint: String },
-    /// 23502
+    /// SQLSTATE 23502, `not_null_violation`.
     NotNull { table: String, column: String },
-    /// 23503: the row holds the referencing columns' values.
+    /// SQLSTATE 23503, `foreign_key_violation`. The row holds the referencing columns' values.
     ForeignKey { table: String, constraint: String, columns: Vec<String>, parent: String },
-    /// 22001
+    /// SQLSTATE 22001, `string_data_right_truncation`.
     TooLong { ty: String },
-    /// 23514 for a new constraint of a domain.
+    /// SQLSTATE 23514, `check_violation`, for a new constraint of a domain.
     Domain { table: String, column: String },
 }
 
@@ -292,7 +294,7 @@ pub struct DdlPlan {
     pub work: Vec<Work>,
     pub notices: Vec<DdlNotice>,
     pub tag: &'static str,
-    /// What is filled afterwards: the table of CREATE TABLE AS, a vector index.
+    /// The object to fill afterwards: the table of CREATE TABLE AS, or a vector index.
     pub created: Option<Oid>,
 }
 
@@ -349,7 +351,7 @@ impl Ddl<'_> {
             }
             DdlCommand::Database(_) => Err(PlanError::new(
                 PlanErrorKind::Internal,
-                "databases are not changed in transactions",
+                "cannot change a database inside a transaction",
             )),
             DdlCommand::CreateEnum { name, labels } => self.create_enum(name, labels),
             DdlCommand::AlterType(alter) => self.alter_type(alter),

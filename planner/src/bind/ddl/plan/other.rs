@@ -47,7 +47,7 @@ impl Ddl<'_> {
                         PlanErrorKind::InvalidParameterValue,
                         format!("shard {home} does not exist"),
                     )
-                    .with_hint("SELECT shard_id FROM cortex.shards lists them."));
+                    .with_hint("List the shards with SELECT shard_id FROM cortex.shards."));
                 }
                 home
             }
@@ -191,7 +191,7 @@ impl Ddl<'_> {
         if options.superuser.is_none() {
             self.notice(
                 "00000",
-                format!("role \"{name}\" has all rights: rights of roles are not restricted yet"),
+                format!("role \"{name}\" has all privileges: role privileges are not restricted yet"),
             );
         }
         let role = Role {
@@ -252,7 +252,7 @@ impl Ddl<'_> {
             None => Ok(()),
             Some(option) => Err(PlanError::unsupported(
                 format!("role option {option} is not supported"),
-                "Rights of roles are not restricted yet; every role has those of a superuser.",
+                "Privileges are not restricted yet; every role has superuser privileges.",
             )),
         }
     }
@@ -384,8 +384,8 @@ impl Ddl<'_> {
         }
         if !grant.roles.is_empty() {
             return Err(PlanError::unsupported(
-                "memberships of roles are not supported",
-                "Every role has the rights of a superuser.",
+                "role memberships are not supported",
+                "Every role has superuser privileges.",
             ));
         }
         for grantee in &grant.grantees {
@@ -398,7 +398,7 @@ impl Ddl<'_> {
             if grant.revoke {
                 return Err(PlanError::unsupported(
                     "REVOKE is not supported",
-                    "Rights of roles are not restricted yet; every role has those of a superuser.",
+                    "Privileges are not restricted yet; every role has superuser privileges.",
                 ));
             }
         }

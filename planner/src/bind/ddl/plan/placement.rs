@@ -1,4 +1,4 @@
-//! Where a table's rows live: `shard_by`, co-location, split points, and which constraints that allows.
+//! Plans table placement: `shard_by`, co-location, split points, and the constraints they allow.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -120,7 +120,7 @@ impl Ddl<'_> {
             if table.option("shard_by").is_some_and(|kind| kind != "none") {
                 return Err(PlanError::unsupported(
                     "temporary tables cannot be sharded",
-                    "Leave shard_by out: a temporary table is on the gateway of its session.",
+                    "Omit shard_by: a temporary table is stored on the gateway of its session.",
                 ));
             }
             return self.place_home(table);
@@ -162,7 +162,7 @@ impl Ddl<'_> {
                 let key = self.shard_key_columns(table, &columns)?;
                 if key.len() > 1 {
                     return Err(PlanError::unsupported(
-                        "a range shard key has one column",
+                        "a range shard key must have exactly one column",
                         "Give the column that splits the table; others can follow in the primary key.",
                     ));
                 }
@@ -321,7 +321,7 @@ impl Ddl<'_> {
                 format!("invalid value for parameter \"split_at\": \"{split_at}\""),
             )
             .with_hint(
-                "Values stand between commas; in double quotes they can have commas of their own.",
+                "Separate the values with commas. Double-quote a value that contains a comma.",
             )
         })?;
         for value in values {
@@ -391,7 +391,7 @@ impl Ddl<'_> {
             if !by_default {
                 return Err(PlanError::unsupported(
                     format!("table \"{}\" is sharded", table.descriptor.name),
-                    "ALTER TABLE ... SET (shard_by = 'none') brings it to its home shard.",
+                    "ALTER TABLE ... SET (shard_by = 'none') moves the table to its home shard.",
                 ));
             }
         }

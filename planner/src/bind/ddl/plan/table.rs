@@ -1,4 +1,4 @@
-//! A table as it is made or changed: columns, keys, what a type can be used for.
+//! Builds the definition of a new or altered table, and validates its columns, keys and types.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,10 +28,11 @@ use crate::{
     catalog::{Catalog, ColumnDefault, ColumnExtra, Identity, Table},
 };
 
-/// Columns of a table at most, dropped ones included: attribute numbers are small.
+/// Maximum number of columns of a table, including dropped ones, because attribute numbers are
+/// small.
 pub const COLUMNS_MAX: usize = 1600;
 
-/// Columns of a key or an index at most.
+/// Maximum number of columns of a key or an index.
 pub const KEY_COLUMNS_MAX: usize = 32;
 
 /// Names that every table of Postgres has already.
@@ -201,10 +202,10 @@ impl Ddl<'_> {
         }
         Err(PlanError::unsupported(
             format!(
-                "there are no columns of type {} while a process of an earlier release is in the cluster",
+                "cannot create a column of type {} while a process runs an earlier release",
                 ty.sql_name()
             ),
-            "Upgrade all processes first: cortex.nodes has them.",
+            "Upgrade all processes first: cortex.nodes lists them.",
         ))
     }
 

@@ -1,4 +1,5 @@
-//! Commands over a small catalog, with a binder that knows columns, integers and comparisons by name alone.
+//! Tests DDL commands on a small catalog. The stub binder supports only columns, integers and
+//! comparisons, by name.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! TRUNCATE: the table goes to fresh storage, the old one is deleted after the commit.
+//! Plans TRUNCATE: the table switches to new storage, and the old storage is deleted after commit.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! Rows that expire: the storage parameter `ttl`, which names the column that says until when a row is there.
+//! Plans the storage parameter `ttl`, which names the column that holds each row's expiry time.
 //!
-//! With it a table has an index that users do not see, by which shards find what has expired. What has expired is gone for good: a table
-//! that loses the parameter, or gets another column for it, is written anew without such rows.
+//! A TTL table has a hidden index with which shards find expired rows. Expiry is permanent: if the
+//! parameter is reset or names another column, the table is rewritten without its expired rows.
 
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ fn expiry_column(table: &Table, text: &str) -> Result<usize, PlanError> {
             PlanErrorKind::InvalidParameterValue,
             format!("invalid value for parameter \"ttl\": \"{text}\""),
         )
-        .with_hint("Name the column that says until when a row is there: ttl = 'expires_at'.")
+        .with_hint("Name the column that holds each row's expiry time: ttl = 'expires_at'.")
     };
     let name = parse_fragment(text, |cursor| cursor.name()).map_err(|_| bad())?;
     let position = column_position(table, &name)?;
@@ -89,7 +89,7 @@ pub(super) fn check_type(name: &str, ty: cortex_shard_api::TypeMod) -> Result<()
     }
     Err(PlanError::new(
         PlanErrorKind::DatatypeMismatch,
-        format!("column \"{name}\" of type {} cannot say until when a row is there", type_name(ty)),
+        format!("column \"{name}\" of type {} cannot be the TTL column", type_name(ty)),
     )
     .with_hint("The column of parameter \"ttl\" must be of type timestamp with time zone."))
 }
@@ -106,6 +106,6 @@ fn check_unreferenced(table: &TableDescriptor) -> Result<(), PlanError> {
 pub(super) fn refers_to_expiring(table: &str) -> PlanError {
     PlanError::unsupported(
         format!("a foreign key cannot refer to table \"{table}\", whose rows expire"),
-        "Drop the constraint, or do without the parameter \"ttl\" and delete rows by a statement.",
+        "Drop the constraint, or omit the parameter \"ttl\" and remove old rows with DELETE.",
     )
 }

@@ -145,7 +145,7 @@ impl Ddl<'_> {
         if values.len() >= VALUES_MAX {
             return Err(PlanError::new(
                 PlanErrorKind::TooComplex,
-                format!("type \"{name}\" has as many values as a type can have: {VALUES_MAX}"),
+                format!("type \"{name}\" already has the maximum number of values: {VALUES_MAX}"),
             ));
         }
         let at = match neighbour {

@@ -1,7 +1,8 @@
-//! Vector indexes: CREATE INDEX ... USING hnsw or ivfflat, with pgvector's operator classes,
-//! parameters and errors.
+//! Plans CREATE INDEX ... USING hnsw or ivfflat, with pgvector's operator classes, parameters and
+//! errors.
 //!
-//! Shards make them from their rows once the catalog names them, so there is no work here but to say what they are.
+//! Shards build a vector index from their rows once the catalog contains it, so this module only
+//! records the definition.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -97,8 +98,8 @@ impl Ddl<'_> {
         };
         if spec.since() > self.env.version {
             return Err(PlanError::unsupported(
-                "there are no such indexes while a process of an earlier release is in the cluster",
-                "Upgrade all processes first: cortex.nodes has them.",
+                "cannot create this index while a process runs an earlier release",
+                "Upgrade all processes first: cortex.nodes lists them.",
             ));
         }
         Ok(spec)
@@ -137,7 +138,7 @@ impl Ddl<'_> {
     }
 }
 
-/// Columns that an index reads, also those in its expression or predicate alone.
+/// Returns the columns that an index reads, including those only in its expression or predicate.
 pub fn columns_of_index(index: &IndexDescriptor) -> BTreeSet<usize> {
     let mut used = index.columns.iter().filter_map(|column| column.column).collect();
     index.expressions.iter().for_each(|expression| columns_of(&expression.expr, &mut used));
@@ -158,7 +159,7 @@ pub(super) fn check_metric(table: &Table) -> Result<(), PlanError> {
     let Some(embedding) = embedding.filter(|at| descriptor.columns[*at].ty.ty == SqlType::Vector)
     else {
         return Err(invalid("parameter \"metric\" needs a column \"embedding\" of type vector")
-            .with_detail("It says how a collection of vectors measures distances."));
+            .with_detail("The parameter sets the distance metric of a vector collection."));
     };
     let over_it = descriptor.indexes.iter().filter_map(|index| Some((index, index.vector()?)));
     let over_it: Vec<_> =
@@ -166,11 +167,11 @@ pub(super) fn check_metric(table: &Table) -> Result<(), PlanError> {
     match over_it.first() {
         Some((index, spec)) if over_it.iter().all(|(_, spec)| spec.metric != metric) => {
             let message =
-                format!("index \"{}\" does not measure distances by this metric", index.name);
+                format!("index \"{}\" uses a different distance metric", index.name);
             Err(invalid(message)
                 .with_detail(format!("Its operator class is {}.", class_of(spec)))
                 .with_hint(
-                    "Make an index with the class of the new metric first, or drop this one.",
+                    "Create an index with the new metric's operator class first, or drop this index.",
                 ))
         }
         _ => Ok(()),
@@ -241,10 +242,10 @@ fn graph_for_lists(index: &str) -> DdlNotice {
         code: "00000",
         message: format!("index \"{index}\" is a graph without lists, like those of hnsw"),
         detail: Some(
-            "ivfflat.probes says how hard it is searched: as many probes as lists compare all rows."
+            "ivfflat.probes sets the search effort. If it equals lists, all rows are compared."
                 .to_owned(),
         ),
-        hint: Some("With USING hnsw, m, ef_construction and hnsw.ef_search can be chosen.".to_owned()),
+        hint: Some("Specify USING hnsw to set m, ef_construction and hnsw.ef_search.".to_owned()),
     }
 }
 
@@ -278,7 +279,7 @@ impl Options {
             matches!(ty, SqlType::Vector | SqlType::Halfvec) && metric != VectorMetric::L1;
         let unfit = |option: &str| {
             let message = format!("{option} is not supported with this operator class");
-            PlanError::unsupported(message, "It is for l2, ip and cosine of vector and halfvec.")
+            PlanError::unsupported(message, "Use an l2, ip or cosine class of vector or halfvec.")
         };
         match self.quantization {
             _ if !is_coded && self.engine == VectorEngine::HnswRs => {

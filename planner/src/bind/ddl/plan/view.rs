@@ -188,8 +188,8 @@ fn check_replacement(
     Ok(())
 }
 
-/// What the columns of a view or a table have that are made of a query's, by position. 42P22, with this message, where the
-/// query does not say it.
+/// Returns the collation of each column of a view or table created from a query. Fails with 42P22
+/// and the given message if a collation is indeterminate.
 pub fn derived_collations(
     columns: &[(String, TypeMod)],
     collated: &[Collated],
