@@ -1,4 +1,4 @@
-//! Schema changes of tables that the transaction has changed, where constraints wait to be checked.
+//! Rejects schema changes of tables that have pending deferred constraint checks.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use cortex_shard_api::Oid;
 
 use crate::error::{PgError, SqlState};
 
-/// 55006 if the command changes one of these tables more than in name.
+/// Fails with 55006 if the command changes one of these tables, other than by renaming.
 pub fn refuse_waiting(
     command: &DdlCommand,
     before: &Catalog,
@@ -70,7 +70,7 @@ pub fn refuse_waiting(
                     what, table.descriptor.name
                 ),
             )
-            .with_hint("SET CONSTRAINTS ALL IMMEDIATE checks what waits."));
+            .with_hint("Run SET CONSTRAINTS ALL IMMEDIATE first."));
         }
     }
     Ok(())

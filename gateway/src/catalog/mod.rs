@@ -1,22 +1,17 @@
-//! The durable catalog, schema changes, and the relations that show it.
+//! The session's side of the catalog: schema changes, temporary objects and cached statistics.
 //!
-//! Lives here: how a catalog version is stored and published (`store`, `format`), how a session changes it
-//! (`transaction`, `work`, `locks`). Not here: what a version is and what a command does to it
-//! (`planner::catalog`, `planner::bind::ddl`).
+//! `cortex_catalog` defines a catalog version and its stored format. `cortex_cluster::catalog`
+//! stores and publishes versions. `cortex_planner::bind::ddl` computes the effect of a command.
+//! `crate::system_catalog` has the system relations.
 
-/// A session's uncommitted schema changes.
 pub mod transaction;
 
-/// Relations of one session.
 pub mod temporary;
 
-/// Tables that cannot be changed yet.
 mod in_use;
 
-/// Work on shards that a schema change needs.
 mod work;
 
-/// The cache of table statistics.
 pub(crate) mod statistics;
 
 pub use crate::cluster::catalog::{

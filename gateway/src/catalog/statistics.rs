@@ -1,7 +1,7 @@
 //! The gateway's cache of table statistics (docs/statistics.md).
 //!
-//! A statement takes what the cache has, and starts a refresh in the background if one is due. A
-//! table that no statement plans with is therefore never sampled.
+//! A statement uses the cached statistics, and starts a background refresh if one is due. A table
+//! that no statement uses for planning is therefore never sampled.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,7 @@ const REFRESH_TIME_MAX: Duration = Duration::from_secs(60);
 const ENTRIES_MAX: usize = 4_096;
 const BYTES_MAX: usize = 64 << 20;
 
-/// Statistics by the storage of their table.
+/// Cache of table statistics, keyed by storage ID.
 #[derive(Debug)]
 pub struct StatisticsCache {
     shards: Shards,
@@ -101,7 +101,7 @@ impl StatisticsCache {
         self.entries.lock().entry(table.storage).or_default().clone()
     }
 
-    /// Returns the statistics for a plan without waiting, and has them checked if that is due.
+    /// Returns the statistics for a plan without waiting, and starts a refresh if one is due.
     pub(crate) fn for_plan(
         self: &Arc<Self>,
         table: &Arc<TableDescriptor>,
@@ -124,7 +124,7 @@ impl StatisticsCache {
         }
         let (cache, entry, table) = (self.clone(), entry.clone(), table.clone());
         tokio::spawn(async move {
-            // A refresh that is under way makes this one needless.
+            // Skip the refresh if another one is in progress.
             if entry.fetched.try_lock().is_ok()
                 && let Err(error) = cache.refresh_entry(&entry, &table, false).await
             {

@@ -1,8 +1,8 @@
-//! Tables, views and sequences of one session, in its schema `pg_temp`.
+//! Temporary tables, views and sequences of one session, in its schema `pg_temp`.
 //!
-//! They are in no published version of the catalog: the session puts them on top of the one it sees. Their rows are on the
-//! gateway's own shard, so that making one asks no other process for anything, and nothing is left of them when the
-//! session or the gateway ends.
+//! No published catalog version contains them: the session overlays them on the version that it
+//! sees. Their rows are on the gateway's local shard. Creating one therefore needs no other
+//! process, and they disappear when the session or the gateway ends.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,20 +27,20 @@ use crate::{
     error::{PgError, SqlState},
 };
 
-/// The objects at one moment. Cheap to keep: a change makes the next ones.
+/// An immutable snapshot of the objects. It is cheap to retain, because a change creates a new one.
 #[derive(Clone, Debug, Default)]
 struct Objects {
-    /// There from the first object on, so that it keeps its OID.
+    /// Created with the first object and retained, so that its OID is stable.
     schema: Option<Arc<Schema>>,
     tables: BTreeMap<Oid, Arc<Table>>,
     views: BTreeMap<Oid, Arc<View>>,
     sequences: BTreeMap<Oid, Arc<Sequence>>,
     comments: BTreeMap<CommentKey, Arc<str>>,
-    /// What becomes of tables whose rows do not outlive a transaction.
+    /// The ON COMMIT action of each table whose rows do not outlive a transaction.
     on_commit: BTreeMap<Oid, OnCommit>,
 }
 
-/// A point to return to.
+/// The state of the temporary objects at a savepoint.
 #[derive(Clone, Debug)]
 pub struct TemporarySavepoint(Arc<Objects>);
 
@@ -48,16 +48,16 @@ pub struct TemporarySavepoint(Arc<Objects>);
 #[derive(Debug)]
 pub struct TemporaryObjects {
     store: Arc<CatalogStore>,
-    /// As the last transaction left them.
+    /// The state at the end of the last transaction.
     committed: Arc<Objects>,
     current: Arc<Objects>,
-    /// Storage that the running transaction made.
+    /// Storage that the running transaction created.
     fresh: BTreeSet<StorageId>,
     /// The gateway's shard, if a command has reached it in the running transaction.
     reached: BTreeSet<ShardId>,
     /// Counts changes of `current`.
     generation: u64,
-    /// The last catalog that was asked for, with the one below it.
+    /// The last overlaid catalog, cached with its underlying version.
     seen: Mutex<Option<(Arc<Catalog>, Arc<Catalog>)>>,
 }
 
@@ -74,12 +74,13 @@ impl TemporaryObjects {
         }
     }
 
-    /// Another number after each change: plans that were made before may not fit any more.
+    /// Returns a counter that changes with the objects. Plans of an earlier generation may be
+    /// stale.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// A version of the catalog with the session's own objects in it.
+    /// Returns a catalog version with the session's temporary objects overlaid.
     pub fn over(&self, below: Arc<Catalog>) -> Arc<Catalog> {
         if self.current.schema.is_none() {
             return below;
@@ -142,13 +143,14 @@ impl TemporaryObjects {
         self.current.on_commit.contains_key(&table)
     }
 
-    /// Whether the transaction has to end on the gateway's shard because of a command. Says so once.
+    /// Returns and clears the flag that a command has used the gateway's shard. If it was set, the
+    /// transaction must also end on that shard.
     pub fn take_reached(&mut self) -> bool {
         !std::mem::take(&mut self.reached).is_empty()
     }
 
-    /// Runs one command. After an error nothing of it is left but rows, which the caller undoes on
-    /// the gateway's shard.
+    /// Runs one command. After an error only its rows remain, which the caller rolls back on the
+    /// gateway's shard.
     pub async fn execute(
         &mut self,
         command: &DdlCommand,
@@ -205,7 +207,7 @@ impl TemporaryObjects {
         Ok((Arc::new(shared), TemporarySavepoint(Arc::new(objects))))
     }
 
-    /// Takes over the temporary part that `split` returned.
+    /// Installs the temporary part that `split` returned.
     pub(super) fn adopt(&mut self, objects: TemporarySavepoint) {
         self.set(objects.0);
     }
@@ -234,7 +236,7 @@ impl TemporaryObjects {
         self.store.reserve_ids(&self.store.current().ids).await
     }
 
-    /// The transaction has ended well: rows go that were for it alone.
+    /// Commits the changes and applies the ON COMMIT actions.
     pub fn commit(&mut self) {
         if !self.current.on_commit.is_empty() {
             let ended = self.current.after_commit(&self.store.current());
@@ -249,13 +251,13 @@ impl TemporaryObjects {
         self.settle();
     }
 
-    /// DISCARD TEMP: everything goes when the transaction commits.
+    /// DISCARD TEMP: drops all objects when the transaction commits.
     pub fn discard(&mut self) {
         let schema = self.current.schema.clone();
         self.set(Arc::new(Objects { schema, ..Objects::default() }));
     }
 
-    /// What the objects are now is what they stay; storage that has no use any more is dropped.
+    /// Makes the current state the committed state, and drops unused storage.
     fn settle(&mut self) {
         if Arc::ptr_eq(&self.committed, &self.current) && self.fresh.is_empty() {
             return;
@@ -276,7 +278,7 @@ impl Drop for TemporaryObjects {
     }
 }
 
-/// The session is the only one that could read it, and reads nothing now.
+/// Drops storage. Only this session could read it, and the session is not reading now.
 fn drop_storages(store: &CatalogStore, storages: BTreeSet<StorageId>) {
     let Ok(shard) = store.shard(ShardId::TEMPORARY) else { return };
     let (false, Ok(runtime)) = (storages.is_empty(), tokio::runtime::Handle::try_current()) else {
@@ -284,13 +286,13 @@ fn drop_storages(store: &CatalogStore, storages: BTreeSet<StorageId>) {
     };
     runtime.spawn(async move {
         if let Err(error) = shard.drop_storage(storages.into_iter().collect()).await {
-            tracing::debug!(%error, "rows of temporary tables stay until the process ends");
+            tracing::debug!(%error, "could not drop the storage of temporary tables");
         }
     });
 }
 
 impl Objects {
-    /// Whether a name without a schema means one of these objects.
+    /// Whether an unqualified name resolves to a temporary object.
     fn has(&self, name: &str) -> bool {
         let tables = self.tables.values().flat_map(|table| table.relation_names());
         tables.into_iter().any(|(_, it)| it == name)
@@ -314,7 +316,7 @@ impl Objects {
         over
     }
 
-    /// The session's own objects of a planned version.
+    /// Extracts the session's temporary objects from a planned catalog version.
     fn changed_by(&self, plan: &DdlPlan, command: &DdlCommand) -> Objects {
         let catalog = &plan.catalog;
         let schema = self.schema.as_ref().map(|schema| schema.oid);
@@ -423,7 +425,7 @@ impl Objects {
         tables.chain(self.sequences.values().map(|sequence| sequence.spec.storage)).collect()
     }
 
-    /// Without what ON COMMIT takes away.
+    /// Returns the objects after the ON COMMIT actions.
     fn after_commit(&self, catalog: &Catalog) -> Objects {
         let mut next = self.clone();
         for (oid, on_commit) in &self.on_commit {
@@ -487,7 +489,8 @@ fn entry<T>((oid, object): (&Oid, &Arc<T>)) -> (Oid, Arc<T>) {
     (*oid, object.clone())
 }
 
-/// The relations that a command makes or changes; none for what is never temporary.
+/// Returns the relations that a command creates or changes. Empty for kinds of objects that are
+/// never temporary.
 fn names_of(command: &DdlCommand) -> Vec<&QualifiedName> {
     let is_relation = |kind: ObjectKind| {
         matches!(

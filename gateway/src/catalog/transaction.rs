@@ -1,20 +1,23 @@
 //! A session's uncommitted schema changes.
 //!
-//! Begun with the transaction's first schema change, ended with the transaction. The session sees its own version
-//! (`catalog`), nobody else does. Others may change other objects meanwhile: what they publish is
-//! taken over before each statement (`merge`), and who would change the same object waits
-//! (`objects`). The order of a commit:
+//! The catalog transaction begins with the first schema change and ends with the SQL transaction.
+//! Only the session sees its version (`catalog`). Other sessions may change other objects
+//! meanwhile. Their published changes are merged before each statement (`cortex_catalog::merge`). A
+//! session that changes the same object waits (`cortex_cluster::catalog::objects`).
 //!
-//! 1. `fence` takes the right to publish, writes an intent to the meta shard and, inside the
-//!    session's transaction, has every shard of a changed table refuse older versions of it: what
-//!    other gateways plan with them.
+//! A commit has these steps:
+//!
+//! 1. `fence` takes the DDL lock and writes an intent to the meta shard. Inside the session's
+//!    transaction, it makes every shard of a changed table reject older versions of that table,
+//!    which other gateways still plan with.
 //! 2. Every shard in `shards()` commits the session's transaction.
-//! 3. `commit` writes the catalog, and with it the end of the intent: the commit point. Then other gateways are waited for.
+//! 3. `commit` writes the catalog and clears the intent. This is the commit point. It then waits
+//!    for the other gateways.
 //! 4. The session's table locks are released.
 //!
-//! A crash before 2 leaves an intent alone; one before 3, shards that demand versions which were never published. Whoever
-//! takes the DDL lock next finds the intent and publishes the tables as they were with versions above these
-//! (`CatalogStore::undo_left_behind`).
+//! A crash before step 2 leaves only an intent. A crash before step 3 leaves shards that require
+//! versions that were never published. The next holder of the DDL lock finds the intent and
+//! republishes the old table definitions with higher versions (`CatalogStore::undo_left_behind`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,7 +58,7 @@ use crate::{
     statement::Notice,
 };
 
-/// What a schema change asks of the session that runs it.
+/// Services that a schema change needs from the session that runs it.
 #[async_trait]
 pub trait DdlHost: Send + Sync {
     /// Runs a SELECT in the session's transaction over this version of the catalog and returns the first row's values
@@ -66,7 +69,8 @@ pub trait DdlHost: Send + Sync {
         sql: &str,
     ) -> Result<Option<Vec<Option<String>>>, PgError>;
 
-    /// Locks an object of the catalog until the transaction ends; without `waits`, if it is free.
+    /// Locks a catalog object until the transaction ends. Without `waits`, takes the lock only if
+    /// it is free.
     async fn lock_object(&self, _lock: AdvisoryLock, _waits: bool) -> Result<(), PgError> {
         Ok(())
     }
@@ -74,60 +78,61 @@ pub trait DdlHost: Send + Sync {
 
 /// The statement that a command runs in.
 pub struct DdlContext<'a> {
-    /// Names the session's transaction (`txn` is needed) and the statement's mark.
+    /// Identifies the session's transaction (`txn` is required) and the statement's mark.
     pub request: RequestContext,
-    /// Of the session, for those who look what it does.
+    /// The session's process ID, for progress reporting.
     pub process_id: i32,
     pub environment: DdlEnvironment<'a>,
     pub host: &'a dyn DdlHost,
-    /// Tables that the transaction has changed, where constraints wait to be checked.
+    /// Tables that the transaction has modified and that have pending constraint checks.
     pub waiting: &'a BTreeSet<Oid>,
 }
 
-/// What a command did.
+/// The result of a command.
 #[derive(Clone, Debug)]
 pub struct DdlOutcome {
     pub tag: &'static str,
     pub notices: Vec<Notice>,
-    /// What is filled afterwards: the table of CREATE TABLE AS, a vector index. `None` if it existed already.
+    /// The object to populate afterwards: the table of CREATE TABLE AS, or a vector index. `None`
+    /// if it already existed.
     pub created: Option<Oid>,
 }
 
-/// A point to return to.
+/// The state of a catalog transaction at a savepoint.
 #[derive(Clone, Debug)]
 pub struct CatalogSavepoint {
     base: Arc<Catalog>,
     catalog: Arc<Catalog>,
-    /// Rows were on their way to so many tables.
+    /// The number of progress entries at the savepoint.
     progress: usize,
 }
 
 /// A session's uncommitted schema changes.
 pub struct CatalogTransaction {
     store: Arc<CatalogStore>,
-    /// Whose objects it sees and changes.
+    /// The database whose objects the transaction sees and changes.
     database: Oid,
     base: Arc<Catalog>,
     current: Arc<Catalog>,
-    /// Every version a statement made, for the storage that it allocated and may have filled.
+    /// Storage that any statement of the transaction allocated and may have filled.
     fresh: BTreeSet<StorageId>,
     shards: BTreeSet<ShardId>,
     /// Written by `fence`.
     intent: Option<Intent>,
-    /// What other sessions see of it, until it ends.
+    /// Progress entries, visible to other sessions until the transaction ends.
     progress: Vec<ChangeHandle>,
-    /// The right to publish, from `fence` on.
+    /// The DDL lock, held from `fence` on.
     publishing: Option<ClusterGuard>,
-    /// Enum values that the transaction has added: OID of the type, and place.
+    /// Enum values that the transaction has added, as type OID and sort position.
     new_values: Vec<(u32, String)>,
 }
 
-/// How often a command is planned again because others have changed what it needs. Each time it has
-/// more locks.
+/// Maximum number of times that a command is replanned after concurrent schema changes. Each
+/// attempt holds more locks.
 const PLANS_MAX: usize = 100;
 
 impl CatalogTransaction {
-    /// Begins with the newest version.
+    /// Begins a catalog transaction on the newest version.
     pub async fn begin(
         store: Arc<CatalogStore>,
         database: Oid,
@@ -147,14 +152,14 @@ impl CatalogTransaction {
         })
     }
 
-    /// Takes over what others have published since. Whether there was anything.
+    /// Merges the changes that other sessions have published since. Returns true if there were any.
     pub async fn catch_up(&mut self) -> Result<bool, PgError> {
         let newest = self.store.refresh().await?;
         self.put_on(newest)
     }
 
-    /// The same of what this gateway has seen, which is all that was published before the
-    /// statement.
+    /// Like `catch_up`, but merges only the versions that this gateway has seen. These include
+    /// everything published before the statement.
     pub fn see_published(&mut self) -> Result<(), PgError> {
         self.put_on(self.store.current()).map(drop)
     }
@@ -172,7 +177,7 @@ impl CatalogTransaction {
         Ok(true)
     }
 
-    /// The session's version.
+    /// Returns the session's uncommitted catalog version.
     pub fn catalog(&self) -> &Arc<Catalog> {
         &self.current
     }
@@ -199,13 +204,13 @@ impl CatalogTransaction {
         }
     }
 
-    /// Whether anything would be written.
+    /// Whether a commit would write anything.
     pub fn is_changed(&self) -> bool {
         !Arc::ptr_eq(&self.base, &self.current)
     }
 
-    /// Shards that the session's transaction reached through schema changes: to be committed, or rolled back, with the
-    /// others. Also after an error.
+    /// Returns the shards that schema changes have touched, also after an error. The caller commits
+    /// or rolls them back with the transaction's other shards.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         self.shards.iter().copied()
     }
@@ -215,21 +220,22 @@ impl CatalogTransaction {
         CatalogSavepoint { base, catalog, progress: self.progress.len() }
     }
 
-    /// Forgets changes since the savepoint; the shards' part is `ShardClient::rollback_to`.
+    /// Discards the catalog changes since the savepoint. `ShardClient::rollback_to` undoes the work
+    /// on shards.
     pub fn rollback_to(&mut self, savepoint: &CatalogSavepoint) {
         self.base = savepoint.base.clone();
         self.current = savepoint.catalog.clone();
         self.progress.truncate(savepoint.progress);
     }
 
-    /// Back to before the transaction's first change.
+    /// Discards all catalog changes of the transaction.
     pub fn rollback_all(&mut self) {
         self.current = self.base.clone();
         self.progress.clear();
     }
 
-    /// Runs one command. After an error nothing of it is left in the catalog; the caller undoes its
-    /// mark on the shards.
+    /// Runs one command. After an error the catalog is unchanged, and the caller rolls back the
+    /// command's mark on the shards.
     pub async fn execute(
         &mut self,
         command: &DdlCommand,
@@ -265,7 +271,8 @@ impl CatalogTransaction {
             let progress = progress.as_ref();
             work::run(item, &self.store, &plan.catalog, &context, shards, fresh, progress).await?;
             if matches!(item, Work::Lock(_)) {
-                // Rows that have expired while the table was waited for were seen by nobody any more, and must not come back.
+                // Rows that expired during the wait for the table lock are already invisible and
+                // must not reappear.
                 context.request.statement_micros = now_micros();
             }
         }
@@ -277,9 +284,9 @@ impl CatalogTransaction {
         Ok(DdlOutcome { tag: plan.tag, notices, created: plan.created })
     }
 
-    /// Plans a command and locks what it changes. Where others were waited for, or have published
-    /// meanwhile, it is planned again. Returns the plan with the permanent and the temporary part
-    /// of its catalog.
+    /// Plans a command and locks the objects that it changes. Replans if other sessions have
+    /// published changes meanwhile. Returns the plan with the permanent and the temporary part of
+    /// its catalog.
     async fn plan(
         &mut self,
         command: &DdlCommand,
@@ -301,8 +308,8 @@ impl CatalogTransaction {
             let mut tables = BTreeSet::new();
             for lock in &missing {
                 let relation = objects::relation(lock);
-                // Who has this table's lock here waits for us, if we have written it: then nobody
-                // would go on.
+                // If this transaction has written the table, the lock holder is waiting for it.
+                // Waiting here would deadlock.
                 let is_ours = match (relation, context.request.txn) {
                     (Some(table), Some(txn)) => self.store.locks().is_held(txn, table),
                     _ => false,
@@ -316,10 +323,10 @@ impl CatalogTransaction {
                 return Ok((plan, shared, own));
             }
         }
-        Err(PgError::schema_changed("Other objects that the command needs change again and again."))
+        Err(PgError::schema_changed("Other objects that the command needs keep changing."))
     }
 
-    /// Changes maps, which need no work on shards. After an error nothing is changed.
+    /// Edits shard maps, which needs no work on shards. After an error nothing is changed.
     pub fn edit(
         &mut self,
         edit: impl FnOnce(&mut Catalog) -> Result<(), PlanError>,
@@ -330,10 +337,12 @@ impl CatalogTransaction {
         Ok(())
     }
 
-    /// Makes the shards of changed tables refuse older versions once the session's transaction has committed there.
-    /// After an error nothing is left but shards in `shards()` to roll back. `check`: whether the
-    /// transaction still has its locks. It is asked behind the look at the newest version: who got
-    /// them meanwhile publishes a newer one.
+    /// Makes the shards of changed tables reject older versions once the session's transaction has
+    /// committed there. After an error the caller only has to roll back the shards in `shards()`.
+    ///
+    /// `check` verifies that the transaction still holds its locks. It runs after the newest
+    /// version is read, because a session that has taken the locks meanwhile publishes a newer
+    /// version.
     pub async fn fence(
         &mut self,
         request: &RequestContext,
@@ -382,8 +391,8 @@ impl CatalogTransaction {
         sent.map(drop)
     }
 
-    /// Writes and publishes the changes, after the shards have committed, and waits for the other gateways. Returns the
-    /// version now in force.
+    /// Writes and publishes the changes after the shards have committed, and waits for the other
+    /// gateways. Returns the new current version.
     pub async fn commit(self) -> Result<Arc<Catalog>, PgError> {
         let [mut unused, added] = self.base.changed_storages(&self.current);
         // A storage belongs to one object, so the unchanged objects need no visit.
@@ -416,7 +425,7 @@ impl CatalogTransaction {
         Ok(published)
     }
 
-    /// The commit has failed on a shard or in the catalog: what it may have done to some shards is undone.
+    /// Undoes the effects on shards after the commit has failed on a shard or in the catalog.
     pub fn failed(self) {
         drop(self.publishing);
         if self.intent.is_some() {
@@ -425,7 +434,7 @@ impl CatalogTransaction {
     }
 }
 
-/// What a command tells its user.
+/// Converts a command's notices into client notices.
 pub(super) fn notices_of(notices: Vec<DdlNotice>) -> Vec<Notice> {
     let of = |notice: DdlNotice| {
         let DdlNotice { code, message, detail, hint } = notice;
@@ -434,8 +443,9 @@ pub(super) fn notices_of(notices: Vec<DdlNotice>) -> Vec<Notice> {
     notices.into_iter().map(of).collect()
 }
 
-/// Tables of `base` that are not the same in `current`, with the version that others must have from then on. Versions alone
-/// tell: shards look at nothing else, and a change that matters to them has a new one.
+/// Returns the tables of `base` that differ in `current`, each with the minimum version that shards
+/// must require. Comparing versions is enough: shards check nothing else, and every change that
+/// affects them increments the version.
 fn changed_tables(base: &Catalog, current: &Catalog) -> Vec<(Arc<TableDescriptor>, u32)> {
     let mut changed = Vec::new();
     for (_, old, new) in base.tables.changes(&current.tables) {

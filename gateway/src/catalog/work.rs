@@ -1,4 +1,4 @@
-//! Work on shards that a schema change needs, inside the session's transaction.
+//! Performs the work that a schema change needs on shards, inside the session's transaction.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,10 +33,10 @@ use crate::{
     error::{PgError, SqlState},
 };
 
-/// Rows of the first read from a shard: how large they are is known only then.
+/// Rows in the first read from a shard, when the row size is still unknown.
 const FIRST_READ_ROWS: usize = 64;
 
-/// Bytes of rows in one read: what the gateway holds of a table on its way, a few times over.
+/// Bytes of rows in one read. During a rewrite the gateway holds a small multiple of this.
 const READ_BYTES: usize = 4 << 20;
 
 /// Returns the table with the checks that rewritten rows must pass. Rows may be older than a
@@ -68,7 +68,8 @@ fn with_valid_checks(
     table
 }
 
-/// Does one item; `catalog` is the version that the command makes. `shards` collects the shards that the transaction reached, `fresh` storage that it may have filled.
+/// Performs one work item. `catalog` is the version that the command produces. `shards` collects
+/// the shards that the transaction touched, and `fresh` the storage that it may have filled.
 pub async fn run(
     work: &Work,
     store: &CatalogStore,
@@ -101,7 +102,7 @@ pub async fn run(
         }
         Work::Convert { from, to, columns } => {
             note_storages(to, fresh);
-            // Foreign keys hold as they did, and their other tables need not be asked.
+            // The foreign keys are still satisfied, so their other tables need no check.
             let mut target = with_valid_checks(from, to, columns, catalog);
             target.foreign_keys.clear();
             target.referenced_by.clear();
@@ -124,7 +125,8 @@ pub async fn run(
     }
 }
 
-/// The shards of new tables must answer: a table whose rows have no place yet is worth less than a word on why.
+/// Checks that the shards of new tables are reachable. An error that gives the cause is more useful
+/// than a table that cannot store rows.
 pub async fn expect_new_tables(
     before: &Catalog,
     after: &Catalog,
@@ -148,7 +150,8 @@ fn note_storages(table: &TableDescriptor, fresh: &mut BTreeSet<StorageId>) {
     fresh.extend(table.indexes.iter().map(|index| index.storage));
 }
 
-/// Takes the table from everybody else: in this gateway until the catalog is published, on its shards until they commit.
+/// Locks the table exclusively: in this gateway until the catalog is published, and on its shards
+/// until they commit.
 async fn lock(
     table: &Arc<TableDescriptor>,
     store: &CatalogStore,
@@ -167,7 +170,8 @@ async fn lock(
     Ok(())
 }
 
-/// Notes a change that moves rows, for those who look or wait; `None` for other work.
+/// Registers a change that moves rows, for progress views and waiting sessions. Returns `None` for
+/// other work.
 pub fn announce(
     work: &Work,
     store: &CatalogStore,
@@ -191,8 +195,8 @@ pub fn announce(
     }))
 }
 
-/// Rows of `from` on their way to `to`: read in key order from one shard after the other, held in bounded parts, and written to the
-/// shards they belong to, at once to all of them.
+/// Copies the rows of `from` to `to`. Reads one shard after another in key order, in bounded
+/// batches, and writes each batch to its target shards in parallel.
 struct Conversion<'a> {
     from: &'a Arc<TableDescriptor>,
     to: Arc<TableDescriptor>,
@@ -218,7 +222,7 @@ impl Conversion<'_> {
                 let (rows, read) = self.read(source, &start, limit).await?;
                 limit = read;
                 let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.len()).sum();
-                // The least key above the last one read.
+                // The smallest key after the last key read.
                 rest = (rows.len() == limit)
                     .then(|| rows.last().map(|last| [last.key.as_ref(), &[0]].concat().into()))
                     .flatten();
@@ -228,7 +232,7 @@ impl Conversion<'_> {
                 if let Some(progress) = self.progress {
                     progress.copied_rows(n_rows);
                 }
-                // Shards in this process answer without a pause, in which a cancellation could come.
+                // Shards in this process never yield, so yield here to allow cancellation.
                 tokio::task::yield_now().await;
             }
         }
@@ -238,7 +242,8 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    /// Every shard that will be needed must answer, before the first row is written. Returns the number of rows.
+    /// Checks that every required shard is reachable before the first row is written. Returns the
+    /// number of rows.
     async fn expect_all(
         &self,
         sources: &[ShardId],
@@ -252,7 +257,8 @@ impl Conversion<'_> {
                 return Err(ShardError::Poisoned { shard: id, reason }.into());
             }
             if targets.contains(&id) {
-                // Nobody else has the table there, so nobody is waited for; and its rows need no locks of their own.
+                // No other transaction uses the table there, so the lock does not wait. Its rows
+                // need no row locks.
                 shards.insert(id);
                 let (request, exclusive) = (&self.context.request, TableLock::Exclusive);
                 client.lock_table(request, self.to.oid, exclusive).await?;
@@ -264,7 +270,7 @@ impl Conversion<'_> {
         Ok(total)
     }
 
-    /// The next rows, and how many were asked for in the end: large ones come one by one.
+    /// Returns the next rows and the limit of the final request. Large rows are read one at a time.
     async fn read(
         &self,
         source: ShardId,
@@ -272,7 +278,7 @@ impl Conversion<'_> {
         mut limit: usize,
     ) -> Result<(Vec<StoredRow>, usize), PgError> {
         let end = key::prefix_end(&key::storage_prefix(self.from.storage))
-            .ok_or_else(|| PgError::internal("storage ids are used up"))?;
+            .ok_or_else(|| PgError::internal("storage IDs are exhausted"))?;
         let client = self.store.shard(source)?;
         loop {
             let request = ScanRowsRequest {
@@ -338,7 +344,7 @@ impl Conversion<'_> {
     }
 }
 
-/// A duplicate is one among the rows that are there.
+/// Converts a write error. A unique violation here means that existing rows contain duplicates.
 fn write_error(error: ShardError) -> PgError {
     match error {
         ShardError::UniqueViolation { constraint, detail, .. } => PgError::new(

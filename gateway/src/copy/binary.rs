@@ -1,4 +1,5 @@
-//! COPY's binary format: a signature, a header, tuples of counted fields, a trailer.
+//! Reads and writes COPY's binary format: a signature, a header, tuples of length-prefixed fields,
+//! and a trailer.
 
 use std::sync::Arc;
 
@@ -12,23 +13,23 @@ const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
 /// Flags that a reader must understand; none is defined today.
 const CRITICAL_FLAGS: u32 = 0xffff_0000;
 
-/// Tuples once began with an OID.
+/// Header flag of the obsolete format in which each tuple begins with an OID.
 const WITH_OIDS: u32 = 1 << 16;
 
 /// The field count that ends the data.
 const TRAILER: i16 = -1;
 
-/// Bytes of a field at most.
+/// Maximum size of a field in bytes.
 const FIELD_BYTES_MAX: i32 = (1 << 30) - 1;
 
-/// The buffer is moved to its front when so much of it is used up, or when it is empty.
+/// The buffer is compacted when this many bytes are consumed, or when it is empty.
 const COMPACT_BYTES: usize = 1 << 20;
 
 /// Reads tuples of the binary format.
 #[derive(Debug)]
 pub struct BinaryReader {
     target: Arc<CopyTarget>,
-    /// That of text inside of values.
+    /// The encoding of text inside values.
     pub(crate) encoding: Encoding,
     buffer: Vec<u8>,
     at: usize,
@@ -37,7 +38,7 @@ pub struct BinaryReader {
     finished: bool,
     /// Fields of the current tuple, as ranges of the buffer.
     fields: Vec<Option<(usize, usize)>>,
-    /// The tuple under way: its bytes so far are not looked at again.
+    /// Scan position in the incomplete tuple, so that its bytes are not scanned twice.
     tuple_scan: usize,
     tuples: u64,
 }
@@ -46,7 +47,7 @@ pub struct BinaryReader {
 #[derive(Clone, Copy, Debug)]
 pub struct BinaryRow<'a> {
     pub(super) target: &'a CopyTarget,
-    /// Tuples count from 1.
+    /// The tuple number, starting at 1.
     pub line: u64,
     pub(super) encoding: Encoding,
     buffer: &'a [u8],
@@ -62,7 +63,7 @@ impl<'a> BinaryRow<'a> {
         self.fields.is_empty()
     }
 
-    /// A field's bytes; `None` is NULL.
+    /// Returns a field's bytes, or `None` for NULL.
     pub fn field(&self, column: usize) -> Option<&'a [u8]> {
         let (start, end) = (*self.fields.get(column)?)?;
         self.buffer.get(start..end)
@@ -91,7 +92,7 @@ impl BinaryReader {
         }
         if self.at == self.buffer.len() || self.at >= COMPACT_BYTES {
             self.buffer.drain(..self.at);
-            // Fields found of an unfinished tuple move along.
+            // Shift the fields already found in an incomplete tuple.
             self.tuple_scan = self.tuple_scan.saturating_sub(self.at);
             for (start, end) in self.fields.iter_mut().flatten() {
                 *start -= self.at.min(*start);
@@ -134,7 +135,7 @@ impl BinaryReader {
         self.buffer.get(at..)?.first_chunk::<N>().copied()
     }
 
-    /// Whether the header is whole.
+    /// Reads the header. Returns false if it is incomplete.
     fn read_header(&mut self) -> Result<bool, PgError> {
         let incomplete = |message: &str| match self.finished {
             true => Err(bad_format(message)),
@@ -174,7 +175,7 @@ impl BinaryReader {
         bad_format("unexpected EOF in COPY data").with_context(self.target.at_line(self.tuples + 1))
     }
 
-    /// Whether a whole tuple is there; its fields are in `fields`.
+    /// Reads a tuple into `fields`. Returns false if no complete tuple is available.
     fn read_tuple(&mut self) -> Result<bool, PgError> {
         let incomplete = |reader: &Self| match reader.finished {
             true => Err(reader.unexpected_end()),

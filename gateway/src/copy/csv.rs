@@ -1,4 +1,4 @@
-//! COPY's CSV format: quoted fields may hold anything, line ends too.
+//! Reads and writes COPY's CSV format. Quoted fields may contain any character, including newlines.
 
 use std::sync::Arc;
 
@@ -113,7 +113,7 @@ impl CsvReader {
         }
     }
 
-    /// A field that is wholly in quotes and has no escape: the common case, taken as it stands.
+    /// Parses the common case without copying: a fully quoted field with no escapes.
     fn simple_quoted(&self, bytes: &[u8], start: usize) -> Option<(Span, usize)> {
         let (quote, escape) = (self.options.quote, self.options.escape);
         let inside = start + 1;
@@ -128,7 +128,7 @@ impl CsvReader {
         closes.then_some((Span::Line(inside, end), end + 1))
     }
 
-    /// Any field with quotes; returns where it ends.
+    /// Parses any field that contains quotes, and returns its end offset.
     fn mixed(
         &self,
         bytes: &[u8],
@@ -171,7 +171,8 @@ impl CsvReader {
         Ok((Span::Side(side_start, side.len()), at))
     }
 
-    /// FORCE_NULL makes quoted NULL strings NULL, FORCE_NOT_NULL makes bare ones strings.
+    /// FORCE_NULL reads a quoted NULL string as NULL. FORCE_NOT_NULL reads an unquoted one as a
+    /// string.
     fn apply_forced_nulls(&mut self, line: &Range) {
         if self.options.force_null.is_empty() && self.options.force_not_null.is_empty() {
             return;
@@ -220,7 +221,7 @@ impl CsvWriter {
         CsvWriter { options: options.clone(), n_columns, special }
     }
 
-    /// Appends a line of names.
+    /// Appends the header line.
     pub fn header<'a>(&self, names: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) {
         for (i, name) in names.enumerate() {
             self.separate(i, out);
@@ -250,7 +251,7 @@ impl CsvWriter {
     fn text(&self, text: &str, force: bool, out: &mut Vec<u8>) {
         let quoted = force
             || text == self.options.null
-            // At the beginning of the data it would be taken for a mark.
+            // At the start of the data it would be read as a byte-order mark.
             || text.starts_with('\u{feff}')
             // Alone on its line it would end the data.
             || (self.n_columns == 1 && text == "\\.")

@@ -1,7 +1,7 @@
-//! What a COPY statement says about its data, and a reader over all three formats.
+//! COPY options, the target's columns, and a reader for all three formats.
 //!
-//! Lives here: options, the target's columns, errors with `CONTEXT: COPY t, line 3, column a: "..."`. Not here: how an
-//! option is written in SQL.
+//! Errors carry a context such as `CONTEXT: COPY t, line 3, column a: "..."`. The SQL parser
+//! handles the syntax of the options.
 
 use std::sync::Arc;
 
@@ -28,18 +28,19 @@ pub enum CopyFormat {
     Binary,
 }
 
-/// The first line.
+/// The HEADER option: how the first line is treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Header {
-    /// Data.
+    /// The first line is data.
     No,
-    /// Names: skipped on the way in, written on the way out.
+    /// The first line has column names. COPY FROM skips it, and COPY TO writes it.
     Yes,
-    /// Names that must be those of the columns.
+    /// The first line must match the column names.
     Match,
 }
 
-/// Options of the text and CSV formats. Vectors of flags are by position in the target's columns; empty is none.
+/// Options of the text and CSV formats. Flag vectors are indexed by position in the target's
+/// columns. An empty vector sets no flag.
 #[derive(Clone, Debug)]
 pub struct CopyOptions {
     pub delimiter: u8,
@@ -53,12 +54,12 @@ pub struct CopyOptions {
 }
 
 impl CopyOptions {
-    /// Tabs and `\N`.
+    /// Returns the text format's defaults: tab as the delimiter and `\N` for NULL.
     pub fn text() -> CopyOptions {
         CopyOptions { delimiter: b'\t', null: "\\N".into(), ..CopyOptions::csv() }
     }
 
-    /// Commas, double quotes and an empty NULL.
+    /// Returns the CSV defaults: comma, double quotes, and an empty string for NULL.
     pub fn csv() -> CopyOptions {
         CopyOptions {
             delimiter: b',',
@@ -79,7 +80,7 @@ pub struct CopyColumn {
     pub ty: TypeMod,
 }
 
-/// The columns that the data has, in its order, and the table's name for messages.
+/// The columns of the data in input order, and the table name for messages.
 #[derive(Clone, Debug)]
 pub struct CopyTarget {
     pub table: String,
@@ -87,7 +88,7 @@ pub struct CopyTarget {
 }
 
 impl CopyTarget {
-    /// The names as a header line has them.
+    /// Returns the column names for a header line.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.columns.iter().map(|column| column.name.as_str())
     }
@@ -158,7 +159,7 @@ impl CopyTarget {
     }
 }
 
-/// The start of some data, for a message.
+/// Returns a prefix of the data for an error message.
 fn shown(data: &[u8]) -> String {
     if data.len() <= SHOWN_MAX {
         return String::from_utf8_lossy(data).into_owned();
@@ -171,16 +172,16 @@ fn shown(data: &[u8]) -> String {
     format!("{}...", String::from_utf8_lossy(&data[..end]))
 }
 
-/// 22P04
+/// SQLSTATE 22P04, `bad_copy_file_format`.
 pub(super) fn bad_format(message: impl Into<String>) -> PgError {
     PgError::new(SqlState::BAD_COPY_FILE_FORMAT, message)
 }
 
-/// Where a field's text is.
+/// The location of a field's text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Span {
     Null,
-    /// As it stands in the line.
+    /// Unmodified, in the line.
     Line(usize, usize),
     /// Unescaped, in the reader's side buffer.
     Side(usize, usize),
@@ -190,7 +191,7 @@ pub(super) enum Span {
 #[derive(Clone, Copy, Debug)]
 pub struct TextRow<'a> {
     pub(super) target: &'a CopyTarget,
-    /// Counts from 1, the header included.
+    /// The line number, starting at 1 and including the header.
     pub line: u64,
     pub(super) text: &'a str,
     pub(super) side: &'a str,
@@ -198,7 +199,7 @@ pub struct TextRow<'a> {
 }
 
 impl<'a> TextRow<'a> {
-    /// Number of fields: that of the target's columns.
+    /// Returns the number of fields, which equals the number of target columns.
     pub fn len(&self) -> usize {
         self.spans.len()
     }
@@ -207,7 +208,7 @@ impl<'a> TextRow<'a> {
         self.spans.is_empty()
     }
 
-    /// A field's text; `None` is NULL.
+    /// Returns a field's text, or `None` for NULL.
     #[inline]
     pub fn field(&self, column: usize) -> Option<&'a str> {
         match self.spans.get(column)? {
@@ -233,7 +234,7 @@ impl CopyRow<'_> {
         }
     }
 
-    /// A field as a value of its column's type; errors name line, column and data.
+    /// Parses a field as its column's type. Errors name the line, the column and the data.
     pub fn datum(&self, column: usize, settings: &ValueSettings) -> Result<Datum, PgError> {
         match self {
             CopyRow::Text(row) => {
@@ -275,7 +276,8 @@ impl CopyRow<'_> {
         }
     }
 
-    /// Adds this row's place to an error that a value of it caused later (a constraint, a default).
+    /// Returns the error context of this row, for later errors such as those of constraints or
+    /// defaults.
     pub fn context(&self) -> String {
         match self {
             CopyRow::Text(row) => row.target.at_data(row.line, row.text.as_bytes()),
@@ -284,7 +286,8 @@ impl CopyRow<'_> {
     }
 }
 
-/// A stream of rows in any format: `push` bytes, take rows until there are none, `finish`, take the last rows.
+/// A streaming reader for any format. Call `push`, then `next_row` until it returns `None`. At the
+/// end of the data call `finish` and read the remaining rows.
 #[derive(Debug)]
 pub enum CopyReader {
     Text(TextReader),
@@ -301,7 +304,7 @@ impl CopyReader {
         }
     }
 
-    /// Adds bytes. Take all rows before the next push: the buffer holds what is not taken.
+    /// Appends bytes. Read all rows before the next push, because unread rows stay in the buffer.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), PgError> {
         match self {
             CopyReader::Text(reader) => reader.push(bytes),
@@ -310,7 +313,7 @@ impl CopyReader {
         }
     }
 
-    /// All bytes are here: an unfinished last line counts.
+    /// Marks the end of the data. An unterminated last line counts as a row.
     pub fn finish(&mut self) {
         match self {
             CopyReader::Text(reader) => reader.finish(),
@@ -319,7 +322,7 @@ impl CopyReader {
         }
     }
 
-    /// The next whole row; `None`: push more, or all is read.
+    /// Returns the next complete row, or `None` if more data is needed or all rows are read.
     pub fn next_row(&mut self) -> Result<Option<CopyRow<'_>>, PgError> {
         match self {
             CopyReader::Text(reader) => Ok(reader.next_row()?.map(CopyRow::Text)),
@@ -329,16 +332,16 @@ impl CopyReader {
     }
 }
 
-/// 22021 with the line; for bytes that are no text.
+/// Returns the 22021 error, with its line, for bytes that are not valid text.
 pub(super) fn not_text(bytes: &[u8], context: String) -> PgError {
     match value::binary::check_text(bytes) {
-        // Zero bytes are no text in any encoding.
+        // A zero byte is invalid in every encoding.
         Err(error) if memchr::memchr(0, bytes).is_some() => {
             PgError::from(error).with_context(context)
         }
         Err(error) => PgError::from(error)
             .with_hint(
-                "If the data has another encoding, say so: COPY ... WITH (ENCODING 'WIN1252').",
+                "Specify the encoding of the data, for example: COPY ... WITH (ENCODING 'WIN1252').",
             )
             .with_context(context),
         Ok(_) => PgError::from(ValueError::new(

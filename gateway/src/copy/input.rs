@@ -1,7 +1,8 @@
-//! What the text of a COPY FROM is written in: any client encoding on the way in, UTF-8 on the way to the reader.
+//! Converts the input of COPY FROM from the client encoding to UTF-8.
 //!
-//! People's files come from spreadsheets and from Windows. What a file says about itself at its beginning counts: the
-//! byte-order mark of UTF-8 is no data, and UTF-16 is told by name instead of being taken for something else.
+//! Files often come from spreadsheets and from Windows, so the first bytes are inspected. A UTF-8
+//! byte-order mark is skipped. UTF-16 is detected and rejected with a specific error instead of
+//! being misread.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -12,20 +13,20 @@ use crate::error::{PgError, SqlState};
 
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Decodes a stream, whichever way it is cut.
+/// Decodes a stream that may be split at any byte.
 #[derive(Debug)]
 pub struct CopyInput {
     encoding: Encoding,
     target: Arc<CopyTarget>,
-    /// Nothing has passed yet.
+    /// True until the first bytes have been decoded.
     at_start: bool,
-    /// The beginning of a character, or of the data, that waits for its rest.
+    /// An incomplete character, or the first bytes of the data, buffered until the rest arrives.
     kept: Vec<u8>,
-    /// Lines that have passed, as far as they were converted.
+    /// Number of lines converted so far.
     lines: u64,
 }
 
-/// Text to read, and what is wrong behind it.
+/// Decoded text, and the error that follows it, if any.
 type Decoded<'a> = (Cow<'a, [u8]>, Option<PgError>);
 
 impl CopyInput {
@@ -49,7 +50,7 @@ impl CopyInput {
         self.decode(Cow::Owned(all))
     }
 
-    /// What is left at the end of the data.
+    /// Decodes the buffered bytes at the end of the data.
     pub fn finish(&mut self) -> Decoded<'static> {
         let mut rest = std::mem::take(&mut self.kept);
         if let Err(error) = self.begin(&mut rest) {
@@ -61,12 +62,12 @@ impl CopyInput {
         }
     }
 
-    /// Looks at the first bytes, once.
+    /// Inspects the first bytes of the data.
     fn begin(&mut self, bytes: &mut Vec<u8>) -> Result<(), PgError> {
         if !std::mem::replace(&mut self.at_start, false) {
             return Ok(());
         }
-        // No text has a zero byte, but every other one of UTF-16 is zero for ASCII.
+        // Valid text has no zero bytes, but ASCII in UTF-16 has one in every second byte.
         let is_utf16 = match bytes[..] {
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => true,
             [first, second, ..] => (first == 0) != (second == 0),
@@ -93,7 +94,7 @@ impl CopyInput {
                 SqlState::CHARACTER_NOT_IN_REPERTOIRE,
                 format!("the data is marked as UTF-8 and would be read as {name}"),
             )
-            .with_hint("Say what it is: COPY ... WITH (ENCODING 'UTF8').")
+            .with_hint("Specify the encoding: COPY ... WITH (ENCODING 'UTF8').")
             .with_context(self.target.at_line(1)));
         }
         bytes.drain(..UTF8_MARK.len());
@@ -109,7 +110,7 @@ impl CopyInput {
         self.convert(whole)
     }
 
-    /// Line by line, so that an error names its own.
+    /// Converts line by line, so that an error can report its line number.
     fn convert(&mut self, bytes: &[u8]) -> Decoded<'static> {
         let mut text = Vec::with_capacity(bytes.len());
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {

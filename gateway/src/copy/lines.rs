@@ -1,18 +1,19 @@
-//! Cuts a stream into lines, whichever way it is cut into pushes.
+//! Splits a stream into lines, regardless of how it is divided into pushes.
 //!
-//! The end of the first line decides what ends all others: `\n`, `\r\n` or `\r`; another one inside a line is an error,
-//! because it is mostly a sign of a file that was mangled on its way. In CSV, line ends inside quotes are data. A line
-//! `\.` ends the data. The search for an end resumes where it stopped, so a long line in small pushes costs no more.
+//! The first line determines the line ending: `\n`, `\r\n` or `\r`. A different ending inside a
+//! line is an error, because it usually indicates a file that was corrupted in transfer. In CSV,
+//! newlines inside quotes are data. A line `\.` ends the data. The search for a line ending resumes
+//! where it stopped, so a long line in small pushes is scanned only once.
 
 use memchr::{memchr, memchr2, memchr3};
 
 use super::format::{CopyTarget, bad_format};
 use crate::error::{PgError, SqlState};
 
-/// Bytes of a line at most, as in Postgres.
+/// Maximum size of a line in bytes, as in Postgres.
 pub(super) const LINE_BYTES_MAX: usize = (1 << 30) - 1;
 
-/// The buffer is moved to its front when so much of it is used up, or when it is empty.
+/// The buffer is compacted when this many bytes are consumed, or when it is empty.
 const COMPACT_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,10 +24,10 @@ enum LineEnd {
     Both,
 }
 
-/// How quotes and escapes hide line ends.
+/// The quoting and escaping rules that make a newline part of the data.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Dialect {
-    /// A backslash in front makes a line end data.
+    /// A newline after a backslash is data.
     Text,
     Csv {
         quote: u8,
@@ -49,7 +50,7 @@ pub(super) struct Lines {
     finished: bool,
     /// `\.` was seen.
     ended: bool,
-    /// Lines begun, from 1.
+    /// The current line number, starting at 1.
     pub(super) number: u64,
 }
 
@@ -74,7 +75,7 @@ impl Lines {
 
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), PgError> {
         if self.ended {
-            // Postgres too passes over what follows the end marker.
+            // Postgres also ignores data after the end marker.
             return Ok(());
         }
         if self.start == self.buffer.len() || self.start >= COMPACT_BYTES {
@@ -102,7 +103,7 @@ impl Lines {
         &self.buffer[range.clone()]
     }
 
-    /// The next line; `None`: it is not whole yet, or there is none.
+    /// Returns the next line, or `None` if no complete line is available.
     pub(super) fn next(&mut self, target: &CopyTarget) -> Result<Option<Range>, PgError> {
         if self.ended || self.start >= self.buffer.len() {
             return Ok(None);
@@ -130,18 +131,19 @@ impl Lines {
         Ok(Some(line))
     }
 
-    /// Whether the line up to `at` is the end marker: people write it behind a file whose lines end otherwise.
+    /// Whether the line up to `at` is the end marker. Users append the marker to files that have a
+    /// different line ending.
     fn is_marker(&self, at: usize) -> bool {
         self.buffer[self.start..at] == *b"\\."
     }
 
-    /// Whether the byte at `at` has an odd number of backslashes in front.
+    /// Whether an odd number of backslashes precedes the byte at `at`.
     fn is_escaped(&self, at: usize) -> bool {
         let before = &self.buffer[self.start..at];
         before.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1
     }
 
-    /// End of the line and start of the next.
+    /// Returns the end of the line and the start of the next line.
     fn find_text_end(&mut self, target: &CopyTarget) -> Result<Option<(usize, usize)>, PgError> {
         while self.scanned < self.buffer.len() {
             let rest = &self.buffer[self.scanned..];
@@ -179,15 +181,15 @@ impl Lines {
         Ok(None)
     }
 
-    /// The line end that an unhidden `\n` or `\r` is (decides on the first); `None` where more bytes must come, or
-    /// where it is the wrong one.
+    /// Returns the line ending at an unescaped `\n` or `\r`. The first one sets the style. Returns
+    /// `None` if more bytes are needed or the style is wrong.
     fn end_at(&mut self, at: usize) -> Option<(usize, usize)> {
         if self.line_end == LineEnd::Unknown {
             self.line_end = match (self.buffer[at], self.buffer.get(at + 1)) {
                 (b'\n', _) => LineEnd::Newline,
                 (_, Some(b'\n')) => LineEnd::Both,
                 (_, None) if !self.finished => {
-                    // The next push tells whether `\n` follows.
+                    // The next push shows whether `\n` follows.
                     self.scanned = at;
                     return None;
                 }
@@ -206,7 +208,7 @@ impl Lines {
         }
     }
 
-    /// Refuses the other kind of line end inside a line.
+    /// Rejects a line ending of another style inside a line.
     fn check_inside(&self, line: Range, is_csv: bool, target: &CopyTarget) -> Result<(), PgError> {
         let other = match self.line_end {
             LineEnd::Newline | LineEnd::Both => b'\r',
@@ -261,7 +263,7 @@ impl Lines {
                     break;
                 };
                 if self.after_escape {
-                    // Whatever it is, it ends nothing.
+                    // An escaped byte ends neither the quote nor the line.
                     self.after_escape = false;
                 } else if byte == Some(quote) {
                     self.in_quote = false;
@@ -300,7 +302,7 @@ impl Lines {
         Ok(None)
     }
 
-    /// Lines inside quotes count, once it is known what ends a line.
+    /// Counts the lines inside quotes, once the line ending is known.
     fn count_lines(&mut self, length: usize) {
         let end = match self.line_end {
             LineEnd::Newline | LineEnd::Both => b'\n',

@@ -1,4 +1,4 @@
-//! Readers and writers against each other in any cut of the stream, and against what PostgreSQL 15 says of bad data.
+//! Tests round trips with the stream split at any byte, and compares errors with PostgreSQL 15.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ fn two() -> Arc<CopyTarget> {
 
 type Rows = Vec<Vec<Option<String>>>;
 
-/// Reads data in pieces of a size.
+/// Reads data in chunks of the given size.
 fn read(
     format: CopyFormat,
     options: &CopyOptions,
@@ -227,7 +227,7 @@ fn errors_name_line_and_column() {
     assert_eq!(error.context.as_deref(), Some("COPY t, line 2, column a: \"x\""));
 }
 
-/// Fields with everything that needs care.
+/// Returns fields that cover all special characters.
 fn fields() -> Vec<Option<&'static str>> {
     vec![
         None,

@@ -125,7 +125,7 @@ impl TextReader {
     }
 }
 
-/// A row whose bytes are text.
+/// Builds a row after validating its bytes as text.
 pub(super) fn row<'a>(
     target: &'a CopyTarget,
     line: &'a [u8],
@@ -134,7 +134,7 @@ pub(super) fn row<'a>(
     number: u64,
 ) -> Result<TextRow<'a>, PgError> {
     let text = as_text(line).ok_or_else(|| not_text(line, target.at_line(number)))?;
-    // Each unescaped field must be text by itself.
+    // Each unescaped field must be valid text on its own.
     let side_text = as_text(side).filter(|text| {
         spans.iter().all(|span| match span {
             Span::Side(start, end) => text.is_char_boundary(*start) && text.is_char_boundary(*end),
@@ -145,7 +145,7 @@ pub(super) fn row<'a>(
     Ok(TextRow { target, line: number, text, side, spans })
 }
 
-/// UTF-8 without zero bytes.
+/// Returns the bytes as a string if they are UTF-8 without zero bytes.
 fn as_text(bytes: &[u8]) -> Option<&str> {
     if memchr::memchr(0, bytes).is_some() {
         return None;
@@ -215,7 +215,7 @@ impl TextWriter {
         TextWriter { delimiter: options.delimiter, null: options.null.clone(), special }
     }
 
-    /// Appends a line of names.
+    /// Appends the header line.
     pub fn header<'a>(&self, names: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) {
         for (i, name) in names.enumerate() {
             self.field(i, Some(name), out);
@@ -232,7 +232,7 @@ impl TextWriter {
             out.extend_from_slice(self.null.as_bytes());
             return;
         };
-        // At the beginning of the data this character would be taken for a mark.
+        // At the start of the data this character would be read as a byte-order mark.
         let text = match text.strip_prefix('\u{feff}') {
             Some(rest) if column == 0 => {
                 out.extend_from_slice(br"\357\273\277");

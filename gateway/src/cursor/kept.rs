@@ -1,5 +1,5 @@
-//! Rows that can be read again: in memory up to a bound, the others on disk, as PostgreSQL's
-//! tuplestore has them.
+//! Stores a cursor's rows for rereading, like PostgreSQL's tuplestore. Rows beyond a memory limit
+//! spill to disk.
 
 use std::{mem::size_of, ops::Range, sync::Arc};
 
@@ -16,18 +16,19 @@ use futures::stream;
 
 use crate::{error::PgError, exec::read::query::query_error, statement::RowSource};
 
-/// Memory for the rows of one cursor: PostgreSQL's own `work_mem`. A session may have a thousand.
+/// Memory limit for the rows of one cursor, equal to PostgreSQL's default `work_mem`. A session may
+/// have a thousand cursors.
 const MEMORY_BYTES_MAX: usize = 4 << 20;
 
-/// Rows in their order, batch by batch.
+/// An ordered store of rows, in batches.
 #[derive(Default)]
 pub(crate) struct KeptRows {
-    /// How many rows came before those that are here.
+    /// The number of rows before the first stored row.
     first: u64,
     pieces: Vec<Piece>,
     memory_bytes: usize,
     spilled: Option<Spool>,
-    /// The batch that was last read from disk, and which piece it is.
+    /// The batch that was last read from disk, with its index.
     loaded: Option<(usize, RecordBatch)>,
 }
 
@@ -44,22 +45,22 @@ enum PieceRows {
 }
 
 impl KeptRows {
-    /// Has room for the rows behind row `first`.
+    /// Creates an empty store for the rows after row `first`.
     pub fn after(first: u64) -> KeptRows {
         KeptRows { first, ..KeptRows::default() }
     }
 
-    /// The number of the last row.
+    /// Returns the number of the last row.
     pub fn end(&self) -> u64 {
         self.pieces.last().map_or(self.first, |piece| piece.end)
     }
 
-    /// Whether these rows would stay in memory.
+    /// Whether the batch fits within the memory limit.
     pub fn has_room_for(&self, batch: &RecordBatch) -> bool {
         self.memory_bytes + bytes_of(batch) <= MEMORY_BYTES_MAX
     }
 
-    /// Appends rows. 53100 if the disk does not take them.
+    /// Appends rows. Fails with 53100 if they cannot be written to disk.
     pub fn push(&mut self, batch: RecordBatch) -> Result<(), PgError> {
         if batch.num_rows() == 0 {
             return Ok(());
@@ -77,7 +78,7 @@ impl KeptRows {
         Ok(())
     }
 
-    /// The batch that has the row behind row `row`, and where in it. `None`: that is not here.
+    /// Returns the batch and offset of the row after row `row`, or `None` if it is not stored.
     pub fn behind(&mut self, row: u64) -> Result<Option<(RecordBatch, usize)>, PgError> {
         let index = self.pieces.partition_point(|piece| piece.end <= row);
         if index == self.pieces.len() {
@@ -109,7 +110,7 @@ impl KeptRows {
         Ok(batch)
     }
 
-    /// Copies the rows behind `range.start`, up to row `range.end`, the last one first.
+    /// Copies the rows after `range.start`, up to row `range.end`, in reverse order.
     pub fn copy_back(&mut self, range: Range<u64>, to: &mut KeptRows) -> Result<(), PgError> {
         let mut end = range.end;
         while end > range.start {
@@ -126,17 +127,17 @@ impl KeptRows {
         Ok(())
     }
 
-    /// All of them, once.
+    /// Converts the store into a source that yields all its rows once.
     pub fn into_source(mut self) -> RowSource {
         let batches = (0..self.pieces.len()).map(move |index| self.load(index));
         RowSource::Batches(Box::pin(stream::iter(batches)))
     }
 }
 
-/// What a batch takes in memory; a slice has the part of its rows.
+/// Returns the memory size of a batch. A slice counts only its own rows.
 fn bytes_of(batch: &RecordBatch) -> usize {
     let column_bytes = |column: &Arc<dyn Array>| match column.data_type() {
-        // Views do not say which part of the text is theirs.
+        // View arrays do not record which part of their buffers they use.
         DataType::Utf8View | DataType::BinaryView => column.get_array_memory_size(),
         _ => {
             let bytes = column.to_data().get_slice_memory_size();
@@ -146,7 +147,7 @@ fn bytes_of(batch: &RecordBatch) -> usize {
     batch.columns().iter().map(column_bytes).sum()
 }
 
-/// Rows of the fast path as a batch.
+/// Converts rows of the fast path to a batch.
 pub(super) fn batch_of(
     columns: &[OutputColumn],
     mut rows: Vec<Row>,

@@ -1,10 +1,10 @@
-//! A cursor: rows that are read piece by piece, and the place in them.
+//! Cursors: incremental reading of a result, with FETCH and MOVE in both directions.
 //!
-//! Lives here: the ways of FETCH and MOVE, there and back, and what a cursor keeps for them. Not
-//! here: names (`crate::names`), statements (`exec::cursor`), sending rows (`session::portal`).
+//! `crate::names` stores cursors by name, `exec::read::cursor` runs the statements, and
+//! `wire::portal` sends the rows.
 //!
 //! ```text
-//!   before the first    row 1    row 2   ...   row n    behind the last
+//!   before the first    row 1    row 2   ...   row n    after the last
 //!        row 0                                          row n, is_past_end
 //! ```
 
@@ -20,26 +20,25 @@ use crate::{
     statement::{RowSource, RowsTag},
 };
 
-/// Rows that can be read again.
 mod kept;
 
 pub(crate) use kept::KeptRows;
 
-/// Whether a cursor can go back.
+/// Whether a cursor can scan backward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scroll {
     Never,
-    /// As long as what it has read fits into memory: few ask for it, and who reads a whole table
-    /// forward must not pay for it.
+    /// Only while the rows read so far fit in memory. Few clients scan backward, and a forward scan
+    /// of a whole table must not pay for it.
     WhileSmall,
     Always,
 }
 
-/// Rows that are read piece by piece.
+/// A result that is read incrementally.
 pub(crate) struct Cursor {
     pub columns: Arc<[OutputColumn]>,
     pub tag: RowsTag,
-    /// What nobody has read yet.
+    /// The rows that have not been read yet.
     pub source: RowSource,
     /// The batch that is being read, and its next row.
     pub batch: Option<(RecordBatch, usize)>,
@@ -47,18 +46,18 @@ pub(crate) struct Cursor {
     pub row: u64,
     is_past_end: bool,
     scroll: Scroll,
-    /// What has been read of the source, where that may be wanted again.
+    /// Rows already read from the source, if they may be needed again.
     pub kept: Option<Box<KeptRows>>,
 }
 
 impl Cursor {
-    /// A cursor that goes forward only.
+    /// Creates a forward-only cursor.
     pub fn new(columns: Arc<[OutputColumn]>, source: RowSource, tag: RowsTag) -> Cursor {
         let scroll = Scroll::Never;
         Cursor { columns, tag, source, batch: None, row: 0, is_past_end: false, scroll, kept: None }
     }
 
-    /// The same before its first row, with another way back.
+    /// Sets the scroll mode. The cursor must be before its first row.
     pub fn scrolling(self, scroll: Scroll) -> Cursor {
         let kept = (scroll != Scroll::Never).then(Box::default);
         Cursor { scroll, kept, ..self }
@@ -68,7 +67,7 @@ impl Cursor {
         self.scroll != Scroll::Never
     }
 
-    /// Has the rows behind its place ready in `batch`. False: there are none.
+    /// Loads the rows after the current position into `batch`. Returns false if there are none.
     pub async fn read_on(&mut self) -> Result<bool, PgError> {
         if self.is_past_end {
             return Ok(false);
@@ -85,7 +84,7 @@ impl Cursor {
             RowSource::Rows(rows) => Some(kept::batch_of(&self.columns, rows.collect())?),
         };
         let Some(batch) = batch else {
-            // Snapshots that the rows came from are let go at once.
+            // Release the source's snapshots immediately.
             self.source = RowSource::Rows(Vec::new().into_iter());
             self.is_past_end = true;
             return Ok(false);
@@ -104,7 +103,7 @@ impl Cursor {
         kept.push(batch.clone())
     }
 
-    /// Reads all that its query has not given yet. From then on the cursor needs no shard and no
+    /// Materializes the remaining rows of the query. The cursor then needs no shard and no
     /// transaction.
     pub async fn hold(&mut self) -> Result<(), PgError> {
         if self.kept.is_none() {
@@ -121,8 +120,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// FETCH, or MOVE if nobody wants the rows: how many there were. The steps are those of
-    /// PostgreSQL's `DoPortalRunFetch`, so that a cursor which cannot go back refuses the same.
+    /// Runs FETCH, or MOVE if `rows` is `None`, and returns the row count. The steps follow
+    /// PostgreSQL's `DoPortalRunFetch`, so that a forward-only cursor rejects the same requests.
     pub async fn fetch(
         &mut self,
         direction: FetchDirection,
@@ -131,7 +130,7 @@ impl Cursor {
         use FetchDirection::{Absolute, Backward, Forward, Relative};
         let is_on_row = self.row > 0 && !self.is_past_end;
         match direction {
-            // No rows ahead are the current one again.
+            // A count of zero fetches the current row again.
             Forward(0) | Relative(0) if rows.is_none() => Ok(is_on_row.into()),
             Forward(0) | Relative(0) if is_on_row => {
                 self.backward(1, None)?;
@@ -165,7 +164,7 @@ impl Cursor {
         }
     }
 
-    /// Goes `count` rows ahead and copies them.
+    /// Moves `count` rows forward and copies them.
     async fn forward(
         &mut self,
         count: u64,
@@ -175,7 +174,7 @@ impl Cursor {
         if rows.is_none()
             && let Some(kept) = &self.kept
         {
-            // What is known is not read only to be passed.
+            // Skip stored rows without reading them.
             passed = count.min(kept.end() - self.row);
             if passed > 0 {
                 self.row += passed;
@@ -204,7 +203,7 @@ impl Cursor {
         Ok(passed)
     }
 
-    /// Goes `count` rows back and copies them, the last one first.
+    /// Moves `count` rows backward and copies them in reverse order.
     fn backward(&mut self, count: u64, rows: Option<&mut KeptRows>) -> Result<u64, PgError> {
         self.check_scroll()?;
         let behind = self.rows_behind();
@@ -220,7 +219,7 @@ impl Cursor {
         Ok(passed)
     }
 
-    /// Goes `count` rows back, at least one, and copies the last of them alone.
+    /// Moves `count` rows backward, at least one, and copies only the final row.
     fn step_back(&mut self, count: u64, rows: Option<&mut KeptRows>) -> Result<u64, PgError> {
         if count > 1 {
             self.backward(count - 1, None)?;
@@ -228,12 +227,12 @@ impl Cursor {
         self.backward(1, rows)
     }
 
-    /// How many rows are before the place.
+    /// Returns the number of rows before the current position.
     fn rows_behind(&self) -> u64 {
         if self.is_past_end { self.row } else { self.row.saturating_sub(1) }
     }
 
-    /// To the place before the first row.
+    /// Moves to the position before the first row.
     fn rewind(&mut self) -> Result<(), PgError> {
         if self.row > 0 || self.is_past_end {
             self.check_scroll()?;

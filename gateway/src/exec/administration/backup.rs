@@ -1,4 +1,4 @@
-//! What `cortexdb backup` asks a gateway: `cortex.backup_begin`, `cortex.backup_read`.
+//! The functions that `cortexdb backup` calls: `cortex.backup_begin` and `cortex.backup_read`.
 
 use cortex_shard_api::{Datum, client::Row};
 
@@ -6,7 +6,7 @@ use super::Arguments;
 use crate::{backup::copy, error::PgError, exec::session::Session};
 
 impl Session {
-    /// A row for each shard.
+    /// Runs `cortex.backup_begin`, which returns one row for each shard.
     pub(super) async fn backup_begin(&mut self) -> Result<Vec<Row>, PgError> {
         let begun = copy::begin(self.gateway.store.cluster()).await?;
         let row = |begun: copy::Begun| {

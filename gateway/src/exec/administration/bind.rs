@@ -1,4 +1,5 @@
-//! From a statement to the call in it: `SELECT f(...)`, or `SELECT ... FROM f(...)`, with nothing else in FROM.
+//! Finds and binds the administration call in `SELECT f(...)`, or in `SELECT ... FROM f(...)` with
+//! nothing else in FROM.
 
 use std::sync::Arc;
 
@@ -21,27 +22,28 @@ use crate::{
     system_catalog::administration::{self, DefaultValue, Function},
 };
 
-/// A call bound: its arguments, and the statement as a query over its result.
+/// A bound call: its arguments, and the statement as a query over its result.
 #[derive(Debug)]
 pub(crate) struct AdministrationPlan {
     pub function: &'static Function,
-    /// One for each argument that the function has.
+    /// One expression for each declared argument of the function.
     pub arguments: Vec<ScalarExpr>,
     pub query: QueryPlan,
     pub result: Arc<ResultTable>,
 }
 
-/// A call that stands by itself in a statement.
+/// A call that is the only source of rows in its statement.
 pub(crate) struct Call<'q> {
     function: &'static Function,
     arguments: &'q [FunctionArg],
     query: &'q Query,
-    /// The select list is the call: not FROM.
+    /// True if the call is in the select list, false if it is in FROM.
     in_select: bool,
 }
 
 impl<'q> Call<'q> {
-    /// The call of a statement that is nothing else. In other places the binder refuses these functions by name.
+    /// Returns the call if the statement has one of the supported forms. The binder rejects these
+    /// functions by name in any other position.
     pub fn find(query: &'q Query) -> Option<Call<'q>> {
         let SetExpr::Select(select) = &*query.body else { return None };
         match (&select.from[..], &select.projection[..]) {
@@ -95,7 +97,8 @@ impl<'q> Call<'q> {
         };
         if self.in_select {
             if self.function.returns_table {
-                // PostgreSQL puts the columns of a row into one value, which nobody can read.
+                // PostgreSQL would return one composite value, which is hard to read. Expand the
+                // columns instead.
                 let wildcard = SelectItem::Wildcard(WildcardAdditionalOptions::default());
                 select.projection = vec![wildcard];
             } else {
@@ -123,7 +126,8 @@ fn function_of(name: &ObjectName) -> Option<&'static Function> {
     let (schema, name) = match &name.0[..] {
         [name] => {
             parts[1] = fold_ident(name.as_ident()?);
-            // Without a schema only those are found that are in pg_catalog; cortex is in no search path.
+            // An unqualified name resolves only in pg_catalog, because `cortex` is not in the
+            // search path.
             ("pg_catalog", &parts[1])
         }
         [schema, name] => {
@@ -135,7 +139,7 @@ fn function_of(name: &ObjectName) -> Option<&'static Function> {
     administration::by_name(schema, name)
 }
 
-/// Puts the column of the result where the call was; its alias stays.
+/// Replaces the call with the result column, and keeps its alias.
 fn select_column(select: &mut Select, name: &str) {
     for item in &mut select.projection {
         match item {
@@ -275,7 +279,7 @@ fn place_of(function: &Function, name: &str) -> Option<usize> {
     function.arguments.iter().position(|argument| argument.name == name)
 }
 
-/// 42883, with what the function takes.
+/// Returns the 42883 error, with the function's signature.
 fn undefined(function: &Function) -> PlanError {
     let name = function.qualified_name();
     PlanError::new(

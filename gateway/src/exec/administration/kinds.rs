@@ -1,5 +1,7 @@
-//! `create_distributed_table`, `create_reference_table` and `undistribute_table`: Citus's names for `ALTER TABLE ... SET
-//! (shard_by = ...)`, which they run inside the session's transaction.
+//! Implements Citus's `create_distributed_table`, `create_reference_table` and
+//! `undistribute_table`.
+//!
+//! Each runs `ALTER TABLE ... SET (shard_by = ...)` inside the session's transaction.
 
 use cortex_planner::{
     bind::ddl::{AlterAction, AlterTable, DdlCommand, ObjectKind, QualifiedName},

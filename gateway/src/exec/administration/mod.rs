@@ -1,41 +1,30 @@
-//! Functions that change the cluster, called from SQL.
+//! Runs the SQL functions that administer the cluster.
 //!
-//! `SELECT cortex.split_range('t', '5')`, or `SELECT * FROM cortex.rebalance_plan()`: one call, by itself. The session
-//! evaluates the arguments, runs the function, and then runs the statement as a query over the rows that it returned: so WHERE,
-//! ORDER BY, aliases and Describe work as for any relation. Lives here: the order of these steps, and an arm for each function.
-//! Not here: which functions there are (`catalog::administration`).
+//! A statement contains exactly one call, as in `SELECT cortex.split_range('t', '5')` or `SELECT *
+//! FROM cortex.rebalance_plan()`. The session evaluates the arguments, runs the function, and then
+//! runs the statement as a query over the returned rows. WHERE, ORDER BY, aliases and Describe
+//! therefore work as for any relation. `system_catalog::administration` lists the functions.
 
-/// From a statement to the call in it.
 mod bind;
 
-/// What a call returned, as a relation.
 mod result;
 
-/// Functions that change maps alone.
 mod ranges;
 
-/// Functions that change a table's kind.
 mod kinds;
 
-/// Moves, one by one.
 mod moves;
 
-/// Plans of many moves.
 mod rebalance;
 
-/// Shards that come and go.
 mod shards;
 
-/// Replicas of shards.
 mod replicas;
 
-/// Who leads a shard.
 mod promotion;
 
-/// How good a vector index is.
 mod recall;
 
-/// Shards read for a backup.
 mod backup;
 
 use cortex_functions::scalar;
@@ -76,7 +65,7 @@ impl Session {
                 SqlState::ACTIVE_SQL_TRANSACTION,
                 format!("{name}() cannot run inside a transaction block"),
             )
-            .with_hint("What it does could not be rolled back; call it outside of the block."));
+            .with_hint("Call it outside a transaction block: it cannot be rolled back."));
         }
         if function.reads_only {
             return Ok(());
@@ -91,7 +80,7 @@ impl Session {
             SqlState::INSUFFICIENT_PRIVILEGE,
             format!("permission denied for function {}", function.name),
         )
-        .with_hint("Only superusers change the cluster or copy it."))
+        .with_hint("Connect as a superuser to administer or back up the cluster."))
     }
 
     async fn call_administration(&mut self, arguments: &Arguments) -> Result<Vec<Row>, PgError> {
@@ -142,9 +131,9 @@ impl Session {
     }
 }
 
-/// 42704
+/// Returns the 42704 error for an unknown move.
 fn no_move(id: impl std::fmt::Display) -> PgError {
-    PgError::new(SqlState::UNDEFINED_OBJECT, format!("there is no move {id}"))
+    PgError::new(SqlState::UNDEFINED_OBJECT, format!("move {id} does not exist"))
         .with_hint("SELECT * FROM cortex.rebalance_status() lists them.")
 }
 
@@ -160,7 +149,7 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
-    /// 22004
+    /// Returns the 22004 error for a NULL argument.
     fn null(&self, position: usize) -> PgError {
         let name = self.function.arguments.get(position).map_or("?", |argument| argument.name);
         PgError::new(
@@ -169,7 +158,7 @@ impl Arguments {
         )
     }
 
-    /// `None` for NULL.
+    /// Returns a text argument, or `None` for NULL.
     pub fn maybe_text(&self, position: usize) -> Option<&str> {
         match self.values.get(position) {
             Some(Datum::Text(text)) => Some(text),
@@ -188,7 +177,7 @@ impl Arguments {
         }
     }
 
-    /// From 1 to `max`.
+    /// Returns an integer argument, which must be between 1 and `max`.
     pub fn count(&self, position: usize, max: usize) -> Result<usize, PgError> {
         let Some(Datum::Int4(value)) = self.values.get(position) else {
             return Err(self.null(position));
@@ -204,7 +193,7 @@ impl Arguments {
         ))
     }
 
-    /// Not less than 0.
+    /// Returns a duration argument, which must not be negative.
     pub fn milliseconds(&self, position: usize) -> Result<u64, PgError> {
         let Some(Datum::Int4(value)) = self.values.get(position) else {
             return Err(self.null(position));
@@ -258,7 +247,7 @@ impl Arguments {
         }
     }
 
-    /// Of a `regclass`.
+    /// Returns the OID of a `regclass` argument.
     pub fn oid(&self, position: usize) -> Result<Oid, PgError> {
         match self.values.get(position) {
             Some(Datum::Oid(oid)) => Ok(Oid(*oid)),

@@ -1,4 +1,5 @@
-//! Moves asked for by hand: `cortex.move_slots` and its like, and what can be done with a move.
+//! Manual shard moves (`cortex.move_slots`, `cortex.move_range`, `cortex.move_schema`) and the
+//! functions that control a move.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use crate::{
     exec::session::Session,
 };
 
-/// Between looks how far a move is that a statement waits for.
+/// Polling interval while a statement waits for a move.
 const POLL: Duration = Duration::from_millis(20);
 
 fn invalid(message: String) -> PgError {
@@ -96,15 +97,15 @@ impl Session {
             .collect();
         if !others.is_empty() {
             self.notice(
-                format!("schema {} moves along", others.join(", ")),
-                "Foreign keys between home tables tie them together.",
+                format!("schema {} is also moved", others.join(", ")),
+                "Foreign keys between home tables link the schemas.",
                 None,
             );
         }
         self.start_move(Subject::Schemas { schemas }, schema.home, to, arguments.boolean(2)?).await
     }
 
-    /// A shard that can take rows.
+    /// Checks that a shard exists and is not being drained.
     pub(super) fn check_takes(&self, to: ShardId) -> Result<(), PgError> {
         let cluster = self.gateway.store.cluster();
         if !cluster.shards.data().contains(&to) {
@@ -113,7 +114,7 @@ impl Session {
         let members = cluster.members();
         if members.shards().any(|shard| shard.id == to.0 && shard.is_draining) {
             return Err(invalid(format!("shard {to} is being drained"))
-                .with_hint("Nothing new is placed on it."));
+                .with_hint("Choose another target shard."));
         }
         Ok(())
     }
@@ -126,7 +127,7 @@ impl Session {
         wait: bool,
     ) -> Result<Vec<Row>, PgError> {
         if from == to {
-            return Err(invalid(format!("it is on shard {to} already")));
+            return Err(invalid(format!("the data is already on shard {to}")));
         }
         self.check_takes(to)?;
         let mut record = Record::new(subject, from, to, "asked for by hand".to_owned());
@@ -139,7 +140,7 @@ impl Session {
         Ok(vec![vec![Datum::Int8(i64::from(id.0))]])
     }
 
-    /// Writes moves down; 55006 if one of them concerns what another one moves.
+    /// Records new moves. Fails with 55006 if one of them overlaps an unfinished move.
     pub(super) async fn add_moves(&self, new: Vec<Record>) -> Result<Vec<Record>, PgError> {
         let subjects: Vec<Subject> = new.iter().map(|record| record.subject.clone()).collect();
         let check = |existing: &[Record]| {
@@ -149,10 +150,10 @@ impl Session {
                 None => Ok(()),
                 Some(other) => Err(PgError::new(
                     SqlState::OBJECT_IN_USE,
-                    format!("move {} is about some of it", other.id),
+                    format!("the data overlaps with unfinished move {}", other.id),
                 )
                 .with_hint(format!(
-                    "Wait for it, or give it up: SELECT cortex.abort({}).",
+                    "Wait for that move, or abort it: SELECT cortex.abort({}).",
                     other.id
                 ))),
             }
@@ -167,7 +168,7 @@ impl Session {
         found.ok_or_else(|| no_move(id))
     }
 
-    /// Waits until a move has ended. It goes on if the statement is cancelled.
+    /// Waits until a move has ended. The move continues if the statement is cancelled.
     async fn await_move(&self, id: MoveId) -> Result<(), PgError> {
         loop {
             let record = self.move_by_id(id).await?;
@@ -184,7 +185,7 @@ impl Session {
                     let reason = record.trouble.map(|it| format!(": {it}")).unwrap_or_default();
                     return Err(PgError::new(
                         SqlState::QUERY_CANCELED,
-                        format!("move {id} was given up{reason}"),
+                        format!("move {id} was aborted{reason}"),
                     ));
                 }
                 Phase::Planned
@@ -305,7 +306,7 @@ impl Session {
         ]
     }
 
-    /// `slots 0-99 of public.t`
+    /// Describes the subject of a move, for example `slots 0-99 of public.t`.
     pub(super) fn subject_text(&self, subject: &Subject) -> String {
         let catalog = self.catalog();
         let table = |oid: &Oid| match catalog.tables.get(oid) {
@@ -342,7 +343,7 @@ impl Session {
     }
 }
 
-/// From what was copied in how much time; `None` before and after.
+/// Estimates the remaining time from the copy rate. Returns `None` outside the copy phase.
 fn remaining_seconds(record: &Record, now: i64) -> Option<f64> {
     let is_copying = matches!(record.phase, Phase::Copying | Phase::Following);
     if !is_copying || record.began_micros == 0 || record.bytes == 0 {
@@ -353,11 +354,11 @@ fn remaining_seconds(record: &Record, now: i64) -> Option<f64> {
     Some(left as f64 * seconds / record.bytes as f64)
 }
 
-/// `0-99,200`
+/// Parses a slot list such as `0-99,200`.
 fn parse_slots(text: &str) -> Result<Vec<u16>, PgError> {
     let wrong = || {
-        invalid(format!("\"{text}\" is no list of slots"))
-            .with_hint(format!("Slots are 0 to {}: '0-99,200'.", SLOTS - 1))
+        invalid(format!("invalid slot list \"{text}\""))
+            .with_hint(format!("Use slots 0 to {}, for example '0-99,200'.", SLOTS - 1))
     };
     let mut slots = std::collections::BTreeSet::new();
     for part in text.split(',') {

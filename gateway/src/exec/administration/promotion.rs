@@ -1,4 +1,4 @@
-//! `cortex.promote`, and `pg_promote` on a standby.
+//! Implements `cortex.promote`, `cortex.transfer`, and `pg_promote` on a standby.
 
 use std::{
     fmt::Write,
@@ -22,11 +22,11 @@ use crate::{
     statement::Notice,
 };
 
-/// What `pg_promote` takes as its wait.
+/// Maximum wait that `pg_promote` accepts.
 const WAIT_SECONDS_MAX: usize = 86_400;
 
 impl Session {
-    /// `cortex.promote()`, `cortex.transfer()`
+    /// Runs `cortex.promote()` or `cortex.transfer()`.
     pub(super) async fn promote(
         &mut self,
         arguments: &Arguments,
@@ -36,7 +36,7 @@ impl Session {
         let shard = arguments.shard(0)?;
         let cluster = self.gateway.store.cluster().clone();
         let members = match shard {
-            // Who would say it anew may be what is gone.
+            // Use the cached members: the meta leader, which would refresh them, may be down.
             ShardId::META => cluster.members(),
             _ => cluster.fresh_members().await?,
         };
@@ -51,7 +51,7 @@ impl Session {
 
     fn tell_of_loss(&mut self, shard: ShardId, node: NodeId, given_up: &GivenUp) {
         let nodes: Vec<String> = given_up.nodes.iter().map(NodeId::to_string).collect();
-        let mut detail = format!("Node {node} has everything up to entry {}.", given_up.last);
+        let mut detail = format!("Node {node} has the log up to entry {}.", given_up.last);
         if let Some(leader) = given_up.leader {
             let at = Datum::Timestamptz(leader.seen_micros);
             let settings = self.settings.value_settings();
@@ -59,7 +59,7 @@ impl Session {
             value::text::format(&at, SqlType::Timestamptz, settings, &mut seen);
             let _ = write!(
                 detail,
-                " It last heard of the leader before it at {seen}, which was at entry {} then.",
+                " It last heard from the previous leader at {seen}, at entry {}.",
                 leader.place.index
             );
         }
@@ -67,18 +67,19 @@ impl Session {
             severity: "WARNING",
             code: SqlState::WARNING.0,
             message: format!(
-                "shard {shard} goes on without what only these nodes had: {}",
+                "shard {shard} continues without commits that only these nodes had: {}",
                 nodes.join(", ")
             ),
             detail: Some(detail),
             hint: Some(
-                "When they come back as replicas they put what they had written aside, and name the file."
+                "When they rejoin as replicas, they save these commits to a file and report its name."
                     .to_owned(),
             ),
         }]);
     }
 
-    /// `pg_promote()`: replicas lead where no leader answers, and this gateway takes writes.
+    /// Runs `pg_promote()`: promotes a replica of each shard whose leader is unreachable, and makes
+    /// this gateway accept writes.
     pub(super) async fn end_standby(&mut self, arguments: &Arguments) -> Result<Vec<Row>, PgError> {
         let (waits, seconds) = (arguments.boolean(0)?, arguments.count(1, WAIT_SECONDS_MAX)?);
         let cluster = self.gateway.store.cluster().clone();
@@ -108,7 +109,7 @@ impl Session {
     }
 }
 
-/// Makes a replica lead, and waits until this gateway goes on with it.
+/// Promotes a replica, and waits until this gateway routes requests to it.
 async fn promote_here(
     cluster: &Cluster,
     members: &Members,
@@ -126,7 +127,7 @@ async fn promote_here(
     Ok(promoted)
 }
 
-/// Whether a shard has a leader that does not answer.
+/// Whether the shard's recorded leader is unreachable or no longer leads.
 async fn leaderless(cluster: &Cluster, members: &Members, shard: ShardId) -> Result<bool, PgError> {
     let Some(leader) = members.replicas_of(shard).find(|it| it.leads) else { return Ok(false) };
     let client = cluster.replica(shard, &leader.address)?;

@@ -1,4 +1,5 @@
-//! `cortex.split_range` and `cortex.merge_ranges`: changes of a map that move no row, inside the session's transaction.
+//! Implements `cortex.split_range` and `cortex.merge_ranges`. They change a shard map inside the
+//! session's transaction and move no rows.
 
 use cortex_planner::catalog::{Catalog, placement};
 use cortex_shard_api::{Oid, key::KeyOrder, value::text};
@@ -19,7 +20,7 @@ impl Session {
         self.edit_catalog(table, |catalog| placement::merge_ranges(catalog, table, &at)).await
     }
 
-    /// A value of a range table's shard key as its map has it.
+    /// Encodes a shard key value of a range table as a bound in its shard map.
     pub(super) fn range_bound(&self, table: Oid, at: &str) -> Result<Vec<u8>, PgError> {
         let catalog = self.catalog();
         let column = placement::range_column(&catalog, table)?;

@@ -1,4 +1,4 @@
-//! `cortex.rebalance_plan` and what runs it.
+//! Implements `cortex.rebalance_plan` and the functions that start and stop rebalancing.
 
 use std::collections::BTreeSet;
 
@@ -71,7 +71,7 @@ impl Session {
             let mut next = Record { phase: Phase::Aborted, failed: None, ..record.clone() };
             next.trouble = Some("the rebalancing was stopped".to_owned());
             next.ended_micros = now_micros();
-            // One that begins just now goes on to its end.
+            // A move that has just started runs to completion.
             match records.replace(&record, &next).await {
                 Ok(()) => stopped += 1,
                 Err(cortex_shard_api::ShardError::MetaConflict) => {}
@@ -81,7 +81,7 @@ impl Session {
         Ok(vec![vec![Datum::Int8(stopped)]])
     }
 
-    /// The plan for the cluster as it is now.
+    /// Plans the moves for the current state of the cluster.
     pub(super) async fn planned_moves(
         &self,
         strategy: Strategy,
@@ -115,7 +115,7 @@ impl Session {
 
 fn strategy(text: &str) -> Result<Strategy, PgError> {
     Strategy::parse(text).ok_or_else(|| {
-        PgError::new(SqlState::INVALID_PARAMETER_VALUE, format!("there is no strategy \"{text}\""))
+        PgError::new(SqlState::INVALID_PARAMETER_VALUE, format!("unrecognized strategy \"{text}\""))
             .with_hint("Available strategies: by_bytes, by_slots.")
     })
 }

@@ -1,4 +1,5 @@
-//! `measure_recall`: how much of the exact answer a vector index finds, and how long both take.
+//! Implements `measure_recall`, which compares the results and latency of a vector index with exact
+//! search.
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
@@ -29,14 +30,14 @@ use crate::{
     },
 };
 
-/// Rows of an answer at most: nobody tunes for more.
+/// Maximum `k`. Indexes are not tuned for larger results.
 const K_MAX: usize = 1_000;
 
-/// Searches at most: each is done exactly as well, over all rows.
+/// Maximum number of searches. Each one is repeated as an exact search over all rows.
 const SAMPLE_MAX: usize = 10_000;
 
 impl Session {
-    /// A row for each vector index over the column.
+    /// Returns one row for each vector index on the column.
     pub(super) async fn measure_recall(
         &mut self,
         arguments: &Arguments,
@@ -48,7 +49,7 @@ impl Session {
         let Some(table) = catalog.tables.get(&table) else {
             return Err(PgError::new(
                 SqlState::WRONG_OBJECT_TYPE,
-                "measure_recall() wants a table",
+                "measure_recall() requires a table",
             ));
         };
         let Some(position) = table.descriptor.column(column) else {
@@ -75,12 +76,12 @@ impl Session {
                 SqlState::UNDEFINED_OBJECT,
                 format!("there is no vector index over column \"{column}\""),
             )
-            .with_hint("CREATE INDEX ... USING hnsw makes one."));
+            .with_hint("Create one with CREATE INDEX ... USING hnsw."));
         }
         Ok(rows)
     }
 
-    /// Vectors of some rows in the index, by chance.
+    /// Returns the vectors of a random sample of indexed rows.
     async fn sample(&self, table: &Table, index: usize, n: usize) -> Result<Vec<Target>, PgError> {
         let descriptor = &table.descriptor;
         let Some(spec) = descriptor.indexes.get(index).and_then(|index| index.vector()) else {
@@ -176,7 +177,7 @@ impl Session {
 #[derive(Debug, Default)]
 struct Measured {
     searches: usize,
-    /// Rows of exact answers, and those among them that the index found.
+    /// Number of rows in the exact results, and how many of them the index found.
     rows: usize,
     found: usize,
     seconds: f64,
@@ -184,7 +185,8 @@ struct Measured {
 }
 
 impl Measured {
-    /// A row as near as the last of the exact answer is as good as that one, so distances are compared and not keys.
+    /// Compares distances instead of keys, because a row that ties with the last exact result is
+    /// equally good.
     fn add(&mut self, found: &[f64], exact: &[f64]) {
         self.searches += 1;
         self.rows += exact.len();

@@ -1,7 +1,7 @@
-//! Replicas of shards: `cortex.add_replica`, `cortex.remove_replica`, `cortex.verify_replicas`.
+//! Implements `cortex.add_replica`, `cortex.remove_replica` and `cortex.verify_replicas`.
 //!
-//! The meta shard says who holds and leads a shard; the processes follow it by themselves
-//! (`roles::replicas`). Not here: another one is to lead (`promotion`).
+//! The meta shard records the replicas and the leader of each shard. The processes apply that
+//! assignment automatically (`process::replicas`). `promotion` changes the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,18 +27,18 @@ use crate::{
     exec::session::Session,
 };
 
-/// How long writers wait at most for a comparison, and how often that is tried.
+/// Maximum time that a comparison blocks writers, and the number of attempts.
 const PIN_MAX: Duration = Duration::from_millis(500);
 const PIN_TRIES: usize = 5;
 
-/// How long a leader may take to act by another set of voters.
+/// Time limit for a leader to adopt a new set of voters.
 const VOTERS_WAIT: Duration = Duration::from_secs(10);
 
-/// The same while one of them is away: the leader may have lost its quorum with it.
+/// The time limit while a voter is unreachable, in which case the leader may have lost its quorum.
 const AWAY_WAIT: Duration = Duration::from_secs(1);
 
-/// The node that is to have one more replica: up, without one, on another host if there is one, and
-/// with few of them.
+/// Chooses the node for a new replica. It must be up and have no replica of the shard. Nodes on
+/// another host and with few replicas are preferred.
 fn choose_node(members: &Members, shard: ShardId) -> Option<NodeId> {
     let host = |address: &str| address.rsplit_once(':').map_or("", |(host, _)| host).to_owned();
     let taken: Vec<_> = members.replicas_of(shard).collect();
@@ -80,7 +80,7 @@ impl Session {
         self.check_shard(&members, shard)?;
         if shard == ShardId::META {
             return Err(not_now("only meta processes hold the meta shard".to_owned())
-                .with_hint("Start another one, which follows: cortexdb meta --join META."));
+                .with_hint("Start another meta process: cortexdb meta --join META."));
         }
         let node = match arguments.maybe_node(1)? {
             Some(node) => node,
@@ -108,14 +108,15 @@ impl Session {
         let replica = members.replicas_of(shard).find(|it| it.node == node);
         let change = ReplicaChange::Remove(node);
         let change = match replica {
-            // One at a time goes: of those that stay, more than half must have all that is
-            // committed.
+            // Remove one voter at a time: a majority of the remaining voters must have all
+            // committed entries.
             Some(it) if it.votes && shard != ShardId::META => {
                 let is_away = it.state == MemberState::Down;
                 let wait = if is_away { AWAY_WAIT } else { VOTERS_WAIT };
                 match settled_voters(&cluster, shard, wait).await {
                     Ok(voters) => change.only_while(voters),
-                    // A leader that has lost its quorum gets no other one before these are gone.
+                    // A leader that has lost its quorum cannot regain it until the unreachable
+                    // voters are removed.
                     Err(_) if is_away => change,
                     Err(error) => return Err(error),
                 }
@@ -134,9 +135,9 @@ impl Session {
             _ => {
                 return Err(PgError::new(
                     SqlState::INVALID_PARAMETER_VALUE,
-                    format!("there is no replication \"{mode}\""),
+                    format!("unrecognized replication mode \"{mode}\""),
                 )
-                .with_hint("It is 'async' or 'raft'."));
+                .with_hint("Use 'async' or 'raft'."));
             }
         };
         let cluster = self.gateway.store.cluster().clone();
@@ -173,8 +174,8 @@ impl Session {
     }
 }
 
-/// Waits until all replicas that are up vote and the leader acts by it, or nobody does; not where
-/// so many are away that there is no leader.
+/// Waits until all live replicas are voters and the leader has adopted that set, or until the shard
+/// has no voters. Returns early if the shard has no quorum.
 async fn await_voters(cluster: &Cluster, shard: ShardId) -> Result<(), PgError> {
     let begun = Instant::now();
     while begun.elapsed() < VOTERS_WAIT {
@@ -196,12 +197,12 @@ fn others_voting(members: &Members, shard: ShardId) -> BTreeSet<NodeId> {
     voting.map(|it| it.node).collect()
 }
 
-/// Those of which more than half, with the leader, must have what it shows.
+/// Returns the other voters in the leader's current configuration.
 async fn counts_on(cluster: &Cluster, shard: ShardId) -> Option<BTreeSet<NodeId>> {
     cluster.shards.get(shard).ok()?.replica_status().await.ok()?.voters
 }
 
-/// Who votes, once the leader acts by it and more than half of them have all that is committed.
+/// Returns the voters once the leader has adopted them and a majority has all committed entries.
 async fn settled_voters(
     cluster: &Cluster,
     shard: ShardId,
@@ -219,12 +220,12 @@ async fn settled_voters(
         }
         tokio::time::sleep(10 * POLL).await;
     }
-    Err(not_now(format!("shard {shard} is not done with an earlier change of its replicas"))
-        .with_hint("SELECT * FROM cortex.replicas shows who is away."))
+    Err(not_now(format!("shard {shard} has an unfinished change of its replicas"))
+        .with_hint("Look for unreachable replicas in cortex.replicas."))
 }
 
-/// Checksums of all replicas as of one entry, the leader's first. Writers are held up for as long
-/// as it takes until each has pinned its state there.
+/// Returns the checksums of all replicas at one log entry, the leader's first. Writers are blocked
+/// until every replica has pinned its state at that entry.
 async fn checksums(replicas: &[Asked]) -> Result<Vec<StateChecksum>, ShardError> {
     let mut tries = 0;
     loop {
@@ -232,18 +233,18 @@ async fn checksums(replicas: &[Asked]) -> Result<Vec<StateChecksum>, ShardError>
         let at = paused.progress.applied.index;
         let sums = replicas.iter().map(|it| it.client.checksum_state(at, PIN_MAX));
         match join_all(sums).await.into_iter().collect() {
-            // A follower was late, and writers had gone on.
+            // A follower was too slow, and writers have resumed.
             Err(ShardError::Conflict { .. }) if tries < PIN_TRIES => tries += 1,
             sums => return sums,
         }
     }
 }
 
-/// Whether a new replica has what its leader has.
+/// Whether a new replica has caught up with its leader.
 async fn has_caught_up(cluster: &Cluster, shard: ShardId, node: NodeId) -> Result<bool, PgError> {
     let status = cluster.shards.get(shard)?.replica_status().await?;
     let follower = status.followers.iter().find(|it| it.node == node);
-    // Nothing is applied while it is copied; a new shard has nothing.
+    // Nothing is applied during the initial copy, and a new shard has no entries.
     let is_empty = status.progress.applied.index == LogIndex(0);
     let has_all = follower.is_some_and(|it| {
         let has_some = is_empty || it.progress.applied.index > LogIndex(0);
@@ -253,6 +254,6 @@ async fn has_caught_up(cluster: &Cluster, shard: ShardId, node: NodeId) -> Resul
     let Some(replica) = members.replicas_of(shard).find(|it| has_all && it.node == node) else {
         return Ok(false);
     };
-    // Whoever asked it before it was there takes it for one that is away, for a moment.
+    // A client that contacted the replica before it existed briefly treats it as unreachable.
     Ok(cluster.replica(shard, &replica.address)?.replica_status().await.is_ok())
 }

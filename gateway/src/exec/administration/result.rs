@@ -1,4 +1,4 @@
-//! What a call returned, as a relation that the rest of its statement reads.
+//! Exposes the result of a call as a relation that the rest of the statement reads.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,7 +22,8 @@ use datafusion::{
 
 use crate::{error::PgError, system_catalog::administration::Function};
 
-/// The rows of the statement's last execution: a session runs one at a time, and a plan is made for each.
+/// The rows of the statement's latest execution. A session runs one execution at a time, and each
+/// gets its own plan.
 #[derive(Debug)]
 pub(crate) struct ResultTable {
     function: &'static Function,
@@ -42,7 +43,7 @@ impl ResultTable {
         Ok(ResultTable { function, schema, rows })
     }
 
-    /// The rows that the next scan gives.
+    /// Sets the rows that the next scan returns.
     pub fn set(&self, rows: Vec<Row>) -> std::result::Result<(), PgError> {
         let mut arrays = Vec::with_capacity(self.function.columns.len());
         for (position, (_, ty)) in self.function.columns.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Shards that come and go: `cortex.add_shard`, `cortex.drain_shard`, `cortex.remove_shard`.
+//! Implements `cortex.add_shard`, `cortex.drain_shard` and `cortex.remove_shard`.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ fn not_now(message: String) -> PgError {
 }
 
 impl Session {
-    /// The shards that are there, known ones alone.
+    /// Fails unless the shard is known to the cluster.
     fn check_is_shard(&self, shard: ShardId) -> Result<(), PgError> {
         if self.gateway.shards.data().contains(&shard) {
             return Ok(());
@@ -61,7 +61,7 @@ impl Session {
             members.shards().filter(|it| it.is_draining).map(|it| it.id).collect();
         let others = cluster.shards.data();
         if !others.iter().any(|it| *it != shard && !draining.contains(&it.0)) {
-            return Err(not_now(format!("no other shard can take what shard {shard} has")));
+            return Err(not_now(format!("no other shard can take the data of shard {shard}")));
         }
         cluster.meta().set_draining(shard, true).await?;
         let moves = self.planned_moves(Strategy::Count).await?;
@@ -80,7 +80,7 @@ impl Session {
         let members = cluster.fresh_members().await?;
         if members.shards().any(|it| it.id == shard.0 && it.address.is_empty()) {
             return Err(PgError::unsupported(
-                "the shards of this database are in one process; none can be taken out",
+                "the shards of this database are in one process; none can be removed",
                 "cortex.drain_shard() empties one.",
             ));
         }
@@ -94,13 +94,13 @@ impl Session {
         let concerns = |from: ShardId, to: ShardId| from == shard || to == shard;
         if let Some(open) = records.iter().find(|it| it.is_open() && concerns(it.from, it.to)) {
             return Err(not_now(format!(
-                "move {} from or to shard {shard} has not ended",
+                "move {} from or to shard {shard} is still in progress",
                 open.id
             )));
         }
         cluster.meta().set_draining(shard, true).await?;
         self.gateway.moves.drop_copies(shard).await?;
-        // Something may have been placed there before everybody knew.
+        // A gateway may have placed data there before it learned of the change.
         if let Some(what) = held_by(&*self.gateway.store.refresh().await?, shard) {
             return Err(not_now(format!("shard {shard} holds {what}")));
         }

@@ -1,8 +1,8 @@
-//! COPY FROM STDIN: data to rows to shards, in one transaction.
+//! COPY FROM STDIN: parses data into rows and writes them to shards in one transaction.
 //!
-//! The wire keeps the session while data comes in, so the sink writes with a scope of its own
-//! (`exec::scope`): that has the session's transaction, which goes back when the sink ends, however
-//! it ends.
+//! The wire layer holds the session while data arrives, so the sink writes with its own scope
+//! (`exec::session::scope`). That scope borrows the session's transaction and returns it when the
+//! sink ends, on success or failure.
 
 use std::sync::Arc;
 
@@ -110,10 +110,10 @@ struct Sink {
     lent: LentScope,
     functions: Arc<SessionHandle>,
     reader: RowReader,
-    /// `None` once it ended.
+    /// `None` after the COPY has ended.
     sender: Option<InsertSender>,
     run: WriteRun,
-    /// Columns that the data does not have and that are not simply NULL.
+    /// Columns that are absent from the data and have a non-NULL default.
     default_positions: Vec<usize>,
     default_exprs: Vec<ScalarExpr>,
     /// The WHERE condition, over the row with its defaults.
@@ -168,7 +168,7 @@ impl CopySink for Sink {
         };
         match sender.finish(&mut self.lent.scope(), &self.run).await? {
             Attempt::Done(_) => Ok(self.rows),
-            Attempt::Retry => Err(PgError::internal("COPY cannot meet its own rows")),
+            Attempt::Retry => Err(PgError::internal("unexpected retry request during COPY")),
         }
     }
 }

@@ -1,6 +1,6 @@
-//! COPY: a table or query to the client, the client's data into a table.
+//! Runs COPY: resolves the table, columns and options of the statement.
 //!
-//! Lives here: what a COPY statement names and its options. The formats are `crate::copy`.
+//! `crate::copy` implements the data formats.
 
 mod from;
 mod options;
@@ -44,14 +44,15 @@ impl Session {
                     let filter =
                         filter.transpose().map_err(|error| error.shifted(parsed.offset))?;
                     match self.copy_from(&table, positions, &copy.options, filter).await {
-                        // The table changed while its lock was waited for; no data has been asked for yet.
+                        // The table changed during the wait for its lock. No data has been
+                        // requested yet.
                         Err(error) if error.is_stale => {}
                         done => return done,
                     }
                 }
                 Err(PgError::new(
                     SqlState::SERIALIZATION_FAILURE,
-                    format!("table \"{}\" is being changed again and again", name.join(".")),
+                    format!("could not start COPY: the schema of \"{}\" keeps changing", name.join(".")),
                 )
                 .with_hint("Run the statement again."))
             }

@@ -1,4 +1,4 @@
-//! COPY's options, checked and completed with the format's defaults.
+//! Validates COPY options and fills in the format's defaults.
 
 use crate::{
     copy::{CopyFormat, CopyOptions, CopyTarget, Header},
@@ -6,7 +6,7 @@ use crate::{
     parse,
 };
 
-/// The codec's format and options. 22023 and 0A000 as Postgres has them.
+/// Returns the codec's format and options. Fails with 22023 or 0A000 as Postgres does.
 pub(super) fn resolve(
     given: &parse::CopyOptions,
     target: &CopyTarget,

@@ -1,7 +1,8 @@
-//! COPY's data read into rows on a task of its own, while the rows before are written.
+//! Parses COPY data on a separate task while earlier rows are written.
 //!
-//! Reading needs no session: bytes go in, rows of values come out, and an error is the last thing that does. Both
-//! channels are bounded, so a slow shard stops the reading and with it the socket. Dropping the handle ends the task.
+//! The task needs no session: it receives bytes and sends rows, and an error is its last message.
+//! Both channels are bounded, so a slow shard applies backpressure to the parser and the socket.
+//! Dropping the handle ends the task.
 
 use std::borrow::Cow;
 
@@ -14,15 +15,15 @@ use crate::{
     error::PgError,
 };
 
-/// Pieces of data that wait to be read, each of about 64 KiB.
+/// Maximum number of queued data chunks, each of about 64 KiB.
 const PIECES_AHEAD: usize = 4;
 
-/// Batches of rows that wait to be written; each comes from one piece.
+/// Maximum number of queued row batches. Each batch comes from one chunk.
 const BATCHES_AHEAD: usize = 4;
 
 /// Which columns of the table the data has, and how its values are read.
 pub(super) struct Layout {
-    /// Columns of a row.
+    /// The number of columns in a row.
     pub width: usize,
     /// Positions of the data's columns in the table.
     pub positions: Vec<usize>,
@@ -38,7 +39,7 @@ pub(super) struct RowReader {
 }
 
 impl RowReader {
-    /// `input` decodes text; binary data has none.
+    /// Starts the task. `input` decodes text, and is `None` for binary data.
     pub fn spawn(reader: CopyReader, input: Option<CopyInput>, layout: Layout) -> RowReader {
         let (pieces, from_session) = mpsc::channel(PIECES_AHEAD);
         let (to_session, rows) = mpsc::channel(BATCHES_AHEAD);
@@ -46,7 +47,8 @@ impl RowReader {
         RowReader { pieces: Some(pieces), rows, task }
     }
 
-    /// Hands a piece on. `Some` are rows to write first: the piece was not taken, because the task waits for room.
+    /// Sends a chunk to the task. `Some` means that the task is blocked and the chunk was not sent:
+    /// the caller must write the returned rows first.
     pub async fn push(&mut self, piece: &Bytes) -> Result<Option<Vec<Row>>, PgError> {
         let Some(pieces) = &self.pieces else {
             return Err(PgError::internal("COPY data after its end"));
@@ -56,19 +58,19 @@ impl RowReader {
             rows = self.rows.recv() => rows,
             sent = pieces.send(piece.clone()) => match sent {
                 Ok(()) => return Ok(None),
-                // The task has ended, and has left its reason.
+                // The task has ended. Its error is in the row channel.
                 Err(_) => self.rows.recv().await,
             },
         };
         rows.unwrap_or_else(|| Err(gone())).map(Some)
     }
 
-    /// No more data will come.
+    /// Marks the end of the data.
     pub fn end(&mut self) {
         self.pieces = None;
     }
 
-    /// The next rows; `None` after the last, once `end` was called.
+    /// Returns the next rows, or `None` after the last rows once `end` was called.
     pub async fn next(&mut self) -> Result<Option<Vec<Row>>, PgError> {
         match self.rows.recv().await {
             Some(rows) => rows.map(Some),
@@ -77,9 +79,9 @@ impl RowReader {
     }
 }
 
-/// A panic while reading, which must not look like the end of the data.
+/// Returns the error for a panic in the task, which must not look like the end of the data.
 fn gone() -> PgError {
-    PgError::internal("the task that reads COPY data is gone")
+    PgError::internal("the COPY reader task ended unexpectedly")
 }
 
 async fn read(
@@ -102,7 +104,8 @@ async fn read(
         if is_last && wrong.is_none() {
             reader.finish();
         }
-        // What is wrong stands behind the text: an error in a row before it comes first.
+        // The encoding error follows the decoded text, so an error in an earlier row takes
+        // precedence.
         let batch = taken.and_then(|()| layout.rows(&mut reader));
         let batch = batch.and_then(|rows| wrong.map_or(Ok(rows), Err));
         let is_over = is_last || batch.is_err();
@@ -116,7 +119,7 @@ async fn read(
 }
 
 impl Layout {
-    /// Every row that is complete.
+    /// Returns all complete rows.
     fn rows(&self, reader: &mut CopyReader) -> Result<Vec<Row>, PgError> {
         let mut rows = Vec::new();
         while let Some(row) = reader.next_row()? {

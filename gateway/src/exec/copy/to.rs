@@ -1,4 +1,5 @@
-//! COPY TO STDOUT: a query's rows in one of three formats, one CopyData for each row.
+//! COPY TO STDOUT: encodes a query's rows in one of three formats, with one CopyData message for
+//! each row.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -36,7 +37,7 @@ use crate::{
 };
 
 impl Session {
-    /// COPY table [(columns)] TO: the rows of the table as a query gives them.
+    /// Runs `COPY table [(columns)] TO` as a query over the table.
     pub(super) async fn copy_table_to(
         &mut self,
         name: &[String],
@@ -62,14 +63,14 @@ impl Session {
         let parsed = parse::parse_sql_text(&sql)?;
         match parsed.first().map(|parsed| &*parsed.ast) {
             Some(query) => {
-                // Positions in the made-up query mean nothing in the user's statement.
+                // Positions in the generated query do not apply to the user's statement.
                 let copied = self.copy_query_to(&sql, query, given, false).await;
                 copied.map_err(|mut error| {
                     error.position = None;
                     error
                 })
             }
-            None => Err(PgError::internal("COPY made a query that is none")),
+            None => Err(PgError::internal("COPY generated an invalid query")),
         }
     }
 
@@ -105,8 +106,8 @@ impl Session {
         Ok(Execution::CopyOut { format: shape, data })
     }
 
-    /// COPY (query) TO binds its query itself: does so again as long as the schema changes before
-    /// its first row.
+    /// Binds and runs the query of COPY (query) TO. Retries while the schema changes before the
+    /// first row.
     async fn run_copied(
         &mut self,
         sql: &Arc<str>,
@@ -149,7 +150,7 @@ impl Session {
                 "COPY query must have a RETURNING clause",
             )
             .with_hint(
-                "COPY takes what gives rows: a query, a pipeline, or a write with RETURNING.",
+                "Use a query, a pipeline, or a write with RETURNING.",
             )),
         }
     }
@@ -220,7 +221,7 @@ impl RowWriter {
         }
     }
 
-    /// What comes before the first row.
+    /// Returns the header, if any.
     fn begin(&self, target: &CopyTarget) -> Result<Option<Bytes>, PgError> {
         let mut out = Vec::new();
         match &self.format {
@@ -239,7 +240,7 @@ impl RowWriter {
         self.encoded(out).map(Some)
     }
 
-    /// What comes after the last row.
+    /// Returns the trailer, if any.
     fn end(&self) -> Option<Bytes> {
         let Format::Binary(writer) = &self.format else { return None };
         let mut out = Vec::new();
@@ -247,7 +248,7 @@ impl RowWriter {
         Some(out.into())
     }
 
-    /// Text as the client wants it.
+    /// Converts text to the client's encoding.
     fn encoded(&self, text: Vec<u8>) -> Result<Bytes, PgError> {
         if !self.encoding.is_foreign() {
             return Ok(text.into());

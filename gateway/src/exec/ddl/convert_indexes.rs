@@ -27,7 +27,7 @@ use crate::{error::PgError, exec::session::Session};
 /// Rows of one transaction. Their writers wait for a few milliseconds.
 const BATCH_ROWS: usize = 1_024;
 
-/// Each schema change or move of the table during the fill begins another round.
+/// Each schema change or move of the table during the backfill starts another round.
 const ROUNDS_MAX: usize = 16;
 
 /// How long a round waits for the catalog version that a shard already demands.
@@ -75,7 +75,7 @@ impl Session {
         let name = QualifiedName { schema, name: table.name.clone(), position: None };
         self.change_schema(&DdlCommand::ConvertIndexes { name, step }).await?;
         self.commit().await?;
-        // A commit ends the time for cancellation, but the rest of a conversion can be cancelled.
+        // A commit disables cancellation, but the rest of the conversion must stay cancellable.
         self.shield.begin_statement();
         Ok(())
     }
@@ -98,7 +98,7 @@ impl Filler<'_> {
     async fn fill_shard(&self, shard: &dyn ShardClient) -> Result<(), PgError> {
         let prefix = key::storage_prefix(self.table.storage);
         let end =
-            key::prefix_end(&prefix).ok_or_else(|| PgError::internal("storage ids are used up"))?;
+            key::prefix_end(&prefix).ok_or_else(|| PgError::internal("storage IDs are exhausted"))?;
         let mut start = Bytes::copy_from_slice(&prefix);
         loop {
             let keys = self.next_keys(shard, (start, end.clone())).await?;
@@ -117,7 +117,8 @@ impl Filler<'_> {
         shard: &dyn ShardClient,
         range: (Bytes, Bytes),
     ) -> Result<Vec<Key>, ShardError> {
-        // At this time no row has expired. Moves expect entries of expired rows too.
+        // At this timestamp no row has expired. Shard moves expect index entries for expired rows
+        // too.
         let context = RequestContext { statement_micros: i64::MIN, ..self.base.clone() };
         let mut limit = BATCH_ROWS;
         loop {
@@ -149,7 +150,7 @@ impl Filler<'_> {
             more: false,
             deferred: Arc::default(),
         };
-        let invalid = || PgError::internal("a shard has given an invalid answer to an index fill");
+        let invalid = || PgError::internal("invalid shard response to an index backfill");
         let WriteOutcome::Done { rows, .. } = shard.write(request).await? else {
             return Err(invalid());
         };

@@ -1,5 +1,7 @@
-//! CREATE, ALTER and DROP DATABASE, which no transaction can take back, and the sessions that are
-//! in their way. Not here: what they change (`catalog::databases`).
+//! Runs CREATE, ALTER and DROP DATABASE, which cannot be rolled back, and handles the sessions that
+//! block them.
+//!
+//! `cortex_cluster::catalog::databases` changes the catalog.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +17,8 @@ use crate::{
     exec::session::Session,
 };
 
-/// A client does not wait for the end of a session that it closes, so test runners drop a database
-/// while its last ones are still there. PostgreSQL gives them as long.
+/// Time to wait for other sessions to exit, as in PostgreSQL. A client does not wait for a closed
+/// session to end, so test runners drop a database while its last sessions still exist.
 const LEAVE_WAIT: Duration = Duration::from_secs(5);
 const LEAVE_STEP: Duration = Duration::from_millis(5);
 
@@ -47,10 +49,11 @@ impl Session {
         Ok(())
     }
 
-    /// Until the sessions of a database have ended, or for `LEAVE_WAIT`. `force` ends them.
+    /// Waits up to `LEAVE_WAIT` until the sessions of a database have ended. `force` terminates
+    /// them.
     async fn await_unused(&self, name: &str, force: bool) {
         let database = self.gateway.store.current().database_by_name(name);
-        // These stay whoever leaves them.
+        // The current and the default database cannot be dropped, so there is no reason to wait.
         let Some(database) = database.filter(|it| ![self.database, DATABASE].contains(it)) else {
             return;
         };
@@ -69,7 +72,7 @@ impl Session {
         }
     }
 
-    /// Process ids, of this gateway.
+    /// Returns the process IDs of this gateway's sessions in the database.
     fn sessions_in(&self, database: Oid) -> Vec<i32> {
         let sessions = self.gateway.activities.list().into_iter();
         sessions.filter(|it| it.database == database).map(|it| it.process_id).collect()

@@ -1,7 +1,8 @@
-//! CREATE INDEX of a vector index ends when every shard has made it.
+//! Makes CREATE INDEX wait until every shard has built a vector index.
 //!
-//! The shards build whether anybody waits or not, and nobody is held up meanwhile: searches compare all rows until then. So
-//! whatever ends the waiting ends nothing else, and the user is told.
+//! The shards build the index whether or not a session waits, and the build blocks nothing:
+//! searches scan all rows until it is ready. Interrupting the wait therefore does not stop the
+//! build, and the client gets a notice.
 
 use std::time::Duration;
 
@@ -14,16 +15,17 @@ use crate::{
     statement::Notice,
 };
 
-/// Between two questions: short at first, because most new tables are small; then so that asking costs nothing.
+/// Polling interval. It starts short because most new tables are small, and grows until polling is
+/// cheap.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// A shard busy with building may take its time to answer.
+/// A shard that is building an index may respond slowly.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
 impl Session {
-    /// Waits for a vector index that the statement has made and committed: it is there, whoever
-    /// stops waiting.
+    /// Waits for a vector index that the statement has created and committed. The index exists even
+    /// if the wait is interrupted.
     pub(crate) async fn await_index(&mut self, index: Oid) {
         let (_shield, cancel) = self.shield.raise_cancellable();
         self.show(|activity| activity.index = Some(index));
@@ -41,12 +43,12 @@ impl Session {
     }
 }
 
-/// Returns when searches use the index on all shards, or nobody can tell.
+/// Returns when searches use the index on all shards, or when its state cannot be determined.
 async fn built(store: &CatalogStore, index: Oid) -> Result<(), PgError> {
     let mut pause = PAUSE_MIN;
     loop {
         let catalog = store.current();
-        // Somebody may have dropped it by now.
+        // Another session may have dropped the index.
         let Some((table, Some(position))) = catalog.index(index) else { return Ok(()) };
         let progress = progress(store, &table.descriptor, position, ANSWER_WAIT).await;
         if progress.is_ready() {
@@ -66,11 +68,11 @@ fn index_name(table: &cortex_planner::catalog::Table, index: Oid) -> String {
 }
 
 fn still_building(index: &str, reason: Option<String>) -> Notice {
-    let progress = "Searches compare all rows until it is ready; pg_stat_progress_create_index shows how far it is.";
+    let progress = "Searches compare all rows until it is ready. See pg_stat_progress_create_index.";
     Notice {
         severity: "NOTICE",
         code: "00000",
-        message: format!("index \"{index}\" was created and is being built further"),
+        message: format!("index \"{index}\" was created and is still being built"),
         detail: reason,
         hint: Some(progress.to_owned()),
     }

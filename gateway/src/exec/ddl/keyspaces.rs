@@ -1,4 +1,4 @@
-//! Keyspaces of CortexQL: the session's, and the default one, which comes by itself.
+//! CortexQL keyspaces: selects the session's keyspace, and creates the default keyspace on demand.
 
 use cortex_planner::{
     bind::ddl::DdlCommand,
@@ -13,15 +13,15 @@ use crate::{
 };
 
 impl Session {
-    /// USE
+    /// Runs USE.
     pub(crate) fn run_use(&mut self, keyspace: &str) -> Result<Execution, PgError> {
         self.set("cortex.keyspace", Some(keyspace), false)?;
         self.sync_settings();
         Ok(Execution::Command("USE".to_owned()))
     }
 
-    /// Makes the default keyspace if a statement uses it and it is not there; whether it did. By itself, unless a transaction is open:
-    /// then it comes and goes with that.
+    /// Creates the default keyspace if the statement uses it and it does not exist. Returns true if
+    /// it was created. The creation is part of the open transaction, or else commits immediately.
     pub(crate) async fn ensure_default_keyspace(
         &mut self,
         parsed: &Parsed,
@@ -31,7 +31,7 @@ impl Session {
         let context =
             Context { namespace: &namespace, keyspace, parameters: &[], source: &parsed.sql };
         let is_failed = self.transaction.as_ref().is_some_and(|transaction| transaction.failed);
-        // Where nothing may be written, the statement itself says that the keyspace is missing.
+        // If writes are not allowed, the statement itself reports the missing keyspace.
         if is_failed
             || !wants_default_keyspace(&parsed.ast, &context)
             || self.refuse_in_read_only("CREATE KEYSPACE").is_err()
@@ -54,7 +54,7 @@ impl Session {
     }
 }
 
-/// Whether a statement, or one inside of it, uses the default keyspace, and it is not there yet.
+/// Whether a statement, or a nested statement, uses the default keyspace before it exists.
 fn wants_default_keyspace(ast: &Ast, context: &Context<'_>) -> bool {
     match ast {
         Ast::CortexQl(parsed) => cortexql::wants_default_keyspace(&parsed.statement.node, context),

@@ -1,20 +1,15 @@
-//! Schema changes: driven through the session's `CatalogTransaction`.
+//! Runs schema changes through the session's `CatalogTransaction`.
 
-/// CREATE DATABASE and its like.
 pub(crate) mod databases;
 
-/// CREATE INDEX waits for the shards that build.
 pub(crate) mod index_build;
 
-/// REINDEX.
 pub(crate) mod reindex;
 
 pub(crate) mod convert_indexes;
 
-/// ANALYZE.
 pub(crate) mod analyze;
 
-/// Keyspaces of CortexQL.
 pub(crate) mod keyspaces;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -66,12 +61,12 @@ use crate::{
     wire::auth::scram_verifier,
 };
 
-/// The version of the shard protocol that came with user-defined types, the types of extensions but vectors, generated
-/// columns, materialized views, INCLUDE and databases.
+/// The shard protocol version that introduced user-defined types, extension types other than
+/// vectors, generated columns, materialized views, INCLUDE and databases.
 const TYPES_SINCE: u32 = 10;
 
 impl Session {
-    /// Schema changes that belong together.
+    /// Runs the commands of one statement in order.
     pub async fn run_schema_changes(
         &mut self,
         commands: &[DdlCommand],
@@ -173,7 +168,8 @@ impl Session {
         Ok(Some(command))
     }
 
-    /// Processes of the release before would lose what they do not know of a catalog record.
+    /// Rejects the command while processes of the previous release run. They would drop the unknown
+    /// fields of a catalog record.
     fn refuse_before_upgrade(&self, command: &DdlCommand) -> Result<(), PgError> {
         let version = self.gateway.store.cluster().members().version;
         if version == 0 || version >= TYPES_SINCE || !needs_new_records(command) {
@@ -181,12 +177,12 @@ impl Session {
         }
         Err(PgError::new(
             SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
-            format!("{} has to wait until the whole cluster is upgraded", command.tag()),
+            format!("cannot run {} until the whole cluster is upgraded", command.tag()),
         )
-        .with_hint("SELECT * FROM cortex.nodes shows which processes have the earlier release."))
+        .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
     }
 
-    /// CREATE TABLE AS with the columns of its query; `None` for other commands.
+    /// Returns CREATE TABLE AS with the columns of its query, or `None` for other commands.
     fn with_query_columns(
         &self,
         command: &DdlCommand,
@@ -218,11 +214,11 @@ impl Session {
         Ok(Some(DdlCommand::CreateTable(Box::new(table))))
     }
 
-    /// The transaction has a version of the catalog, on top of the newest, and nobody moves rows to
-    /// other shards until it ends.
+    /// Gives the transaction its own catalog version, based on the newest one. No shard move runs
+    /// until the transaction ends.
     pub(super) async fn begin_schema_change(&mut self) -> Result<(), PgError> {
         if self.ddl.is_none() {
-            // Also says at once when the meta process is away.
+            // This also fails immediately if the meta process is unreachable.
             self.ddl =
                 Some(CatalogTransaction::begin(self.gateway.store.clone(), self.database).await?);
         }
@@ -242,7 +238,7 @@ impl Session {
         }
     }
 
-    /// One command inside the session's transaction.
+    /// Runs one command inside the session's transaction.
     pub async fn change_schema(&mut self, command: &DdlCommand) -> Result<DdlOutcome, PgError> {
         let waiting = self.check_deferred(Some(&[])).await?;
         let is_temporary = self.temporary.owns(command);
@@ -297,8 +293,8 @@ impl Session {
             None => Err(PgError::internal("a schema change without its transaction")),
         };
         self.note_changed_shards();
-        // What follows in the same statement meets the new version: defaults of a table that CREATE
-        // TABLE AS fills.
+        // The rest of the statement must see the new version, for example the defaults of a table
+        // that CREATE TABLE AS fills.
         self.look_at_catalog();
         outcome
     }
@@ -350,7 +346,7 @@ impl Session {
     }
 }
 
-/// Whether a command makes what the catalog of the release before has no place for.
+/// Whether a command creates something that the previous release's catalog cannot store.
 fn needs_new_records(command: &DdlCommand) -> bool {
     let is_new_type = |ty: SqlType| {
         let scalar = ty.element().unwrap_or(ty);
@@ -450,7 +446,7 @@ impl DdlHost for Host {
 }
 
 impl Host {
-    /// The query over a version of the catalog that is not published yet.
+    /// Binds the query against an unpublished catalog version.
     fn bind(&self, catalog: &Arc<Catalog>, sql: &str) -> Result<QueryPlan, PgError> {
         let query = parsed_query(sql)?;
         let namespace = Namespace {
@@ -465,7 +461,7 @@ impl Host {
     }
 }
 
-/// A query that we wrote ourselves.
+/// Parses an internally generated query.
 pub(super) fn parsed_query(sql: &str) -> Result<Query, PgError> {
     let parsed = parse::parse_sql_text(sql)?;
     if let Some(Ast::Sql(statement)) = parsed.first().map(|parsed| &*parsed.ast)
@@ -473,5 +469,5 @@ pub(super) fn parsed_query(sql: &str) -> Result<Query, PgError> {
     {
         return Ok(Query::clone(query));
     }
-    Err(PgError::internal(format!("this is no query: {sql}")))
+    Err(PgError::internal(format!("not a query: {sql}")))
 }

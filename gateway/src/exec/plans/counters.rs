@@ -1,8 +1,8 @@
-//! What statements cost in plans, counted: the proof that the fast path is one.
+//! Counts statements and plans, so that tests can verify that the fast path is used.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts since the gateway was opened. Tests compare them; nothing else depends on them.
+/// Counters since the gateway started. Only tests depend on them.
 #[derive(Debug, Default)]
 pub struct Counters {
     fast_statements: AtomicU64,
@@ -23,17 +23,17 @@ impl Counters {
         self.reused_plans.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Statements that took the fast path.
+    /// Returns the number of statements that took the fast path.
     pub fn fast_statements(&self) -> u64 {
         self.fast_statements.load(Ordering::Relaxed)
     }
 
-    /// Physical plans that DataFusion made.
+    /// Returns the number of physical plans that DataFusion created.
     pub fn analytic_plans(&self) -> u64 {
         self.analytic_plans.load(Ordering::Relaxed)
     }
 
-    /// Statements whose text had been sent before, and whose plan was still there.
+    /// Returns the number of statements that reused a cached plan.
     pub fn reused_plans(&self) -> u64 {
         self.reused_plans.load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
-//! Proof that a plan with parameters means the same as the statement with literals.
+//! Proves that a plan with parameters is equivalent to the statement with literals.
 //!
-//! The plan cache (`repeated`) binds a statement twice: as written, and with parameters in place of
-//! its literals. The two plans must be equal, except that a parameter stands where the binder put
-//! the value of the literal. A literal that is more than a value (a column position, a type
+//! The plan cache (`query_cache`) binds a statement twice: as written, and with parameters in place
+//! of its literals. The two plans must be equal, except that a parameter stands where the binder
+//! put the value of the literal. A literal that is more than a value (a column position, a type
 //! modifier) makes the plans differ, so they are not cached.
 
 use std::borrow::Cow;

@@ -1,4 +1,5 @@
-//! EXPLAIN: the plan of a statement as text or JSON; ANALYZE runs it and adds what each shard did.
+//! EXPLAIN: prints a statement's plan as text or JSON. With ANALYZE it runs the statement and adds
+//! each shard's measurements.
 
 use std::{
     collections::BTreeSet,
@@ -156,7 +157,7 @@ impl Session {
                 shown.execution = Some(running.elapsed());
             }
             if let Some(option) = &options.foreign {
-                let message = format!("EXPLAIN option \"{option}\" shows nothing here");
+                let message = format!("EXPLAIN option \"{option}\" has no effect");
                 self.notice(message, "It counts pages and log records of PostgreSQL.", None);
             }
             if shows_costs {
@@ -204,7 +205,7 @@ impl Session {
         Ok(Shown { plan: explain::explain(&plan, analyze), planning, execution })
     }
 
-    /// A search; as a query where the index does not help.
+    /// Explains a search, or its fallback query if the index cannot answer it.
     async fn explain_search(
         &mut self,
         inner: &PreparedPlan,
@@ -237,7 +238,7 @@ impl Session {
         Ok(Shown { plan, planning, execution })
     }
 
-    /// The physical plan; with `run`, run to its end first, so that its operators have counted.
+    /// Returns the physical plan. With `run`, executes it first so that its operators have metrics.
     async fn planned(
         &self,
         query: &QueryPlan,
@@ -260,7 +261,7 @@ impl Session {
         Ok((plan, Some(begun.elapsed())))
     }
 
-    /// A statement that finds its row by primary key.
+    /// Explains a statement that finds its row by primary key.
     fn explain_key(
         &self,
         operation: &str,
@@ -323,7 +324,7 @@ fn result_width(plan: &Plan) -> f64 {
     columns.iter().map(|column| type_width(column.ty.ty)).sum()
 }
 
-/// `key column = value AND ...`, as the router takes it.
+/// Builds `key column = value AND ...` for the router.
 fn key_predicate(table: &TableDescriptor, key: &[ScalarExpr]) -> Result<ScalarExpr, PgError> {
     let mut terms = Vec::with_capacity(key.len());
     for (position, value) in table.primary_key.iter().zip(key) {
@@ -339,7 +340,7 @@ fn key_predicate(table: &TableDescriptor, key: &[ScalarExpr]) -> Result<ScalarEx
     Ok(ScalarExpr::And(terms))
 }
 
-/// What EXPLAIN describes: lines of text, or one document.
+/// Returns the result columns of EXPLAIN: lines of text, or one document.
 pub(crate) fn columns(format: ExplainFormat) -> Arc<[OutputColumn]> {
     let ty = match format {
         ExplainFormat::Json => SqlType::Json,

@@ -1,4 +1,4 @@
-//! A statement bound to the catalog: what Parse makes, what execution runs.
+//! The plan of a statement that is bound to the catalog. Parse creates it, and Execute runs it.
 
 use std::{
     collections::BTreeSet,
@@ -39,17 +39,17 @@ pub(crate) enum Plan {
     FastSearch(Box<SearchPlan>),
     Query(Box<QueryPlan>),
     Write(WritePlan),
-    /// One, or what belongs together.
+    /// The schema changes of one statement.
     Ddl(Vec<DdlCommand>),
-    /// The session's keyspace from now on.
+    /// USE: sets the session's keyspace.
     Use(String),
-    /// A function that changes the cluster, and the query over what it returns.
+    /// An administration function, and the query over its result.
     Administration(Box<AdministrationPlan>),
     /// DECLARE, with the query of its cursor.
     Declare(Arc<Prepared>),
-    /// Run from the AST: transactions, settings, cursors, COPY.
+    /// A statement that runs from its AST: transaction control, settings, cursors, COPY.
     Utility,
-    /// EXPLAIN of a statement; its own plan is inside.
+    /// EXPLAIN, with the plan of the explained statement.
     Explain(Box<PreparedPlan>),
 }
 
@@ -87,7 +87,7 @@ impl QueryPlan {
         self.tables_read.get_or_init(|| tables_read(&self.bound.plan))
     }
 
-    /// The same query by another plan.
+    /// Returns a copy of the query with another logical plan.
     pub fn with_plan(&self, plan: LogicalPlan) -> QueryPlan {
         QueryPlan::new(BoundQuery { plan, ..self.bound.clone() })
     }
@@ -96,44 +96,45 @@ impl QueryPlan {
         !self.bound.locking.is_empty() || !self.locked.is_empty()
     }
 
-    /// Those of which it locks rows, or its subqueries.
+    /// Returns the tables whose rows this query or its subqueries lock.
     pub fn tables_locked(&self) -> impl Iterator<Item = Oid> {
         let inside = self.locked.iter().flat_map(|subquery| &subquery.query.locking);
         self.bound.locking.iter().chain(inside).map(|locking| locking.table.descriptor.oid)
     }
 }
 
-/// A bound search, and the query that answers it without an index, once that was needed.
+/// A bound search with its fallback query, which uses no index.
 #[derive(Debug)]
 pub(crate) struct SearchPlan {
     pub fast: FastSearch,
-    /// Sorts all matching rows.
+    /// The fallback query, which sorts all matching rows.
     pub sorted: SpareQuery,
 }
 
-/// The query of a statement that has a faster form, for when that does not do. It is bound only then.
+/// The fallback query of a fast-path statement. It is bound on first use.
 #[derive(Debug)]
 pub(crate) struct SpareQuery {
     sql: Arc<str>,
     query: Query,
-    /// What the statement was described by; a change since then shows when the query runs.
+    /// The catalog that the statement was described with. A later change is detected when the query
+    /// runs.
     pub catalog: Arc<Catalog>,
     plan: OnceLock<Box<QueryPlan>>,
 }
 
 impl SpareQuery {
-    /// A query of a statement.
+    /// Creates an unbound fallback query.
     pub fn new(sql: Arc<str>, query: &Query, catalog: Arc<Catalog>) -> SpareQuery {
         SpareQuery { sql, query: query.clone(), catalog, plan: OnceLock::new() }
     }
 
-    /// The query, if it was needed before.
+    /// Returns the query if it is already bound.
     pub fn get(&self) -> Option<&QueryPlan> {
         self.plan.get().map(|plan| &**plan)
     }
 
-    /// The query, without vector indexes, bound in a namespace over `catalog`. `types` are those of
-    /// its parameters.
+    /// Binds the query, without vector indexes, in a namespace over `catalog`. `types` are the
+    /// parameter types.
     pub fn bind(
         &self,
         namespace: &Namespace,
@@ -153,7 +154,7 @@ impl SpareQuery {
 pub(crate) struct WritePlan {
     pub bound: BoundWrite,
     read: Option<Box<QueryPlan>>,
-    /// What the statement is called in its tag and in messages.
+    /// The statement's name in its command tag and in messages.
     pub verb: &'static str,
 }
 
@@ -173,7 +174,7 @@ impl WritePlan {
         self.read.as_ref().is_some_and(|read| read.locks_rows())
     }
 
-    /// The query of a write that has one.
+    /// Returns the query of the write, or an internal error if it has none.
     pub fn read(&self) -> Result<&QueryPlan, PgError> {
         self.read.as_deref().ok_or_else(|| PgError::internal("a write without its query"))
     }
@@ -185,9 +186,9 @@ pub(crate) struct PreparedPlan {
     pub parsed: Parsed,
     pub plan: Arc<Plan>,
     pub parameters: Vec<SqlType>,
-    /// What it was bound against; `Session::is_current` compares.
+    /// The catalog version at bind time, which `Session::is_current` compares.
     pub catalog_version: u64,
-    /// `TemporaryObjects::generation`
+    /// The value of `TemporaryObjects::generation` at bind time.
     pub temporary: u64,
     pub in_ddl: bool,
     pub search_path: Arc<[String]>,
@@ -195,7 +196,7 @@ pub(crate) struct PreparedPlan {
 }
 
 impl Plan {
-    /// Whether the statement may be bound and run again when the schema has changed under it.
+    /// Whether the statement may be rebound and retried after a concurrent schema change.
     pub fn can_run_again(&self) -> bool {
         match self {
             Plan::FastRow(_)
@@ -208,7 +209,7 @@ impl Plan {
         }
     }
 
-    /// Tables that it reads and does not change.
+    /// Returns the tables that the statement reads but does not modify.
     pub fn tables_read(&self) -> BTreeSet<Oid> {
         match self {
             Plan::Query(query) => query.tables_read().clone(),
@@ -266,7 +267,7 @@ impl PreparedPlan {
         }
     }
 
-    /// The plan behind a prepared statement.
+    /// Returns the plan of a prepared statement.
     pub fn of(prepared: &Prepared) -> Result<&PreparedPlan, PgError> {
         prepared
             .plan

@@ -1,7 +1,6 @@
-//! Names and types looked up: a parsed statement becomes a plan, with the columns that it
-//! describes.
+//! Binds a parsed statement to a plan and describes its result columns.
 //!
-//! Not here: what names and types mean (`cortex_planner`), how plans run.
+//! `cortex_planner` resolves the names and types.
 
 use std::sync::Arc;
 
@@ -37,7 +36,7 @@ use crate::{
 type Bound = (Plan, Vec<SqlType>);
 
 impl Session {
-    /// Binds a statement against the catalog as it is now.
+    /// Binds a statement against the current catalog.
     pub(crate) fn prepare_now(
         &self,
         parsed: &Parsed,
@@ -47,7 +46,7 @@ impl Session {
         guard(|| self.bind(parsed, parameters))?.map_err(|error| error.shifted(parsed.offset))
     }
 
-    /// A plan made for an older catalog or another search path is made again.
+    /// Rebinds a statement if its plan is for an older catalog or another search path.
     pub(crate) fn refreshed(&self, prepared: &Arc<Prepared>) -> Result<Arc<Prepared>, PgError> {
         let plan = PreparedPlan::of(prepared)?;
         if self.is_current(plan) {
@@ -63,7 +62,7 @@ impl Session {
                 SqlState::FEATURE_NOT_SUPPORTED,
                 "cached plan must not change result type",
             )
-            // By this name drivers know that they may prepare again.
+            // Drivers recognize this routine name and prepare the statement again.
             .with_routine("RevalidateCachedQuery"));
         }
         Ok(Arc::new(fresh))
@@ -74,7 +73,7 @@ impl Session {
         if matches!(*plan.plan, Plan::Utility) || matches!(*plan.parsed.ast, Ast::Ddl(_)) {
             return true;
         }
-        // A transaction's own catalog changes without another version.
+        // A transaction's own catalog changes without a new version number.
         !plan.in_ddl
             && self.ddl.is_none()
             && plan.catalog_version == self.shared_catalog().version
@@ -128,7 +127,7 @@ impl Session {
         })
     }
 
-    /// Binds a query or a write, the fast forms first.
+    /// Binds a query or a write, trying the fast paths first.
     fn bind_sql(
         &self,
         namespace: &Namespace,
@@ -181,7 +180,7 @@ impl Session {
         Ok((plan, types))
     }
 
-    /// Lowers a statement of CortexQL, and binds what it says in SQL.
+    /// Lowers a CortexQL statement to SQL and binds the result.
     fn bind_cortexql(
         &self,
         source: &Arc<str>,
@@ -220,7 +219,7 @@ impl Session {
         Ok(Arc::new(prepared))
     }
 
-    /// The query of COPY (query) TO.
+    /// Binds the query of COPY (query) TO.
     pub(crate) fn bind_copied(&self, sql: &Arc<str>, query: &Ast) -> Result<Plan, PgError> {
         self.look_at_catalog();
         let (plan, parameters) = match query {
@@ -229,7 +228,7 @@ impl Session {
                 guard(|| self.bind_sql(&namespace, sql, statement, Vec::new()))??
             }
             Ast::CortexQl(statement) => self.bind_cortexql(sql, statement, Vec::new())?,
-            _ => return Err(PgError::internal("COPY of something that is no query")),
+            _ => return Err(PgError::internal("the COPY source is not a query")),
         };
         if !parameters.is_empty() {
             return Err(PlanError::new(
@@ -241,7 +240,7 @@ impl Session {
         Ok(plan)
     }
 
-    /// The query of a statement whose faster form does not do. `types` are those of its parameters.
+    /// Returns the bound fallback query of a fast-path statement. `types` are the parameter types.
     pub(crate) fn spare_query<'p>(
         &self,
         spare: &'p SpareQuery,
@@ -254,7 +253,7 @@ impl Session {
         guard(|| spare.bind(&namespace, &context.settings, types))?
     }
 
-    /// Columns of the answer; `None` for statements without rows.
+    /// Returns the result columns, or `None` for a statement without rows.
     fn columns(&self, plan: &PreparedPlan) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
         Ok(match &*plan.plan {
             Plan::FastRow(fast) => Some(fast.columns.clone()),
@@ -272,7 +271,7 @@ impl Session {
         })
     }
 
-    /// What the utility statements that return rows describe.
+    /// Returns the result columns of a utility statement.
     fn utility_columns(&self, ast: &Ast) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
         Ok(match ast {
             Ast::Show { name: None } => Some(text_columns(&["name", "setting", "description"])),
@@ -291,7 +290,7 @@ impl Session {
     }
 }
 
-/// Text columns of SHOW.
+/// Returns text columns with these names, for SHOW.
 pub(crate) fn text_columns(names: &[&str]) -> Arc<[OutputColumn]> {
     names
         .iter()

@@ -1,5 +1,6 @@
-//! PREPARE, DEALLOCATE, and what EXECUTE says. Not here: running it (`run`), the names themselves
-//! (`crate::names`).
+//! Runs PREPARE and DEALLOCATE, and resolves the statement and arguments of EXECUTE.
+//!
+//! `exec::run` runs the statement, and `crate::names` stores the names.
 
 use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 
@@ -43,7 +44,7 @@ impl Session {
         Ok(Execution::command("PREPARE"))
     }
 
-    /// What EXECUTE runs, with its arguments.
+    /// Returns the statement that EXECUTE runs, with its arguments.
     pub(crate) fn executed(
         &self,
         name: &str,
@@ -56,7 +57,7 @@ impl Session {
                 "EXECUTE needs a statement; the protocol runs an empty one.",
             )
         })?;
-        // It could run itself without end.
+        // It could recurse without end.
         if matches!(*PreparedPlan::of(&prepared)?.parsed.ast, Ast::Execute { .. }) {
             return Err(PgError::unsupported(
                 "a prepared EXECUTE cannot be executed by EXECUTE",

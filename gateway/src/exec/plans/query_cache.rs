@@ -1,13 +1,14 @@
-//! Simple queries that differ from an earlier one in their constants alone.
+//! Caches the plans of simple queries that differ only in their constants.
 //!
-//! Drivers that write values into the text (psycopg2, PHP) send `... WHERE id = 17`, then `... WHERE id = 18`.
-//! From the second such text on they have one plan, with parameters in the places of the constants
-//! (`parse::constants`); only these are read again. Kept are plans that run without the analytic
-//! planner: what that makes of a constant it cannot make of a parameter.
+//! Drivers that interpolate values (psycopg2, PHP) send `... WHERE id = 17`, then `... WHERE id =
+//! 18`. From the second such query on, they share one plan with parameters in place of the
+//! constants (`parse::constants`). Only the constants are parsed again. The cache stores plans that
+//! run without the analytic planner, which optimizes constants in ways that parameters do not
+//! allow.
 //!
-//! Some plans have parameters only for the constants that have changed. ORMs ask the catalogs for
-//! one table after the other, in long texts with many constants; DataFusion plans these. And a plan
-//! of the row executor may need a constant, such as the `'ready'` that selects a partial index.
+//! Some plans have parameters only for the constants that have changed. ORMs query the catalogs for
+//! one table after another, in long queries with many constants, which DataFusion plans. A plan of
+//! the row executor may also need a constant, such as the `'ready'` that selects a partial index.
 //!
 //! A plan is cached only after `equivalence` has compared it with the plan of the statement as
 //! written.
@@ -32,14 +33,14 @@ use crate::{
     statement::Prepared,
 };
 
-/// Texts that a session remembers; it begins anew with the next one.
+/// Maximum number of cached queries in a session. The cache is cleared when it is full.
 const TEXTS_MAX: usize = 256;
-/// Plans among them that contain a plan of DataFusion, which is large.
+/// Maximum number of cached plans that contain a DataFusion plan, which is large.
 const LARGE_PLANS_MAX: usize = 128;
-/// Written in quotes these are the time at which they are read.
+/// Literals whose value depends on the time at which they are parsed.
 const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
-/// The texts without constants that a session has sent.
+/// A session's plan cache, keyed by the SQL string without its constants.
 #[derive(Debug, Default)]
 pub(crate) struct RepeatedQueries {
     ground: Ground,
@@ -54,10 +55,10 @@ type Types = Vec<(Option<SqlType>, bool)>;
 
 #[derive(Clone, Debug)]
 enum Known {
-    /// It came once, with these constants, and may never come again.
+    /// The query was seen once, with these constants, and may never be repeated.
     Once(Written),
     Plan(Arc<CachedPlan>),
-    /// It has no plan that does for other constants.
+    /// The query has no plan that is valid for other constants.
     Unfit,
 }
 
@@ -85,7 +86,7 @@ fn written(template: &Template, text: &str) -> Written {
     template.constants.iter().map(|it| it.written(text).into()).collect()
 }
 
-/// Positions of the constants that are not as they were.
+/// Returns the positions of the constants that have changed.
 fn changed<'t>(
     before: &'t Written,
     template: &'t Template,
@@ -97,7 +98,7 @@ fn changed<'t>(
 }
 
 impl RepeatedQueries {
-    /// Returns the entry of a text, and whether the text came before.
+    /// Returns the entry of a query, and whether the query was seen before.
     fn look_up(
         &mut self,
         template: &Template,
@@ -144,10 +145,10 @@ fn parameters<'t>(
 }
 
 impl Session {
-    /// The plan of a simple query that came before with other constants, and the values of these.
+    /// Returns the cached plan of a simple query, with its constants as parameter values.
     pub(crate) fn repeated_query(&mut self, text: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
         let mode = self.settings.plan_cache();
-        // A transaction's own catalog changes without another version.
+        // A transaction's own catalog changes without a new version number.
         if self.ddl.is_some() || !self.settings.fast_path() || mode == PlanCache::Off {
             return None;
         }
@@ -181,8 +182,8 @@ impl Session {
         PreparedPlan::of(prepared).is_ok_and(|plan| self.is_current(plan))
     }
 
-    /// Plans a text that came before. Returns `None` if the statement is invalid with these
-    /// constants: the next ones may be valid.
+    /// Plans a query that was seen before. Returns `None` if the statement is invalid with these
+    /// constants, because later constants may be valid.
     fn plan_again(&self, text: &str, template: &Template, known: &Known) -> Option<Known> {
         let exact = self.prepare_text(text, Vec::new())?;
         let plan = &*PreparedPlan::of(&exact).ok()?.plan;
@@ -256,7 +257,7 @@ impl Session {
         self.prepare_now(parsed, types).ok()
     }
 
-    /// The fast plan of a text with parameters for all its constants.
+    /// Returns the fast plan of a query with parameters for all its constants.
     fn plan_for_all(&self, template: &Template) -> Option<Prepared> {
         let types = template.constants.iter().map(|constant| constant.ty).collect();
         let prepared = self.prepare_text(&template.text, types)?;
@@ -271,7 +272,7 @@ fn reads_only_catalogs(plan: &Plan) -> bool {
     matches!(plan, Plan::Query(query) if query.tables_read().is_empty())
 }
 
-/// The same plan for a statement that says its constants: logs and other sessions see that text.
+/// Returns the plan with the original SQL string, which logs and other sessions show.
 fn with_text(prepared: &Prepared, text: &str) -> Option<Arc<Prepared>> {
     let plan = PreparedPlan::of(prepared).ok()?;
     let parsed =
@@ -280,7 +281,8 @@ fn with_text(prepared: &Prepared, text: &str) -> Option<Arc<Prepared>> {
     Some(Arc::new(Prepared { plan, ..prepared.clone() }))
 }
 
-/// What is computed only when there is a row. `1 / 0` fails without one, `$1 / $2` would not.
+/// Returns the expressions that are evaluated only if there is a row. `1 / 0` fails without a row,
+/// but `$1 / $2` would not.
 fn computed_for_rows(plan: &Plan) -> Vec<&ScalarExpr> {
     match plan {
         Plan::FastSelect(fast) => fast.predicate.iter().chain(&fast.projection).collect(),

@@ -1,9 +1,10 @@
-//! Statements that a client sends again and again.
+//! Caches the parsed and bound form of statements that a client sends repeatedly.
 //!
-//! Most drivers send a query with parameters as an unnamed statement: its text comes with every execution. What was made of the
-//! last few texts is kept, so that the second one costs no more than one that the client has prepared.
+//! Most drivers send a query with parameters as an unnamed statement, so every execution includes
+//! the SQL string. With this cache, a repeated statement costs no more than a prepared one.
 //!
-//! Kept is only what means the same whenever it is said. A constant in quotes may not: `'now'`, `'today'`.
+//! Only statements whose meaning is independent of time are cached. A quoted constant may depend on
+//! it: `'now'`, `'today'`.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -14,20 +15,20 @@ use crate::{
 };
 
 const STATEMENTS_MAX: usize = 16;
-/// Bytes; longer texts are not kept.
+/// Maximum length of a cached SQL string in bytes.
 const TEXT_MAX: usize = 2_048;
 
-/// What the statements of a session were read and bound against.
+/// The settings and catalog versions that a session's statements were parsed and bound with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ground {
     pub settings_version: u64,
     pub catalog_version: u64,
 }
 
-/// The statements with parameters or without constants that a session sent last, oldest first.
+/// Cache of the session's latest statements that have parameters or no constants, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct RecentStatements {
-    /// All of them are of one, so that no old catalog is held for long.
+    /// All entries share these versions, so that no old catalog is retained for long.
     ground: Ground,
     statements: VecDeque<RecentStatement>,
 }
@@ -36,12 +37,12 @@ pub(crate) struct RecentStatements {
 struct RecentStatement {
     text: Box<str>,
     parsed: ParsedStatement,
-    /// With the types that the client gave to the parameters.
+    /// The bound statement, with the parameter types that the client specified.
     bound: Option<(Box<[u32]>, Arc<Prepared>)>,
 }
 
 impl RecentStatements {
-    /// A text that was parsed before.
+    /// Returns the cached parse result of a SQL string.
     pub fn parsed(&mut self, text: &str, ground: Ground) -> Option<ParsedStatement> {
         if self.ground != ground {
             self.statements.clear();
@@ -51,7 +52,7 @@ impl RecentStatements {
         known.map(|known| known.parsed.clone())
     }
 
-    /// Keeps a text and what was read in it.
+    /// Caches a SQL string with its parse result.
     pub fn keep(&mut self, text: &str, parsed: &ParsedStatement) {
         if !means_always_the_same(text, parsed) {
             return;
@@ -63,13 +64,13 @@ impl RecentStatements {
         self.statements.push_back(RecentStatement { text, parsed, bound: None });
     }
 
-    /// What was bound before of a statement that `parsed` gave.
+    /// Returns the cached bound form of a statement that `parsed` returned.
     pub fn bound(&self, parsed: &ParsedStatement, types: &[u32]) -> Option<&Arc<Prepared>> {
         let known = self.statements.iter().find(|known| known.is(parsed))?;
         known.bound.as_ref().filter(|(of, _)| **of == *types).map(|(_, prepared)| prepared)
     }
 
-    /// Keeps what was bound, if that is small: plans of the analytic planner are not.
+    /// Caches a bound statement if it is small. Plans of the analytic planner are too large.
     pub fn keep_bound(
         &mut self,
         parsed: &ParsedStatement,
@@ -89,8 +90,8 @@ impl RecentStatement {
     }
 }
 
-/// Returns true if the text has no constant in quotes, and `repeated` does not cache its plan.
-/// Double quotes are names in SQL and constants in CortexQL.
+/// Returns true if the SQL string has no quoted constant, and `query_cache` does not cache its
+/// plan. Double quotes are names in SQL and constants in CortexQL.
 fn means_always_the_same(text: &str, parsed: &ParsedStatement) -> bool {
     let bytes = text.as_bytes();
     // `$$` and `$tag$` are quotes, too.
