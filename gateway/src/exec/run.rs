@@ -1,23 +1,23 @@
-//! What happens to a statement, from its text to its answer. Read from top to bottom.
+//! The life cycle of a statement, from its SQL string to its result. Read from top to bottom.
 //!
-//! The wire (`crate::wire`) calls the session in this order:
+//! The wire layer (`crate::wire`) calls the session in this order:
 //!
-//! 1. `parse`: the text becomes statements (`parse::parse`); a text that came a moment ago is known
-//!    already (`recent`).
-//! 2. `prepare`: names and types are looked up, and the statement becomes a plan with its columns
+//! 1. `parse` turns the SQL string into statements (`parse::parse`). Recent strings are cached
+//!    (`plans::statement_cache`).
+//! 2. `prepare` resolves names and types, and produces a plan with its result columns
 //!    (`Session::prepare_now`).
-//! 3. `execute` runs it (`Session::run`):
-//!    - what others have changed meanwhile is seen: a plan for an older catalog is made again
-//!      (`Session::refreshed`);
-//!    - without a transaction block, a statement that is not alone begins an implicit transaction;
-//!    - `dispatch` gives the plan to the file that runs its kind: `fast`, `row_executor`,
-//!      `fast_search` and `query` read, `write` writes, `ddl` changes the schema, `utility` does
-//!      the rest;
-//!    - if the schema has changed under it, it is bound and run again (`Session::run_again`); if a
-//!      shard gets another leader, it waits for that one (`leaderless`);
-//!    - a statement that is alone commits (`commit`).
-//! 4. The wire takes the rows and encodes them while the shards still send (`crate::encode`).
-//! 5. `sync` ends the implicit transaction. After an error `failed` comes first, and rolls it back.
+//! 3. `execute` runs the plan (`Session::run`):
+//!    - A plan for an older catalog is rebound (`Session::refreshed`).
+//!    - Outside a transaction block, a statement that is one of several begins an implicit
+//!      transaction.
+//!    - `dispatch` selects the module: `read` and `row_executor` for queries, `write` for writes,
+//!      `ddl` for schema changes, and `utility` for the rest.
+//!    - After a concurrent schema change, the statement is rebound and retried
+//!      (`Session::run_again`). During a leader change, it waits for the new leader
+//!      (`retry::election`).
+//!    - A single statement commits (`transaction::commit`).
+//! 4. The wire layer encodes the rows while the shards are still sending (`crate::encode`).
+//! 5. `sync` ends the implicit transaction. After an error, `failed` runs first and rolls it back.
 
 use std::{sync::Arc, time::Duration};
 
@@ -102,8 +102,8 @@ impl SqlSession for Session {
             self.see_published()?;
             prepared = self.prepare_now(parsed, types.clone());
         }
-        // Only who misses a table, or looks for it later, can want the keyspace that comes by
-        // itself.
+        // Only a statement that misses a table, or resolves it later, can need the default keyspace
+        // to be created.
         let may_want = match &prepared {
             Ok(_) => matches!(
                 *parsed.ast,
@@ -157,7 +157,7 @@ impl SqlSession for Session {
             result = self.await_followers().await;
         }
         if self.transaction.is_none() {
-            // A statement that only reads has none, and may have taken locks for it.
+            // A read-only statement has no transaction, but may have taken transaction-level locks.
             self.advisory().end_transaction().await;
         }
         let state = match self.transaction_status() {
@@ -254,7 +254,7 @@ fn names_unknown_object(error: &PgError) -> bool {
     [Code::UNDEFINED_TABLE, Code::UNDEFINED_COLUMN, Code::UNDEFINED_OBJECT].contains(&error.code)
 }
 
-/// The types that a client gives to parameters; `None` are found from context.
+/// Resolves the parameter types that the client specified. `None` is inferred from context.
 fn parameter_types(oids: &[u32], catalog: &Catalog) -> Result<Vec<Option<SqlType>>, PgError> {
     let known = |oid: &u32| match *oid {
         // Unspecified, or `unknown`.
@@ -267,7 +267,7 @@ fn parameter_types(oids: &[u32], catalog: &Catalog) -> Result<Vec<Option<SqlType
 }
 
 impl Session {
-    /// What statements are read and bound against now.
+    /// Returns the current settings and catalog versions, which key the statement cache.
     pub(super) fn ground(&self) -> Ground {
         Ground {
             settings_version: self.settings.version(),
@@ -275,8 +275,7 @@ impl Session {
         }
     }
 
-    /// Runs a statement with its transaction around it, again if a shard had no leader for a
-    /// moment.
+    /// Runs a statement in its transaction, and retries it if a shard briefly had no leader.
     async fn run(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -328,8 +327,8 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
-        // Settings that functions of the last statement set, and schema changes of others, decide
-        // what the plan means. So they are seen before it is looked at.
+        // Apply the previous statement's `set_config` calls and other sessions' schema changes
+        // first. Both affect whether the plan is still valid.
         self.take_setting_changes()?;
         self.see_promotion();
         let unrefreshed = PreparedPlan::of(prepared)?;
@@ -380,7 +379,7 @@ impl Session {
         Ok(())
     }
 
-    /// A standby's sessions take writes once it has been promoted.
+    /// Lets a standby's session accept writes after promotion.
     fn see_promotion(&mut self) {
         if self.settings.is_standby() && !self.gateway.store.cluster().is_standby() {
             self.settings.end_standby();
@@ -388,12 +387,12 @@ impl Session {
         }
     }
 
-    /// What others have changed meanwhile, for a transaction that has a catalog of its own.
+    /// Merges published schema changes into the transaction's own catalog, if it has one.
     fn see_published(&mut self) -> Result<(), PgError> {
         self.ddl.as_mut().map_or(Ok(()), CatalogTransaction::see_published)
     }
 
-    /// 25P02 unless the statement ends the failed transaction.
+    /// Fails with 25P02 in a failed transaction, unless the statement ends it.
     fn check_not_failed(&self, ast: &Ast) -> Result<(), PgError> {
         let ends_transaction = matches!(
             ast,
@@ -413,7 +412,7 @@ impl Session {
         ))
     }
 
-    /// Runs a bound statement, again if the schema changes under it.
+    /// Runs a bound statement, and retries it after a concurrent schema change.
     fn dispatch<'a>(
         &'a mut self,
         prepared: &'a Arc<Prepared>,
@@ -476,8 +475,8 @@ impl Session {
         }
     }
 
-    /// Binds a statement and runs it, as long as the schema changes under it: it has done nothing
-    /// then.
+    /// Rebinds and reruns a statement while the schema keeps changing. A stale attempt has no
+    /// effects.
     async fn run_again(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -519,8 +518,8 @@ impl Session {
         self.open_cursor(declare, query, execution).await
     }
 
-    /// FETCH, or MOVE if the rows are not wanted. A portal of the protocol that was not executed
-    /// yet is by it.
+    /// Runs FETCH, or MOVE if the rows are not needed. Executes a protocol portal first if it has
+    /// not run yet.
     async fn run_fetch(
         &mut self,
         name: &str,
@@ -538,7 +537,7 @@ impl Session {
     }
 }
 
-/// 08P01
+/// Fails with 08P01 if the number of parameters is wrong.
 fn check_parameters(prepared: &Prepared, given: &[Datum]) -> Result<(), PgError> {
     let wanted = prepared.parameters.len();
     if given.len() == wanted {

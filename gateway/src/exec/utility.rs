@@ -1,5 +1,4 @@
-//! Statements that run from their AST. Most have a file of their own; here are DISCARD and
-//! maintenance.
+//! Dispatches the statements that run from their AST, and implements DISCARD, VACUUM and REINDEX.
 
 use std::sync::Arc;
 
@@ -72,7 +71,7 @@ impl Session {
                 self.temporary.commit();
                 "DISCARD ALL"
             }
-            // Plans know the catalog they were made for; there is nothing to forget.
+            // Plans are revalidated against the catalog version, so there is nothing to discard.
             DiscardTarget::Plans => "DISCARD PLANS",
             DiscardTarget::Sequences => {
                 self.functions.discard();
@@ -136,8 +135,8 @@ impl Session {
         if word == "REINDEX" && self.renew_indexes(tables, schema).await? == 0 {
             self.notice(
                 "REINDEX has nothing to do".to_owned(),
-                "Shards keep their indexes in order themselves.",
-                Some("DROP INDEX and CREATE INDEX build one anew."),
+                "Shards maintain their indexes automatically.",
+                Some("To rebuild an index, use DROP INDEX and CREATE INDEX."),
             );
         }
         Ok(Execution::command(word))

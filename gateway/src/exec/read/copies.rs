@@ -1,10 +1,13 @@
-//! What this gateway's statements must see of the copies of reference tables.
+//! Makes statements wait until the copies of reference tables include all acknowledged writes.
 //!
-//! A write goes to the primary copy; the other shards follow its log. So a statement that reads a copy waits until the copy
-//! has what was acknowledged: to whichever session, so that a client that writes on one connection reads it on another. What
-//! this gateway acknowledged it knows; while there are others, it asks the primary copy's shard once for each statement, and
-//! opens snapshots meanwhile. Lives here: the newest change for each shard with primary copies, and the wait. Not here:
-//! following (`shard_node::replication`), which tables are read from copies at all (`planner::operators::table`).
+//! A write goes to the primary copy, and the other shards follow its log. A statement that reads a
+//! copy waits for the writes of every session, so that a client can write on one connection and
+//! read on another. The gateway tracks the writes that it acknowledged. If there are other
+//! gateways, it queries the primary copy's shard once for each statement, and opens snapshots
+//! meanwhile.
+//!
+//! `shard_node::reference_copies` replicates the changes. `planner::operators::table` decides which
+//! tables are read from copies.
 
 use std::{
     collections::BTreeMap,
@@ -19,10 +22,11 @@ use tokio::sync::OnceCell;
 
 use crate::cluster::catalog::CatalogStore;
 
-/// A copy is milliseconds behind; one that is not there after so long is not coming soon, and the client should know.
+/// Time limit for a copy to catch up. The normal lag is milliseconds, so a longer wait is reported
+/// to the client as an error.
 const COPY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// Tracks the newest change on each shard with primary copies, and how far the other copies are.
 #[derive(Debug)]
 pub struct Copies {
     store: Arc<CatalogStore>,
@@ -34,10 +38,10 @@ pub struct Copies {
 struct Source {
     /// Counts transactions of this gateway that may have changed them.
     changes: u64,
-    /// With so many of these counted, and with this version of the catalog, this was the newest change. `None`: nobody has
-    /// asked since the gateway was started, and what an earlier one acknowledged counts, too.
+    /// The newest change, cached for a value of `changes` and a catalog version. `None` until the
+    /// first query after startup, because writes acknowledged before a restart also count.
     newest: Option<((u64, u64), LogIndex)>,
-    /// What the copies on other shards are known to have.
+    /// The log index that the copy on each other shard is known to have reached.
     reached: BTreeMap<ShardId, LogIndex>,
 }
 
@@ -50,12 +54,14 @@ impl Copies {
         self.sources.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A transaction that may have changed primary copies on a shard has ended; before anyone is told.
+    /// Records the end of a transaction that may have changed primary copies on a shard. Must be
+    /// called before the commit is acknowledged.
     pub fn changed(&self, source: ShardId) {
         self.sources().entry(source).or_default().changes += 1;
     }
 
-    /// Returns once the copies on `copy` of the tables of `source` have everything that was acknowledged before the call.
+    /// Waits until shard `copy` has all changes to the reference tables of `source` that were
+    /// acknowledged before the call.
     pub async fn reach(
         &self,
         source: ShardId,
@@ -69,7 +75,7 @@ impl Copies {
         self.wait(source, copy, required, limit).await
     }
 
-    /// What a copy is known to have.
+    /// Returns the log index that a copy is known to have reached.
     fn known(&self, source: ShardId, copy: ShardId) -> Option<LogIndex> {
         self.sources().get(&source).and_then(|it| it.reached.get(&copy).copied())
     }
@@ -97,9 +103,10 @@ impl Copies {
         Err(ShardError::LockNotAvailable { message })
     }
 
-    /// The newest change that must be seen, asked for if there may be one since.
+    /// Returns the newest change that must be visible. Queries the shard if the cached value may be
+    /// stale.
     async fn required(&self, source: ShardId) -> Result<LogIndex, ShardError> {
-        // A version that another gateway published may stand for storage that it has filled.
+        // Another gateway may have filled storage for a catalog version that it published.
         let version = self.store.version();
         let is_alone = !self.store.cluster().has_other_gateways();
         let seen = {
@@ -125,11 +132,12 @@ impl Copies {
     }
 }
 
-/// The copies as one statement waits for them.
+/// One statement's view of `Copies`.
 pub(crate) struct StatementCopies {
     copies: Arc<Copies>,
     limit: Option<Duration>,
-    /// The shards of primary copies are asked once, however many copies are read: the answers are not older than the statement.
+    /// Each shard with primary copies is queried once, however many copies are read. The results
+    /// are not older than the statement.
     required: Mutex<BTreeMap<ShardId, Arc<OnceCell<LogIndex>>>>,
 }
 

@@ -1,6 +1,6 @@
-//! DECLARE, FETCH, MOVE and CLOSE, for cursors and for portals of the protocol, which are the same.
+//! Runs DECLARE, FETCH, MOVE and CLOSE. Cursors and protocol portals are the same objects.
 //!
-//! Not here: how a cursor moves (`crate::cursor`), running the statements behind it (`run`).
+//! `crate::cursor` moves a cursor, and `exec::run` runs its query.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ use crate::{
 };
 
 impl Session {
-    /// Whether DECLARE may open its cursor. Without a block one that is not held would be gone at
-    /// once, unless other statements come in the same implicit transaction.
+    /// Checks that DECLARE may open its cursor. Outside a transaction block, a cursor without HOLD
+    /// would close immediately, unless more statements follow in the same implicit transaction.
     pub(crate) fn check_new_cursor(
         &mut self,
         declare: &Parsed,
@@ -36,7 +36,7 @@ impl Session {
         self.names().check_new_portal(name)
     }
 
-    /// DECLARE has run its query: the rows wait for FETCH.
+    /// Opens the cursor over the result of its query.
     pub(crate) async fn open_cursor(
         &mut self,
         declare: &Parsed,
@@ -48,13 +48,13 @@ impl Session {
             Some(true) => Scroll::Always,
             Some(false) => Scroll::Never,
             None if locks_rows(PreparedPlan::of(query)?).is_some() => Scroll::Never,
-            // All rows are going to be kept anyway.
+            // All rows will be materialized anyway.
             None if options.hold => Scroll::Always,
             None => Scroll::WhileSmall,
         };
         let mut cursor = opened(name, execution)?.scrolling(scroll);
         if options.hold && !self.in_block() {
-            // Not only at the commit, which cannot be cancelled if it is that of Sync.
+            // Materialize now, because the commit at Sync cannot be cancelled.
             cursor.hold().await?;
         }
         let (formats, state) = (Formats::default(), PortalState::Open(cursor));
@@ -67,7 +67,7 @@ impl Session {
         Ok(Execution::command("DECLARE CURSOR"))
     }
 
-    /// The transaction is about to commit: what cursors WITH HOLD have not read is read now.
+    /// Materializes the remaining rows of cursors WITH HOLD before the transaction commits.
     pub(crate) async fn hold_cursors(&self, names: &[String]) -> Result<(), PgError> {
         for name in names {
             let Some(mut portal) = self.names().portal_to_run(name) else { continue };
@@ -79,7 +79,7 @@ impl Session {
         Ok(())
     }
 
-    /// FETCH or MOVE from a portal that has run, which goes back to its place.
+    /// Runs FETCH or MOVE on a portal that has been executed, and stores the portal again.
     pub(crate) async fn fetch(
         &mut self,
         name: &str,
@@ -98,7 +98,7 @@ impl Session {
         Ok(Execution::Rows { columns, rows: rows.into_source(), tag: RowsTag::Fetch { is_binary } })
     }
 
-    /// CLOSE
+    /// Runs CLOSE.
     pub(crate) fn run_close(&mut self, name: Option<&str>) -> Result<Execution, PgError> {
         let Some(name) = name else {
             self.names().close_portals();
@@ -116,7 +116,7 @@ fn declared(declare: &Parsed) -> Result<(&str, CursorOptions), PgError> {
     }
 }
 
-/// How a query locks the rows that it gives, if it does.
+/// Returns the strength of the query's row locks, if it takes any.
 fn locks_rows(query: &PreparedPlan) -> Option<LockStrength> {
     match &*query.plan {
         Plan::Query(query) => query.bound.locking.first().map(|locking| locking.strength),
@@ -124,7 +124,7 @@ fn locks_rows(query: &PreparedPlan) -> Option<LockStrength> {
     }
 }
 
-/// Whether a cursor may be declared so for this statement.
+/// Checks that the cursor options are valid for this statement.
 pub(crate) fn check_declared(options: CursorOptions, query: &PreparedPlan) -> Result<(), PgError> {
     if let Some(strength) = locks_rows(query) {
         return check_locking(options, strength);
@@ -144,7 +144,8 @@ pub(crate) fn check_declared(options: CursorOptions, query: &PreparedPlan) -> Re
     }
 }
 
-/// Rows that are locked are read once, while their transaction is open.
+/// Rejects options that conflict with row locks. Locked rows are read once, while their transaction
+/// is open.
 fn check_locking(options: CursorOptions, strength: LockStrength) -> Result<(), PgError> {
     let clause = match strength {
         LockStrength::Update => "FOR UPDATE",
@@ -166,13 +167,13 @@ fn check_locking(options: CursorOptions, strength: LockStrength) -> Result<(), P
     Err(PgError::new(code, message).with_detail(detail))
 }
 
-/// The statement of a portal that was bound and never executed, if FETCH may run it.
+/// Returns the statement of a portal that was bound but never executed, if FETCH may run it.
 pub(crate) fn startable(
     name: &str,
     prepared: Option<Arc<Prepared>>,
 ) -> Result<Arc<Prepared>, PgError> {
     let prepared = prepared.filter(|it| it.columns.is_some()).ok_or_else(|| cannot_run(name))?;
-    // One could lead to the next, a thousand deep.
+    // Such portals could form a chain a thousand levels deep.
     if matches!(*PreparedPlan::of(&prepared)?.parsed.ast, Ast::Fetch { .. } | Ast::Execute { .. }) {
         return Err(PgError::unsupported(
             format!("portal \"{name}\" is a FETCH or EXECUTE itself"),
@@ -182,7 +183,7 @@ pub(crate) fn startable(
     Ok(prepared)
 }
 
-/// The rows of a statement, to be read piece by piece.
+/// Wraps a statement's result in a cursor.
 pub(crate) fn opened(name: &str, execution: Execution) -> Result<Cursor, PgError> {
     match execution {
         Execution::Rows { columns, rows, tag } => Ok(Cursor::new(columns, rows, tag)),
@@ -190,12 +191,12 @@ pub(crate) fn opened(name: &str, execution: Execution) -> Result<Cursor, PgError
     }
 }
 
-/// 34000
+/// SQLSTATE 34000, `invalid_cursor_name`.
 pub(crate) fn missing(name: &str) -> PgError {
     PgError::new(SqlState::INVALID_CURSOR_NAME, format!("cursor \"{name}\" does not exist"))
 }
 
-/// 55000
+/// SQLSTATE 55000, `object_not_in_prerequisite_state`.
 fn cannot_run(name: &str) -> PgError {
     PgError::new(
         SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,

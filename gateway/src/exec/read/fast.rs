@@ -1,4 +1,5 @@
-//! The fast path of reads: one row by primary key, or of values alone, without DataFusion and Arrow.
+//! The fast path for reads: returns one row by primary key, or a row of plain values, without
+//! DataFusion or Arrow.
 
 use std::sync::Arc;
 
@@ -69,7 +70,7 @@ impl Session {
         };
         let request =
             GetRequest { context: self.read_base(), table: table.clone(), keys: vec![key] };
-        // Only a reference table can be read elsewhere.
+        // Only a reference table can be read from another shard.
         let again = table.primary_copy().map(|_| request.clone());
         let found = match self.readers().get(shard)?.get(request).await {
             Ok(found) => found,
@@ -94,7 +95,8 @@ impl Session {
     }
 }
 
-/// The row key of primary key expressions; `None` if one is NULL, which equals nothing.
+/// Evaluates primary key expressions to a row key. Returns `None` if one is NULL, which matches no
+/// row.
 pub(crate) fn primary_key(
     exprs: &[ScalarExpr],
     parameters: &[Datum],

@@ -1,8 +1,12 @@
-//! The fast path of searches: the nearest rows by a vector index, without DataFusion and Arrow.
+//! The fast path for searches: returns the nearest rows from a vector index, without DataFusion or
+//! Arrow.
 //!
-//! Where the index cannot answer alone (rows without a vector, a LIMIT beyond its bound, a shard that is down and may be left out),
-//! the statement runs as a query that sorts all matching rows. Not here: which statements are of this form
-//! (`planner::bind::fast_search`), who is asked for how many rows (`planner::operators::nearest`).
+//! If the index cannot answer alone, the statement runs as a query that sorts all matching rows.
+//! This applies to rows without a vector, a LIMIT above the index's maximum, and a shard that is
+//! down and may be skipped.
+//!
+//! `planner::bind::fast_search` recognizes these statements. `planner::operators::nearest` decides
+//! how many rows to request from each shard.
 
 use std::{cmp::Ordering, sync::Arc};
 
@@ -27,7 +31,7 @@ use crate::{
     statement::{Execution, RowSource, RowsTag},
 };
 
-/// What a search asks for with its parameters.
+/// A search request with its parameter values applied.
 pub(crate) struct Search {
     pub wanted: Wanted,
     pub offset: usize,
@@ -56,7 +60,8 @@ impl Session {
         }
     }
 
-    /// The statement's rows, or `None` where the index does not give them all. What the shards did is added to `asked`.
+    /// Returns the statement's rows, or `None` if the index cannot return all of them. Adds the
+    /// shards' metrics to `asked`.
     pub(crate) async fn search_rows(
         &mut self,
         fast: &FastSearch,
@@ -67,7 +72,7 @@ impl Session {
         let Some(search) = prepare(fast, parameters, &eval)? else { return Ok(None) };
         let mut found = match self.find(fast, &search.wanted, asked).await {
             Ok(found) => found,
-            // The query leaves shards out, and says so.
+            // The fallback query skips the shards that are down and sends a notice.
             Err(error) if error.down.is_some() && self.allows_partial_reads() => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -101,7 +106,7 @@ impl Session {
         self.find_nearest(&fast.table.descriptor, nearest, wanted, &effort, asked).await
     }
 
-    /// Asks the shards as the running statement reads.
+    /// Sends the search to the replicas that the running statement reads from.
     pub(crate) async fn find_nearest(
         &self,
         table: &Arc<TableDescriptor>,
@@ -122,7 +127,7 @@ impl Session {
     }
 }
 
-/// What is to be asked, and where. `None` where no index helps.
+/// Builds the request and selects its shards. Returns `None` if no index applies.
 pub(crate) fn prepare(
     fast: &FastSearch,
     parameters: &[Datum],
@@ -134,7 +139,7 @@ pub(crate) fn prepare(
         return Ok(None);
     };
     let vector = match &fast.vector {
-        // Without a copy of it.
+        // Avoid copying the parameter.
         ScalarExpr::Parameter { index, .. } => {
             parameters.get(*index).and_then(|vector| nearest::target(vector, spec))
         }
@@ -142,7 +147,7 @@ pub(crate) fn prepare(
     };
     let offset = fast.offset.as_ref().map(constant).transpose()?.unwrap_or_default();
     let rows = nearest::rows_wanted(&constant(&fast.limit)?, &offset);
-    // What fails here may never be reached where rows are looked at one by one.
+    // An expression that fails here may never be evaluated in a row-by-row scan.
     let own: Result<Arc<[Datum]>, ValueError> = fast.parameters.iter().map(constant).collect();
     let (Some(vector), Some(rows), Ok(own)) = (vector, rows, own) else { return Ok(None) };
     let Ok(distance_max) = nearest::distance_limit(fast.distance_max.as_ref(), &own, eval) else {
@@ -154,14 +159,14 @@ pub(crate) fn prepare(
     Ok(Some(Search { wanted, offset }))
 }
 
-/// A row found, with the keys that order it among others at its distance.
+/// A result row with the sort keys that break ties in distance.
 struct Keyed {
     row: Row,
     keys: Vec<Datum>,
 }
 
-/// The select list over the rows from `from` to `to` in the statement's order. `own` are the search's parameters, `parameters` the
-/// statement's.
+/// Evaluates the select list for the rows from `from` to `to` in the statement's order. `own` are
+/// the search's parameters, and `parameters` the statement's.
 fn output(
     fast: &FastSearch,
     found: Vec<Neighbor>,
@@ -195,7 +200,7 @@ fn output(
         let keys = fast.further_keys.iter().map(|key| evaluate(&key.expr, &row));
         keyed.push(Keyed { keys: keys.collect::<Result<_, _>>()?, row });
     }
-    // The rows are in order but for those at one distance.
+    // The rows are already sorted, except for ties in distance.
     keyed.sort_by(|left, right| {
         let distances = (&left.row[0], &right.row[0]);
         scalar::compare(distances.0, distances.1, SqlType::Float8)

@@ -1,8 +1,8 @@
-//! SELECT ... FOR UPDATE and FOR SHARE: rows found by a query, then locked where they live.
+//! SELECT ... FOR UPDATE and FOR SHARE: finds rows with a query, then locks them on their shards.
 //!
-//! A row that changed between the statement's snapshot and its lock makes the statement run again on a fresh snapshot, with
-//! the locks kept (READ COMMITTED). Rows that SKIP LOCKED leaves out do not count for LIMIT and
-//! OFFSET, so these are applied here then.
+//! If a row changed between the statement's snapshot and its lock, the statement is retried on a
+//! new snapshot and keeps its locks (READ COMMITTED). Rows that SKIP LOCKED skips do not count for
+//! LIMIT and OFFSET, so this module applies both clauses in that case.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -48,10 +48,10 @@ const LOCKED_ROWS_MAX: usize = 1_000_000;
 /// that another worker held a moment ago, and the statement would never end.
 pub(crate) const RECHECKS_MAX: usize = 3;
 
-/// Rows that are read beyond a LIMIT, for those that other workers of a queue have locked.
+/// Extra rows to read beyond a LIMIT, to replace rows that other queue workers have locked.
 const ROWS_AHEAD: usize = 16;
 
-/// How many times more are read when that was not enough.
+/// Factor by which the read grows if it returned too few lockable rows.
 const GROWTH: usize = 8;
 
 /// One execution of a statement.
@@ -67,11 +67,11 @@ struct Counted {
     /// The query without them.
     rows: Arc<LogicalPlan>,
     offset: usize,
-    /// Both together.
+    /// The sum of LIMIT and OFFSET.
     n_wanted: usize,
 }
 
-/// A row's place in the answer and its identity.
+/// A row's position in the result, its key and its version.
 type Target = (usize, Key, LogIndex);
 
 impl Session {
@@ -85,7 +85,7 @@ impl Session {
         Ok(Execution::Rows { columns: query.columns.clone(), rows, tag: RowsTag::Select })
     }
 
-    /// The rows of a query, once all is locked that it or its subqueries lock.
+    /// Takes all row locks of a query and its subqueries, and returns the query's rows.
     pub(crate) async fn locked_rows(
         &mut self,
         query: &QueryPlan,
@@ -104,7 +104,7 @@ impl Session {
         Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))))
     }
 
-    /// The query with rows in the place of each subquery that locks; `None` if it has none.
+    /// Returns the query with each locking subquery replaced by its rows, or `None` if it has none.
     fn answer_subqueries<'a>(
         &'a mut self,
         query: &'a QueryPlan,
@@ -131,7 +131,7 @@ impl Session {
         })
     }
 
-    /// On a fresh snapshot.
+    /// Runs the query on a new snapshot.
     async fn read_rows(
         &mut self,
         query: &QueryPlan,
@@ -142,7 +142,7 @@ impl Session {
         run.first_answers(physical).await
     }
 
-    /// The rows that a query has locked, without their identities.
+    /// Returns the rows that a query has locked, without their identity columns.
     async fn read_and_lock(
         &mut self,
         query: &QueryPlan,
@@ -151,7 +151,7 @@ impl Session {
         let counted = self.counted(query, statement)?;
         let (offset, n_wanted) =
             counted.as_ref().map_or((0, usize::MAX), |it| (it.offset, it.n_wanted));
-        // `nextval` and its like are called for each row that is read.
+        // Volatile functions such as `nextval` are called for each row that is read.
         let ahead = if is_volatile_plan(&query.bound.plan)? { 0 } else { ROWS_AHEAD };
         let mut n_asked = n_wanted.saturating_add(ahead);
         for attempt in 0..RETRIES_MAX {
@@ -172,7 +172,7 @@ impl Session {
         ))
     }
 
-    /// `None` if the query's plan can count by itself.
+    /// Returns `None` if the query's plan can apply LIMIT and OFFSET itself.
     fn counted(
         &self,
         query: &QueryPlan,
@@ -194,7 +194,7 @@ impl Session {
         Err(PgError::internal("LIMIT of a locking query has no value"))
     }
 
-    /// Locks rows in their order until it has `n_wanted`; `None` if one has changed.
+    /// Locks rows in order until `n_wanted` are locked. Returns `None` if a row has changed.
     async fn lock_first(
         &mut self,
         query: &QueryPlan,
@@ -222,7 +222,7 @@ impl Session {
         Ok(Some(locked))
     }
 
-    /// Which rows of the batch are locked now; `None` if one has changed.
+    /// Returns which rows of the batch are now locked, or `None` if a row has changed.
     async fn lock_batch(
         &mut self,
         locking: &Locking,
@@ -283,7 +283,7 @@ impl Session {
 
 impl Counted {
     fn first(&self, n_rows: usize) -> Result<LogicalPlan, PgError> {
-        // One more than can be locked is enough to be refused.
+        // One row above the limit is enough to raise the error.
         let fetch = Some(n_rows.min(LOCKED_ROWS_MAX + 1));
         let limited = LogicalPlanBuilder::from(self.rows.clone()).limit(0, fetch);
         limited.and_then(LogicalPlanBuilder::build).map_err(query_error)
@@ -312,7 +312,7 @@ fn shown(
     Ok(shown)
 }
 
-/// The rows to lock: outer joins leave some without identity.
+/// Returns the rows to lock. Outer joins produce rows without an identity.
 fn targets(locking: &Locking, batch: &RecordBatch) -> Result<Vec<Target>, PgError> {
     let keys = batch.column(locking.key_column).as_any().downcast_ref::<BinaryArray>();
     let versions = batch.column(locking.version_column).as_any().downcast_ref::<UInt64Array>();

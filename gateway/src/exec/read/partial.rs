@@ -1,10 +1,13 @@
-//! SELECT under `cortex.partial_reads = 'allow'`: without the shards that are down, and with a NOTICE that names them.
+//! Runs SELECT under `cortex.partial_reads = 'allow'`: skips the shards that are down and names
+//! them in a NOTICE.
 //!
-//! A shard that cannot be reached before the first row has come is left out of the whole statement, which is planned and run anew:
-//! no part of an answer knows rows of a shard that another part does without. One that is lost later is an error, for rows have
-//! been sent. Without the shard of a reference table's primary copy another copy is read, and if nobody can tell whether it is up
-//! to date, a NOTICE says that. Only plain SELECT and COPY TO come here: what a write reads is always whole. Not here: which plans may do
-//! without shards (`planner::operators::partial`).
+//! A shard that is unreachable before the first row is excluded from the whole statement, which is
+//! planned and run again. All parts of the result therefore use the same shards. Losing a shard
+//! later is an error, because rows have been sent.
+//!
+//! If the primary copy of a reference table is unreachable, another copy is read. A NOTICE warns if
+//! that copy may be stale. Only plain SELECT and COPY TO use this module: a write always reads all
+//! its shards. `planner::operators::partial` decides which plans can skip shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +25,13 @@ use crate::{
     statement::Notice,
 };
 
-/// The SQLSTATE of the NOTICE: a program can tell it from others.
+/// SQLSTATE of the NOTICE for a partial result, so that programs can recognize it.
 const PARTIAL_ANSWER: &str = "CX002";
 
-/// The SQLSTATE of the NOTICE for copies of reference tables that may be behind.
+/// SQLSTATE of the NOTICE for copies of reference tables that may be stale.
 const PERHAPS_BEHIND: &str = "CX003";
 
-/// Shards that a statement found down, with what each said.
+/// The shards that a statement found down, each with its error.
 type Missing = BTreeMap<ShardId, PgError>;
 
 impl Session {
@@ -66,7 +69,8 @@ impl Session {
             };
             for error in found {
                 match error.down {
-                    // Each round leaves out one more, so this ends. Copies on others may say it, too.
+                    // Each round excludes another shard, so the loop ends. A copy on another shard
+                    // may report the same shard.
                     Some(shard) if !left_out.contains(&shard) && !self.wrote_on(shard) => {
                         missing.entry(shard).or_insert(error);
                     }
@@ -76,8 +80,8 @@ impl Session {
         }
     }
 
-    /// A row of a reference table by its key, while the shard of the primary copy is down: from the first other copy that is there.
-    /// `None` if that is not what was asked for.
+    /// Reads a row of a reference table by key from the first reachable copy, while the primary
+    /// copy's shard is down. Returns `None` if this fallback does not apply.
     pub(crate) async fn get_from_copies(
         &mut self,
         request: GetRequest,
@@ -125,16 +129,17 @@ impl Session {
 fn not_without(error: PgError, needed: Needed) -> PgError {
     match needed {
         Needed::Alone => error.with_hint(
-            "cortex.partial_reads does not help here: a part of the statement reads no other shard. Bring it back and repeat.",
+            "cortex.partial_reads does not help here: a part of the statement reads no other shard. Restore the shard and retry.",
         ),
         Needed::Absence => error.with_hint(
-            "cortex.partial_reads does not help here: NOT EXISTS, EXCEPT or an outer join would give rows that the whole \
-             answer does not have. Bring the shard back and repeat.",
+            "cortex.partial_reads does not help here: NOT EXISTS, EXCEPT or an outer join would return rows that the full \
+             result does not have. Restore the shard and retry.",
         ),
     }
 }
 
-/// Of the missing shards those that the plan reads: instead of others, copies elsewhere were read.
+/// Returns the NOTICE for the missing shards that the plan reads. For the other missing shards,
+/// copies were read instead.
 fn notice(missing: &Missing, read: &BTreeSet<ShardId>) -> Option<Notice> {
     let missing = || missing.iter().filter(|(shard, _)| read.contains(shard));
     let names: Vec<String> = missing().map(|(shard, _)| format!("shard {shard}")).collect();
@@ -164,8 +169,8 @@ fn behind_notice(sources: &BTreeSet<ShardId>) -> Option<Notice> {
             "copies of reference tables were read that may lack the latest changes of {names}"
         ),
         detail: Some(format!(
-            "The primary copies are on {names}, which cannot be asked. What was committed there before it was lost, and had not \
-             reached the copies, is missing."
+            "The primary copies are on {names}, which cannot be reached. Commits there that had not \
+             reached the copies are missing."
         )),
         hint: Some("SET cortex.partial_reads = 'refuse' makes this an error.".to_owned()),
     })

@@ -1,7 +1,8 @@
-//! Queries on the analytic path: a bound plan through DataFusion to a stream of batches.
+//! Runs queries on the analytic path: DataFusion turns a bound plan into a stream of batches.
 //!
-//! Planning happens on the connection's thread; execution on the query runtime, with a channel of `BATCHES_AHEAD` batches
-//! between, so that a slow client holds back the shards and a dropped stream stops them.
+//! Planning runs on the connection's thread, and execution on the query runtime. A channel of
+//! `BATCHES_AHEAD` batches connects them, so a slow client applies backpressure to the shards and a
+//! dropped stream stops them.
 
 use std::{
     collections::BTreeSet,
@@ -59,7 +60,7 @@ const BATCHES_AHEAD: usize = 2;
 /// A stream of batches that the rest of the gateway can hold.
 pub(crate) type Batches = Pin<Box<dyn Stream<Item = Result<RecordBatch, PgError>> + Send>>;
 
-/// The surroundings of one query: its snapshot context, its functions' context, DataFusion's state.
+/// The execution context of one query: its snapshots, its function context and DataFusion's state.
 pub(crate) struct QueryRun {
     pub context: Arc<StatementContext>,
     pub state: SessionState,
@@ -101,8 +102,9 @@ impl QueryRun {
         Ok(QueryRun { context, state, runtime, queries, counters, stop, monitor })
     }
 
-    /// Runs a physical plan, up to its first rows: a statement that met a schema change, or a shard without a leader, is told so
-    /// before anything is sent, and may run again. Other errors come in their place among the rows.
+    /// Runs a physical plan up to its first rows. A schema change or a shard without a leader is
+    /// reported before anything is sent, so that the statement can be retried. Other errors appear
+    /// in order in the stream.
     pub async fn first_answers(
         &self,
         physical: Arc<dyn ExecutionPlan>,
@@ -118,7 +120,8 @@ impl QueryRun {
         }
     }
 
-    /// Has every shard take its part of a plan, on the query runtime. Errors: one for each shard that does not.
+    /// Opens the plan's fragments on all shards, on the query runtime. Returns one error for each
+    /// shard that fails.
     pub async fn open(&self, physical: &Arc<dyn ExecutionPlan>) -> Result<(), Vec<PgError>> {
         let (physical, task) = (physical.clone(), self.task());
         let opening = self
@@ -130,7 +133,8 @@ impl QueryRun {
         }
     }
 
-    /// What is to be said of searches that ended early. Behind a sort they have all ended when the first rows are there.
+    /// Returns notices for searches that ended early. Below a sort, all searches have ended when
+    /// the first rows arrive.
     pub fn cut_short(&self) -> impl Iterator<Item = Notice> {
         self.context.cut_short().into_iter().map(|(found, wanted)| cut_short(found, wanted))
     }
@@ -139,7 +143,8 @@ impl QueryRun {
         operators::task_context(&self.state, self.runtime.clone())
     }
 
-    /// Runs a physical plan on the query runtime. The first batch, or error, comes when every shard has taken its part.
+    /// Runs a physical plan on the query runtime. The first batch or error arrives after every
+    /// shard has opened its fragment.
     pub fn stream(&self, physical: Arc<dyn ExecutionPlan>) -> Batches {
         let task = self.task();
         let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
@@ -184,7 +189,7 @@ impl Session {
         self.query_run_without(base, BTreeSet::new())
     }
 
-    /// A query that does without some shards.
+    /// Creates the context of a query that skips some shards.
     pub(crate) fn query_run_without(
         &self,
         base: RequestContext,
@@ -197,11 +202,12 @@ impl Session {
 
     pub(crate) fn reads_primary_only(&self) -> bool {
         let wrote = self.transaction.as_ref().is_some_and(|it| !it.references().is_empty());
-        // Copies on other shards may lack in a snapshot what the primary one has.
+        // In a snapshot, copies on other shards may lag the primary copy.
         wrote || self.ddl.is_some() || self.snapshot().is_some()
     }
 
-    /// A transaction sees its own changes of reference tables on their primary copies alone.
+    /// Chooses the copies to read. A transaction sees its own changes of reference tables only on
+    /// the primary copies.
     fn copy_use(&self) -> CopyUse {
         if self.reads_primary_only() {
             return CopyUse::PrimaryOnly;
@@ -230,7 +236,7 @@ impl Session {
         }
     }
 
-    /// SELECT without row locks.
+    /// Runs a SELECT without row locks.
     pub async fn run_query(
         &mut self,
         query: &QueryPlan,
@@ -285,7 +291,7 @@ impl Received {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<RecordBatch, PgError>>> {
         match self.receiver.poll_recv(cx) {
-            // The sender is gone: finished, or panicked, which must not look like the end of the rows.
+            // The worker has finished or panicked. A panic must not look like the end of the rows.
             Poll::Ready(None) => match Pin::new(&mut self.worker).poll(cx) {
                 Poll::Ready(Err(error)) if error.is_panic() => {
                     Poll::Ready(Some(Err(PgError::internal("the query's worker panicked"))))
@@ -356,8 +362,8 @@ async fn plan_query(
         .map_err(query_error)
 }
 
-/// The physical planner takes no placeholders; what their values make constant is folded again, but in plans over catalogs,
-/// where that costs more than it gives.
+/// Substitutes the parameter values, because the physical planner accepts no placeholders. Folds
+/// constants again, except in plans over system catalogs, where that costs more than it saves.
 fn with_parameters(
     run: &QueryRun,
     plan: LogicalPlan,
@@ -374,7 +380,7 @@ fn with_parameters(
     optimize(plan, &run.state).map_err(query_error)
 }
 
-/// All batches of a stream, for callers that bounded it themselves.
+/// Collects all batches of a stream. Fails if it has more than `rows_max` rows.
 pub(crate) async fn collect(
     mut batches: Batches,
     rows_max: usize,
@@ -386,7 +392,7 @@ pub(crate) async fn collect(
         if rows > rows_max {
             return Err(PgError::new(
                 SqlState::PROGRAM_LIMIT_EXCEEDED,
-                format!("more than {rows_max} rows where a bounded number is needed"),
+                format!("query result exceeds the limit of {rows_max} rows"),
             ));
         }
         collected.push(batch);
@@ -394,7 +400,7 @@ pub(crate) async fn collect(
     Ok(collected)
 }
 
-/// DataFusion's error as ours.
+/// Converts a DataFusion error to a client error.
 pub(crate) fn query_error(error: DataFusionError) -> PgError {
     match find_error(&error) {
         Failure::Plan(error) => error.into(),
@@ -410,15 +416,15 @@ pub(crate) fn query_error(error: DataFusionError) -> PgError {
     }
 }
 
-/// Says that a search ended before it had what was asked for.
+/// Returns the notice for a search that ended with fewer rows than requested.
 pub(crate) fn cut_short(found: usize, wanted: usize) -> Notice {
     Notice {
         severity: "NOTICE",
         code: "00000",
         message: format!("the search ended with {found} of {wanted} rows"),
-        detail: Some("It has looked at hnsw.max_scan_tuples rows.".to_owned()),
+        detail: Some("The search reached hnsw.max_scan_tuples.".to_owned()),
         hint: Some(
-            "RESET hnsw.max_scan_tuples lets searches go on until they have all.".to_owned(),
+            "Run RESET hnsw.max_scan_tuples to remove the limit.".to_owned(),
         ),
     }
 }

@@ -1,9 +1,11 @@
-//! Whom a session reads from: the shards' leaders, or replicas that follow them.
+//! Chooses whether a statement reads from the shards' leaders or from followers.
 //!
-//! `cortex.read_from = 'replica'` is for statements that only read, outside of transactions that
-//! have written. `cortex.read_consistency = 'quorum'` has the leaders ask their replicas, and goes
-//! before it. A transaction with snapshots of its own reads these, whatever both say. What a
-//! session has written elsewhere it finds again by a position: `cortex.position()` where it wrote,
+//! `cortex.read_from = 'replica'` applies to read-only statements outside transactions that have
+//! written. `cortex.read_consistency = 'quorum'` takes precedence, and makes leaders confirm reads
+//! with their replicas. A transaction that has its own snapshots reads them regardless of both
+//! settings.
+//!
+//! To read its own writes elsewhere, a client calls `cortex.position()` where it wrote and
 //! `cortex.wait_for_position()` where it reads.
 
 use std::{
@@ -25,7 +27,7 @@ use crate::{
     parse::{Ast, CopyDirection},
 };
 
-/// Shards named in one position: more than a cluster has.
+/// Maximum number of shards in one position, which exceeds any cluster's size.
 const POSITION_SHARDS_MAX: usize = 10_000;
 
 const POLL: Duration = Duration::from_millis(5);
@@ -36,7 +38,7 @@ impl Session {
         self.readers.as_ref().unwrap_or(&self.gateway.shards)
     }
 
-    /// Chooses them, before it runs.
+    /// Chooses the replicas to read from, before the statement runs.
     pub(crate) async fn choose_readers(&mut self, plan: &Plan, ast: &Ast) {
         self.readers = self.snapshot().map(|snapshot| snapshot.shards.clone());
         if self.readers.is_some() {
@@ -56,7 +58,8 @@ impl Session {
         };
     }
 
-    /// Replicas that may be read now; `None` where that is decided already, or not to be had.
+    /// Returns the replicas that may be read now, or `None` if the choice is already fixed or no
+    /// replicas are available.
     async fn replicas(&self) -> Option<Shards> {
         let has_written = self.transaction.as_ref().is_some_and(|it| !it.touched().is_empty());
         let cluster = self.gateway.store.cluster();
@@ -71,7 +74,7 @@ impl Session {
         Some(self.gateway.followers.readable(cluster, &wanted).await)
     }
 
-    /// `cortex.position()`
+    /// Runs `cortex.position()`.
     pub(crate) async fn position(&self) -> Result<Vec<Row>, PgError> {
         let shards = &self.gateway.shards;
         let asked = shards.data().into_iter().map(async |shard| {
@@ -86,7 +89,7 @@ impl Session {
         Ok(vec![vec![Datum::Text(text.into())]])
     }
 
-    /// `cortex.wait_for_position()`
+    /// Runs `cortex.wait_for_position()`.
     pub(crate) async fn wait_for_position(
         &mut self,
         arguments: &Arguments,
@@ -106,12 +109,12 @@ impl Session {
         Ok(vec![vec![Datum::Bool(is_there)]])
     }
 
-    /// Whether this session's next read sees all of a position.
+    /// Whether this session's next read sees all commits up to the position.
     async fn shows(&self, position: &Position) -> bool {
         let replicas = if self.settings.reads_replicas() { self.replicas().await } else { None };
         let shards = replicas.as_ref().unwrap_or(&self.gateway.shards);
         let asked = position.iter().map(async |(shard, index)| {
-            // A shard that is gone has given its rows to others.
+            // A removed shard has moved its rows to other shards.
             let Ok(client) = shards.get(*shard) else { return true };
             client.status().await.is_ok_and(|status| status.applied >= *index)
         });
@@ -131,7 +134,7 @@ fn only_reads(plan: &Plan, ast: &Ast) -> bool {
     }
 }
 
-/// `1:5023,2:77`, as `cortex.position()` writes it.
+/// Parses a position in the format of `cortex.position()`, such as `1:5023,2:77`.
 fn parse_position(text: &str) -> Result<Position, PgError> {
     let wrong = || {
         PgError::new(

@@ -1,4 +1,4 @@
-//! Rows of a batch as values, for writes that read their rows through a query.
+//! Converts the rows of a batch to values, for writes that read their rows through a query.
 
 use arrow::{
     array::{Array, BinaryArray, UInt64Array},
@@ -23,19 +23,19 @@ impl<'a> BatchRows<'a> {
         BatchRows { batch, types }
     }
 
-    /// All columns of a row.
+    /// Returns all columns of a row.
     pub fn row(&self, index: usize) -> Result<Row, PgError> {
         self.values_after(index, 0)
     }
 
-    /// The columns of a row from `first` on.
+    /// Returns the columns of a row from `first` on.
     pub fn values_after(&self, index: usize, first: usize) -> Result<Row, PgError> {
         let columns = self.batch.columns().iter().zip(self.types).skip(first);
         let values = columns.map(|(array, ty)| datum_at(array, index, *ty));
         Ok(values.collect::<Result<Row, _>>()?)
     }
 
-    /// Row key and version: the first two columns of a write's query.
+    /// Returns the row key and version, which are the first two columns of a write's query.
     pub fn identity(&self, index: usize) -> Result<(Key, LogIndex), PgError> {
         let key = self.batch.column(0).as_any().downcast_ref::<BinaryArray>();
         let version = self.batch.column(1).as_any().downcast_ref::<UInt64Array>();

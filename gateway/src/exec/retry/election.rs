@@ -1,8 +1,9 @@
-//! Statements that met a shard between two leaders.
+//! Retries statements that failed during a leader change.
 //!
-//! A shard that hands over refuses writes for some milliseconds, and the process that ends behind it cuts what it still
-//! answers. A statement that was the first of its transaction to write, and whose rows nobody has seen, has lost nothing then:
-//! it waits for the new leader and runs again. Later ones get 40001, and their client runs the transaction again.
+//! During a switchover a shard rejects writes for a few milliseconds, and the exiting process drops
+//! its open requests. Nothing is lost if the statement was the first write of its transaction and
+//! has sent no rows. Such a statement waits for the new leader and is retried. Later statements
+//! fail with 40001, and the client retries the transaction.
 
 use std::{
     sync::Arc,
@@ -18,26 +19,26 @@ use crate::{
     statement::{Execution, Prepared},
 };
 
-/// A leader that hands over has a successor by then, or goes on itself.
+/// Within this time a switchover has completed, or the old leader has resumed.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 
-/// A leader that is not elected has handed over before its process ended. If none is there after this, it is dead, and who
-/// takes over is for the operator to say.
+/// Without elections, a leader switches over before its process exits. If there is no leader after
+/// this time, it has crashed, and the operator must choose the new leader.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(1);
 
 const POLL: Duration = Duration::from_millis(5);
 
-/// A statement that may run again.
+/// A statement that may be retried.
 pub(crate) struct Rerun<'a> {
     pub prepared: &'a Arc<Prepared>,
     pub parameters: Arc<[Datum]>,
     pub autocommit: bool,
-    /// It has begun the transaction that it ran in.
+    /// True if the statement began the transaction in which it ran.
     pub is_alone: bool,
 }
 
 impl Session {
-    /// Runs a statement again, as often as a shard that it needs is between two leaders.
+    /// Retries a statement for as long as a shard that it needs is changing its leader.
     pub(crate) async fn run_when_led(
         &mut self,
         run: Rerun<'_>,
@@ -60,10 +61,11 @@ impl Session {
                     break;
                 }
                 error.code = SqlState::SYSTEM_ERROR;
-                error.hint = Some("SELECT cortex.promote(shard) makes a replica lead.".to_owned());
+                error.hint = Some("Promote a replica with SELECT cortex.promote(shard).".to_owned());
                 break;
             }
-            // A leader that is gone has nothing of it; the one that is there says so.
+            // A lost leader retains none of the statement's writes. A live leader confirms the
+            // rollback.
             if !self.take_back(run.is_alone).await {
                 break;
             }
@@ -75,20 +77,20 @@ impl Session {
         Err(error)
     }
 
-    /// The shard that will have another leader, if that is all that was wrong.
+    /// Returns the shard whose leader is changing, if that is the only cause of the error.
     pub(crate) fn awaited_leader(&self, error: &PgError) -> Option<ShardId> {
         let has_others = |shard: &ShardId| self.gateway.store.cluster().is_replicated(*shard);
         error.leaderless.or_else(|| error.down.filter(has_others))
     }
 
-    /// 58000 for a shard that cannot elect a leader.
+    /// Returns the 58000 error if the shard cannot elect a leader.
     fn lost_quorum(&self, shard: ShardId) -> Option<PgError> {
         let message = self.gateway.store.cluster().lost_quorum(shard)?;
         Some(PgError::new(SqlState::SYSTEM_ERROR, message).with_hint(LOST_QUORUM_HINT))
     }
 
-    /// Undoes what a statement did, which was the first to write. Nothing of what came before it in
-    /// the transaction is lost: tables that it has made, settings, advisory locks.
+    /// Rolls back a statement that was the first write of its transaction. The transaction keeps
+    /// its earlier state: created tables, settings and advisory locks.
     pub(crate) async fn take_back(&mut self, is_alone: bool) -> bool {
         match &mut self.transaction {
             Some(transaction) if !is_alone => transaction.begin_anew(&self.gateway.shards).await,
@@ -100,10 +102,11 @@ impl Session {
         }
     }
 
-    /// Waits until a shard has a leader; false if there can be none.
+    /// Waits until a shard has a leader. Returns false if it cannot get one.
     async fn await_leader(&self, shard: ShardId) -> bool {
         loop {
-            // One that says it leads may still refuse: it is not asked without a pause.
+            // A replica that reports itself as leader may still reject writes, so always pause
+            // first.
             tokio::time::sleep(POLL).await;
             if let Ok(client) = self.gateway.shards.get(shard)
                 && let Ok(status) = client.replica_status().await

@@ -1,10 +1,12 @@
-//! Statements that met a schema change: how long they wait before they are bound again.
+//! Decides how long a statement waits after a concurrent schema change before it is rebound.
 //!
-//! As in Postgres, which waits for the table's lock and then plans. A stale statement has done nothing: what it had
-//! written before it met the change is undone by then (`write`), and its rows go to the client only after its end. The change
-//! may be another gateway's: then this one's catalog is old, or that gateway is between its shards' commit and the catalog's,
-//! or it died there. Not here: who finds out (the table lock of the gateway, the table versions of
-//! the shards), who runs again (`run`, `constraints`, `copy`).
+//! Postgres also waits for the table lock and then plans. A stale statement has no effects: `write`
+//! has rolled back its writes, and its rows reach the client only after it ends. If another gateway
+//! made the change, this gateway's catalog may be old. That gateway may also be between the shard
+//! commit and the catalog commit, or may have crashed there.
+//!
+//! The gateway's table locks and the shards' table versions detect the change. `exec::run`,
+//! `transaction::constraints` and `exec::copy` perform the retry.
 
 use std::{
     collections::BTreeSet,
@@ -19,43 +21,47 @@ use crate::{
     exec::{plans::plan::Plan, session::Session, write::related},
 };
 
-/// How often a statement is bound again. Having lost to `LOST_MAX` schema changes it holds others off, so only one that needs
-/// longer than `HOLD_MAX` to get to its tables comes here, while they are changed without end; then 40001 tells the client.
+/// Maximum number of rebinds before the statement fails with 40001. After `LOST_MAX` schema changes
+/// a statement blocks further ones. It therefore reaches this limit only if it needs longer than
+/// `HOLD_MAX` to reach tables that keep changing.
 pub(crate) const RERUNS_MAX: usize = 100;
 
-/// So many schema changes in a row may pass a statement: those of a migration do. Then it holds the next ones off.
+/// Number of consecutive schema changes, as in a migration, that may overtake a statement. The
+/// statement then blocks further changes.
 const LOST_MAX: u32 = 3;
 
-/// How long the first hold may last: most statements have got to their tables by then. Each one that was too short doubles
-/// the next.
+/// Time limit of the first hold, in which most statements reach their tables. The limit doubles
+/// after each hold that was too short.
 const HOLD_MIN: Duration = Duration::from_secs(1);
 
-/// Schema changes that stand in line behind it wait for a minute.
+/// Maximum time limit of a hold. Schema changes queued after it wait up to a minute.
 const HOLD_MAX: Duration = Duration::from_secs(30);
 
-/// Between the commit of a schema change in the shards and the catalog that everybody sees there are a few milliseconds. Where
-/// disks are slow there are more, so each pause is as long as the waiting before it: reruns count changes, not time.
+/// Minimum pause. A schema change is normally published a few milliseconds after the shards commit,
+/// but later with slow disks. Each pause equals the time already waited, so that retries count
+/// changes and not time.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 
-/// When it takes longer than this, whoever made the change may be gone.
+/// After this time, the gateway that made the change may have crashed.
 const RECOVER_AFTER: Duration = Duration::from_millis(300);
 
-/// How long a schema change under way is waited for, when something may have to be undone behind it.
+/// Time to wait for a schema change in progress, after which recovery may be needed.
 const RECOVER_WAIT: Duration = Duration::from_secs(10);
 
-/// The same for a transaction that is open: the schema change may be waiting for what it holds, a circle that no table of
-/// locks shows. As long as `cortex.cross_shard_lock_timeout` is by default.
+/// The wait inside an open transaction. The schema change may be waiting for that transaction's
+/// locks, a deadlock that no lock table shows. Equals the default of
+/// `cortex.cross_shard_lock_timeout`.
 const RECOVER_WAIT_HOLDING: Duration = Duration::from_secs(1);
 
-/// What came of a statement's attempts so far.
+/// The retry state of a statement.
 pub(crate) struct Attempts {
-    /// What it reads and writes.
+    /// The tables that the statement reads or writes.
     pub tables: BTreeSet<Oid>,
-    /// The version of the catalog that the last one was bound to.
+    /// The catalog version of the last attempt.
     version: u64,
-    /// Since when a newer one is waited for.
+    /// When the wait for a newer version began.
     waiting_since: Option<Instant>,
-    /// How many were passed by a schema change that is published.
+    /// The number of attempts that a published schema change invalidated.
     lost: u32,
 }
 
@@ -64,7 +70,7 @@ impl Attempts {
         Attempts { tables, version, waiting_since: None, lost: 0 }
     }
 
-    /// How long other schema changes are held off for the next attempt.
+    /// Returns how long schema changes are blocked for the next attempt.
     pub fn hold_limit(&self) -> Duration {
         let doubled = self.lost.saturating_sub(LOST_MAX);
         HOLD_MIN.saturating_mul(2u32.saturating_pow(doubled)).min(HOLD_MAX)
@@ -72,8 +78,8 @@ impl Attempts {
 }
 
 impl Session {
-    /// Waits until the statement may be bound again. Too many changes have passed it: then no other one does as long as the
-    /// answer is held.
+    /// Waits until the statement may be rebound. After too many schema changes, returns a guard
+    /// that blocks further changes while it is held.
     pub(crate) async fn next_attempt(
         &mut self,
         attempts: &mut Attempts,
@@ -85,8 +91,8 @@ impl Session {
             true => self.gateway.store.hold_tables(&attempts.tables).await?,
             false => None,
         };
-        // Before the names are looked up again: a version that comes meanwhile is a change to this
-        // attempt.
+        // Read the version before rebinding, so that a version published meanwhile counts as a
+        // change to this attempt.
         let version = self.catalog().version;
         if version != attempts.version {
             (attempts.version, attempts.waiting_since) = (version, None);
@@ -94,7 +100,8 @@ impl Session {
         Ok(held)
     }
 
-    /// Waits for a newer version than the last attempt's; not for ever, for there may be none.
+    /// Waits for a version newer than the last attempt's. The wait is limited, because there may be
+    /// none.
     async fn next_version(&mut self, attempts: &mut Attempts) -> Result<(), PgError> {
         if let Some(ddl) = &mut self.ddl {
             ddl.catch_up().await?;
@@ -112,13 +119,14 @@ impl Session {
             store.changed(before, waited.max(PAUSE_MIN)).await;
             return Ok(());
         }
-        // Behind whoever changes the schema now. After it there is a newer version, or nothing to undo.
+        // Queue after the schema change in progress. Afterwards there is a newer version, or
+        // nothing to undo.
         let is_open = self.transaction.is_some();
         let wait = if is_open { RECOVER_WAIT_HOLDING } else { RECOVER_WAIT };
         match store.recover(wait).await {
             Err(error) if is_open && error.code == SqlState::LOCK_NOT_AVAILABLE => {
                 return Err(PgError::schema_changed(
-                    "The change waits, and may wait for what this transaction holds.",
+                    "The schema change may be waiting for a lock of this transaction.",
                 ));
             }
             done => done?,
@@ -133,8 +141,8 @@ impl Session {
         tables
     }
 
-    /// The tables whose schema changes a statement waits for: those that it writes or locks, and those that foreign
-    /// keys make it look at.
+    /// Returns the tables whose schema changes a statement waits for: the tables that it writes or
+    /// locks, and those that it reads for foreign keys.
     pub(crate) fn tables_to_await(&self, plan: &Plan) -> Vec<Oid> {
         match plan {
             Plan::Write(write) => {

@@ -56,7 +56,7 @@ impl CostedPlans {
 }
 
 impl Session {
-    /// Returns the plan for these parameter values, or `None` if the fixed plan has to do.
+    /// Returns the plan for these parameter values, or `None` if the fixed plan must be used.
     pub(super) fn costed_plan(
         &self,
         plans: &CostedPlans,

@@ -27,7 +27,7 @@ const COPY_WAIT: Duration = Duration::from_millis(10);
 /// One variant of a plan as shards receive it.
 #[derive(Debug, Default)]
 pub(super) struct Program {
-    /// `None` if it cannot travel.
+    /// `None` if the plan cannot be serialized.
     bytes: OnceLock<Option<Bytes>>,
     /// A plan that shards keep declining is sent less often.
     backoff: Backoff,

@@ -32,8 +32,8 @@ use crate::error::{PgError, SqlState};
 /// A plan that keeps reaching the work limit is tried once in 2 to the power of this executions.
 const FAILURES_MAX: u32 = 6;
 
-/// After so many executions that did not need their snapshots, the next one opens none. A snapshot
-/// in another process costs two more messages.
+/// After this many executions that did not need their snapshots, the next one opens none. A
+/// snapshot in another process costs two more messages.
 const SNAPSHOT_RUNS: u32 = 4;
 
 /// A compiled plan, with the outcome of its recent executions.

@@ -1,4 +1,4 @@
-//! Who is connected and what they do: the source of `pg_stat_activity`.
+//! Tracks the connected sessions and their statements for `pg_stat_activity`.
 
 use std::{
     collections::BTreeMap,
@@ -7,32 +7,32 @@ use std::{
 
 use cortex_shard_api::{Oid, TxnId};
 
-/// What one session shows of itself.
+/// The reported state of one session.
 #[derive(Clone, Debug, Default)]
 pub struct Activity {
     pub process_id: i32,
     pub user: String,
     pub database: Oid,
     pub application_name: String,
-    /// Microseconds since 1970-01-01 UTC.
+    /// Session start, in microseconds since 1970-01-01 UTC.
     pub started_micros: i64,
     pub query_started_micros: i64,
-    /// Of its transaction, or the last one.
+    /// Start of the current or last transaction.
     pub txn_started_micros: i64,
     pub state_changed_micros: i64,
     /// `active`, `idle`, `idle in transaction`, `idle in transaction (aborted)`
     pub state: &'static str,
-    /// The statement that runs, or the last one; shortened to `QUERY_BYTES_MAX`.
+    /// The current or last statement, truncated to `QUERY_BYTES_MAX`.
     pub query: String,
-    /// The vector index that it waits for.
+    /// The vector index whose build the session waits for.
     pub index: Option<Oid>,
-    /// Its transaction, or the last one.
+    /// The current or last transaction.
     pub txn: Option<TxnId>,
-    /// What it has committed is not where it must be.
+    /// True while a commit waits for synchronous replication.
     pub awaits_followers: bool,
 }
 
-/// Bytes of a statement that are kept, as Postgres's `track_activity_query_size`.
+/// Maximum stored length of a statement, like Postgres's `track_activity_query_size`.
 const QUERY_BYTES_MAX: usize = 1024;
 
 /// All sessions of this gateway, by process id.
@@ -41,7 +41,7 @@ pub struct Activities(Mutex<BTreeMap<i32, Activity>>);
 
 impl Activities {
     fn with<T>(&self, work: impl FnOnce(&mut BTreeMap<i32, Activity>) -> T) -> T {
-        // A panic while the map was held leaves it whole: every change is one insert or remove.
+        // A panic cannot leave the map inconsistent: every change is one insert or remove.
         work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -69,7 +69,7 @@ impl ActivityHandle {
         self.activities.with(|sessions| sessions.get_mut(&self.process_id).map(change));
     }
 
-    /// A statement begins.
+    /// Records the start of a statement.
     pub fn begin(&self, sql: &str, now_micros: i64) {
         let end = (0..=QUERY_BYTES_MAX.min(sql.len())).rev().find(|it| sql.is_char_boundary(*it));
         let text = sql.get(..end.unwrap_or(0)).unwrap_or_default();
@@ -91,18 +91,18 @@ impl Drop for ActivityHandle {
     }
 }
 
-/// What a session runs, as functions inside of it see it.
+/// The session's current statement and transaction, as SQL functions see them.
 #[derive(Debug, Default)]
 pub(crate) struct Running {
     query: Arc<str>,
     txn: Option<TxnId>,
-    /// The transaction has written, or somebody has asked for its number: before that, Postgres has
-    /// given it none.
+    /// True once the transaction has written or its ID was requested. Postgres assigns no ID before
+    /// that.
     is_assigned: bool,
 }
 
 impl Running {
-    /// A statement begins.
+    /// Records the start of a statement.
     pub fn begin(&mut self, query: &Arc<str>, txn: Option<TxnId>, has_written: bool) {
         let goes_on = txn.is_some() && txn == self.txn;
         self.is_assigned = has_written || goes_on && self.is_assigned;
@@ -110,13 +110,13 @@ impl Running {
         self.query = query.clone();
     }
 
-    /// The transaction's number; a statement by itself gets one when it asks.
+    /// Returns the transaction ID. A statement outside a transaction is assigned one on demand.
     pub fn transaction(&mut self, next: impl FnOnce() -> TxnId) -> TxnId {
         self.is_assigned = true;
         *self.txn.get_or_insert_with(next)
     }
 
-    /// The same, if the transaction has one.
+    /// Returns the transaction ID if one is assigned.
     pub fn assigned(&self) -> Option<TxnId> {
         self.txn.filter(|_| self.is_assigned)
     }

@@ -1,5 +1,5 @@
-//! Functions about sessions: ending what others run, where this one comes from, the running
-//! transaction and statement.
+//! SQL functions about sessions: cancelling and terminating backends, connection details, and the
+//! current transaction and statement.
 
 use std::{
     collections::BTreeSet,
@@ -19,19 +19,19 @@ use crate::{
     statement::Notice, system_catalog::functions::wait_for,
 };
 
-/// How often a session that was told to end is looked for.
+/// Polling interval while waiting for a terminated session to exit.
 const TERMINATE_SLICE: Duration = Duration::from_millis(10);
 
-/// The longest wait for one, in milliseconds: it holds a thread.
+/// Maximum wait for a termination in milliseconds. The wait blocks a thread.
 const TERMINATE_WAIT_MAX: i64 = 600_000;
 
-/// A number of a transaction as SQL shows it.
+/// Converts a transaction ID to its SQL value.
 fn shown(txn: TxnId) -> Datum {
     Datum::Int8(txn.0 as i64)
 }
 
 impl SessionHandle {
-    /// The answer, if the function is one of these.
+    /// Evaluates the function if this module implements it.
     pub(crate) fn about_backends(
         &self,
         name: &str,
@@ -86,7 +86,7 @@ impl SessionHandle {
         })
     }
 
-    /// 55000 where nothing is replayed.
+    /// Fails with 55000 unless this gateway is a standby.
     fn check_standby(&self) -> Result<(), ValueError> {
         match self.gateway.store.cluster().is_standby() {
             true => Ok(()),
@@ -97,7 +97,7 @@ impl SessionHandle {
         }
     }
 
-    /// Where the home shard's log is: one number cannot name a place in several.
+    /// Returns the log position of the home shard. One LSN cannot describe several logs.
     fn place_in_log(&self, name: &str) -> Result<Datum, ValueError> {
         let (store, is_last) = (&self.gateway.store, name.starts_with("pg_last"));
         match (store.cluster().is_standby(), is_last) {
@@ -126,8 +126,8 @@ impl SessionHandle {
         })
     }
 
-    /// Sessions that a session of this gateway waits for: for a table, an object of the catalog or
-    /// an advisory lock.
+    /// Returns the sessions that block a session of this gateway on a table, a catalog object or an
+    /// advisory lock.
     fn blocking(&self, process_id: i32) -> BTreeSet<i32> {
         let sessions = self.gateway.activities.list();
         let of =
@@ -146,7 +146,7 @@ impl SessionHandle {
             {
                 continue;
             }
-            // Holders of a lock come first, then those who wait in front.
+            // Lock holders come first, then earlier waiters.
             found.extend(entries[..position].iter().filter_map(|other| {
                 let (wanted, has) = (waiter.request.lock, other.request.lock);
                 let is_same = (other.gateway, other.request.session)
@@ -178,7 +178,7 @@ impl SessionHandle {
         Datum::Bool(is_found)
     }
 
-    /// Ends a session; with a timeout in milliseconds it waits for the end.
+    /// Terminates a session. With a timeout in milliseconds, waits for it to exit.
     fn terminate(&self, process_id: i32, timeout: Option<&Datum>) -> Result<Datum, ValueError> {
         let timeout = match timeout {
             Some(Datum::Int8(timeout)) => *timeout,

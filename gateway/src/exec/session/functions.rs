@@ -1,7 +1,8 @@
-//! What functions may ask of a session while a plan runs.
+//! The session state that SQL functions can access while a plan runs.
 //!
-//! A plan runs on other threads than its session, so it sees a handle: a copy of the settings, the sequences' last values, and
-//! what never changes. Not here: functions over the catalog alone (`crate::catalog`).
+//! A plan runs on other threads than its session, so it uses a handle. The handle has a copy of the
+//! settings, the last sequence values, and the session's immutable properties.
+//! `crate::system_catalog` has the functions that need only the catalog.
 
 use std::{
     collections::BTreeMap,
@@ -46,16 +47,16 @@ pub(crate) struct SessionHandle {
 #[derive(Debug)]
 struct State {
     settings: Settings,
-    /// The catalog that names in function arguments are looked up in: the running statement's.
+    /// The running statement's catalog, which resolves names in function arguments.
     catalog: Arc<Catalog>,
-    /// What `currval` says.
+    /// The value of `currval` for each sequence.
     current_values: BTreeMap<Oid, i64>,
     last_sequence: Option<Oid>,
     /// Settings that `set_config` changed while a statement ran: (name, value, local).
     changes: Vec<(String, String, bool)>,
-    /// What functions had to say.
+    /// Notices raised by functions.
     notices: Vec<Notice>,
-    /// What its transaction reads, if all of it reads the same.
+    /// The transaction's snapshot, if all its statements share one.
     snapshot: Weak<Snapshot>,
 }
 
@@ -100,12 +101,12 @@ impl SessionHandle {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who has logged in.
+    /// Returns the session user.
     pub fn user(&self) -> &str {
         &self.user
     }
 
-    /// A message of a function to the client.
+    /// Queues a function's notice for the client.
     pub(crate) fn keep_notice(&self, notice: Notice) {
         self.state().notices.push(notice);
     }
@@ -123,12 +124,12 @@ impl SessionHandle {
         self.state().settings = settings;
     }
 
-    /// Settings that functions changed since the last call.
+    /// Returns the settings that functions changed since the last call.
     pub fn take_changes(&self) -> Vec<(String, String, bool)> {
         std::mem::take(&mut self.state().changes)
     }
 
-    /// The transaction keeps a snapshot, which functions may export.
+    /// Sets the transaction's snapshot, which functions may export.
     pub(crate) fn show_snapshot(&self, snapshot: Option<&Arc<Snapshot>>) {
         self.state().snapshot = snapshot.map(Arc::downgrade).unwrap_or_default();
     }
@@ -137,7 +138,7 @@ impl SessionHandle {
         self.state().snapshot.upgrade()
     }
 
-    /// The catalog that functions use from now on.
+    /// Sets the catalog that functions use.
     pub fn set_catalog(&self, catalog: Arc<Catalog>) {
         self.state().catalog = catalog;
     }
@@ -148,7 +149,7 @@ impl SessionHandle {
         Arc::new(SystemCatalog::new(catalog.clone(), self.clone(), made))
     }
 
-    /// How `regclass` and its like print an OID.
+    /// Returns the name that an OID alias type such as `regclass` prints for an OID.
     pub fn object_name(&self, ty: SqlType, oid: u32) -> Option<String> {
         let signature = format!("text({})", ty.catalog_name());
         match functions::call(self, &signature, &[Datum::Oid(oid)]) {
@@ -157,7 +158,7 @@ impl SessionHandle {
         }
     }
 
-    /// How `regclass` and its like read a name.
+    /// Resolves a name as the input of an OID alias type such as `regclass`.
     pub fn object_oid(&self, ty: SqlType, name: &str) -> Result<u32, PgError> {
         let signature = format!("{}(text)", ty.catalog_name());
         match functions::call(self, &signature, &[Datum::Text(name.into())])? {
@@ -173,7 +174,7 @@ impl SessionHandle {
         state.last_sequence = None;
     }
 
-    /// A value that the session got from a sequence.
+    /// Records a value that the session got from a sequence.
     pub fn note_sequence_value(&self, sequence: Oid, value: i64) {
         let mut state = self.state();
         state.current_values.insert(sequence, value);
@@ -197,7 +198,7 @@ impl SessionHandle {
         Ok(())
     }
 
-    /// The shard that counts a sequence: its schema's home.
+    /// Returns the shard that stores a sequence, which is its schema's home shard.
     pub fn sequence_shard(&self, sequence: &Sequence) -> ShardId {
         let catalog = self.state().catalog.clone();
         catalog.schemas.get(&sequence.schema).map_or(ShardId::HOME, |schema| schema.home)

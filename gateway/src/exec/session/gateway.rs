@@ -1,4 +1,4 @@
-//! The service that the wire talks to: who may log in, and a session for each connection.
+//! The service that the wire layer calls: checks logins and opens a session for each connection.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::{
     statement::{Connections, LoginRole, SqlService, SqlSession},
 };
 
-/// The first database, which is always there.
+/// The default database, which always exists.
 pub const DATABASE: &str = "postgres";
 
-/// The service that the wire talks to.
+/// The gateway's service for the wire layer.
 #[derive(Clone, Debug)]
 pub struct Service(pub Arc<Gateway>);
 
@@ -40,7 +40,8 @@ impl SqlService for Service {
         }
     }
 
-    /// Every role is a superuser so far, so the reserve is for the role that the cluster began with.
+    /// Every role is a superuser so far, so only the bootstrap role may use the reserved
+    /// connections.
     fn may_use_reserve(&self, user: &str) -> bool {
         user == "postgres"
     }
@@ -64,7 +65,7 @@ impl SqlService for Service {
                 SqlState::INVALID_CATALOG_NAME,
                 format!("database \"{database}\" does not exist"),
             )
-            .with_hint(format!("\"{DATABASE}\" is always there; CREATE DATABASE makes others.")));
+            .with_hint(format!("Connect to \"{DATABASE}\" and run CREATE DATABASE.")));
         };
         let catalog = self.0.catalog_of(database);
         let role = catalog.role_by_name(user).map_or(Oid::INVALID, |role| role.oid);

@@ -1,27 +1,20 @@
-//! What a session remembers from one statement to the next, and what everybody reads of it.
+//! The state of a session between statements, and its accessors.
 //!
-//! Not here: what happens to a statement (`run`), how a transaction begins and ends (`commit`),
-//! bytes (`crate::wire`).
+//! `exec::run` runs statements, `transaction::commit` begins and ends transactions, and
+//! `crate::wire` implements the protocol.
 
-/// What functions may ask of a session.
 pub(crate) mod functions;
 
-/// What all sessions share.
 pub(crate) mod shared;
 
-/// The service that opens sessions.
 pub mod gateway;
 
-/// Who is connected.
 pub mod activity;
 
-/// Functions about sessions, this one and others.
 pub(crate) mod backends;
 
-/// Cancel and terminate across gateways.
 pub(crate) mod signals;
 
-/// What requests to shards are made of.
 pub(crate) mod scope;
 
 use std::sync::{Arc, PoisonError};
@@ -63,26 +56,26 @@ pub(crate) struct Session {
     pub(super) is_implicit_block: bool,
     /// The transaction's own version of the catalog, from its first schema change.
     pub(super) ddl: Option<CatalogTransaction>,
-    /// Tables, views and sequences that nobody else sees.
+    /// The session's temporary tables, views and sequences.
     pub(super) temporary: TemporaryObjects,
     /// What functions see of this session while a plan runs.
     pub(super) functions: Arc<SessionHandle>,
-    /// Tells the wire when a statement must not be dropped.
+    /// Signals to the wire layer that the statement must not be dropped.
     pub(super) shield: Arc<CommitShield>,
     pub(super) recent: RecentStatements,
     pub(super) repeated: RepeatedQueries,
     notices: Vec<Notice>,
     activity: Arc<ActivityHandle>,
-    /// When the running statement began, or the last one: rows that had expired by then are not
-    /// there for it.
+    /// Start time of the current or last statement. Rows that had expired by then are invisible to
+    /// it.
     pub(super) statement_micros: i64,
-    /// Commits whose followers the next answer waits for.
+    /// Commits that followers must confirm before the next response.
     pub(super) unconfirmed: Vec<Unconfirmed>,
-    /// Whom the running statement reads from, if not from the shards' leaders.
+    /// The replicas that the running statement reads from, if not the shards' leaders.
     pub(super) readers: Option<Shards>,
-    /// What it wants to see of each shard, whoever is read.
+    /// The minimum log position that reads must see on each shard, from any replica.
     pub(super) at_least: Position,
-    /// Where a running COPY FROM gives the transaction back.
+    /// The slot in which a running COPY FROM returns the transaction.
     lent: Option<Returned>,
 }
 
@@ -135,7 +128,7 @@ impl Session {
         }
     }
 
-    /// A statement begins: its time counts from now, and others see its text.
+    /// Records the start time of a statement, and shows its text to other sessions.
     pub fn begin_statement(&mut self, sql: &Arc<str>) {
         self.statement_micros = now_micros();
         self.activity.begin(sql, self.statement_micros);
@@ -144,7 +137,7 @@ impl Session {
         self.functions.running().begin(sql, txn, has_written);
     }
 
-    /// What requests to shards are made of.
+    /// Returns the scope from which shard requests are built.
     pub fn scope(&mut self) -> Scope<'_> {
         Scope {
             gateway: &self.gateway,
@@ -157,8 +150,8 @@ impl Session {
         }
     }
 
-    /// The same for a COPY FROM, which goes on while the wire has the session; with the
-    /// transaction, until `reclaim`.
+    /// Returns an owned scope for COPY FROM, which runs while the wire layer holds the session. The
+    /// scope holds the transaction until `reclaim`.
     pub fn lend(&mut self) -> LentScope {
         let returned = Returned::default();
         self.lent = Some(returned.clone());
@@ -186,7 +179,7 @@ impl Session {
         self.temporary.over(self.shared_catalog())
     }
 
-    /// The same without the session's temporary objects.
+    /// Returns the catalog without the session's temporary objects.
     pub fn shared_catalog(&self) -> Arc<Catalog> {
         match (&self.ddl, self.snapshot()) {
             (Some(ddl), _) => ddl.catalog().clone(),
@@ -199,7 +192,7 @@ impl Session {
         self.namespace_of(&self.catalog())
     }
 
-    /// Names looked up in one version of the catalog.
+    /// Returns a namespace that resolves names in one catalog version.
     pub fn namespace_of(&self, catalog: &Arc<Catalog>) -> Namespace {
         Namespace {
             catalog: catalog.clone(),
@@ -209,8 +202,8 @@ impl Session {
         }
     }
 
-    /// The statement that begins now is bound against the catalog as it is, and its functions look
-    /// names up in the same version. Again after a schema change inside of a statement.
+    /// Pins the current catalog for the statement, so that binding and functions use the same
+    /// version. Called again after a schema change inside a statement.
     pub fn look_at_catalog(&self) {
         self.functions.set_catalog(self.catalog());
     }
@@ -225,7 +218,7 @@ impl Session {
         self.transaction.as_ref().map_or_else(now_micros, |transaction| transaction.started_micros)
     }
 
-    /// What expressions may see.
+    /// Returns the context for evaluating expressions.
     pub fn eval_context(&self) -> EvalContext {
         let now = self.transaction_micros();
         EvalContext {
@@ -241,12 +234,12 @@ impl Session {
         }
     }
 
-    /// What requests to shards have in common.
+    /// Returns the context that all shard requests share.
     pub fn request_base(&self) -> RequestContext {
         request_base(&self.settings, self.transaction.as_ref(), self.statement_micros)
     }
 
-    /// The context of reads: with the transaction, so that they see its own writes.
+    /// Returns the context for reads. It includes the transaction, so that reads see its writes.
     pub fn read_base(&self) -> RequestContext {
         let txn = self.transaction.as_ref().filter(|it| !it.touched().is_empty()).map(|it| it.id);
         let any_replica = self.readers.is_some() || self.settings.is_standby();
@@ -262,12 +255,12 @@ impl Session {
         self.functions.advisory()
     }
 
-    /// Changes what others see of the session.
+    /// Updates the session's entry in `pg_stat_activity`.
     pub fn show(&self, change: impl FnOnce(&mut Activity)) {
         self.activity.update(change);
     }
 
-    /// Changes a setting, and tells the user if that changes nothing else.
+    /// Changes a setting, and sends a notice if the setting has no effect.
     pub fn set(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<(), PgError> {
         if let Some(Definition { kind: Kind::Mode(_), .. }) = Settings::definition(name) {
             let mut changed = self.settings.clone();
@@ -276,7 +269,7 @@ impl Session {
         }
         self.settings.set(name, value, local)?;
         if let (Some(_), Some(why)) = (value, without_effect(name)) {
-            self.notice(format!("parameter \"{name}\" changes nothing here"), why, None);
+            self.notice(format!("parameter \"{name}\" has no effect"), why, None);
         }
         if name.eq_ignore_ascii_case("synchronous_commit")
             && self.settings.get(name).as_deref() == Some("off")
@@ -291,14 +284,14 @@ impl Session {
         Ok(())
     }
 
-    /// Functions read settings while the session is busy with a statement: they have a copy.
+    /// Copies the settings for functions, which read them while the session runs a statement.
     pub fn sync_settings(&self) {
         self.functions.set_settings(self.settings.clone());
         let name = self.settings.get("application_name").unwrap_or_default();
         self.show(|activity| activity.application_name = name);
     }
 
-    /// What `set_config` did while a statement ran.
+    /// Applies the changes that `set_config` made during a statement.
     pub fn take_setting_changes(&mut self) -> Result<(), PgError> {
         let changes = self.functions.take_changes();
         if changes.is_empty() {
@@ -316,7 +309,7 @@ impl Session {
         Ok(())
     }
 
-    /// 25006
+    /// Fails with 25006 in a read-only transaction.
     pub fn refuse_in_read_only(&self, statement: &str) -> Result<(), PgError> {
         if !self.settings.modes().read_only {
             return Ok(());
@@ -328,12 +321,12 @@ impl Session {
         ))
     }
 
-    /// What the client is to be told.
+    /// Queues notices for the client.
     pub fn tell(&mut self, notices: impl IntoIterator<Item = Notice>) {
         self.notices.extend(notices);
     }
 
-    /// A NOTICE that a statement did less than it says, and why.
+    /// Queues a NOTICE that explains why a statement had no effect or only a partial one.
     pub fn notice(&mut self, message: String, detail: &str, hint: Option<&str>) {
         self.notices.push(Notice {
             severity: "NOTICE",
@@ -350,13 +343,13 @@ impl Session {
         self.notices.push(Notice { severity, code, message, detail: None, hint: None });
     }
 
-    /// A WARNING.
+    /// Queues a WARNING.
     pub fn warning(&mut self, code: &'static str, message: impl Into<String>) {
         let (severity, message) = ("WARNING", message.into());
         self.notices.push(Notice { severity, code, message, detail: None, hint: None });
     }
 
-    /// All that was said since the last call and that the client wants to hear.
+    /// Returns the notices queued since the last call, filtered by `client_min_messages`.
     pub fn collect_notices(&mut self) -> Vec<Notice> {
         for message in self.advisory().take_warnings() {
             self.warning(SqlState::WARNING.0, message);

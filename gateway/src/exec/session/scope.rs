@@ -1,7 +1,6 @@
-//! What a session's requests to shards are made of: its settings, its transaction, the time of the
-//! statement.
+//! The session state from which shard requests are built: settings, transaction and statement time.
 //!
-//! COPY FROM has a scope of its own while its data comes in: the wire keeps the session meanwhile.
+//! COPY FROM has its own scope while its data arrives, because the wire layer holds the session.
 
 use std::{
     collections::BTreeSet,
@@ -23,7 +22,7 @@ use crate::{
     statement::CommitShield,
 };
 
-/// See the module.
+/// A borrowed view of the session for building shard requests.
 pub(crate) struct Scope<'s> {
     pub gateway: &'s Arc<Gateway>,
     pub settings: &'s mut Settings,
@@ -31,7 +30,7 @@ pub(crate) struct Scope<'s> {
     pub activity: &'s ActivityHandle,
     pub shield: &'s Arc<CommitShield>,
     pub statement_micros: i64,
-    /// What followers must have before the client hears of it.
+    /// Commits that followers must confirm before the client gets a response.
     pub unconfirmed: &'s mut Vec<Unconfirmed>,
 }
 
@@ -54,7 +53,7 @@ impl<'s> Scope<'s> {
         self.transaction.insert(open)
     }
 
-    /// The same for a moment.
+    /// Like `into_transaction`, but only borrows the scope.
     pub fn ensure_transaction(&mut self) -> &mut Transaction {
         self.reborrow().into_transaction()
     }
@@ -75,8 +74,8 @@ impl<'s> Scope<'s> {
         request_base(self.settings, self.transaction.as_ref(), self.statement_micros)
     }
 
-    /// The context of a write or lock: begins a transaction if there is none, and on the shard if
-    /// it is new there.
+    /// Returns the context for a write or lock. Begins a transaction if there is none, and
+    /// registers the shard with it.
     pub fn write_context(&mut self, shard: ShardId) -> Result<RequestContext, PgError> {
         let is_strict = self.settings.refuses_several_shards();
         let transaction = self.ensure_transaction();
@@ -90,8 +89,8 @@ impl<'s> Scope<'s> {
         Ok(RequestContext { txn: Some(txn), mark, lock_timeout, ..self.request_base() })
     }
 
-    /// Under `cortex.multi_shard_writes = 'strict'`, refuses a write on several shards before the
-    /// first of them is asked for anything.
+    /// Under `cortex.multi_shard_writes = 'strict'`, rejects a multi-shard write before any request
+    /// is sent.
     pub fn refuse_several(&self, shards: impl IntoIterator<Item = ShardId>) -> Result<(), PgError> {
         let touched = self.transaction.iter().flat_map(|it| it.touched().iter().copied());
         let mut all: BTreeSet<ShardId> = touched.chain(shards).collect();
@@ -112,7 +111,7 @@ impl<'s> Scope<'s> {
     }
 }
 
-/// What requests to shards have in common.
+/// Returns the context that all shard requests share.
 pub(crate) fn request_base(
     settings: &Settings,
     transaction: Option<&Transaction>,
@@ -132,7 +131,8 @@ pub(crate) fn request_base(
     }
 }
 
-/// A lock that was waited for too long while others are held on another shard counts as a deadlock.
+/// Converts a shard error. A lock timeout counts as a deadlock if the transaction holds locks on
+/// another shard.
 pub(crate) fn lock_error(
     settings: &Settings,
     shard: ShardId,
@@ -152,7 +152,7 @@ pub(crate) fn lock_error(
     }
 }
 
-/// 0A000 of `cortex.multi_shard_writes = 'strict'`.
+/// Returns the 0A000 error of `cortex.multi_shard_writes = 'strict'`.
 fn several_shards() -> PgError {
     PgError::new(
         SqlState::FEATURE_NOT_SUPPORTED,
@@ -165,11 +165,11 @@ fn several_shards() -> PgError {
     )
 }
 
-/// Where a lent transaction comes back to.
+/// The slot in which a lent transaction is returned.
 pub(crate) type Returned = Arc<Mutex<Option<Transaction>>>;
 
-/// The scope of a COPY FROM, with the session's transaction. That goes back when the COPY ends,
-/// however it ends.
+/// The scope of a COPY FROM. It holds the session's transaction and returns it when the COPY ends,
+/// on success or failure.
 #[derive(Debug)]
 pub(crate) struct LentScope {
     pub gateway: Arc<Gateway>,
@@ -178,7 +178,7 @@ pub(crate) struct LentScope {
     pub activity: Arc<ActivityHandle>,
     pub shield: Arc<CommitShield>,
     pub statement_micros: i64,
-    /// Nothing: its transaction commits in the session.
+    /// Always empty, because the session commits the transaction.
     pub unconfirmed: Vec<Unconfirmed>,
     pub returned: Returned,
 }

@@ -1,4 +1,4 @@
-//! What all sessions of a gateway share.
+//! State that all sessions of a gateway share.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,7 @@ pub struct Gateway {
     pub(crate) copies: Arc<Copies>,
     pub(crate) moves: Arc<Moves>,
     pub(crate) advisory: Arc<AdvisoryLocks>,
-    /// Where analytic queries run, so that a long one does not hold up the connections.
+    /// The runtime for analytic queries, so that a long query does not block connections.
     pub(crate) queries: Handle,
     pub(crate) statistics: Arc<StatisticsCache>,
     pub counters: Arc<Counters>,
@@ -45,12 +45,11 @@ pub struct Gateway {
     pub(crate) started_micros: i64,
     connections: OnceLock<Arc<dyn Connections>>,
     next_txn: AtomicU64,
-    /// Rows of system relations over the published catalog, made once for each version and database.
+    /// Cached rows of system relations for the published catalog version, by database.
     made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
-    /// What transactions have exported.
+    /// The snapshots that transactions have exported.
     pub(crate) snapshots: Exported,
-    /// A version of the catalog, and the next transaction's number when somebody asked for it
-    /// first.
+    /// A catalog version, and the next transaction ID at the time of the first request for it.
     catalog_txn: Mutex<(u64, TxnId)>,
 }
 
@@ -59,7 +58,7 @@ impl Gateway {
         Gateway::with_timing(store, queries, Timing::default())
     }
 
-    /// A gateway whose moves are in more or less of a hurry.
+    /// Creates a gateway with custom timing for shard moves.
     pub fn with_timing(store: Arc<CatalogStore>, queries: Handle, timing: Timing) -> Gateway {
         let cluster = store.cluster();
         let catalog = store.current();
@@ -70,7 +69,7 @@ impl Gateway {
         if !names.is_empty() {
             tracing::warn!(
                 indexes = names.join(", "),
-                "functions in these indexes have another meaning now: no query uses them before REINDEX"
+                "indexes use functions whose behavior has changed and are ignored until REINDEX"
             );
         }
         Gateway {
@@ -80,7 +79,7 @@ impl Gateway {
             shards: cluster.shards.clone(),
             followers: Followers::default(),
             statistics: StatisticsCache::new(cluster.shards.clone()),
-            // No other gateway, and no other start of this one, has these.
+            // These IDs are unique across gateways and restarts.
             next_txn: AtomicU64::new(cluster.first_txn()),
             store,
             activities: Arc::default(),
@@ -94,18 +93,18 @@ impl Gateway {
         }
     }
 
-    /// The server in front says what its connections are. A second one would be another gateway's.
+    /// Registers the connections of the server. A gateway has only one server.
     pub(crate) fn attach(&self, connections: Arc<dyn Connections>) {
         let _ = self.connections.set(connections);
     }
 
-    /// The connections of the server in front; `None` without one.
+    /// Returns the server's connections, or `None` if no server is attached.
     pub(crate) fn connections(&self) -> Option<&Arc<dyn Connections>> {
         self.connections.get()
     }
 
-    /// Rows made of a catalog version. A transaction's own version shares its number with the
-    /// published one, and so gets rows of its own.
+    /// Returns the cached system relation rows of a catalog version. A transaction's own version
+    /// has the same number as the published one, so it gets separate rows.
     pub(crate) fn made_rows(&self, catalog: &Arc<Catalog>) -> Arc<MadeRows> {
         let database = catalog.current_database();
         if !Arc::ptr_eq(catalog, &self.catalog_of(database)) {
@@ -118,8 +117,8 @@ impl Gateway {
         made.1.entry(database).or_default().clone()
     }
 
-    /// A number that grows with each version of the catalog: no transaction that had one when the
-    /// version before was seen has a greater one.
+    /// Returns a transaction ID that grows with each catalog version. It is at least as high as any
+    /// ID that was assigned while the previous version was current.
     pub(crate) fn catalog_txn(&self) -> TxnId {
         let version = self.store.version();
         let mut known = self.catalog_txn.lock().unwrap_or_else(PoisonError::into_inner);
@@ -137,7 +136,7 @@ impl Gateway {
         self.store.current()
     }
 
-    /// The same as the sessions of a database see it.
+    /// Returns the catalog as the sessions of one database see it.
     pub(crate) fn catalog_of(&self, database: Oid) -> Arc<Catalog> {
         self.store.seen_from(database, self.store.current())
     }

@@ -12,7 +12,7 @@ use super::shared::Gateway;
 /// The protocol version from which the meta process forwards signals.
 const SIGNALS_VERSION: u32 = 13;
 
-/// How long the meta process holds a request for signals while it has none.
+/// Long-poll timeout of a request for signals at the meta process.
 const POLL_WAIT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

@@ -1,12 +1,13 @@
-//! The table of settings: names, defaults, what values are accepted, which are reported.
+//! The table of settings: names, defaults, accepted values, and which are reported to the client.
 //!
-//! A setting that Postgres has and that would change nothing here accepts only what is true of us.
+//! A Postgres setting that would have no effect accepts only the values that describe CortexDB's
+//! behavior.
 
 use cortex_functions::version::{SERVER_VERSION, SERVER_VERSION_NUM};
 
 use super::Mode;
 
-/// What a setting accepts.
+/// The type of a setting and its accepted values.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     Bool,
@@ -18,7 +19,8 @@ pub enum Kind {
     Milliseconds(i64, i64),
     /// Milliseconds with a fraction (`900us`), from 0 to this maximum.
     FractionalMilliseconds(f64),
-    /// Bytes with Postgres's units (`64MB`); a bare number counts these: `B`, `kB`, `8kB`. So many at least.
+    /// Bytes with Postgres's units (`64MB`). The fields are the unit of a bare number (`B`, `kB` or
+    /// `8kB`) and the minimum.
     Bytes(&'static str, usize),
     Text,
     /// One of these words, in any case.
@@ -32,14 +34,15 @@ pub enum Kind {
     RelationKinds,
     /// `DateStyle`: a style and an order.
     DateStyle,
-    /// A mode of transactions, and the default of one: an isolation level that we have.
+    /// A transaction mode. `Isolation` is the default isolation level.
     Mode(Mode),
     Isolation,
     /// The role that logged in, or one of these words.
     OwnRole(&'static [&'static str]),
-    /// SET is refused. What kind of value it is: `bool`, `integer`, `string`.
+    /// SET is rejected. The field is the value type: `bool`, `integer` or `string`.
     ReadOnly(&'static str),
-    /// SET accepts only these values, which all mean what we do; the hint says why.
+    /// SET accepts only these values, which all describe the actual behavior. The hint gives the
+    /// reason.
     Only(&'static [&'static str], &'static str),
 }
 
@@ -75,25 +78,25 @@ const fn reported(
 const LOCALE: Kind =
     Kind::Only(&["C", "en_US.UTF-8", "C.UTF-8", "POSIX", ""], "There is one locale, C.");
 
-/// From the least important to the most.
+/// Message levels in ascending order of importance.
 pub(super) const MESSAGE_LEVELS: &[&str] = &[
     "debug5", "debug4", "debug3", "debug2", "debug1", "debug", "log", "notice", "warning", "error",
 ];
 
-/// From the least severe one. Those up to `error` have failed statements logged.
+/// Log levels in ascending order of severity. Levels up to `error` log failed statements.
 pub const LOG_LEVELS: &[&str] = &[
     "debug5", "debug4", "debug3", "debug2", "debug1", "info", "notice", "warning", "error", "log",
     "fatal", "panic",
 ];
 
-/// The kinds of relations that a session may have refused to it. There are no foreign tables.
+/// The relation kinds to which a session can restrict its own access. Foreign tables do not exist.
 pub(super) const RESTRICTED_KINDS: &[&str] = &["view", "foreign-table"];
 
 const TIMEOUT: Kind = Kind::Milliseconds(0, i32::MAX as i64);
 
 const COST: Kind = Kind::Real(0.0, 1e10);
 
-/// Describes what applications set to steer PostgreSQL's plans. No answer depends on it.
+/// Description of the settings that control PostgreSQL's planner. They never affect results.
 pub(super) const OF_ANOTHER_PLANNER: &str =
     "It steers PostgreSQL's planner; plans here do not depend on it.";
 
@@ -101,8 +104,8 @@ pub(super) const OF_ANOTHER_PLANNER: &str =
 #[rustfmt::skip]
 pub const DEFINITIONS: &[Definition] = &[
     reported("application_name", "", Kind::Text, "Sets the application name to be reported in statistics and logs."),
-    setting("array_nulls", "on", Kind::Only(&["on", "true", "1"], "NULL in an array's text is a NULL."), "Enable input of NULL elements in arrays."),
-    setting("backslash_quote", "safe_encoding", Kind::Only(&["safe_encoding", "on"], "Text is UTF-8, where a backslash is always one."), "Sets whether \"\\'\" is allowed in string literals."),
+    setting("array_nulls", "on", Kind::Only(&["on", "true", "1"], "NULL in an array literal is always a null element."), "Enable input of NULL elements in arrays."),
+    setting("backslash_quote", "safe_encoding", Kind::Only(&["safe_encoding", "on"], "Text is UTF-8, in which a backslash is unambiguous."), "Sets whether \"\\'\" is allowed in string literals."),
     setting("bytea_output", "hex", Kind::Enum(&["hex", "escape"]), "Sets the output format for bytea."),
     setting("check_function_bodies", "on", Kind::Bool, "Check routine bodies during CREATE FUNCTION and CREATE PROCEDURE."),
     reported("client_encoding", "UTF8", Kind::Encoding, "Sets the client's character set encoding."),
@@ -182,7 +185,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("min_parallel_table_scan_size", "8MB", Kind::Bytes("8kB", 1), "Scans of all sizes are parallel over shards."),
     setting("password_encryption", "scram-sha-256", Kind::Only(&["scram-sha-256"], "Passwords are kept as SCRAM-SHA-256 verifiers."), "Chooses the algorithm for encrypting passwords."),
     setting("plan_cache_mode", "auto", Kind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]), OF_ANOTHER_PLANNER),
-    setting("quote_all_identifiers", "off", Kind::Only(&["off"], "Identifiers are quoted where they must be."), "When generating SQL fragments, quote all identifiers."),
+    setting("quote_all_identifiers", "off", Kind::Only(&["off"], "Identifiers are quoted only where required."), "When generating SQL fragments, quote all identifiers."),
     setting("random_page_cost", "4", COST, OF_ANOTHER_PLANNER),
     setting("restrict_nonsystem_relation_kind", "", Kind::RelationKinds, "Prohibits access to non-system relations of specified kinds."),
     setting("role", "none", Kind::OwnRole(&["none"]), "Sets the current role."),
@@ -202,7 +205,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("superuser_reserved_connections", "3", Kind::ReadOnly("integer"), "Sets the number of connection slots reserved for superusers."),
     setting("synchronize_seqscans", "on", Kind::Bool, "Enable synchronized sequential scans; scans are in key order."),
     reported("TimeZone", "Etc/UTC", Kind::TimeZone, "Sets the time zone for displaying and interpreting time stamps."),
-    setting("track_activities", "on", Kind::Only(&["on", "true", "1"], "pg_stat_activity always shows what runs."), "Collects information about executing commands."),
+    setting("track_activities", "on", Kind::Only(&["on", "true", "1"], "pg_stat_activity always shows the running statement."), "Collects information about executing commands."),
     setting("track_activity_query_size", "1024", Kind::ReadOnly("integer"), "Sets the size reserved for pg_stat_activity.query, in bytes."),
     setting("transaction_deferrable", "off", Kind::Mode(Mode::Deferrable), "Whether to defer a read-only serializable transaction until it can be executed with no possible serialization failures."),
     setting("transaction_isolation", "read committed", Kind::Mode(Mode::Isolation), "Sets the current transaction's isolation level."),

@@ -1,7 +1,7 @@
-//! Session settings: the values of one session over one table of definitions.
+//! The setting values of one session, over the shared table of definitions.
 //!
-//! Lives here: accepting values, SET LOCAL, what ROLLBACK undoes, what is reported. Not here: what a setting does; whoever
-//! needs one reads it by name or through a typed accessor.
+//! This module validates values, implements SET LOCAL and rollback, and tracks the changes to
+//! report. The code that a setting affects reads it by name or through a typed accessor.
 
 mod definitions;
 mod modes;
@@ -9,7 +9,6 @@ mod rows;
 mod values;
 mod vector;
 
-/// SET, RESET, SHOW.
 pub(crate) mod statements;
 
 use std::{
@@ -48,31 +47,31 @@ use crate::{
     statement::LogSettings,
 };
 
-/// Settings a session may make up for itself (`my.variable`).
+/// Maximum number of custom settings (`my.variable`) in a session.
 const CUSTOM_MAX: usize = 1_000;
 
-/// The values of one session, by lower-case name; what is not there has its definition's default.
+/// The values of one session, by lower-case name. A missing entry has its definition's default.
 #[derive(Clone, Debug)]
 pub struct Settings {
     values: BTreeMap<String, String>,
-    /// What the session started with (startup options): RESET returns to it.
+    /// The values at session start (startup options), which RESET restores.
     initial: BTreeMap<String, String>,
     /// Custom settings that were ever set. Once their value is undone they are empty, not unknown.
     custom: BTreeSet<String>,
-    /// Where values that the session started with come from, unless the client gave them.
+    /// The source of each initial value that the client did not supply.
     sources: BTreeMap<String, &'static str>,
     /// Values at the start of the transaction, to which ROLLBACK returns.
     before_transaction: Option<BTreeMap<String, String>>,
-    /// What COMMIT returns to after SET LOCAL.
+    /// The values that COMMIT restores after SET LOCAL.
     before_local: BTreeMap<String, Option<String>>,
     /// The modes of the open transaction.
     running: Option<Modes>,
     /// Reported settings changed since they were last sent.
     changed: Vec<&'static Definition>,
     cached: Cached,
-    /// Changes so far.
+    /// The number of changes so far.
     version: u64,
-    /// Every transaction is read-only, whatever is set.
+    /// True if every transaction is read-only, regardless of the settings.
     is_standby: bool,
 }
 
@@ -95,7 +94,7 @@ struct Cached {
     language: Preference,
     vector: VectorSettings,
     is_replica_role: bool,
-    /// Of the next transaction.
+    /// The default modes of the next transaction.
     modes: Modes,
     standbys: Option<Arc<Standbys>>,
     reads_replicas: bool,
@@ -106,10 +105,10 @@ struct Cached {
 /// `cortex.row_executor`: which statements the row executor tries before DataFusion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum RowExecutor {
-    /// Those that find their rows by a key or an index.
+    /// Statements that find their rows by a key or an index.
     #[default]
     Auto,
-    /// All that it can run, with higher limits.
+    /// All statements that it supports, with higher limits.
     Always,
     Off,
 }
@@ -125,7 +124,7 @@ pub(crate) enum PlanCache {
     Off,
 }
 
-/// Settings as they were, to return to.
+/// A snapshot of the settings, for rollback to a savepoint.
 #[derive(Clone, Debug)]
 pub struct Mark {
     values: BTreeMap<String, String>,
@@ -134,13 +133,13 @@ pub struct Mark {
 }
 
 impl Settings {
-    /// The startup packet's options over what we begin with.
+    /// Creates settings from the defaults and the startup packet's options.
     pub fn new(user: &str, options: &[(String, String)]) -> Result<Settings, PgError> {
         Settings::over(user, iter::empty(), options)
     }
 
-    /// What roles and the database begin with, later ones over earlier ones, then the startup
-    /// packet's options: an unknown or bad one of these ends the connection, as in Postgres.
+    /// Applies the role and database defaults in order, then the startup packet's options. An
+    /// unknown or invalid startup option ends the connection, as in Postgres.
     pub fn over<'a>(
         user: &str,
         defaults: impl Iterator<Item = &'a SessionDefaults>,
@@ -186,13 +185,13 @@ impl Settings {
                 Ok(()) => {
                     self.sources.insert(name.to_ascii_lowercase(), source);
                 }
-                // It was good when it was given. Nobody shall be locked out by it.
-                Err(error) => tracing::warn!(name, value, source, %error, "a default is ignored"),
+                // The value was valid when it was stored. It must not prevent logins.
+                Err(error) => tracing::warn!(name, value, source, %error, "ignoring invalid default"),
             }
         }
     }
 
-    /// Refuses what a session could not begin with.
+    /// Rejects a value that is not valid as a default for new sessions.
     pub fn check_default(&self, name: &str, value: &str) -> Result<(), PgError> {
         if let Some(Definition { kind: Kind::Mode(_) | Kind::OwnRole(_), name, .. }) =
             Settings::definition(name)
@@ -205,13 +204,13 @@ impl Settings {
         self.clone().set(name, Some(value), false)
     }
 
-    /// The value of a setting that only the server knows.
+    /// Sets the initial and current value of a setting that the server determines.
     pub fn tell(&mut self, name: &str, value: String) {
         self.initial.insert(name.to_owned(), value.clone());
         self.values.insert(name.to_owned(), value);
     }
 
-    /// The session is on a standby.
+    /// Marks the session as running on a standby.
     pub fn stand_by(&mut self) {
         self.is_standby = true;
         self.tell("in_hot_standby", "on".to_owned());
@@ -219,7 +218,7 @@ impl Settings {
         self.refresh();
     }
 
-    /// Its gateway has been promoted.
+    /// Leaves standby mode after the gateway was promoted.
     pub fn end_standby(&mut self) {
         self.is_standby = false;
         self.tell("in_hot_standby", "off".to_owned());
@@ -256,7 +255,7 @@ impl Settings {
         }
     }
 
-    /// Whether somebody chose the value, be it the default's.
+    /// Whether the setting was set explicitly, even to its default value.
     pub fn is_set(&self, name: &str) -> bool {
         self.values.contains_key(&name.to_ascii_lowercase())
     }
@@ -319,7 +318,7 @@ impl Settings {
         Ok(())
     }
 
-    /// A role may only be the one that logged in, or one of the words that mean it.
+    /// Accepts only the session user, or a keyword that stands for it.
     fn own_role(
         &self,
         definition: &Definition,
@@ -358,13 +357,13 @@ impl Settings {
         self.return_to(Mark { values, before_local, modes: self.running });
     }
 
-    /// A transaction begins: remember what ROLLBACK returns to.
+    /// Saves the values that ROLLBACK restores.
     pub fn begin_transaction(&mut self) {
         self.before_transaction = Some(self.values.clone());
         self.running = Some(self.cached.modes);
     }
 
-    /// The values now, for a savepoint.
+    /// Returns the current values, for a savepoint.
     pub fn mark(&self) -> Mark {
         let (values, before_local) = (self.values.clone(), self.before_local.clone());
         Mark { values, before_local, modes: self.running }
@@ -375,7 +374,7 @@ impl Settings {
         self.running = mark.modes;
     }
 
-    /// Back to values remembered earlier.
+    /// Restores the values of a savepoint.
     pub fn return_to(&mut self, mark: Mark) {
         self.running = mark.modes;
         self.before_local = mark.before_local;
@@ -388,7 +387,7 @@ impl Settings {
         }
     }
 
-    /// The transaction ended: SET LOCAL ends, after a rollback SET too.
+    /// Reverts SET LOCAL at the end of a transaction. After a rollback, also reverts SET.
     pub fn end_transaction(&mut self, committed: bool) {
         self.running = None;
         let before = self.before_transaction.take();
@@ -414,7 +413,7 @@ impl Settings {
         &self.cached.values
     }
 
-    /// What the client reads and writes.
+    /// Returns `client_encoding`.
     pub fn client_encoding(&self) -> Encoding {
         let name = self.get("client_encoding").unwrap_or_default();
         Encoding::by_name(&name).unwrap_or(Encoding::UTF8)
@@ -428,27 +427,27 @@ impl Settings {
         self.cached.lock_timeout
     }
 
-    /// How long the client may be silent outside of a transaction block.
+    /// Returns how long the client may be idle outside a transaction block.
     pub fn idle_timeout(&self) -> Option<Duration> {
         self.cached.idle_timeout
     }
 
-    /// How long it may be silent inside of one.
+    /// Returns how long the client may be idle inside a transaction block.
     pub fn idle_transaction_timeout(&self) -> Option<Duration> {
         self.cached.idle_transaction_timeout
     }
 
-    /// Followers that commits wait for; `None`: nobody.
+    /// Returns the followers that commits wait for, or `None` if commits do not wait.
     pub(in crate::exec) fn standbys(&self) -> Option<Arc<Standbys>> {
         self.cached.standbys.clone()
     }
 
-    /// `cortex.read_from = 'replica'`
+    /// Whether `cortex.read_from` is `replica`.
     pub fn reads_replicas(&self) -> bool {
         self.cached.reads_replicas
     }
 
-    /// `cortex.read_consistency = 'quorum'`
+    /// Whether `cortex.read_consistency` is `quorum`.
     pub fn reads_quorum(&self) -> bool {
         self.cached.reads_quorum
     }
@@ -457,7 +456,7 @@ impl Settings {
         self.cached.log
     }
 
-    /// `cortex.max_lag`; `None`: any.
+    /// Returns `cortex.max_lag`, or `None` if any lag is allowed.
     pub fn max_lag(&self) -> Option<Duration> {
         let max = self.milliseconds("cortex.max_lag");
         (max > 0).then(|| Duration::from_millis(max))
@@ -468,7 +467,7 @@ impl Settings {
         let rank =
             |word: &str| MESSAGE_LEVELS.iter().position(|level| level.eq_ignore_ascii_case(word));
         let wanted = self.get("client_min_messages").unwrap_or_default();
-        // INFO is what a statement was asked for, and is no level.
+        // INFO is output that the client requested, so it is never filtered.
         rank(severity).is_none_or(|severity| Some(severity) >= rank(&wanted))
     }
 
@@ -476,8 +475,8 @@ impl Settings {
         Duration::from_millis(self.milliseconds("cortex.cross_shard_lock_timeout"))
     }
 
-    /// How long a lock may be waited for. A transaction that holds locks on another shard
-    /// (`crosses`) may be part of a deadlock that no single shard can see.
+    /// Returns the time limit for a lock wait. A transaction that holds locks on another shard
+    /// (`crosses`) may be part of a deadlock that no single shard can detect.
     pub fn lock_limit(&self, crosses: bool) -> Option<Duration> {
         let limit = self.lock_timeout();
         if !crosses {
@@ -487,17 +486,17 @@ impl Settings {
         Some(limit.map_or(cross, |limit| limit.min(cross)))
     }
 
-    /// `cortex.multi_shard_writes = 'strict'`
+    /// Whether `cortex.multi_shard_writes` is `strict`.
     pub fn refuses_several_shards(&self) -> bool {
         self.get("cortex.multi_shard_writes").as_deref() == Some("strict")
     }
 
-    /// Another one after each change.
+    /// Returns a counter that increases with each change.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The keyspace of CortexQL's commands that name none.
+    /// Returns the keyspace for CortexQL commands that name none.
     pub fn keyspace(&self) -> &str {
         &self.cached.keyspace
     }
@@ -518,17 +517,18 @@ impl Settings {
         self.cached.plan_cache
     }
 
-    /// Whether queries may read views that users made: pg_dump reads what they show from tables of the system alone.
+    /// Whether queries may read user-defined views. pg_dump disables this, because it reads only
+    /// system relations.
     pub fn allows_views(&self) -> bool {
         self.cached.allows_views
     }
 
-    /// A Boolean setting.
+    /// Returns the value of a Boolean setting.
     pub fn is_on(&self, name: &str) -> bool {
         self.get(name).as_deref() == Some("on")
     }
 
-    /// An integer setting.
+    /// Returns the value of an integer setting.
     pub fn integer(&self, name: &str) -> i64 {
         self.get(name).and_then(|value| value.parse().ok()).unwrap_or_default()
     }
@@ -543,7 +543,7 @@ impl Settings {
         self.cached.query_memory
     }
 
-    /// `session_replication_role = replica`
+    /// Whether `session_replication_role` is `replica`.
     pub fn is_replica_role(&self) -> bool {
         self.cached.is_replica_role
     }
@@ -554,7 +554,8 @@ impl Settings {
         bytes.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(256 << 20)
     }
 
-    /// Schemas in search order, `"$user"` resolved, the session's own first unless it is listed.
+    /// Returns the schemas in search order, with `"$user"` resolved. The temporary schema is first
+    /// unless it is listed.
     pub fn search_path(&self) -> &Arc<[String]> {
         &self.cached.search_path
     }
@@ -605,7 +606,7 @@ impl Settings {
                 },
                 extra_float_digits: i32::try_from(self.integer("extra_float_digits")).unwrap_or(1),
                 bytea_escape: self.get("bytea_output").as_deref() == Some("escape"),
-                // Both are the statement's.
+                // Both are set for each statement.
                 enums: Default::default(),
                 now_micros: 0,
             },
@@ -665,7 +666,8 @@ impl Settings {
     }
 }
 
-/// `a.b`: a name that nobody defines but the user; those in our own classes are all defined.
+/// Whether this is a user-defined name of the form `a.b`. Names with a built-in prefix are never
+/// custom.
 fn is_custom(name: &str) -> bool {
     name.split_once('.').is_some_and(|(class, rest)| {
         let is_ours = ["cortex", "hnsw", "ivfflat"].contains(&class);
@@ -673,7 +675,7 @@ fn is_custom(name: &str) -> bool {
     })
 }
 
-/// 42704
+/// Returns the 42704 error for an unknown setting.
 pub fn unrecognized(name: &str) -> PgError {
     PgError::new(
         SqlState::UNDEFINED_OBJECT,

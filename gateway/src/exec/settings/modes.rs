@@ -1,8 +1,8 @@
-//! The modes of a transaction: what it began with or has chosen since, and the defaults of the next
-//! one.
+//! The modes of the current transaction and the defaults for the next one.
 //!
-//! `transaction_isolation` and its like are settings to SHOW and SET, but live no longer than their
-//! transaction: outside of one they tell how the next one would begin.
+//! `transaction_isolation`, `transaction_read_only` and `transaction_deferrable` work with SHOW and
+//! SET, but last only as long as their transaction. Outside a transaction they show the modes that
+//! the next one would have.
 
 use super::{Definition, Settings};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     parse::{IsolationLevel, TransactionModes},
 };
 
-/// One of the modes.
+/// A transaction mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Isolation,
@@ -23,13 +23,13 @@ pub enum Mode {
 pub struct Modes {
     pub isolation: IsolationLevel,
     pub read_only: bool,
-    /// Whether SERIALIZABLE READ ONLY may wait for a snapshot that nothing can disturb: here all
-    /// are.
+    /// Whether SERIALIZABLE READ ONLY may wait for a safe snapshot. In CortexDB every snapshot is
+    /// safe.
     pub deferrable: bool,
 }
 
 impl Modes {
-    /// What the session's defaults say.
+    /// Returns the session's default modes.
     pub(super) fn defaults(settings: &Settings) -> Modes {
         let isolation = settings.get("default_transaction_isolation").unwrap_or_default();
         Modes {
@@ -49,12 +49,13 @@ impl Modes {
         .to_owned()
     }
 
-    /// All its statements see the same, which is for those that only read.
+    /// Whether all statements of the transaction share one snapshot. Only read-only transactions
+    /// can.
     pub fn keeps_snapshot(self) -> bool {
         matches!(self.isolation, IsolationLevel::RepeatableRead | IsolationLevel::Serializable)
     }
 
-    /// Those that a statement names.
+    /// Applies the modes that a statement specifies.
     pub fn change(&mut self, named: TransactionModes) {
         self.isolation = named.isolation.unwrap_or(self.isolation);
         self.read_only = named.read_only.unwrap_or(self.read_only);
@@ -75,7 +76,7 @@ impl Settings {
         self.running.unwrap_or(self.cached.modes)
     }
 
-    /// Refuses what the open transaction cannot do for its isolation level alone.
+    /// Rejects a write if the open transaction's isolation level does not support writes.
     pub fn check_writes(&self) -> Result<(), PgError> {
         let modes = self.chosen_modes();
         match modes.read_only || self.is_standby {
@@ -91,12 +92,12 @@ impl Settings {
         }
     }
 
-    /// AND CHAIN.
+    /// Carries the modes over to the next transaction, for AND CHAIN.
     pub fn continue_modes(&mut self, modes: Modes) {
         self.running = Some(modes);
     }
 
-    /// SET transaction_read_only and its like; `None`: back to the default.
+    /// Sets one mode, as in `SET transaction_read_only`. `None` restores the default.
     pub(super) fn set_mode(&mut self, mode: Mode, accepted: Option<&str>) {
         let defaults = self.cached.modes;
         let Some(modes) = &mut self.running else { return };
@@ -127,7 +128,7 @@ pub(super) fn isolation(definition: &Definition, value: &str) -> Result<String, 
     Ok(level.name().to_owned())
 }
 
-/// 0A000 for the levels that only transactions without writes have.
+/// Fails with 0A000 for the isolation levels that only read-only transactions support.
 pub fn check_isolation(level: Option<IsolationLevel>) -> Result<(), PgError> {
     let name = match level {
         None | Some(IsolationLevel::ReadUncommitted | IsolationLevel::ReadCommitted) => {
@@ -138,7 +139,7 @@ pub fn check_isolation(level: Option<IsolationLevel>) -> Result<(), PgError> {
     };
     Err(PgError::unsupported(
         format!("isolation level {name} is not supported for transactions that write"),
-        "Transactions that only read have it. Others run at READ COMMITTED; lock what must not \
-         change with SELECT ... FOR UPDATE.",
+        "Use this level in read-only transactions. Otherwise use READ COMMITTED and lock rows \
+         with SELECT ... FOR UPDATE.",
     ))
 }

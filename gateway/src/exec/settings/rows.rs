@@ -1,4 +1,4 @@
-//! Settings as `pg_settings` shows them: bare numbers, with their unit beside them.
+//! Builds the rows of `pg_settings`, which shows numbers and their units in separate columns.
 
 use super::{
     DEFINITIONS, Definition, Kind, Mode, Settings,
@@ -54,7 +54,7 @@ impl Settings {
     }
 }
 
-/// `1min` → `60000`
+/// Converts a value to its base unit, for example `1min` to `60000`.
 fn bare(definition: &Definition, value: &str) -> String {
     match definition.kind {
         Kind::Milliseconds(..) => {
@@ -117,7 +117,7 @@ fn choices(definition: &Definition) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    /// What monitoring reads as a number must be one.
+    /// Monitoring tools parse these values as numbers.
     #[test]
     fn numbers_are_bare() {
         let set = [("work_mem", "5MB"), ("statement_timeout", "1min")];

@@ -1,5 +1,6 @@
-//! SET, RESET, SHOW, and what ALTER ROLE ... SET takes. Not here: which settings there are and what
-//! they take (`settings`).
+//! Runs SET, RESET and SHOW, and validates the values of ALTER ROLE ... SET.
+//!
+//! `definitions` lists the settings and their accepted values.
 
 use std::sync::Arc;
 
@@ -37,8 +38,8 @@ impl Session {
         Ok(Execution::command("SET"))
     }
 
-    /// `ALTER ROLE ... SET` and its like with a name and a value that sessions can begin with;
-    /// `None` for other commands.
+    /// Validates the name and value in a command that stores a default, such as `ALTER ROLE ...
+    /// SET`. Returns the checked command, or `None` for other commands.
     pub(crate) fn with_good_default(
         &self,
         command: &DdlCommand,
@@ -46,7 +47,7 @@ impl Session {
         let DdlCommand::AlterDefaults(alter) = command else { return Ok(None) };
         let shown = |name: &str| match Settings::definition(name) {
             Some(definition) => Ok(definition.name.to_owned()),
-            // Its own check tells names that nobody may make up.
+            // `check_default` rejects names that are not valid custom settings.
             None => self.settings.check_default(name, "").map(|()| name.to_owned()),
         };
         let change = match &alter.change {
@@ -104,7 +105,7 @@ impl Session {
     }
 }
 
-/// A list as one value.
+/// Joins a list into one value.
 fn joined(name: &str, values: &[String]) -> String {
     if !name.eq_ignore_ascii_case("search_path") {
         return values.join(", ");

@@ -1,4 +1,4 @@
-//! Values of settings: what is accepted, and how it is stored.
+//! Validates setting values and converts them to their stored form.
 
 use std::fmt::Display;
 
@@ -14,7 +14,7 @@ use crate::{
     exec::transaction::standbys::Standbys,
 };
 
-/// The stored form of a value, or why it is none. `current` is the one that it replaces.
+/// Validates a value and returns its stored form. `current` is the value that it replaces.
 pub(super) fn accept(
     definition: &Definition,
     value: &str,
@@ -98,7 +98,7 @@ pub(super) fn accept(
         Kind::DateStyle => {
             date_style(value, current).map_err(|detail| invalid().with_detail(detail))
         }
-        // `Settings::set` knows who logged in.
+        // `Settings::set` handles roles, because it has the session user.
         Kind::OwnRole(_) | Kind::ReadOnly(_) => Err(PgError::new(
             SqlState::CANT_CHANGE_RUNTIME_PARAM,
             format!("parameter \"{}\" cannot be changed", definition.name),
@@ -166,7 +166,7 @@ pub(super) fn parse_fractional_milliseconds(text: &str) -> Option<f64> {
     Some(value * factor)
 }
 
-/// In the largest unit that divides it, as Postgres prints.
+/// Formats a duration in the largest unit that divides it, as Postgres does.
 fn print_milliseconds(value: i64) -> String {
     const UNITS: [(i64, &str); 4] =
         [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s")];
@@ -192,7 +192,7 @@ fn bytes_of(unit: &str) -> Option<usize> {
     BYTE_UNITS.iter().find(|(name, _)| *name == unit).map(|(_, bytes)| *bytes)
 }
 
-/// `64MB` → bytes. A bare number counts `bare_unit`.
+/// Parses a size such as `64MB` into bytes. A bare number is in `bare_unit`.
 pub(crate) fn parse_bytes(text: &str, bare_unit: &str) -> Option<usize> {
     let (number, unit) = split_unit(text);
     let factor = bytes_of(if unit.is_empty() { bare_unit } else { unit })?;
@@ -203,12 +203,12 @@ pub(crate) fn parse_bytes(text: &str, bare_unit: &str) -> Option<usize> {
     (1.0..1e18).contains(&bytes).then_some(bytes as usize)
 }
 
-/// How many units that is, begun ones included.
+/// Converts bytes to the unit, rounding up.
 pub(super) fn in_units(bytes: usize, unit: &str) -> usize {
     bytes.div_ceil(bytes_of(unit).unwrap_or(1))
 }
 
-/// In the largest unit that divides it.
+/// Formats a size in the largest unit that divides it.
 fn print_bytes(bytes: usize) -> String {
     if bytes == 0 {
         return "0".to_owned();
@@ -251,7 +251,8 @@ fn time_zone(value: &str) -> Option<String> {
     zone::by_full_name(&name).map(|(_, name)| name)
 }
 
-/// `ISO, MDY`, `SQL`, `DMY`, ...: a style, an order or both. What is not said stays as it is in `current`. `Err` is a detail.
+/// Parses a style, an order or both (`ISO, MDY`, `SQL`, `DMY`). An omitted part keeps its value
+/// from `current`. `Err` is the error's DETAIL.
 fn date_style(value: &str, current: &str) -> Result<String, String> {
     let (current_style, current_order) = current.split_once(", ").unwrap_or(("ISO", "MDY"));
     let (mut style, mut order) = (None, None);
@@ -273,7 +274,7 @@ fn date_style(value: &str, current: &str) -> Result<String, String> {
             return Err("Conflicting \"datestyle\" specifications.".to_owned());
         }
     }
-    // Germans write the day first.
+    // The German style implies DMY.
     let german = (style == Some("German")).then_some("DMY");
     let order = order.or(german).unwrap_or(current_order);
     Ok(format!("{}, {order}", style.unwrap_or(current_style)))

@@ -1,7 +1,7 @@
-//! Settings of vector search: pgvector's, and ours.
+//! Vector search settings, both pgvector's and CortexDB's own.
 //!
-//! Searches here go on until they have what was asked for, so pgvector's settings that let them go on further have nothing left to
-//! do. They are accepted, because clients set them without asking, and say so.
+//! A search always continues until it has the requested rows, so pgvector's iterative scan settings
+//! have no effect. They are accepted with a notice, because clients set them unconditionally.
 
 use cortex_shard_api::vector::{SearchEffort, VectorEngine};
 use cortex_vector_index::ef_per_shard;
@@ -11,22 +11,21 @@ use super::{
     definitions::{DEFINITIONS, OF_ANOTHER_PLANNER},
 };
 
-/// Candidates that a search by an ivfflat index keeps for each of `ivfflat.probes`: with one as
-/// many as by an hnsw index.
+/// Candidates for each of `ivfflat.probes`. One probe equals the default effort of an hnsw search.
 const EF_PER_PROBE: usize = 40;
 
-/// As many as `hnsw.ef_search` can be.
+/// The maximum of `hnsw.ef_search`.
 const EF_OF_PROBES_MAX: usize = 1_000;
 
-/// What the settings say of a search's effort, for the whole answer.
+/// The configured effort of a search, across all shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct VectorSettings {
     ef_search: usize,
     probes: usize,
     exact_below: usize,
-    /// `None` unless the user has set it: then it is no bound.
+    /// `None`, meaning no limit, unless the user has set it.
     tuples_max: Option<u64>,
-    /// Without `enable_indexscan` answers are exact: how pgvector's users measure recall.
+    /// With `enable_indexscan` off, results are exact. pgvector users measure recall this way.
     exact: bool,
 }
 
@@ -44,19 +43,19 @@ impl VectorSettings {
         }
     }
 
-    /// Each shard's part when so many are searched by an index of this engine.
+    /// Returns each shard's share of the effort for an index of this engine.
     fn for_each_of(self, engine: VectorEngine, shards: usize) -> SearchEffort {
         let shards = shards.max(1);
         let (ef, tuples_max, is_all) = match engine {
             VectorEngine::Graph | VectorEngine::HnswRs => (self.ef_search, self.tuples_max, false),
             VectorEngine::Ivfflat { lists } => {
                 let ef = (EF_PER_PROBE * self.probes).min(EF_OF_PROBES_MAX);
-                // Where pgvector looks through all lists, it misses nothing.
+                // pgvector is exact when it probes all lists.
                 (ef, None, self.probes >= usize::from(lists))
             }
         };
         SearchEffort {
-            // Whatever it is, a shard keeps as many candidates as rows are wanted.
+            // A shard always keeps at least as many candidates as the requested rows.
             ef: ef_per_shard(ef, 0, shards),
             exact_below: self.exact_below,
             tuples_max: tuples_max.map(|tuples| tuples.div_ceil(shards as u64)),
@@ -66,35 +65,35 @@ impl VectorSettings {
 }
 
 impl Settings {
-    /// How hard each of so many shards searches for the nearest rows. `cortex.vector_exact_below` counts rows of one shard, the
-    /// others are for the whole answer.
+    /// Returns the search effort for each of `shards` shards. `cortex.vector_exact_below` counts
+    /// the rows of one shard. The other settings apply to the whole search.
     pub fn search_effort(&self, engine: VectorEngine, shards: usize) -> SearchEffort {
         self.cached.vector.for_each_of(engine, shards)
     }
 
-    /// The same, for later: as the settings are now.
+    /// Returns `search_effort` as a closure over the current settings.
     pub fn search_efforts(&self) -> impl Fn(VectorEngine, usize) -> SearchEffort + use<> {
         let vector = self.cached.vector;
         move |engine, shards| vector.for_each_of(engine, shards)
     }
 }
 
-/// Why a setting that was just set changes nothing, if so.
+/// Returns the reason why a setting has no effect, or `None` if it has one.
 pub(crate) fn without_effect(name: &str) -> Option<&'static str> {
     match name.to_ascii_lowercase().as_str() {
-        "hnsw.scan_mem_multiplier" => Some("Searches do not end early for want of work_mem."),
+        "hnsw.scan_mem_multiplier" => Some("Searches do not end early when work_mem runs out."),
         "enable_bitmapscan" => Some("There are no bitmap scans."),
         "jit" => Some("Queries are not compiled."),
         "enable_seqscan" => Some("An index is used wherever it helps."),
         "maintenance_work_mem" => Some("An index takes the memory it needs, in the shards."),
         "vacuum_cost_delay" => Some("VACUUM has no work to slow down."),
-        "work_mem" => Some("cortex.query_memory bounds what a query takes."),
+        "work_mem" => Some("cortex.query_memory limits the memory of a query."),
         "max_parallel_maintenance_workers"
         | "max_parallel_workers"
         | "max_parallel_workers_per_gather"
         | "min_parallel_table_scan_size" => Some("Shards work on all their cores."),
         "ivfflat.max_probes" | "ivfflat.iterative_scan" => {
-            Some("Searches go on until they have the rows that were asked for.")
+            Some("Searches continue until they have found the requested rows.")
         }
         name => {
             let definition = DEFINITIONS.iter().find(|definition| definition.name == name)?;

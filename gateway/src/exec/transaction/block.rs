@@ -1,6 +1,6 @@
-//! Statements about transactions: BEGIN, COMMIT, ROLLBACK, savepoints, SET TRANSACTION.
+//! Runs BEGIN, COMMIT, ROLLBACK, SET TRANSACTION and the savepoint statements.
 //!
-//! Not here: what a commit does (`commit`).
+//! `commit` implements the commit itself.
 
 use super::{Block, Saved};
 use crate::{
@@ -126,10 +126,11 @@ impl Session {
         self.temporary.rollback_to(saved.temporary);
         match (&mut self.ddl, saved.ddl) {
             (Some(ddl), Some(savepoint)) => ddl.rollback_to(&savepoint),
-            // Its schema changes all came later; the right to make more is kept.
+            // All schema changes came after the savepoint. The catalog transaction stays open for
+            // more.
             (Some(ddl), None) => ddl.rollback_all(),
             (None, None) => {}
-            // A cancelled schema change took the transaction's version with it.
+            // A cancelled schema change discarded the transaction's catalog version.
             (None, Some(_)) => {
                 transaction.failed = true;
                 return Err(PgError::new(
@@ -160,7 +161,7 @@ impl Session {
         Ok(Execution::command("SET"))
     }
 
-    /// The modes that a statement names, for the open transaction.
+    /// Applies the modes that a statement specifies to the open transaction.
     fn change_modes(&mut self, named: TransactionModes) {
         if named != TransactionModes::default() {
             self.settings.change_modes(named);
@@ -181,7 +182,7 @@ impl Session {
         self.is_implicit_block || self.in_block()
     }
 
-    /// Whether BEGIN has begun the transaction.
+    /// Whether the transaction was started with BEGIN.
     pub(crate) fn in_block(&self) -> bool {
         self.transaction.as_ref().is_some_and(|it| it.block == Block::Explicit)
     }
@@ -196,7 +197,7 @@ impl Session {
             .with_hint("Send it as a statement of its own, outside of BEGIN and COMMIT."))
     }
 
-    /// 25P01 outside of a transaction block.
+    /// Fails with 25P01 outside a transaction block.
     pub(crate) fn require_block(&self, statement: &str) -> Result<(), PgError> {
         if self.in_block() {
             return Ok(());

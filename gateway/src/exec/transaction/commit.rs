@@ -1,7 +1,7 @@
-//! How a session's transaction begins and ends.
+//! Begins, commits and rolls back a session's transaction.
 //!
-//! Not here: the statements that say so (`block`), what a commit over several shards comes to
-//! (`transaction`).
+//! `block` runs the SQL statements. The parent module determines the outcome of a multi-shard
+//! commit.
 
 use cortex_shard_api::{ShardId, client::RequestContext};
 
@@ -18,10 +18,12 @@ impl Session {
         self.scope().into_transaction()
     }
 
-    /// Ends the transaction. What can refuse it comes before anything is committed: constraints
-    /// that wait, the rest of cursors WITH HOLD, the gateway's lease on its advisory locks, fences
-    /// on the shards of changed tables. Then the rows commit, each shard by itself, and last the
-    /// catalog, which is the commit point of schema changes.
+    /// Commits the transaction.
+    ///
+    /// Steps that can reject the commit run first: deferred constraints, materializing cursors WITH
+    /// HOLD, the gateway's lease on its advisory locks, and fences on the shards of changed tables.
+    /// Then each shard commits independently. The catalog commits last, which is the commit point
+    /// of schema changes.
     pub(crate) async fn commit(&mut self) -> Result<(), PgError> {
         let holdable = self.names().holdable();
         if let Some(transaction) = &mut self.transaction
@@ -47,7 +49,7 @@ impl Session {
             return Err(error);
         }
         let mut ddl = self.ddl.take();
-        // From here on the client gets the outcome, whoever would cancel the statement.
+        // From here on the client gets the outcome, even if the statement is cancelled.
         let _shield = self.shield.raise();
         if let Some(ddl) = &mut ddl
             && let Err(error) = Box::pin(self.fence_changed_tables(ddl, &mut transaction)).await
@@ -74,13 +76,13 @@ impl Session {
         result
     }
 
-    /// What statements of the transaction have left for its end.
+    /// Runs the work that statements deferred to the end of the transaction.
     async fn finish_statements(&mut self, holdable: &[String]) -> Result<(), PgError> {
         self.check_deferred(None).await?;
         self.hold_cursors(holdable).await
     }
 
-    /// Shards refuse requests for the tables as they were before the transaction's schema changes.
+    /// Makes shards reject requests for the table versions that this transaction replaces.
     async fn fence_changed_tables(
         &self,
         ddl: &mut CatalogTransaction,
@@ -93,19 +95,19 @@ impl Session {
         fenced
     }
 
-    /// Rows on every shard, then the catalog.
+    /// Commits the rows on every shard, then the catalog.
     async fn commit_everywhere(
         &self,
         transaction: Transaction,
         ddl: Option<CatalogTransaction>,
     ) -> Result<(), PgError> {
         let txn = transaction.id;
-        // A schema change may have filled storage of reference tables wherever it went.
+        // A schema change may have filled reference table storage on any shard that it touched.
         let changed = if ddl.is_some() { transaction.touched() } else { transaction.references() };
         let changed = changed.clone();
         let limit = self.settings.statement_timeout();
         let committed = transaction.commit(&self.gateway.shards, limit).await;
-        // Whatever became of it: who looks for it by way of a copy must find it.
+        // Record this for any outcome: a reader of a copy must see the changes if they committed.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
         let result = match (committed, ddl) {
             (Ok(()), Some(ddl)) => Box::pin(ddl.commit()).await.map(drop),
@@ -127,8 +129,8 @@ impl Session {
     }
 
     async fn abandon(&mut self, transaction: Transaction) {
-        // Nobody knows the transaction any more: who dropped this would leave its locks for ever.
-        // It takes a second at the most.
+        // The session no longer tracks the transaction, so dropping this future would leak its
+        // locks. The rollback takes at most a second.
         let _shield = self.shield.raise();
         self.names().end_transaction(false);
         self.release(&transaction).await;
@@ -157,8 +159,8 @@ impl Session {
         self.transaction = Some(transaction);
     }
 
-    /// The transaction ends on every shard that its schema changes reached, also those of a command
-    /// that was interrupted.
+    /// Adds the shards that schema changes touched to the transaction, including those of an
+    /// interrupted command.
     pub(crate) fn note_changed_shards(&mut self) {
         let Some(transaction) = &mut self.transaction else { return };
         if let Some(ddl) = &self.ddl {

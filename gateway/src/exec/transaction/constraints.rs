@@ -1,10 +1,10 @@
-//! Deferred constraints: which ones a write need not fulfil yet, SET CONSTRAINTS, and the check
-//! before a commit.
+//! Deferred constraints: selects them for each write, runs SET CONSTRAINTS, and checks them before
+//! a commit.
 //!
-//! Shards do not know when a constraint is checked. Each write tells them what to put off, and they
-//! keep count of what waits; the session has it checked when SET CONSTRAINTS says so and before it
-//! commits on any shard. So a COMMIT over several shards that a constraint refuses has done nothing
-//! anywhere. Not here: the check itself (`shard_node::write::deferred`).
+//! Shards do not track constraint modes. Each write lists the constraints to defer, and the shard
+//! records the pending checks. The session requests the checks at SET CONSTRAINTS and before it
+//! commits on any shard. A multi-shard COMMIT that violates a constraint therefore commits nothing.
+//! `shard_node::write::deferred` performs the check.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -24,25 +24,25 @@ use crate::{
     statement::Execution,
 };
 
-/// Constraints that requests of a statement need not fulfil, ascending.
+/// The constraints that a statement's requests defer, sorted by OID.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Deferred {
-    /// The statement neither.
+    /// Constraints that are deferred beyond the end of the statement.
     pub whole: Arc<[Oid]>,
-    /// These, and UNIQUE constraints that hold at its end: only the last request to each shard is
-    /// checked against them.
+    /// `whole`, plus the UNIQUE constraints that must hold at the end of the statement. Only the
+    /// last request to each shard checks the latter.
     pub but_last: Arc<[Oid]>,
 }
 
 impl Deferred {
-    /// Whether something must hold at the end of the statement that need not before.
+    /// Whether some constraint is checked only at the end of the statement.
     pub fn ends_with_check(&self) -> bool {
         self.but_last.len() > self.whole.len()
     }
 }
 
 impl Session {
-    /// What writes of this table need not fulfil now.
+    /// Returns the constraints that writes to this table currently defer.
     pub(crate) fn deferred(
         &self,
         catalog: &Catalog,
@@ -71,7 +71,7 @@ impl Session {
         }
     }
 
-    /// SET CONSTRAINTS; `None` names all.
+    /// Runs SET CONSTRAINTS. `None` means ALL.
     pub(crate) async fn run_set_constraints(
         &mut self,
         names: Option<&[Vec<String>]>,
@@ -90,7 +90,8 @@ impl Session {
         Ok(Execution::Command("SET CONSTRAINTS".to_owned()))
     }
 
-    /// The DEFERRABLE constraints of these names: all that a schema has, of the first schema that has one.
+    /// Resolves names to DEFERRABLE constraints. A name selects all its matches in the first schema
+    /// that has one.
     fn deferrable_constraints(
         &self,
         names: &[Vec<String>],
@@ -135,7 +136,7 @@ impl Session {
         Ok(found)
     }
 
-    /// Where a constraint is looked for, and its name.
+    /// Returns the schemas to search for a constraint, and its name.
     fn constraint_schemas<'n>(
         &self,
         catalog: &Catalog,
@@ -160,8 +161,8 @@ impl Session {
         }
     }
 
-    /// Has shards check what was put off, of these constraints or of all: again as long as the
-    /// schema changes meanwhile. Returns tables whose changes still wait.
+    /// Runs the pending checks of these constraints, or of all, on the shards. Retries after a
+    /// concurrent schema change. Returns the tables that still have pending checks.
     pub(crate) async fn check_deferred(
         &mut self,
         constraints: Option<&[Oid]>,
@@ -182,8 +183,7 @@ impl Session {
         }
     }
 
-    /// Has the shards check what was put off, of these constraints or of all, once. Returns tables
-    /// whose changes still wait.
+    /// Makes one attempt of `check_deferred`.
     async fn check_deferred_once(
         &mut self,
         constraints: Option<&[Oid]>,
@@ -221,7 +221,7 @@ impl Session {
         Ok(waiting)
     }
 
-    /// Waits until the shard's copies of reference tables among these have all that was acknowledged.
+    /// Waits until the shard's copies of these reference tables include all acknowledged writes.
     async fn reach_copies(
         &self,
         tables: &[Arc<TableDescriptor>],
@@ -235,8 +235,8 @@ impl Session {
         Ok(())
     }
 
-    /// 0A000 for a parent that may be missing only because it is a row of this transaction in a reference table: the copies on other
-    /// shards get it with the commit.
+    /// Returns the 0A000 error if the referenced row may be missing only because this transaction
+    /// wrote it to a reference table. Copies on other shards receive it at commit.
     fn unseen_parent(
         &self,
         shard: ShardId,

@@ -1,9 +1,8 @@
-//! LOCK TABLE: locks in the shards that have the table, so they hold over all gateways, until the
+//! LOCK TABLE: takes locks on the table's shards, so they apply across all gateways until the
 //! transaction ends.
 //!
-//! What writers and schema changes take there conflicts with the modes as in PostgreSQL. Readers
-//! take nothing: ACCESS EXCLUSIVE keeps out everybody but them, and they see what was committed
-//! before.
+//! The locks of writers and schema changes conflict with the lock modes as in PostgreSQL. Readers
+//! take no locks, so ACCESS EXCLUSIVE does not block them. They see the previously committed data.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -18,7 +17,8 @@ use crate::{
     statement::Execution,
 };
 
-/// Tables of one statement; pg_dump names one in each, its successors all that they dump.
+/// Maximum number of tables in one statement. pg_dump locks one table per statement, but later
+/// versions list all dumped tables.
 const TABLES_MAX: usize = 10_000;
 
 impl Session {
@@ -85,7 +85,7 @@ impl Session {
 
     async fn lock_table(&mut self, name: &[String], lock: &LockTable) -> Result<(), PgError> {
         if lock.mode == TableMode::AccessShare && self.is_system_relation(name) {
-            // What a reader has of the catalog is one version, which nobody changes.
+            // A reader uses one immutable catalog version, so it needs no lock.
             return Ok(());
         }
         let mut locked: BTreeSet<ShardId> = BTreeSet::new();
@@ -98,8 +98,8 @@ impl Session {
                     self.lock_on_shard(shard, &table, lock).await?;
                 }
             }
-            // Until now another gateway may have changed the table, or moved it to shards that know
-            // nothing of the lock.
+            // Before the lock was granted, another gateway may have changed the table or moved it
+            // to shards that do not have the lock.
             match &mut self.ddl {
                 Some(ddl) => drop(ddl.catch_up().await?),
                 None => drop(self.gateway.store.refresh().await?),
@@ -154,7 +154,7 @@ impl Session {
         }
     }
 
-    /// The table of this name as it is now.
+    /// Resolves the name to a table in the current catalog.
     fn lockable(&self, parts: &[String]) -> Result<Arc<Table>, PgError> {
         let (schema, name) = match parts {
             [name] => (None, name),
@@ -173,7 +173,7 @@ impl Session {
             Some(Relation::View(_)) => Err(schema_changed()),
             Some(Relation::System(_)) => Err(PgError::unsupported(
                 format!("LOCK TABLE of the system relation \"{name}\" is not supported"),
-                "Schema changes wait for each other by themselves.",
+                "Omit the lock: schema changes are serialized automatically.",
             )),
             Some(Relation::Sequence(_)) => Err(not_a_table(name)),
             None if namespace.index(schema, name).is_some() => Err(not_a_table(name)),
@@ -189,7 +189,7 @@ fn not_a_table(name: &str) -> PgError {
     PgError::new(SqlState::WRONG_OBJECT_TYPE, format!("\"{name}\" is not a table or view"))
 }
 
-/// NOWAIT
+/// Returns the error for NOWAIT.
 fn not_at_once(name: &str) -> PgError {
     PgError::new(
         SqlState::LOCK_NOT_AVAILABLE,

@@ -1,25 +1,19 @@
-//! One session's transaction: which shards it wrote on, its marks and savepoints, and how it ends.
+//! The state of a session's transaction: its shards, marks and savepoints, and its commit.
 //!
-//! A transaction exists on a shard from the first write or lock there; reads elsewhere need none. Each shard commits on its
-//! own (there is no two-phase commit), and what happened is reported: all of it (success), none of it (the first
-//! error), some of it (CX001), or not known (40003).
+//! A transaction exists on a shard from its first write or lock there. Reads need none. Each shard
+//! commits independently, without two-phase commit. The client gets one of four outcomes: all
+//! shards committed (success), none did (the first error), some did (CX001), or unknown (40003).
 
-/// BEGIN, COMMIT, savepoints.
 pub(crate) mod block;
 
-/// How a transaction begins and ends.
 pub(crate) mod commit;
 
-/// Constraints that are checked later.
 pub(crate) mod constraints;
 
-/// What transactions above READ COMMITTED read.
 pub(crate) mod snapshots;
 
-/// What commits wait for besides their shards.
 pub(crate) mod standbys;
 
-/// LOCK TABLE.
 pub(crate) mod lock_table;
 
 use std::{
@@ -41,13 +35,13 @@ use crate::{
     error::{PgError, SqlState},
 };
 
-/// Before a commit over several shards each must answer within this; then none is committed.
+/// Time limit for each shard to validate a multi-shard commit. On a timeout no shard commits.
 const VALIDATE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A session whose transaction is over goes on after this, whatever a shard that was told does.
+/// Maximum time that a session waits for shards to acknowledge a rollback.
 const ROLLBACK_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Savepoints inside each other in one transaction.
+/// Maximum number of nested savepoints in a transaction.
 const SAVEPOINTS_MAX: usize = 10_000;
 
 /// How a transaction began, which decides how it ends.
@@ -71,24 +65,24 @@ pub(super) struct Transaction {
     pub mark: u32,
     /// Shards that know the transaction, because it wrote or locked there.
     touched: BTreeSet<ShardId>,
-    /// Shards on which it wrote primary copies of reference tables.
+    /// Shards on which the transaction wrote primary copies of reference tables.
     references: BTreeSet<ShardId>,
     savepoints: Vec<Savepoint>,
     /// The rollback to the last savepoint that an error started.
     undoing: Option<JoinHandle<()>>,
-    /// What SET CONSTRAINTS has said.
+    /// The modes set by SET CONSTRAINTS.
     pub constraints: ConstraintModes,
-    /// Tables of which foreign keys may wait to be checked, and the tables that these connect.
+    /// Tables that may have pending foreign key checks, and the tables that those keys connect.
     pub put_off: BTreeSet<Oid>,
-    /// It has run a statement that reads: from then on its isolation level stays.
+    /// True after the first statement that reads. The isolation level is then fixed.
     pub has_read: bool,
-    /// What all its statements read, above READ COMMITTED.
+    /// The snapshot that all statements read, above READ COMMITTED.
     pub snapshot: Option<Arc<Snapshot>>,
-    /// A vector index that it has made. The shards build it once the transaction is committed.
+    /// A vector index that the transaction created. The shards build it after the commit.
     pub created_index: Option<Oid>,
 }
 
-/// A savepoint: from its mark on, shards undo what was written.
+/// A savepoint. A rollback to it undoes the writes with its mark or a later one.
 #[derive(Debug)]
 struct Savepoint {
     name: String,
@@ -107,12 +101,12 @@ pub(super) struct Saved {
     pub portals: u64,
 }
 
-/// What SET CONSTRAINTS has said in a transaction.
+/// The modes that SET CONSTRAINTS has set in a transaction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConstraintModes {
-    /// ALL, whether they are deferred.
+    /// The mode from SET CONSTRAINTS ALL. True means deferred.
     all: Option<bool>,
-    /// Those that were named since.
+    /// The modes of constraints that were named after that.
     named: BTreeMap<Oid, bool>,
 }
 
@@ -122,7 +116,7 @@ impl ConstraintModes {
         said.unwrap_or(deferral == Deferral::InitiallyDeferred)
     }
 
-    /// `None` names all.
+    /// Sets the mode of the constraints. `None` means ALL.
     pub fn set(&mut self, constraints: Option<&[Oid]>, deferred: bool) {
         match constraints {
             Some(constraints) => self.named.extend(constraints.iter().map(|it| (*it, deferred))),
@@ -151,35 +145,37 @@ impl Transaction {
         }
     }
 
-    /// Starts a statement: what follows carries a mark of its own.
+    /// Starts a statement and returns its new mark.
     pub fn next_mark(&mut self) -> u32 {
         self.mark += 1;
         self.mark
     }
 
-    /// Whether it wrote or locked anywhere else. Nobody else waits for temporary tables: they do not count.
+    /// Whether the transaction wrote or locked on another shard. Temporary tables do not count,
+    /// because no other session waits for them.
     pub fn touches_another(&self, shard: ShardId) -> bool {
         let is_other = |touched: &ShardId| *touched != shard && *touched != ShardId::TEMPORARY;
         shard != ShardId::TEMPORARY && self.touched.iter().any(is_other)
     }
 
-    /// Before the first write or lock on a shard.
+    /// Registers a shard. Called before the first write or lock on it.
     pub fn touch(&mut self, shard: ShardId) {
         self.touched.insert(shard);
     }
 
-    /// Before a write to a reference table, whose primary copy is on this shard.
+    /// Registers the primary copy's shard. Called before a write to a reference table.
     pub fn write_reference(&mut self, primary: ShardId) {
         self.references.insert(primary);
     }
 
-    /// Whether it wrote reference tables whose primary copies are on this shard: copies do not show that yet.
+    /// Whether the transaction wrote reference tables whose primary copies are on this shard. Other
+    /// copies do not have these writes yet.
     pub fn wrote_reference(&self, primary: ShardId) -> bool {
         self.references.contains(&primary)
     }
 
-    /// Ends it on all shards, and goes on as one that has written nothing. False if one of them has
-    /// not said that it did: it may do so later, and end what is written from now on.
+    /// Rolls back on all shards and continues as a transaction without writes. Returns false if a
+    /// shard did not acknowledge: its late rollback could undo later writes.
     pub async fn begin_anew(&mut self, shards: &Shards) -> bool {
         let Ok(clients) = self.clients(shards) else { return false };
         let ended = join_all(clients.iter().map(|client| client.rollback(self.id)));
@@ -197,7 +193,7 @@ impl Transaction {
         &self.touched
     }
 
-    /// SAVEPOINT name
+    /// Runs `SAVEPOINT name`.
     pub fn savepoint(&mut self, name: &str, saved: Saved) -> Result<(), PgError> {
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(PgError::new(
@@ -282,7 +278,7 @@ impl Transaction {
         self.touched.iter().map(|shard| shards.get(*shard)).collect()
     }
 
-    /// Shards on which it wrote primary copies of reference tables.
+    /// Returns the shards on which the transaction wrote primary copies of reference tables.
     pub fn references(&self) -> &BTreeSet<ShardId> {
         &self.references
     }
@@ -294,14 +290,16 @@ impl Transaction {
             return match client.commit(self.id).await {
                 Ok(_) => Ok(()),
                 Err(error) => {
-                    // Best effort: the shard has undone it already, or is gone, or never got the commit, and then
-                    // would keep the locks for ever. To a transaction that was committed it does nothing.
+                    // Best effort. The shard has already rolled back, is unreachable, or never
+                    // received the commit and would keep the locks forever. A rollback does not
+                    // affect a committed transaction.
                     self.rollback(shards).await;
                     Err(error.into())
                 }
             };
         }
-        // Every shard is asked before the first one commits: what can be refused is refused while nothing is done.
+        // Validate on every shard before any shard commits, so that a rejection leaves nothing
+        // committed.
         let timeout = timeout.filter(|timeout| *timeout < VALIDATE_WAIT_MAX);
         let validated = join_all(clients.iter().map(|client| {
             let txn = self.id;
@@ -331,8 +329,9 @@ impl Transaction {
         result
     }
 
-    /// Rolls back everywhere. Nothing can be done about a shard that does not answer: without a commit it forgets the transaction.
-    /// The client does not wait for one; it is told in the background, if it comes back.
+    /// Rolls back on all shards. A shard that does not respond discards the transaction, because it
+    /// gets no commit. The client does not wait for that shard: the request continues in the
+    /// background.
     pub async fn rollback(&self, shards: &Shards) {
         let txn = self.id;
         let told = self.touched.iter().filter_map(|shard| shards.get(*shard).ok()).map(|client| {
@@ -358,12 +357,12 @@ fn no_answer(shard: ShardId, timeout: Option<Duration>) -> PgError {
     ShardError::Unavailable { shard, reason }.into()
 }
 
-/// What a multi-shard commit comes to.
+/// Combines the shards' outcomes into the result of a multi-shard commit.
 ///
 /// - all committed: success
 /// - none committed: the first error, as if one shard had failed
 /// - some committed, some failed: CX001 with one DETAIL line per shard
-/// - any not known: 40003 with the same lines
+/// - any outcome unknown: 40003 with the same lines
 pub(super) fn report(outcomes: &[(ShardId, Result<(), ShardError>)]) -> Result<(), PgError> {
     let failures: Vec<&ShardError> =
         outcomes.iter().filter_map(|(_, outcome)| outcome.as_ref().err()).collect();
@@ -391,7 +390,7 @@ pub(super) fn report(outcomes: &[(ShardId, Result<(), ShardError>)]) -> Result<(
         (
             SqlState::PARTIAL_COMMIT,
             "the transaction was committed on some shards and failed on others",
-            "There are no distributed transactions: repair or repeat what the failed shards miss. \
+            "There are no distributed transactions: repair or repeat the failed shards' writes. \
              SET cortex.multi_shard_writes = 'strict' refuses such transactions beforehand.",
         )
     };

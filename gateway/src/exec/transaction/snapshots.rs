@@ -1,5 +1,5 @@
-//! REPEATABLE READ and SERIALIZABLE, for transactions that only read: all their statements see the
-//! same state of each shard and the same version of the catalog.
+//! REPEATABLE READ and SERIALIZABLE for read-only transactions. All statements see one snapshot of
+//! each shard and one catalog version.
 
 use std::{
     collections::HashMap,
@@ -21,13 +21,13 @@ use crate::{
     parse::Ast,
 };
 
-/// How often a transaction tries to begin while the schema changes.
+/// Maximum number of attempts to open the snapshots while the schema changes.
 const ATTEMPTS: u32 = 20;
 
-/// Between two of them; a schema change ends on all shards within milliseconds.
+/// Pause between attempts. A schema change completes on all shards within milliseconds.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What a transaction reads from its first statement on.
+/// The shard snapshots and catalog version that a transaction reads from its first statement on.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub catalog: Arc<Catalog>,
@@ -35,7 +35,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Session {
-    /// Before a statement runs: the snapshots of its transaction, if it wants some and has none.
+    /// Opens the transaction's snapshots before a statement runs, if it needs them and has none.
     pub(crate) async fn take_snapshots(&mut self, ast: &Ast) -> Result<(), PgError> {
         self.functions.show_snapshot(self.transaction.as_ref().and_then(|it| it.snapshot.as_ref()));
         let keeps_one = self.settings.modes().keeps_snapshot();
@@ -75,7 +75,7 @@ impl Session {
         transaction.snapshot = Some(snapshot);
     }
 
-    /// SET TRANSACTION SNAPSHOT: what another session's transaction sees, as long as that is open.
+    /// Runs SET TRANSACTION SNAPSHOT, which imports the snapshot of another open transaction.
     pub(crate) fn import_snapshot(&mut self, name: &str) -> Result<(), PgError> {
         self.require_block("SET TRANSACTION")?;
         if self.transaction.as_ref().is_some_and(|it| it.has_read) {
@@ -104,7 +104,7 @@ impl Session {
         Ok(())
     }
 
-    /// Refuses modes that the open transaction, or the next one, cannot have.
+    /// Rejects modes that are invalid for the open or the next transaction.
     pub(crate) fn check_modes(&self, wanted: Modes) -> Result<(), PgError> {
         let Some(transaction) = &self.transaction else { return Ok(()) };
         let now = self.settings.chosen_modes();
@@ -126,14 +126,14 @@ impl Session {
 }
 
 impl SessionHandle {
-    /// `pg_export_snapshot()`
+    /// Runs `pg_export_snapshot()`.
     pub(crate) fn export_snapshot(&self) -> Result<Datum, ValueError> {
         let Some(snapshot) = self.shown_snapshot() else {
             return Err(ValueError::new(
                 ValueErrorKind::NotInPrerequisiteState,
                 "only a transaction that keeps its snapshot can export it",
             )
-            .with_hint("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY keeps one."));
+            .with_hint("Use BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY."));
         };
         Ok(Datum::Text(self.gateway.snapshots.export(&snapshot).into()))
     }
@@ -159,7 +159,7 @@ impl Exported {
     }
 }
 
-/// Whether a statement sees rows or the catalog, rather than the session alone.
+/// Whether a statement reads rows or the catalog, and not only session state.
 fn reads(ast: &Ast) -> bool {
     !matches!(
         ast,
@@ -174,7 +174,8 @@ fn reads(ast: &Ast) -> bool {
     )
 }
 
-/// 40001: a table that the transaction reads had another shape when its snapshots were opened.
+/// Returns the 40001 error for a table whose definition changed after the transaction opened its
+/// snapshots.
 pub(crate) fn schema_changed() -> PgError {
     PgError::new(
         SqlState::SERIALIZATION_FAILURE,

@@ -1,9 +1,8 @@
-//! What a commit waits for besides its own shard: `synchronous_commit` and
-//! `synchronous_standby_names`.
+//! Synchronous replication: implements `synchronous_commit` and `synchronous_standby_names`.
 //!
-//! A shard commits first, durably, and others may see it then; the client hears of it when as many
-//! followers have it as the settings say. Lives here: the settings' meaning and the wait. Not here:
-//! how far followers are (`shard_node::replica`).
+//! A shard first commits durably, and other sessions may then see the commit. The client gets its
+//! response once the configured number of followers have the commit. `shard_node::replica` tracks
+//! the followers' progress.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,10 +19,10 @@ use crate::{
     statement::Notice,
 };
 
-/// How long a leader holds the question.
+/// Long-poll timeout of a confirmation request at the leader.
 const QUESTION_WAIT: Duration = Duration::from_secs(5);
 
-/// Names in one list: more than replicas of a shard.
+/// Maximum number of names in the list, which exceeds any shard's replica count.
 const NAMES_MAX: usize = 100;
 
 /// One name of `synchronous_standby_names`.
@@ -43,22 +42,22 @@ pub(crate) struct Standbys {
     count: usize,
     is_first: bool,
     names: Vec<Standby>,
-    /// They must show it, too.
+    /// True if the followers must also have applied the commit.
     is_applied: bool,
 }
 
-/// A commit that followers do not have yet, as far as is known.
+/// A commit that followers have not confirmed yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Unconfirmed {
     shard: ShardId,
-    /// Over which it was committed: only who leads there can tell of it.
+    /// The connection that carried the commit. Only the leader on that connection can confirm it.
     connection: u64,
     standbys: Arc<Standbys>,
 }
 
 impl Standbys {
-    /// `ANY 1 (*)`, `FIRST 2 (node-1, node-2, node-3)`, `2 (*)`, `node-2, node-3`. `Ok(None)`:
-    /// nobody.
+    /// Parses a value such as `ANY 1 (*)`, `FIRST 2 (node-1, node-2, node-3)`, `2 (*)` or `node-2,
+    /// node-3`. Returns `Ok(None)` if it names no standby.
     pub fn parse(text: &str) -> Result<Option<Standbys>, String> {
         let text = text.trim();
         if text.is_empty() {
@@ -79,9 +78,9 @@ impl Standbys {
         let (count, list) = match number {
             "" if rest.len() == text.len() => (1, rest),
             number => {
-                let count = number.parse().map_err(|_| "a number of standbys is wanted")?;
+                let count = number.parse().map_err(|_| "expected a number of standbys")?;
                 let list = list.trim().strip_prefix('(').and_then(|list| list.strip_suffix(')'));
-                (count, list.ok_or("names of standbys stand in parentheses")?)
+                (count, list.ok_or("standby names must be in parentheses")?)
             }
         };
         if count == 0 {
@@ -95,9 +94,9 @@ impl Standbys {
         Ok(Some(Standbys { count, is_first, names, is_applied: false }))
     }
 
-    /// What the two settings come to.
+    /// Combines the two settings. Returns `None` if commits do not wait.
     pub fn of(names: &str, level: &str) -> Option<Arc<Standbys>> {
-        // What was set was accepted.
+        // The value was validated when it was set.
         let standbys =
             Standbys::parse(names).ok().flatten().filter(|_| !matches!(level, "local" | "off"))?;
         Some(Arc::new(Standbys { is_applied: level == "remote_apply", ..standbys }))
@@ -147,17 +146,16 @@ fn name(text: &str) -> Result<Standby, String> {
         None => number(&lower, "node-").map(|node| Standby::Node(NodeId(node))),
     };
     found.ok_or_else(|| {
-        format!("\"{plain}\" names no standby: they are node-2, shard-1@node-2, or * for any")
+        format!("invalid standby name \"{plain}\": expected node-2, shard-1@node-2, or * for any")
     })
 }
 
 impl Scope<'_> {
-    /// What followers must have before the client hears of a commit on these shards, which comes
-    /// next.
+    /// Returns the confirmations that a commit on these shards will need. Called before the commit.
     pub fn to_confirm(&self, shards: impl IntoIterator<Item = ShardId>) -> Vec<Unconfirmed> {
         let Some(standbys) = self.settings.standbys() else { return Vec::new() };
         let of = |shard| {
-            // A shard that is gone will say so.
+            // If the shard no longer exists, the commit reports that.
             let connection = self.gateway.shards.client(shard).map_or(0, |it| it.connection());
             Unconfirmed { shard, connection, standbys: standbys.clone() }
         };
@@ -167,7 +165,7 @@ impl Scope<'_> {
 }
 
 impl Session {
-    /// Waits until followers have what was committed. Whoever cancels that is told.
+    /// Waits until the followers have confirmed the commits. A cancelled wait sends a warning.
     pub async fn await_followers(&mut self) -> Result<(), PgError> {
         if self.unconfirmed.is_empty() {
             return Ok(());
@@ -179,7 +177,7 @@ impl Session {
             loop {
                 let is_confirmed = client.confirm(commit.standbys.request(commit.shard)).await?;
                 if client.connection() != commit.connection {
-                    // Another one may lead, and speaks of its own commits.
+                    // The leader may have changed, and a new leader confirms only its own commits.
                     return Err(ShardError::OutcomeUnknown { shard: commit.shard });
                 }
                 if is_confirmed {
@@ -211,11 +209,11 @@ impl Session {
             }
             Some(Err(error)) => Err(PgError::new(
                 SqlState::STATEMENT_COMPLETION_UNKNOWN,
-                "the transaction was committed, and its followers may not have it",
+                "the transaction was committed, but may not have been replicated",
             )
             .with_detail(error.to_string())
             .with_hint(
-                "If another replica is promoted now, it may be without the transaction: read the \
+                "If another replica is promoted now, it may lack the transaction. Read the \
                  rows back before you run it again.",
             )),
         }

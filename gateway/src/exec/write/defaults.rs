@@ -1,4 +1,4 @@
-//! Rows from expressions, with sequences read in bulk: a statement reserves what it needs at once.
+//! Evaluates the expressions of new rows, and reserves the statement's sequence values in bulk.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,8 @@ use cortex_shard_api::{
 
 use crate::{catalog::SessionInfo, error::PgError, exec::session::functions::SessionHandle};
 
-/// Values reserved in one request: what the counter's integer type and a sane statement need.
+/// Maximum number of values reserved in one request. It fits the counter's integer type and covers
+/// any reasonable statement.
 const RESERVE_MAX: u32 = 1 << 20;
 
 /// Evaluates rows whose `nextval` calls are served from values reserved beforehand.
@@ -27,7 +28,7 @@ struct Reserved {
 }
 
 impl RowMaker {
-    /// Reserves for rows that are going to be made from these expressions.
+    /// Reserves sequence values for the rows that these expressions will produce.
     pub async fn new<'a>(
         functions: &Arc<SessionHandle>,
         rows: impl Iterator<Item = &'a [ScalarExpr]>,
@@ -42,7 +43,8 @@ impl RowMaker {
         let mut reserved = BTreeMap::new();
         let catalog = functions.catalog();
         for (oid, count) in wanted {
-            // A sequence that is not there, or that must not run past its end, is left to nextval itself to report.
+            // Leave a missing sequence, or one that must not pass its limit, to `nextval`, which
+            // reports the error.
             let Some(sequence) = catalog.sequences.get(&oid) else { continue };
             if !(2..=RESERVE_MAX).contains(&count) || sequence.spec.cycle {
                 continue;
@@ -57,7 +59,7 @@ impl RowMaker {
         Ok(RowMaker { reserved, functions: functions.clone() })
     }
 
-    /// The values of one row.
+    /// Evaluates one row.
     pub fn row(
         &mut self,
         exprs: &[ScalarExpr],

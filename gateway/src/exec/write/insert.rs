@@ -1,4 +1,4 @@
-//! INSERT: values computed in the gateway, rows sent to the shards that own them.
+//! INSERT: computes values in the gateway and sends the rows to the shards that own them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,28 +64,32 @@ impl Session {
     }
 }
 
-/// Collects rows by shard and sends them in requests of bounded size, on which the shards work at the same time.
+/// Groups rows by shard and sends them in requests of bounded size, which the shards process in
+/// parallel.
 ///
-/// Each shard has one request at a time, and answers count in the order in which the requests were sent: errors are those that would
-/// have come out one after the other. RETURNING's rows are those of the statement, in its order.
+/// Each shard has at most one request in flight. Responses are handled in request order, so errors
+/// match those of serial execution. RETURNING rows keep the statement's order.
 pub(in crate::exec) struct InsertSender {
     on_conflict: OnConflict,
-    /// `DO UPDATE SET token = gen_random_uuid()`: a request has one value of it, so it has one row.
+    /// Set for clauses such as `DO UPDATE SET token = gen_random_uuid()`. A request carries one
+    /// value of the expression, so it must contain one row.
     for_each_row: Option<BoundConflict>,
-    /// An entry stays when its rows are sent: a shard that got more than one request gets a last one.
+    /// An entry remains after its rows are sent, because a shard with several requests needs a
+    /// final one.
     pending: BTreeMap<ShardId, Outgoing<Row>>,
     asked: BTreeSet<ShardId>,
-    /// Dropping one ends it: a shard takes up nothing else of the transaction before.
+    /// Dropping a future cancels its request. Until then, the shard starts no other request of the
+    /// transaction.
     answers: FuturesOrdered<BoxFuture<'static, Answer>>,
     affected: u64,
-    /// RETURNING's rows, each with its place among the statement's.
+    /// RETURNING rows, each with its position in the statement.
     returned: Vec<(usize, Row)>,
-    /// Rows so far.
+    /// The number of rows pushed so far.
     pushed: usize,
     retry: bool,
 }
 
-/// A shard's answer to a request with this context, and which rows the request had.
+/// A shard's response, with the request's context and the positions of its rows.
 struct Answer {
     shard: ShardId,
     context: RequestContext,
@@ -133,7 +137,7 @@ impl InsertSender {
         Ok(())
     }
 
-    /// Returns when the shard has its request; it may still work on it.
+    /// Sends a request. The shard may still be processing it on return.
     async fn send_rows(
         &mut self,
         scope: &mut Scope<'_>,
@@ -159,12 +163,12 @@ impl InsertSender {
             let context = request.context.clone();
             Answer { shard, context, places, outcome: client.write(request).await }
         }));
-        // The first shard of a transaction may let it wait for a lock without limit. Nothing else is locked meanwhile, or two
-        // transactions could wait for each other for ever.
+        // On a transaction's first shard, a lock wait has no time limit. Lock nothing else
+        // meanwhile, or two transactions could deadlock undetected.
         if !scope.transaction.as_ref().is_some_and(|it| it.touches_another(shard)) {
             return self.next_answer(scope).await;
         }
-        // Sends it off.
+        // Polling starts the request.
         while let Poll::Ready(Some(answer)) = poll!(self.answers.next()) {
             self.take(scope, answer)?;
         }
@@ -174,7 +178,7 @@ impl InsertSender {
     async fn next_answer(&mut self, scope: &Scope<'_>) -> Result<(), PgError> {
         match self.answers.next().await {
             Some(answer) => self.take(scope, answer),
-            None => Err(PgError::internal("a shard has no request that it was sent")),
+            None => Err(PgError::internal("no shard request is in flight")),
         }
     }
 
@@ -228,7 +232,7 @@ fn is_volatile(bound: &BoundConflict) -> bool {
     assignments.iter().map(|(_, value)| value).chain(predicate).any(scalar::is_volatile)
 }
 
-/// The bound conflict clause as the shard takes it.
+/// Converts the bound conflict clause to its form in shard requests.
 fn conflict(bound: &BoundConflict, run: &WriteRun) -> OnConflict {
     match bound {
         BoundConflict::Fail => OnConflict::Fail,

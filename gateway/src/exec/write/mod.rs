@@ -1,44 +1,34 @@
-//! Writes: rows to the shards that own them, statement by statement.
+//! Runs INSERT, UPDATE and DELETE by sending rows to the shards that own them.
 //!
-//! A write that one shard can do in one request commits with that request. Everything else runs
-//! inside a transaction: the session's, or an implicit one. A row that changed since the
-//! statement's snapshot makes the shard answer `Retry`; the statement is undone everywhere, keeps
-//! its locks, and runs again on a fresh snapshot (READ COMMITTED). Not here: binding
-//! (`planner::bind::write`), what a shard checks (the shard).
+//! A write that needs one request to one shard commits with that request. Every other write runs in
+//! the session's transaction or an implicit one. If a row changed since the statement's snapshot,
+//! the shard responds with `Retry`. The statement is then undone on all shards, keeps its locks,
+//! and is retried on a new snapshot (READ COMMITTED).
+//!
+//! `planner::bind::write` binds the statement, and the shards check the constraints.
 
-/// WITH CHECK OPTION of views.
 mod check_option;
 
-/// INSERT.
 mod insert;
 
-/// Rows on their way to shards.
 mod outgoing;
 
-/// Writes of reference tables, and of tables that refer to them.
 mod reference;
 
-/// Tables that a write may reach beside its own.
 mod related;
 
-/// What a write asks of a shard.
 mod request;
 
-/// What it answers.
 mod returning;
 
-/// Checks that read the session.
 mod session_checks;
 
 mod source;
 
-/// The lock on its table.
 mod table_lock;
 
-/// UPDATE and DELETE.
 mod update;
 
-/// Defaults and sequences of new rows.
 pub(crate) mod defaults;
 
 use std::sync::Arc;
@@ -61,8 +51,8 @@ use crate::{
     statement::Execution,
 };
 
-/// How often a statement runs again because rows changed under it. Each round waits for a lock
-/// holder to finish, so only a pathological schedule gets here; then 40001 tells the client.
+/// Maximum number of retries after concurrent row changes, before the statement fails with 40001.
+/// Each retry waits for a lock holder to finish, so only a pathological schedule reaches the limit.
 pub(super) const RETRIES_MAX: usize = 200;
 
 impl Session {
@@ -113,8 +103,9 @@ impl Session {
         }
     }
 
-    /// What shards are told of a table that this session writes. Who loads or empties tables in any
-    /// order turns PostgreSQL's triggers off, and foreign keys with them.
+    /// Returns the table descriptor to send with this session's writes. It has no foreign keys
+    /// under `session_replication_role = replica`, which clients set to load or empty tables in any
+    /// order.
     pub(super) fn written_as(&self, table: &Table) -> Arc<TableDescriptor> {
         let table = if self.settings.is_replica_role() {
             table.without_foreign_keys()
@@ -124,7 +115,7 @@ impl Session {
         session_checks::with_session_values(table, || self.eval_context())
     }
 
-    /// Runs the statement until no row changes under it.
+    /// Retries the statement until no row changes concurrently.
     async fn attempts(&mut self, plan: &WritePlan, run: &WriteRun) -> Result<Written, PgError> {
         for _ in 0..RETRIES_MAX {
             if let Some(transaction) = &mut self.transaction {
@@ -147,7 +138,7 @@ impl Session {
         .with_hint("Run the transaction again."))
     }
 
-    /// Undoes what an attempt wrote, everywhere; its locks stay.
+    /// Undoes an attempt's writes on all shards, and keeps its locks.
     async fn undo_statement(&self) -> Result<(), PgError> {
         match &self.transaction {
             Some(transaction) => transaction.undo(transaction.mark, &self.gateway.shards).await,

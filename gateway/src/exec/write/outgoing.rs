@@ -1,4 +1,4 @@
-//! Rows on their way to shards, in requests of bounded size.
+//! Buffers the rows for each shard into requests of bounded size.
 
 use cortex_shard_api::{
     Datum, LogIndex,
@@ -16,22 +16,22 @@ const BYTES_PER_REQUEST: usize = 8 << 20;
 /// A row that DELETE returns counts as a large one.
 const DELETED_ROW_BYTES: usize = 32 << 10;
 
-/// Rows on their way to one shard.
+/// The buffered rows for one shard.
 pub(super) struct Outgoing<T> {
     pub items: Vec<T>,
-    /// What RETURNING wants of the rows joined with each.
+    /// For each row, the values of joined tables that RETURNING needs.
     pub joined: Vec<Vec<Datum>>,
-    /// Which of the statement's rows each is, where RETURNING gives them back.
+    /// Each row's position in the statement, for ordering the RETURNING rows.
     pub places: Vec<usize>,
     bytes: usize,
 }
 
-/// What is sent of a row.
+/// The data that a request carries for one row.
 pub(super) trait Item: Send {
-    /// Bytes, about, that it adds to the request or to the answer.
+    /// Returns the approximate number of bytes that the item adds to the request or the response.
     fn size(&self, returning: bool) -> usize;
 
-    /// Of a row that was found.
+    /// Returns the key, if the item refers to an existing row.
     fn key(&self) -> Option<&Key> {
         None
     }
@@ -58,7 +58,7 @@ impl Item for (Key, LogIndex) {
         Some(&self.0)
     }
 
-    /// How large the row is that comes back, only the shard knows.
+    /// Only the shard has the size of the returned row, so assume a large one.
     fn size(&self, returning: bool) -> usize {
         if returning { DELETED_ROW_BYTES } else { self.0.len() }
     }
@@ -70,7 +70,7 @@ impl<T: Item> Outgoing<T> {
         self.items.push(item);
     }
 
-    /// Rows come back by their keys, whatever way they were found.
+    /// Sorts by key, so that the order of returned rows does not depend on the access path.
     pub fn sort_by_key(&mut self) {
         let joined = std::mem::take(&mut self.joined).into_iter().map(Some);
         let joined = joined.chain(std::iter::repeat_with(|| None));

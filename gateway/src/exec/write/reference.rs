@@ -1,8 +1,11 @@
-//! Writes and reference tables: a reference table is written on its primary copy alone, the other shards follow its log.
+//! Rules for writes to reference tables and to the tables that reference them.
 //!
-//! Lives here: what a write of a reference table leaves behind in its transaction, and what a table that refers to one must
-//! wait for. A referencing row is checked against the copy on its own shard. That is right as long as parents only come:
-//! so a row of a reference table that another shard may refer to can neither be deleted nor get another key.
+//! A reference table is written only on its primary copy, and the other shards follow its log. The
+//! transaction records such writes, and writes to referencing tables wait for the copies.
+//!
+//! A referencing row is checked against the copy on its own shard. That is correct only if
+//! referenced keys are never removed. A row that another shard may reference therefore cannot be
+//! deleted or change its key.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +22,7 @@ use crate::{
 };
 
 impl Scope<'_> {
-    /// Before a request goes to a shard.
+    /// Applies these rules before a request is sent to a shard.
     pub(super) async fn before_write(
         &mut self,
         run: &WriteRun,
@@ -33,7 +36,7 @@ impl Scope<'_> {
         self.reach_parents(run, shard).await
     }
 
-    /// Waits until the shard's copies of referenced tables have all that was acknowledged.
+    /// Waits until the shard's copies of referenced tables include all acknowledged writes.
     async fn reach_parents(&mut self, run: &WriteRun, shard: ShardId) -> Result<(), PgError> {
         for parent in run.related.iter() {
             let Some(source) = parent.primary_copy().filter(|source| *source != shard) else {
@@ -63,14 +66,14 @@ impl Scope<'_> {
     }
 }
 
-/// What a statement does to rows of a table, itself or by a cascade.
+/// A statement's effect on the rows of a table, directly or through a cascade.
 struct Touched<'a> {
     table: &'a TableDescriptor,
     /// Positions of the assigned columns; `None` deletes rows.
     assigned: Option<Vec<usize>>,
 }
 
-/// 0A000 for an operation that takes a key away which rows on other shards may refer to.
+/// Fails with 0A000 if the operation removes a key that rows on other shards may reference.
 fn keep_parents(run: &WriteRun, shard: ShardId, op: &WriteOp) -> Result<(), PgError> {
     let assigned = match op {
         WriteOp::FillIndexes { .. } => return Ok(()),
@@ -105,7 +108,7 @@ fn keep_parents(run: &WriteRun, shard: ShardId, op: &WriteOp) -> Result<(), PgEr
                 | ReferentialAction::SetNull
                 | ReferentialAction::SetDefault => Some(key.columns.clone()),
             };
-            // Once for each way in which a foreign key can pass it on.
+            // Follow each foreign key once for deletes and once for updates.
             if seen.insert((key.oid, assigned.is_none())) {
                 open.push(Touched { table: child, assigned });
             }

@@ -1,4 +1,4 @@
-//! Tables that a write may reach beside its own.
+//! Finds the other tables that a write may affect.
 
 use std::{collections::BTreeSet, sync::Arc};
 

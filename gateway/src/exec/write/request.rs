@@ -1,7 +1,6 @@
-//! What a write asks of a shard.
+//! Builds and sends write requests to shards.
 //!
-//! Lives here: what the requests of one statement have in common, and the request itself. Not here:
-//! which rows go where (`insert`, `update`), the transaction around them (`exec::scope`).
+//! `insert` and `update` route the rows. `exec::session::scope` provides the transaction.
 
 use std::sync::Arc;
 
@@ -16,62 +15,63 @@ use crate::{
     exec::{session::scope::Scope, transaction::constraints::Deferred},
 };
 
-/// One write statement, with what its requests have in common.
+/// The state that all requests of one write statement share.
 pub(in crate::exec) struct WriteRun {
     pub table: Arc<TableDescriptor>,
     pub related: Arc<[Arc<TableDescriptor>]>,
-    /// What is checked later, unless the statement commits itself.
+    /// The constraints to defer, unless the statement commits with its request.
     pub deferred: Deferred,
     pub parameters: Arc<[Datum]>,
     pub types: Vec<SqlType>,
     pub eval: EvalContext,
     pub returning: bool,
-    /// Values of joined tables that RETURNING wants behind each row.
+    /// The number of values from joined tables that RETURNING needs after each row.
     pub joined: usize,
     /// The write may commit with its only request.
     pub autocommit: bool,
 }
 
 impl WriteRun {
-    /// Whether a shard that got some of the statement's rows must also get its last request, even
-    /// without rows: it has put off checks until then.
+    /// Whether a shard that received rows must also receive a final request, even an empty one. The
+    /// shard defers some checks until that request.
     pub fn needs_last_request(&self) -> bool {
         self.table.refers_to_itself() || self.deferred.ends_with_check()
     }
 
-    /// An expression for a shard: what needs the session and no row is a constant by then.
+    /// Prepares an expression for a shard by replacing its session-dependent, row-independent parts
+    /// with constants.
     pub fn settle(&self, expr: &ScalarExpr) -> ScalarExpr {
         scalar::settle(expr, &self.parameters, &self.eval)
     }
 }
 
-/// Which of a statement's requests to one shard a request is.
+/// The position of a request among a statement's requests to one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
-    /// There is no other request, to no shard: it may commit with this one.
+    /// The statement's only request to any shard. The statement may commit with it.
     Only,
-    /// More follow to this shard.
+    /// More requests to this shard follow.
     More,
     Last,
 }
 
-/// One attempt at a statement.
+/// The outcome of one attempt at a statement.
 pub(in crate::exec) enum Attempt {
     Done(Written),
     Retry,
 }
 
-/// What a statement has done so far.
+/// The accumulated result of a write statement.
 #[derive(Debug, Default)]
 pub(in crate::exec) struct Written {
     pub affected: u64,
-    /// RETURNING's rows: of INSERT in the order in which they were written, of others as the shards
-    /// gave them.
+    /// RETURNING rows: in insertion order for INSERT, otherwise in the order in which the shards
+    /// returned them.
     pub rows: Vec<Row>,
 }
 
 impl Written {
-    /// Adds a shard's answer; `false` asks for another attempt.
+    /// Adds a shard's response. Returns false if the statement must be retried.
     pub fn add(&mut self, outcome: WriteOutcome) -> bool {
         match outcome {
             WriteOutcome::Done { affected, rows } => {
@@ -85,8 +85,8 @@ impl Written {
 }
 
 impl Scope<'_> {
-    /// Sends an operation to one shard, and returns its answer. One that commits with its request
-    /// can be cancelled as long as it waits for a lock; then its outcome is waited for.
+    /// Sends an operation to one shard and returns its response. An autocommit request can be
+    /// cancelled only while it waits for a lock. After that, the session waits for its outcome.
     pub(super) async fn send_request(
         &mut self,
         run: &WriteRun,
@@ -111,7 +111,7 @@ impl Scope<'_> {
         result.map_err(|error| self.lock_error(shard, &context, error))
     }
 
-    /// The request, with its transaction unless it commits by itself.
+    /// Builds the request. It includes the transaction unless it autocommits.
     pub(super) async fn write_request(
         &mut self,
         run: &WriteRun,

@@ -1,4 +1,4 @@
-//! What a write answers: its tag, and RETURNING's rows.
+//! Builds the result of a write: its command tag and the RETURNING rows.
 
 use std::{collections::BTreeSet, sync::Arc};
 

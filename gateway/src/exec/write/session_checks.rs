@@ -1,4 +1,4 @@
-//! CHECK constraints that read the session or the catalog, which shards do not have.
+//! Handles CHECK constraints that read the session or the catalog, which shards cannot access.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The rows that a query finds for a write.
+//! Reads the input rows of a write from its query.
 
 use cortex_shard_api::{Datum, SqlType, client::Row};
 use futures::StreamExt;

@@ -1,4 +1,4 @@
-//! The shared lock on a table that every write holds, so that schema changes and writes do not meet.
+//! Takes the shared table lock that every write holds to exclude concurrent schema changes.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Drop for Shared {
 }
 
 impl Session {
-    /// Locks the table for the session's transaction, or for this one statement when it commits by itself.
+    /// Locks the table for the session's transaction, or only for the statement if it autocommits.
     pub(in crate::exec) async fn share_table(
         &mut self,
         table: &Arc<TableDescriptor>,
@@ -48,7 +48,7 @@ impl Session {
             self.show(|activity| activity.txn = Some(txn));
             store.locks().lock(txn, table.oid, TableLock::Shared, timeout).await?;
         }
-        // A schema change may have ended while this waited: the statement was bound to a table that is no more.
+        // A schema change may have committed during the wait, which makes the bound table stale.
         let current = self.catalog().tables.get(&table.oid).map(|it| it.descriptor.clone());
         if !current.is_some_and(|it| it.version == table.version && it.storage == table.storage) {
             return Err(PgError::new(
@@ -61,9 +61,9 @@ impl Session {
         Ok(guard)
     }
 
-    /// As in Postgres, a schema change waits for transactions that have read its table, also one of
-    /// another gateway if they go on for a moment. Readers wait for nobody: where a change is under
-    /// way, they see the table as it was.
+    /// Takes shared locks on the tables that a transaction reads. As in Postgres, a schema change
+    /// waits for such transactions. A change on another gateway also waits, if they last more than
+    /// a moment. Readers never wait: during a change they see the old table.
     pub(in crate::exec) fn share_read_tables(&self, plan: &Plan) {
         let Some(transaction) = &self.transaction else { return };
         if transaction.block != Block::Explicit || transaction.failed {
@@ -80,7 +80,7 @@ impl Session {
         }
     }
 
-    /// Waits until no schema change of these tables is under way. A transaction keeps the locks.
+    /// Waits until no schema change of these tables is in progress. A transaction keeps the locks.
     pub(in crate::exec) async fn await_tables(&mut self, tables: &[Oid]) -> Result<(), PgError> {
         let store = self.gateway.store.clone();
         let timeout = self.settings.lock_timeout();

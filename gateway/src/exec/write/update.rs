@@ -1,4 +1,5 @@
-//! UPDATE and DELETE: under the row's lock in the shard where the key is known, through a query otherwise.
+//! UPDATE and DELETE. If the key is known, the shard runs the statement under the row lock.
+//! Otherwise a query finds the rows.
 
 use std::collections::BTreeMap;
 
@@ -103,8 +104,8 @@ impl Session {
         self.write_found(plan.read()?, run, |key, seen, _| (key, seen), to_op).await
     }
 
-    /// Sends what a query found to the shards that own it, in bounded requests. A row found twice (joins) is written once,
-    /// as its first match says.
+    /// Sends the rows that a query found to their shards, in bounded requests. A row that a join
+    /// finds twice is written once, with its first match.
     async fn write_found<T: Item>(
         &mut self,
         query: &QueryPlan,
@@ -139,7 +140,8 @@ impl Session {
         self.send_last(run, pending, to_op, written).await
     }
 
-    /// Sends what fills a request; `false` asks for another attempt.
+    /// Sends the buffered rows if they fill a request. Returns false if the statement must be
+    /// retried.
     async fn send_if_full<T: Item>(
         &mut self,
         run: &WriteRun,
@@ -155,7 +157,7 @@ impl Session {
         self.send_found(run, shard, found, to_op, Part::More, written).await
     }
 
-    /// Sends the last request to each shard that has one to get.
+    /// Sends the final request to each shard that needs one.
     async fn send_last<T: Item>(
         &mut self,
         run: &WriteRun,
@@ -175,7 +177,7 @@ impl Session {
         Ok(Attempt::Done(written))
     }
 
-    /// Sends one request; `false` asks for another attempt.
+    /// Sends one request. Returns false if the statement must be retried.
     async fn send_found<T: Item>(
         &mut self,
         run: &WriteRun,
