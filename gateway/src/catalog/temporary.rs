@@ -412,7 +412,8 @@ impl Objects {
                     "unsupported ON COMMIT and foreign key combination",
                 )
                 .with_detail(format!(
-                    "Table \"{}\" references \"{}\", but they do not have the same ON COMMIT setting.",
+                    "Table \"{}\" references \"{}\", but they do not have the same ON \
+                     COMMIT setting.",
                     child.descriptor.name, parent.descriptor.name
                 )));
             }

@@ -61,8 +61,8 @@ use crate::{
 /// Services that a schema change needs from the session that runs it.
 #[async_trait]
 pub trait DdlHost: Send + Sync {
-    /// Runs a SELECT in the session's transaction over this version of the catalog and returns the first row's values
-    /// as text.
+    /// Runs a SELECT in the session's transaction against this catalog version, and returns the
+    /// first row's values as text.
     async fn first_row(
         &self,
         catalog: &Arc<Catalog>,

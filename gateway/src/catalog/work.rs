@@ -390,7 +390,8 @@ fn violation_error(violation: &Violation, row: &[Option<String>]) -> PgError {
             let mut error = PgError::new(
                 SqlState::CHECK_VIOLATION,
                 format!(
-                    "check constraint \"{constraint}\" of relation \"{table}\" is violated by some row"
+                    "check constraint \"{constraint}\" of relation \"{table}\" is violated \
+                     by some row"
                 ),
             );
             error.table = Some(table.clone());
@@ -412,7 +413,8 @@ fn violation_error(violation: &Violation, row: &[Option<String>]) -> PgError {
             let mut error = PgError::new(
                 SqlState::FOREIGN_KEY_VIOLATION,
                 format!(
-                    "insert or update on table \"{table}\" violates foreign key constraint \"{constraint}\""
+                    "insert or update on table \"{table}\" violates foreign key constraint \
+                     \"{constraint}\""
                 ),
             )
             .with_detail(format!(
@@ -428,7 +430,8 @@ fn violation_error(violation: &Violation, row: &[Option<String>]) -> PgError {
             let mut error = PgError::new(
                 SqlState::CHECK_VIOLATION,
                 format!(
-                    "column \"{column}\" of table \"{table}\" contains values that violate the new constraint"
+                    "column \"{column}\" of table \"{table}\" contains values that violate the \
+                     new constraint"
                 ),
             );
             error.table = Some(table.clone());

@@ -145,12 +145,14 @@ impl CopyTarget {
                 Some(field) if *field == name => {}
                 Some(field) => {
                     return Err(fail(format!(
-                        "column name mismatch in header line field {n}: got \"{field}\", expected \"{name}\""
+                        "column name mismatch in header line field {n}: got \"{field}\", \
+                         expected \"{name}\""
                     )));
                 }
                 None => {
                     return Err(fail(format!(
-                        "column name mismatch in header line field {n}: got null value (\"{null}\"), expected \"{name}\""
+                        "column name mismatch in header line field {n}: got null value \
+                         (\"{null}\"), expected \"{name}\""
                     )));
                 }
             }
@@ -341,7 +343,8 @@ pub(super) fn not_text(bytes: &[u8], context: String) -> PgError {
         }
         Err(error) => PgError::from(error)
             .with_hint(
-                "Specify the encoding of the data, for example: COPY ... WITH (ENCODING 'WIN1252').",
+                "Specify the encoding of the data, for example: COPY ... WITH (ENCODING \
+                 'WIN1252').",
             )
             .with_context(context),
         Ok(_) => PgError::from(ValueError::new(

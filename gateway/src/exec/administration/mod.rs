@@ -134,7 +134,7 @@ impl Session {
 /// Returns the 42704 error for an unknown move.
 fn no_move(id: impl std::fmt::Display) -> PgError {
     PgError::new(SqlState::UNDEFINED_OBJECT, format!("move {id} does not exist"))
-        .with_hint("SELECT * FROM cortex.rebalance_status() lists them.")
+        .with_hint("List the moves with SELECT * FROM cortex.rebalance_status().")
 }
 
 /// The row of a function that returns nothing.

@@ -343,7 +343,8 @@ impl Session {
     }
 }
 
-/// Estimates the remaining time from the copy rate. Returns `None` outside the copy phase.
+/// Estimates the remaining time from the copy rate. Returns `None` unless the move is
+/// copying or catching up.
 fn remaining_seconds(record: &Record, now: i64) -> Option<f64> {
     let is_copying = matches!(record.phase, Phase::Copying | Phase::Following);
     if !is_copying || record.began_micros == 0 || record.bytes == 0 {

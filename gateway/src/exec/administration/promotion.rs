@@ -72,7 +72,8 @@ impl Session {
             ),
             detail: Some(detail),
             hint: Some(
-                "When they rejoin as replicas, they save these commits to a file and report its name."
+                "When they rejoin as replicas, they save these commits to a file and \
+                 report its name."
                     .to_owned(),
             ),
         }]);

@@ -61,7 +61,8 @@ impl Session {
         }
         Err(PgError::unsupported(
             "the shards of this database are in one process, and have no replicas",
-            "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb gateway --join.",
+            "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb \
+             gateway --join.",
         ))
     }
 

@@ -31,7 +31,8 @@ impl Session {
         if members.shards().all(|shard| shard.address.is_empty()) {
             return Err(PgError::unsupported(
                 "the shards of this database are in one process; none can be added",
-                "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb gateway --join.",
+                "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb \
+                 gateway --join.",
             ));
         }
         let Some(shard) = members.shards().find(|shard| shard.address == address) else {

@@ -52,7 +52,10 @@ impl Session {
                 }
                 Err(PgError::new(
                     SqlState::SERIALIZATION_FAILURE,
-                    format!("could not start COPY: the schema of \"{}\" keeps changing", name.join(".")),
+                    format!(
+                        "could not start COPY: the schema of \"{}\" keeps changing",
+                        name.join(".")
+                    ),
                 )
                 .with_hint("Run the statement again."))
             }

@@ -68,7 +68,8 @@ fn index_name(table: &cortex_planner::catalog::Table, index: Oid) -> String {
 }
 
 fn still_building(index: &str, reason: Option<String>) -> Notice {
-    let progress = "Searches compare all rows until it is ready. See pg_stat_progress_create_index.";
+    let progress = "Searches compare all rows until the index is ready. Follow its progress in \
+                    pg_stat_progress_create_index.";
     Notice {
         severity: "NOTICE",
         code: "00000",

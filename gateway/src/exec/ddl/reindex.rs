@@ -74,7 +74,7 @@ impl Session {
         for text in &texts {
             for parsed in parse::parse(text, Preference::Sql)? {
                 let Ast::Ddl(command) = &*parsed.ast else {
-                    return Err(PgError::internal("an index definition was not bound as a schema change"));
+                    return Err(PgError::internal("CREATE INDEX was not bound as DDL"));
                 };
                 self.run_schema_changes(std::slice::from_ref(&**command), &parsed).await?;
             }

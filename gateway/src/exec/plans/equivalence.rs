@@ -374,7 +374,8 @@ impl<'p> Matcher<'p> {
         self.nodes(left, right)
     }
 
-    /// Compares `value = ANY($1)` with the comparisons into which the binder expands a literal array.
+    /// Compares `value = ANY($1)` with the comparisons into which the binder expands a literal
+    /// array.
     fn any(
         &mut self,
         function: &str,

@@ -53,7 +53,8 @@ pub(crate) enum Plan {
     Explain(Box<PreparedPlan>),
 }
 
-/// A bound query and, from its first execution, DataFusion's optimized plan with the parameters still open.
+/// A bound query and, from its first execution on, DataFusion's optimized plan with unbound
+/// parameters.
 #[derive(Debug)]
 pub(crate) struct QueryPlan {
     pub bound: BoundQuery,

@@ -97,7 +97,8 @@ impl Copies {
             return Ok(());
         }
         let message = format!(
-            "shard {copy} did not get the latest changes of reference tables from shard {source} within {} ms",
+            "shard {copy} did not get the latest changes of reference tables from shard {source} \
+             within {} ms",
             wait.as_millis()
         );
         Err(ShardError::LockNotAvailable { message })

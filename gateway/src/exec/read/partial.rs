@@ -129,11 +129,12 @@ impl Session {
 fn not_without(error: PgError, needed: Needed) -> PgError {
     match needed {
         Needed::Alone => error.with_hint(
-            "cortex.partial_reads does not help here: a part of the statement reads no other shard. Restore the shard and retry.",
+            "cortex.partial_reads does not help here: a part of the statement reads no other \
+             shard. Restore the shard and retry.",
         ),
         Needed::Absence => error.with_hint(
-            "cortex.partial_reads does not help here: NOT EXISTS, EXCEPT or an outer join would return rows that the full \
-             result does not have. Restore the shard and retry.",
+            "cortex.partial_reads does not help here: NOT EXISTS, EXCEPT or an outer join would \
+             return rows that the full result does not have. Restore the shard and retry.",
         ),
     }
 }
@@ -169,8 +170,8 @@ fn behind_notice(sources: &BTreeSet<ShardId>) -> Option<Notice> {
             "copies of reference tables were read that may lack the latest changes of {names}"
         ),
         detail: Some(format!(
-            "The primary copies are on {names}, which cannot be reached. Commits there that had not \
-             reached the copies are missing."
+            "The primary copies are on {names}, which cannot be reached. Commits there that had \
+             not reached the copies are missing."
         )),
         hint: Some("SET cortex.partial_reads = 'refuse' makes this an error.".to_owned()),
     })

@@ -61,7 +61,7 @@ impl Session {
                     break;
                 }
                 error.code = SqlState::SYSTEM_ERROR;
-                error.hint = Some("Promote a replica with SELECT cortex.promote(shard).".to_owned());
+                error.hint = Some("Promote a replica: SELECT cortex.promote(shard).".to_owned());
                 break;
             }
             // A lost leader retains none of the statement's writes. A live leader confirms the

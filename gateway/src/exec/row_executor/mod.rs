@@ -1,4 +1,5 @@
-//! Runs statements on the row executor: which variant of a plan is tried, and where (docs/adr/0019).
+//! Runs statements on the row executor, and chooses which variant of a plan to try and where
+//! (docs/adr/0019).
 //!
 //! If an attempt reaches its work limit or a value error, nothing has been sent to the client, and
 //! DataFusion runs the statement instead.

@@ -186,7 +186,7 @@ impl Settings {
                     self.sources.insert(name.to_ascii_lowercase(), source);
                 }
                 // The value was valid when it was stored. It must not prevent logins.
-                Err(error) => tracing::warn!(name, value, source, %error, "ignoring invalid default"),
+                Err(error) => tracing::warn!(name, value, source, %error, "ignoring bad default"),
             }
         }
     }

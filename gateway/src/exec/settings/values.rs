@@ -225,8 +225,8 @@ fn split_unit(text: &str) -> (&str, &str) {
     (number, unit.trim())
 }
 
-/// The name that `SHOW timezone` shows. A number and an interval count hours east of Greenwich; in the rules of a POSIX zone,
-/// and `+03:00` is one, the sign counts west.
+/// Returns the name that `SHOW timezone` prints. A number or an interval counts hours east of
+/// Greenwich. In a POSIX zone such as `+03:00`, the sign counts west.
 fn time_zone(value: &str) -> Option<String> {
     let value = value.trim();
     let interval = value.get(..8).filter(|word| word.eq_ignore_ascii_case("interval"));

@@ -257,8 +257,8 @@ impl Session {
         Some(
             PgError::unsupported(
                 format!(
-                    "foreign key constraint \"{constraint}\" cannot be checked: shard {shard} does not see this \
-                     transaction's changes of reference table \"{}\" yet",
+                    "foreign key constraint \"{constraint}\" cannot be checked: shard {shard} \
+                     does not see this transaction's changes of reference table \"{}\" yet",
                     parent.name
                 ),
                 "Commit the changes of reference tables first.",

@@ -384,7 +384,8 @@ pub(super) fn report(outcomes: &[(ShardId, Result<(), ShardError>)]) -> Result<(
         (
             SqlState::STATEMENT_COMPLETION_UNKNOWN,
             "the outcome of a commit over several shards is not known",
-            "Read the rows back before you decide; running the transaction again may apply it twice.",
+            "Read the rows back before you decide; running the transaction again may \
+             apply it twice.",
         )
     } else {
         (

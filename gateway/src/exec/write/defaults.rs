@@ -112,7 +112,8 @@ async fn reserve(
     Ok(functions.gateway.shards.get(shard)?.sequence_next(&sequence.spec, count).await?)
 }
 
-/// The sequence that a default such as `nextval('t_id_seq'::regclass)` reads, through a cast to the column's type.
+/// Returns the sequence that a default such as `nextval('t_id_seq'::regclass)` reads, looking
+/// through a cast to the column's type.
 fn sequence_of(expr: &ScalarExpr) -> Option<Oid> {
     match expr {
         ScalarExpr::Cast { arg, .. } => sequence_of(arg),

@@ -50,8 +50,8 @@ impl Scope<'_> {
                 return Err(PgError::new(
                     SqlState::FEATURE_NOT_SUPPORTED,
                     format!(
-                        "table \"{}\" refers to reference table \"{}\" on shard {shard}, which does not see this \
-                         transaction's changes of reference tables yet",
+                        "table \"{}\" refers to reference table \"{}\" on shard {shard}, which \
+                         does not see this transaction's changes of reference tables yet",
                         run.table.name, parent.name
                     ),
                 )
@@ -125,7 +125,8 @@ fn referred_to(
     PgError::new(
         SqlState::FEATURE_NOT_SUPPORTED,
         format!(
-            "cannot delete or change keys of reference table \"{}\" while table \"{}\" on other shards refers to it",
+            "cannot delete or change keys of reference table \"{}\" while table \"{}\" on other \
+             shards refers to it",
             parent.name, child.name
         ),
     )

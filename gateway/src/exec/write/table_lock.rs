@@ -35,8 +35,9 @@ impl Session {
         let timeout = self.settings.lock_timeout();
         let (txn, own) = match &self.transaction {
             Some(transaction) => (transaction.id, None),
-            // A multi-request statement begins a transaction later; its own lock is released with the guard, after the
-            // statement, and the transaction's lasts until its end.
+            // A multi-request statement begins a transaction later. The guard releases the
+            // statement's lock after the statement, and the transaction's lock lasts until the
+            // transaction ends.
             None if autocommit => {
                 let txn = self.gateway.next_txn();
                 (txn, Some(txn))
