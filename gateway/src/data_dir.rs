@@ -119,7 +119,7 @@ impl NodeDir {
         let identity_path = path.join(IDENTITY_FILE);
         let identity = match fs::read_to_string(&identity_path) {
             Ok(text) => read_identity(&text)
-                .with_context(|| format!("{} cannot be read", identity_path.display()))?,
+                .with_context(|| format!("could not read {}", identity_path.display()))?,
             // Nothing else has been written yet: the format file follows the identity file.
             Err(error) if error.kind() == ErrorKind::NotFound && is_new => NodeIdentity {
                 node: Identity(rand::random()),
@@ -128,7 +128,7 @@ impl NodeDir {
                 has_own: None,
             },
             Err(error) => {
-                let context = format!("cannot read {}", identity_path.display());
+                let context = format!("could not read {}", identity_path.display());
                 return Err(error).context(context);
             }
         };
@@ -152,7 +152,7 @@ impl NodeDir {
         let path = self.path.join(name);
         if self.identity.cluster.is_some() && !Shard::exists(&path) {
             bail!(
-                "{} is missing or empty, but it held a shard. Bring it back as it was (is a volume \
+                "{} is missing or empty, but it held a shard. Put the directory back (is a volume \
                  not mounted?). If another meta process leads, run cortex.remove_replica(0, node) \
                  for this one and start it with --join on an empty directory. Otherwise restore a \
                  backup",
@@ -187,13 +187,13 @@ fn write_identity(path: &Path, identity: &NodeIdentity) -> Result<()> {
     };
     let path = path.join(IDENTITY_FILE);
     write_durably(&path, &toml::to_string(&stored)?)
-        .with_context(|| format!("cannot write {}", path.display()))
+        .with_context(|| format!("could not write {}", path.display()))
 }
 
 fn write_format(path: &Path, format: &Format) -> Result<()> {
     let path = path.join(FORMAT_FILE);
     write_durably(&path, &toml::to_string(format)?)
-        .with_context(|| format!("cannot write {}", path.display()))
+        .with_context(|| format!("could not write {}", path.display()))
 }
 
 /// A data directory into which a backup is being restored. It cannot be opened until complete.
@@ -204,9 +204,9 @@ pub(crate) struct Restoring {
 impl Restoring {
     /// Creates the directory, or uses an empty one.
     pub fn begin(path: &Path) -> Result<Restoring> {
-        make_durably(path).with_context(|| format!("cannot make {}", path.display()))?;
+        make_durably(path).with_context(|| format!("could not create {}", path.display()))?;
         let file = path.join(RESTORING_FILE);
-        write_durably(&file, "").with_context(|| format!("cannot write {}", file.display()))?;
+        write_durably(&file, "").with_context(|| format!("could not write {}", file.display()))?;
         Ok(Restoring { path: path.to_owned() })
     }
 
@@ -233,7 +233,7 @@ impl Restoring {
 pub(crate) fn refuse_full(path: &Path, hint: &str) -> Result<()> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries.with_context(|| format!("cannot read {}", path.display()))?,
+        entries => entries.with_context(|| format!("could not read {}", path.display()))?,
     };
     for entry in entries {
         let name = entry?.file_name();
@@ -264,7 +264,7 @@ impl DataDir {
             claim(path, Owner::Embedded, shards.unwrap_or(SHARDS_DEFAULT))?;
         if let Some(asked) = shards.filter(|asked| *asked != format.shards) {
             bail!(
-                "data directory {} has {} shards, not {asked}: leave out --shards, or give \
+                "data directory {} has {} shards, not {asked}: omit --shards, or use \
                  another --data-dir",
                 path.display(),
                 format.shards
@@ -281,10 +281,10 @@ impl DataDir {
 /// format built from the arguments, which is not written yet.
 fn claim(path: &Path, owner: Owner, shards: u32) -> Result<(Format, bool, File)> {
     let shown = path.display();
-    make_durably(path).with_context(|| format!("cannot make data directory {shown}"))?;
+    make_durably(path).with_context(|| format!("could not create data directory {shown}"))?;
     if path.join(RESTORING_FILE).exists() {
         bail!(
-            "{shown} holds a part of a backup: `cortexdb restore` has not finished, or was \
+            "{shown} holds an incomplete restore: `cortexdb restore` is still running or was \
              interrupted. Empty the directory and restore again"
         );
     }
@@ -297,13 +297,13 @@ fn claim(path: &Path, owner: Owner, shards: u32) -> Result<(Format, bool, File)>
             (Format { version: owner.format_version(), owner, shards }, true)
         }
         Err(error) => {
-            let context = format!("cannot read {}", format_path.display());
+            let context = format!("could not read {}", format_path.display());
             return Err(error).context(context);
         }
     };
     if format.owner != owner {
         bail!(
-            "data directory {shown} was made by `{}`: give another --data-dir to `{}`",
+            "data directory {shown} was created by `{}`: use another --data-dir for `{}`",
             format.owner.command(),
             owner.command()
         );
@@ -337,7 +337,7 @@ fn lock(path: &Path) -> Result<File> {
         .read(true)
         .write(true)
         .open(&lock_path)
-        .with_context(|| format!("cannot open {}", lock_path.display()))?;
+        .with_context(|| format!("could not open {}", lock_path.display()))?;
     match file.try_lock() {
         Ok(()) => {}
         Err(fs::TryLockError::WouldBlock) => {
@@ -348,7 +348,7 @@ fn lock(path: &Path) -> Result<File> {
             bail!("data directory {} is in use by another cortexdb{owner}", path.display());
         }
         Err(fs::TryLockError::Error(error)) => {
-            return Err(error).with_context(|| format!("cannot lock {}", lock_path.display()));
+            return Err(error).with_context(|| format!("could not lock {}", lock_path.display()));
         }
     }
     // The contents only inform a process that finds the file locked. The OS holds the lock.
@@ -364,8 +364,8 @@ fn read_format(text: &str, path: &Path) -> Result<Format> {
     })?;
     if !(FORMAT_VERSION_MIN..=FORMAT_VERSION).contains(&format.version) {
         bail!(
-            "data directory {} has format version {}, this program reads versions up to \
-             {FORMAT_VERSION}: use the program that made it",
+            "data directory {} has format version {}, but this release reads versions up to \
+             {FORMAT_VERSION}: use the release that created it",
             path.display(),
             format.version
         );
@@ -375,7 +375,7 @@ fn read_format(text: &str, path: &Path) -> Result<Format> {
 
 /// Rejects a directory with unrelated files, which usually means a mistyped path.
 fn refuse_foreign(path: &Path) -> Result<()> {
-    let entries = fs::read_dir(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let entries = fs::read_dir(path).with_context(|| format!("could not read {}", path.display()))?;
     for entry in entries {
         let name = entry?.file_name();
         let is_ours = name.to_str().is_some_and(|name| name.starts_with("cortexdb."));
@@ -468,7 +468,7 @@ mod tests {
         let identity = first.identity.clone();
         drop(first);
         let error = DataDir::open(&path, None).expect_err("not an embedded database");
-        assert!(error.to_string().contains("was made by `cortexdb shard`"), "{error}");
+        assert!(error.to_string().contains("was created by `cortexdb shard`"), "{error}");
         let error = NodeDir::open(&path, Owner::Meta).expect_err("not a meta directory");
         assert!(error.to_string().contains("another --data-dir"), "{error}");
         let again = NodeDir::open(&path, Owner::Shard).expect("the same");

@@ -37,7 +37,7 @@ pub async fn open(request: OpenRequest) -> Result<Opened> {
     let tables_max = tables_of_each_shard(request.config.connections_max, n_shards + 1);
     let shards = tokio::task::spawn_blocking(move || open_shards(&directory, n_shards, tables_max))
         .await
-        .context("opening the shards")??;
+        .context("could not open the shards")??;
     let clients = shards.iter().map(|shard| shard.clone() as Arc<dyn ShardClient>).collect();
     let cluster = Cluster::embedded(clients).await.map_err(|error| anyhow!("{error}"))?;
     cluster.follow(|_, _| {});
@@ -97,7 +97,7 @@ fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec
         // No data is stored until all shards exist, so a missing shard was lost with its rows.
         if holds_data && new.contains(&id) {
             bail!(
-                "{} is missing, but other shards hold data. Bring it back as it was (is a volume \
+                "{} is missing, but other shards hold data. Put the directory back (is a volume \
                  not mounted?) or restore the whole data directory from one backup",
                 directory.join(name).display()
             );
@@ -106,7 +106,7 @@ fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec
             open_tables_max: tables_max,
             ..ShardConfig::new(ShardId(id), directory.join(&name))
         };
-        let (shard, report) = Shard::open(config).with_context(|| format!("cannot open {name}"))?;
+        let (shard, report) = Shard::open(config).with_context(|| format!("could not open {name}"))?;
         if report.n_replayed >= REPLAY_WORTH_SAYING {
             say(format_args!(
                 "  {name}: {} log entries replayed in {:.1} s",
@@ -170,7 +170,7 @@ pub(crate) async fn set_initial_password(service: &Service, password: &str) -> R
     let mut session = service
         .open("postgres", DATABASE, 0, &[])
         .await
-        .map_err(|error| anyhow!("setting the password: {error}"))?;
+        .map_err(|error| anyhow!("could not set the password: {error}"))?;
     let sql = format!("ALTER ROLE postgres PASSWORD '{}'", password.replace('\'', "''"));
     let result = async {
         for statement in session.parse(&sql)? {
@@ -180,7 +180,7 @@ pub(crate) async fn set_initial_password(service: &Service, password: &str) -> R
         session.sync().await
     };
     let result: Result<(), crate::error::PgError> = result.await;
-    result.map_err(|error| anyhow!("setting the password: {error}"))
+    result.map_err(|error| anyhow!("could not set the password: {error}"))
 }
 
 #[cfg(test)]

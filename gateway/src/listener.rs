@@ -83,7 +83,7 @@ impl Gate {
     pub fn open(&self, service: Arc<dyn SqlService>) {
         service.attach(self.0.registry.clone());
         if self.0.service.set(service).is_err() {
-            tracing::warn!("the gate was opened twice; the first service stays");
+            tracing::warn!("the SQL service was installed twice; keeping the first one");
         }
     }
 }
@@ -154,7 +154,7 @@ impl Server {
                     // Close without an error message: the extra startup slots are used up too.
                     Ok((stream, _)) => drop(stream),
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept a connection");
+                        tracing::warn!(%error, "could not accept a connection");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
@@ -170,7 +170,7 @@ impl Server {
             shared.registry.terminate_all();
             let all_ended = async { while connections.join_next().await.is_some() {} };
             if tokio::time::timeout(TERMINATE_WAIT, all_ended).await.is_err() {
-                tracing::warn!(n = connections.len(), "connections did not end and are dropped");
+                tracing::warn!(n = connections.len(), "dropping connections that did not close");
                 connections.shutdown().await;
             }
         }

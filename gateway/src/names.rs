@@ -186,7 +186,7 @@ impl<T> Named<T> {
             SqlState::CONFIGURATION_LIMIT_EXCEEDED,
             format!("too many {what} in this session (the limit is {max})"),
         )
-        .with_hint("Close those that are not needed any more."))
+        .with_hint("Close the statements or portals that are no longer needed."))
     }
 }
 

@@ -36,7 +36,8 @@ fn share(files: u64, connections_max: u64, n_shards: u64) -> usize {
             files,
             connections_max,
             n_shards,
-            "the process may open few files: raise its limit (ulimit -n, LimitNOFILE) or allow fewer connections"
+            "the limit of open files is low: raise it (ulimit -n, LimitNOFILE) or allow fewer \
+             connections"
         );
     }
     left.clamp(TABLES_MIN, TABLES_MAX) as usize

@@ -141,17 +141,17 @@ where
     say(format_args!("\n  {}\n", psql_line(address)));
 
     signals.shutdown().await;
-    say("stopping: no new connections, running statements may finish (again to stop at once)");
+    say("stopping: no new connections, running statements may finish (repeat to stop now)");
     (opened.stopping)().await;
     stop.cancel();
     let closing = async {
-        serving.await.context("the listener ended badly")?;
+        serving.await.context("the listener failed")?;
         (opened.close)().await
     };
     tokio::select! {
         closed = closing => closed?,
         () = signals.next() => {
-            say("stopped at once; the next start reads the log again");
+            say("stopped immediately; the next start replays the log");
             return Ok(());
         }
     }
@@ -176,7 +176,7 @@ fn cannot_listen(listen: &str, error: io::Error) -> anyhow::Error {
              127.0.0.1:5433 or PGPORT=5433"
         );
     }
-    anyhow!("cannot listen on {listen}: {error}")
+    anyhow!("could not listen on {listen}: {error}")
 }
 
 /// Ctrl-C and SIGTERM.
@@ -190,7 +190,7 @@ impl Signals {
         if let Some(system) = simulation::system() {
             return Ok(Signals::Simulated(system.terminate_signal()));
         }
-        let listen = |kind| signal(kind).context("cannot listen to signals");
+        let listen = |kind| signal(kind).context("could not install signal handlers");
         Ok(Signals::Real {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,

@@ -15,7 +15,7 @@ use crate::{config::TlsFiles, statement::Encryption};
 
 /// Reads both files and returns an acceptor that does not request client certificates.
 pub fn acceptor(files: &TlsFiles) -> Result<TlsAcceptor> {
-    let describe = |path: &Path| format!("cannot read {}", path.display());
+    let describe = |path: &Path| format!("could not read {}", path.display());
     let chain = chain(files)?;
     let key = PrivateKeyDer::from_pem_file(&files.key).with_context(|| describe(&files.key))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -23,7 +23,7 @@ pub fn acceptor(files: &TlsFiles) -> Result<TlsAcceptor> {
     // rustls would compare them too, but it cannot parse the version 1 certificates that
     // `openssl x509 -req` creates.
     if key.public_key().is_some_and(|public| memchr::memmem::find(&chain[0], &public).is_none()) {
-        bail!("the TLS certificate and its key do not fit");
+        bail!("the TLS certificate and its key do not match");
     }
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
@@ -49,7 +49,7 @@ pub(crate) fn encryption(connection: &CommonState) -> Option<Encryption> {
 }
 
 fn chain(files: &TlsFiles) -> Result<Vec<CertificateDer<'static>>> {
-    let describe = || format!("cannot read {}", files.cert.display());
+    let describe = || format!("could not read {}", files.cert.display());
     let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_file_iter(&files.cert)
         .with_context(describe)?
         .collect::<Result<_, _>>()

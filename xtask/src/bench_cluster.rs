@@ -177,7 +177,7 @@ fn write_stall(target: &Target, plan: &Plan) -> Result<()> {
     moved?;
     bank.check(&mut client, &ledgers)?;
     let stalls = client.simple("SELECT max(write_stall_ms) FROM cortex.rebalance_status()")?.text();
-    println!("longest time that shards kept writers out: {:?} ms", stalls[0][0]);
+    println!("longest write stall on a shard: {:?} ms", stalls[0][0]);
     let n_done: usize = ledgers.iter().map(|ledger| ledger.acknowledged.len()).sum();
     let stall = ledgers.iter().map(|ledger| ledger.stall).max().unwrap_or_default();
     println!(

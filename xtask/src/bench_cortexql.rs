@@ -61,7 +61,7 @@ pub fn run(bin: &Path, binary: &Path, plan: &Plan) -> Result<()> {
                 for (i, statement) in statements.iter().enumerate() {
                     let script = scripts.path().join(format!("{i}.sql"));
                     std::fs::write(&script, format!("{variables}\n{statement};\n"))?;
-                    let script = script.to_str().context("a path that is no text")?;
+                    let script = script.to_str().context("the path is not valid UTF-8")?;
                     let options =
                         ["-n", "-f", script, "-M", protocol, "-c", &clients, "-T", &seconds];
                     let said = pgbench(bin, &server.target, &options)?;

@@ -160,7 +160,7 @@ fn transactions(binary: &Path, pgbench: &Path, plan: &Plan) -> Result<()> {
         rates[1].push(measure()?);
         client.simple("SELECT cortex.set_replication(1, 'async')")?;
         let leader = client.simple("SELECT leader FROM cortex.shards WHERE shard_id = 1")?.text();
-        ensure!(leader == [[Some("1".to_owned())]], "another one leads: {leader:?}");
+        ensure!(leader == [[Some("1".to_owned())]], "unexpected leader: {leader:?}");
         for node in 2..=REPLICAS {
             client.simple(&format!("SELECT cortex.remove_replica(1, {node})"))?;
         }
@@ -193,7 +193,7 @@ fn idle(binary: &Path, plan: &Plan) -> Result<()> {
     }
     let with_groups = used()?;
     println!(
-        "{} groups that do nothing cost their process {:.1} % of a core ({:.1} % without them)",
+        "{} idle groups cost their process {:.1} % of a core ({:.1} % without them)",
         plan.groups,
         with_groups * 100.0,
         alone * 100.0

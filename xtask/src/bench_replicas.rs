@@ -129,9 +129,9 @@ fn promotions(client: &mut Client, plan: &Plan) -> Result<()> {
         times.push(since.elapsed().as_secs_f64() * 1e3);
         thread::sleep(Duration::from_millis(500));
     }
-    ensure!(!times.is_empty(), "no promotion was asked for");
+    ensure!(!times.is_empty(), "no promotion was requested");
     println!(
-        "promotion to the next commit: {:.0} ms, at most {:.0} ms",
+        "promotion to the next commit: median {:.0} ms, maximum {:.0} ms",
         median(&mut times),
         times.iter().copied().fold(0.0, f64::max)
     );

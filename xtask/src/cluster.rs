@@ -74,13 +74,13 @@ pub fn up(up: Up) -> Result<()> {
     ensure!(up.shards > 0 && up.gateways > 0, "a cluster needs a shard and a gateway");
     ensure!(
         (1..=up.shards).contains(&up.replicas),
-        "{} processes cannot hold {} copies of a shard",
+        "{} processes cannot hold {} replicas of a shard",
         up.shards,
         up.replicas
     );
     let directory = directory(up.dir)?;
     if !running(&directory)?.is_empty() {
-        bail!("it is up already: `cargo xtask cluster down` ends it");
+        bail!("the cluster is already running: stop it with `cargo xtask cluster down`");
     }
     let there = existing_shards(&directory);
     ensure!(
@@ -98,7 +98,7 @@ pub fn up(up: Up) -> Result<()> {
     };
     let mut cluster = ClusterServer::start_with(ClusterOptions {
         binary: fs::canonicalize(&binary).with_context(|| binary.display().to_string())?,
-        // With several meta processes, every process has a replica.
+        // The meta shard gets as many replicas as the data shards.
         n_metas: up.replicas,
         n_shards: up.shards,
         n_gateways: up.gateways,
@@ -111,7 +111,7 @@ pub fn up(up: Up) -> Result<()> {
     let mut lines = String::new();
     let nodes: Vec<Node> = cluster.nodes().collect();
     for node in &nodes {
-        let id = cluster.process_id(*node)?.context("it has just been started")?;
+        let id = cluster.process_id(*node)?.context("the started process has no ID")?;
         lines += &format!("{node} {id} {}\n", cluster.address(*node)?);
     }
     fs::write(directory.join(FILE), &lines)?;
@@ -209,7 +209,7 @@ pub fn down(of: Directory) -> Result<()> {
         cluster::terminate(id)?;
         let since = Instant::now();
         while is_running(id, &directory) {
-            ensure!(since.elapsed() < DOWN_TIMEOUT, "{name} (process {id}) does not end");
+            ensure!(since.elapsed() < DOWN_TIMEOUT, "{name} (process {id}) did not exit");
             std::thread::sleep(POLL);
         }
         println!("{name} stopped");
@@ -221,7 +221,7 @@ pub fn down(of: Directory) -> Result<()> {
 fn parse(line: &str) -> Result<(&str, u32, &str)> {
     let mut words = line.split(' ');
     let (Some(name), Some(id), Some(address)) = (words.next(), words.next(), words.next()) else {
-        bail!("the file of processes has a strange line: {line}");
+        bail!("invalid line in the process file: {line}");
     };
     Ok((name, id.parse()?, address))
 }
@@ -239,7 +239,7 @@ fn running(directory: &Path) -> Result<Vec<(String, u32)>> {
     Ok(found)
 }
 
-/// Returns true if the process is a CortexDB process. The OS reuses process IDs.
+/// Returns true if the process belongs to this cluster. The OS reuses process IDs.
 fn is_running(id: u32, directory: &Path) -> bool {
     let same_place = fs::read_link(format!("/proc/{id}/cwd"))
         .is_ok_and(|cwd| fs::canonicalize(directory).is_ok_and(|directory| cwd == directory));

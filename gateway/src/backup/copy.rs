@@ -57,9 +57,9 @@ pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<Begun>, PgError> {
         let Some(guard) = cluster.lock(ClusterLock::Ddl, LOCK_WAIT).await? else {
             return Err(PgError::new(
                 SqlState::LOCK_NOT_AVAILABLE,
-                "a backup cannot begin while the schema is being changed",
+                "could not start the backup: a schema change is in progress",
             )
-            .with_hint("Try again when that transaction has been committed."));
+            .with_hint("Retry after the schema change has committed."));
         };
         let meta = RetryingMeta::client(cluster)?;
         let (head, _) = format::head(0);
@@ -81,7 +81,7 @@ pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<Begun>, PgError> {
     }
     Err(PgError::new(
         SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
-        "the schema has changed again and again while the backup was to begin",
+        "could not start the backup: the schema keeps changing",
     ))
 }
 

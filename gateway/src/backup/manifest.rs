@@ -76,7 +76,7 @@ impl Manifest {
         let is_whole = text.rsplit_once(CHECKSUM);
         let is_whole = is_whole.is_some_and(|(above, it)| checksum_of(above) == it.trim_end());
         if !is_whole {
-            bail!("it is damaged: its checksum does not fit");
+            bail!("the file is damaged: checksum mismatch");
         }
         /// The part of the manifest that all format versions share.
         #[derive(Deserialize)]
@@ -86,8 +86,8 @@ impl Manifest {
         let Version { format } = toml::from_str(text)?;
         if format != FORMAT {
             bail!(
-                "it has format {format}, and this program reads format {FORMAT}: use the release \
-                 that made the backup"
+                "the backup has format {format}, but this release reads format {FORMAT}: use the \
+                 release that created the backup"
             );
         }
         toml::from_str(text).map_err(|error| anyhow!("{}", error.message()))
@@ -97,7 +97,7 @@ impl Manifest {
     pub fn write(&self, folder: &Path) -> Result<()> {
         let path = folder.join(MANIFEST_FILE);
         write_durably(&path, &self.print()?)
-            .with_context(|| format!("cannot write {}", path.display()))
+            .with_context(|| format!("could not write {}", path.display()))
     }
 
     /// Reads the manifest of a directory and verifies the checksum of each file.
@@ -105,11 +105,11 @@ impl Manifest {
         let path = folder.join(MANIFEST_FILE);
         let text = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => bail!(
-                "{} holds no whole backup: {MANIFEST_FILE} is missing, which `cortexdb backup` \
-                 writes last. Was it interrupted?",
+                "{} holds no complete backup: {MANIFEST_FILE}, which `cortexdb backup` writes \
+                 last, is missing. Was the backup interrupted?",
                 folder.display()
             ),
-            text => text.with_context(|| format!("cannot read {}", path.display()))?,
+            text => text.with_context(|| format!("could not read {}", path.display()))?,
         };
         let manifest = Manifest::parse(&text).with_context(|| path.display().to_string())?;
         for shard in &manifest.shards {
@@ -124,7 +124,7 @@ impl ShardFile {
     fn check(&self, path: &Path) -> Result<()> {
         let mut file = match File::open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                bail!("it is missing from the backup")
+                bail!("the file is missing from the backup")
             }
             file => file?,
         };
@@ -142,10 +142,10 @@ impl ShardFile {
             }
         }
         if n_bytes != self.bytes {
-            bail!("it is damaged: it has {n_bytes} bytes, and was written with {}", self.bytes);
+            bail!("the file is damaged: it has {n_bytes} bytes, but was written with {}", self.bytes);
         }
         if shown(&checksum) != self.xxh3 {
-            bail!("it is damaged: its checksum does not fit");
+            bail!("the file is damaged: checksum mismatch");
         }
         Ok(())
     }

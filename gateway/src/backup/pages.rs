@@ -74,8 +74,8 @@ impl Start {
         let start: Start = ciborium::from_reader(bytes).map_err(|error| anyhow!("{error}"))?;
         if start.format > FORMAT_VERSION {
             bail!(
-                "it has shards of format {}, and this program knows formats up to {FORMAT_VERSION}: \
-                 use the release that made the backup, or a later one",
+                "the backup has shard format {}, but this release reads formats up to \
+                 {FORMAT_VERSION}: use the release that created the backup, or a later one",
                 start.format
             );
         }
@@ -125,7 +125,7 @@ pub struct Reader {
 
 impl Reader {
     pub fn open(path: &Path) -> Result<Reader> {
-        Reader::begin(path).with_context(|| format!("{} cannot be read", path.display()))
+        Reader::begin(path).with_context(|| format!("could not read {}", path.display()))
     }
 
     fn begin(path: &Path) -> Result<Reader> {
@@ -135,7 +135,7 @@ impl Reader {
         let (magic, length) = head.split_at(MAGIC.len());
         let length = length.first_chunk().map_or(0, |it| u32::from_be_bytes(*it));
         if magic != MAGIC || length > START_BYTES_MAX {
-            bail!("it is not a shard's file of a backup");
+            bail!("the file is not a shard backup file");
         }
         let mut start = vec![0; length as usize];
         file.read_exact(&mut start)?;
@@ -170,7 +170,7 @@ impl Reader {
 }
 
 fn entries(mut page: Bytes) -> io::Result<Vec<(Bytes, Bytes)>> {
-    let cut = || io::Error::new(io::ErrorKind::InvalidData, "an entry of a page is cut off");
+    let cut = || io::Error::new(io::ErrorKind::InvalidData, "a page entry is truncated");
     let mut entries = Vec::new();
     while page.has_remaining() {
         let key = page.try_get_u32().map_err(|_| cut())? as usize;

@@ -58,9 +58,9 @@ pub async fn run(config: RestoreConfig) -> Result<()> {
             false => home,
         };
         let opened = open(shard, &directory, &folder.join(&file.file)).await;
-        let opened = opened.with_context(|| format!("cannot restore {}", file.file))?;
+        let opened = opened.with_context(|| format!("could not restore {}", file.file))?;
         if shard == ShardId::META {
-            renew(opened.clone(), &renewed).await.context("cannot restore the catalog")?;
+            renew(opened.clone(), &renewed).await.context("could not restore the catalog")?;
         } else {
             renewed.shards.insert(shard, (node, opened.term()));
         }
@@ -76,7 +76,7 @@ pub async fn run(config: RestoreConfig) -> Result<()> {
     }
 
     say(format_args!(
-        "{}, as it was at {}, is restored in {:.1} s:\n",
+        "restored {} as of {} in {:.1} s:\n",
         folder.display(),
         manifest.taken_at,
         since.elapsed().as_secs_f64()
@@ -113,8 +113,8 @@ fn check_shards(shards: &[ShardFile], as_cluster: bool) -> Result<()> {
     let is_counted = data.iter().zip(1..).all(|(file, n)| file.shard == ShardId(n));
     if !as_cluster && (!is_counted || data.len() > SHARDS_MAX as usize) {
         bail!(
-            "the cluster had {} shards, up to number {}, which do not fit into one process: restore \
-             it with --cluster",
+            "the backup has {} shards with IDs up to {}, which do not fit into one process: \
+             restore it with --cluster",
             data.len(),
             data.last().map_or(0, |file| file.shard.0)
         );
@@ -130,7 +130,7 @@ async fn open(shard: ShardId, directory: &Path, file: &Path) -> Result<Arc<Shard
         let start = reader.start.copy();
         restore_shard(&config, &start, &mut |part| reader.next_page(part))?;
         if !reader.is_at_end() {
-            bail!("{} has parts that this program does not know", file.display());
+            bail!("{} has parts that this release cannot read", file.display());
         }
         anyhow::Ok((Shard::open_follower(config)?.0, reader.start.sequences.clone()))
     });

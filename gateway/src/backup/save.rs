@@ -24,11 +24,11 @@ use crate::{
 pub async fn run(config: BackupConfig) -> Result<()> {
     let since = Instant::now();
     let folder = &config.folder;
-    refuse_full(folder, "a backup wants a folder of its own")?;
+    refuse_full(folder, "the backup directory must be empty")?;
     let source = Source::connect(&config.from).await?;
     let begun = source.begin().await?;
     let taken_at = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
-    make_durably(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    make_durably(folder).with_context(|| format!("could not create {}", folder.display()))?;
     // Copy concurrently: a state stays pinned only while it is being read.
     let files = try_join_all(begun.iter().map(|begun| save(&source, begun, folder))).await?;
     let n_bytes: u64 = files.iter().map(|file| file.bytes).sum();
@@ -52,7 +52,7 @@ async fn save(source: &Source, begun: &Begun, folder: &Path) -> Result<ShardFile
         shard => format!("shard-{shard}.pages"),
     };
     let path = folder.join(&name);
-    let describe = || format!("cannot write {}", path.display());
+    let describe = || format!("could not write {}", path.display());
     let mut file = Summed::create(&path).with_context(describe)?;
     file.write(pages::MAGIC).with_context(describe)?;
     file.write(&(begun.start.len() as u32).to_be_bytes()).with_context(describe)?;
@@ -60,7 +60,7 @@ async fn save(source: &Source, begun: &Begun, folder: &Path) -> Result<ShardFile
     let mut next = Some(Vec::new());
     while let Some(from) = next {
         let read = source.read(begun, &from).await;
-        let (pages, behind) = read.with_context(|| format!("cannot copy shard {shard}"))?;
+        let (pages, behind) = read.with_context(|| format!("could not copy shard {shard}"))?;
         file.write(&pages).with_context(describe)?;
         next = behind;
     }

@@ -50,8 +50,8 @@ impl Source {
             }
         };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
-        let connected = connected.unwrap_or_else(|_| Err(anyhow!("it does not answer")));
-        connected.with_context(|| format!("cannot connect to {}", to.address()))
+        let connected = connected.unwrap_or_else(|_| Err(anyhow!("the connection timed out")));
+        connected.with_context(|| format!("could not connect to {}", to.address()))
     }
 
     async fn join(address: &str, tls: Option<&NodeTls>) -> Result<Source> {
@@ -135,7 +135,7 @@ where
     let (client, connection) = config.connect_raw(stream, NoTls).await.map_err(|error| {
         let why = error.source().map(ToString::to_string);
         match why.as_deref() {
-            Some("password missing") => anyhow!("it asks for a password: set PGPASSWORD"),
+            Some("password missing") => anyhow!("the server requires a password: set PGPASSWORD"),
             _ => said(error),
         }
     })?;
@@ -155,7 +155,8 @@ async fn encrypt(
     stream.write_all(&SSL_REQUEST).await?;
     if stream.read_u8().await? != b'S' {
         bail!(
-            "it does not offer TLS: start it with --tls-cert and --tls-key, or leave out --tls-ca"
+            "the server does not offer TLS: start it with --tls-cert and --tls-key, or omit \
+             --tls-ca"
         );
     }
     let config = rustls::ClientConfig::builder_with_provider(provider)
@@ -168,7 +169,7 @@ async fn encrypt(
     let name = ServerName::try_from(host)?;
     let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     connected.map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => anyhow!("its certificate is refused: {error}"),
+        ErrorKind::InvalidData => anyhow!("the server's certificate was rejected: {error}"),
         _ => error.into(),
     })
 }

@@ -23,7 +23,7 @@ pub(super) struct Verifier {
 
 impl Verifier {
     pub fn read(file: &Path, provider: Arc<CryptoProvider>) -> Result<Verifier> {
-        let describe = || format!("cannot read {}", file.display());
+        let describe = || format!("could not read {}", file.display());
         let pinned = CertificateDer::pem_file_iter(file).with_context(describe)?;
         let pinned: Vec<_> = pinned.collect::<Result<_, _>>().with_context(describe)?;
         let mut roots = RootCertStore::empty();

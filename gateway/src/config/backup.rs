@@ -19,13 +19,13 @@ pub struct BackupFlags {
     /// Address of `cortexdb start` or of a gateway [default: 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub connect: Option<String>,
-    /// Superuser name, with password in PGPASSWORD [default: PGUSER or postgres]
+    /// Superuser; password from PGPASSWORD [default: PGUSER or postgres]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
     /// PEM file with the CA of the gateway's certificate; enables TLS
     #[arg(long, value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Connects to this meta process with cluster certificates, not as a user
+    /// Meta process to connect to with cluster certificates, not as a user
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["user", "tls_ca"])]
     pub meta: Option<String>,
     #[command(flatten)]
@@ -91,7 +91,7 @@ impl BackupConfig {
         // Only the flag conflicts: its environment variable is a server's listen address.
         let is_told = std::env::args().any(|it| it.starts_with("--connect"));
         if flags.meta.is_some() && is_told {
-            bail!("--connect and --meta are two ways to one cluster: leave one of them out");
+            bail!("--connect and --meta cannot be used together: omit one of them");
         }
         let from = match maybe_join(flags.meta, &file) {
             Some(meta) => Reached::Cluster { meta, tls: certificates(&flags.certificates, &file)? },

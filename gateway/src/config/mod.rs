@@ -138,7 +138,7 @@ pub fn with_short_help(command: clap::Command) -> clap::Command {
     let command =
         command.help_template("{about}\n{usage-heading} {usage}\n\n{all-args}{after-help}");
     match example {
-        Some(example) => command.after_help(format!("Variables stand for flags: {example}, ...")),
+        Some(example) => command.after_help(format!("Environment variables can replace flags: {example}, ...")),
         None => command,
     }
 }
@@ -249,12 +249,12 @@ fn read_file(named: Option<&Path>) -> Result<File> {
         Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
             return Ok(File::default());
         }
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
+        Err(error) => return Err(error).with_context(|| format!("could not read {}", path.display())),
     };
     // The parser's own message is a multi-line diagram.
     toml::from_str(&text).map_err(|error| {
         let line = error.span().map_or(0, |span| text[..span.start].lines().count().max(1));
-        anyhow!("{} is not right: line {line}: {}", path.display(), error.message())
+        anyhow!("{} is invalid: line {line}: {}", path.display(), error.message())
     })
 }
 

@@ -24,7 +24,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Flags for the cluster certificates and the advertised address.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ClusterFlags {
-    /// Address that other processes connect to [default: the listen address]
+    /// Address that other processes connect to [default: listen address]
     #[arg(long, env = "CORTEX_ADVERTISE", value_name = "HOST:PORT")]
     pub advertise: Option<String>,
     #[command(flatten)]
@@ -191,7 +191,7 @@ pub(super) fn certificates(flags: &CertificateFlags, file: &File) -> Result<Opti
     let certificate = flags.cluster_cert.as_ref().or(file.cluster_cert.as_ref());
     let key = flags.cluster_key.as_ref().or(file.cluster_key.as_ref());
     let read = |path: &Path| {
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+        std::fs::read_to_string(path).with_context(|| format!("could not read {}", path.display()))
     };
     match (ca, certificate, key) {
         (None, None, None) => Ok(None),
@@ -199,14 +199,14 @@ pub(super) fn certificates(flags: &CertificateFlags, file: &File) -> Result<Opti
             Ok(Some(TlsConfig { ca: read(ca)?, certificate: read(certificate)?, key: read(key)? }))
         }
         _ => bail!(
-            "--cluster-ca, --cluster-cert and --cluster-key go together: one of them is missing"
+            "--cluster-ca, --cluster-cert and --cluster-key must be given together"
         ),
     }
 }
 
 fn join(flag: Option<String>, file: &File) -> Result<String> {
     let join = maybe_join(flag, file);
-    join.context("--join HOST:PORT is missing: the address of the meta process")
+    join.context("--join HOST:PORT is missing: specify the address of the meta process")
 }
 
 pub(super) fn maybe_join(flag: Option<String>, file: &File) -> Option<String> {

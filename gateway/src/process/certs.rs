@@ -25,11 +25,11 @@ pub fn run(flags: &CertsFlags) -> Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(dir)
-        .with_context(|| format!("cannot make {}", dir.display()))?;
+        .with_context(|| format!("could not create {}", dir.display()))?;
     let authority_key = dir.join(format!("{AUTHORITY}.key"));
     let key = if authority_key.exists() {
         fs::read_to_string(&authority_key)
-            .with_context(|| format!("cannot read {}", authority_key.display()))?
+            .with_context(|| format!("could not read {}", authority_key.display()))?
     } else {
         let authority = new_authority(CLUSTER)?;
         write(&dir.join(format!("{AUTHORITY}.crt")), &authority.certificate)?;
@@ -39,7 +39,7 @@ pub fn run(flags: &CertsFlags) -> Result<()> {
     for name in &flags.names {
         let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
         if name.is_empty() || name == AUTHORITY || !is_plain {
-            bail!("\"{name}\" cannot name a certificate: use letters, digits, - and _");
+            bail!("\"{name}\" is not a valid certificate name: use letters, digits, - and _");
         }
         let node = new_node_for_days(CLUSTER, &key, name, flags.days.unwrap_or(NODE_DAYS))?;
         write(&dir.join(format!("{name}.crt")), &node.certificate)?;
@@ -57,6 +57,6 @@ pub fn run(flags: &CertsFlags) -> Result<()> {
 /// Writes a new file. Never overwrites an existing one.
 fn write(path: &Path, pem: &str) -> Result<()> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    let mut file = opened.with_context(|| format!("cannot make {}", path.display()))?;
-    file.write_all(pem.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
+    let mut file = opened.with_context(|| format!("could not create {}", path.display()))?;
+    file.write_all(pem.as_bytes()).with_context(|| format!("could not write {}", path.display()))
 }

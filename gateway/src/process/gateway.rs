@@ -54,7 +54,7 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
     let stopping = move || {
         async move {
             if let Err(error) = cluster.report(Report::Leaving).await {
-                tracing::debug!(%error, "the meta process was not told of the end");
+                tracing::debug!(%error, "could not report shutdown to the meta process");
             }
         }
         .boxed()

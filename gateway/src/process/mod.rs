@@ -57,8 +57,8 @@ const JOIN_QUIET: usize = 5;
 async fn resolve(listen: &str) -> Result<SocketAddr> {
     let mut found = tokio::net::lookup_host(listen)
         .await
-        .with_context(|| format!("cannot listen on {listen}"))?;
-    found.next().ok_or_else(|| anyhow!("cannot listen on {listen}: the name has no address"))
+        .with_context(|| format!("could not listen on {listen}"))?;
+    found.next().ok_or_else(|| anyhow!("could not listen on {listen}: the name has no address"))
 }
 
 /// Returns the advertised address, which must reach this process from other hosts too.
@@ -71,7 +71,7 @@ fn advertised(advertise: Option<&str>, listening: SocketAddr) -> Result<String> 
             Ok(if has_port { address.to_owned() } else { format!("{address}:{port}") })
         }
         None if listening.ip().is_unspecified() => bail!(
-            "{listening} is no address that other processes can reach: name one with --advertise \
+            "other processes cannot reach the address {listening}: specify one with --advertise \
              HOST:PORT"
         ),
         None => Ok(listening.to_string()),
@@ -93,8 +93,8 @@ async fn bind(config: &NodeConfig) -> Result<(Server, String)> {
 fn warn_if_open(listening: SocketAddr, tls: Option<&NodeTls>) {
     if tls.is_none() && !listening.ip().is_loopback() {
         say(format_args!(
-            "warning: no cluster certificates (--cluster-ca, `cortexdb certs`): whoever reaches \
-             {listening} can read and write everything"
+            "warning: no cluster certificates (--cluster-ca, `cortexdb certs`): any host that can \
+             reach {listening} can read and write everything"
         ));
     }
 }
@@ -117,7 +117,7 @@ async fn join(
             Err(ClusterError::Unavailable { reason }) => {
                 for address in addresses(address) {
                     if let Some(why) = refused(&address, tls).await {
-                        bail!("the meta process at {address} cannot be joined: {why}");
+                        bail!("could not join the meta process at {address}: {why}");
                     }
                 }
                 n_failed += 1;

@@ -65,7 +65,7 @@ async fn check(config: &ReadyConfig) -> Result<()> {
 
 /// Returns true if the process is a gateway. Fails if the gateway admits no clients.
 async fn gateway(address: &str) -> Result<bool> {
-    let mut stream = TcpStream::connect(address).await.context("cannot connect")?;
+    let mut stream = TcpStream::connect(address).await.context("could not connect")?;
     let parameters = b"user\0postgres\0database\0postgres\0\0";
     let mut packet = Vec::new();
     packet.extend_from_slice(&(8 + parameters.len() as u32).to_be_bytes());
@@ -86,7 +86,7 @@ async fn gateway(address: &str) -> Result<bool> {
         return Ok(true);
     }
     let mut fields = vec![0; length - 4];
-    stream.read_exact(&mut fields).await.context("it ended the connection")?;
+    stream.read_exact(&mut fields).await.context("the server closed the connection")?;
     let field = |name: u8| {
         let found = fields.split(|byte| *byte == 0).find(|field| field.first() == Some(&name));
         found.map(|field| String::from_utf8_lossy(&field[1..]).into_owned()).unwrap_or_default()

@@ -164,7 +164,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
             tracing::debug!("could not store the last positions of the replicas");
         }
         if let Err(error) = meta.report(Report::Leaving).await {
-            tracing::debug!(%error, "the meta process was not told of the end");
+            tracing::debug!(%error, "could not report shutdown to the meta process");
         }
     };
     let served = server.serve(stopping).await;
@@ -224,7 +224,7 @@ async fn add_replica(
 /// Reports that the process is up, retrying until the meta service acknowledges it.
 async fn up(meta: Arc<RemoteMeta>) {
     while let Err(error) = meta.report(Report::Up).await {
-        tracing::debug!(%error, "the meta process does not know yet that the shard is up");
+        tracing::debug!(%error, "could not report to the meta process that the shard is up");
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -236,7 +236,7 @@ async fn hear(meta: Arc<RemoteMeta>, news: watch::Sender<Arc<Members>>) {
         match meta.members(known, QUESTION_WAIT).await {
             Ok(members) => drop(news.send_replace(Arc::new(members))),
             Err(error) => {
-                tracing::debug!(%error, "the members are not known anew");
+                tracing::debug!(%error, "could not refresh the membership");
                 tokio::time::sleep(PAUSE).await;
             }
         }

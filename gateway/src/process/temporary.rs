@@ -34,7 +34,7 @@ struct Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
-            tracing::debug!(%error, path = %self.path.display(), "left for the next start");
+            tracing::debug!(%error, path = %self.path.display(), "could not delete the temporary directory");
         }
     }
 }

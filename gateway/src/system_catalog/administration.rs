@@ -136,7 +136,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: true,
         reads_only: false,
-        description: "cut the range of a range table that holds a value in two, on the shard where it is",
+        description: "split the range of a range table at a value; both parts stay on the same \
+            shard",
     },
     Function {
         id: Administration::MergeRanges,
@@ -148,7 +149,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: true,
         reads_only: false,
-        description: "make one of the two ranges of a range table that meet at a split point; both are on one shard",
+        description: "merge the two ranges of a range table that meet at a split point; both must \
+            be on one shard",
     },
     Function {
         id: Administration::MoveSlots,
@@ -166,7 +168,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "move slots ('0-99,200'; all that from_shard has) of the table's co-location group to another shard",
+        description: "move slots ('0-99,200', or all slots of from_shard) of the table's \
+            co-location group to another shard",
     },
     Function {
         id: Administration::MoveRange,
@@ -183,7 +186,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "move the range of a range table that holds a value to another shard",
+        description: "move the range that contains a value to another shard",
     },
     Function {
         id: Administration::MoveSchema,
@@ -199,7 +202,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "make another shard the home of a schema, with its home tables, primary copies of reference tables and sequences",
+        description: "move a schema's home tables, primary copies of reference tables and \
+            sequences to another home shard",
     },
     Function {
         id: Administration::RebalancePlan,
@@ -211,7 +215,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: true,
         in_block: false,
         reads_only: true,
-        description: "the moves that would spread bytes (by_bytes) or slots and ranges (by_slots) evenly",
+        description: "list the moves that would spread bytes (by_bytes) or slots and ranges \
+            (by_slots) evenly",
     },
     Function {
         id: Administration::RebalanceStart,
@@ -223,7 +228,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "run the moves of rebalance_plan one by one in the background; how many there are",
+        description: "run the moves of rebalance_plan one by one in the background; returns their \
+            number",
     },
     Function {
         id: Administration::RebalanceStop,
@@ -235,7 +241,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "take back the moves of rebalance_start that have not begun; how many there were",
+        description: "cancel the moves of rebalance_start that have not begun; returns their \
+            number",
     },
     Function {
         id: Administration::RebalanceStatus,
@@ -247,7 +254,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: true,
         in_block: false,
         reads_only: true,
-        description: "moves, how far they are, and what they met",
+        description: "list shard moves with their progress and errors",
     },
     Function {
         id: Administration::Retry,
@@ -259,7 +266,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "let a move that failed go on",
+        description: "resume a failed move",
     },
     Function {
         id: Administration::Abort,
@@ -271,7 +278,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "give a move up before its cutover has committed; what was copied is deleted",
+        description: "abort a move before its cutover has committed, and delete the copied rows",
     },
     Function {
         id: Administration::Verify,
@@ -283,7 +290,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: true,
         in_block: false,
         reads_only: true,
-        description: "rows and checksums of what a move moves, on both shards, as of now",
+        description: "show the current row counts and checksums of a move's data on both shards",
     },
     Function {
         id: Administration::AddShard,
@@ -295,7 +302,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "give a shard that has joined from this address copies of all reference tables; its id",
+        description: "copy all reference tables to the shard that joined from this address; \
+            returns its ID",
     },
     Function {
         id: Administration::DrainShard,
@@ -307,7 +315,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "place nothing new on a shard and move everything off it in the background; how many moves that takes",
+        description: "stop placing data on a shard and move all its data away in the background; \
+            returns the number of moves",
     },
     Function {
         id: Administration::RemoveShard,
@@ -319,7 +328,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "take an empty shard out of the cluster for good",
+        description: "permanently remove an empty shard from the cluster",
     },
     Function {
         id: Administration::AddReplica,
@@ -335,7 +344,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "have a node hold a copy of a shard that follows its leader, and wait until it has all; the node",
+        description: "add a replica of a shard on a node and wait until it has caught up; returns \
+            the node",
     },
     Function {
         id: Administration::RemoveReplica,
@@ -347,7 +357,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "delete the copy of a shard that a node holds and does not lead",
+        description: "delete a follower replica of a shard from a node",
     },
     Function {
         id: Administration::Promote,
@@ -363,7 +373,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "have a follower lead a shard: the node, or the one that has the most; who led before follows it",
+        description: "promote the given node, or the follower with the newest log, to leader of a \
+            shard; the old leader becomes a follower",
     },
     Function {
         id: Administration::Transfer,
@@ -375,7 +386,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "have this node lead a shard that it follows; statements wait for it meanwhile",
+        description: "switch a shard's leadership over to a follower on the given node; statements \
+            wait meanwhile",
     },
     Function {
         id: Administration::VerifyReplicas,
@@ -392,7 +404,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: true,
         in_block: false,
         reads_only: true,
-        description: "whether all replicas of a shard have the same, byte by byte, as of one moment",
+        description: "check that all replicas of a shard are byte-for-byte identical as of one \
+            moment",
     },
     Function {
         id: Administration::SetReplication,
@@ -404,7 +417,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: false,
         reads_only: false,
-        description: "raft: a shard's replicas elect their leader, and more than half of them have each commit; async: they follow",
+        description: "set the replication mode: raft (elected leader, commits need a majority of \
+            replicas) or async (replicas follow asynchronously)",
     },
     Function {
         id: Administration::BackupBegin,
@@ -421,7 +435,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: true,
         in_block: false,
         reads_only: false,
-        description: "hold the state of every shard for cortexdb backup, which reads it at once",
+        description: "pin the state of every shard for cortexdb backup, which reads it immediately",
     },
     Function {
         id: Administration::BackupRead,
@@ -437,7 +451,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: true,
         in_block: false,
         reads_only: false,
-        description: "pages of a state that cortex.backup_begin holds, and where the next ones begin",
+        description: "read pages of a state pinned by cortex.backup_begin, and the start of the \
+            next pages",
     },
     // Functions that PostgreSQL also has.
     Function {
@@ -465,7 +480,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: true,
         reads_only: true,
-        description: "how far the shards are now: whoever waits for it elsewhere sees what is written here",
+        description: "return the current position of the shards; another session that waits for it \
+            sees this session's writes",
     },
     Function {
         id: Administration::WaitForPosition,
@@ -480,7 +496,7 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: true,
         reads_only: true,
-        description: "wait until this session's reads see a position; false if the time was up",
+        description: "wait until this session's reads see a position; returns false on timeout",
     },
     Function {
         id: Administration::MeasureRecall,
@@ -503,7 +519,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: true,
         in_block: false,
         reads_only: true,
-        description: "what share of the k nearest rows the column's vector indexes find, and how long that takes beside comparing all rows",
+        description: "measure the recall at k of the column's vector indexes, and their search \
+            time against an exact scan",
     },
     // Citus-compatible names and arguments.
     Function {
@@ -521,7 +538,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: true,
         reads_only: false,
-        description: "shard a table by a column, with its rows: ALTER TABLE ... SET (shard_by = 'hash(...)')",
+        description: "shard a table and its existing rows by a column: ALTER TABLE ... SET \
+            (shard_by = 'hash(...)')",
     },
     Function {
         id: Administration::CreateReferenceTable,
@@ -548,7 +566,8 @@ pub static FUNCTIONS: &[Function] = &[
         returns_table: false,
         in_block: true,
         reads_only: false,
-        description: "bring a table's rows to its home shard: ALTER TABLE ... SET (shard_by = 'none')",
+        description: "move a table's rows to its home shard: ALTER TABLE ... SET (shard_by = \
+            'none')",
     },
 ];
 

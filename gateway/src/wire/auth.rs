@@ -295,7 +295,7 @@ fn check_binding(wanted: &str, binding: Binding<'_>) -> Result<(), PgError> {
         }
         (_, Binding::To(_)) if wanted.starts_with("p=") => "unsupported SCRAM channel-binding type",
         _ if wanted.starts_with("p=") => {
-            "the client selected SCRAM-SHA-256 without channel binding, but its message has one"
+            "the client selected SCRAM-SHA-256 without channel binding, but its message includes it"
         }
         _ => return Err(malformed()),
     };

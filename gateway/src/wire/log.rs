@@ -107,7 +107,7 @@ impl SessionLog {
             tracing::warn!(
                 target: "statements", ms = took.as_secs_f64() * 1e3, process = self.process_id,
                 user = self.user, database = self.database, client = %self.client,
-                statement = self.statement(), "a statement took long"
+                statement = self.statement(), "slow statement"
             );
         }
     }

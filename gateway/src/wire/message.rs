@@ -61,7 +61,7 @@ impl Body {
     pub(crate) fn text(&mut self) -> Result<Text, PgError> {
         let Some(end) = memchr::memchr(0, &self.bytes) else {
             return Err(PgError::protocol(format!(
-                "invalid string in {} message: it has no end",
+                "invalid string in {} message: missing terminator",
                 self.kind
             )));
         };

@@ -142,7 +142,7 @@ fn panicked(panic: &(dyn std::any::Any + Send)) -> PgError {
     tracing::error!(panic = what, "a connection panicked");
     PgError::fatal(SqlState::INTERNAL_ERROR, "internal error: the connection panicked")
         .with_detail(what)
-        .with_hint("This is a bug in CortexDB; the server's log has more.")
+        .with_hint("This is a bug in CortexDB; see the server log for details.")
 }
 
 /// Runs the startup with a timeout, then the session.
@@ -382,7 +382,7 @@ impl Session {
     /// Rolls back the implicit transaction after an error, without sending a second error.
     async fn roll_back_implicit(&mut self) {
         if let Err(error) = self.end_implicit().await {
-            tracing::warn!(code = error.code.0, %error, "rolling back after an error");
+            tracing::warn!(code = error.code.0, %error, "could not roll back after an error");
         }
     }
 

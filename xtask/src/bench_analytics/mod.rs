@@ -47,7 +47,7 @@ pub struct Plan {
 
 /// Runs the benchmark. `bin` holds PostgreSQL's programs, and `binary` is CortexDB.
 pub fn run(bin: &Path, binary: &Path, plan: &Plan) -> Result<()> {
-    println!("ratios: PostgreSQL's time by CortexDB's, and the same of CPU time");
+    println!("ratios: PostgreSQL's time divided by CortexDB's, for wall and CPU time");
     for &n_shards in &plan.shards {
         let place = if n_shards == 1 { "1 shard".into() } else { format!("{n_shards} shards") };
         let start = || -> Result<[Side; 2]> {

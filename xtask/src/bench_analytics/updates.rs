@@ -22,7 +22,7 @@ pub fn run(bin: &Path, sides: &[Side; 2], place: &str, plan: &Plan) -> Result<()
     let directory = tempfile::tempdir()?;
     let script = directory.path().join("update.sql");
     fs::write(&script, UPDATE)?;
-    let script = script.to_str().context("a path that is no text")?;
+    let script = script.to_str().context("the path is not valid UTF-8")?;
     let mut alone = [Vec::new(), Vec::new()];
     let mut beside = [Vec::new(), Vec::new()];
     let mut scans = [Vec::new(), Vec::new()];

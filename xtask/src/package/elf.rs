@@ -21,12 +21,12 @@ pub struct Needs {
 pub fn needs(file: &[u8]) -> Result<Needs> {
     ensure!(
         file.starts_with(b"\x7fELF\x02\x01"),
-        "packages are made on Linux, for 64-bit machines"
+        "packaging requires a 64-bit Linux binary"
     );
     let machine = match u16_at(file, 18)? {
         62 => "x86_64",
         183 => "aarch64",
-        other => bail!("packages for machines of ELF number {other} are not made"),
+        other => bail!("unsupported ELF machine type {other}"),
     };
     let (sections, n_sections) = (u64_at(file, 40)?, u16_at(file, 60)?);
     let section = |n: usize| sections + n * SECTION_BYTES;
@@ -58,7 +58,7 @@ fn parse(version: &str) -> Option<(u32, u32)> {
 
 fn bytes_at<const N: usize>(file: &[u8], at: usize) -> Result<[u8; N]> {
     let bytes = file.get(at..).and_then(|behind| behind.first_chunk());
-    bytes.copied().context("the file is cut off")
+    bytes.copied().context("the file is truncated")
 }
 
 fn u16_at(file: &[u8], at: usize) -> Result<u16> {
@@ -75,7 +75,7 @@ fn u64_at(file: &[u8], at: usize) -> Result<usize> {
 
 fn text_at(file: &[u8], at: usize) -> Result<&str> {
     let text = file.get(at..).and_then(|behind| behind.split(|byte| *byte == 0).next());
-    Ok(std::str::from_utf8(text.context("the file is cut off")?)?)
+    Ok(std::str::from_utf8(text.context("the file is truncated")?)?)
 }
 
 #[cfg(test)]

@@ -76,7 +76,7 @@ fn build(profile: &str, sysroot: Option<&Path>) -> Result<PathBuf> {
     ensure!(command.current_dir(&root).status()?.success(), "cortexdb could not be built");
     // The output is next to the directory of this command's executable.
     let own = std::env::current_exe()?;
-    let target = own.ancestors().nth(2).context("this command lies in no target directory")?;
+    let target = own.ancestors().nth(2).context("this executable is not in a target directory")?;
     let folder = if profile == "dev" { "debug" } else { profile };
     Ok(target.join(folder).join("cortexdb"))
 }
@@ -87,14 +87,14 @@ fn link_with(sysroot: &Path) -> Result<Vec<String>> {
     let sysroot = sysroot.canonicalize().with_context(|| sysroot.display().to_string())?;
     let root = sysroot.to_str().context("the sysroot's name is not UTF-8")?;
     let start = sysroot.join("usr/lib64/crt1.o");
-    ensure!(start.exists(), "{} is missing: {root} is no sysroot", start.display());
+    ensure!(start.exists(), "{} is missing: {root} is not a sysroot", start.display());
     let arguments = [
         format!("--sysroot={root}"),
         // Debian's compilers do not search these directories by default.
         format!("-B{root}/usr/lib64"),
         format!("-L{root}/usr/lib64"),
         format!("-L{root}/lib64"),
-        // This system's libgcc_s requires this system's glibc, unlike the libgcc_s of the target.
+        // The local libgcc_s requires the local glibc; the target system has its own libgcc_s.
         "-Wl,--allow-shlib-undefined".to_owned(),
     ];
     Ok(arguments.map(|it| format!("-Clink-arg={it}")).to_vec())

@@ -68,7 +68,7 @@ impl Health {
     pub async fn serve(self: &Arc<Self>, listen: &str) -> Result<()> {
         let listener = TcpListener::bind(listen)
             .await
-            .with_context(|| format!("cannot listen on {listen} for health checks"))?;
+            .with_context(|| format!("could not listen on {listen} for health checks"))?;
         tokio::spawn(self.clone().accept(listener));
         Ok(())
     }

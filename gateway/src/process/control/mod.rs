@@ -104,14 +104,14 @@ static PROCESS: OnceLock<Process> = OnceLock::new();
 
 /// Applies the limits, serves health checks, and calls `load` again on each SIGHUP.
 pub async fn start(load: impl Fn() -> Result<Settings> + Send + Sync + 'static) -> Result<()> {
-    let mut hangups = signal(SignalKind::hangup()).context("cannot listen to signals")?;
+    let mut hangups = signal(SignalKind::hangup()).context("could not install signal handlers")?;
     let settings = load()?;
     if let Some(bytes) = settings.process.memory {
         cortex_limits::process::set_limit(bytes);
     }
     if let Some(path) = &settings.process.temp_dir {
         cortex_limits::spill::prepare_directory(path)
-            .with_context(|| format!("cannot use {} for temporary files", path.display()))?;
+            .with_context(|| format!("could not use {} for temporary files", path.display()))?;
     }
     if let Some(path) = settings.process.temp_dir.as_ref().or(settings.data_dir.as_ref()) {
         cortex_limits::spill::set_directory(path.clone());

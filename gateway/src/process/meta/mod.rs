@@ -120,8 +120,8 @@ pub async fn run(config: NodeConfig) -> Result<()> {
     let to_open = shard_config.clone();
     let (shard, _) = cortex_shard_node::blocking(move || Shard::open_follower(to_open))
         .await
-        .context("opening the meta shard")?
-        .context("cannot open the meta shard")?;
+        .context("could not open the meta shard")?
+        .context("could not open the meta shard")?;
     let is_first = directory.identity.has_own.unwrap_or(true);
     let cluster = match directory.identity.cluster {
         Some(cluster) => cluster,
@@ -132,7 +132,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
             let verifier = config.initial_password.as_deref().map(scram_verifier);
             match bootstrap(&*shard, ShardId::HOME, verifier).await {
                 Ok(()) | Err(ShardError::MetaConflict) => {}
-                Err(error) => return Err(anyhow!("making the catalog: {error}")),
+                Err(error) => return Err(anyhow!("could not create the catalog: {error}")),
             }
             directory.joined(cluster, None, true)?;
             cluster
@@ -177,7 +177,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
             () = signals.shutdown() => {
                 say("stopping");
                 if let Err(error) = process.hand_over().await {
-                    tracing::warn!(error = format!("{error:#}"), "could not hand over the lead");
+                    tracing::warn!(error = format!("{error:#}"), "could not switch over before shutdown");
                 }
             }
         }
@@ -249,7 +249,7 @@ impl MetaProcess {
             anyhow::Ok(Shard::open_follower(config)?)
         };
         let opened = cortex_shard_node::blocking(open).await?;
-        let (shard, _) = opened.context("cannot open the meta shard")?;
+        let (shard, _) = opened.context("could not open the meta shard")?;
         self.server.add(shard.clone());
         *self.shard.lock() = Some(shard.clone());
         Ok(shard)

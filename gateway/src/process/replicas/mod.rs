@@ -182,7 +182,7 @@ impl Host {
             }
             (Prepared::New | Prepared::Stopped(_), _) => {
                 let changed = timeout(RECHECK, members.changed()).await;
-                changed.unwrap_or(Ok(())).context("the members are not known any more")
+                changed.unwrap_or(Ok(())).context("membership updates have stopped")
             }
         }
     }
@@ -195,7 +195,7 @@ impl Host {
     /// Returns when this process's duty for a shard is no longer `duty`.
     async fn await_change(&self, id: ShardId, duty: &Duty, members: &mut Known) -> Result<()> {
         let changed = members.wait_for(|members| Duty::of(members, id, self.node) != *duty).await;
-        changed.map(drop).context("the members are not known any more")
+        changed.map(drop).context("membership updates have stopped")
     }
 
     fn set_voters(&self, shard: &Shard, voters: &BTreeSet<NodeId>) {
@@ -263,7 +263,7 @@ impl Host {
             self.admit(shard, &newcomers, voters.clone()).await;
             if Arc::ptr_eq(&known, &members.borrow()) {
                 let changed = timeout(pause, members.changed()).await;
-                changed.unwrap_or(Ok(())).context("the members are not known any more")?;
+                changed.unwrap_or(Ok(())).context("membership updates have stopped")?;
             }
         }
     }
@@ -274,7 +274,7 @@ impl Host {
             if shard.can_admit(*node).await {
                 let change = ReplicaChange::Admit(*node).only_while(voters);
                 if let Err(error) = self.meta.change_replicas(shard.id(), change).await {
-                    tracing::debug!(shard = %shard.id(), %node, %error, "it does not vote yet");
+                    tracing::debug!(shard = %shard.id(), %node, %error, "could not admit a voter");
                 }
                 // The next admission needs the new set of voters.
                 return;
@@ -348,7 +348,7 @@ impl Host {
             return Ok(());
         }
         let known = self.members.borrow().clone();
-        let leader = known.replicas_of(id).find(|it| it.leads).context("nobody leads the shard")?;
+        let leader = known.replicas_of(id).find(|it| it.leads).context("the shard has no leader")?;
         let shard = match open {
             Some(shard) => shard,
             None => self.open_directory(id).await?.0,
@@ -357,17 +357,17 @@ impl Host {
         let client = self.peers().client(id, &leader.address);
         let theirs = timeout(ANSWER_WAIT, client.replica_status()).await??;
         if shard.replica_status().await?.rank() > theirs.rank() {
-            return Err(anyhow!("cannot delete replica: its log is ahead of the leader's"));
+            return Err(anyhow!("could not delete replica: its log is ahead of the leader's"));
         }
         self.forget(id);
         release_shard(shard).await?;
         // The replica may have been added again meanwhile.
         let now = self.meta.members(0, Duration::ZERO).await?;
         if now.replicas_of(id).any(|it| it.node == self.node) {
-            return Err(anyhow!("cannot delete replica: it has been added again"));
+            return Err(anyhow!("could not delete replica: it has been added again"));
         }
         let path = self.config(id).directory;
-        directory::remove(&path).with_context(|| format!("cannot delete {}", path.display()))?;
+        directory::remove(&path).with_context(|| format!("could not delete {}", path.display()))?;
         say(format_args!("the replica of shard {id} is deleted"));
         Ok(())
     }
@@ -394,9 +394,9 @@ impl Host {
                     say(format_args!("node {} leads shard {} now", promoted.node, it.shard));
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(shard = %it.shard, %error, "nobody takes over");
+                    tracing::warn!(shard = %it.shard, %error, "could not switch over");
                 }
-                Err(_) => tracing::warn!(shard = %it.shard, "nobody takes over in time"),
+                Err(_) => tracing::warn!(shard = %it.shard, "the switchover timed out"),
             }
         });
         if !join_all(handed).await.is_empty() {

@@ -194,12 +194,12 @@ fn failed(sequence: &Sequence, error: ShardError) -> ValueError {
         ShardError::StaleEpoch { .. } => ValueError::new(
             ValueErrorKind::ShardUnavailable,
             format!(
-                "sequence \"{}\" moves to another shard, which has not ended within {} s",
+                "the move of sequence \"{}\" to another shard did not finish within {} s",
                 sequence.name,
                 SEQUENCE_WAIT_MAX.as_secs()
             ),
         )
-        .with_hint("cortex.rebalance_status() shows the move."),
+        .with_hint("Check the move with cortex.rebalance_status()."),
         other => shard_error(other),
     }
 }
