@@ -1,7 +1,7 @@
-//! The rows of a small side of a join, sent along with the fragment that joins them in each shard.
+//! Sends the small side of a join to each shard together with the fragment.
 //!
-//! Lives here: `BroadcastRowsExec`, in a plan first the place of rows that are not known yet, then the rows. Not here: which
-//! joins are done so (`planner::rules`) and how the rows are collected (`planner::operators::broadcast`).
+//! `BroadcastRowsExec` is first a placeholder in the plan, and later holds the rows.
+//! `planner::rules` chooses the joins, and `planner::operators::broadcast` collects the rows.
 
 use std::sync::Arc;
 
@@ -24,10 +24,10 @@ use futures::stream;
 
 use crate::leaf;
 
-/// Bytes of the rows of one side that travel: they go to every shard, and each keeps them while it joins.
+/// Maximum bytes of a broadcast side. The rows go to every shard, which holds them during the join.
 pub const BROADCAST_BYTES_MAX: usize = 4 << 20;
 
-/// Gives the rows of the broadcast with a number; one partition.
+/// Returns the rows of one numbered broadcast, in a single partition.
 #[derive(Clone, Debug)]
 pub struct BroadcastRowsExec {
     number: usize,
@@ -38,21 +38,21 @@ pub struct BroadcastRowsExec {
 }
 
 impl BroadcastRowsExec {
-    /// The place of rows that are collected when the plan runs.
+    /// Creates a placeholder for rows that are collected when the plan runs.
     pub fn awaited(number: usize, schema: SchemaRef) -> BroadcastRowsExec {
         let properties = Arc::new(leaf::properties(&schema, 1, None));
         let metrics = ExecutionPlanMetricsSet::new();
         BroadcastRowsExec { number, schema, rows: None, properties, metrics }
     }
 
-    /// The same with its rows, under the names that the plan knows. Error: they are of other types.
+    /// Returns the node with its rows, renamed to the plan's schema. Fails if their types differ.
     pub fn with_rows(&self, rows: &[RecordBatch]) -> Result<BroadcastRowsExec> {
         let renamed = rows.iter().map(|batch| leaf::rename(batch, &self.schema));
         let rows = Some(renamed.collect::<Result<Arc<[_]>>>()?);
         Ok(BroadcastRowsExec { rows, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() })
     }
 
-    /// Which of the fragment's broadcasts it is.
+    /// Returns the number of this broadcast within the fragment.
     pub fn number(&self) -> usize {
         self.number
     }
@@ -61,7 +61,7 @@ impl BroadcastRowsExec {
         &self.schema
     }
 
-    /// `None`: not collected yet.
+    /// Returns the rows, or `None` if they are not collected yet.
     pub fn rows(&self) -> Option<&[RecordBatch]> {
         self.rows.as_deref()
     }

@@ -1,14 +1,14 @@
-//! Conditions of which no part is asked of a row that another part decides.
+//! Short-circuit evaluation of conditions: a term cannot fail on a row that another term decides.
 //!
 //! Columns are computed as a whole, so `n <> 0 AND 10 / n > 1` divides by every `n`, and `s ~
-//! '^[0-9]+$' AND s::int > 5` reads every `s`. Here such a condition is first computed like any
-//! other, which costs nothing. Only when that fails is it asked closely: term by term, each of the
-//! rows that are still open, those that fail once more when the others are through. So whatever
-//! order of the terms works is found, and what the optimizer did to them does not matter. What
-//! fails then is an error of a row that nothing excludes.
+//! '^[0-9]+$' AND s::int > 5` casts every `s`. Such a condition is first evaluated normally, at no
+//! extra cost. If that fails, it is evaluated term by term on the undecided rows only. Terms that
+//! fail are retried after the others. This finds a working order of the terms if one exists,
+//! however the optimizer reordered them. Any remaining error comes from a row that no term
+//! excludes.
 //!
-//! `n > 3 OR nextval('s') > 2` takes a number for the rows that are still open, so it is asked
-//! closely at once: a second time would take others.
+//! `n > 3 OR nextval('s') > 2` consumes a sequence value for each undecided row. It is evaluated
+//! term by term from the start, because a second evaluation would consume more values.
 
 use std::{
     cell::Cell,
@@ -58,18 +58,19 @@ const KEPT_ROWS: usize = 64;
 const STACK_RED_ZONE: usize = 256 * 1024;
 const STACK_SEGMENT: usize = 4 * 1024 * 1024;
 
-/// What becomes of the answer.
+/// How the result of a condition is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Use {
-    /// It is a value: NULL and false differ.
+    /// As a value, so NULL and false differ.
     Value,
-    /// Only rows for which it is true go on, so NULL decides as false does.
+    /// As a filter that passes only true rows, so NULL acts like false.
     Filter,
-    /// As a filter, and rows on which it fails go on as well: it is asked again above.
+    /// As a filter that also passes rows on which it fails, because a higher operator evaluates the
+    /// condition again.
     Copy,
 }
 
-/// See the module.
+/// A condition with short-circuit evaluation, as described in the module header.
 #[derive(Debug)]
 pub struct Condition {
     whole: Arc<dyn PhysicalExpr>,
@@ -102,8 +103,8 @@ impl Condition {
     }
 }
 
-/// The expression with its conditions asked as they should be, where it matters whether a part of
-/// them is asked. A filter's, if only truth counts.
+/// Wraps the conditions in an expression that need short-circuit evaluation. `usage` specifies
+/// whether only true results matter.
 pub fn guarded(expr: &Arc<dyn PhysicalExpr>, usage: Use) -> Result<Arc<dyn PhysicalExpr>> {
     match matters(expr) {
         true => wrapped(&copies(expr)?, usage, 0),
@@ -111,8 +112,8 @@ pub fn guarded(expr: &Arc<dyn PhysicalExpr>, usage: Use) -> Result<Arc<dyn Physi
     }
 }
 
-/// The error of a call of constants that every row would come to: the optimizer leaves those alone
-/// that fail. As in PostgreSQL there need not be a row.
+/// Returns the error of a constant call that every row would evaluate. The optimizer does not fold
+/// calls that fail. As in PostgreSQL, the error occurs even without rows.
 pub fn check_constants(expr: &Arc<dyn PhysicalExpr>) -> Result<()> {
     expr.apply(|expr| {
         // Whatever an alternative decides on may never be asked for.

@@ -1,9 +1,11 @@
-//! Distances of vectors: the one place where they are computed.
+//! The single implementation of vector distances.
 //!
-//! What an operator gives, a shard's search ranks by and a merge compares must be the same to the last bit, on any machine. So
-//! every sum is taken in one fixed order, in `LANES` lanes side by side, and without fused multiply-add, which not every machine
-//! has; what the compiler makes of that with AVX2 computes the same as what it makes without. Lives here: slices of elements, as
-//! values have them or as rows store them. Not here: types, NULLs and errors (`kernels::vector`), columns (`lower::distance`).
+//! Operators, shard searches and merges must get bit-identical distances on every machine. Every
+//! sum therefore uses a fixed order with `LANES` parallel lanes, and no fused multiply-add, which
+//! some CPUs lack. The results are the same with and without AVX2.
+//!
+//! The functions take slices of elements, from values or stored rows. `kernels::vector` handles
+//! types, NULLs and errors, and `lower::distance` handles columns.
 
 use cortex_shard_api::value::SparseVector;
 use half::f16;
@@ -11,7 +13,7 @@ use half::f16;
 /// Sums side by side: four registers of AVX2, enough to hide the latency of an addition.
 const LANES: usize = 32;
 
-/// An element of a vector, as a value has it or as a row stores it (little-endian bytes).
+/// A vector element, either a number or its stored little-endian bytes.
 pub trait Element: Copy + Sealed {}
 
 impl<E: Sealed> Element for E {}
@@ -30,19 +32,19 @@ pub enum Distance {
 }
 
 impl Distance {
-    /// The distance of two vectors of the same length; of others, that of their common beginning.
+    /// Returns the distance of two vectors. If their lengths differ, only the common prefix counts.
     pub fn of<E: Element>(self, a: &[E], b: &[E]) -> f64 {
         self.to(b).of(a)
     }
 
-    /// Distances to one vector, with what depends on it alone computed once.
+    /// Prepares distance computations to one target, precomputing the terms that depend only on it.
     pub fn to<E: Element>(self, target: &[E]) -> To<'_, E> {
         let norm = if self == Distance::Cosine { E::dot(target, target) } else { 0.0 };
         To { distance: self, target, norm }
     }
 }
 
-/// A vector that others are compared with.
+/// A prepared target vector.
 #[derive(Clone, Copy, Debug)]
 pub struct To<'a, E> {
     distance: Distance,
@@ -107,12 +109,12 @@ fn cosine(dot: f64, norm_a: f32, norm_b: f32) -> f64 {
     1.0 - similarity.clamp(-1.0, 1.0)
 }
 
-/// Bits that differ, of strings of the same length.
+/// Returns the number of differing bits in two strings of equal length.
 pub fn hamming(a: &[u8], b: &[u8]) -> u64 {
     count_ones(a, b, |a, b| a ^ b)
 }
 
-/// 1 − common bits / bits of either; 1 where there are no common ones.
+/// Returns 1 − |intersection| / |union| of the set bits, or 1 if the intersection is empty.
 pub fn jaccard(a: &[u8], b: &[u8]) -> f64 {
     let common = count_ones(a, b, |a, b| a & b);
     match common {

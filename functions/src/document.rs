@@ -1,8 +1,9 @@
-//! Schemas of documents: which fields they have, of which types, and which must be there.
+//! Document schemas: the fields of a document, their types, and which are required.
 //!
-//! `{"user": "text", "address": {"type": "object", "required": true, "fields": {"zip": "text"}}}`. Other fields may be there, too,
-//! and hold anything. A field that is null counts as missing, as in SQL. `CREATE KEYSPACE ... SCHEMA` makes one a CHECK over the
-//! function `cortexql_document`.
+//! Example: `{"user": "text", "address": {"type": "object", "required": true, "fields": {"zip":
+//! "text"}}}`. Undeclared fields are allowed and may hold any value. A null field counts as
+//! missing, as in SQL. `CREATE KEYSPACE ... SCHEMA` turns a schema into a CHECK that calls
+//! `cortexql_document`.
 
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 
@@ -37,7 +38,7 @@ enum Type {
     Any,
 }
 
-/// What an object must look like.
+/// The schema of an object.
 #[derive(Clone, Debug, Default)]
 pub struct Schema {
     fields: Vec<Field>,
@@ -52,21 +53,21 @@ struct Field {
     inner: Schema,
 }
 
-/// A field with its place, as DESCRIBE shows it.
+/// A field with its path, as DESCRIBE shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DocumentField {
-    /// `$.address.zip`
+    /// The path, such as `$.address.zip`.
     pub path: String,
     pub ty: &'static str,
     pub is_required: bool,
 }
 
-/// Why a text is no schema.
+/// Error in the text of a schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaError {
     pub message: String,
     pub hint: String,
-    /// Where in the text, in bytes.
+    /// Byte offset of the error in the text.
     pub offset: usize,
 }
 
@@ -76,7 +77,7 @@ impl Schema {
         Reader { text }.schema(text, "$", 0)
     }
 
-    /// Every field, those of objects behind them.
+    /// Returns all fields. The fields of an object follow the object.
     pub fn fields(&self) -> Vec<DocumentField> {
         let mut fields = Vec::new();
         self.list("$", &mut fields);

@@ -1,7 +1,8 @@
-//! Our own errors inside DataFusion's.
+//! Extracts CortexDB errors from DataFusion errors.
 //!
-//! A shard's or a kernel's error travels through plans as `DataFusionError::External`, and operators wrap it: in context, in an
-//! `Arc` for several consumers, in an Arrow error. Here it is taken out again, unharmed.
+//! A shard or kernel error passes through a plan as `DataFusionError::External`. Operators may wrap
+//! it in a context, in an `Arc` for several consumers, or in an Arrow error. This module recovers
+//! the original error.
 
 use std::error::Error;
 
@@ -11,7 +12,7 @@ use datafusion::{arrow::error::ArrowError, error::DataFusionError};
 /// Wrappers that are looked through at the most: more would be a cycle.
 const DEPTH_MAX: usize = 64;
 
-/// The first error of a type of ours inside a DataFusion error.
+/// Returns the first error of type `E` inside a DataFusion error.
 pub fn find<E: Error + 'static>(error: &DataFusionError) -> Option<&E> {
     let mut next: Option<&(dyn Error + 'static)> = Some(error);
     for _ in 0..DEPTH_MAX {
@@ -48,7 +49,7 @@ fn inside(error: &DataFusionError) -> Option<&(dyn Error + 'static)> {
     }
 }
 
-/// The error as a shard answers it.
+/// Converts a DataFusion error to the error that a shard returns.
 pub fn shard_error(error: &DataFusionError) -> ShardError {
     if let Some(found) = find::<ShardError>(error) {
         return found.clone();

@@ -1,4 +1,4 @@
-//! What the leaves of physical plans have in common: what is known of their rows, and the names under which these come.
+//! Helpers for the leaves of physical plans: plan properties and column renaming.
 
 use arrow::{
     datatypes::SchemaRef,
@@ -13,8 +13,8 @@ use datafusion::{
     },
 };
 
-/// Of a leaf that gives its rows as they come and lets others run in between; nothing is known about how they are spread over
-/// partitions. `ordering`: of the rows of each partition.
+/// Returns the properties of an incremental, cooperative leaf with unknown partitioning. `ordering`
+/// is the row order within each partition.
 pub fn properties(
     schema: &SchemaRef,
     n_partitions: usize,
@@ -30,7 +30,7 @@ pub fn properties(
     .with_scheduling_type(SchedulingType::Cooperative)
 }
 
-/// The batch under the planned schema: same arrays, the planner's names and metadata. Error: they are of other types.
+/// Returns the same arrays with the planner's names and metadata. Fails if the types differ.
 pub fn rename(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     let columns = batch.columns().to_vec();

@@ -1,4 +1,4 @@
-//! What functions may ask of the session and the catalog, and how they reach it from inside a plan.
+//! The evaluation context, through which functions in a plan access the session and the catalog.
 
 use std::{
     any::Any,
@@ -36,20 +36,21 @@ pub trait SessionFunctions: Send + Sync + fmt::Debug {
     }
 }
 
-/// What an expression may see besides its row. One per statement execution.
+/// The inputs of an expression other than its row. There is one per statement execution.
 #[derive(Clone, Debug, Default)]
 pub struct EvalContext {
     pub settings: ValueSettings,
     /// `now()`: the transaction's start, microseconds since 1970-01-01 UTC.
     pub transaction_micros: i64,
-    /// `statement_timestamp()`: when the statement began, by which rows expire as well.
+    /// `statement_timestamp()`: the start of the statement, which is also the time for TTL expiry.
     pub statement_micros: i64,
     /// `None` inside a shard: session functions are never pushed down.
     pub session: Option<Arc<dyn SessionFunctions>>,
     pub stop: Stop,
 }
 
-/// Set once nobody waits for the statement any more: cancelled, timed out, disconnected. Functions that wait look at it.
+/// A flag that is set when the statement is cancelled, times out or loses its client. Functions
+/// that wait poll it.
 #[derive(Clone, Debug, Default)]
 pub struct Stop(Arc<AtomicBool>);
 
@@ -93,7 +94,8 @@ impl ExtensionOptions for ContextExtension {
     }
 }
 
-/// Makes the context reach the functions inside a plan. Call it on the session config of every execution.
+/// Makes the context available to the functions in a plan. Call it on the session config of every
+/// execution.
 pub fn install(config: &mut ConfigOptions, context: Arc<EvalContext>) {
     config.extensions.insert(ContextExtension(context));
 }

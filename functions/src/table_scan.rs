@@ -1,9 +1,10 @@
-//! The leaf of a fragment: reads a table inside a shard.
+//! The leaf of a fragment, which reads a table inside a shard.
 //!
-//! Lives here: `TableScanExec`, which has one partition for each shard that a route names, each with its own `ScanSpec`.
-//! Not here: which shards those are (`planner::route`) and how a fragment reaches them (`planner::operators::scatter`).
-//! The node finds the shard's rows in the task context (`SessionConfig` extension `FragmentSource`), so the same node
-//! serves every shard. In the gateway there is no such extension, and running it there is a bug of ours that is said.
+//! `TableScanExec` has one partition, with its own `ScanSpec`, for each shard of the route.
+//! `planner::route` selects the shards, and `planner::operators::scatter` sends them the fragment.
+//! The node gets the shard's rows from the `FragmentSource` extension of the task's
+//! `SessionConfig`, so the same node works on every shard. The gateway has no such extension, so
+//! running the node there is an internal error.
 
 use std::{
     any::Any,
@@ -45,10 +46,10 @@ use crate::{leaf, lookup_join::Lookup};
 #[derive(Clone)]
 pub struct FragmentSource(pub Arc<dyn ScanSource>);
 
-/// The metric of rows that the shard had as columns.
+/// Name of the metric for rows served from the column cache.
 pub const COPIED_ROWS: &str = "copied_rows";
 
-/// What one shard reads of the table.
+/// The part of a scan that one shard executes.
 #[derive(Clone, Debug)]
 pub struct ScanPartition {
     pub shard: ShardId,
@@ -101,13 +102,13 @@ impl TableScanExec {
         }
     }
 
-    /// The same scan, of a table of which each of these shards has a whole copy.
+    /// Sets the shards that each hold a full copy of the table.
     pub fn with_replicas(mut self, replicas: Vec<ShardId>) -> TableScanExec {
         self.replicas = replicas.into();
         self
     }
 
-    /// The same scan, expected to yield about so many rows: what the order of joins is chosen by.
+    /// Sets the estimated row count, which determines the join order.
     pub fn with_rows(mut self, rows: Option<usize>) -> TableScanExec {
         self.rows = rows;
         self
@@ -152,12 +153,12 @@ impl TableScanExec {
         &self.replicas
     }
 
-    /// What the planner attached for EXPLAIN.
+    /// Returns the planner's annotation for EXPLAIN.
     pub fn note(&self) -> &Arc<dyn Any + Send + Sync> {
         &self.note
     }
 
-    /// The scan of one shard alone; `None` if the table has nothing there.
+    /// Returns the scan restricted to one shard, or `None` if it reads nothing there.
     pub fn slice(&self, shard: ShardId) -> Option<TableScanExec> {
         let partition = match self.partitions.iter().find(|partition| partition.shard == shard) {
             Some(partition) => partition.clone(),
@@ -172,7 +173,7 @@ impl TableScanExec {
         Some(TableScanExec { replicas: self.replicas.clone(), ..scan })
     }
 
-    /// The same scan, stopping in each shard after so many rows.
+    /// Returns the scan with a row limit for each shard.
     pub fn with_limit(&self, limit: usize) -> TableScanExec {
         let mut scan = self.clone();
         scan.metrics = ExecutionPlanMetricsSet::new();

@@ -1,18 +1,20 @@
-//! Which PostgreSQL we pass for. `version()`, `server_version` and `server_version_num` agree,
-//! because clients choose by any of them. And which program this is: its commit is known to `main`
-//! alone, so that a new one compiles nothing else again.
+//! The reported PostgreSQL version and the CortexDB build version.
+//!
+//! `version()`, `server_version` and `server_version_num` must agree, because clients may check any
+//! of them. Only `main` embeds the commit, so that a new commit does not recompile other crates.
 
 use std::sync::OnceLock;
 
-/// What `SHOW server_version` says: the dialect we speak, then ourselves.
+/// The result of `SHOW server_version`: the PostgreSQL version, then the CortexDB version.
 pub const SERVER_VERSION: &str = concat!("15.18 (CortexDB ", env!("CARGO_PKG_VERSION"), ")");
 
-/// The same as a number.
+/// The PostgreSQL version as a number.
 pub const SERVER_VERSION_NUM: &str = "150018";
 
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
-/// Says which commit the program was built from; empty: nobody knows. The first one counts.
+/// Records the commit that the program was built from, or an empty string if unknown. Only the
+/// first call has an effect.
 pub fn built_from(commit: &'static str) {
     let _ = COMMIT.set(commit);
 }
@@ -21,7 +23,7 @@ fn commit() -> Option<&'static str> {
     COMMIT.get().copied().filter(|commit| !commit.is_empty())
 }
 
-/// Our own version, with the commit where it is known: `0.1.0 (1a2b3c4d5)`.
+/// Returns the CortexDB version, with the commit if known: `0.1.0 (1a2b3c4d5)`.
 pub fn program() -> String {
     let version = env!("CARGO_PKG_VERSION");
     commit().map_or(version.to_owned(), |commit| format!("{version} ({commit})"))

@@ -82,7 +82,7 @@ pub enum ShardError {
     #[error("the catalog was changed by another session")]
     MetaConflict,
 
-    /// A CortexDB limit was exceeded.
+    /// SQLSTATE 53200: a CortexDB limit was exceeded.
     #[error("{what} exceeds the limit of {limit}")]
     LimitExceeded { what: String, limit: String },
 

@@ -3,7 +3,7 @@
 use cortex_limits::Interrupt;
 use serde::{Deserialize, Serialize};
 
-/// A value that cannot be, or an operation that has no result: the user's input is wrong.
+/// An invalid value or a failed operation on values, usually caused by the user's input.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct ValueError {
@@ -17,115 +17,118 @@ pub struct ValueError {
 /// The classes of value errors; each has one SQLSTATE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueErrorKind {
-    /// 22P02
+    /// SQLSTATE 22P02, `invalid_text_representation`.
     InvalidText,
-    /// 22P03
+    /// SQLSTATE 22P03, `invalid_binary_representation`.
     InvalidBinary,
-    /// 22003
+    /// SQLSTATE 22003, `numeric_value_out_of_range`.
     OutOfRange,
-    /// 22012
+    /// SQLSTATE 22012, `division_by_zero`.
     DivisionByZero,
-    /// 22001
+    /// SQLSTATE 22001, `string_data_right_truncation`.
     StringTooLong,
-    /// 22007
+    /// SQLSTATE 22007, `invalid_datetime_format`.
     InvalidDatetime,
-    /// 22008
+    /// SQLSTATE 22008, `datetime_field_overflow`.
     DatetimeOverflow,
-    /// 22015
+    /// SQLSTATE 22015, `interval_field_overflow`.
     IntervalOverflow,
-    /// 22023
+    /// SQLSTATE 22023, `invalid_parameter_value`.
     InvalidParameter,
-    /// 22021
+    /// SQLSTATE 22021, `character_not_in_repertoire`.
     InvalidCharacter,
-    /// 22025
+    /// SQLSTATE 22025, `invalid_escape_sequence`.
     InvalidEscape,
-    /// 2201B
+    /// SQLSTATE 2201B, `invalid_regular_expression`.
     InvalidRegex,
-    /// 22011
+    /// SQLSTATE 22011, `substring_error`.
     SubstringLength,
-    /// 2202E
+    /// SQLSTATE 2202E, `array_subscript_error`.
     ArraySubscript,
-    /// 2201E: logarithm of zero or a negative number.
+    /// SQLSTATE 2201E: logarithm of zero or a negative number.
     InvalidArgument,
-    /// 2201F: root of a negative number, zero to a negative power.
+    /// SQLSTATE 2201F: root of a negative number, zero to a negative power.
     InvalidPower,
-    /// 2201G: bounds or count of width_bucket.
+    /// SQLSTATE 2201G: bounds or count of width_bucket.
     InvalidBucket,
-    /// 54000: a result longer than can be.
+    /// SQLSTATE 54000: a result exceeds a size limit.
     LimitExceeded,
-    /// 22004
+    /// SQLSTATE 22004, `null_value_not_allowed`.
     NullNotAllowed,
-    /// 21000: more than one row where one value is wanted.
+    /// SQLSTATE 21000: more than one row where a single value is expected.
     Cardinality,
-    /// 2201W: LIMIT below zero.
+    /// SQLSTATE 2201W: LIMIT below zero.
     InvalidRowCount,
-    /// 2201X: OFFSET below zero.
+    /// SQLSTATE 2201X: OFFSET below zero.
     InvalidRowOffset,
-    /// 42P01
+    /// SQLSTATE 42P01, `undefined_table`.
     UndefinedTable,
-    /// 42703
+    /// SQLSTATE 42703, `undefined_column`.
     UndefinedColumn,
-    /// 42704
+    /// SQLSTATE 42704, `undefined_object`.
     UndefinedObject,
-    /// 42883
+    /// SQLSTATE 42883, `undefined_function`.
     UndefinedFunction,
-    /// 42725
+    /// SQLSTATE 42725, `ambiguous_function`.
     AmbiguousFunction,
-    /// 3F000
+    /// SQLSTATE 3F000, `invalid_schema_name`.
     UndefinedSchema,
-    /// 42809
+    /// SQLSTATE 42809, `wrong_object_type`.
     WrongObjectType,
-    /// 42602
+    /// SQLSTATE 42602, `invalid_name`.
     InvalidName,
-    /// 55000
+    /// SQLSTATE 55000, `object_not_in_prerequisite_state`.
     NotInPrerequisiteState,
-    /// 2200H
+    /// SQLSTATE 2200H, `sequence_generator_limit_exceeded`.
     SequenceExhausted,
-    /// 0A000
+    /// SQLSTATE 0A000, `feature_not_supported`.
     Unsupported,
-    /// 42P22, 42804 and others that the binder missed and only execution saw.
+    /// SQLSTATE 42804: a type error (such as 42P22 or 42804) that the binder missed and execution
+    /// found.
     TypeMismatch,
-    /// 58000: a function needs a shard that is down.
+    /// SQLSTATE 58000: a function needs a shard that is down.
     ShardUnavailable,
-    /// XX000
+    /// SQLSTATE XX000, `internal_error`.
     Internal,
-    /// 22000: pgvector's class for most of what it refuses.
+    /// SQLSTATE 22000, which pgvector uses for most of its errors.
     DataException,
-    /// 22026: a bit string of another length.
+    /// SQLSTATE 22026: a bit string of another length.
     StringLengthMismatch,
-    /// 23514: a function of a CHECK says itself what is wrong.
+    /// SQLSTATE 22026: a bit string has the wrong length.
     CheckViolation,
-    /// 22P05: a character that the other encoding does not have.
+    /// SQLSTATE 22P05: a character that the target encoding lacks.
     UntranslatableCharacter,
-    /// 22013: an offset of a window's frame below zero.
+    /// SQLSTATE 22013: an offset of a window's frame below zero.
     InvalidFrameOffset,
-    /// 22014: argument of ntile.
+    /// SQLSTATE 22014: argument of ntile.
     InvalidNtile,
-    /// 22016: argument of nth_value.
+    /// SQLSTATE 22016: argument of nth_value.
     InvalidNthValue,
-    /// 55P03: an advisory lock, within `lock_timeout`.
+    /// SQLSTATE 55P03: an advisory lock was not acquired within `lock_timeout`.
     LockNotAvailable,
-    /// 40P01: an advisory lock.
+    /// SQLSTATE 40P01: a deadlock between advisory locks.
     Deadlock,
-    /// 53200: no more advisory locks.
+    /// SQLSTATE 53200: the limit on advisory locks is reached.
     OutOfMemory,
-    /// 23514: of a domain.
+    /// SQLSTATE 23514: a value violates a domain's CHECK constraint.
     DomainViolation,
-    /// 23502: of a domain.
+    /// SQLSTATE 23502: a value violates a domain's NOT NULL constraint.
     DomainNull,
-    /// 22009. Since protocol version 11.
+    /// SQLSTATE 22009. Since protocol version 11.
     InvalidZoneDisplacement,
-    /// 42601: a malformed template of `to_char` or escape of `unistr`. Since protocol version 11.
+    /// SQLSTATE 42601: a malformed template of `to_char` or escape of `unistr`. Since protocol
+    /// version 11.
     InvalidTemplate,
-    /// 55P04. Only gateways read enum labels, so it never travels.
+    /// SQLSTATE 55P04. Only gateways read enum labels, so it is never sent between processes.
     UnsafeEnumValue,
-    /// 25006. Only gateways call sequence functions, so it never travels.
+    /// SQLSTATE 25006. Only gateways call sequence functions, so it is never sent between
+    /// processes.
     ReadOnlyTransaction,
-    /// 2200C. Since protocol version 11.
+    /// SQLSTATE 2200C. Since protocol version 11.
     InvalidEscapeUse,
-    /// 57014. Since protocol version 13.
+    /// SQLSTATE 57014. Since protocol version 13.
     QueryCanceled,
-    /// 53100: a temporary file. Since protocol version 13.
+    /// SQLSTATE 53100: no disk space for a temporary file. Since protocol version 13.
     DiskFull,
 }
 
@@ -195,13 +198,13 @@ impl ValueError {
         ValueError::new(ValueErrorKind::DivisionByZero, "division by zero")
     }
 
-    /// The same error with a DETAIL line.
+    /// Adds a DETAIL line.
     pub fn with_detail(mut self, detail: impl Into<String>) -> ValueError {
         self.detail = Some(detail.into());
         self
     }
 
-    /// The same error with a HINT line.
+    /// Adds a HINT line.
     pub fn with_hint(mut self, hint: impl Into<String>) -> ValueError {
         self.hint = Some(hint.into());
         self

@@ -1,4 +1,4 @@
-//! Identities. Each is a newtype, so that a slot can never be passed where a shard is meant.
+//! Identifier types. Each is a newtype, so that a slot cannot be passed in place of a shard.
 
 use std::{fmt, ops::Range};
 
@@ -39,8 +39,8 @@ id!(
     StorageId, u32
 );
 id!(
-    /// A transaction of one session, unique in the cluster's lifetime: which start of a gateway (a number that the meta shard
-    /// gives once), then a counter.
+    /// A transaction ID, unique over the cluster's lifetime. It consists of the ID that the meta
+    /// shard assigned to this start of the gateway, and a counter.
     TxnId, u64
 );
 id!(
@@ -48,8 +48,8 @@ id!(
     LogIndex, u64
 );
 id!(
-    /// Bytes of a shard's log up to an entry: what Postgres calls a log sequence number. Two of one
-    /// log tell how far apart they are.
+    /// Log sequence number: the bytes of a shard's log up to an entry. The difference of two LSNs
+    /// of one log is their distance in bytes.
     Lsn, u64
 );
 id!(
@@ -57,8 +57,8 @@ id!(
     Term, u64
 );
 id!(
-    /// A process that holds replicas of shards; never used again. The process that made a shard has
-    /// the shard's number.
+    /// ID of a process that holds replicas, never reused. The process that created a shard has the
+    /// shard's ID.
     NodeId, u32
 );
 id!(
@@ -70,7 +70,8 @@ id!(
     Slot, u16
 );
 id!(
-    /// A move of a part of a co-location group, a table or a schema from one shard to another; never used again.
+    /// ID of a shard move, never reused. A move transfers part of a co-location group, a table or a
+    /// schema.
     MoveId, u32
 );
 id!(
@@ -81,7 +82,7 @@ id!(
 impl ShardId {
     /// The meta shard, which owns the catalog and holds no user rows.
     pub const META: ShardId = ShardId(0);
-    /// Where tables live that nobody sharded.
+    /// The default shard for unsharded tables.
     pub const HOME: ShardId = ShardId(1);
     /// Each gateway's own shard, which has the temporary tables of its sessions.
     pub const TEMPORARY: ShardId = ShardId(u32::MAX);

@@ -1,6 +1,6 @@
 //! SQL types and values: their text, binary, stored, key and Arrow representations.
 //!
-//! This crate knows nothing of tables or shards, and does not depend on DataFusion.
+//! This crate is independent of tables, shards and DataFusion.
 
 pub mod collation;
 pub mod encoding;

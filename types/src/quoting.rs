@@ -1,4 +1,4 @@
-//! Names and constants as SQL text, as PostgreSQL writes them.
+//! Quotes identifiers and literals as PostgreSQL does.
 
 /// Reserved keywords of PostgreSQL 15, sorted: without quotes they name no table and no column.
 const RESERVED: &[&str] = &[
@@ -164,7 +164,7 @@ pub fn is_reserved(word: &str) -> bool {
     RESERVED.binary_search(&word).is_ok()
 }
 
-/// An identifier as SQL text, quoted if it must be.
+/// Returns an identifier as SQL, quoted only if necessary.
 pub fn quote_identifier(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
@@ -173,12 +173,12 @@ pub fn quote_identifier(name: &str) -> String {
     if plain { name.to_owned() } else { in_quotes(name) }
 }
 
-/// An identifier as SQL text, in quotes whatever it is: for statements that we make and read again.
+/// Returns an identifier as SQL, always quoted. Used for internally generated statements.
 pub fn in_quotes(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A string as SQL text; backslashes make it an escape string.
+/// Returns a string literal. A value with backslashes becomes an escape string.
 pub fn quote_literal(value: &str) -> String {
     let quoted = value.replace('\'', "''");
     if value.contains('\\') {

@@ -185,12 +185,12 @@ pub(crate) fn read_interval(bytes: &[u8]) -> Result<Interval, ValueError> {
 /// A stored array, opened.
 pub(crate) struct StoredArray<'a> {
     pub lower_bound: i32,
-    /// `ArrayValue::inner`
+    /// The inner dimensions, as in `ArrayValue::inner`.
     pub inner: Box<[Dimension]>,
     pub count: usize,
     /// One bit for each element, set where it is NULL.
     pub bitmap: &'a [u8],
-    /// Those that are not NULL.
+    /// The elements that are not NULL.
     pub elements: &'a [u8],
 }
 
@@ -274,7 +274,7 @@ fn text(bytes: &[u8]) -> Result<&str, ValueError> {
     std::str::from_utf8(bytes).map_err(|_| malformed())
 }
 
-/// Returns the error for bytes that are no valid row.
+/// Returns the error for a malformed row.
 pub fn malformed() -> ValueError {
     ValueError::new(ValueErrorKind::Internal, "malformed stored row")
 }

@@ -1,7 +1,6 @@
-//! SQL types by their PostgreSQL OIDs.
+//! SQL types: their PostgreSQL OIDs, names, array types and type modifiers.
 //!
-//! Lives here: which types exist, their OIDs, names, array forms and type modifiers.
-//! Not here: values (`value`), conversions and functions (crate `functions`), wire bytes (`gateway::encode`).
+//! Values and their wire formats are in `value`. Casts and functions are in the crate `functions`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -50,17 +49,17 @@ pub enum SqlType {
     Halfvec,
     /// pgvector's sparse f32 vectors.
     Sparsevec,
-    /// Text that compares without regard to case.
+    /// Case-insensitive text.
     Citext,
-    /// Sets of pairs of two texts.
+    /// A set of key-value pairs of text.
     Hstore,
-    /// The address of a host, and of its network if it says so.
+    /// A host address with an optional netmask.
     Inet,
     /// The address of a network.
     Cidr,
-    /// The address of a network card.
+    /// A MAC address of six bytes.
     Macaddr,
-    /// The same in eight bytes.
+    /// A MAC address of eight bytes.
     Macaddr8,
     Oid,
     Regclass,
@@ -74,17 +73,17 @@ pub enum SqlType {
     Regcollation,
     Regconfig,
     Regdictionary,
-    /// A transaction's number, as system columns have it.
+    /// A transaction ID, as in system columns.
     Xid,
-    /// An expression in a catalog, kept as `pg_get_expr` prints it.
+    /// An expression in a catalog, stored as `pg_get_expr` prints it.
     PgNodeTree,
-    /// A right that somebody has granted, as catalogs keep it: `ann=r/postgres`.
+    /// An access privilege in a catalog, such as `ann=r/postgres`.
     Aclitem,
-    /// The type of a literal nobody has given a type yet. Never stored.
+    /// The type of an untyped literal. Never stored.
     Unknown,
     Void,
     Record,
-    /// A type that somebody made by CREATE TYPE ... AS ENUM.
+    /// A type created with CREATE TYPE ... AS ENUM.
     Enum(&'static EnumType),
     /// An array of a scalar type, of any number of dimensions.
     Array(&'static SqlType),
@@ -114,7 +113,7 @@ macro_rules! types {
                 }
             }
 
-            /// The built-in type with this OID, if we have it.
+            /// Returns the built-in type with this OID, if it is supported.
             pub const fn from_oid(oid: u32) -> Option<SqlType> {
                 match oid {
                     0 => None,
@@ -150,7 +149,8 @@ macro_rules! types {
                 }
             }
 
-            /// The array type of this scalar; `None` for pseudo-types, and for arrays: more dimensions are no other type.
+            /// Returns the array type of this scalar type. Returns `None` for pseudo-types and for
+            /// arrays, because multidimensional arrays have no separate type.
             pub fn array(self) -> Option<SqlType> {
                 match self {
                     SqlType::Enum(ty) => Some(SqlType::Array(ty.sql_type())),
@@ -220,8 +220,8 @@ types! {
 }
 
 impl SqlType {
-    /// The type with this OID where it was a type once: also one that somebody made, or an array of it. Their numbers are
-    /// even and odd.
+    /// Returns the type for a previously stored OID, including user-defined types (even OIDs) and
+    /// their array types (odd OIDs).
     pub fn from_stored_oid(oid: u32) -> Option<SqlType> {
         if let Some(built_in) = SqlType::from_oid(oid) {
             return Some(built_in);
@@ -234,7 +234,7 @@ impl SqlType {
         if oid.is_multiple_of(2) { Some(scalar) } else { scalar.array() }
     }
 
-    /// The first version of the protocol between processes that knows the type.
+    /// Returns the first shard protocol version that supports the type.
     pub const fn since(self) -> u32 {
         match self {
             SqlType::Array(element) => element.since(),
@@ -267,7 +267,7 @@ impl SqlType {
         }
     }
 
-    /// int2, int4, int8.
+    /// True for int2, int4 and int8.
     pub const fn is_integer(self) -> bool {
         matches!(self, SqlType::Int2 | SqlType::Int4 | SqlType::Int8)
     }
@@ -295,17 +295,17 @@ impl SqlType {
         matches!(self, SqlType::Vector | SqlType::Halfvec | SqlType::Sparsevec)
     }
 
-    /// Types of extensions: they are in schema public.
+    /// True for types of extensions, which are in the schema `public`.
     pub const fn is_of_extension(self) -> bool {
         self.is_vector() || matches!(self, SqlType::Citext | SqlType::Hstore)
     }
 
-    /// Types of addresses. Their values compare with each other.
+    /// True for network address types, whose values are comparable with each other.
     pub const fn is_network(self) -> bool {
         matches!(self, SqlType::Inet | SqlType::Cidr)
     }
 
-    /// Types of addresses of network cards.
+    /// True for MAC address types.
     pub const fn is_macaddr(self) -> bool {
         matches!(self, SqlType::Macaddr | SqlType::Macaddr8)
     }
@@ -335,12 +335,12 @@ impl SqlType {
         )
     }
 
-    /// The `reg*` aliases: the number is an object's, and its text the object's name.
+    /// True for the `reg*` aliases, whose value is an object's OID and whose text is its name.
     pub const fn names_object(self) -> bool {
         self.is_oid_like() && !matches!(self, SqlType::Oid | SqlType::Xid)
     }
 
-    /// What such a value prints that names nothing.
+    /// Returns the text of a `reg*` value that refers to no object.
     pub const fn no_object(self) -> &'static str {
         // A line alone is an operator's name.
         if matches!(self, SqlType::Regoper | SqlType::Regoperator) { "0" } else { "-" }
@@ -433,13 +433,14 @@ impl TypeMod {
         TypeMod { ty, typmod: -1 }
     }
 
-    /// Modifier of `int2vector` and `oidvector`, which the catalogs have: arrays that count from 0.
+    /// Modifier of the catalog types `int2vector` and `oidvector`, which are zero-based arrays.
     pub const VECTOR: i32 = 0;
 
-    /// Modifier of such a value that was cast to an array: it still counts from 0.
+    /// Modifier of an `int2vector` or `oidvector` that was cast to an array, which stays
+    /// zero-based.
     pub const VECTOR_ARRAY: i32 = 1;
 
-    /// The OID of int2vector or oidvector, if it is one.
+    /// Returns the OID of `int2vector` or `oidvector` if this is one of these types.
     pub const fn vector_oid(self) -> Option<u32> {
         match (self.ty, self.typmod) {
             (SqlType::Array(SqlType::Int2), TypeMod::VECTOR) => Some(22),
@@ -494,8 +495,9 @@ impl From<SqlType> for TypeMod {
     }
 }
 
-/// A type by the name a user writes: `int`, `int4`, `integer`, `character varying`, `_int4`, `int4[]`, `timestamptz`.
-/// Case does not matter; quotes and the type's schema are accepted. Modifiers are the parser's.
+/// Looks up a type by its SQL name: `int`, `int4`, `integer`, `character varying`, `_int4`,
+/// `int4[]`, `timestamptz`. Ignores case, and accepts quotes and the type's schema. The parser
+/// handles modifiers.
 pub fn type_by_name(name: &str) -> Option<SqlType> {
     let trimmed = name.trim();
     if trimmed == "\"char\"" {

@@ -1,10 +1,10 @@
-//! Versions of the shard protocol: which there are, and how a value looks in each.
+//! Shard protocol versions and version-dependent serialization.
 //!
-//! Releases that follow each other serve in one cluster while it is upgraded. Bytes say nothing of
-//! their fields, so both sides agree on a version first, and a value is written and read as that
-//! version has it. Lives here: the version of this release, and what a type says of fields that
-//! came later. Not here: how two sides agree (`shard_rpc`), and how the cluster does (`cluster`).
-//! docs/format/wire.md has the rule for whoever changes a type that travels.
+//! Consecutive releases run in one cluster during a rolling upgrade. The encoding is not
+//! self-describing, so both sides first agree on a version and then serialize values in that
+//! version. This module defines the versions of this release and the marker for fields that were
+//! added later. `shard_rpc` negotiates the version of a connection, and `cluster` that of the
+//! cluster. See docs/format/wire.md before changing a type that is sent between processes.
 
 use std::{
     cell::Cell,
@@ -14,17 +14,17 @@ use std::{
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The newest version that this release speaks. It counts up when a type of this crate or a message
+/// The newest version that this release supports. It increases when a serialized type or a message
 /// changes.
 pub const VERSION: u32 = 13;
 
-/// The oldest version that this release speaks.
+/// The oldest version that this release supports.
 pub const VERSION_MIN: u32 = 9;
 
-/// The last version whose processes do not say what they speak: it is that one alone.
+/// The last version whose processes do not report their versions. They support only this version.
 pub const VERSION_UNSAID: u32 = 9;
 
-/// What a process speaks: these versions and all between.
+/// The inclusive range of versions that a process supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
     pub oldest: u32,
@@ -32,7 +32,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// Of this release.
+    /// The versions that this release supports.
     pub const OURS: Versions = Versions { oldest: VERSION_MIN, newest: VERSION };
 
     pub fn has(self, version: u32) -> bool {
@@ -59,14 +59,14 @@ impl fmt::Display for Versions {
 /// What all processes of this one's cluster speak, as far as it has heard; 0: it is not in one.
 static OF_CLUSTER: AtomicU32 = AtomicU32::new(0);
 
-/// Remembers `Members::version`, which never falls.
+/// Records `Members::version`, which never decreases.
 pub fn hear_of_cluster(version: u32) {
     // The meta process of the release before does not say it.
     OF_CLUSTER.fetch_max(version.max(VERSION_UNSAID), Ordering::Relaxed);
 }
 
-/// Whether values that came with a version may be made, sent and stored: for functions, which have
-/// nobody to ask. Others look at `Members::version`.
+/// Returns true if values introduced in this version may be created, sent and stored. For SQL
+/// functions, which have no access to `Members::version`.
 pub fn is_spoken_by_all(version: u32) -> bool {
     let spoken = OF_CLUSTER.load(Ordering::Relaxed);
     spoken == 0 || spoken >= version
@@ -77,7 +77,7 @@ thread_local! {
     static CURRENT: Cell<u32> = const { Cell::new(VERSION) };
 }
 
-/// Writes or reads values as a version has them. Outside of it they are as in the newest one.
+/// Runs `work` with serialization set to this version. The default is the newest version.
 pub fn in_version<T>(version: u32, work: impl FnOnce() -> T) -> T {
     struct Before(u32);
     impl Drop for Before {
@@ -89,9 +89,9 @@ pub fn in_version<T>(version: u32, work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// For a field that came with a version: `#[serde(with = "Since::<11>")]`. Earlier versions do not
-/// have it; there it is written as nothing and read as its default, which must mean what was so
-/// before there was the field.
+/// Marks a field that was added in a version: `#[serde(with = "Since::<11>")]`. In earlier versions
+/// the field is not written and reads as its default, which must represent the behavior before the
+/// field existed.
 #[derive(Debug)]
 pub struct Since<const VERSION: u32>;
 

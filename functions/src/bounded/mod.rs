@@ -1,8 +1,9 @@
-//! Makes a physical plan keep to the memory budget of its statement, and stop when it is cancelled.
+//! Enforces the statement's memory budget and cancellation on a physical plan.
 //!
 //! DataFusion's hash joins and windows hold their inputs in memory, and its nested loops can run
 //! for minutes without a check. `bound` wraps these operators just before a plan runs, in the
-//! gateway and in each shard. A wrapper looks like its operator to EXPLAIN and never travels.
+//! gateway and in each shard. EXPLAIN shows a wrapper as its operator, and wrappers are never
+//! serialized.
 
 mod checked;
 mod join;

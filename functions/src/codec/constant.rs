@@ -1,7 +1,8 @@
-//! Constants in plans.
+//! Serializes constants in plans.
 //!
-//! Plain values are datafusion-proto's. It sends nested ones as Arrow IPC, whose reader trusts offsets and lengths; ours are
-//! Lists as their elements, one by one: arrays of SQL, and the rows of functions that return records.
+//! Plain values use datafusion-proto. That crate sends nested values as Arrow IPC, whose reader
+//! trusts offsets and lengths. Lists are therefore encoded here element by element: SQL arrays, and
+//! the rows of functions that return records.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! Bytes to a plan.
+//! Decodes a plan from bytes.
 //!
-//! The counterpart of `encode`: datafusion-proto makes an operator or expression of its message and asks here for its
-//! children, which must be references to earlier nodes that nobody has referred to yet. So the result is a tree of no more
-//! nodes than the message has, whatever the bytes say.
+//! This is the inverse of `encode`. datafusion-proto builds an operator or expression from its
+//! message, and calls this module for the children. Each child must refer to an earlier node that
+//! has no parent yet. For any input, the result is therefore a tree with at most as many nodes as
+//! the message.
 
 use std::{
     cell::{Cell, RefCell},

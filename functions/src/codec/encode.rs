@@ -1,7 +1,8 @@
-//! A plan to bytes.
+//! Encodes a plan as bytes.
 //!
-//! datafusion-proto makes the message of each operator and expression and asks here for those of its children; what it gets is
-//! a reference to the child's own entry. Leaves that are as small as a reference stay in their parent.
+//! datafusion-proto builds the message of each operator and expression, and calls this module for
+//! the children. It receives a reference to the child's own entry. Leaves that are as small as a
+//! reference stay inline.
 
 use std::{cell::RefCell, sync::Arc};
 

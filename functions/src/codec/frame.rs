@@ -1,4 +1,4 @@
-//! The bytes of a fragment: a header, then nodes that refer to each other by number.
+//! Byte layout of a fragment: a header, then nodes that refer to each other by number.
 //!
 //! ```text
 //! u32 length of the header · header (postcard)
@@ -6,8 +6,8 @@
 //! each node: u32 length · its message without its children, which are references
 //! ```
 //!
-//! A node comes behind its children, so that references go back only; the last operator is the root. Numbers are
-//! little-endian.
+//! A node follows its children, so references only point backward. The last operator is the root.
+//! Numbers are little-endian.
 
 use bytes::Bytes;
 use cortex_shard_api::value::{
@@ -54,7 +54,8 @@ impl Header {
         }
     }
 
-    /// The context, without a session: functions that need one never travel.
+    /// Returns the context without a session. Functions that need a session are never sent to
+    /// shards.
     pub fn context(&self) -> Result<EvalContext, CodecError> {
         let time_zone =
             self.time_zone.parse().map_err(|_| malformed("its time zone is unknown here"))?;

@@ -1,7 +1,8 @@
-//! Which operators and expressions may travel.
+//! Allowlist of the operators and expressions that may be sent between processes.
 //!
-//! What the planner's rules put into fragments (`planner::rules`), and nothing else that datafusion-proto knows: it could also
-//! read and write files. A kind that is missing here is an error on both sides.
+//! It contains only what `planner::rules` puts into fragments, because other nodes of
+//! datafusion-proto can read and write files. An unlisted kind is an error for both encoder and
+//! decoder.
 
 use datafusion::{
     physical_expr::expressions::DynamicFilterPhysicalExpr,

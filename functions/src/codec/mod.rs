@@ -1,13 +1,16 @@
-//! Plans for shards as bytes, for shards in other processes (`docs/format/fragment.md`).
+//! Serializes plans for shards in other processes (`docs/format/fragment.md`).
 //!
-//! Lives here: what of a plan travels and under which bounds. Operators and expressions are messages of datafusion-proto, each by
-//! itself in a flat list that refers to its children by number (`frame`), so that no message nests deeper than one node and a
-//! long chain of operators is no deep message. Scans, functions and constants of nested types are ours (`scan`, `names`,
-//! `constant`). Not here: who sends them (`fragment`, `shard_rpc`) and who runs them (`shard_node::exec`).
+//! Operators and expressions are datafusion-proto messages in a flat list, and refer to their
+//! children by number (`frame`). Messages therefore never nest, even for a long chain of operators.
+//! Scans, functions and nested constants have custom encodings (`scan`, `names`, `constant`).
+//! `fragment` and `shard_rpc` send the bytes, and `shard_node::exec` runs the plan.
 //!
-//! Invariants: what is decoded means what was encoded, or there is an error; nothing outside of the lists in `kinds` and
-//! `names` is ever made from bytes, so that no message can read a file or call what is not ours. Whatever the bytes are,
-//! decoding neither panics nor allocates more than some multiple of their length.
+//! Invariants:
+//!
+//! - Decoding returns a plan with the encoded meaning, or an error.
+//! - Decoding creates only what `kinds` and `names` list, so no message can read a file or call a
+//!   foreign function.
+//! - For any input, decoding does not panic and allocates at most a multiple of the input length.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -47,27 +50,30 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
-/// The version of the bytes. It counts up when they change or when a function's meaning does; a shard takes its own alone.
+/// Format version. It increases when the encoding or the behavior of a function changes. A shard
+/// accepts only its own version.
 pub const VERSION: u16 = 6;
 
 /// Types of `shard-api` are in this format as this version of the shard protocol has them, whatever
 /// came later: a shard of the release before runs fragments of this one.
 const TYPES_AS_OF: u32 = 9;
 
-/// Bytes of a fragment: far above what plans have (some kilobytes) and the rows sent along with one
-/// (`planner::rules`), below the messages that the transport takes.
+/// Maximum size of a fragment. It is far above a typical plan (a few kilobytes) plus its broadcast
+/// rows (`planner::rules`), and below the transport's message limit.
 pub const BYTES_MAX: usize = 32 << 20;
 
-/// Nodes of a fragment, operators and expressions: an IN list of a statement at its length limit fits.
+/// Maximum operators and expressions per fragment. It fits the IN list of a statement of maximum
+/// length.
 pub const NODES_MAX: usize = 200_000;
 
-/// Operators above each other. Each takes stack in every pass over a plan.
+/// Maximum depth of operators. Each level uses stack in every pass over a plan.
 pub const PLAN_DEPTH_MAX: usize = 500;
 
-/// Expressions inside each other: what the gateway's parser lets through in one chain of operators, and some more.
+/// Maximum depth of expressions: the parser's limit for a chain of operators, plus a margin.
 pub const EXPRESSION_DEPTH_MAX: usize = 6_000;
 
-/// The stack of threads that run fragments: the engine goes through expressions recursively, also when it only drops them.
+/// Stack size of threads that run fragments. DataFusion traverses expressions recursively, even to
+/// drop them.
 pub const STACK_BYTES: usize = 32 << 20;
 
 /// Stack to have before a whole plan is read or written; where it is missing, `STACK_BYTES` are added.
@@ -77,7 +83,7 @@ const STACK_WHOLE: usize = 16 << 20;
 const STACK_RED_ZONE: usize = 256 << 10;
 const STACK_GROWTH: usize = 4 << 20;
 
-/// Why a plan cannot become bytes, or bytes no plan.
+/// Error in encoding or decoding a plan.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CodecError {
     #[error("a fragment of format {found} cannot be run here, which takes format {VERSION}")]
@@ -132,21 +138,21 @@ impl From<CodecError> for ShardError {
     }
 }
 
-/// A plan with what its expressions may see.
+/// A decoded plan with its evaluation context.
 #[derive(Debug)]
 pub struct Decoded {
     pub plan: Arc<dyn ExecutionPlan>,
     pub context: Arc<EvalContext>,
 }
 
-/// The bytes of a plan for one shard, in format `VERSION`.
+/// Encodes a plan for one shard in format `VERSION`.
 pub fn encode(plan: &Arc<dyn ExecutionPlan>, context: &EvalContext) -> Result<Bytes, CodecError> {
     let encode = || in_version(TYPES_AS_OF, || encode::encode(plan));
     let root = stacker::maybe_grow(STACK_WHOLE, STACK_BYTES, encode)?;
     frame::write(&frame::Header::new(context), root)
 }
 
-/// The plan of `bytes`, which may come from anywhere.
+/// Decodes a plan from untrusted bytes.
 pub fn decode(version: u16, bytes: &[u8]) -> Result<Decoded, CodecError> {
     if version != VERSION {
         return Err(CodecError::Version { found: version });

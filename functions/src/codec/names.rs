@@ -1,7 +1,8 @@
-//! Functions by name: what finds them again on the other side.
+//! Encodes functions as names that the receiver can resolve.
 //!
-//! A kernel is its signature in the registry; casts, keys and aggregates are what they are made of. DataFusion's own are those
-//! that plans of ours hold, by their names there. An unknown name is an error, and so is a function that a shard must not run
+//! A kernel is identified by its signature in the registry. Casts, keys and aggregates are
+//! identified by their parameters. The DataFusion functions that plans use keep their DataFusion
+//! names. An unknown name is an error, and so is a function that a shard must not run
 //! (`lower::runs_in_shard`).
 
 use std::sync::Arc;

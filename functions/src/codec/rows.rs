@@ -1,6 +1,6 @@
-//! Rows that travel with a fragment, as an Arrow IPC stream.
+//! Encodes the broadcast rows of a fragment as an Arrow IPC stream.
 //!
-//! The decoder takes the bytes as they come and never makes room for a length that they only announce.
+//! The decoder consumes bytes incrementally, and never allocates based on a declared length alone.
 
 use std::sync::Arc;
 

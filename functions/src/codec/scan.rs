@@ -1,7 +1,7 @@
-//! Table scans: one shard's part of a table.
+//! Serializes a table scan for one shard.
 //!
-//! Of the table goes what a scan looks at. Constraints and defaults stay behind: they are expressions, which a reader would
-//! have to take apart without knowing how deep they are.
+//! Only the parts of the descriptor that a scan needs are sent. Constraints and defaults are
+//! omitted, because the decoder would have to parse expressions of unknown depth.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Plans there and back, and bytes that are no plans. Whole queries make this way in the planner's tests and in the SQL tests.
+//! Tests round trips of plans and decoding of invalid bytes. The planner's tests and the SQL tests
+//! exercise the codec with whole queries.
 
 use std::sync::Arc;
 

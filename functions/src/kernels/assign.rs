@@ -1,4 +1,4 @@
-//! A value with another part: `SET a[2] = 5`, `SET a[1:2] = '{3,4}'`, `SET j['k'] = '1'`.
+//! Subscripted assignment: `SET a[2] = 5`, `SET a[1:2] = '{3,4}'`, `SET j['k'] = '1'`.
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError, ValueErrorKind,

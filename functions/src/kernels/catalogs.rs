@@ -1,6 +1,6 @@
-//! What tools do with values of catalogs: rights, options, keys of indexes, names.
+//! Functions that client tools call on catalog values: privileges, options, index keys and names.
 //!
-//! Not here: functions that look something up in the catalog (`SessionFunctions`).
+//! Functions that query the catalog go through `SessionFunctions` instead.
 
 use std::iter::Peekable;
 

@@ -1,7 +1,8 @@
-//! Strings by their place in a collation.
+//! Collation sort keys.
 //!
-//! The planner compares these keys where it would compare strings of a language: `cortex_collation_key(a, 'sv-x-icu') <
-//! cortex_collation_key(b, 'sv-x-icu')`. Equality needs none.
+//! The planner compares these keys instead of strings with a language collation:
+//! `cortex_collation_key(a, 'sv-x-icu') < cortex_collation_key(b, 'sv-x-icu')`. Equality needs no
+//! key.
 
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
 

@@ -1,5 +1,5 @@
-//! What CortexQL's statements need beside SQL's functions (`planner::cortexql`): one call where SQL would take several, because each GET
-//! and PUT binds them.
+//! Helper functions for CortexQL statements (`planner::cortexql`). Each replaces several SQL calls,
+//! because every GET and PUT has to bind them.
 
 use cortex_shard_api::{Datum, ValueErrorKind, value::Interval};
 

@@ -1,4 +1,4 @@
-//! Functions of the extension pgcrypto: digests, and passwords that are stored as their hashes.
+//! Functions of the extension pgcrypto: digests and password hashing.
 
 use base64::{
     Engine,

@@ -1,13 +1,13 @@
-//! Tokens of CortexQL's CURSOR: where a walk through the keys of a keyspace goes on.
+//! CortexQL CURSOR tokens, which record where a scan of a keyspace resumes.
 //!
-//! A token is all there is, so it outlives the session, the gateway and its next version: its format stays. It is text of
-//! hexadecimal digits:
+//! A token holds the entire state, so it outlives sessions, gateways and upgrades. Its format must
+//! not change. It consists of hexadecimal digits:
 //!
-//! | digits | |
+//! | digits | content |
 //! |---|---|
-//! | 8 | checksum: the first of the MD5 of the rest |
-//! | 16 | pipeline: the first of the fingerprint that the planner gives |
-//! | the rest | the key of the row behind which the next page begins |
+//! | 8 | checksum: a prefix of the MD5 of the rest |
+//! | 16 | pipeline: a prefix of the planner's fingerprint |
+//! | the rest | the key of the row after which the next page begins |
 
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 use md5::{Digest, Md5};

@@ -1,7 +1,7 @@
-//! Trigonometry in degrees, exact where the result is: `sind(30)` is 0.5.
+//! Trigonometry in degrees, with exact results at special angles: `sind(30)` is 0.5.
 //!
-//! Results are scaled by what the same library says of 30, 45 and 60 degrees, as PostgreSQL does
-//! (`float.c`), so they have its digits, too.
+//! As in PostgreSQL (`float.c`), results are scaled by the math library's values for 30, 45 and 60
+//! degrees, so the digits match PostgreSQL's.
 
 use std::sync::LazyLock;
 

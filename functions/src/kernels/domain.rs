@@ -1,4 +1,4 @@
-//! Conditions of domains: true, or the error that says whose condition a value does not meet.
+//! Domain constraint checks. Each returns true, or an error that names the violated constraint.
 
 use cortex_shard_api::{Datum, ValueErrorKind};
 

@@ -1,7 +1,8 @@
-//! `hashtext`, by which applications make keys of advisory locks from names.
+//! `hashtext`, which applications use to derive advisory lock keys from names.
 //!
-//! It gives the numbers of a PostgreSQL on a little-endian machine: Bob Jenkins's lookup3 (2006),
-//! with another start, and a last block that leaves the lowest byte of its third word free.
+//! The results match PostgreSQL on a little-endian machine. The algorithm is Bob Jenkins's lookup3
+//! (2006) with a different initial state, and a last block that leaves the lowest byte of its third
+//! word unused.
 
 use std::num::Wrapping;
 

@@ -1,4 +1,5 @@
-//! Functions and operators of the extension hstore. What a value looks like is said in `shard_api::value::hstore`.
+//! Functions and operators of the extension hstore. Values are defined in
+//! `cortex_types::value::hstore`.
 
 use std::{
     borrow::Cow,

@@ -1,4 +1,4 @@
-//! Functions and operators of inet and cidr. What a value looks like is said in `shard_api::value::inet`.
+//! Functions and operators of inet and cidr. Values are defined in `cortex_types::value::inet`.
 
 use std::cmp::Ordering;
 

@@ -1,5 +1,5 @@
-//! Functions on json and jsonb. Access works on slices of the text (jsonb's is canonical, json's stays as it was given); changes
-//! go through the tree `shard_api::value::json::Json`.
+//! Functions on json and jsonb. Accessors work on slices of the text, which is canonical for jsonb
+//! and unchanged for json. Modifications use the tree `cortex_types::value::json::Json`.
 
 use std::{cmp::Ordering, collections::BTreeSet, fmt::Write};
 
@@ -756,7 +756,7 @@ fn path(value: &Datum) -> Result<&[Datum]> {
 enum Place {
     Member,
     Element,
-    /// Nothing there: a member that could be added, or a position outside the array.
+    /// The path does not exist: a member that could be added, or a position outside the array.
     Missing,
 }
 
@@ -764,7 +764,7 @@ enum Change {
     Keep,
     Remove,
     Put(Json),
-    /// Into an array at this place.
+    /// Inserts into an array at this position.
     InsertBefore(Json),
     InsertAfter(Json),
 }

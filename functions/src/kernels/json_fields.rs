@@ -1,4 +1,4 @@
-//! Members of JSON objects as the texts that columns of `json_to_record` are read from.
+//! Extracts JSON object members as the text from which `json_to_record` parses its columns.
 
 use cortex_shard_api::{
     Datum, ValueErrorKind,

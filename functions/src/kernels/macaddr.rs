@@ -1,4 +1,5 @@
-//! Functions and operators of macaddr and macaddr8. What a value looks like is said in `shard_api::value::macaddr`.
+//! Functions and operators of macaddr and macaddr8. Values are defined in
+//! `cortex_types::value::macaddr`.
 
 use cortex_shard_api::{
     Datum, SqlType,

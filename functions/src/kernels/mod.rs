@@ -1,8 +1,8 @@
-//! What each function and operator computes, over single values.
+//! Scalar implementations (kernels) of all functions and operators, grouped by family.
 //!
-//! Lives here: one kernel per function, by family. A kernel gets arguments of exactly the types its signature names; a strict
-//! function's kernel never sees a NULL. Not here: which functions exist (`registry::facts`) and how whole columns are
-//! computed (`lower`).
+//! A kernel receives exactly the argument types of its signature. The kernel of a strict function
+//! never receives NULL. `registry::facts` lists the functions, and `lower` evaluates them over
+//! columns.
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError, ValueErrorKind,

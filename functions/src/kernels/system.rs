@@ -13,7 +13,7 @@ use crate::{
     version,
 };
 
-/// Answered by `SessionFunctions::call` with the call's signature.
+/// Functions that `SessionFunctions::call` implements, by the call's signature.
 pub const SESSION_FUNCTIONS: &[&str] = &[
     "acldefault",
     "col_description",

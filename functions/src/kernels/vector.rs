@@ -1,6 +1,6 @@
-//! What pgvector's functions, operators and casts compute; results, limits and messages are its own.
+//! pgvector's functions, operators and casts, with pgvector's results, limits and messages.
 //!
-//! Not here: the sums behind distances (`distance`), bit strings (`bits`), order (`compare`).
+//! Distances are computed in `distance`, bit string functions in `bits`, and ordering in `compare`.
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError, ValueErrorKind,

@@ -1,4 +1,5 @@
-//! Aggregates as DataFusion computes them: its own vectorized ones where they mean the same, `collect` for the rest.
+//! Lowers aggregates to DataFusion. Uses its vectorized aggregates where the semantics match, and
+//! `collect` otherwise.
 
 use std::{fmt, sync::Arc};
 
@@ -30,8 +31,8 @@ use super::{
 };
 use crate::registry::ResolvedAggregate;
 
-/// An aggregate (plain or windowed) as DataFusion computes it: some aggregate expressions, and what to make of their results.
-/// avg(int4) is [sum, count] and a division.
+/// A plain or window aggregate lowered to DataFusion aggregates and a final expression. For
+/// example, `avg(int4)` is a sum, a count and a division.
 #[derive(Clone)]
 pub struct LoweredAggregate {
     /// `Expr::AggregateFunction`s for `LogicalPlan::Aggregate`, or `Expr::WindowFunction`s for `LogicalPlan::Window`.

@@ -132,8 +132,8 @@ impl ArithmeticUdf {
         matches!(self.operation, Operation::Divide | Operation::Remainder)
     }
 
-    /// Whether it divides integers by this constant, which neither is zero nor makes the least one
-    /// too large.
+    /// Returns true if this is an integer division that cannot fail, because the constant divisor
+    /// is not zero and cannot overflow the minimum value.
     pub fn divides_by(&self, divisor: &ScalarValue) -> bool {
         let is_harmless = match divisor {
             ScalarValue::Int16(Some(divisor)) => !matches!(divisor, -1 | 0),

@@ -1,5 +1,5 @@
-//! Casts as DataFusion expressions: nothing where the representation stays, Arrow's widening where it is the same, the kernel
-//! elsewhere.
+//! Lowers casts to DataFusion: a no-op if the representation is unchanged, Arrow's widening cast if
+//! it is equivalent, and the kernel otherwise.
 
 use std::hash::{Hash, Hasher};
 
@@ -21,7 +21,8 @@ use super::udf::{Columns, external, schema_name};
 use crate::bounded::guard;
 use crate::{scalar, session};
 
-/// A value of `from` as a value of `to`. A constant of type unknown is read by the target's input function.
+/// Casts an expression from `from` to `to`. A constant of type unknown is parsed by the target's
+/// input function.
 pub fn cast(expr: Expr, from: TypeMod, to: TypeMod, explicit: bool) -> Expr {
     if from == to || (from.ty == to.ty && to.typmod < 0) {
         return expr;
@@ -126,7 +127,7 @@ impl CastUdf {
 }
 
 impl CastUdf {
-    /// The names behind oids are known to the gateway alone.
+    /// Returns whether a shard can run the cast. Only the gateway can resolve OIDs to names.
     pub fn runs_in_shard(&self) -> bool {
         let element = |ty: SqlType| ty.element().unwrap_or(ty);
         // Labels are looked up in the catalog, too; a value knows its own.

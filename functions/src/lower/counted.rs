@@ -1,4 +1,4 @@
-//! `ntile(n)` and `nth_value(x, n)`: DataFusion's functions, with PostgreSQL's word on the counts that they take.
+//! `ntile(n)` and `nth_value(x, n)`: DataFusion's functions with PostgreSQL's validation of `n`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Distances over whole columns: elements are read where they lie in the column's bytes, and no value is made of them.
+//! Vectorized distances, which read the elements in place from the column's bytes.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! Which expressions can fail on one row and not on another, and the two marks that keep the
-//! optimizer from asking such a one of rows that the statement excludes.
+//! Detects expressions that can fail on some rows, and defines two markers that stop the optimizer
+//! from evaluating them on excluded rows.
 //!
-//! `or_fails(condition)` is true where the condition is, and where it fails: a copy of a condition
-//! that may be asked of more rows, as long as the condition itself is asked above.
-//! `whole(condition)` is the condition, none of whose parts is computed apart. Neither is ever
-//! evaluated: `condition` is what they become in a physical plan.
+//! `or_fails(condition)` is true if the condition is true or fails. It marks a copy that may be
+//! evaluated on additional rows, provided that a higher operator evaluates the original.
+//! `whole(condition)` prevents parts of the condition from being computed separately. Neither
+//! marker is evaluated: the physical plan replaces them as described in module `condition`.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ use crate::{
     registry::{bound_call, is_total},
 };
 
-/// Whether a row can make it fail. Not where `or_fails` is around it.
+/// Returns true if the expression can fail on some row, ignoring parts inside `or_fails`.
 pub fn can_fail(expr: &Expr) -> bool {
     let constant = |arg: &Expr| match arg {
         Expr::Literal(value, _) => Some(value.clone()),
@@ -53,8 +53,8 @@ pub fn can_fail(expr: &Expr) -> bool {
     found || visited.is_err()
 }
 
-/// Whether the value that a row has makes it fail: a text that is no number, a divisor of zero. Not
-/// where only a result can be too large.
+/// Returns true if an invalid input value can make the expression fail, such as non-numeric text or
+/// a zero divisor. Overflow of a result does not count.
 pub fn can_refuse(expr: &Expr) -> bool {
     let refuses = |expr: &Expr| {
         let Expr::ScalarFunction(call) = expr else { return Ok(false) };
@@ -124,7 +124,7 @@ const REFUSING: [&str; 31] = [
     "width_bucket",
 ];
 
-/// The same of a physical expression.
+/// Like `can_fail`, for a physical expression.
 pub fn physical_can_fail(expr: &Arc<dyn PhysicalExpr>) -> bool {
     let constant = |arg: &Arc<dyn PhysicalExpr>| match arg.downcast_ref::<Literal>() {
         Some(literal) => Some(literal.value().clone()),
@@ -206,13 +206,13 @@ pub enum Mark {
     Whole,
 }
 
-/// `mark(condition)`
+/// Wraps a condition in a marker.
 pub fn marked(mark: Mark, condition: Expr) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(MarkUdf { mark, signature }).call(vec![condition])
 }
 
-/// The condition inside of the mark.
+/// Returns the condition inside this marker.
 pub fn unmarked(mark: Mark, expr: &Expr) -> Option<&Expr> {
     match expr {
         Expr::ScalarFunction(call) if is_mark(&call.func, mark) => call.args.first(),

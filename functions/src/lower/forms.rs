@@ -1,8 +1,8 @@
-//! What is built of conditions and is no call: chains of AND and OR, IN lists, IS DISTINCT FROM.
+//! Lowers conditions that are not function calls: AND and OR chains, IN lists and IS DISTINCT FROM.
 
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, Operator, expr::InList, lit};
 
-/// A chain as a tree of logarithmic depth: thousands of terms must not nest.
+/// Builds a balanced tree, so that thousands of terms have logarithmic depth.
 pub fn balanced(op: Operator, mut terms: Vec<Expr>) -> Expr {
     while terms.len() > 1 {
         let mut halved = Vec::with_capacity(terms.len().div_ceil(2));
@@ -20,8 +20,9 @@ pub fn balanced(op: Operator, mut terms: Vec<Expr>) -> Expr {
     terms.pop().unwrap_or_else(|| lit(op == Operator::And))
 }
 
-/// Whether one of the terms holds: a native IN list where they all are native equalities of one expression. Pushdown and pruning
-/// understand it, and it is a look-up instead of many comparisons.
+/// Returns the OR of the terms. If all are native equalities on one expression, the result is a
+/// native IN list. Pushdown and pruning recognize it, and it needs one lookup instead of many
+/// comparisons.
 pub fn any_of(terms: Vec<Expr>) -> Expr {
     fn parts(term: &Expr) -> Option<(&Expr, &Expr)> {
         match term {

@@ -1,8 +1,8 @@
-//! A value that the optimizer takes for another than the one it is.
+//! An identity function that hides a column's functional dependencies from the optimizer.
 //!
-//! DataFusion (55.2) still believes that a key is unique after its row was multiplied by a set (`Unnest` keeps the functional
-//! dependencies of its input), and then leaves out sort keys, groups, DISTINCT and joins that are needed. Computed columns have
-//! no dependencies.
+//! DataFusion (55.2) considers a key unique even after a set-returning function has multiplied its
+//! row, because `Unnest` keeps its input's functional dependencies. It then drops necessary sort
+//! keys, groups, DISTINCT and joins. Computed columns have no dependencies.
 
 use arrow::datatypes::DataType;
 use datafusion::{
@@ -12,7 +12,7 @@ use datafusion::{
     },
 };
 
-/// The same value.
+/// Returns the value unchanged, as a computed column.
 pub fn kept(value: Expr) -> Expr {
     function().call(vec![value])
 }

@@ -1,4 +1,4 @@
-//! Comparison keys: values whose Arrow order and equality are Postgres's.
+//! Comparison keys: values whose Arrow order and equality match PostgreSQL's.
 
 use std::{
     hash::{Hash, Hasher},
@@ -35,10 +35,13 @@ use super::{
 };
 use crate::kernels::compare::interval_key;
 
-/// What equality, grouping, DISTINCT, ORDER BY and join keys compare, so that equal values have equal Arrow values and Arrow's
-/// order is Postgres's: numeric without its display scale, bpchar trimmed, citext in lower case, +0 for -0, interval as one number, jsonb, hstore, inet, arrays,
-/// vectors and bit strings as memcomparable bytes. The same expression for types that need nothing. A key need not have the value's type or be
-/// readable: carry the value beside it.
+/// Returns the key that equality, grouping, DISTINCT, ORDER BY and joins compare. Equal values have
+/// equal keys, and Arrow sorts the keys in PostgreSQL's order.
+///
+/// The key drops a numeric's display scale, trims bpchar, lowercases citext, turns -0 into +0 and
+/// turns an interval into one number. For jsonb, hstore, inet, arrays, vectors and bit strings it
+/// is memcomparable bytes. Other types are returned unchanged. A key may have another type and need
+/// not be decodable, so the caller must carry the value separately.
 pub fn comparison_key(expr: Expr, ty: SqlType) -> Expr {
     if !needs_key(ty) {
         return expr;
@@ -52,7 +55,7 @@ pub fn comparison_key(expr: Expr, ty: SqlType) -> Expr {
     ScalarUDF::from(KeyUdf::new(ty)).call(vec![expr])
 }
 
-/// The value inside a comparison key and its type: what pruning must look through.
+/// Returns the value inside a comparison key and its type, for pruning.
 pub fn comparison_key_argument(expr: &Expr) -> Option<(&Expr, SqlType)> {
     let Expr::ScalarFunction(function) = expr else { return None };
     let udf = (function.func.inner().as_ref() as &dyn std::any::Any).downcast_ref::<KeyUdf>()?;

@@ -1,6 +1,7 @@
-//! ARRAY[...]: a List of what its elements are in each row; and arrays of what DataFusion has put into lists.
+//! Builds `ARRAY[...]` as a List per row, and converts DataFusion's lists to arrays.
 //!
-//! DataFusion has the first among some fifty other functions, in a crate that would be built for this one alone.
+//! DataFusion's own constructor is in a crate with about fifty other functions, which would be
+//! compiled for this one alone.
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ use datafusion::{
 use super::udf::external;
 use crate::bounded::guard;
 
-/// `[a, b, ...]` of each row. `nests`: they are arrays, and become one array with a dimension more.
+/// Builds `[a, b, ...]` for each row. With `nests`, the elements are arrays and the result has one
+/// more dimension.
 pub fn list(elements: Vec<Expr>, nests: bool) -> Expr {
     ScalarUDF::from(MakeList { nests, ..MakeList::new() }).call(elements)
 }
@@ -119,7 +121,7 @@ fn nested(parts: &[ArrayRef], n_rows: usize) -> Result<ArrayRef> {
     arrays.and_then(|arrays| array_from_datums(ty, &arrays)).map_err(external)
 }
 
-/// What an aggregate of DataFusion's has put into a list, as an array.
+/// Converts the list from a DataFusion aggregate to an array.
 pub fn array_of_list(list: Expr) -> Expr {
     ScalarUDF::from(ArrayOfList::new()).call(vec![list])
 }

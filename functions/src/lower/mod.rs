@@ -1,8 +1,8 @@
-//! Resolved calls, casts and aggregates as DataFusion expressions.
+//! Lowers resolved calls, casts and aggregates to DataFusion expressions.
 //!
-//! Lives here: what becomes native DataFusion (comparisons, LIKE, widening casts), what has a vectorized function of ours
-//! (`arithmetic`, `numeric`, `keys`), and the row-by-row adapter around a kernel for everything else (`udf`). Not here: meaning; the
-//! kernels have it, and tests compare both.
+//! Comparisons, LIKE and widening casts become native DataFusion expressions. `arithmetic`,
+//! `numeric` and `keys` have custom vectorized functions. Everything else calls its kernel row by
+//! row (`udf`). The kernels define the semantics, and tests compare both forms.
 
 use std::sync::Arc;
 
@@ -94,8 +94,9 @@ pub(crate) mod parts {
     };
 }
 
-/// Whether a function gives in a shard what it gives in the gateway: it is not volatile (which would run once for each row,
-/// wherever that is counted) and asks neither session nor catalog. Settings and the clock are part of the call.
+/// Returns true if a function has the same result on a shard as in the gateway. It must not use the
+/// session or the catalog. It must not be volatile either, because its number of calls would depend
+/// on where it runs. Settings and the clock are sent with the call.
 pub fn runs_in_shard(function: &ScalarUDF) -> bool {
     let inner: &dyn std::any::Any = function.inner().as_ref();
     if let Some(kernel) = inner.downcast_ref::<udf::KernelUdf>() {
@@ -110,8 +111,8 @@ pub fn runs_in_shard(function: &ScalarUDF) -> bool {
     }
 }
 
-/// Whether each evaluation may give another value or do something: `random()`, `nextval('s')`. DataFusion's own
-/// `Expr::is_volatile` also says so of what is stable within a statement, as `now()` is.
+/// Returns true if each evaluation may return a different value or have side effects: `random()`,
+/// `nextval('s')`. DataFusion's `Expr::is_volatile` also includes stable functions such as `now()`.
 pub fn is_volatile(expr: &Expr) -> bool {
     let volatile = |expr: &Expr| {
         Ok(matches!(expr, Expr::ScalarFunction(call) if is_volatile_function(&call.func)))
@@ -131,12 +132,13 @@ pub(crate) fn is_volatile_function(function: &ScalarUDF) -> bool {
     }
 }
 
-/// Whether this asks for the key of a cursor's token. Scans begin there, so it is to be computed before they are planned.
+/// Returns true if the expression extracts the key from a cursor token. Scans start at that key, so
+/// it must be computed before they are planned.
 pub fn is_cursor_key(expr: &Expr) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if call.func.name() == CURSOR_KEY)
 }
 
-/// The types of a call's arguments, where the call is one of our kernels: what Arrow's types do not tell.
+/// Returns the SQL argument types of a kernel call, which the Arrow types do not determine.
 pub fn argument_types(function: &ScalarUDF) -> &[SqlType] {
     let inner: &dyn std::any::Any = function.inner().as_ref();
     inner.downcast_ref::<udf::KernelUdf>().map_or(&[], |kernel| &kernel.call.args)

@@ -1,8 +1,7 @@
-//! What a subquery that runs for each row knows of that row.
+//! Gives a per-row subquery access to the values of its outer row.
 //!
-//! The subquery is planned once. In place of the outer row's columns it calls functions without
-//! arguments, which look at the row that it runs for. Not here: who runs it
-//! (`planner::operators::for_each_row`).
+//! The subquery is planned once. Outer columns are replaced by functions without arguments, which
+//! read the current outer row. `planner::operators::for_each_row` runs the subquery.
 
 use std::{
     hash::{Hash, Hasher},
@@ -20,7 +19,7 @@ use datafusion::{
     },
 };
 
-/// The row for which a subquery runs: what is asked of it, in order.
+/// The values of the current outer row that the subquery references, in order.
 #[derive(Debug, Default)]
 pub struct OuterRow(Mutex<Vec<ScalarValue>>);
 
@@ -34,7 +33,7 @@ impl OuterRow {
     }
 }
 
-/// A value of the row that the node `node` runs its subquery for. `shown`: what EXPLAIN calls it.
+/// Returns a reference to a value of the outer row of `node`. `shown` is its name in EXPLAIN.
 pub fn outer_value(node: &str, place: usize, field: &FieldRef, shown: String) -> Expr {
     let value = OuterValue {
         node: node.to_owned(),
@@ -48,7 +47,7 @@ pub fn outer_value(node: &str, place: usize, field: &FieldRef, shown: String) ->
     ScalarUDF::from(value).call(Vec::new())
 }
 
-/// The expression, whose values of the node's row are those of `row`.
+/// Binds the expression's references to the outer row of `node` to `row`.
 pub fn of_outer_row(expr: Expr, node: &str, row: &Arc<OuterRow>) -> Result<Transformed<Expr>> {
     expr.transform(|expr| {
         let Expr::ScalarFunction(call) = &expr else { return Ok(Transformed::no(expr)) };

@@ -1,7 +1,7 @@
-//! `left op ANY (array)` and `left op ALL (array)` where the array is not a constant.
+//! `left op ANY (array)` and `left op ALL (array)` for non-constant arrays.
 //!
-//! Lives here: a function over a value and a List, evaluated with the scalar kernel of the operator. Constant arrays never
-//! come here: they are IN lists.
+//! The function takes a value and a List, and calls the operator's scalar kernel. Constant arrays
+//! become IN lists instead.
 
 use std::{collections::HashSet, sync::Arc};
 

@@ -1,6 +1,7 @@
-//! Functions that return sets of rows with several columns: `jsonb_each`.
+//! Set-returning functions with several columns, such as `jsonb_each`.
 //!
-//! Lives here: the call as a List of Structs, which the planner unnests. The rows come from the function's scalar kernel.
+//! The call returns a List of Structs, which the planner unnests. The rows come from the function's
+//! scalar kernel.
 
 use std::sync::Arc;
 
@@ -40,7 +41,7 @@ pub fn record_set(
 pub(crate) struct RecordSet {
     pub function: String,
     pub args: Vec<SqlType>,
-    /// Of each row.
+    /// Names and types of the result columns.
     pub columns: Vec<(String, SqlType)>,
     fields: Fields,
     signature: Signature,

@@ -1,8 +1,8 @@
-//! Expressions that are computed row by row, as they are written.
+//! Evaluates expressions row by row, exactly as written.
 //!
-//! DataFusion computes a column at a time and repeats what it takes for a value: COALESCE becomes
-//! `CASE WHEN a IS NOT NULL THEN a`. With `nextval('s')` for `a` that takes two numbers. Such an
-//! expression is one function here, whose arguments are what it reads of the row.
+//! DataFusion computes one column at a time and may duplicate subexpressions: COALESCE becomes
+//! `CASE WHEN a IS NOT NULL THEN a`. If `a` is `nextval('s')`, that consumes two sequence values.
+//! Such an expression becomes one function here, whose arguments are the columns that it reads.
 
 use std::hash::{Hash, Hasher};
 

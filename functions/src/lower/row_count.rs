@@ -1,8 +1,8 @@
-//! LIMIT and OFFSET inside of a condition: a subquery that runs once for each row of another query
-//! numbers its rows, and compares the numbers.
+//! LIMIT and OFFSET counts inside a condition. A correlated subquery implements these clauses by
+//! numbering its rows and comparing the numbers.
 //!
-//! Such a count is marked until the statement runs. Then it has a value, which must not be
-//! negative.
+//! The count is wrapped in a marker until the statement runs. Its value is then known and must not
+//! be negative.
 
 use arrow::datatypes::DataType;
 use datafusion::{
@@ -12,13 +12,13 @@ use datafusion::{
     },
 };
 
-/// The count that the clause `LIMIT` or `OFFSET` says.
+/// Marks the count of a `LIMIT` or `OFFSET` clause.
 pub fn row_count(count: Expr, clause: &'static str) -> Expr {
     let signature = Signature::any(1, Volatility::Immutable);
     ScalarUDF::from(RowCount { clause, signature }).call(vec![count])
 }
 
-/// The count and its clause, if the expression is such a one.
+/// Returns the count and its clause if the expression is a marked count.
 pub fn row_count_of(expr: &Expr) -> Option<(&Expr, &'static str)> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let inner: &dyn std::any::Any = call.func.inner().as_ref();

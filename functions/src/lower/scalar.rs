@@ -1,5 +1,5 @@
-//! Scalar expressions as DataFusion expressions, for who holds rows in columns: the same meaning as `scalar::evaluate`, many rows at
-//! a time.
+//! Lowers scalar expressions to DataFusion for columnar input, with the same semantics as
+//! `scalar::evaluate`.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::{
 const STACK_RED_ZONE: usize = 256 * 1024;
 const STACK_SEGMENT: usize = 4 * 1024 * 1024;
 
-/// The expression over columns that `column` makes of positions in the row. Parameters are to be replaced by their values before
-/// (`scalar::settle`), so that constants are seen.
+/// Lowers an expression, using `column` to map row positions to columns. The caller must first
+/// replace parameters with their values (`scalar::settle`), so that they count as constants.
 ///
-/// Errors: a parameter, and what `evaluate` refuses on every row.
+/// Fails on a parameter, and on expressions that `evaluate` rejects for every row.
 pub fn scalar(expr: &ScalarExpr, column: &dyn Fn(usize) -> Expr) -> Result<Expr, ValueError> {
     stacker::maybe_grow(STACK_RED_ZONE, STACK_SEGMENT, || form(expr, column))
 }

@@ -1,6 +1,6 @@
-//! `lag(x, n)`, `lead(x, n)` and `nth_value(x, n)` with an `n` that differs from row to row.
+//! `lag(x, n)`, `lead(x, n)` and `nth_value(x, n)` with an `n` that varies by row.
 //!
-//! DataFusion's functions read it once for each window. These take the columns and look at the row.
+//! DataFusion's functions read `n` once per window. These implementations read it for each row.
 
 use std::{fmt, ops::Range, sync::Arc};
 

@@ -1,7 +1,9 @@
-//! The value of a scalar subquery as an aggregate: NULL without rows, an error with more than one.
+//! An aggregate for the value of a scalar subquery: NULL for no rows, and an error for more than
+//! one.
 //!
-//! A correlated scalar subquery becomes an outer join, which would repeat the outer row for each row of the subquery. Aggregated
-//! this way there is one row for each outer row, or the error that SQL wants (21000).
+//! A correlated scalar subquery becomes an outer join, which would repeat the outer row for each
+//! subquery row. This aggregate yields one row per outer row, or the error that SQL requires
+//! (21000).
 
 use std::sync::Arc;
 
@@ -19,7 +21,7 @@ use datafusion::{
     },
 };
 
-/// `single_value(expr)`
+/// Returns the aggregate call `single_value(expr)`.
 pub fn single_value(expr: Expr) -> Expr {
     AggregateUDF::from(SingleValue::new()).call(vec![expr])
 }

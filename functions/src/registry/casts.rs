@@ -9,9 +9,9 @@ use super::{CastContext, facts, types::category};
 /// How a value becomes another type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pathway {
-    /// Same representation, another name: varchar → text.
+    /// A binary-compatible cast, such as varchar → text.
     Relabel,
-    /// A conversion of our own or by function.
+    /// A built-in conversion or a cast function.
     Function,
     /// Element by element.
     Array,

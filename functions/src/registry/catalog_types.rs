@@ -1,5 +1,5 @@
-//! Types by OID and by name, also those that no value here has but catalogs speak of: what the
-//! arguments of built-in functions are declared as.
+//! Looks up types by OID and name, including types that appear only in catalogs as the declared
+//! arguments of built-in functions.
 
 use cortex_shard_api::{SqlType, TypeMod, value::text::type_name};
 
@@ -51,8 +51,8 @@ pub fn catalog_type_name(oid: u32) -> Option<&'static str> {
     NAMED.iter().find(|(known, _)| *known == oid).map(|(_, name)| *name)
 }
 
-/// A type as `format_type` prints it; `???` for one that nobody knows. Without a modifier it is the
-/// type of any length: `bit`, where -1 says that there is none, is `"bit"`.
+/// Formats a type like `format_type`, or returns `???` for an unknown OID. Without a modifier, the
+/// name is that of the type of any length (`bit`). With the modifier -1, that name is `"bit"`.
 pub fn type_name_by_oid(oid: u32, typmod: Option<i32>) -> String {
     match (SqlType::from_oid(oid), typmod) {
         (Some(ty), Some(typmod)) => type_name(TypeMod { ty, typmod }),
@@ -62,7 +62,7 @@ pub fn type_name_by_oid(oid: u32, typmod: Option<i32>) -> String {
     }
 }
 
-/// What `regtype` reads: the OID of a type with this name.
+/// Returns the OID for a type name, as `regtype` input does.
 pub fn type_oid_by_name(name: &str) -> Option<u32> {
     if let Some(ty) = type_by_name(name) {
         return Some(ty.oid());

@@ -1,7 +1,8 @@
-//! The facts of signatures: names, OIDs, types and strictness as PostgreSQL 15's own catalogs state them.
+//! Signature data from PostgreSQL 15's catalogs: names, OIDs, types and strictness.
 //!
-//! `facts/*.tsv` hold the rows, generated from a PostgreSQL by `functions/src/registry/facts/generate.sh`; `facts/own.tsv` holds
-//! what Postgres keeps in its grammar instead of pg_proc. A row counts only if there is an implementation for it.
+//! `functions/src/registry/facts/generate.sh` generates `facts/*.tsv` from a PostgreSQL server.
+//! `facts/own.tsv` lists the functions that PostgreSQL has in its grammar instead of `pg_proc`.
+//! Rows without an implementation are ignored.
 
 use std::{collections::HashMap, sync::LazyLock};
 
@@ -54,7 +55,7 @@ pub(crate) struct Procedure {
     pub volatility: Volatility,
     pub returns_set: bool,
     pub variadic: u32,
-    /// Arguments at the end that may be left out; the kernel knows their defaults.
+    /// Number of trailing optional arguments. The kernel supplies their defaults.
     pub defaults: usize,
     pub returns: ArgType,
     pub returns_oid: u32,

@@ -1,7 +1,9 @@
-//! Signatures and how Postgres chooses among them: its type system, for binder, shards and catalogs.
+//! The function registry and PostgreSQL's type resolution, for the binder, shards and system
+//! catalogs.
 //!
-//! Lives here: which functions, operators, casts and aggregates exist (from PostgreSQL's own catalogs, `facts`), overload
-//! resolution (`resolve`), casts (`casts`) and type categories (`types`). Not here: what they compute (`kernels`).
+//! `facts` lists the functions, operators, casts and aggregates from PostgreSQL's catalogs.
+//! `resolve` resolves overloads, `casts` finds casts, and `types` defines type categories. The
+//! implementations are in `kernels`.
 
 use std::{
     collections::HashMap,
@@ -70,16 +72,17 @@ pub struct ResolvedAggregate {
     pub ordered_set: bool,
 }
 
-/// Why no function was chosen; the message is Postgres's ("function foo(integer) does not exist").
+/// Error of overload resolution, with PostgreSQL's message ("function foo(integer) does not
+/// exist").
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ResolveError {
-    /// 42883
+    /// SQLSTATE 42883, `undefined_function`.
     #[error("{0}")]
     Undefined(String),
-    /// 42725
+    /// SQLSTATE 42725, `ambiguous_function`.
     #[error("{0}")]
     Ambiguous(String),
-    /// 42846, 42804
+    /// SQLSTATE 42846, `cannot_coerce`, or 42804, `datatype_mismatch`.
     #[error("{0}")]
     TypeMismatch(String),
 }
@@ -128,7 +131,7 @@ pub enum CastContext {
     Explicit,
 }
 
-/// Whether only extensions have functions of this name: they are in schema public.
+/// True if only extensions have functions of this name. Such functions are in the schema `public`.
 pub fn is_of_extension(name: &str) -> bool {
     // Those of pgcrypto and uuid-ossp are in no catalog.
     const UNLISTED: [&str; 5] = ["crypt", "digest", "gen_random_bytes", "gen_salt", "hmac"];
@@ -263,7 +266,7 @@ pub fn resolve_array_operator(
     Ok(over_elements(&inner, array, all))
 }
 
-/// A comparison as that of a value with any or all elements of an array.
+/// Turns a comparison into its ANY or ALL form over the elements of an array.
 pub fn over_elements(inner: &ResolvedCall, array: SqlType, all: bool) -> ResolvedCall {
     ResolvedCall {
         signature: format!("{}{}", if all { ALL_PREFIX } else { ANY_PREFIX }, inner.signature),

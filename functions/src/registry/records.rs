@@ -71,7 +71,7 @@ pub(super) fn modifier(call: &ResolvedCall) -> i32 {
     }
 }
 
-/// Names and types of a record's fields; `None` where nobody knows them.
+/// Returns the names and types of a record's fields, or `None` if they are unknown.
 pub fn record_fields(modifier: i32) -> Option<Vec<(String, SqlType)>> {
     let facts = facts();
     let oid = u32::try_from(modifier).ok()?;

@@ -1,8 +1,8 @@
-//! Functions that no row can make fail, as others do: a division, a number read from text.
+//! Lists the total functions, which cannot fail on any row, unlike division or parsing a number.
 //!
-//! Conditions of these may be asked of more rows than the statement lets through (below a join,
-//! before another condition); all others may not. A function that is missing here costs some speed,
-//! one that does not belong here a wrong error.
+//! Only conditions built from these functions may be evaluated on rows that the statement excludes
+//! (below a join, or before another condition). A missing entry costs some speed. A wrong entry
+//! causes spurious errors.
 
 use cortex_shard_api::SqlType;
 

@@ -114,7 +114,8 @@ pub fn category(ty: SqlType) -> char {
     }
 }
 
-/// `pg_type.typispreferred`: the type a category's values are turned into when in doubt.
+/// Implements `pg_type.typispreferred`: true for the type that resolves ambiguity within its
+/// category.
 pub fn is_preferred(ty: SqlType) -> bool {
     matches!(
         ty,

@@ -1,4 +1,4 @@
-//! The entries of rows in indexes over expressions, and over some rows alone.
+//! Computes the entries of expression indexes and partial indexes.
 
 use bytes::Bytes;
 use cortex_shard_api::{
@@ -8,9 +8,10 @@ use cortex_shard_api::{
 use super::{evaluate, holds};
 use crate::{kernels::json, session::EvalContext};
 
-/// The row's entry in an ordered index: key and value. `None` if the index does not have the row.
+/// Returns the key and value of the row's entry in an ordered index, or `None` if the index
+/// excludes the row.
 ///
-/// Errors: what the index's predicate or one of its expressions refuses.
+/// Fails if the index predicate or an index expression fails.
 pub fn index_entry(
     table: &TableDescriptor,
     index: &IndexDescriptor,

@@ -25,10 +25,10 @@ pub use placement::{
     is_volatile, replace_columns, runs_in_shard, settle, settle_all,
 };
 
-/// Nesting of scalar expressions at the most.
+/// Maximum nesting depth of scalar expressions.
 pub const DEPTH_MAX: usize = 1000;
 
-/// The value of an expression. `row` has the columns that `Column` positions mean, `parameters` the values of `$1`...
+/// Evaluates an expression. `Column` positions refer to `row`, and `$1`, ... refer to `parameters`.
 pub fn evaluate(
     expr: &ScalarExpr,
     row: &[Datum],
@@ -105,8 +105,8 @@ pub fn evaluate(
     }
 }
 
-/// Whether the row has the predicate hold: NULL is not enough. As everywhere, a term that fails
-/// counts only if no other term decides (`condition`).
+/// Returns true if the predicate is true for the row (not NULL). A term's error counts only if no
+/// other term decides the result (see `condition`).
 pub fn holds(
     predicate: &ScalarExpr,
     row: &[Datum],
@@ -233,8 +233,8 @@ pub fn fold(expr: &ScalarExpr, context: &EvalContext) -> Option<Result<Datum, Va
     is_constant(expr, context).then(|| evaluate(expr, &[], &[], context))
 }
 
-/// Whether a constant in it fails whatever the row: `a > 1 / 0`. PostgreSQL has that error without
-/// a row.
+/// Returns true if a constant subexpression fails for every row, as in `a > 1 / 0`. PostgreSQL
+/// raises that error even without rows.
 pub fn always_fails(expr: &ScalarExpr) -> bool {
     let in_any = |exprs: &[ScalarExpr]| exprs.iter().any(always_fails);
     match expr {

@@ -1,7 +1,8 @@
-//! Which expressions a shard can evaluate for the gateway.
+//! Decides which expressions a shard can evaluate for the gateway.
 //!
-//! A shard knows no session: no settings, no catalog, no clock but the request's. What needs them and no row is computed
-//! beforehand (`settle`); what needs them and a row stays in the gateway (`runs_in_shard` is false).
+//! A shard has no session settings, no catalog, and no clock except the request's. Parts that need
+//! these but no row are precomputed (`settle`). Parts that also need a row run in the gateway
+//! (`runs_in_shard` is false).
 
 pub use cortex_shard_api::expr::{children, children_mut, columns_of};
 use cortex_shard_api::{Datum, ScalarExpr, SqlType};
@@ -14,18 +15,20 @@ use crate::{
     session::EvalContext,
 };
 
-/// Whether a shard gives the expression the meaning that it has in the gateway, once `settle` has run over it.
+/// Returns true if, after `settle`, the expression has the same result on a shard as in the
+/// gateway.
 pub fn runs_in_shard(expr: &ScalarExpr) -> bool {
     !has_column(expr)
         || ((is_known(expr) || prints_alike(expr)) && children(expr).into_iter().all(runs_in_shard))
 }
 
-/// Whether the expression has one value always and everywhere: nothing of the session, the clock or chance is in it.
+/// Returns true if the expression does not depend on the session, the clock or randomness.
 pub fn is_immutable(expr: &ScalarExpr) -> bool {
     is_known(expr) && children(expr).into_iter().all(is_immutable)
 }
 
-/// Whether it may have another value each time: what `settle` makes of it serves one row alone.
+/// Returns true if each evaluation may differ. The result of `settle` is then valid for only one
+/// row.
 pub fn is_volatile(expr: &ScalarExpr) -> bool {
     let changes =
         |function| bound_call(function).is_some_and(|call| call.volatility == Volatility::Volatile);
@@ -96,7 +99,8 @@ pub fn settle(expr: &ScalarExpr, parameters: &[Datum], context: &EvalContext) ->
     settled
 }
 
-/// As `settle`, for what is evaluated in the order that an optimizer likes; `None` if a part fails that needs no row.
+/// Like `settle`, for expressions that the optimizer may reorder. Returns `None` if a
+/// row-independent part fails.
 pub fn settle_all(
     expr: &ScalarExpr,
     parameters: &[Datum],
@@ -112,7 +116,7 @@ fn has_failed(settled: &ScalarExpr) -> bool {
     !is_settled && (!has_column(settled) || children(settled).into_iter().any(has_failed))
 }
 
-/// The expression with something else in the place of each column.
+/// Returns the expression with each column replaced by the result of `with`.
 pub fn replace_columns(expr: &ScalarExpr, with: &dyn Fn(usize) -> ScalarExpr) -> ScalarExpr {
     if let ScalarExpr::Column { position, .. } = expr {
         return with(*position);
@@ -129,8 +133,8 @@ pub fn has_parameter(expr: &ScalarExpr) -> bool {
     matches!(expr, ScalarExpr::Parameter { .. }) || children(expr).into_iter().any(has_parameter)
 }
 
-/// Whether a function in it has parameters and constants alone as arguments: `always_fails` is true of
-/// it with some values, then, and nobody knows before.
+/// Returns true if a call has only parameters and constants as arguments. Whether `always_fails`
+/// holds then depends on the parameter values.
 pub fn computes_of_parameters(expr: &ScalarExpr) -> bool {
     let is_call = matches!(expr, ScalarExpr::Call { args, .. } if !args.is_empty());
     is_call && !has_column(expr) || children(expr).into_iter().any(computes_of_parameters)

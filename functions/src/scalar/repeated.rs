@@ -1,9 +1,9 @@
-//! Values that an expression names more than once.
+//! Evaluates a repeated volatile subexpression only once.
 //!
-//! `greatest(nextval('s'), 0)` is made of comparisons, in which its arguments stand several times.
-//! What would give another value each time, or do something, is computed before and then named:
-//! `once(0, nextval('s'), CASE WHEN again(0) >= 0 ...)`. Both are calls, so that they are stored as
-//! any others are; nothing else knows their names. A name means the nearest value around it.
+//! `greatest(nextval('s'), 0)` expands to comparisons that repeat its arguments. A volatile
+//! argument is therefore computed first and then referenced by name: `once(0, nextval('s'), CASE
+//! WHEN again(0) >= 0 ...)`. Both forms are calls, so they are stored like any other call. Only
+//! this module knows their names. A name refers to the innermost enclosing `once` that defines it.
 
 use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod, ValueError};
 
@@ -17,13 +17,13 @@ const AGAIN: &str = "again()";
 /// errors, and the result is true. Arrays of domains are checked this way.
 pub const EACH_ELEMENT: i32 = i32::MAX;
 
-/// The expression `body`, in which `again(name)` is the one value of `value`.
+/// Evaluates `value` once and binds it to `again(name)` in `body`.
 pub fn once(name: i32, value: ScalarExpr, body: ScalarExpr) -> ScalarExpr {
     let ty = body.ty();
     ScalarExpr::Call { function: ONCE.to_owned(), args: vec![named(name), value, body], ty }
 }
 
-/// The value of that name.
+/// Returns a reference to the value bound to `name`.
 pub fn again(name: i32, ty: TypeMod) -> ScalarExpr {
     ScalarExpr::Call { function: AGAIN.to_owned(), args: vec![named(name)], ty }
 }
@@ -79,7 +79,7 @@ pub(super) fn evaluated(
     Some(evaluated())
 }
 
-/// The expression as it was written, with the values in the places of their names.
+/// Returns the expression as originally written, with each reference replaced by its value.
 pub fn spelled_out(expr: &ScalarExpr) -> ScalarExpr {
     let mut expr = expr.clone();
     if let ScalarExpr::Call { function, args, .. } = &expr

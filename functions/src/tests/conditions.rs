@@ -1,5 +1,4 @@
-//! No part of a condition is asked of a row that another part decides, and functions that are held
-//! to be total are.
+//! Tests that conditions short-circuit, and that the functions listed as total never fail.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! A little reader of SQL expressions for tests: literals with types, calls, one operator at a time, casts.
-//! Nested operators need parentheses, for there is no precedence.
+//! A small SQL expression parser for tests: typed literals, calls, single operators and casts. It
+//! has no precedence, so nested operators need parentheses.
 
 use cortex_shard_api::{Datum, SqlType, TypeMod, ValueError, value::text::parse};
 

@@ -1,5 +1,6 @@
-//! Functions and operators on the least and the greatest values, huge and empty ones: an error or an answer that can be printed.
-//! A debug build panics where arithmetic overflows, and a release build would answer with nonsense.
+//! Tests that functions and operators return an error or a printable result for minimum, maximum,
+//! huge and empty values. Arithmetic overflow panics in a debug build, and would give a wrong
+//! result in a release build.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

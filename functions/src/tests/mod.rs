@@ -1,4 +1,4 @@
-//! The crate's tests: recorded answers of a PostgreSQL, and that vectorized forms equal their kernels.
+//! Tests against recorded PostgreSQL results, and tests that vectorized forms match their kernels.
 
 mod aggregates;
 mod answers;

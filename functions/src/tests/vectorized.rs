@@ -1,5 +1,6 @@
-//! The lowered form of every operator (and some functions and casts) answers as its scalar kernel does, on values that include
-//! the edges: NULL, NaN, -0, infinities, the least and the greatest, equal values that look different.
+//! Tests that the lowered form of every operator, and of some functions and casts, matches its
+//! scalar kernel. The inputs include NULL, NaN, -0, infinities, minimum and maximum values, and
+//! equal values with different representations.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
-//! Collations: the orders of strings that PostgreSQL 15 has in pg_collation.
+//! The collations of PostgreSQL 15's `pg_collation`, and their sort keys.
 //!
-//! Lives here: which there are, and the key by which a string takes its place in one. Those of ICU are deterministic:
-//! strings that a language does not tell apart are ordered by their bytes. So strings are equal where their bytes are, in
-//! every collation, and equality, hashes and unique keys have nothing to do with this. Not here: which collation an
-//! expression has (`cortex_planner::bind::collation`).
+//! ICU collations are deterministic: strings that the language considers equal are ordered by their
+//! bytes. In every collation, strings are therefore equal only if their bytes are, and equality,
+//! hashes and unique keys ignore collations. `cortex_planner::bind::collation` determines the
+//! collation of an expression.
 
 use std::{
     collections::HashMap,
@@ -20,10 +20,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// `functions/src/registry/facts/generate.sh`.
 pub const PG_COLLATION: &str = include_str!("pg_collation.tsv");
 
-/// The version of the shard protocol since which every process knows the functions that collations need.
+/// First shard protocol version with the functions that collations need.
 pub const KNOWN_SINCE: u32 = 10;
 
-/// A collation by its place among PostgreSQL's.
+/// A collation, identified by its position in `PG_COLLATION`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Collation(u16);
 
@@ -64,10 +64,10 @@ const WITHOUT_RULES: [&str; 8] = ["en-US-u-va-posix", "haw", "kl", "lkt", "ln", 
 const IN_ANY_SCRIPT: [&str; 4] = ["az", "hi", "pa", "uz"];
 
 impl Collation {
-    /// `default`, which is the order by code point here.
+    /// The collation `default`, which orders by code point.
     pub const DEFAULT: Collation = Collation(0);
 
-    /// `C`
+    /// The collation `C`.
     pub const C: Collation = Collation(1);
 
     pub fn all() -> impl Iterator<Item = Collation> {
@@ -92,17 +92,17 @@ impl Collation {
         self.facts().oid
     }
 
-    /// As pg_collation has it.
+    /// Returns the version in `pg_collation`.
     pub fn version(self) -> Option<&'static str> {
         self.facts().version
     }
 
-    /// Whether strings are ordered by code point, which is how all else here orders them.
+    /// Returns true if the collation orders by code point, like all other string comparisons.
     pub fn is_by_code_point(self) -> bool {
         self.facts().locale.is_none()
     }
 
-    /// Whether its order is known here.
+    /// Returns true if the collation's order is implemented.
     pub fn is_supported(self) -> bool {
         self.is_by_code_point() || self.collator().is_some()
     }
@@ -122,9 +122,9 @@ impl Collation {
         facts.collator.get_or_init(new).as_ref()
     }
 
-    /// Appends a key of the string: keys are ordered, byte by byte, as the collation orders strings. Behind the
-    /// language's key stand a 0, which it never has, and the string itself. Keys are made and compared within one
-    /// statement and never stored, for another release may have newer rules.
+    /// Appends the string's sort key, whose byte order is the collation order. The key consists of
+    /// the language's key, a 0 byte (which that key never contains) and the string itself. Keys are
+    /// used within one statement and never stored, because another release may have newer rules.
     pub fn write_key(self, text: &str, out: &mut Vec<u8>) -> Result<(), ValueError> {
         if !self.is_by_code_point() {
             let Some(collator) = self.collator() else {
@@ -139,7 +139,7 @@ impl Collation {
     }
 }
 
-/// The string that a key was made of.
+/// Returns the string that a sort key was built from.
 pub fn of_key(key: &[u8]) -> Option<&str> {
     let end = key.iter().position(|byte| *byte == 0)?;
     std::str::from_utf8(&key[end + 1..]).ok()

@@ -1,8 +1,9 @@
-//! PostgreSQL's client encodings: their names, and text in them.
+//! PostgreSQL's client encodings: their names, and conversion to and from UTF-8.
 //!
-//! Everything inside is UTF-8; this is the only place that knows other forms of text. Encodings of one byte follow
-//! PostgreSQL's tables (`single_byte.txt`), those of several bytes the crate `encoding_rs`. SQL_ASCII means: as it is, and
-//! what arrives must be valid UTF-8. Not here: which encoding a session or a COPY has (crate `gateway`).
+//! All other modules use only UTF-8. Single-byte encodings use PostgreSQL's tables
+//! (`single_byte.txt`), and multibyte encodings use the crate `encoding_rs`. SQL_ASCII performs no
+//! conversion, and its input must be valid UTF-8. The crate `gateway` selects the encoding of a
+//! session or a COPY.
 
 use std::borrow::Cow;
 
@@ -19,7 +20,7 @@ mod values;
 
 pub use values::{TextConversion, convert_value};
 
-/// One of PostgreSQL's encodings, by its number there.
+/// An encoding, identified by its PostgreSQL encoding ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encoding(u8);
 
@@ -101,7 +102,8 @@ impl Encoding {
     pub const UTF8: Encoding = Encoding(6);
     pub const SQL_ASCII: Encoding = Encoding(0);
 
-    /// By any of its names; case and punctuation do not count (`iso-8859-1`, `'utf-8'`).
+    /// Looks up an encoding by name or alias, ignoring case and punctuation (`iso-8859-1`,
+    /// `'utf-8'`).
     pub fn by_name(name: &str) -> Option<Encoding> {
         let plain = |name: &str| -> String {
             name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_lowercase()
@@ -129,12 +131,12 @@ impl Encoding {
         self.0.into()
     }
 
-    /// Whether text in this encoding is not UTF-8 already.
+    /// Returns true if text in this encoding needs conversion to UTF-8.
     pub fn is_foreign(self) -> bool {
         self != Encoding::UTF8 && self != Encoding::SQL_ASCII
     }
 
-    /// Whether text can be converted from it and to it.
+    /// Returns true if conversion to and from this encoding is supported.
     pub fn is_supported(self) -> bool {
         !self.is_foreign() || self.is_single_byte() || multi_byte::codec(self).is_some()
     }
@@ -143,7 +145,8 @@ impl Encoding {
         (8..=34).contains(&self.0)
     }
 
-    /// Text from bytes. 22021 for bytes that are none in this encoding, 22P05 for characters that Unicode does not have.
+    /// Decodes text. Fails with 22021 for invalid bytes, and with 22P05 for characters that Unicode
+    /// lacks.
     pub fn decode(self, bytes: &[u8]) -> Result<Cow<'_, str>, ValueError> {
         if let Some(zero) = bytes.iter().position(|byte| *byte == 0) {
             return Err(self.invalid(&bytes[zero..=zero]));
@@ -162,7 +165,8 @@ impl Encoding {
         }
     }
 
-    /// Appends text in this encoding; 22P05 for a character that it does not have, and what came before that is appended.
+    /// Appends text in this encoding. Fails with 22P05 at a character that the encoding lacks,
+    /// after appending the text before it.
     pub fn encode(self, text: &str, out: &mut Vec<u8>) -> Result<(), ValueError> {
         if !self.is_foreign() || text.is_ascii() {
             out.extend_from_slice(text.as_bytes());
@@ -178,7 +182,7 @@ impl Encoding {
         Ok(())
     }
 
-    /// The same with a question mark for each character that the encoding does not have.
+    /// Like `encode`, but writes a question mark for each character that the encoding lacks.
     pub fn encode_lossy(self, text: &str, out: &mut Vec<u8>) {
         for character in text.chars() {
             if !self.encode_character(character, out) {
@@ -198,7 +202,8 @@ impl Encoding {
         }
     }
 
-    /// Bytes at the start that are whole characters; what is left continues with the next piece of a stream.
+    /// Returns the length of the longest prefix of whole characters. The remaining bytes continue
+    /// in the next chunk of the stream.
     pub fn whole_characters(self, bytes: &[u8]) -> usize {
         if !self.is_foreign() || self.is_single_byte() {
             return bytes.len();

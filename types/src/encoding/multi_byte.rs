@@ -1,7 +1,7 @@
-//! Encodings of two bytes and more, by `encoding_rs`.
+//! Multibyte encodings, implemented with `encoding_rs`.
 //!
-//! Its encodings are those of the web, which extend PostgreSQL's: what PostgreSQL's form of an encoding cannot hold is
-//! held back here, and a few characters that it has besides are added.
+//! That crate implements the web's encodings, which extend PostgreSQL's. This module rejects the
+//! characters that PostgreSQL's variant lacks, and adds a few that only PostgreSQL has.
 
 use std::{collections::HashMap, sync::LazyLock};
 

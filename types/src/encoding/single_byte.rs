@@ -1,4 +1,4 @@
-//! Encodings of one byte: ASCII below 0x80, a table above.
+//! Single-byte encodings: ASCII below 0x80, and a lookup table above.
 
 use std::{collections::HashMap, sync::LazyLock};
 

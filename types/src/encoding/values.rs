@@ -1,10 +1,10 @@
-//! Text inside of values in binary form: PostgreSQL's send and recv functions convert it as well.
+//! Converts the encoding of text inside binary values, as PostgreSQL's send and recv functions do.
 
 use crate::{SqlType, ValueError};
 
 use super::Encoding;
 
-/// Which way text goes.
+/// Direction of a conversion.
 #[derive(Clone, Copy, Debug)]
 pub enum TextConversion {
     FromClient(Encoding),
@@ -12,7 +12,7 @@ pub enum TextConversion {
 }
 
 impl TextConversion {
-    /// Appends a text converted.
+    /// Appends the converted text.
     pub fn apply(self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), ValueError> {
         match self {
             TextConversion::FromClient(encoding) => {
@@ -26,8 +26,8 @@ impl TextConversion {
     }
 }
 
-/// Appends a value in binary form with its text converted. Bytes that have not the type's form are appended as they are:
-/// who decodes them says what is wrong.
+/// Appends a binary value with its text converted. Malformed bytes are appended unchanged, so that
+/// the decoder reports the error.
 pub fn convert_value(
     ty: SqlType,
     bytes: &[u8],

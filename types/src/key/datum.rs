@@ -1,8 +1,9 @@
-//! The bytes of one value in a key (docs/format/keys.md).
+//! Encodes single values in keys (docs/format/keys.md).
 //!
-//! A marker for NULL, then bytes that order as the values do. Equal values have equal bytes, so what does not count
-//! in comparisons is lost: a numeric's display scale, the case of citext, the sign of zero, blanks behind `char(n)`, which of several
-//! equal intervals it was. The row keeps the value as it was given.
+//! A NULL marker is followed by bytes that sort like the values. Equal values have equal bytes, so
+//! details that comparisons ignore are lost: a numeric's display scale, the case of citext, the
+//! sign of zero, trailing spaces of `char(n)`, and the form of an interval. The row stores the
+//! original value.
 
 use super::{KeyOrder, hstore, inet, jsonb, malformed, vector};
 use crate::{

@@ -1,7 +1,8 @@
-//! The bytes of an hstore value in a key, in the order of PostgreSQL's btree class.
+//! Encodes an hstore value in a key, in the order of PostgreSQL's btree operator class.
 //!
-//! All keys and values one behind the other, as one string; then the number of pairs; then for each pair where its key
-//! and its value end in that string, and whether the value is NULL.
+//! The encoding is the concatenation of all keys and values as one string, then the number of
+//! pairs. For each pair, it then has the end offsets of key and value, and whether the value is
+//! NULL.
 
 use super::{
     datum::{bytes_len, decode_bytes, encode_bytes},

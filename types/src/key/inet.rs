@@ -1,7 +1,8 @@
-//! The bytes of an address in a key, in the order of PostgreSQL's btree class: a network before what is inside of it.
+//! Encodes a network address in a key, in PostgreSQL's btree order: a network sorts before its
+//! contents.
 //!
-//! `[family][first address of the network][its length in bits]`, then the address unless the network is one address
-//! long. inet and cidr have the same bytes for the same value.
+//! The encoding is `[family][first address of the network][prefix length]`, followed by the address
+//! unless the network has only one. Equal inet and cidr values have the same bytes.
 
 use super::malformed;
 use crate::{

@@ -31,7 +31,7 @@ pub struct KeyOrder {
     pub nulls_first: bool,
 }
 
-/// Returns the error for bytes that are no valid key.
+/// Returns the error for a malformed key.
 pub fn malformed() -> ValueError {
     ValueError::new(ValueErrorKind::Internal, "malformed key")
 }

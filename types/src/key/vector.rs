@@ -1,7 +1,7 @@
-//! Vectors and bit strings in keys: their order is pgvector's and PostgreSQL's btree order.
+//! Encodes vectors and bit strings in keys, in the btree order of pgvector and PostgreSQL.
 //!
-//! Elements are finite, so no element has the bytes `00 00`; those end a dense vector, and a shorter one comes
-//! before the longer ones that it begins. A sparse vector orders as the dense one that it stands for.
+//! Elements are finite, so no element has the bytes `00 00`. These bytes terminate a dense vector,
+//! so a prefix sorts before a longer vector. A sparse vector sorts like its dense equivalent.
 
 use half::f16;
 

@@ -1,4 +1,4 @@
-//! Arrays: elements one behind the other, and the dimensions that they are in.
+//! Array values: a flat list of elements, and their dimensions.
 
 use std::{cell::Cell, iter};
 
@@ -15,18 +15,18 @@ use crate::{
     version::is_spoken_by_all,
 };
 
-/// Dimensions of an array at most, as in PostgreSQL.
+/// Maximum number of array dimensions, as in PostgreSQL.
 pub const DIMENSIONS_MAX: usize = 6;
 
-/// Elements of an array at most: PostgreSQL's bound, from its allocation limit.
+/// Maximum number of array elements. It derives from PostgreSQL's allocation limit.
 pub const ELEMENTS_MAX: usize = 134_217_727;
 
 /// The version of the protocol that brought more than one dimension. Until a whole cluster speaks it, nobody makes such an
 /// array, as processes of the release before cannot read it.
 pub(crate) const DIMENSIONS_SINCE: u32 = 10;
 
-/// Elements are of `element` type or `Null`. They stand in the order of their subscripts, the last one counting up first. The
-/// empty array has no dimensions.
+/// An array whose elements are of type `element` or `Null`, in row-major order. The empty array has
+/// no dimensions.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "Sent")]
 pub struct ArrayValue {
@@ -34,21 +34,21 @@ pub struct ArrayValue {
     /// The first subscript of the first dimension; 1 unless the literal said otherwise.
     pub lower_bound: i32,
     pub elements: Vec<Datum>,
-    /// The dimensions inside of the first one, from the outside in: none in most arrays. The first one has as many of them as
-    /// there are elements for.
+    /// The dimensions after the first, outermost first. Empty for most arrays. The length of the
+    /// first dimension follows from the number of elements.
     pub inner: Box<[Dimension]>,
 }
 
-/// One dimension; none is of length 0.
+/// One dimension of an array. Its length is never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dimension {
     pub length: u32,
-    /// Its first subscript.
+    /// The first subscript.
     pub lower_bound: i32,
 }
 
 impl Dimension {
-    /// Its last subscript.
+    /// Returns the last subscript.
     pub fn upper_bound(self) -> i32 {
         // Both were added up when the array was made.
         self.lower_bound.wrapping_add_unsigned(self.length).wrapping_sub(1)
@@ -56,13 +56,13 @@ impl Dimension {
 }
 
 impl ArrayValue {
-    /// An array of one dimension that counts from 1.
+    /// Creates a one-dimensional array with lower bound 1.
     pub fn flat(element: SqlType, elements: Vec<Datum>) -> ArrayValue {
         ArrayValue { element, lower_bound: 1, elements, inner: Box::default() }
     }
 
-    /// A new array of these dimensions, from the outside in, which have as many elements
-    /// (`n_elements`).
+    /// Creates an array with these dimensions, outermost first. They must match the number of
+    /// elements (`n_elements`).
     pub fn shaped(
         element: SqlType,
         dimensions: &[Dimension],
@@ -80,7 +80,7 @@ impl ArrayValue {
         ArrayValue::known(element, dimensions, elements)
     }
 
-    /// The same for an array that somebody has made before.
+    /// Like `shaped`, for an array that already exists, so the cluster version is not checked.
     pub fn known(
         element: SqlType,
         dimensions: &[Dimension],
@@ -101,7 +101,8 @@ impl ArrayValue {
         Ok(ArrayValue { element, lower_bound: first.lower_bound, elements, inner: inner.into() })
     }
 
-    /// Arrays as the elements of a new first dimension. They have equal dimensions, or the error says `differ`.
+    /// Stacks arrays along a new first dimension. Fails with the message `differ` unless their
+    /// dimensions are equal.
     pub fn stacked<'a>(
         element: SqlType,
         arrays: impl IntoIterator<Item = &'a ArrayValue>,
@@ -123,7 +124,8 @@ impl ArrayValue {
         ArrayValue::shaped(element, &dimensions, elements)
     }
 
-    /// `ARRAY[a, b]` of arrays. NULLs are like empty ones, and of these alone an empty array is made.
+    /// Evaluates `ARRAY[a, b]` over arrays. NULL counts as an empty array. If all are empty, so is
+    /// the result.
     pub fn nested(element: SqlType, items: &[Datum]) -> Result<ArrayValue, ValueError> {
         const DIFFER: &str =
             "multidimensional arrays must have array expressions with matching dimensions";
@@ -138,13 +140,13 @@ impl ArrayValue {
         ArrayValue::stacked(element, arrays, DIFFER)
     }
 
-    /// The same dimensions with other elements, as many as before.
+    /// Returns an array with the same dimensions and the same number of new elements.
     pub fn with_elements(&self, element: SqlType, elements: Vec<Datum>) -> ArrayValue {
         debug_assert_eq!(elements.len(), self.elements.len());
         ArrayValue { element, elements, lower_bound: self.lower_bound, inner: self.inner.clone() }
     }
 
-    /// From the outside in; none if there are no elements.
+    /// Returns the dimensions, outermost first. An empty array has none.
     pub fn dimensions(&self) -> impl Iterator<Item = Dimension> + '_ {
         let first = (!self.elements.is_empty()).then(|| Dimension {
             length: (self.elements.len() / self.n_inner()) as u32,
@@ -163,7 +165,7 @@ impl ArrayValue {
     }
 }
 
-/// Elements of an array with dimensions of these lengths.
+/// Returns the number of elements of an array with these dimension lengths.
 pub fn n_elements(lengths: impl ExactSizeIterator<Item = i64>) -> Result<usize, ValueError> {
     let limit = |message| Err(ValueError::new(ValueErrorKind::LimitExceeded, message));
     if lengths.len() > DIMENSIONS_MAX {

@@ -17,7 +17,8 @@
 //! | void | Utf8, the empty string |
 //! | arrays | List of the element, field name "item", nullable; `arrow::dimensions` |
 //!
-//! Lives here: types, fields and single values. Columns of stored rows are built in `arrow::batch`.
+//! This module converts types, fields and single values. `arrow::column` builds columns from
+//! stored rows.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -115,7 +116,8 @@ fn element_field(element: SqlType) -> Arc<Field> {
     Arc::new(Field::new(ELEMENT, arrow_type(element), true))
 }
 
-/// A field whose metadata carries the SQL type: `cortex.type` = OID, `cortex.typmod`.
+/// Returns a field whose metadata carries the SQL type: `cortex.type` (the OID) and
+/// `cortex.typmod`.
 pub fn field(name: &str, ty: TypeMod, nullable: bool) -> Field {
     Field::new(name, arrow_type(ty.ty), nullable).with_metadata(HashMap::from([
         (TYPE_KEY.to_string(), ty.ty.oid().to_string()),
@@ -123,8 +125,8 @@ pub fn field(name: &str, ty: TypeMod, nullable: bool) -> Field {
     ]))
 }
 
-/// A field of a plan, without such marks: DataFusion wants the fields of a plan to be equal at each of its steps, and computed
-/// columns have none.
+/// Returns a field without type metadata, for plans. DataFusion requires equal fields at each step
+/// of a plan, and computed columns have no metadata.
 pub fn plan_field(name: &str, ty: TypeMod, nullable: bool) -> Field {
     Field::new(name, arrow_type(ty.ty), nullable)
 }
@@ -142,7 +144,7 @@ pub fn field_type(field: &Field) -> TypeMod {
     }
 }
 
-/// The SQL type that an Arrow type holds when nobody said more.
+/// Returns the default SQL type of an Arrow type.
 pub fn nearest_type(data_type: &DataType) -> SqlType {
     match data_type {
         DataType::Boolean => SqlType::Bool,
@@ -336,8 +338,8 @@ pub fn array_from_datums(ty: SqlType, values: &[Datum]) -> Result<ArrayRef, Valu
     })
 }
 
-/// Lists that a function of the engine has made of single elements, as arrays. It does not know that some elements may say
-/// something of dimensions.
+/// Converts lists that a DataFusion function built from single elements to arrays. DataFusion is
+/// unaware that leading elements can encode dimensions.
 pub fn arrays_of_lists(lists: ListArray) -> Result<ArrayRef, ValueError> {
     let is_marked = |row| {
         dimensions::may_be_marked(lists.value_length(row) as usize)

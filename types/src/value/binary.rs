@@ -1,7 +1,8 @@
-//! The binary wire forms, identical to PostgreSQL's send and recv functions.
+//! Binary wire formats, identical to PostgreSQL's send and recv functions.
 //!
-//! Lives here: one value without its length. Not here: messages and COPY's frame (crate `gateway`). Bytes come from
-//! outside, so every read is checked and a bad one is 22P03.
+//! This module handles one value without its length prefix. The crate `gateway` handles messages
+//! and COPY framing. The input is untrusted, so every read is checked, and malformed input fails
+//! with 22P03.
 
 use super::{
     ArrayValue, Datum, Dimension, Interval, TimeTz, ValueSettings,
@@ -40,7 +41,7 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
     decode_with(ty, bytes, &ValueSettings::default())
 }
 
-/// The same where enum types are known.
+/// Like `decode`, with enum types available.
 pub fn decode_with(
     ty: SqlType,
     bytes: &[u8],
@@ -135,7 +136,7 @@ pub fn decode_with(
     })
 }
 
-/// Appends one value without its length; `Null` is the caller's.
+/// Appends one value without its length. The caller must handle `Null`.
 pub fn encode(value: &Datum, ty: SqlType, out: &mut Vec<u8>) {
     match value {
         Datum::Null => {}
@@ -341,7 +342,7 @@ fn text(bytes: &[u8]) -> Result<&str, ValueError> {
     })
 }
 
-/// Text from a client, in any message: UTF-8 or 22021 as Postgres words it.
+/// Validates text from any client message as UTF-8. Fails with 22021 and PostgreSQL's message.
 pub fn check_text(bytes: &[u8]) -> Result<&str, ValueError> {
     text(bytes)
 }

@@ -7,10 +7,10 @@ use crate::{
     row::malformed,
 };
 
-/// Bits of a string at most: Postgres's bound for `bit(n)`.
+/// Maximum length of a bit string: PostgreSQL's limit for `bit(n)`.
 pub const LENGTH_MAX: u32 = 83_886_080;
 
-/// Bits, the first one the highest of the first byte; those behind the last are zero.
+/// A bit string, starting at the highest bit of the first byte. Bits after the last one are zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "Vec<u8>", try_from = "Vec<u8>")]
 pub struct BitString {
@@ -58,7 +58,7 @@ impl BitString {
         (0..self.len as usize).map(|at| self.bytes[at / 8] & (0x80 >> (at % 8)) != 0)
     }
 
-    /// Cut or filled with zeros on the right.
+    /// Truncates the string or pads it with zeros on the right.
     #[must_use]
     pub fn resized(self, len: u32) -> BitString {
         if len == self.len { self } else { BitString::new(len, self.bytes) }

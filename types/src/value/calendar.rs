@@ -1,7 +1,8 @@
-//! The proleptic Gregorian calendar, as far as Postgres's dates reach.
+//! The proleptic Gregorian calendar, over the range of PostgreSQL's dates.
 //!
-//! Lives here: days to year, month, day and back, and the bounds of dates and timestamps. Years are astronomical
-//! (0 is 1 BC). Not here: zones (`zone`), text (`text::datetime`).
+//! Converts between day numbers and year, month and day, and defines the limits of dates and
+//! timestamps. Years are astronomical (0 is 1 BC). Time zones are in `zone`, and text formats in
+//! `text::datetime`.
 
 pub const MICROS_PER_SECOND: i64 = 1_000_000;
 pub const MICROS_PER_MINUTE: i64 = 60 * MICROS_PER_SECOND;
@@ -19,13 +20,14 @@ pub const JULIAN_EPOCH: i64 = 2_440_588;
 /// 4714-11-24 BC, the Julian day 0.
 pub const DATE_MIN: i32 = -(JULIAN_EPOCH as i32);
 
-/// 5874897-12-31
+/// The last date, 5874897-12-31.
 pub const DATE_MAX: i32 = 2_145_042_905;
 
 /// Midnight of 4714-11-24 BC.
 pub const TIMESTAMP_MIN: i64 = DATE_MIN as i64 * MICROS_PER_DAY;
 
-/// The last one before infinity, in 294247: 29 years less than in Postgres, which counts from 2000.
+/// The last finite timestamp, in the year 294247. That is 29 years before PostgreSQL's limit,
+/// because PostgreSQL counts from 2000.
 pub const TIMESTAMP_MAX: i64 = i64::MAX - 1;
 
 /// Days since 1970-01-01. The month may be any 1..=12; the day is taken as it is.

@@ -1,7 +1,8 @@
 //! Values of enum types.
 //!
-//! A value is kept as `[place][0x01][label]`: its bytes order as its type says, and who has it can print it without knowing
-//! the type. Places are fractions in base 62, so there is always another one between two of them.
+//! A value is stored as `[sort position][0x01][label]`. Its bytes sort in the type's order, and it
+//! can be printed without the type. Sort positions are base-62 fractions, so a new one always fits
+//! between two others.
 
 use std::{
     collections::BTreeMap,
@@ -19,12 +20,13 @@ const END: char = '\u{1}';
 /// In the order of their bytes.
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// Which enum type a `SqlType` is. Two with one OID are the same type, whatever it was called when.
+/// Identity of an enum type in a `SqlType`. Types with the same OID are equal, regardless of
+/// renames.
 pub struct EnumType {
     pub oid: u32,
     pub name: &'static str,
     pub array_name: &'static str,
-    /// `mood[]`
+    /// The SQL name of the array type, such as `mood[]`.
     pub array_sql_name: &'static str,
     itself: OnceLock<&'static SqlType>,
 }
@@ -39,9 +41,10 @@ static ANY: EnumType = EnumType {
 };
 
 impl EnumType {
-    /// The type with this OID under a name.
+    /// Returns the interned type with this OID and name.
     ///
-    /// Types are compared and copied everywhere, so each lives as long as the process: some hundred bytes for a CREATE TYPE.
+    /// Types are compared and copied everywhere, so they are never freed. Each CREATE TYPE costs a
+    /// few hundred bytes.
     pub fn named(oid: u32, name: &str) -> &'static EnumType {
         static KNOWN: Mutex<BTreeMap<(u32, &'static str), &'static EnumType>> =
             Mutex::new(BTreeMap::new());
@@ -61,12 +64,12 @@ impl EnumType {
         ty
     }
 
-    /// The type with this OID where nobody knows its name.
+    /// Returns the type with this OID when its name is unknown.
     pub fn unnamed(oid: u32) -> &'static EnumType {
         if oid == ANY.oid { &ANY } else { EnumType::named(oid, "enum") }
     }
 
-    /// For the element type of arrays.
+    /// Returns a static `SqlType`, for use as an array's element type.
     pub fn sql_type(&'static self) -> &'static SqlType {
         self.itself.get_or_init(|| Box::leak(Box::new(SqlType::Enum(self))))
     }
@@ -110,7 +113,7 @@ impl Ord for EnumType {
 pub struct EnumValues {
     pub name: String,
     pub values: Vec<String>,
-    /// Places of the values that the running transaction has added.
+    /// Sort positions of the values that the current transaction added.
     pub uncommitted: Vec<String>,
 }
 
@@ -139,17 +142,17 @@ impl EnumValues {
     }
 }
 
-/// What a value is called.
+/// Returns the label of a value.
 pub fn label(value: &str) -> &str {
     value.split_once(END).map_or(value, |(_, label)| label)
 }
 
-/// Where a value stands among those of its type.
+/// Returns the sort position of a value.
 pub fn place(value: &str) -> &str {
     value.split_once(END).map_or("", |(place, _)| place)
 }
 
-/// A value at a place.
+/// Builds a value from a sort position and a label.
 pub fn at_place(place: &str, label: &str) -> String {
     format!("{place}{END}{label}")
 }
@@ -174,7 +177,8 @@ pub fn in_order(labels: &[String]) -> Vec<String> {
     labels.iter().enumerate().map(|(position, label)| at_place(&place(position), label)).collect()
 }
 
-/// A place behind `before`, and before `after` if there is one. `""` is the beginning.
+/// Returns a sort position after `before`, and before `after` if given. `""` precedes all
+/// positions.
 pub fn between(before: &str, after: Option<&str>) -> String {
     let digit = |text: &str, at: usize| {
         let byte = text.as_bytes().get(at);

@@ -1,15 +1,15 @@
-//! hstore: sets of pairs of a key and a value, both texts.
+//! Parses and formats hstore values: sets of key-value pairs of text.
 //!
-//! A value is kept as the text that it prints, `"a"=>"1", "bc"=>NULL`: each key once, shorter ones first, then by their
-//! bytes. So equal sets are equal texts. Lives here: from pairs to that text and back, and what users write. Not here:
-//! the wire form (`binary`), keys (`crate::key`) and functions (crate `functions`).
+//! A value is stored as its output text, such as `"a"=>"1", "bc"=>NULL`. Keys are unique and sorted
+//! by length, then by bytes, so equal sets have equal text. The wire format is in `binary`, the key
+//! encoding in `crate::key`, and functions in the crate `functions`.
 
 use std::borrow::Cow;
 
 use super::{Datum, text::is_space};
 use crate::error::{ValueError, ValueErrorKind};
 
-/// Pairs of a value at most: PostgreSQL's bound, from its allocation limit.
+/// Maximum number of pairs. It derives from PostgreSQL's allocation limit.
 pub const PAIRS_MAX: usize = 26_843_545;
 
 /// Bytes of a value's text at most, as of any text that a function makes.
@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 0x3fff_ffff;
 /// A key, and its value unless that is NULL.
 pub type Pair<'a> = (Cow<'a, str>, Option<Cow<'a, str>>);
 
-/// The set of these pairs. Of several with one key the first counts.
+/// Builds a value from pairs. For duplicate keys, the first pair wins.
 pub fn of_pairs(mut pairs: Vec<Pair<'_>>) -> Result<Datum, ValueError> {
     pairs.sort_by(|(a, _), (b, _)| a.len().cmp(&b.len()).then_with(|| a.cmp(b)));
     pairs.dedup_by(|(next, _), (kept, _)| next == kept);
@@ -41,7 +41,7 @@ pub fn of_pairs(mut pairs: Vec<Pair<'_>>) -> Result<Datum, ValueError> {
     Ok(Datum::Text(text.into()))
 }
 
-/// 22004
+/// Returns the error 22004 for a NULL key.
 pub fn null_key() -> ValueError {
     ValueError::new(ValueErrorKind::NullNotAllowed, "null value not allowed for hstore key")
 }
@@ -66,7 +66,7 @@ pub fn pairs(value: &str) -> Pairs<'_> {
     Pairs(value)
 }
 
-/// What is left to read of a value.
+/// Iterator over the pairs of a value.
 #[derive(Clone, Debug)]
 pub struct Pairs<'a>(&'a str);
 
@@ -109,7 +109,7 @@ fn quoted(text: &str) -> Option<(Cow<'_, str>, &str)> {
     }
 }
 
-/// Reads what users write: `a=>1, "b c" => "x\"y", d=>NULL`.
+/// Parses input text, such as `a=>1, "b c" => "x\"y", d=>NULL`.
 pub fn parse(text: &str) -> Result<Datum, ValueError> {
     let mut reader = Reader { text, at: 0 };
     let mut pairs = Vec::new();
@@ -130,7 +130,7 @@ pub fn parse(text: &str) -> Result<Datum, ValueError> {
     of_pairs(pairs)
 }
 
-/// 54000
+/// Returns the error 54000 for too many pairs.
 pub fn too_many(count: impl std::fmt::Display) -> ValueError {
     let message = format!("number of pairs ({count}) exceeds the maximum allowed ({PAIRS_MAX})");
     ValueError::new(ValueErrorKind::LimitExceeded, message)

@@ -1,8 +1,9 @@
-//! inet and cidr: addresses of hosts and networks, IPv4 and IPv6.
+//! Values of inet and cidr: IPv4 and IPv6 addresses of hosts and networks.
 //!
-//! A value is kept as the text that it prints, `10.0.0.1` or `10.0.0.0/8`; cidr always has the length of its network
-//! behind the address. So equal values of one type are equal texts. Lives here: what such a text says, and back. Not here:
-//! what users write (`inet::input`), the wire form (`binary`), keys (`crate::key`) and functions (crate `functions`).
+//! A value is stored as its output text, such as `10.0.0.1` or `10.0.0.0/8`. A cidr value always
+//! includes the prefix length. Equal values of one type therefore have equal text. This module
+//! converts between that text and `Inet`. User input is parsed in `inet::input`. The wire format is
+//! in `binary`, the key encoding in `crate::key`, and functions in the crate `functions`.
 
 use std::{
     cmp::Ordering,
@@ -21,13 +22,13 @@ mod input;
 
 pub use input::parse;
 
-/// An address, and how many of its first bits are its network's.
+/// An address with its network prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inet {
     pub family: Family,
-    /// At most the family's width.
+    /// Prefix length, at most the family's width.
     pub bits: u8,
-    /// The address as a number; of IPv4 in the lower 32 bits.
+    /// The address as a number. IPv4 uses the lower 32 bits.
     pub address: u128,
 }
 
@@ -58,7 +59,7 @@ impl Family {
 }
 
 impl Inet {
-    /// The address of a host. One of IPv4 that a socket of IPv6 reports is what it was.
+    /// Returns a host address. An IPv4-mapped IPv6 address is converted back to IPv4.
     pub fn host(address: IpAddr) -> Inet {
         match address.to_canonical() {
             IpAddr::V4(address) => {
@@ -70,14 +71,14 @@ impl Inet {
         }
     }
 
-    /// A value of type inet or cidr.
+    /// Parses the stored text of an inet or cidr value.
     pub fn of(text: &str) -> Result<Inet, ValueError> {
         input::read(text, false).ok_or_else(|| {
             ValueError::new(ValueErrorKind::Internal, format!("\"{text}\" is no value of inet"))
         })
     }
 
-    /// The value as one of type inet or cidr.
+    /// Returns the address as a value of type inet or cidr.
     pub fn datum(self, ty: SqlType) -> Datum {
         let mut text = self.address_text();
         if ty == SqlType::Cidr || self.bits < self.family.width() {
@@ -87,7 +88,7 @@ impl Inet {
         Datum::Text(text.into())
     }
 
-    /// The address alone.
+    /// Formats the address without the prefix length.
     pub fn address_text(self) -> String {
         match self.family {
             Family::V4 => Ipv4Addr::from_bits(self.address as u32).to_string(),
@@ -99,7 +100,7 @@ impl Inet {
         }
     }
 
-    /// Ones where the address names the host, zeros where it names the network.
+    /// Returns the mask with ones in the host bits and zeros in the network bits.
     pub fn host_mask(self) -> u128 {
         self.family.last().checked_shr(self.bits.into()).unwrap_or_default()
     }
@@ -109,7 +110,7 @@ impl Inet {
         self.address & !self.host_mask()
     }
 
-    /// Whether another network has the same first bits, so many of them.
+    /// Returns true if both addresses agree in the first `bits` bits.
     pub fn shares(self, bits: u8, other: Inet) -> bool {
         let differing = (self.address ^ other.address) & self.family.last();
         self.family == other.family

@@ -1,14 +1,15 @@
-//! JSON: validation as `json_in`, the canonical form of `jsonb`, and the tree both are made of.
+//! JSON parsing: validation as in `json_in`, the canonical text of `jsonb`, and its sort order.
 //!
-//! Lives here: the lexer and parser with Postgres's messages, the canonical text, and jsonb's order. Not here: the
-//! operators and functions on JSON (crate `functions`), which may use `Json` as their tree.
+//! The parser reports PostgreSQL's messages. JSON operators and functions are in the crate
+//! `functions`, which uses `Json` as its tree.
 
 use std::fmt::Write;
 
 use super::Numeric;
 use crate::error::{ValueError, ValueErrorKind};
 
-/// Nesting that the parser follows: a stack overflow would end the process. Postgres stops at `max_stack_depth`.
+/// Maximum nesting depth, because a stack overflow would abort the process. PostgreSQL stops at
+/// `max_stack_depth`.
 pub const DEPTH_MAX: usize = 1000;
 
 /// A JSON value as jsonb sees it: objects have sorted, distinct keys.

@@ -1,7 +1,7 @@
-//! macaddr and macaddr8: addresses of network cards, of six and eight bytes.
+//! Values of macaddr and macaddr8: MAC addresses of six and eight bytes.
 //!
-//! A value is kept as the text that it prints, `08:00:2b:01:02:03`: all of one type are equally long, so they order as
-//! their bytes do.
+//! A value is stored as its output text, such as `08:00:2b:01:02:03`. All values of one type have
+//! the same length, so the text sorts like the bytes.
 
 use std::fmt::Write;
 
@@ -30,12 +30,12 @@ pub fn of_bytes(bytes: &[u8]) -> Datum {
     Datum::Text(text.into())
 }
 
-/// Eight bytes for six.
+/// Converts a six-byte address to eight bytes.
 pub fn widened([a, b, c, d, e, f]: [u8; 6]) -> [u8; 8] {
     [a, b, c, MIDDLE[0], MIDDLE[1], d, e, f]
 }
 
-/// Six bytes for eight, if they were six once.
+/// Converts an eight-byte address to six bytes. Fails unless it was widened from six bytes.
 pub fn narrowed(bytes: &[u8]) -> Result<[u8; 6], ValueError> {
     match *bytes {
         [a, b, c, 0xff, 0xfe, d, e, f] => Ok([a, b, c, d, e, f]),
@@ -50,7 +50,7 @@ pub fn narrowed(bytes: &[u8]) -> Result<[u8; 6], ValueError> {
     }
 }
 
-/// What users write.
+/// Parses input text.
 pub fn parse(ty: SqlType, text: &str) -> Result<Datum, ValueError> {
     let invalid = || ValueError::invalid_text(ty.sql_name(), text);
     if ty == SqlType::Macaddr8 {

@@ -1,8 +1,8 @@
-//! SQL values: how one value looks in memory, as text, on the wire, in a key, in a row and in an Arrow column.
+//! `Datum` and its representations: text, binary wire format and Arrow columns.
 //!
-//! Lives here: `Datum` and the representations it is turned into and back. Every stage that touches a single
-//! value (fast path, COPY, defaults, checks, kernels) uses this one form, so that a value means the same
-//! whichever way it took. Not here: what operators and functions do with values (crate `functions`).
+//! Every stage that handles single values (fast path, COPY, defaults, checks, kernels) uses
+//! `Datum`, so a value means the same on every execution path. Operators and functions are in the
+//! crate `functions`.
 
 use serde::{Deserialize, Serialize};
 
@@ -37,21 +37,21 @@ pub enum Datum {
     Jsonb(Box<str>),
     Oid(u32),
     Array(Box<ArrayValue>),
-    /// Finite; 1 to `vector::DIMENSIONS_MAX` of them.
+    /// Between 1 and `vector::DIMENSIONS_MAX` finite elements.
     Vector(Box<[f32]>),
-    /// Finite; 1 to `vector::DIMENSIONS_MAX` of them.
+    /// Between 1 and `vector::DIMENSIONS_MAX` finite elements.
     Halfvec(#[serde(with = "vector::halves")] Box<[half::f16]>),
     Sparsevec(Box<SparseVector>),
     /// bit and varbit.
     Bit(Box<BitString>),
-    /// A value of an enum type: its place and its label (`enumerated`).
+    /// A value of an enum type: its sort position and label (see `enumerated`).
     Enum(Box<str>),
     Timetz(TimeTz),
     /// Cents.
     Money(i64),
 }
 
-/// `interval`: three fields that do not mix, as in Postgres.
+/// An `interval`: three independent fields, as in PostgreSQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Interval {
     pub months: i32,
@@ -59,55 +59,39 @@ pub struct Interval {
     pub micros: i64,
 }
 
-/// Arrays and their dimensions.
 pub mod array;
 
-/// Values to and from Arrow columns.
 pub mod arrow;
 
-/// The binary wire forms.
 pub mod binary;
 
-/// Days and their names in the Gregorian calendar.
 pub mod calendar;
 
-/// Session settings for CHECK constraints.
 pub mod check_settings;
 
-/// Enum types and their values.
 pub mod enumerated;
 
-/// JSON: validation, canonical form, the tree.
 pub mod json;
 
-/// Sets of pairs of two texts.
 pub mod hstore;
 
-/// Addresses of hosts and networks.
 pub mod inet;
 
-/// Addresses of network cards.
 pub mod macaddr;
 
-/// Strings of bits.
 pub mod bits;
 
-/// Arbitrary-precision decimals.
 pub mod numeric;
 
-/// Row values.
 pub mod record;
 
-/// Text input and output of every type.
 pub mod text;
 
 /// Times of day with an offset.
 mod timetz;
 
-/// Vectors, dense and sparse.
 pub mod vector;
 
-/// Time zones.
 pub mod zone;
 
 pub use array::{ArrayValue, Dimension};
@@ -125,7 +109,7 @@ impl Datum {
         matches!(self, Datum::Null)
     }
 
-    /// What the value is, for messages about values of the wrong kind.
+    /// Returns the variant's name, for type mismatch messages.
     pub const fn variant_name(&self) -> &'static str {
         match self {
             Datum::Null => "null",
@@ -158,8 +142,8 @@ impl Datum {
         }
     }
 
-    /// The same value, bit for bit: NaN is itself, 0 is not -0, 1.0 is not 1.00. For tests; SQL equality is in the
-    /// crate `functions`.
+    /// Compares bit for bit: NaN equals itself, 0 differs from -0, and 1.0 from 1.00. For tests;
+    /// SQL equality is in the crate `functions`.
     pub fn is_identical(&self, other: &Datum) -> bool {
         match (self, other) {
             (Datum::Float4(a), Datum::Float4(b)) => a.to_bits() == b.to_bits(),
@@ -185,9 +169,9 @@ impl Datum {
 /// Session settings that change how values read and print.
 #[derive(Clone, Debug)]
 pub struct ValueSettings {
-    /// The zone where `zone_rules` does not say another.
+    /// The time zone, unless `zone_rules` overrides it.
     pub time_zone: chrono_tz::Tz,
-    /// A zone that is no zone of the database: `+03:00`, `EST5`, an offset.
+    /// A time zone that is not in the time zone database: `+03:00`, `EST5` or an offset.
     pub zone_rules: Option<PosixZone>,
     /// DateStyle's order is DMY: for ambiguous dates, and in styles other than ISO.
     pub day_first: bool,
@@ -199,14 +183,15 @@ pub struct ValueSettings {
     pub extra_float_digits: i32,
     /// `bytea_output`: hex unless `escape`.
     pub bytea_escape: bool,
-    /// Enum types with their values, as the statement's catalog has them.
+    /// Enum types and their values in the statement's catalog.
     pub enums: EnumTypes,
     /// The statement's now(), for 'now', 'today'; microseconds since 1970-01-01 UTC.
     pub now_micros: i64,
 }
 
 impl ValueSettings {
-    /// These settings with the styles that every client reads: for JSON, and for text that is kept.
+    /// Returns these settings with the default styles, which every client can parse. Used for JSON
+    /// and stored text.
     pub fn plain_styles(&self) -> ValueSettings {
         ValueSettings {
             date_style: DateStyle::Iso,
@@ -215,7 +200,7 @@ impl ValueSettings {
         }
     }
 
-    /// The zone in which times without one are read and shown.
+    /// Returns the session time zone, for input without a zone and for output.
     #[inline]
     pub fn zone(&self) -> Zone {
         self.zone_rules.map_or(Zone::Named(self.time_zone), Zone::Posix)

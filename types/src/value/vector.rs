@@ -1,7 +1,8 @@
-//! Vectors: pgvector's limits, and what makes a value one.
+//! Vector values: the sparse representation, validation with pgvector's limits and messages, and
+//! serialization of `halfvec`.
 //!
-//! Lives here: the sparse form, checks with pgvector's messages, and the serialized form of halves. Not here: text and
-//! wire forms (`text`, `binary`), distances and arithmetic (crate `functions`).
+//! Text and wire formats are in `text` and `binary`. Distances and arithmetic are in the crate
+//! `functions`.
 
 use std::cmp::Ordering;
 
@@ -16,16 +17,16 @@ use crate::{
     types::SqlType,
 };
 
-/// Dimensions of a dense vector at most: pgvector's bound.
+/// Maximum dimensions of a dense vector, as in pgvector.
 pub const DIMENSIONS_MAX: usize = 16_000;
 
-/// Dimensions of a sparse vector at most: pgvector's bound.
+/// Maximum dimensions of a sparse vector, as in pgvector.
 pub const SPARSE_DIMENSIONS_MAX: u32 = 1_000_000_000;
 
-/// Elements other than zero of a sparse vector at most: pgvector's bound.
+/// Maximum non-zero elements of a sparse vector, as in pgvector.
 pub const SPARSE_ELEMENTS_MAX: usize = 16_000;
 
-/// A vector of which only the elements other than zero are kept.
+/// A vector that stores only its non-zero elements.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(into = "Vec<u8>", try_from = "Vec<u8>")]
 pub struct SparseVector {
@@ -36,7 +37,7 @@ pub struct SparseVector {
 }
 
 impl SparseVector {
-    /// Checks everything but zeros among the values, which are left out.
+    /// Validates and creates a sparse vector. Zero values are dropped, not rejected.
     pub fn new(
         dimensions: u32,
         elements: impl IntoIterator<Item = (u32, f32)>,
@@ -73,12 +74,12 @@ impl SparseVector {
         self.dimensions
     }
 
-    /// Where the values stand, counted from 0, ascending.
+    /// Returns the zero-based indices of the values, ascending.
     pub const fn indices(&self) -> &[u32] {
         &self.indices
     }
 
-    /// The values other than zero.
+    /// Returns the non-zero values.
     pub const fn values(&self) -> &[f32] {
         &self.values
     }
@@ -88,13 +89,14 @@ impl SparseVector {
         self.indices.iter().copied().zip(self.values.iter().copied())
     }
 
-    /// Compares as the dense vectors do that they stand for.
+    /// Compares like the equivalent dense vectors.
     pub fn compare(&self, other: &SparseVector) -> Ordering {
         self.order().cmp(other.order())
     }
 
-    /// What orders as the dense vector does: (is above zero, index, value) in whole numbers. The sooner something below
-    /// zero comes, the less is the vector, and the other way round. The last one is the end, less than any element.
+    /// Returns integer tuples (is positive, index, value) that sort like the dense vector. An
+    /// earlier negative element makes the vector smaller, and an earlier positive one makes it
+    /// larger. The last tuple marks the end and sorts below any element.
     pub fn order(&self) -> impl Iterator<Item = (bool, u32, u32)> {
         self.elements()
             .map(|(index, value)| match value > 0.0 {
@@ -146,7 +148,7 @@ impl TryFrom<Vec<u8>> for SparseVector {
     }
 }
 
-/// A `vector` of these elements, if they can be one.
+/// Validates the elements and returns a `vector`.
 pub fn dense(values: impl Into<Box<[f32]>>) -> Result<Datum, ValueError> {
     let values = values.into();
     check_dimensions(SqlType::Vector, values.len())?;
@@ -154,7 +156,7 @@ pub fn dense(values: impl Into<Box<[f32]>>) -> Result<Datum, ValueError> {
     Ok(Datum::Vector(values))
 }
 
-/// A `halfvec` of these elements, if they can be one.
+/// Validates the elements and returns a `halfvec`.
 pub fn half(values: impl Into<Box<[f16]>>) -> Result<Datum, ValueError> {
     let values = values.into();
     check_dimensions(SqlType::Halfvec, values.len())?;
@@ -162,7 +164,7 @@ pub fn half(values: impl Into<Box<[f16]>>) -> Result<Datum, ValueError> {
     Ok(Datum::Halfvec(values))
 }
 
-/// A half of this value, or 22003 where a finite number would become infinite.
+/// Converts to half precision. Fails with 22003 if a finite number would become infinite.
 pub fn to_half(value: f32) -> Result<f16, ValueError> {
     let half = f16::from_f32(value);
     if half.is_infinite() && value.is_finite() {
@@ -193,7 +195,7 @@ pub fn check_element(ty: SqlType, value: f32) -> Result<(), ValueError> {
     Err(refused(format!("{what} not allowed in {}", ty.sql_name())))
 }
 
-/// The modifier of `vector(n)` and its like.
+/// Returns the modifier of `vector(n)`, `halfvec(n)` or `sparsevec(n)`.
 pub fn dimensions_typmod(ty: SqlType, dimensions: i64) -> Result<i32, ValueError> {
     let name = ty.sql_name();
     let max = match ty {

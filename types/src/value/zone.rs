@@ -1,7 +1,7 @@
-//! Time zones by name, abbreviation or offset, and their offsets at a moment.
+//! Looks up time zones by name, abbreviation or offset, and computes their UTC offsets.
 //!
-//! Lives here: the only place that asks the zone database. Offsets are seconds east of UTC. Not here: the session's
-//! setting (`ValueSettings::time_zone`).
+//! This is the only module that queries the time zone database. Offsets are seconds east of UTC.
+//! The session's setting is `ValueSettings::time_zone`.
 
 use std::{collections::HashMap, sync::LazyLock};
 
@@ -19,7 +19,7 @@ mod posix;
 
 pub use posix::PosixZone;
 
-/// A zone of the database, a fixed offset in seconds east of UTC, or rules.
+/// A zone of the time zone database, a fixed offset in seconds east of UTC, or POSIX rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Zone {
     Named(Tz),
@@ -293,7 +293,7 @@ pub fn by_name(name: &str) -> Option<Zone> {
     by_full_name(name).map(|(zone, _)| zone)
 }
 
-/// The same with its name as it is shown.
+/// Like `by_name`, and also returns the zone's display name.
 pub fn by_full_name(name: &str) -> Option<(Zone, String)> {
     let lower = name.to_ascii_lowercase();
     // Zones without leap seconds, which all are.
@@ -307,7 +307,7 @@ pub fn by_full_name(name: &str) -> Option<(Zone, String)> {
     PosixZone::parse(name).map(|zone| (Zone::Posix(zone), name.to_ascii_uppercase()))
 }
 
-/// The name of a zone that is so many seconds east of UTC: `<+05:30>-05:30`.
+/// Returns the zone name for an offset in seconds east of UTC, such as `<+05:30>-05:30`.
 pub fn name_of_offset(east: i32) -> String {
     let seconds = east.unsigned_abs();
     let mut shown = format!("{:02}", seconds / 3600);
@@ -320,7 +320,7 @@ pub fn name_of_offset(east: i32) -> String {
     if east < 0 { format!("<-{shown}>+{shown}") } else { format!("<+{shown}>-{shown}") }
 }
 
-/// A zone by abbreviation, which goes first, or by name: what AT TIME ZONE takes.
+/// Looks up a zone by abbreviation first, then by name, as AT TIME ZONE does.
 pub fn by_any_name(name: &str) -> Option<Zone> {
     by_abbreviation(&name.to_ascii_lowercase()).or_else(|| by_name(name))
 }
@@ -385,7 +385,8 @@ impl Zone {
         }
     }
 
-    /// What the zone calls itself at a moment: `CET`, `EDT`, `-03`; nothing where it has no name.
+    /// Returns the zone's abbreviation at an instant, such as `CET`, `EDT` or `-03`. Empty if it
+    /// has none.
     pub fn abbreviation_at(self, utc_micros: i64) -> String {
         match self {
             Zone::Fixed(_) => String::new(),
@@ -399,19 +400,19 @@ impl Zone {
         }
     }
 
-    /// The clock in this zone at a moment. Infinities stay.
+    /// Converts an instant to local time. Infinities are unchanged.
     pub fn to_local(self, utc_micros: i64) -> i64 {
         utc_micros.saturating_add(i64::from(self.offset_at(utc_micros)) * MICROS_PER_SECOND)
     }
 
-    /// The moment at which this zone's clock shows a time.
+    /// Converts a local time to an instant.
     pub fn to_utc(self, local_micros: i64) -> i64 {
         local_micros
             .saturating_sub(i64::from(self.offset_of_local(local_micros)) * MICROS_PER_SECOND)
     }
 
-    /// The offset of a local time. One that a forward jump skips is read as before the jump, one that a backward
-    /// jump repeats as after it.
+    /// Returns the offset of a local time. A time that a forward transition skips uses the offset
+    /// before it. A time that a backward transition repeats uses the offset after it.
     pub fn offset_of_local(self, local_micros: i64) -> i32 {
         match self {
             Zone::Fixed(offset) => return offset,

@@ -1,4 +1,4 @@
-//! Arithmetic of intervals, whose months, days and microseconds stay apart.
+//! Interval arithmetic, which keeps months, days and microseconds separate.
 
 use cortex_shard_api::{ValueError, value::Interval};
 

@@ -1,4 +1,4 @@
-//! Time zones as functions name them. What a zone is: `cortex_shard_api::value::zone`.
+//! Resolves the time zone arguments of functions. Zones are defined in `cortex_types::value::zone`.
 
 use cortex_shard_api::{
     ValueError, ValueErrorKind,

@@ -1,4 +1,5 @@
-//! Fields of templates for intervals, which have no place in the calendar: PostgreSQL's arithmetic, odd as some of it is.
+//! Template fields for intervals, which have no calendar date. The arithmetic matches PostgreSQL's,
+//! including its quirks.
 
 use cortex_shard_api::{ValueError, ValueErrorKind, value::Interval};
 

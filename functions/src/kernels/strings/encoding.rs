@@ -1,4 +1,4 @@
-//! Bytes and how text writes them: hex, base64, escapes, character sets, digests.
+//! Conversions between bytes and text: hex, base64, escapes, character sets and digests.
 
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 

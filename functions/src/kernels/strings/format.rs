@@ -1,4 +1,4 @@
-//! `format`.
+//! The SQL function `format`.
 
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind, value::text::parse_integer};
 

@@ -1,9 +1,8 @@
-//! Lower and upper case of all letters, one character for one, as PostgreSQL has them with the
-//! ctype `C.UTF-8`.
+//! One-to-one case mapping of all letters, as in PostgreSQL with the ctype `C.UTF-8`.
 //!
-//! The table is our own and never changes by itself: indexes hold what it gave, and the one of the
-//! standard library grows with each version of Unicode. `letters.py` writes it from a PostgreSQL.
-//! Another table is another meaning of the functions that use it (`cortex_shard_api::revision`).
+//! The table is fixed, because indexes store its results and the standard library's table grows
+//! with each Unicode version. `letters.py` generates it from a PostgreSQL server. Changing the
+//! table requires a new revision of the functions that use it (`cortex_shard_api::revision`).
 
 use std::sync::LazyLock;
 

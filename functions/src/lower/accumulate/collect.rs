@@ -1,4 +1,5 @@
-//! Which state computes an aggregate; and DISTINCT and ORDER BY inside aggregates, which keep the rows until the end.
+//! Selects the state type of an aggregate, and implements DISTINCT and ORDER BY inside aggregates
+//! by buffering the rows.
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError,

@@ -14,7 +14,7 @@ use crate::kernels::{self, STRING_BYTES_MAX, json::quote, make_text};
 #[derive(Clone, Copy, Debug)]
 enum Shape {
     Array,
-    /// Values joined by the delimiter beside each (but the first).
+    /// Concatenates the values, each except the first preceded by its delimiter.
     String,
     JsonArray,
     JsonObject,

@@ -1,8 +1,9 @@
-//! Aggregates that DataFusion lacks or computes otherwise: one state per group over single values, which can be saved and merged, so
-//! that shards compute partial states and the gateway merges them.
+//! Aggregates that DataFusion lacks or computes differently. Each group has a state that can be
+//! serialized and merged, so shards compute partial states and the gateway merges them.
 //!
-//! DISTINCT and ORDER BY inside an aggregate are kept here too (`collect`): the state carries the rows with their sort keys, so
-//! they do not depend on the order in which partial states arrive.
+//! DISTINCT and ORDER BY inside an aggregate are also implemented here (`collect`). The state holds
+//! the rows with their sort keys, so the result does not depend on the arrival order of partial
+//! states.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! `sum(numeric)`: the numbers of a column are added where they are, for one group or for all at once.
+//! `sum(numeric)`, which adds a column's numbers in place, for one group or for all groups at once.
 //!
-//! Its saved form is that of `simple`, which has the same sum as one of its steps for DISTINCT and
-//! for window frames.
+//! The serialized state is that of `simple`, which implements the same sum for DISTINCT and window
+//! frames.
 
 use std::{mem::size_of_val, sync::Arc};
 

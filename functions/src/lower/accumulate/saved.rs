@@ -1,4 +1,5 @@
-//! How states are saved: fields one after another, values in their binary wire form with a length before them.
+//! Serializes aggregate states as a sequence of fields. Values use their length-prefixed binary
+//! wire format.
 
 use cortex_shard_api::{
     Datum, SqlType, ValueError, ValueErrorKind,

@@ -1,4 +1,5 @@
-//! States of one value: sums, extremes, boolean and bit aggregates. NULLs do not count.
+//! Aggregates whose state is one value: sums, min, max, boolean and bit aggregates. NULLs are
+//! ignored.
 
 use cortex_shard_api::{Datum, SqlType, ValueError};
 

@@ -200,7 +200,7 @@ impl ColumnBuilder {
         Ok(())
     }
 
-    /// Bytes of variable width so far.
+    /// Returns the bytes of variable-width data appended so far.
     #[inline]
     pub fn variable_bytes(&self) -> usize {
         match &self.values {
@@ -210,7 +210,7 @@ impl ColumnBuilder {
         }
     }
 
-    /// Yields the column and starts anew.
+    /// Returns the column and resets the builder.
     pub fn finish(&mut self) -> Result<ArrayRef, ValueError> {
         let nulls = self.validity.finish();
         self.len = 0;

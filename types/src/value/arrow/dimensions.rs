@@ -1,17 +1,18 @@
-//! The dimensions of arrays in lists.
+//! Encodes array dimensions inside Arrow lists.
 //!
-//! A List has elements and nothing else, and so has nearly every array. One of several dimensions, or that does not begin at 1, says so in
-//! front of its elements, by elements of which counts only whether they are NULL (1) or not (0):
+//! A List holds only elements, which suffices for almost every array. An array with several
+//! dimensions, or with a lower bound other than 1, starts with a header. Each header element
+//! encodes one bit: NULL is 1, and any other value is 0.
 //!
-//! | bits, the lowest first | what |
+//! | bits, lowest first | content |
 //! |---|---|
 //! | 32 | `MARK` |
 //! | 3 | the number of dimensions |
-//! | 5, and as many as they say | the length of a dimension |
+//! | 5 for a bit count, then that many | the length of a dimension |
 //! | 1, and 32 if it is set | its lower bound, if that is not 1 |
 //!
-//! An array whose own elements begin like `MARK` says its one dimension, too, so that nobody takes it for another. Lives here:
-//! these bits. Lists are written and read in `batch` and `datum_at` alone.
+//! A one-dimensional array whose own elements begin like `MARK` also gets a header, to avoid
+//! ambiguity. Only the column builder and `datum_at` write and read lists.
 
 use arrow::array::Array;
 
@@ -36,7 +37,7 @@ const BOUND_BITS: u32 = 32;
 pub(super) struct Front {
     pub lower_bound: i32,
     pub inner: Box<[Dimension]>,
-    /// How many elements that took.
+    /// Number of elements in the header.
     pub length: usize,
 }
 

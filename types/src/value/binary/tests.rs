@@ -1,4 +1,4 @@
-//! What PostgreSQL 15's send functions gave.
+//! Tests against the output of PostgreSQL 15's send functions.
 
 use proptest::prelude::*;
 

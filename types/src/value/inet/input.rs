@@ -1,4 +1,4 @@
-//! What users write for inet and cidr, with all that PostgreSQL's input functions let pass.
+//! Parses inet and cidr input, accepting every form that PostgreSQL's input functions accept.
 
 use super::{Family, Inet};
 use crate::{
@@ -7,7 +7,8 @@ use crate::{
     value::Datum,
 };
 
-/// `10.1.2.3`, `10.1.2.3/8`, `::1`; for cidr also `10.1`, `10` and `0x0a01`.
+/// Parses forms such as `10.1.2.3`, `10.1.2.3/8` and `::1`, and for cidr also `10.1`, `10` and
+/// `0x0a01`.
 pub fn parse(ty: SqlType, text: &str) -> Result<Datum, ValueError> {
     let is_cidr = ty == SqlType::Cidr;
     let inet = read(text, is_cidr).ok_or_else(|| ValueError::invalid_text(ty.sql_name(), text))?;

@@ -23,7 +23,7 @@ enum Cut {
 }
 
 impl Numeric {
-    /// Scale: the larger of both.
+    /// Adds. The result has the larger of the two scales.
     pub fn add(&self, other: &Numeric) -> Result<Numeric, ValueError> {
         match (&self.0, &other.0) {
             (Repr::Small { unscaled: a, scale: s }, Repr::Small { unscaled: b, scale: t }) => {
@@ -55,7 +55,7 @@ impl Numeric {
         self.add(&other.neg())
     }
 
-    /// Scale: the sum of both, 16383 at most.
+    /// Multiplies. The result scale is the sum of the scales, at most 16383.
     pub fn mul(&self, other: &Numeric) -> Result<Numeric, ValueError> {
         if let (Repr::Small { unscaled: a, scale: s }, Repr::Small { unscaled: b, scale: t }) =
             (&self.0, &other.0)
@@ -83,7 +83,8 @@ impl Numeric {
         Numeric::from_bigint(product, scale as u16).checked()
     }
 
-    /// Scale: at least 16 significant digits, at least the scales of both (`select_div_scale`).
+    /// Divides. The result has at least 16 significant digits and at least both scales
+    /// (`select_div_scale`).
     pub fn div(&self, other: &Numeric) -> Result<Numeric, ValueError> {
         if self.is_nan() || other.is_nan() {
             return Ok(Numeric::NAN);
@@ -179,7 +180,7 @@ impl Numeric {
         (exponent.div_euclid(4), first as i32)
     }
 
-    /// The sign is the dividend's; scale: the larger of both.
+    /// Returns the remainder, with the dividend's sign and the larger of the two scales.
     pub fn rem(&self, other: &Numeric) -> Result<Numeric, ValueError> {
         if self.is_nan() || other.is_nan() {
             return Ok(Numeric::NAN);
@@ -220,7 +221,8 @@ impl Numeric {
         if self.signum() < 0 { self.neg() } else { self.clone() }
     }
 
-    /// Rounds half away from zero to `scale` digits behind the point (negative: before it).
+    /// Rounds half away from zero to `scale` digits after the decimal point (before it if
+    /// negative).
     pub fn round(&self, scale: i32) -> Numeric {
         self.cut(scale.clamp(ROUND_SCALE_MIN, SCALE_MAX.into()), Cut::HalfAwayFromZero)
     }
@@ -234,7 +236,7 @@ impl Numeric {
         self.cut(scale.clamp(ROUND_SCALE_MIN, SCALE_MAX.into()), Cut::Truncate)
     }
 
-    /// The least integer not below, scale 0.
+    /// Rounds up to an integer with scale 0.
     pub fn ceil(&self) -> Numeric {
         let whole = self.trunc(0);
         match self.signum() > 0 && *self != whole {
@@ -243,7 +245,7 @@ impl Numeric {
         }
     }
 
-    /// The greatest integer not above, scale 0.
+    /// Rounds down to an integer with scale 0.
     pub fn floor(&self) -> Numeric {
         self.neg().ceil().neg()
     }

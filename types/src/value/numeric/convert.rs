@@ -43,12 +43,13 @@ impl Numeric {
         }
     }
 
-    /// Rounded half away from zero; 22003 when it does not fit.
+    /// Rounds half away from zero. Fails with 22003 if the result does not fit.
     pub fn to_i64(&self) -> Result<i64, ValueError> {
         self.to_integer("bigint")
     }
 
-    /// The same with Postgres's name of the target type in the messages.
+    /// Like `to_i64` for any integer type. `type_name` is PostgreSQL's name of that type, for
+    /// messages.
     pub fn to_integer<T: TryFrom<i128>>(&self, type_name: &str) -> Result<T, ValueError> {
         match self.0 {
             Repr::NaN => Err(cannot_convert("NaN", type_name)),
@@ -102,8 +103,8 @@ impl From<i64> for Numeric {
 }
 
 impl Numeric {
-    /// The unscaled integer at another scale, exact or rounded half away from zero; `None` where it does not fit
-    /// or the value is not finite. The way to Arrow's Decimal128.
+    /// Returns the unscaled integer at another scale, rounded half away from zero, for Arrow's
+    /// Decimal128. Returns `None` if it does not fit or the value is not finite.
     pub fn to_i128(&self, scale: u16) -> Option<i128> {
         if !self.is_finite() {
             return None;

@@ -1,7 +1,7 @@
-//! Roots, powers and logarithms with the result scales of Postgres.
+//! Roots, powers and logarithms with PostgreSQL's result scales.
 //!
-//! Lives here: the choice of scales, which is Postgres's, and fixed-point evaluation with guard digits, which is ours:
-//! a `Fixed` is an integer × 10^-w. Results are rounded once, at the end.
+//! Only the choice of scales follows PostgreSQL. The evaluation uses fixed-point numbers with guard
+//! digits: a `Fixed` is an integer × 10^-w. Results are rounded once, at the end.
 
 use num_bigint::BigInt;
 use num_traits::{One, Signed, ToPrimitive, Zero};
@@ -39,7 +39,7 @@ fn scale_for(weight: i32, operands: &[&Numeric]) -> i32 {
 }
 
 impl Numeric {
-    /// 2201F below zero.
+    /// Returns the square root. Fails with 2201F for a negative number.
     pub fn sqrt(&self) -> Result<Numeric, ValueError> {
         if self.is_nan() {
             return Ok(Numeric::NAN);
@@ -54,7 +54,7 @@ impl Numeric {
         self.sqrt_to(scale_for(weight * 2 + 1, &[self]))
     }
 
-    /// Rounded to so many digits behind the point; of a finite number that is not negative.
+    /// Returns the square root of a finite, non-negative number, rounded to `scale` decimal places.
     pub fn sqrt_to(&self, scale: i32) -> Result<Numeric, ValueError> {
         // Two digits more than shown, so that rounding sees which side of the half it is on.
         let wanted = 2 * (scale + 2) - i32::from(self.scale());
@@ -66,7 +66,7 @@ impl Numeric {
         Ok(Numeric::from_bigint(radicand.sqrt(), (scale + 2) as u16).round(scale))
     }
 
-    /// 2201E unless above zero.
+    /// Returns the natural logarithm. Fails with 2201E unless the number is positive.
     pub fn ln(&self) -> Result<Numeric, ValueError> {
         if self.is_nan() {
             return Ok(Numeric::NAN);
@@ -80,7 +80,7 @@ impl Numeric {
         Ok(rounded(fixed_ln(self, digits), digits, scale))
     }
 
-    /// Base 10.
+    /// Returns the base-10 logarithm.
     pub fn log10(&self) -> Result<Numeric, ValueError> {
         self.log(&Numeric::from_i64(10))
     }
@@ -132,7 +132,8 @@ impl Numeric {
         Ok(rounded(fixed_exp(fixed(self, digits), digits), digits, scale))
     }
 
-    /// 2201F for 0 to a negative power and for a negative number to one that is not whole.
+    /// Raises to a power. Fails with 2201F for 0 to a negative power, and for a negative number to
+    /// a non-integer power.
     pub fn power(&self, exponent: &Numeric) -> Result<Numeric, ValueError> {
         if self.is_nan() {
             return Ok(if exponent.is_zero() { Numeric::ONE } else { Numeric::NAN });

@@ -1,8 +1,9 @@
-//! `numeric`: arbitrary precision decimals with Postgres's scale rules.
+//! The type `numeric`: arbitrary-precision decimals with PostgreSQL's scale rules.
 //!
-//! Lives here: the number, its text, its arithmetic and its order-preserving bytes. An unscaled integer and a display
-//! scale; `i128` as long as the integer fits, which is nearly always, and a `BigInt` beyond. Not here: typmods in SQL
-//! (`value::text::apply_typmod`), the wire's base-10000 form (`value::binary`).
+//! A number is an unscaled integer and a display scale. The integer is an `i128` if it fits, which
+//! is almost always, and otherwise a `BigInt`. The submodules implement parsing, arithmetic,
+//! order-preserving bytes and the base-10000 wire format. `value::text::apply_typmod` applies type
+//! modifiers.
 
 use std::{
     cmp::Ordering,
@@ -39,10 +40,10 @@ pub use sortable::SCALE_BYTES;
 pub(crate) use sortable::key_len;
 pub(crate) use wire::{from_wire, to_wire};
 
-/// Digits before the decimal point at most; Postgres's bound, which its storage format sets.
+/// Maximum digits before the decimal point: the limit of PostgreSQL's storage format.
 pub const INTEGER_DIGITS_MAX: usize = 131_072;
 
-/// Digits behind the decimal point at most; Postgres's bound.
+/// Maximum digits after the decimal point, as in PostgreSQL.
 pub const SCALE_MAX: u16 = 16_383;
 
 /// A decimal number of any size with its display scale, or NaN, or an infinity.
@@ -158,7 +159,7 @@ impl Numeric {
         }
     }
 
-    /// Digits shown behind the point; 0 for NaN and infinities.
+    /// Returns the number of digits shown after the decimal point, or 0 for NaN and infinities.
     pub fn scale(&self) -> u16 {
         match self.0 {
             Repr::Small { scale, .. } | Repr::Big { scale, .. } => scale,
@@ -230,7 +231,8 @@ impl Numeric {
         }
     }
 
-    /// The same value with the least scale that shows it exactly: equal values have equal sortable bytes.
+    /// Returns the value with the smallest exact scale, so that equal values have equal sortable
+    /// bytes.
     pub fn normalized(&self) -> Numeric {
         match &self.0 {
             Repr::Small { unscaled, scale } => {

@@ -9,8 +9,8 @@ use crate::error::ValueError;
 const EXPONENT_MAX: i64 = (i32::MAX / 2) as i64;
 
 impl Numeric {
-    /// `12`, `-1.50`, `.5`, `1e-3`, `NaN`, `Infinity`, with blanks around. The scale is the number of digits behind
-    /// the point.
+    /// Parses forms such as `12`, `-1.50`, `.5`, `1e-3`, `NaN` and `Infinity`, with optional
+    /// surrounding whitespace. The scale is the number of digits after the decimal point.
     pub fn parse(text: &str) -> Result<Numeric, ValueError> {
         let invalid = || ValueError::invalid_text("numeric", text);
         let trimmed = text.trim_matches(|c: char| c.is_ascii_whitespace() || c == '\x0b');

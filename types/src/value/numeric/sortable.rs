@@ -1,8 +1,9 @@
-//! The order-preserving bytes of a `numeric`: what keys, stored rows and Arrow columns hold (docs/format/keys.md).
+//! Order-preserving encoding of `numeric` in keys, stored rows and Arrow columns
+//! (docs/format/keys.md).
 //!
-//! A number is ±0.D₁D₂… × 100^e. The first byte tells sign and, for common sizes, e; then come the base-100 digits,
-//! each plus one, and a zero byte. Negative numbers have every byte inverted. The display scale follows where it is
-//! wanted; it is not part of the value.
+//! A number is ±0.D₁D₂… × 100^e. The first byte encodes the sign and, for common magnitudes, e. It
+//! is followed by the base-100 digits, each plus one, and a zero byte. Negative numbers have every
+//! byte inverted. The display scale may follow, but is not part of the value.
 
 use num_bigint::{BigInt, Sign};
 
@@ -25,7 +26,7 @@ const NEGATIVE_INFINITY: u8 = !INFINITY;
 const NEGATIVE_LAST: u8 = !TINY;
 const NEGATIVE_FIRST: u8 = !HUGE;
 
-/// Bytes of the display scale, which stand behind the number's own and do not count in comparisons.
+/// Length of the display scale, which follows the number and is ignored in comparisons.
 pub const SCALE_BYTES: usize = 2;
 
 /// Base-100 digits that fit a u64 and a u128 accumulator.
@@ -36,8 +37,8 @@ const PAIRS_U128: usize = 18;
 const DIGITS_U128: usize = 39;
 
 impl Numeric {
-    /// Order-preserving bytes followed by the display scale (u16, big-endian): what Arrow columns and rows hold.
-    /// Of two values, bytes order as the values do, and ties by scale.
+    /// Returns the form in Arrow columns and rows: the order-preserving bytes, then the display
+    /// scale (u16, big-endian). The bytes sort by value, then by scale.
     pub fn to_sortable(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(12);
         self.write_sortable(&mut out);
@@ -70,7 +71,7 @@ impl Numeric {
         }
     }
 
-    /// Reads what `to_sortable` made.
+    /// Decodes the output of `to_sortable`.
     pub fn from_sortable(bytes: &[u8]) -> Result<Numeric, ValueError> {
         let Some((value, scale)) = bytes.split_last_chunk::<SCALE_BYTES>() else {
             return Err(corrupt());
@@ -85,7 +86,8 @@ impl Numeric {
         }
     }
 
-    /// Reads what `write_key` made, with the least scale that shows the value, and the number of bytes it took.
+    /// Decodes the output of `write_key`. Returns the value with its smallest exact scale, and the
+    /// number of bytes read.
     pub fn from_key(bytes: &[u8]) -> Result<(Numeric, usize), ValueError> {
         read_key(bytes, None)
     }

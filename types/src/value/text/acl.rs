@@ -1,8 +1,9 @@
-//! `aclitem`: what a role has been granted, and by whom: `ann=r*w/postgres`. Kept as its text.
+//! The type `aclitem`: a role's privileges and their grantor, such as `ann=r*w/postgres`. Values
+//! are stored as text.
 
 use crate::error::{ValueError, ValueErrorKind};
 
-/// Rights by their letters, in the order in which Postgres lists them.
+/// Privileges by letter, in PostgreSQL's order.
 pub const RIGHTS: [(char, &str); 14] = [
     ('a', "INSERT"),
     ('r', "SELECT"),
@@ -20,18 +21,18 @@ pub const RIGHTS: [(char, &str); 14] = [
     ('A', "ALTER SYSTEM"),
 ];
 
-/// An `aclitem` taken apart.
+/// A parsed `aclitem`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// A role's name; empty for everybody.
+    /// A role name, or empty for PUBLIC.
     pub grantee: String,
-    /// In the order of `RIGHTS`, and whether the role may pass them on.
+    /// The privileges in the order of `RIGHTS`, each with its grant option.
     pub rights: Vec<(&'static str, bool)>,
     pub grantor: String,
 }
 
 impl Grant {
-    /// 22P02 for what is none.
+    /// Parses an `aclitem`. Fails with 22P02 for invalid input.
     pub fn parse(text: &str) -> Result<Grant, ValueError> {
         let wrong = || ValueError::invalid_text("aclitem", text);
         let (grantee, rest) = split_name(text.trim());

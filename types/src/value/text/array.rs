@@ -1,4 +1,5 @@
-//! Arrays: `{1,2,NULL,"a b"}`, `{{1,2},{3,4}}`, with `[2:3]=` in front where they do not count from 1.
+//! Text format of arrays: `{1,2,NULL,"a b"}` or `{{1,2},{3,4}}`, with a prefix such as `[2:3]=` if
+//! a lower bound is not 1.
 
 use std::fmt::Write;
 

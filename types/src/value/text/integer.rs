@@ -3,7 +3,8 @@
 use super::trim;
 use crate::error::{ValueError, ValueErrorKind};
 
-/// Decimal digits with a sign and blanks around, as `pg_strtoint32`. `type_name` is for messages.
+/// Parses a signed decimal integer with optional surrounding whitespace, like `pg_strtoint32`.
+/// `type_name` is for messages.
 pub fn parse_integer<T: TryFrom<i64>>(text: &str, type_name: &str) -> Result<T, ValueError> {
     let body = trim(text);
     let (negative, digits) = match body.as_bytes() {

@@ -1,7 +1,8 @@
-//! Text input and output of every type, as Postgres's input and output functions.
+//! Text input and output of every type, matching PostgreSQL's input and output functions.
 //!
-//! Lives here: the dispatch by type, and the short ones (bool, strings, uuid). Each longer family has its file. Not
-//! here: names behind reg* types (the catalog resolves them; here they are numbers), casts (crate `functions`).
+//! This module dispatches by type and implements the simple types (bool, strings, uuid). Other type
+//! families have submodules. `reg*` values are plain numbers here, and the catalog resolves their
+//! names. Casts are in the crate `functions`.
 
 use std::fmt::Write;
 
@@ -13,7 +14,6 @@ use crate::{
 
 use datetime::DateStyle;
 
-/// `ann=r/postgres`
 pub mod acl;
 
 /// `{1,2,NULL,"a b"}`
@@ -22,7 +22,6 @@ mod array;
 /// `bytea` in hex and escape form.
 mod bytea;
 
-/// Dates, times, timestamps, intervals.
 pub mod datetime;
 
 /// Shortest float output, float input.
@@ -34,7 +33,6 @@ mod integer;
 /// Amounts of currency.
 mod money;
 
-/// The one-byte type `"char"`.
 pub mod single_byte;
 
 /// Type modifiers and type names.
@@ -47,7 +45,7 @@ pub use typmod::{apply_typmod, interval_typmod, type_name};
 /// The vector types and bit strings.
 mod vector;
 
-/// Bytes of a `name` at most, without its terminator: `NAMEDATALEN - 1`.
+/// Maximum bytes of a `name`, without its terminator: `NAMEDATALEN - 1`.
 pub const NAME_LEN_MAX: usize = 63;
 
 /// What Postgres's `isspace` takes for a blank.
@@ -224,7 +222,8 @@ fn parse_uuid(text: &str) -> Result<[u8; 16], ValueError> {
     if rest.is_empty() { Ok(uuid) } else { Err(invalid()) }
 }
 
-/// What values of type citext are compared by: each letter in lower case, where that is one letter.
+/// Returns the comparison form of a citext value: each letter in lower case, if that is a single
+/// character.
 pub fn fold_case(text: &str) -> String {
     let lower = |letter: char| {
         let mut lower = letter.to_lowercase();
@@ -233,7 +232,7 @@ pub fn fold_case(text: &str) -> String {
     text.chars().map(lower).collect()
 }
 
-/// A name's first 63 bytes, whole characters.
+/// Truncates a name to 63 bytes at a character boundary.
 pub fn clip_name(text: &str) -> &str {
     if text.len() <= NAME_LEN_MAX {
         return text;
@@ -245,8 +244,8 @@ pub fn clip_name(text: &str) -> &str {
     &text[..end]
 }
 
-/// `parse` for a type with a modifier, which says what a bare number of an interval counts: `'5'::interval day`. The
-/// modifier is not applied yet.
+/// Like `parse`, but the modifier determines the unit of a bare number in an interval:
+/// `'5'::interval day`. The modifier is not applied.
 pub fn parse_for(ty: TypeMod, text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
     match ty.ty {
         SqlType::Interval => datetime::parse_interval(text, ty.typmod, settings),
@@ -254,7 +253,7 @@ pub fn parse_for(ty: TypeMod, text: &str, settings: &ValueSettings) -> Result<Da
     }
 }
 
-/// `parse`, then `apply_typmod` as an assignment: what COPY and literals with a type need.
+/// Calls `parse`, then `apply_typmod` as an assignment. Used for COPY and typed literals.
 pub fn parse_with_typmod(
     ty: TypeMod,
     text: &str,

@@ -1,6 +1,8 @@
-//! Text in and out as PostgreSQL 15 has it: `testdata/text.txt`, recorded by `testdata/record.py`.
+//! Tests text input and output against PostgreSQL 15: `testdata/text.txt`, recorded by
+//! `testdata/record.py`.
 //!
-//! `KNOWN` lists what differs on purpose, each with its reason; a line there must differ.
+//! `KNOWN` lists the intentional differences with their reasons. Each line listed there must
+//! differ.
 
 use super::*;
 use crate::error::ValueErrorKind;

@@ -1,4 +1,4 @@
-//! Type modifiers: what they do to values, and how a type with one is written.
+//! Applies type modifiers to values, and formats types with modifiers.
 
 use crate::{
     error::{ValueError, ValueErrorKind},

@@ -1,7 +1,7 @@
-//! Zones that are written as rules: `EST5EDT`, `<+03>-3`, `AEST-10AEDT,M10.1.0,M4.1.0/3`.
+//! POSIX time zone rules: `EST5EDT`, `<+03>-3`, `AEST-10AEDT,M10.1.0,M4.1.0/3`.
 //!
-//! The sign counts west of Greenwich, as POSIX has it: `+03:00`, a zone without a name, is UTC-3. Accepted is what
-//! PostgreSQL accepts, which asks for no name and for no length of one.
+//! As in POSIX, positive offsets are west of Greenwich: the unnamed zone `+03:00` is UTC-3. Like
+//! PostgreSQL, the parser accepts a missing name and names of any length.
 
 use serde::{Deserialize, Serialize};
 

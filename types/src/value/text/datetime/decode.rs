@@ -1,7 +1,7 @@
-//! Makes a date and time of the fields of an input.
+//! Decodes the fields of an input into a date and time.
 //!
-//! Fields are taken from left to right; what a number means depends on which parts are known already. A part that
-//! comes twice is an error.
+//! Fields are processed from left to right. The meaning of a number depends on the parts that are
+//! already known. A repeated part is an error.
 
 use super::{
     super::ValueSettings,

@@ -1,4 +1,4 @@
-//! Cuts the text of a date, time or interval into fields.
+//! Splits the text of a date, time or interval into fields.
 
 use super::{super::is_space, Failure, words::date_word};
 

@@ -10,7 +10,7 @@ use crate::value::{
     zone::Zone,
 };
 
-/// Appends `2024-01-02`, with ` BC` behind years before 1.
+/// Appends `2024-01-02`, followed by ` BC` for years before 1.
 pub fn format_date(days: i32, out: &mut String) {
     match days {
         i32::MIN => out.push_str("-infinity"),

@@ -1,6 +1,6 @@
-//! Intervals from text: `1 day 02:03:04`, `@ 1 year ago`, `1-2`, `P1Y2M3DT4H`.
+//! Parses intervals: `1 day 02:03:04`, `@ 1 year ago`, `1-2`, `P1Y2M3DT4H`.
 //!
-//! Fields are taken from right to left, because a unit stands behind its number.
+//! Fields are processed from right to left, because a unit follows its number.
 
 use super::{
     super::typmod::{self, INTERVAL_FULL_RANGE},

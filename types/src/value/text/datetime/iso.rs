@@ -1,6 +1,6 @@
-//! The form that programs write, without the general parser: `2024-01-02`, `2024-01-02 10:15:30.5+01`.
+//! Fast path for ISO dates and timestamps: `2024-01-02`, `2024-01-02 10:15:30.5+01`.
 //!
-//! Whatever is not exactly that goes the long way, errors included.
+//! Any other input, including invalid input, goes to the general parser.
 
 use super::decode::Clock;
 use crate::value::calendar::{

@@ -1,8 +1,8 @@
-//! Dates, times, timestamps and intervals from text and back.
+//! Text input and output of dates, times, timestamps and intervals.
 //!
-//! Postgres accepts nearly every form that people write; the rules, which field may follow which, are those of its own
-//! parser. Lives here: the entry points, and the errors. The fields of an input are cut in `fields`, a date and time
-//! is made of them in `decode`, an interval in `interval`; output is in `format`.
+//! The rules for field order are those of PostgreSQL's parser, which accepts almost every common
+//! format. This module has the entry points and errors. `fields` splits the input, `decode` builds
+//! a date and time, `interval` builds an interval, and `format` writes the output.
 
 use super::ValueSettings;
 use crate::{
@@ -49,17 +49,17 @@ use decode::{Clock, Decoded};
 /// Why an input is no date, time or interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Failure {
-    /// 22007 invalid input syntax
+    /// SQLSTATE 22007: invalid input syntax.
     Format,
-    /// 22008 date/time field value out of range
+    /// SQLSTATE 22008: date/time field value out of range.
     Field,
-    /// 22008 with a hint: day and month may be swapped
+    /// SQLSTATE 22008, with a hint that day and month may be swapped.
     MonthOrDay,
-    /// 22015
+    /// SQLSTATE 22015, `interval_field_overflow`.
     Interval,
-    /// 22009
+    /// SQLSTATE 22009, `invalid_time_zone_displacement_value`.
     Displacement,
-    /// 22023
+    /// SQLSTATE 22023, `invalid_parameter_value`.
     UnknownZone(String),
 }
 

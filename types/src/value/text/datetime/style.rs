@@ -1,6 +1,6 @@
-//! The output of every DateStyle and IntervalStyle but the defaults, which are in `format`.
+//! Output in the non-default DateStyle and IntervalStyle formats. The defaults are in `format`.
 //!
-//! Clients take these texts apart, so they are PostgreSQL's to the letter.
+//! Clients parse this text, so it must match PostgreSQL's exactly.
 
 use std::fmt::Write;
 

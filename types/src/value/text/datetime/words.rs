@@ -1,4 +1,4 @@
-//! Words that mean something in dates and intervals.
+//! Keywords in date and interval input.
 
 /// Longer words are compared by so many letters only, as in Postgres.
 const WORD_LEN_MAX: usize = 10;
@@ -20,13 +20,13 @@ pub(super) enum Word {
     Epoch,
     Infinity,
     NegativeInfinity,
-    /// `t` in front of an ISO time.
+    /// `t` before an ISO time.
     IsoTime,
-    /// `j` in front of a Julian day.
+    /// `j` before a Julian day.
     Julian,
-    /// A unit that labels nothing here.
+    /// A unit name that has no meaning in a date.
     Unit,
-    /// Daylight saving time: an hour more than the zone says.
+    /// Daylight saving time: adds one hour to the zone's offset.
     Daylight,
     Ignored,
 }
