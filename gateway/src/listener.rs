@@ -55,7 +55,7 @@ impl fmt::Debug for PortSettings {
     }
 }
 
-/// What all connections of a server share.
+/// State that all connections of a server share.
 pub(crate) struct Shared {
     /// Empty while the shards are opening; clients then get 57P03.
     pub(crate) service: OnceLock<Arc<dyn SqlService>>,

@@ -99,7 +99,7 @@ pub(crate) struct Frame {
     pub body: Bytes,
 }
 
-/// Which messages are expected, and how long they may be.
+/// The phase of a connection, which determines the allowed messages and their size limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Only answers to an authentication request.

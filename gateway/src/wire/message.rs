@@ -179,12 +179,12 @@ impl Formats {
         Formats(SmallVec::from_slice(&[true]))
     }
 
-    /// How many codes there are: 0, 1, or one for each.
+    /// Returns the number of codes: 0, 1, or one per column or parameter.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether column or parameter `index` is binary.
+    /// Returns true if the column or parameter at `index` is binary.
     pub(crate) fn is_binary(&self, index: usize) -> bool {
         match self.0.as_slice() {
             [] => false,
