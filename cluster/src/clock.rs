@@ -1,9 +1,9 @@
-//! The time, as everything here writes it down.
+//! The wall clock for stored timestamps, and the timeout of status requests.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How long a view or a report waits for a shard or the meta process: one that is up answers at
-/// once.
+/// How long a view or a report waits for a shard or the meta process. A running process answers
+/// immediately.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 /// Microseconds since 1970-01-01 UTC.

@@ -1,8 +1,8 @@
-//! Followers that sessions read from: one for each shard, if it is near enough.
+//! Selects the follower of each shard that sessions read from.
 //!
-//! `SET cortex.read_from = 'replica'` brings a session's reads here. Whether a follower may be read
-//! is known from its leader, which says how far behind it is; what was said is good for as long as
-//! the session allows (`cortex.max_lag`). A shard without such a follower is read from its leader.
+//! `SET cortex.read_from = 'replica'` routes a session's reads here. The leader reports the
+//! follower's lag, and the report is reused for as long as `cortex.max_lag` allows. A shard without
+//! a sufficiently current follower is read from its leader.
 
 use std::{
     collections::BTreeMap,
@@ -23,19 +23,19 @@ use parking_lot::Mutex;
 
 use super::{Cluster, Shards, clock::ANSWER_WAIT};
 
-/// How far each shard must be, by its log.
+/// The minimum log position required of each shard.
 pub type Position = BTreeMap<ShardId, LogIndex>;
 
-/// What a session asks of the followers that it reads.
+/// A session's requirements for the followers that it reads.
 pub struct Wanted<'a> {
-    /// The catalog that its statement is planned with: the follower must know these tables.
+    /// The catalog version of the statement's plan. The follower must have its tables.
     pub catalog: u64,
-    /// `None`: however far behind they are.
+    /// `None` allows any lag.
     pub max_lag: Option<Duration>,
     pub at_least: &'a Position,
 }
 
-/// See the module.
+/// The selected follower of each shard.
 #[derive(Debug, Default)]
 pub struct Followers(Mutex<BTreeMap<ShardId, Follower>>);
 
@@ -53,15 +53,15 @@ impl fmt::Debug for Follower {
     }
 }
 
-/// What is known of it.
+/// The cached status of a follower.
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     applied: LogIndex,
-    /// How far behind it was, and when its leader said so.
+    /// The lag, and when the leader reported it.
     lag: Option<(Duration, Instant)>,
-    /// It has all tables of this version of the catalog,
+    /// The follower has all tables of this catalog version.
     catalog: u64,
-    /// and will have those of this one as soon as it is there.
+    /// A later catalog version, and the log position at which the follower has its tables.
     next_catalog: Option<(u64, LogIndex)>,
 }
 
@@ -74,7 +74,7 @@ impl State {
         self.catalog >= wanted.catalog && self.applied >= at_least && is_near
     }
 
-    /// The leader was at `end` when a catalog of this version was in use.
+    /// Records that the leader was at `end` while this catalog version was in use.
     fn note(&mut self, catalog: u64, end: LogIndex) {
         if self.next_catalog.is_none_or(|(next, _)| next < catalog) && self.catalog < catalog {
             self.next_catalog = Some((catalog, end));
@@ -91,7 +91,7 @@ impl State {
 }
 
 impl Followers {
-    /// Clients of all shards: of followers where they are near enough, of leaders elsewhere.
+    /// Returns a client for each shard: of a follower that meets `wanted`, or else of the leader.
     pub async fn readable(&self, cluster: &Cluster, wanted: &Wanted<'_>) -> Shards {
         let members = cluster.members();
         let leaders = cluster.shards.all();
@@ -137,8 +137,8 @@ impl Followers {
 }
 
 impl Follower {
-    /// Asks how far it is: itself, and its leader. Where that is away, nothing is newer than what
-    /// the follower has heard of.
+    /// Queries the positions of the follower and its leader. If the leader is unreachable, the
+    /// newest position known to the follower counts as the leader's.
     async fn ask(
         &mut self,
         cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! Who holds a shard and who leads it, as the meta process keeps it.
+//! The meta process's state of each shard's replicas and leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +11,16 @@ use cortex_shard_api::{
 
 use super::records::{Records, ShardRecord};
 
-/// Followers of one shard: each costs its leader the bytes of its log.
+/// Limit on followers per shard. The leader sends its whole log to each.
 const FOLLOWERS_MAX: usize = 8;
 
-/// Who holds a shard.
+/// The replicas of a shard.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
     pub leader: NodeId,
     pub term: Term,
     pub followers: Vec<NodeId>,
-    /// Those that elect the leader; empty: nobody does.
+    /// Replicas that elect the leader; empty without elections.
     pub voters: BTreeSet<NodeId>,
     /// `None`: the current term.
     lossless_since: Option<Term>,
@@ -43,7 +43,7 @@ impl Held {
     pub fn of(shard: ShardId, record: &ShardRecord) -> Held {
         Held {
             leader: record.leader.unwrap_or(NodeId(shard.0)),
-            // Of a shard that never had another leader.
+            // The stored term is 0 if the shard never changed its leader.
             term: Term(record.term.max(1)),
             followers: record.followers.clone(),
             voters: record.voters.clone(),
@@ -179,7 +179,7 @@ impl Held {
     }
 }
 
-/// Has one more vote, where replicas vote at all.
+/// Adds a voter, if the shard has elections.
 pub(super) fn admit(voters: &mut BTreeSet<NodeId>, node: NodeId) {
     if !voters.is_empty() {
         voters.insert(node);
@@ -229,7 +229,7 @@ mod tests {
         assert_eq!(change(admit(2).only_while(voters(&[1]))), (true, vec![1, 2]));
         assert_eq!(change(admit(3).only_while(voters(&[1]))), (false, vec![1, 2]));
         assert_eq!(change(admit(4)), (false, vec![1, 2]));
-        // Whoever is made to lead votes.
+        // A promoted replica becomes a voter.
         assert_eq!(change(ReplicaChange::Lead(NodeId(3), Term(2))), (true, vec![1, 2, 3]));
         assert_eq!(change(ReplicaChange::Remove(NodeId(1))), (true, vec![2, 3]));
         assert_eq!(change(ReplicaChange::Elect(false)), (true, vec![]));
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(lead(2, 2), (true, 2, 2, vec![3, 1]));
         assert_eq!(lead(3, 2), (false, 2, 2, vec![3, 1]));
         assert_eq!(lead(4, 3), (false, 2, 2, vec![3, 1]));
-        // Its replicas have pledged themselves to term 3, and whoever asked them is gone.
+        // The replicas have promised term 3, and the caller that asked for it has failed.
         assert_eq!(lead(2, 2), (false, 2, 2, vec![3, 1]));
         assert_eq!(lead(2, 4), (true, 2, 4, vec![3, 1]));
         assert_eq!(lead(3, 3), (false, 2, 4, vec![3, 1]));

@@ -1,8 +1,21 @@
-//! The cluster around a gateway: who is a member, how shards are reached, who may change the catalog.
+//! Coordinates the processes of a cluster: membership, the meta service, locks, shard moves and the
+//! publication of the catalog.
 //!
-//! Lives here: the meta service (`service`, with its durable `records`), the registry of shards (`shards`), and a gateway's own
-//! place in it all (`membership`). Not here: the catalog (`crate::catalog`), moves, processes and their flags
-//! (`crate::process`). Embedded, the service is in the gateway's process; everything else is the same.
+//! The meta process side is `service` (with its durable `records`), `advisory`, `metas`, `recovery`
+//! and `renewed`. `remote` carries the service over the network. In embedded mode the service runs
+//! in the gateway's process, and everything else is the same.
+//!
+//! The gateway side consists of:
+//!
+//! - `membership`, `shards`: the gateway's view of the members, and its shard clients.
+//! - `elections`, `promotion`: waiting for a leader, and choosing a new one.
+//! - `followers`, `quorum_reads`, `snapshot_reads`: shard clients for the read modes.
+//! - `catalog`: loading, locking and publishing catalog versions.
+//! - `advisory_client`, `shield`: the locks of sessions, and ending a session that lost them.
+//! - `moves`: moving rows between shards.
+//!
+//! The catalog's data structures are in `cortex_catalog`. Processes and their flags are in the
+//! gateway's `process` module.
 
 /// What of the membership is durable.
 mod records;

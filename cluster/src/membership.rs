@@ -1,8 +1,8 @@
-//! One gateway's place in its cluster: its number, the members it knows, and the locks it takes.
+//! A gateway's membership in its cluster: its ID, its view of the members, and cluster locks.
 //!
-//! What it knows of the others is a copy that a task keeps up to date. While the meta process is away the copy stays as it is:
-//! the gateway goes on serving, and what needs the meta process waits for an election
-//! (`elections`) or fails with 58000.
+//! A task keeps a cached list of the members up to date. While the meta process is unreachable, the
+//! gateway keeps serving with that list. Requests that need the meta process wait for an election
+//! (`elections`) or fail with 58000.
 
 use std::{
     fmt,
@@ -31,22 +31,23 @@ use futures::future::try_join;
 
 use super::{MetaService, Shards, elections::MetaContact};
 
-/// Low bits of a transaction's number: the counter of one start of a gateway. The rest, without bit 63, is the start's number.
-/// At a hundred thousand transactions a second they last for a year.
+/// Low bits of a transaction ID, which count the transactions of one gateway start. The other bits,
+/// except bit 63, hold the gateway's ID. At 100,000 transactions per second the counter lasts a
+/// year.
 pub(crate) const TXN_BITS: u32 = 42;
 
-/// How long the meta process holds a question for members that has no news.
+/// Duration of a long poll for membership changes.
 const QUESTION_WAIT: Duration = Duration::from_secs(2);
 
-/// How long a standby waits for its followers before it takes over a new catalog, and how often it
-/// looks.
+/// How long a standby waits for its followers before it installs a new catalog, and how often it
+/// polls.
 const LEADERS_WAIT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Pause after a question that failed.
+/// Pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// See the module.
+/// A gateway's handle to its cluster.
 #[derive(Debug)]
 pub struct Cluster {
     pub shards: Shards,
@@ -55,15 +56,15 @@ pub struct Cluster {
     number: u32,
     members: ArcSwap<Members>,
     pub(super) contact: MetaContact,
-    /// How single replicas are reached; unset where all shards are in this process.
+    /// Connects to individual replicas; unset if all shards are in this process.
     reach: OnceLock<Reach>,
-    /// It reads from followers, and writes nothing.
+    /// A standby gateway reads from followers and never writes.
     is_standby: AtomicBool,
 }
 
 type ReachFn = dyn Fn(ShardId, &str) -> Arc<dyn ShardClient> + Send + Sync;
 
-/// Makes a client of the replica of a shard at an address.
+/// Creates a client for the replica of a shard at an address.
 pub struct Reach(pub Box<ReachFn>);
 
 impl fmt::Debug for Reach {
@@ -72,7 +73,7 @@ impl fmt::Debug for Reach {
     }
 }
 
-/// A lock of the cluster, until this is dropped.
+/// A cluster lock. Dropping the guard releases it.
 #[derive(Debug)]
 pub struct ClusterGuard {
     meta: Arc<dyn MetaClient>,
@@ -80,7 +81,7 @@ pub struct ClusterGuard {
 }
 
 impl ClusterGuard {
-    /// Whether the lock has not been lost meanwhile, with the connection to the meta process.
+    /// Returns true if the lock is still held. It is lost with the connection to the meta process.
     pub async fn is_held(&self) -> Result<bool, PgError> {
         Ok(self.meta.holds(self.id).await?)
     }
@@ -92,7 +93,8 @@ impl Drop for ClusterGuard {
     }
 }
 
-/// A gateway that has just started, reached at this address; empty: in the process of who asks.
+/// Returns the join request of a newly started gateway. An empty address means the caller's
+/// process.
 pub fn new_gateway(address: String) -> Join {
     Join {
         role: Role::Gateway,
@@ -107,7 +109,8 @@ pub fn new_gateway(address: String) -> Join {
 }
 
 impl Cluster {
-    /// The cluster of one process: these shards, the meta shard included, and a meta service of its own.
+    /// Creates a single-process cluster from these shards, including the meta shard, with its own
+    /// meta service.
     pub async fn embedded(clients: Vec<Arc<dyn ShardClient>>) -> Result<Arc<Cluster>, PgError> {
         let shards = Shards::new(clients);
         let service = MetaService::open(shards.get(ShardId::META)?).await?;
@@ -115,7 +118,7 @@ impl Cluster {
         Cluster::beside(&service, shards).await
     }
 
-    /// A gateway in the process of the meta service.
+    /// Joins as a gateway that runs in the process of the meta service.
     pub async fn beside(
         service: &Arc<MetaService>,
         shards: Shards,
@@ -126,7 +129,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Joins as a gateway. The members' clients are the caller's to keep in `shards`.
+    /// Joins as a gateway. The caller must keep the clients in `shards` up to date.
     pub async fn join(
         meta: Arc<dyn MetaClient>,
         shards: Shards,
@@ -136,7 +139,7 @@ impl Cluster {
         Cluster::joined(meta, shards, joined).await
     }
 
-    /// A gateway that has joined.
+    /// Creates the handle of a gateway that has already joined.
     pub async fn joined(
         meta: Arc<dyn MetaClient>,
         shards: Shards,
@@ -157,12 +160,12 @@ impl Cluster {
         }))
     }
 
-    /// From now on the gateway is a standby.
+    /// Makes the gateway a standby.
     pub fn stand_by(&self) {
         self.is_standby.store(true, Ordering::Release);
     }
 
-    /// From now on it reads from leaders, and writes.
+    /// Ends standby mode: the gateway reads from leaders and accepts writes.
     pub fn end_standby(&self) {
         self.is_standby.store(false, Ordering::Release);
     }
@@ -171,8 +174,8 @@ impl Cluster {
         self.is_standby.load(Ordering::Acquire)
     }
 
-    /// Standby: waits until the followers that it reads have what their leaders have now, so that
-    /// they know the tables of a new catalog. Leaders that are away are not waited for.
+    /// On a standby, waits until the followers reach their leaders' current positions, so that they
+    /// have the tables of a new catalog. Skips unreachable leaders.
     pub async fn await_leaders(&self) {
         let members = self.members();
         let leaders = members.replicas.iter().filter(|it| it.leads && it.shard != ShardId::META);
@@ -194,13 +197,13 @@ impl Cluster {
         }
     }
 
-    /// Says how single replicas are reached.
+    /// Sets how individual replicas are reached.
     pub fn reach_by(&self, reach: Reach) {
-        // Whoever opens the cluster says it once.
+        // The code that opens the cluster calls this once.
         let _ = self.reach.set(reach);
     }
 
-    /// The replica of a shard in the process at an address, whether it leads or not.
+    /// Returns a client for a shard's replica at an address, whether leader or follower.
     pub fn replica(&self, shard: ShardId, address: &str) -> Result<Arc<dyn ShardClient>, PgError> {
         match self.reach.get() {
             Some(reach) => Ok((reach.0)(shard, address)),
@@ -208,7 +211,7 @@ impl Cluster {
         }
     }
 
-    /// Keeps the members up to date, and tells `changed` of them, until the cluster is dropped.
+    /// Polls the members and calls `changed` with them, until the cluster is dropped.
     pub fn follow(self: &Arc<Cluster>, changed: impl Fn(&Cluster, &Members) + Send + 'static) {
         let meta = self.meta.clone();
         let cluster: Weak<Cluster> = Arc::downgrade(self);
@@ -240,7 +243,7 @@ impl Cluster {
         });
     }
 
-    /// What the members were when the meta process was last asked.
+    /// Returns the cached members.
     pub fn members(&self) -> Arc<Members> {
         self.members.load_full()
     }
@@ -250,20 +253,20 @@ impl Cluster {
         self.members.load().replicas_of(shard).any(|replica| replica.votes)
     }
 
-    /// Whether somebody could lead a shard when its leader ends.
+    /// Returns true if another replica could replace the shard's leader.
     pub fn is_replicated(&self, shard: ShardId) -> bool {
         self.members.load().replicas_of(shard).count() > 1
     }
 
-    /// What is wrong with a shard whose replicas cannot elect a leader. `LOST_QUORUM_HINT` says
-    /// what to do.
+    /// Describes the lost quorum of a shard, if its replicas cannot elect a leader. The matching
+    /// hint is `LOST_QUORUM_HINT`.
     pub fn lost_quorum(&self, shard: ShardId) -> Option<String> {
         let away: Vec<String> =
             self.missing_voters(shard)?.iter().map(ToString::to_string).collect();
         Some(format!("shard {shard} has lost its quorum: nodes {} are away", away.join(", ")))
     }
 
-    /// Those without which they cannot.
+    /// Returns the unreachable voters of a shard that has lost its quorum.
     pub fn missing_voters(&self, shard: ShardId) -> Option<Vec<NodeId>> {
         if self.contact.are_members_rejoining() {
             return None;
@@ -289,7 +292,7 @@ impl Cluster {
         Ok(newest)
     }
 
-    /// Asks the meta process now.
+    /// Fetches the members from the meta process.
     pub async fn fresh_members(&self) -> Result<Arc<Members>, PgError> {
         let members = self.ask_meta_service(|| self.meta.members(0, Duration::ZERO)).await?;
         self.contact.note_answer(&members);
@@ -302,12 +305,12 @@ impl Cluster {
         self.identity
     }
 
-    /// The number of this start: no other gateway has it, or ever had.
+    /// Returns the ID of this gateway start. It is never reused.
     pub fn number(&self) -> u32 {
         self.number
     }
 
-    /// The first number of this gateway's transactions.
+    /// Returns this gateway's first transaction ID.
     pub fn first_txn(&self) -> u64 {
         u64::from(self.number) << TXN_BITS
     }
@@ -323,8 +326,8 @@ impl Cluster {
         others.any(|it| it.state != MemberState::Down)
     }
 
-    /// Data shards that new tables may be placed on: those that are not being emptied and have all reference tables, which
-    /// any table may refer to.
+    /// Returns the data shards that can take new tables. They are not draining and have all
+    /// reference tables, which any table may refer to.
     pub fn placeable(&self, catalog: &Catalog) -> Vec<ShardId> {
         let members = self.members.load();
         let is_draining = |id: &ShardId| members.shards().any(|it| it.id == id.0 && it.is_draining);
@@ -341,7 +344,7 @@ impl Cluster {
         Ok(self.meta.report(report).await?)
     }
 
-    /// Takes a lock of the cluster. `None`: somebody else had it all the time.
+    /// Acquires a cluster lock. Returns `None` on timeout.
     pub async fn lock(
         &self,
         lock: ClusterLock,

@@ -42,10 +42,10 @@ pub fn recovery_epoch(term: Term) -> Term {
     next_epoch(term).max(Term(seconds.saturating_sub(1_700_000_000) * EPOCH_TERMS))
 }
 
-/// Meta processes, as a replica of the meta shard has heard of them.
+/// The meta processes, as recorded in a replica of the meta shard.
 #[derive(Clone, Debug, Default)]
 pub struct MetaProcesses {
-    /// They elect who leads; empty: nobody does.
+    /// Processes that elect the leader; empty without elections.
     pub voters: BTreeSet<NodeId>,
     pub all: Vec<(NodeId, String)>,
     pub identities: BTreeMap<Identity, NodeId>,
@@ -95,26 +95,26 @@ impl MetaProcesses {
         }
     }
 
-    /// The number of the process at an address.
+    /// Returns the ID of the process at an address.
     pub fn at(&self, address: &str) -> Option<NodeId> {
         self.all.iter().find(|(_, it)| it == address).map(|(node, _)| *node)
     }
 
-    /// Those that vote besides one; `None`: nobody votes.
+    /// Returns the voters other than the one at `address`; `None` without elections.
     pub fn voters_besides(&self, address: &str) -> Option<Vec<(NodeId, &str)>> {
         let others = self.all.iter().filter(|(_, it)| it != address);
         let others = others.filter(|(node, _)| self.voters.contains(node));
         (!self.voters.is_empty()).then(|| others.map(|(node, it)| (*node, &**it)).collect())
     }
 
-    /// Those that follow and do not vote yet.
+    /// Returns the followers that are not voters yet.
     pub fn newcomers(&self) -> impl Iterator<Item = NodeId> {
         let all = self.all.iter().map(|(node, _)| *node);
         all.filter(|node| !self.voters.is_empty() && !self.voters.contains(node))
     }
 }
 
-/// A process that does not speak the version of its cluster cannot serve there.
+/// Fails if a process does not support the cluster's protocol version.
 pub(super) fn check_release(version: u32, speaks: Versions) -> Result<(), ClusterError> {
     let advice = if speaks.newest < version {
         "the others may have stored what came with it; start a release that speaks it"
@@ -129,8 +129,8 @@ pub(super) fn check_release(version: u32, speaks: Versions) -> Result<(), Cluste
     )))
 }
 
-/// The same for a meta process that starts, whom nobody else may tell. A cluster that was stopped
-/// as a whole may come back with any later release.
+/// Checks the release of a starting meta process, which no other process may be there to check. A
+/// cluster that was stopped completely may restart with any later release.
 pub async fn check_own_release(meta: &dyn ShardClient) -> Result<(), ClusterError> {
     MetaProcesses::of(Records::open(meta).await?).check_own_release()
 }

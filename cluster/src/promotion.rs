@@ -1,9 +1,9 @@
-//! Another replica leads a shard.
+//! Promotes a follower to leader of a shard.
 //!
-//! The replicas are asked first, and pledge themselves to a later term: so no commit that one of
-//! them has confirmed is lost, and the leader before takes no more. Then the meta shard says who
-//! leads, and the processes follow that. Who leads the meta shard itself is told directly. Not
-//! here: who wants it (`cortex.promote`, a process that ends).
+//! First the replicas promise a later term. So no commit that a replica has confirmed is lost, and
+//! the old leader accepts no more. Then the meta shard records the new leader, and the processes
+//! act on that record. A new leader of the meta shard itself is notified directly. The callers are
+//! `cortex.promote` and the shutdown of a process.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,13 +21,13 @@ use tokio::time::Instant;
 
 use super::metas::next_epoch;
 
-/// A replica that does not answer within it is away.
+/// A replica that does not answer within this time counts as unreachable.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-/// How long writers wait at most while a leader hands over.
+/// Longest pause of writers during a switchover.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 
-/// How long a promoted replica may take to lead.
+/// How long a promoted replica may take to start serving.
 pub const LEAD_MAX: Duration = Duration::from_secs(10);
 
 pub const POLL: Duration = Duration::from_millis(5);
@@ -36,12 +36,12 @@ pub const POLL: Duration = Duration::from_millis(5);
 pub type ReachReplica<'a> =
     &'a (dyn Fn(ShardId, &str) -> Result<Arc<dyn ShardClient>, PgError> + Sync);
 
-/// 55000
+/// Returns an error with SQLSTATE 55000, `object_not_in_prerequisite_state`.
 pub fn not_now(message: String) -> PgError {
     PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
 }
 
-/// A replica that can be asked, and what it said of itself.
+/// A replica with its client and the status that it reported.
 pub struct Asked {
     pub replica: Replica,
     pub client: Arc<dyn ShardClient>,
@@ -49,12 +49,14 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// The one with the most has every commit that another replica has confirmed.
+    /// Returns the replica's log position for comparison. The highest-ranked replica has every
+    /// commit that another replica has confirmed.
     pub fn rank(&self) -> Option<(Term, LogIndex)> {
         self.status.as_ref().map(ReplicaStatus::rank)
     }
 
-    /// Has a replica that answered follow nobody of an earlier term; with what it had then.
+    /// Makes a reachable replica reject leaders of earlier terms. Returns its status at that
+    /// moment.
     async fn pledge(&self, term: Term) -> Asked {
         let pledge = async {
             match self.client.pledge(term).await {
@@ -75,7 +77,7 @@ impl Asked {
     }
 }
 
-/// Asks all replicas of a shard at once, the leader first.
+/// Queries the status of all replicas of a shard concurrently. The leader is first in the result.
 pub async fn ask(
     reach: ReachReplica<'_>,
     members: &Members,
@@ -92,25 +94,25 @@ pub async fn ask(
     join_all(asked).await.into_iter().collect()
 }
 
-/// Who leads now.
+/// The result of a promotion.
 #[derive(Debug)]
 pub struct Promoted {
     pub node: NodeId,
     pub given_up: Option<GivenUp>,
 }
 
-/// What nobody knows who could be asked, after a promotion by force.
+/// Describes the commits that a forced promotion may have discarded.
 #[derive(Debug)]
 pub struct GivenUp {
-    /// Replicas that did not answer, or have more. What only they had is not there any more.
+    /// Replicas that were unreachable or have a newer log. Commits that only they had are lost.
     pub nodes: Vec<NodeId>,
-    /// The shard goes on behind this entry.
+    /// The last entry that the shard keeps.
     pub last: LogIndex,
-    /// Where the leader before was, when it was last heard of.
+    /// The last known position of the old leader.
     pub leader: Option<LeaderSeen>,
 }
 
-/// Makes a follower lead: this one, or the one that has the most.
+/// Promotes the given follower, or the follower with the newest log.
 pub async fn promote(
     reach: ReachReplica<'_>,
     meta: &dyn MetaClient,
@@ -173,7 +175,7 @@ pub async fn promote(
     if !is_handed_over {
         given_up = lost(chosen, &pledged).filter(|_| is_forced && !needs_quorum);
         if leader.replica.votes {
-            // It answers reads for as long as it has heard of its followers.
+            // The old leader serves reads for as long as it has recently heard from its followers.
             tokio::time::sleep(SILENCE_MIN).await;
         }
     }
@@ -248,7 +250,7 @@ fn check_quorum(shard: ShardId, asked: &[Asked]) -> Result<(), PgError> {
     .with_hint(hint))
 }
 
-/// The leader, and those that follow it.
+/// Splits the replicas into the leader and its followers.
 fn split(asked: &[Asked]) -> Result<(&Asked, &[Asked]), PgError> {
     asked.split_first().ok_or_else(|| not_now("the shard has no replica".to_owned()))
 }
@@ -285,8 +287,8 @@ fn choose(
     }
 }
 
-/// From now on nobody follows the leader before, wherever it is. Only what they say with that is
-/// their last word: it may be there for others, and have given them something since.
+/// Makes all replicas reject the old leader. Only the positions returned with this promise are
+/// final: the old leader may still reach the replicas and may have sent more entries.
 async fn pledge_all(asked: &[Asked], begins_epoch: bool) -> (Term, Vec<Asked>) {
     let said = asked.iter().filter_map(|it| it.status.as_ref()).map(|status| status.term);
     let known = said.chain(asked.iter().map(|it| it.replica.term)).max().unwrap_or_default();
@@ -310,7 +312,7 @@ async fn await_lead(chosen: &Asked, term: Term) -> Result<(), PgError> {
     }
 }
 
-/// What may be lost when this one leads; `None`: nothing.
+/// Returns what may be lost by promoting `chosen`; `None` if nothing.
 fn lost(chosen: &Asked, all: &[Asked]) -> Option<GivenUp> {
     let status = chosen.status.as_ref()?;
     let others = all.iter().filter(|it| it.replica.node != chosen.replica.node);
@@ -326,25 +328,25 @@ fn lost(chosen: &Asked, all: &[Asked]) -> Option<GivenUp> {
     (!nodes.is_empty()).then_some(GivenUp { nodes, last, leader: status.leader })
 }
 
-/// The one with the most of those that answer.
+/// Returns the reachable follower with the newest log.
 fn most_advanced(followers: &[Asked]) -> Option<NodeId> {
     let there = followers.iter().filter(|it| it.status.is_some());
     there.max_by_key(|it| it.rank()).map(|it| it.replica.node)
 }
 
-/// The follower that is to lead, if it is there.
+/// Returns the follower to promote. Fails if it is unreachable.
 fn answering(followers: &[Asked], node: NodeId) -> Result<&Asked, PgError> {
     let chosen = followers.iter().find(|it| it.replica.node == node && it.status.is_some());
     chosen.ok_or_else(|| not_now(format!("node {node} does not answer")))
 }
 
-/// Holds writers up until the chosen one has all that the leader has.
+/// Pauses writers until `chosen` has caught up with the leader.
 async fn hand_over(leader: &Asked, chosen: &Asked) -> Result<(), PgError> {
     let paused = leader.client.pause_writes(HAND_OVER_MAX).await?;
     let begun = Instant::now();
     while begun.elapsed() < HAND_OVER_MAX / 2 {
         let status = chosen.client.replica_status().await?;
-        // Of a log that has parted from the leader's, the place says nothing.
+        // The index alone means nothing if the log has diverged from the leader's.
         if status.rank() >= paused.rank() {
             return Ok(());
         }

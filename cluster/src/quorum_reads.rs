@@ -1,8 +1,8 @@
-//! Leaders that ask the other replicas before they answer: `cortex.read_consistency = 'quorum'`.
+//! Implements quorum reads: `cortex.read_consistency = 'quorum'`.
 //!
-//! A leader answers reads by itself for as long as it has a lease, which trusts that clocks run at
-//! the same speed. Here it takes the word of more than half of the replicas, once for each
-//! statement and shard: that costs a round trip between them.
+//! A leader normally serves reads under its lease, which assumes that clocks run at the same speed.
+//! Here a majority of the replicas confirms the leader once per statement and shard, at the cost of
+//! one round trip.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,14 +20,14 @@ use tokio::sync::OnceCell;
 
 use super::Shards;
 
-/// How long the replicas may take.
+/// Timeout for the confirmation.
 const CONFIRM_WAIT: Duration = Duration::from_secs(2);
 
 /// The leader of a shard, for one statement.
 #[derive(Debug)]
 struct Certain {
     leader: Arc<dyn ShardClient>,
-    /// Replicas that do not vote have no say.
+    /// True if the shard has replicas that do not vote, and so cannot confirm.
     has_silent_replicas: bool,
     confirmed: OnceCell<()>,
 }

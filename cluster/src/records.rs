@@ -1,5 +1,5 @@
-//! Entries of the meta shard that say which shards belong to the cluster: `[0x02][kind u8]...` → CBOR.
-//! Format: docs/format/catalog.md.
+//! Stores the cluster's membership in the meta shard: `[0x02][kind u8]...` → CBOR. Format:
+//! docs/format/catalog.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,29 +14,29 @@ use cortex_shard_api::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// All entries begin with it.
+/// Key prefix of all entries.
 pub(super) const PREFIX: u8 = 2;
 
-/// Version of this format; another one is refused.
+/// Version of this format. Other versions are rejected.
 const FORMAT: u16 = 1;
 
 const HEAD: u8 = 0;
 const SHARD: u8 = 1;
 const NODE: u8 = 2;
 
-/// The cluster as a whole: the guard of every change.
+/// The cluster-wide record, which guards every change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
     pub format: u16,
     pub cluster: Identity,
-    /// The next shard or node that is new gets it.
+    /// The next shard or node ID to allocate.
     pub next_shard: u32,
-    /// The next gateway that starts gets it.
+    /// The next gateway ID to allocate.
     pub next_gateway: u32,
-    /// The last meta process has ended, and nobody had an advisory lock then.
+    /// True if the last meta process shut down while no advisory lock was held.
     #[serde(default)]
     pub is_unlocked: bool,
-    /// Meta processes that elect who leads them; empty: nobody does.
+    /// Meta processes that elect their leader; empty without elections.
     #[serde(default)]
     pub meta_voters: BTreeSet<NodeId>,
     /// `Members::version`
@@ -44,7 +44,7 @@ pub(super) struct Head {
     pub version: u32,
 }
 
-/// The version of clusters that do not say theirs.
+/// Returns the version of clusters that stored none.
 fn unsaid() -> u32 {
     VERSION_UNSAID
 }
@@ -55,17 +55,17 @@ pub(super) struct ShardRecord {
     pub node: Identity,
     pub address: String,
     pub is_draining: bool,
-    /// It was taken out: its process is refused.
+    /// True if the shard was removed. Its process may not rejoin.
     pub is_removed: bool,
-    /// The node that leads the shard; `None`: the process that made it.
+    /// The node that leads the shard; `None` for the process that created it.
     #[serde(default)]
     pub leader: Option<NodeId>,
-    /// Of that leader; 0 in records from before there were others.
+    /// The leader's term; 0 in records from before replication.
     #[serde(default)]
     pub term: u64,
     #[serde(default)]
     pub followers: Vec<NodeId>,
-    /// Those that elect the leader; empty: nobody does.
+    /// Replicas that elect the leader; empty without elections.
     #[serde(default)]
     pub voters: BTreeSet<NodeId>,
     /// `Replica::lossless_since`; `None`: the current term.
@@ -77,7 +77,7 @@ pub(super) struct ShardRecord {
 }
 
 impl ShardRecord {
-    /// Of a shard that nobody else has yet.
+    /// Returns the record of a shard without followers.
     pub fn new(node: Identity, address: String) -> ShardRecord {
         ShardRecord {
             node,
@@ -94,7 +94,7 @@ impl ShardRecord {
     }
 }
 
-/// A process that holds replicas alone, or a meta process.
+/// A process that only holds replicas, or a meta process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NodeRecord {
     pub node: Identity,
@@ -110,23 +110,23 @@ pub(super) struct NodeRecord {
 pub(super) enum Change {
     Shard(ShardId, ShardRecord),
     Node(NodeId, NodeRecord),
-    /// It is no member any more.
+    /// Removes the node.
     NoNode(NodeId),
 }
 
-/// What the entries add up to.
+/// The decoded entries.
 #[derive(Clone, Debug)]
 pub(super) struct Records {
     pub head: Head,
-    /// The head as it is stored, perhaps by a release that knew fewer fields: the guard of a
-    /// change.
+    /// The stored bytes of the head, which guard a change. An earlier release may have written
+    /// fewer fields.
     pub stored: Vec<u8>,
     pub shards: BTreeMap<ShardId, ShardRecord>,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
 }
 
 impl Records {
-    /// Reads them, or makes a new cluster.
+    /// Reads the records, or creates a new cluster.
     pub async fn open(meta: &dyn ShardClient) -> Result<Records, ShardError> {
         let entries = meta.meta_scan(&[PREFIX]).await?;
         if entries.is_empty() {
@@ -185,7 +185,7 @@ impl Records {
         Ok(stored.first().is_some_and(|(_, head)| head[..] == self.stored[..]))
     }
 
-    /// Writes another head, and a member's record with it. There is one writer, so the guard only
+    /// Writes a new head together with a member's record. There is one writer, so the guard only
     /// fails if two processes serve one meta shard.
     pub async fn change(
         &mut self,

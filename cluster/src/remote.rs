@@ -1,9 +1,9 @@
-//! The meta service over the network: its methods on the meta process, and the client that other processes have.
+//! Carries the meta service (`service`) over the network: the server methods and the client.
 //!
-//! A member's connection is a stream of answers that never ends by itself: `session`. The meta process drops what the member
-//! holds when the stream ends; the client opens another one, and joins again by what it was told the first time. Other
-//! methods name the session. Of several meta processes one leads and answers: `failover` finds
-//! it. Not here: what the service does (`service`).
+//! A member's session is a response stream (`session`) that stays open. When the stream ends, the
+//! meta process releases what the member holds. The client then opens a new stream and rejoins with
+//! the IDs from its first join. The other methods identify the session by its ID. Only the leader
+//! of the meta processes answers; `failover` finds it.
 
 mod failover;
 
@@ -42,25 +42,25 @@ use super::{
 /// The service's name on the port.
 const SERVICE: &str = "cortexdb.Meta";
 
-/// An answer from memory takes at most so long; a write of the meta shard, too.
+/// Timeout for an answer from memory, or for a write of the meta shard.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
 /// Pause before a lock whose answer was lost is released again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Members at a time: each has a stream and a few hundred bytes.
+/// Limit on connected members. Each costs a stream and a few hundred bytes.
 const SESSIONS_MAX: usize = 4096;
 
 /// Longest wait that a caller may ask the meta process for.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// What a session's stream says: once, and then nothing while it lives.
+/// The only message of a session's stream.
 type Opened = Result<(u64, Joined), ClusterError>;
 
-/// Sessions of the network by their number.
+/// Remote sessions by ID.
 type Sessions = Arc<Mutex<HashMap<u64, Arc<MetaSession>>>>;
 
-/// A session's place among the others, while its stream lives.
+/// Keeps a session registered while its stream is open.
 struct Place {
     sessions: Sessions,
     number: u64,
@@ -73,14 +73,14 @@ impl Drop for Place {
     }
 }
 
-/// A question about a session.
+/// A request within a session.
 #[derive(Serialize, Deserialize)]
 struct Of<T> {
     session: u64,
     ask: T,
 }
 
-/// The service of a process, for as long as that leads the meta shard.
+/// Holds a process's meta service while the process leads the meta shard.
 #[derive(Clone, Debug)]
 pub struct Seat(Arc<watch::Sender<Option<Arc<MetaService>>>>);
 
@@ -95,13 +95,13 @@ impl Seat {
         self.0.borrow().clone()
     }
 
-    /// Answers from now on.
+    /// Starts serving requests with this service.
     pub fn take(&self, service: Arc<MetaService>) {
         service.begin_serving();
         self.0.send_replace(Some(service));
     }
 
-    /// Answers nobody any more: connections end, and members look for another meta process.
+    /// Stops serving. Connections close, and members look for another meta process.
     pub fn leave(&self) {
         self.0.send_replace(None);
     }
@@ -111,7 +111,7 @@ impl Seat {
         let is_other = |now: &Option<Arc<MetaService>>| {
             now.as_ref().is_none_or(|now| !Arc::ptr_eq(now, &service))
         };
-        // The sender is gone with the process.
+        // The sender is dropped only when the process ends.
         let _ = seat.wait_for(is_other).await;
     }
 }
@@ -123,7 +123,7 @@ pub fn serve(service: Arc<MetaService>) -> Service {
     serve_seat(seat)
 }
 
-/// The same for a process that may lead now and then.
+/// Like `serve`, for a process that may gain and lose leadership.
 pub fn serve_seat(seat: Seat) -> Service {
     let sessions: Sessions = Arc::default();
     let find = {
@@ -175,7 +175,7 @@ pub fn serve_seat(seat: Seat) -> Service {
                 Ok(joined) => joined,
                 Err(error) => return (Err(error), None),
             };
-            // Nobody else may know it by counting.
+            // Random, so that other members cannot guess it.
             let number: u64 = rand::random();
             sessions.lock().insert(number, session);
             (Ok((number, joined)), Some((Place { sessions, number }, seat, service)))
@@ -268,14 +268,14 @@ fn leader_lost(error: ClusterError) -> ClusterError {
     }
 }
 
-/// The meta process, seen from another one.
+/// A client of the meta process.
 #[derive(Debug)]
 pub struct RemoteMeta {
     shared: Arc<Shared>,
     keeping: Mutex<Option<AbortHandle>>,
 }
 
-/// A session, and with whom.
+/// A session with its meta process.
 #[derive(Clone, Debug)]
 struct Open {
     calls: ServiceClient,
@@ -285,13 +285,13 @@ struct Open {
 #[derive(Debug)]
 struct Shared {
     config: ClientConfig,
-    /// Meta processes: those that were named at the start, and what the members said since.
+    /// Known meta processes: those configured at the start, and those learned from the members.
     places: Mutex<Vec<ServiceClient>>,
     /// The newest term of the meta shard that is known.
     term: AtomicU64,
     /// The session, while there is one.
     session: watch::Sender<Option<Open>>,
-    /// What is said again on a new connection.
+    /// Reports that are repeated on a new connection.
     said: Mutex<Said>,
 }
 
@@ -310,7 +310,8 @@ impl Drop for RemoteMeta {
 }
 
 impl RemoteMeta {
-    /// For the meta process at `host:port`, or the one that leads of several, with commas between.
+    /// Creates a client for the meta process at `host:port`, or for the leader among a
+    /// comma-separated list.
     pub fn new(address: &str, config: &ClientConfig) -> Result<RemoteMeta, ClusterError> {
         let places = addresses(address).into_iter();
         let places = places.map(|it| ServiceClient::new(&it, config).map_err(failed));
@@ -324,13 +325,13 @@ impl RemoteMeta {
         Ok(RemoteMeta { shared: Arc::new(shared), keeping: Mutex::default() })
     }
 
-    /// Where the meta process is that has answered last.
+    /// Returns the address of the meta process that answered last.
     pub fn address(&self) -> String {
         let places = self.shared.places.lock();
         places.first().map_or_else(String::new, |calls| calls.address().to_owned())
     }
 
-    /// Lets a lock go after each of these pauses.
+    /// Sends a lock's release after each of these pauses.
     fn unlock_in(&self, lock: LockId, pauses: &'static [Duration]) {
         let Some(open) = self.shared.session.borrow().clone() else { return };
         tokio::spawn(async move {
@@ -361,7 +362,7 @@ impl RemoteMeta {
     }
 }
 
-/// A lock whose answer has not come: it may have been granted to a caller who is gone by now.
+/// A lock request in flight. The lock may still be granted after the caller has been dropped.
 struct Unwanted<'a> {
     meta: &'a RemoteMeta,
     id: Option<LockId>,
@@ -370,7 +371,7 @@ struct Unwanted<'a> {
 impl Drop for Unwanted<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id.take() {
-            // Also later: the first may overtake the question.
+            // Repeat the release, because the first may overtake the request.
             self.meta.unlock_in(id, &[Duration::ZERO, PAUSE, ANSWER_WAIT]);
         }
     }
@@ -395,7 +396,7 @@ impl Open {
 }
 
 impl Shared {
-    /// Remembers where else the meta process may be.
+    /// Records the addresses of the other meta processes.
     fn learn(&self, members: &Members) {
         for replica in members.replicas_of(ShardId::META) {
             self.term.fetch_max(replica.term.0, Ordering::Relaxed);
@@ -469,7 +470,7 @@ impl MetaClient for RemoteMeta {
         request: AdvisoryRequest,
         wait: Option<Duration>,
     ) -> Result<AdvisoryAnswer, ClusterError> {
-        // Nobody may know yet who holds what: then it is waited for as long as a lease lasts.
+        // After a restart the holders are unknown, and the request waits for one lease duration.
         let longest = wait.unwrap_or(LEASE);
         self.ask("lock_advisory", (lease, request, wait), longest).await
     }
@@ -518,7 +519,7 @@ impl MetaClient for RemoteMeta {
     }
 }
 
-/// The addresses in a list with commas.
+/// Splits a comma-separated list of addresses.
 pub fn addresses(list: &str) -> Vec<String> {
     list.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }

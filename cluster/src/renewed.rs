@@ -1,4 +1,4 @@
-//! The meta shard of a cluster that was restored: it belongs to another one than the copied one did.
+//! Rewrites the meta shard of a restored backup, so that it belongs to a new cluster.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,20 +14,20 @@ use super::{
     records::{Change, Records, ShardRecord},
 };
 
-/// Who is who from now on.
+/// The identities of the new cluster.
 pub struct Renewed {
     pub cluster: Identity,
-    /// The process that has each shard, and the term in which it leads.
+    /// The process that holds each shard, and its term as leader.
     pub shards: BTreeMap<ShardId, (Identity, Term)>,
 }
 
-/// Replaces all that named processes of the old cluster. Moves that had not come to their cutover
-/// are given up: each shard was copied at a moment of its own.
+/// Replaces all references to processes of the old cluster. Aborts moves that had not reached their
+/// cutover, because each shard was copied at a different time.
 pub async fn renew(meta: Arc<dyn ShardClient>, to: &Renewed) -> Result<(), ShardError> {
     let mut records = Records::open(&*meta).await?;
     let mut head = records.head.clone();
     head.cluster = to.cluster;
-    // Nobody here has a lock of the old cluster.
+    // No lock of the old cluster is held in the new one.
     head.is_unlocked = true;
     head.meta_voters.clear();
     let last = to.shards.keys().last().map_or(0, |shard| shard.0);

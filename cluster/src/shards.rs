@@ -1,7 +1,8 @@
-//! Clients of the shards, as they come and go.
+//! The registry of shard clients, shared by the whole process.
 //!
-//! One registry for everybody in a process. A shard keeps its client for as long as it is a member, also when it comes back at
-//! another address: the client knows which transactions began on which connection. Not here: who is a member (`membership`).
+//! A shard keeps its client while it is a member, even if its address changes, because the client
+//! tracks which transactions began on which connection. `membership` decides which shards are
+//! members.
 
 use std::{
     any::Any,
@@ -17,28 +18,29 @@ use tokio::sync::OnceCell;
 
 type Clients = BTreeMap<ShardId, Arc<dyn ShardClient>>;
 
-/// Every shard by id, the meta shard included, and the gateway's own for temporary tables.
+/// The clients of all shards by ID, including the meta shard and the gateway's shard for temporary
+/// tables.
 #[derive(Clone, Debug)]
 pub struct Shards {
     clients: Arc<ArcSwap<Clients>>,
     temporary: Arc<TemporarySlot>,
 }
 
-/// The shard of temporary tables, which is there from the first such table on.
+/// The shard for temporary tables, created with the first such table.
 #[derive(Default)]
 struct TemporarySlot {
     open: OnceLock<OpenTemporary>,
     shard: OnceCell<TemporaryShard>,
 }
 
-/// Makes the shard of temporary tables.
+/// Creates the shard for temporary tables.
 pub type OpenTemporary =
     Box<dyn Fn() -> BoxFuture<'static, anyhow::Result<TemporaryShard>> + Send + Sync>;
 
-/// A shard that nothing outlives.
+/// A shard whose data ends with the process.
 pub struct TemporaryShard {
     pub client: Arc<dyn ShardClient>,
-    /// Takes its files away when it is dropped.
+    /// Deletes the shard's files when dropped.
     pub files: Box<dyn Any + Send + Sync>,
 }
 
@@ -54,17 +56,18 @@ impl Shards {
         Shards { clients: Arc::new(ArcSwap::from_pointee(clients)), temporary: Arc::default() }
     }
 
-    /// Other clients of the same shards, with the same temporary tables.
+    /// Returns a registry with other clients for the same shards, which shares the temporary
+    /// tables.
     pub fn reached_by(&self, clients: impl IntoIterator<Item = Arc<dyn ShardClient>>) -> Shards {
         Shards { temporary: self.temporary.clone(), ..Shards::new(clients) }
     }
 
-    /// Says how the shard of temporary tables is made. The first one counts.
+    /// Sets the function that creates the shard for temporary tables. Only the first call counts.
     pub fn set_temporary(&self, open: OpenTemporary) {
         let _ = self.temporary.open.set(open);
     }
 
-    /// From now on `ShardId::TEMPORARY` is there.
+    /// Opens `ShardId::TEMPORARY` unless it is already open.
     pub async fn open_temporary(&self) -> Result<(), PgError> {
         let slot = &self.temporary;
         let Some(open) = slot.open.get() else {
@@ -85,12 +88,13 @@ impl Shards {
         opened.await.map(drop)
     }
 
-    /// 58000 for a shard that is not there.
+    /// Returns a shard's client. Fails with 58000 if the shard is not registered.
     pub fn get(&self, shard: ShardId) -> Result<Arc<dyn ShardClient>, PgError> {
         Ok(self.client(shard)?)
     }
 
-    /// `ShardError::Unavailable` for a shard that is not there.
+    /// Returns a shard's client. Fails with `ShardError::Unavailable` if the shard is not
+    /// registered.
     pub fn client(&self, shard: ShardId) -> Result<Arc<dyn ShardClient>, ShardError> {
         let missing =
             || ShardError::Unavailable { shard, reason: "it is not registered".to_owned() };
@@ -105,12 +109,13 @@ impl Shards {
         self.clients.load().keys().copied().filter(|shard| *shard != ShardId::META).collect()
     }
 
-    /// All of them as they are now.
+    /// Returns the current clients of all shards.
     pub fn all(&self) -> Arc<Clients> {
         self.clients.load_full()
     }
 
-    /// Makes the shards these, of the ones there are. `add` makes clients of new ones.
+    /// Replaces the set of shards, keeping existing clients. `add` creates the clients of new
+    /// shards.
     pub fn keep(&self, shards: &[ShardId], mut add: impl FnMut(ShardId) -> Arc<dyn ShardClient>) {
         let old = self.all();
         let is_wanted = |id: &ShardId| *id == ShardId::META || shards.contains(id);

@@ -10,18 +10,19 @@ use cortex_limits::Monitor;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// Whether a statement that is interrupted may still be dropped. An error must not be reported for
-/// what has been committed, so the SQL side raises the shield around its commits, and the wire
-/// looks at it before it drops a future. By it the SQL side also ends the whole session, whatever
-/// that is doing.
+/// Records whether an interrupted statement may still be dropped.
+///
+/// A committed statement must not report an error. So statement execution raises the shield around
+/// commits, and the wire layer checks it before dropping a future. Statement execution also uses
+/// the shield to end the session at any time.
 pub struct CommitShield {
     /// Interrupts computations on the session's task, except during and after a commit.
     monitor: Arc<Monitor>,
     state: AtomicU8,
-    /// Whether what the statement has done is committed: who gets its answer late still has to get
-    /// it.
+    /// True once the statement has committed. The client must then receive its result, even if
+    /// late.
     is_settled: AtomicBool,
-    /// How a request is cancelled that may be committing.
+    /// Cancels a request that may be committing.
     cancel: Mutex<CancellationToken>,
     is_ended: AtomicBool,
     end: OnceLock<Box<dyn Fn(PgError) + Send + Sync>>,
@@ -46,16 +47,15 @@ impl std::fmt::Debug for CommitShield {
     }
 }
 
-/// What a raised shield says.
+/// How an interrupted statement must be handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Shielded {
     /// Nothing is being committed: drop it at once.
     No = 0,
-    /// One request that first may wait for a lock and then commits: cancel it, and wait for what
-    /// became of it.
+    /// A request may wait for a lock and then commit: cancel it and wait for its outcome.
     Maybe = 1,
-    /// A commit is on its way: wait for its outcome.
+    /// A commit is in flight: wait for its outcome.
     Yes = 2,
 }
 
@@ -69,12 +69,12 @@ impl CommitShield {
         self.monitor.shield(is_settled || self.state() == Shielded::Yes);
     }
 
-    /// Raised around a commit, until the returned value is dropped.
+    /// Raises the shield for a commit, until the returned guard is dropped.
     pub fn raise(self: &Arc<CommitShield>) -> RaisedShield {
         self.raise_as(Shielded::Yes)
     }
 
-    /// Raised around what ends by itself when the token is cancelled.
+    /// Raises the shield for a request that stops when the returned token is cancelled.
     pub fn raise_cancellable(self: &Arc<CommitShield>) -> (RaisedShield, CancellationToken) {
         let cancel = {
             let mut cancel = self.cancel.lock();
@@ -92,19 +92,19 @@ impl CommitShield {
         RaisedShield { shield: self.clone(), before }
     }
 
-    /// The statement shall end: cancels what is `Shielded::Maybe`.
+    /// Cancels the request if the state is `Shielded::Maybe`.
     pub fn cancel(&self) {
         let cancel = self.cancel.lock().clone();
         cancel.cancel();
     }
 
-    /// What the statement has done is committed. Cancelling it would say that it is not.
+    /// Marks the statement as committed. A cancellation would wrongly report that it failed.
     pub fn settle(&self) {
         self.is_settled.store(true, Ordering::Release);
         self.update_monitor();
     }
 
-    /// Another statement begins.
+    /// Resets the shield for the next statement.
     pub fn begin_statement(&self) {
         self.is_settled.store(false, Ordering::Release);
         self.update_monitor();
@@ -115,9 +115,9 @@ impl CommitShield {
         self.is_settled.load(Ordering::Acquire) && self.state() == Shielded::No
     }
 
-    /// The wire says how it ends the session.
+    /// Registers the wire layer's function that ends the session.
     pub fn on_end(&self, end: impl Fn(PgError) + Send + Sync + 'static) {
-        // A session has one wire.
+        // A session has only one connection.
         let _ = self.end.set(Box::new(end));
     }
 
@@ -129,7 +129,7 @@ impl CommitShield {
         }
     }
 
-    /// Whether the SQL side has ended the session.
+    /// Returns true if `end_session` was called.
     pub fn is_ended(&self) -> bool {
         self.is_ended.load(Ordering::Acquire)
     }
@@ -143,7 +143,7 @@ impl CommitShield {
     }
 }
 
-/// Puts the shield back as it was when it is dropped.
+/// Restores the previous state of the shield when dropped.
 #[derive(Debug)]
 pub struct RaisedShield {
     shield: Arc<CommitShield>,

@@ -1,8 +1,8 @@
-//! Shards as one transaction sees them: each of its reads gets the same snapshot of a shard.
+//! Shard clients that serve all reads of a transaction from one snapshot per shard.
 //!
-//! What statements ask for by themselves (`open_snapshot`, reads of the newest state) is answered
-//! from the transaction's snapshot. There is none of the whole cluster: those of its shards are
-//! opened together, a commit over several shards may be in one of them and not in another.
+//! `open_snapshot` and reads of the newest state use the transaction's snapshot. There is no
+//! cluster-wide snapshot. The shards' snapshots are opened together, but a multi-shard commit may
+//! be visible in only some of them.
 
 use std::sync::Arc;
 
@@ -19,11 +19,11 @@ use futures::future::join_all;
 
 use super::Shards;
 
-/// Tables of which a shard is asked beforehand whether it serves them as they are described: what a
-/// request can name. Of others the first read finds out.
+/// Limit on tables whose versions a shard checks in advance, which is the limit of one request. The
+/// first read checks any other table.
 const TABLES_MAX: usize = 1000;
 
-/// A shard with the transaction's snapshot, which is closed when the last reader is gone.
+/// A shard with the transaction's snapshot, which is closed when the last reader is dropped.
 #[derive(Debug)]
 struct Held {
     shard: Arc<dyn ShardClient>,
@@ -36,15 +36,15 @@ impl Drop for Held {
     }
 }
 
-/// Opens a snapshot of each shard with rows. `ShardError::StaleEpoch`: a table is not as it is
-/// described here any more.
+/// Opens a snapshot on each data shard. Fails with `ShardError::StaleEpoch` if a table's descriptor
+/// is outdated.
 pub async fn held(
     shards: &Shards,
     context: &RequestContext,
     tables: &[Arc<TableDescriptor>],
 ) -> Result<Shards, ShardError> {
     let all = shards.all();
-    // Every answer is waited for: who gave up would leave a snapshot open.
+    // Wait for every answer, or a snapshot could stay open.
     let opened = join_all(all.iter().map(async |(id, shard)| -> Result<_, ShardError> {
         if *id == ShardId::META {
             return Ok(shard.clone());
@@ -82,7 +82,7 @@ impl ShardClient for Held {
         Ok(self.snapshot)
     }
 
-    /// A statement's end is not the transaction's.
+    /// Does nothing, because the snapshot outlives the statement.
     fn close_snapshot(&self, _snapshot: SnapshotId) {}
 
     async fn get(&self, request: GetRequest) -> Result<Vec<Option<StoredRow>>, ShardError> {

@@ -1,10 +1,12 @@
-//! The meta process's part in advisory locks: leases of gateways, and who has which lock.
+//! Grants advisory locks on the meta process, and tracks the leases of gateways.
 //!
-//! A gateway in another process has its locks under a lease, which ends `LEASE` after the last
-//! renewal came. One in this process needs none: what it holds ends with its connection, and both
-//! end with the process. After a restart nothing is granted for as long as a lease lasts: until
-//! then a gateway that got locks from the process before may rely on them, and says so
-//! (docs/adr/0013). Not here: the network (`remote`), the gateway's side (`super::advisory_client`).
+//! A remote gateway holds its locks under a lease, which expires `LEASE` after the last renewal
+//! arrived. A gateway in this process needs no lease: its locks end with its connection, and both
+//! end with the process.
+//!
+//! After a restart, no lock is granted for one lease duration. Until then a gateway may rely on
+//! locks from the previous process, and reports them (docs/adr/0013). The network layer is
+//! `remote`, and the gateway side is `advisory_client`.
 
 mod table;
 
@@ -24,15 +26,15 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use self::table::{LOCKS_MAX, Met, Table};
 use super::catalog::objects::is_guarded;
 
-/// How long a gateway's locks outlive its last renewal. Others wait so long when a gateway dies; a
-/// meta process that is away for less does not end anybody's session.
+/// How long a gateway's locks outlive its last renewal. Waiters are delayed this long when a
+/// gateway dies. A shorter outage of the meta process ends no session.
 pub const LEASE: Duration = Duration::from_secs(10);
 
-/// How often leases are looked at while there are any.
+/// Interval between checks for expired leases.
 const SWEEP: Duration = Duration::from_millis(200);
 
-/// Requests that were let go before they came. They come within a connection's answering time, or
-/// not at all.
+/// Limit on remembered requests whose release arrived first. Such a request arrives within the
+/// connection's timeout, or never.
 const UNWANTED_MAX: usize = 10_000;
 
 /// The connection of a gateway.
@@ -40,14 +42,14 @@ const UNWANTED_MAX: usize = 10_000;
 pub(super) struct Caller {
     pub gateway: u32,
     pub session: u64,
-    /// In another process.
+    /// True if the gateway runs in another process.
     pub is_remote: bool,
 }
 
 #[derive(Debug)]
 struct Lease {
     number: u64,
-    /// `None`: as long as the connection.
+    /// Expiry time. `None`: the lease lasts as long as the connection.
     until: Option<Instant>,
     session: u64,
 }
@@ -58,7 +60,7 @@ struct State {
     leases: HashMap<u32, Lease>,
     grants: HashMap<LockId, oneshot::Sender<()>>,
     unwanted: VecDeque<LockId>,
-    /// Nothing is granted before.
+    /// No lock is granted before this time.
     quiet_until: Option<Instant>,
     is_swept: bool,
 }
@@ -67,7 +69,7 @@ impl State {
     fn leave(&mut self, id: LockId) {
         self.grants.remove(&id);
         for granted in self.table.leave(id) {
-            // Who has gone meanwhile lets the lock go by its name.
+            // A caller that has disconnected releases the lock by its ID.
             if let Some(grant) = self.grants.remove(&granted) {
                 let _ = grant.send(());
             }
@@ -94,7 +96,8 @@ impl State {
         self.leases.get(&gateway).is_some_and(|lease| lease.number == number)
     }
 
-    /// Gives back what a gateway had from the process before. `false`: some of it is another one's.
+    /// Restores the locks that a gateway held under the previous process. Returns false if another
+    /// gateway holds one of them.
     fn reclaim(&mut self, gateway: u32, held: &[AdvisoryRequest]) -> bool {
         held.iter().all(|request| {
             self.table.ask(gateway, *request, false) == Met::Granted || is_guarded(&request.lock)
@@ -102,17 +105,17 @@ impl State {
     }
 }
 
-/// See the module.
+/// The leases and advisory locks of all gateways.
 #[derive(Debug, Default)]
 pub(super) struct Advisory(Mutex<State>);
 
 impl Advisory {
-    /// A process was there before this one, and gateways may hold what it gave them.
+    /// Delays grants, because gateways may still hold locks from a previous process.
     pub fn await_earlier_leases(&self) {
         self.0.lock().quiet_until = Some(Instant::now() + LEASE);
     }
 
-    /// Whether nobody has a lock, here or from an earlier process.
+    /// Returns true if no lock is held, from this process or an earlier one.
     pub fn is_free(&self) -> bool {
         let state = self.0.lock();
         state.table.is_free() && state.quiet_until.is_none_or(|until| until <= Instant::now())
@@ -126,7 +129,7 @@ impl Advisory {
             if state.table.is_known(id) {
                 state.leave(id);
             } else {
-                // It may have overtaken the request.
+                // The release may have overtaken the request.
                 state.unwanted.push_back(id);
                 if state.unwanted.len() > UNWANTED_MAX {
                     state.unwanted.pop_front();
@@ -145,7 +148,7 @@ impl Advisory {
             (lease.until, lease.session) = (until, caller.session);
             return LeaseAnswer::Kept { lease: renewal.lease, lasts };
         }
-        // Locks of an earlier lease that it does not name any more are over for it.
+        // Release the locks of an earlier lease that the gateway no longer lists.
         state.end_lease(caller.gateway);
         let is_quiet = state.quiet_until.is_some_and(|until| now < until);
         let number = rand::random::<u64>().max(1);
@@ -170,8 +173,8 @@ impl Advisory {
         wait: Option<Duration>,
     ) -> AdvisoryAnswer {
         let until = wait.map(|wait| Instant::now() + wait);
-        // Also who does not wait: nobody knows yet who has it. Of the catalog's objects guards find
-        // that out.
+        // This also delays requests that do not wait, because the holders are not known yet. For
+        // catalog objects, the guards detect conflicts.
         if !is_guarded(&request.lock) && !self.quiet(until).await {
             return AdvisoryAnswer::Taken;
         }
@@ -180,7 +183,7 @@ impl Advisory {
             let mut state = self.0.lock();
             state.end_old_leases(Instant::now());
             if !state.has_lease(caller.gateway, lease) || state.unwanted.contains(&request.id) {
-                // Of what is unwanted nobody reads the answer.
+                // The answer to a released request is never read.
                 return AdvisoryAnswer::NoLease;
             }
             match state.table.ask(caller.gateway, request, wait.is_some()) {
@@ -194,7 +197,7 @@ impl Advisory {
         };
         let left = until.map_or(Duration::ZERO, |it| it.saturating_duration_since(Instant::now()));
         let in_time = tokio::time::timeout(left, &mut grant).await;
-        // Nobody grants it while it is looked at for the last time.
+        // Hold the mutex, so that the lock cannot be granted during the last check.
         let mut state = self.0.lock();
         match in_time
             .map_or_else(|_| grant.try_recv(), |granted| granted.map_err(|_| TryRecvError::Closed))
@@ -208,7 +211,7 @@ impl Advisory {
         }
     }
 
-    /// Waits until locks may be granted, at most until then.
+    /// Waits until locks may be granted, or until the deadline.
     async fn quiet(&self, until: Option<Instant>) -> bool {
         let Some(quiet_until) = self.0.lock().quiet_until else { return true };
         let end = until.map_or(quiet_until, |until| until.min(quiet_until));
@@ -220,7 +223,7 @@ impl Advisory {
         true
     }
 
-    /// A connection has ended: what does not live by a lease ends with it.
+    /// Releases the locks of a closed connection, unless a lease covers them.
     pub fn disconnected(&self, session: u64) {
         let mut state = self.0.lock();
         let ended = |lease: &Lease| lease.until.is_none() && lease.session == session;
@@ -235,7 +238,7 @@ impl Advisory {
     }
 }
 
-/// Ends leases in time, while there are any that time ends.
+/// Expires leases. Runs while any lease has an expiry time.
 async fn sweep(advisory: Weak<Advisory>) {
     loop {
         tokio::time::sleep(SWEEP).await;
@@ -258,7 +261,7 @@ struct Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let mut state = self.advisory.0.lock();
-        // Without a sender it was granted: then its gateway lets it go.
+        // No sender means that the lock was granted. The gateway then releases it.
         if state.grants.contains_key(&self.id) {
             state.leave(self.id);
         }

@@ -1,8 +1,8 @@
-//! Who holds and awaits which advisory lock, over all gateways.
+//! The table of advisory lock holders and waiters of all gateways.
 //!
-//! Pure: no clock, no waiting. Waiters are served in order; one that is in nobody's way may pass,
-//! and so may a session that has the key already: those who wait for it wait for that session
-//! anyway. Who closes a circle of waiting is told at once.
+//! The table has no clock and never blocks. Waiters are served in order. A request that conflicts
+//! with no waiter may skip the queue. So may a session that already holds the key, because the
+//! waiters wait for that session anyway. A request that would cause a deadlock fails immediately.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -11,17 +11,17 @@ use cortex_shard_api::{
     cluster::LockId,
 };
 
-/// Locks held and waited for: some 20 MB.
+/// Limit on held and awaited locks, about 20 MB.
 pub(super) const LOCKS_MAX: usize = 100_000;
 
-/// A session: its gateway, and its number there.
+/// A session: its gateway and its ID on that gateway.
 type Owner = (u32, u64);
 
-/// What a request meets.
+/// Outcome of a lock request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Met {
     Granted,
-    /// It is not free, and was not to be waited for.
+    /// The lock is held, and the request does not wait.
     Taken,
     Queued,
     Deadlock(String),
@@ -52,7 +52,7 @@ impl Lock {
         !self.holders.iter().any(|holder| holder.is_in_the_way_of(place))
     }
 
-    /// Hands the lock to waiters; returns who got it.
+    /// Grants the lock to waiters and returns them.
     fn serve(&mut self) -> Vec<Place> {
         let (mut granted, mut blocked) = (Vec::new(), VecDeque::new());
         for waiter in std::mem::take(&mut self.queue) {
@@ -68,7 +68,7 @@ impl Lock {
         granted
     }
 
-    /// Those whom a waiter waits for.
+    /// Returns the requests that block a waiter.
     fn blockers(&self, id: LockId) -> Vec<Place> {
         let Some(position) = self.queue.iter().position(|it| it.request.id == id) else {
             return Vec::new();
@@ -80,14 +80,14 @@ impl Lock {
     }
 }
 
-/// See the module.
+/// Holders and waiters of each advisory lock.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     locks: HashMap<AdvisoryKey, Lock>,
-    /// Where each request is, granted or not.
+    /// The key of each request, granted or not.
     places: HashMap<LockId, AdvisoryKey>,
-    /// What each session waits for: a statement over several partitions may wait for several locks
-    /// at once.
+    /// Pending requests of each session. A statement with several partitions may wait for several
+    /// locks at once.
     waiting: HashMap<Owner, Vec<LockId>>,
 }
 
@@ -122,7 +122,7 @@ impl Table {
         self.waiting.entry(place.owner).or_default().push(request.id);
         match self.circle(place.owner) {
             Some(detail) => {
-                // Nobody has got anything by it: it has only just come.
+                // The request was just added, so removing it grants nothing.
                 self.leave(request.id);
                 Met::Deadlock(detail)
             }
@@ -130,7 +130,7 @@ impl Table {
         }
     }
 
-    /// Ends a request, granted or not; returns who got the lock by it.
+    /// Removes a request, granted or not. Returns the requests that are granted as a result.
     pub fn leave(&mut self, id: LockId) -> Vec<LockId> {
         let Some(key) = self.places.remove(&id) else { return Vec::new() };
         let Some(lock) = self.locks.get_mut(&key) else { return Vec::new() };
@@ -180,7 +180,7 @@ impl Table {
         found.flatten().collect()
     }
 
-    /// The way from a session back to itself along who waits for whom, in words.
+    /// Describes the deadlock cycle that starts at a session, if there is one.
     fn circle(&self, start: Owner) -> Option<String> {
         let mut seen = HashSet::new();
         let mut steps: Vec<String> = Vec::new();

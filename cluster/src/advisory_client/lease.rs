@@ -1,9 +1,9 @@
-//! A gateway's lease: what its sessions hold from the meta process, and until when they may rely on
-//! it.
+//! A gateway's lease: the locks that its sessions hold, and how long they may rely on them.
 //!
-//! Time is this process's own, from before a renewal was sent; the meta process counts from when it
-//! came. So the lease is over here first, by `MARGIN` at the least, and no two clocks are compared.
-//! Pure: asking, waiting and ending sessions is `super`'s.
+//! The gateway measures the lease from before it sent a renewal, and the meta process from when the
+//! renewal arrived. So the lease expires here first, by at least `MARGIN`, and no two clocks are
+//! compared. This module only holds state; the parent module sends requests, waits and ends
+//! sessions.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -17,8 +17,8 @@ use cortex_shard_api::{
 
 use crate::catalog::objects;
 
-/// Sessions are ended so long before the meta process gives their locks to others: a statement has
-/// that time to be stopped.
+/// Sessions are ended this long before the meta process reassigns their locks, so that a statement
+/// has time to stop.
 pub(super) const MARGIN: Duration = Duration::from_secs(2);
 
 /// How long a lease lasts.
@@ -31,26 +31,26 @@ pub(super) enum Until {
     Forever,
 }
 
-/// See the module.
+/// The state of a gateway's lease.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     number: u64,
     pub until: Until,
-    /// Counts up when the meta process is told anew what is held: what it granted before and is not
-    /// noted yet, it does not know.
+    /// Incremented whenever the full list of held locks is resent. The meta process then forgets
+    /// earlier grants that were not recorded here yet.
     pub generation: u64,
     held: HashMap<LockId, AdvisoryRequest>,
-    /// What the meta process has still to be told.
+    /// Releases that the meta process has not acknowledged yet.
     released: HashSet<LockId>,
-    /// Requests under way.
+    /// Number of requests in flight.
     pub n_asked: usize,
-    /// After a loss, until the meta process has surely forgotten the lease: sessions that relied on
-    /// it may still be ending.
+    /// After a lost lease, the time by which the meta process has certainly forgotten it. Sessions
+    /// that relied on the lease may still be ending.
     pub barred_until: Option<Instant>,
 }
 
 impl Lease {
-    /// Its number, and the generation of what the meta process knows, if it can be used.
+    /// Returns the lease's ID and generation, if the lease is valid.
     pub fn current(&self, now: Instant) -> Option<(u64, u64)> {
         (self.is_valid(now) && self.number != 0).then_some((self.number, self.generation))
     }
@@ -63,7 +63,7 @@ impl Lease {
         }
     }
 
-    /// What to tell the meta process. It is told all that is held if it does not know the lease.
+    /// Builds a renewal. It lists all held locks if the meta process does not know the lease.
     pub fn renewal(&mut self) -> LeaseRenewal {
         let mut held = Vec::new();
         if self.number == 0 {
@@ -73,7 +73,7 @@ impl Lease {
         LeaseRenewal { lease: self.number, released: self.released.iter().copied().collect(), held }
     }
 
-    /// It was prolonged by a renewal that was sent at that time.
+    /// Records a successful renewal that was sent at `sent`.
     pub fn kept(&mut self, sent: Instant, number: u64, lasts: Option<Duration>, told: &[LockId]) {
         self.number = number;
         for id in told {
@@ -85,14 +85,14 @@ impl Lease {
         };
     }
 
-    /// The meta process does not know the lease of this number.
+    /// Records that the meta process does not know this lease ID.
     pub fn forget(&mut self, number: u64) {
         if self.number == number {
             self.number = 0;
         }
     }
 
-    /// Nothing that is held can be relied on any more; returns the sessions that did.
+    /// Invalidates all held locks. Returns the sessions that relied on them.
     pub fn lost(&mut self, now: Instant) -> Vec<u64> {
         let relied_on = self.held.values().filter(|request| objects::is_relied_on(&request.lock));
         let mut sessions: Vec<u64> = relied_on.map(|request| request.session).collect();
@@ -109,7 +109,7 @@ impl Lease {
         sessions
     }
 
-    /// Notes what was granted, unless the meta process has been told since what is held.
+    /// Records a granted lock, unless the list of held locks has been resent since the request.
     pub fn hold(&mut self, request: AdvisoryRequest, generation: u64) -> bool {
         let is_known = self.generation == generation;
         if is_known {
@@ -125,12 +125,12 @@ impl Lease {
         self.released.extend(ids);
     }
 
-    /// Whether the meta process has been told of these.
+    /// Returns true if the meta process has acknowledged the release of these locks.
     pub fn has_told(&self, ids: &[LockId]) -> bool {
         !ids.iter().any(|id| self.released.contains(id))
     }
 
-    /// Whether somebody has to renew it.
+    /// Returns true if the lease must be renewed.
     pub fn is_to_be_kept(&self) -> bool {
         let is_used = self.n_asked > 0 || !self.held.is_empty();
         !self.released.is_empty() || is_used && self.until != Until::Forever
@@ -170,7 +170,7 @@ mod tests {
         lease.kept(Instant::now(), 5, None, &[]);
         let generation = lease.generation;
         assert!(lease.hold(request(1, 1), generation));
-        // Another one is on its way when the meta process is restarted.
+        // Another request is in flight when the meta process restarts.
         lease.forget(5);
         assert_eq!(lease.renewal().held, [request(1, 1)]);
         assert!(!lease.hold(request(2, 1), generation));

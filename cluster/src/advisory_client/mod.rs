@@ -1,9 +1,9 @@
-//! Advisory locks, as a gateway's sessions take them.
+//! Acquires and releases advisory locks for the sessions of a gateway.
 //!
-//! The meta process has them, so they hold over all gateways (`cluster::advisory`). Lives here: the
-//! gateway's lease (`lease`) and who keeps it, what each session holds and how often (`session`),
-//! the SQL functions (`functions`). A gateway that cannot renew its lease ends the sessions that
-//! hold locks before anybody else can get these (docs/adr/0013).
+//! The meta process grants the locks (`advisory`), so they apply across all gateways. This module
+//! renews the gateway's `lease`, and `session` counts the locks of each session. The SQL functions
+//! are in the gateway's `system_catalog`. A gateway that cannot renew its lease ends the sessions
+//! that hold locks before another gateway can acquire them (docs/adr/0013).
 
 /// How long the gateway may rely on what it holds.
 mod lease;
@@ -37,37 +37,36 @@ use tokio::{
 use self::lease::{Lease, Until};
 use crate::{Cluster, shield::CommitShield};
 
-/// Sessions that wait at a time: each takes a thread of the query runtime
+/// Limit on concurrently waiting sessions. Each occupies a thread of the query runtime
 /// (`embedded::QUERY_THREADS_MAX`).
 pub const WAITERS_MAX: usize = 1000;
 
-/// How often a lease is renewed: several times before it is over.
+/// Interval between renewals. Several fit into one lease.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 
-/// Pause after a renewal that failed, and after a question.
+/// Pause after a failed renewal, and between lock requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// An answer may be so late.
+/// Extra time allowed for an answer.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// How long a lock is asked for while the meta process is away: it may be starting.
+/// How long a lock request is retried while the meta process is unreachable. It may be starting.
 const AWAY_MAX: Duration = Duration::from_secs(10);
 
-/// One question lasts so long; then it is asked again, at the end of the line.
+/// Longest single lock request. The request is then repeated at the end of the queue.
 const QUESTION_MAX: Duration = Duration::from_secs(300);
 
-/// Who gives locks back waits at most so long until the meta process knows; it is told until it
-/// does.
+/// How long a release waits for its acknowledgment. It is resent in the background after that.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
 
-/// Renewals until the meta process knows what is held: it forgot the lease, then refuses what was
-/// held, then gives a new one.
+/// Renewal attempts to resynchronize: the meta process may forget the lease, reject the held locks,
+/// and then grant a new lease.
 const ATTEMPTS_MAX: usize = 3;
 
-/// Why a lock was not taken.
+/// The reason why a lock was not acquired.
 #[derive(Clone, Debug)]
 pub enum NotTaken {
-    /// Within the time that it was waited for.
+    /// The wait timed out.
     InTime,
     Deadlock(String),
     Full(usize),
@@ -100,7 +99,7 @@ impl From<NotTaken> for ValueError {
     }
 }
 
-/// How long a lock is waited for.
+/// How long a request waits for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     No,
@@ -108,20 +107,20 @@ pub enum Wait {
     ForEver,
 }
 
-/// A session as others see it.
+/// A session that holds or requests locks.
 #[derive(Debug)]
 struct Holder {
-    /// No other session of the gateway has had it.
+    /// Unique among all sessions that the gateway has had.
     number: u64,
     process_id: i32,
-    /// How to end it.
+    /// Used to end the session.
     shield: Arc<CommitShield>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     lease: Lease,
-    /// How to end each session that has asked for a lock.
+    /// Handles to end each session that has requested a lock.
     sessions: HashMap<u64, Weak<CommitShield>>,
     is_kept: bool,
 }
@@ -133,9 +132,9 @@ pub struct AdvisoryLocks {
     state: Mutex<State>,
     renewing: AsyncMutex<()>,
     next_session: AtomicU64,
-    /// Where the lease is renewed: not among long queries.
+    /// Runtime for renewals, separate from long queries.
     runtime: Handle,
-    /// For sessions that wait.
+    /// Permits for waiting sessions.
     places: Arc<Semaphore>,
 }
 
@@ -155,12 +154,13 @@ impl AdvisoryLocks {
         self.next_session.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether what was granted can be relied on now.
+    /// Returns true if the granted locks are still valid.
     pub fn is_valid(&self) -> bool {
         self.state.lock().lease.is_valid(Instant::now())
     }
 
-    /// All advisory locks of the cluster; while the meta process is away, those that are held here.
+    /// Returns all advisory locks of the cluster, or only this gateway's if the meta process is
+    /// unreachable.
     pub async fn entries(&self, wait: Duration) -> Vec<AdvisoryEntry> {
         let entries = self.cluster.meta().advisory_locks();
         if let Ok(Ok(entries)) = tokio::time::timeout(wait, entries).await {
@@ -173,7 +173,7 @@ impl AdvisoryLocks {
         held.map(entry).collect()
     }
 
-    /// Takes a lock for a session that can be ended.
+    /// Acquires a lock for a session.
     async fn take(
         self: &Arc<Self>,
         holder: &Holder,
@@ -204,7 +204,7 @@ impl AdvisoryLocks {
                 (wait != Wait::No).then(|| left.unwrap_or(QUESTION_MAX).min(QUESTION_MAX));
             let asked = self.ask(holder, lock, question);
             let answer = match left {
-                // The meta process counts the time; only one that hangs is not waited for.
+                // The meta process enforces the timeout. This one only covers a process that hangs.
                 Some(left) => tokio::time::timeout(left + GRACE, asked).await,
                 None => Ok(asked.await),
             };
@@ -233,7 +233,7 @@ impl AdvisoryLocks {
         }
     }
 
-    /// Asks once. What is granted is held when this returns; `NoLease` asks for another attempt.
+    /// Sends one request and records a granted lock. After `NoLease` the caller must retry.
     async fn ask(
         self: &Arc<Self>,
         holder: &Holder,
@@ -247,7 +247,7 @@ impl AdvisoryLocks {
         let request = AdvisoryRequest { id, session, process_id, lock };
         let answer = self.cluster.meta().lock_advisory(lease, request, wait).await?;
         let is_granted = answer == AdvisoryAnswer::Granted;
-        // Another meta process may have been told meanwhile what is held, without this.
+        // A new meta process may have received the list of held locks without this lock.
         if is_granted && !self.state.lock().lease.hold(request, generation) {
             return Ok((id, AdvisoryAnswer::NoLease));
         }
@@ -258,7 +258,7 @@ impl AdvisoryLocks {
         Ok((id, answer))
     }
 
-    /// Gives locks back, and returns when others can have them.
+    /// Releases locks, and returns once other sessions can acquire them.
     async fn release(self: &Arc<Self>, ids: Vec<LockId>) {
         if ids.is_empty() {
             return;
@@ -266,7 +266,7 @@ impl AdvisoryLocks {
         self.state.lock().lease.release(&ids);
         let told = async {
             let _one = self.renewing.lock().await;
-            // Somebody else's renewal may have said it.
+            // A concurrent renewal may have sent the release already.
             if self.state.lock().lease.has_told(&ids) { Ok(()) } else { self.renew_alone().await }
         };
         match tokio::time::timeout(RELEASE_WAIT, told).await {
@@ -277,7 +277,7 @@ impl AdvisoryLocks {
         self.keep();
     }
 
-    /// A lease that is in force, with the generation of what the meta process knows.
+    /// Returns the ID and generation of a valid lease.
     async fn lease(self: &Arc<Self>) -> Result<(u64, u64), ClusterError> {
         loop {
             if let Some(valid) = self.state.lock().lease.current(Instant::now()) {
@@ -309,7 +309,7 @@ impl AdvisoryLocks {
                     self.keep();
                     return Ok(());
                 }
-                // The meta process was restarted: it is told what is held.
+                // The meta process has restarted: resend the held locks.
                 LeaseAnswer::Lost if lease != 0 => self.state.lock().lease.forget(lease),
                 LeaseAnswer::Lost => self.lose(),
             }
@@ -317,7 +317,7 @@ impl AdvisoryLocks {
         Err(ClusterError::Unavailable { reason: "it gives no lease".to_owned() })
     }
 
-    /// What is held cannot be relied on once the lease is over.
+    /// Invalidates the held locks if the lease has expired.
     fn end_if_over(&self) {
         let is_over = {
             let lease = &self.state.lock().lease;
@@ -345,7 +345,7 @@ impl AdvisoryLocks {
         }
     }
 
-    /// Has somebody renew the lease for as long as it is needed.
+    /// Starts a task that renews the lease while it is needed.
     fn keep(self: &Arc<Self>) {
         let mut state = self.state.lock();
         if state.lease.is_to_be_kept() && !state.is_kept {
@@ -354,7 +354,7 @@ impl AdvisoryLocks {
         }
     }
 
-    /// Gives locks back without waiting for it.
+    /// Releases locks without waiting for the acknowledgment.
     fn give_up(self: &Arc<Self>, ids: &[LockId]) {
         self.state.lock().lease.release(ids);
         self.keep();
@@ -369,7 +369,7 @@ fn no_answer() -> ClusterError {
     ClusterError::Unavailable { reason: "it does not answer in time".to_owned() }
 }
 
-/// Renews the lease until nothing is held, and ends it in time if that does not succeed.
+/// Renews the lease until no lock is held. Gives up the lease in time if renewal fails.
 async fn keep(locks: Weak<AdvisoryLocks>) {
     loop {
         let Some(locks) = locks.upgrade() else { return };
@@ -394,8 +394,7 @@ async fn keep(locks: Weak<AdvisoryLocks>) {
     }
 }
 
-/// A request under way. A lock whose answer has not come may be granted to a caller who is gone by
-/// then.
+/// A request in flight. The lock may still be granted after the caller has been dropped.
 struct Asked<'a> {
     locks: &'a Arc<AdvisoryLocks>,
     id: LockId,

@@ -1,7 +1,7 @@
-//! Locks of the catalog's objects: the meta process has them in one table with the advisory locks,
-//! so who closes a circle of both is told.
+//! Acquires locks on catalog objects.
 //!
-//! Not here: which objects a command locks (`catalog::objects`).
+//! The meta process keeps them in the same table as advisory locks, so it detects deadlocks that
+//! involve both kinds. `catalog::objects` decides which objects a command locks.
 
 use std::{
     collections::BTreeSet,
@@ -18,8 +18,8 @@ use super::{
 };
 use crate::catalog::objects;
 
-/// A wait without `lock_timeout` of a transaction that holds row or table locks ends after this:
-/// others may wait for those, a circle that nobody sees whole.
+/// Longest wait without `lock_timeout` for a transaction that holds row or table locks. Deadlocks
+/// that involve those locks are not detected.
 const HOLDING_WAIT_MAX: Duration = Duration::from_secs(60);
 
 impl SessionLocks {
@@ -47,7 +47,7 @@ impl SessionLocks {
         }
     }
 
-    /// The same for one that need not be had: whoever has it waits for this transaction.
+    /// Like `lock_object`, for an optional lock: its holder is waiting for this transaction.
     pub async fn try_object(&self, lock: AdvisoryLock) -> Result<(), PgError> {
         match self.lock(lock, Scope::Transaction, Wait::No).await {
             Err(NotTaken::InTime) => Ok(()),
@@ -56,16 +56,17 @@ impl SessionLocks {
     }
 }
 
-/// A transaction that has read a table for so long tells other gateways. Most are over by then, and
-/// cost the meta process nothing.
+/// Delay before a transaction announces its table reads to other gateways. Most transactions end
+/// sooner and cost the meta process nothing.
 const READ_TOLD_AFTER: Duration = Duration::from_millis(20);
 
-/// Who changes a table waits so long first: then those are known that had begun to read it.
+/// Delay before a schema change, so that transactions already reading the table have announced it.
 pub(crate) const READERS_KNOWN_AFTER: Duration = Duration::from_millis(30);
 
 impl SessionLocks {
-    /// Has schema changes on other gateways wait for the transaction, which reads these tables, if
-    /// it goes on for a moment. Where a change is under way they are read as they were.
+    /// Makes schema changes on other gateways wait for this transaction's reads of `tables`, unless
+    /// the transaction ends first. A table that is already being changed is read in its old
+    /// version.
     pub fn share_tables_soon(self: &Arc<Self>, tables: BTreeSet<Oid>) {
         let (reading, session) = (self.running(), Arc::downgrade(self));
         self.gateway.runtime.spawn(async move {
@@ -81,7 +82,7 @@ impl SessionLocks {
     }
 }
 
-/// Objects that are locked for something else than a session's transaction, until this is dropped.
+/// Object locks that do not belong to a transaction. Dropping this releases them.
 #[derive(Debug)]
 pub struct ObjectsHeld {
     gateway: Arc<AdvisoryLocks>,
@@ -89,8 +90,8 @@ pub struct ObjectsHeld {
 }
 
 impl AdvisoryLocks {
-    /// Waits for the transactions that have these objects, in the order given. `None`: they did not
-    /// end in time.
+    /// Locks these objects in the given order, waiting for their holders. Returns `None` on
+    /// timeout.
     pub async fn hold_objects(
         self: &Arc<Self>,
         objects: impl IntoIterator<Item = AdvisoryLock>,
@@ -98,7 +99,7 @@ impl AdvisoryLocks {
     ) -> Result<Option<ObjectsHeld>, PgError> {
         let until = Instant::now() + wait;
         let locks = Arc::new(SessionLocks::new(self.clone(), 0, Arc::default()));
-        // Lets go of the first ones if a later one cannot be had.
+        // Releases the earlier locks if a later one times out.
         let held = ObjectsHeld { gateway: self.clone(), locks: locks.clone() };
         for object in objects {
             let left = until.saturating_duration_since(Instant::now());
@@ -116,7 +117,7 @@ impl AdvisoryLocks {
 impl Drop for ObjectsHeld {
     fn drop(&mut self) {
         let locks = self.locks.clone();
-        // At once: others wait for it.
+        // Release immediately, because other sessions are waiting.
         self.gateway.runtime.spawn(async move { locks.close().await });
     }
 }

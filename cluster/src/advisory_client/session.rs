@@ -1,8 +1,8 @@
-//! What one session holds, how often, and until when.
+//! Tracks the advisory locks of one session, with their counts and scopes.
 //!
-//! The gateway has each lock of a session once; that it was taken several times is known here
-//! alone. Locks of a session last until they are given back, those of a transaction until its end,
-//! or until ROLLBACK TO a savepoint before them.
+//! The gateway acquires each lock of a session once; only this module counts repeated acquisitions.
+//! Session locks last until they are released. Transaction locks last until the transaction ends,
+//! or until ROLLBACK TO an earlier savepoint.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{AdvisoryLocks, Holder, NotTaken, Wait};
 use crate::{catalog::objects, shield::CommitShield};
 
-/// What becomes of a session that relied on locks which are lost.
+/// Returns the error that terminates a session whose locks were lost.
 pub fn lost() -> PgError {
     PgError::fatal(
         SqlState::ADMIN_SHUTDOWN,
@@ -34,14 +34,14 @@ pub fn lost() -> PgError {
     .with_hint("Connect again, and take the locks again.")
 }
 
-/// A transaction, for who acts beside it.
+/// Identifies the current transaction to a background task.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Running {
     n_ended: u64,
     mark: u32,
 }
 
-/// Whose lock it is.
+/// The scope of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     Session,
@@ -50,11 +50,11 @@ pub enum Scope {
 
 #[derive(Debug, Default)]
 struct Held {
-    /// One; more when a statement took it in several places at once.
+    /// Usually one ID; several if a statement acquired the lock concurrently.
     ids: Vec<LockId>,
-    /// How often it was taken for the session.
+    /// Number of acquisitions in session scope.
     n_session: u64,
-    /// The first mark of the transaction with which it was taken for that.
+    /// The mark at which the transaction first acquired the lock.
     transaction: Option<u32>,
 }
 
@@ -90,11 +90,11 @@ pub struct SessionLocks {
     pub(super) gateway: Arc<AdvisoryLocks>,
     holder: Holder,
     locks: Mutex<Locks>,
-    /// Whether there may be any: most sessions never have one.
+    /// False if the session has never requested a lock, as most sessions.
     is_used: AtomicBool,
-    /// Of the transaction, at the statement that runs.
+    /// The transaction's mark at the current statement.
     mark: AtomicU32,
-    /// Transactions that have ended.
+    /// Number of transactions that have ended.
     n_ended: AtomicU64,
     holds_rows: AtomicBool,
     warnings: Mutex<Vec<String>>,
@@ -119,15 +119,17 @@ impl SessionLocks {
         }
     }
 
-    /// A statement begins. `holds_rows`: its transaction has locks that others may wait for.
+    /// Starts a statement. `holds_rows` is true if its transaction holds locks that can block other
+    /// transactions.
     pub fn begin_statement(&self, mark: u32, holds_rows: bool) -> Result<(), PgError> {
         self.mark.store(mark, Ordering::Relaxed);
         self.holds_rows.store(holds_rows, Ordering::Relaxed);
         self.check()
     }
 
-    /// Refuses to go on with locks that somebody else may have by now. The session is being ended
-    /// then; this is for who comes first, as after the process was stopped for a while.
+    /// Fails if the session's locks may have been reassigned. The session is then already being
+    /// ended; this check covers a statement that runs first, for example after the process was
+    /// paused.
     pub fn check(&self) -> Result<(), PgError> {
         if !self.is_used.load(Ordering::Acquire) {
             return Ok(());
@@ -139,13 +141,13 @@ impl SessionLocks {
         Ok(())
     }
 
-    /// Whether a wait without end may be part of a circle that nobody sees: with row locks, which
-    /// are the shards'.
+    /// Returns true if the transaction holds row locks. Shards manage those, so a deadlock with
+    /// them would not be detected.
     pub fn holds_rows(&self) -> bool {
         self.holds_rows.load(Ordering::Relaxed)
     }
 
-    /// A place among those who may wait.
+    /// Returns a permit to wait for a lock, unless too many sessions are waiting.
     pub fn enter(&self) -> Option<OwnedSemaphorePermit> {
         self.gateway.places.clone().try_acquire_owned().ok()
     }
@@ -170,7 +172,7 @@ impl SessionLocks {
         Ok(())
     }
 
-    /// Counts a lock that is held already, or was just granted. `false`: it is not held.
+    /// Counts a lock that is already held or was just granted. Returns false if it is not held.
     fn note(&self, lock: AdvisoryLock, scope: Scope, granted: &[LockId]) -> bool {
         let mut locks = self.locks.lock();
         if locks.is_closed || granted.is_empty() && !locks.held.contains_key(&lock) {
@@ -188,7 +190,8 @@ impl SessionLocks {
         true
     }
 
-    /// Gives a session's lock back once; `false` with a warning if the session does not hold it.
+    /// Releases a session lock once. Returns false and adds a warning if the session does not hold
+    /// it.
     pub async fn unlock(&self, lock: AdvisoryLock) -> bool {
         let released = {
             let held = &mut self.locks.lock().held;
@@ -205,19 +208,19 @@ impl SessionLocks {
         true
     }
 
-    /// Gives all locks of the session back; those of the transaction stay.
+    /// Releases all session locks. Transaction locks remain.
     pub async fn unlock_all(&self) {
         self.change(|held| held.n_session = 0).await;
     }
 
-    /// The transaction that runs, and where it is.
+    /// Returns the current transaction and its mark.
     pub(super) fn running(&self) -> Running {
         let mark = self.mark.load(Ordering::Relaxed);
         Running { n_ended: self.n_ended.load(Ordering::SeqCst), mark }
     }
 
-    /// Takes a lock for a transaction, if it is free, while the session goes on with whatever it
-    /// does. `false`: the transaction has ended, or the lock cannot be had.
+    /// Acquires a free lock for a transaction without blocking the session. Returns false if the
+    /// transaction has ended or the lock is unavailable.
     pub(super) async fn lock_within(&self, running: Running, lock: AdvisoryLock) -> bool {
         self.is_used.store(true, Ordering::SeqCst);
         let is_over = || self.n_ended.load(Ordering::SeqCst) != running.n_ended;
@@ -227,7 +230,7 @@ impl SessionLocks {
         let Ok(id) = self.gateway.take(&self.holder, lock, Wait::No).await else { return false };
         let is_noted = {
             let mut locks = self.locks.lock();
-            // Who ends the transaction counts first, and looks for locks then.
+            // Ending a transaction increments the counter before it looks for locks.
             let is_wanted = !locks.is_closed && !is_over();
             if is_wanted {
                 let held = locks.held.entry(lock).or_default();
@@ -243,18 +246,18 @@ impl SessionLocks {
         is_noted
     }
 
-    /// The transaction has ended.
+    /// Releases the locks of the transaction that has ended.
     pub async fn end_transaction(&self) {
         self.n_ended.fetch_add(1, Ordering::SeqCst);
         self.change(|held| held.transaction = None).await;
     }
 
-    /// ROLLBACK TO the savepoint of this mark.
+    /// Releases the transaction locks acquired after the savepoint with this mark.
     pub async fn return_to(&self, mark: u32) {
         self.change(|held| held.transaction = held.transaction.filter(|first| *first < mark)).await;
     }
 
-    /// Changes what is held, and gives back what is not any more.
+    /// Applies `change` to each lock, and releases the locks that are no longer held.
     async fn change(&self, change: impl Fn(&mut Held)) {
         if !self.is_used.load(Ordering::SeqCst) {
             return;
@@ -270,7 +273,7 @@ impl SessionLocks {
         self.gateway.release(released).await;
     }
 
-    /// The session ends. What is granted from now on is given back.
+    /// Releases all locks at the end of the session, including any that are granted later.
     pub async fn close(&self) {
         let held = self.take_all();
         self.gateway.release(held).await;
@@ -282,7 +285,7 @@ impl SessionLocks {
         std::mem::take(&mut locks.held).into_values().flat_map(|held| held.ids).collect()
     }
 
-    /// Warnings since the last call.
+    /// Returns the warnings since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
         std::mem::take(&mut self.warnings.lock())
     }
@@ -291,7 +294,7 @@ impl SessionLocks {
 impl Drop for SessionLocks {
     fn drop(&mut self) {
         self.gateway.forget_session(self.holder.number);
-        // A session that was closed has none.
+        // A closed session holds no locks.
         let held = self.take_all();
         if !held.is_empty() {
             self.gateway.give_up(&held);

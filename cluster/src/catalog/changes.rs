@@ -1,7 +1,8 @@
-//! Tables whose rows a schema change is moving: what `cortex.table_changes` shows to other sessions.
+//! Tracks schema changes that move a table's rows, for the view `cortex.table_changes`.
 //!
-//! An entry lives from the moment the change waits for the table to the end of its transaction, or until the change fails. It is
-//! this gateway's knowledge alone and nothing depends on it but the patience of those who wait for the table (`TableLocks`).
+//! An entry exists from when the change starts waiting for the table until its transaction ends or
+//! the change fails. Entries are local to this gateway. They only affect how long other
+//! transactions wait for the table (`TableLocks`).
 
 use std::{
     collections::BTreeMap,
@@ -10,19 +11,19 @@ use std::{
 
 use cortex_shard_api::{Oid, TableDescriptor, TxnId, descriptor::Placement};
 
-/// What a change does now.
+/// The current phase of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It waits until those who write the table have ended.
+    /// Waiting for the table's writers to finish.
     Waiting,
-    /// Rows go to their new places; the old ones stay as they are and are read.
+    /// Copying rows to their new shards. Reads use the old rows, which remain unchanged.
     Copying,
-    /// All rows are there; the switch comes with the transaction's commit.
+    /// All rows are copied. The switch happens at commit.
     Copied,
 }
 
 impl Phase {
-    /// As the view shows it.
+    /// Returns the name shown in the view.
     pub const fn name(self) -> &'static str {
         match self {
             Phase::Waiting => "waiting for writers",
@@ -32,7 +33,7 @@ impl Phase {
     }
 }
 
-/// One table on its way.
+/// A table whose rows are being moved.
 #[derive(Clone, Debug)]
 pub struct TableChange {
     pub txn: TxnId,
@@ -40,12 +41,12 @@ pub struct TableChange {
     pub schema: String,
     pub table: String,
     pub oid: Oid,
-    /// Kinds: `home`, `hash(tenant_id)`, `range(at)`, `reference`.
+    /// The old placement: `home`, `hash(tenant_id)`, `range(at)` or `reference`.
     pub from: String,
     pub to: String,
     pub phase: Phase,
     pub rows_done: u64,
-    /// As counted when the copying began; `None` before.
+    /// The row count at the start of the copy; `None` before that.
     pub rows_total: Option<u64>,
     /// Microseconds since 1970-01-01 UTC.
     pub started_micros: i64,
@@ -71,7 +72,8 @@ impl TableChanges {
         self.state().changes.values().cloned().collect()
     }
 
-    /// Whether a transaction moves rows now: who waits for its tables waits for progress, not for ever.
+    /// Returns true if the transaction is copying rows. Waits for its tables then have no default
+    /// timeout.
     pub fn is_copying(&self, txn: TxnId) -> bool {
         let copying = |it: &TableChange| it.txn == txn && it.phase == Phase::Copying;
         self.state().changes.values().any(copying)
@@ -86,7 +88,7 @@ impl TableChanges {
     }
 }
 
-/// An entry; it disappears with its handle.
+/// Handle of an entry. Dropping it removes the entry.
 #[derive(Debug)]
 pub struct ChangeHandle {
     changes: Arc<TableChanges>,
@@ -120,7 +122,7 @@ impl Drop for ChangeHandle {
     }
 }
 
-/// A table's kind as `shard_by` says it.
+/// Returns a table's placement in the syntax of `shard_by`.
 pub fn kind_of(table: &TableDescriptor) -> String {
     let columns = |key: &[usize]| {
         let name = |column: &usize| table.columns.get(*column).map_or("?", |it| it.name.as_str());

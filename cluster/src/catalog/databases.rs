@@ -1,4 +1,6 @@
-//! Databases are made and dropped by a publication of their own, outside of transactions, as in Postgres.
+//! Creates, alters and drops databases, and derives each database's view of the catalog.
+//!
+//! As in PostgreSQL, database commands run outside of transactions. Each publishes its own version.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,7 +31,7 @@ impl CachedView {
 }
 
 impl CatalogStore {
-    /// A version as the sessions of a database see it.
+    /// Returns a catalog version as the sessions of `database` see it.
     pub fn seen_from(&self, database: Oid, whole: Arc<Catalog>) -> Arc<Catalog> {
         if whole.databases.is_empty() && database == DATABASE {
             return whole;
@@ -49,7 +51,7 @@ impl CatalogStore {
         view
     }
 
-    /// Publishes what a transaction has made of its view `base`.
+    /// Publishes a transaction's changes to its view `base`.
     pub async fn publish_view(
         &self,
         base: &Catalog,
@@ -76,7 +78,8 @@ impl CatalogStore {
         self.publish(&whole, &merged, intents).await
     }
 
-    /// CREATE, DROP and ALTER DATABASE. `in_use`: whether sessions of this gateway are connected to one.
+    /// Runs CREATE, DROP or ALTER DATABASE. `in_use` reports whether sessions of this gateway are
+    /// connected to a database.
     pub async fn change_databases(
         &self,
         command: &DatabaseCommand,
@@ -145,7 +148,7 @@ fn change(catalog: &mut Catalog, oid: Oid, change: impl FnOnce(&mut Database)) {
     }
 }
 
-/// 3D000 if there is none.
+/// Returns the OID of a database. Fails with 3D000 if it does not exist.
 pub fn find(catalog: &Catalog, name: &str) -> Result<Oid, PgError> {
     catalog.database_by_name(name).ok_or_else(|| {
         let message = format!("database \"{name}\" does not exist");

@@ -1,5 +1,7 @@
-//! Tables whose rows expire, as their shards look after them. A shard deletes what has expired by itself, but has no catalog: gateways tell
-//! it of the tables, when there is a new version and from time to time, for a shard that was restarted knows none.
+//! Sends shards the list of tables that have a TTL.
+//!
+//! A shard deletes expired rows automatically, but has no catalog. Gateways send the list with each
+//! new catalog version. They also send it periodically, because a restarted shard has forgotten it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,22 +14,22 @@ use futures::future::join_all;
 
 use crate::{catalog::CatalogStore, clock::ANSWER_WAIT};
 
-/// How often shards are told without a reason.
+/// Interval at which the list is resent.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
-/// Versions that follow each other faster are told of together.
+/// Versions published within this time are sent together.
 const TELL_PAUSE: Duration = Duration::from_millis(200);
 
-/// What a shard says of a table.
+/// The TTL status of a table on one shard.
 pub struct Expiring {
     pub table: Arc<TableDescriptor>,
     pub shard: ShardId,
-    /// `None`: it did not answer.
+    /// `None` if the shard did not answer.
     pub status: Option<ExpiryStatus>,
 }
 
-/// Tells every shard of the tables that it deletes expired rows of, and asks how far it is: a row for each table and shard, in the order of
-/// the tables of each shard.
+/// Sends each shard its TTL tables and returns its progress: one row per table and shard, in the
+/// order of each shard's tables.
 pub async fn ask(catalog: &Catalog, store: &CatalogStore) -> Vec<Expiring> {
     let tables = catalog.tables.values().map(|table| &table.descriptor);
     let tables: Vec<_> = tables.filter(|table| table.ttl.is_some()).collect();
@@ -56,12 +58,12 @@ async fn ask_shard(
     answers
 }
 
-/// Tells shards of the tables for as long as the store lives.
+/// Starts a task that sends the TTL tables to the shards until the store is dropped.
 pub fn tell(store: &Arc<CatalogStore>) {
     let (store, mut versions) = (Arc::downgrade(store), store.versions());
     tokio::spawn(async move {
         while let Some(store) = store.upgrade() {
-            // Who does not answer is told again.
+            // A shard that does not answer receives the list in the next round.
             ask(&store.current(), &store).await;
             drop(store);
             tokio::time::sleep(TELL_PAUSE).await;

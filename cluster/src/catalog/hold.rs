@@ -1,9 +1,9 @@
-//! Tables whose schema stays as it is for statements that changes of it pass again and again.
+//! Blocks schema changes for a statement that they would otherwise starve.
 //!
-//! In Postgres a statement stands in the queue for its table's lock, and is let through. Here it may learn from a shard that
-//! another gateway's change has passed it; then it is bound again (`exec::rerun`), and meets the next change if these come
-//! faster than it gets to its tables. So after a few it takes its place among those who change the
-//! table: in line for the catalog's object.
+//! In PostgreSQL a statement queues for its table's lock and eventually gets it. Here a shard may
+//! report that another gateway has changed the table. The statement is then bound again (the
+//! gateway's `exec::retry`), and meets the next change if changes arrive faster than it reaches its
+//! tables. After a few retries it therefore queues for the catalog object, like a schema change.
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
@@ -14,13 +14,13 @@ use tokio::time::timeout;
 use super::objects;
 use crate::{advisory_client::objects::ObjectsHeld, catalog::CatalogStore};
 
-/// How long a hold is waited for. Who has the table for longer changes nothing else meanwhile, so
-/// the statement may as well run; or waits for what the statement's own transaction holds.
+/// Longest wait for a hold. A transaction that keeps the table longer makes no further changes
+/// meanwhile, so the statement can run. It may also be waiting for the statement's own transaction.
 const HOLD_WAIT: Duration = Duration::from_secs(1);
 
 impl CatalogStore {
-    /// Holds schema changes of these tables off, once those before it in line have ended; the
-    /// catalog is the newest then. `None` if one goes on for too long.
+    /// Blocks schema changes of these tables once the earlier ones have ended, and refreshes the
+    /// catalog. Returns `None` on timeout.
     pub async fn hold_tables(
         &self,
         tables: &BTreeSet<Oid>,
@@ -35,8 +35,9 @@ impl CatalogStore {
     }
 }
 
-/// Runs a future and lets `held` go with its end, but after `limit` at the latest; then the future goes on without. A statement
-/// may wait for a row whose transaction waits to change the schema.
+/// Runs a future and drops `held` when it ends, or after `limit` while the future continues. The
+/// limit is needed because the statement may wait for a row whose transaction waits to change the
+/// schema.
 pub async fn run_holding<H, T>(held: H, limit: Duration, run: impl Future<Output = T>) -> T {
     let mut run = pin!(run);
     let in_time = timeout(limit, &mut run).await;

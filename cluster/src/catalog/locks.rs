@@ -1,9 +1,11 @@
 //! Table locks of this gateway's transactions.
 //!
-//! A statement that reads or writes a table takes it shared *before* it trusts its plan, and keeps it until its
-//! transaction ends; a schema change takes it exclusively and keeps it until the new catalog is published. So nobody works
-//! with a descriptor that a commit in progress is about to replace. Shards have table locks too, but they end with the
-//! shard's commit, which comes before the catalog's. Deadlocks among these locks are found here (40P01).
+//! A statement takes a shared lock on each table *before* it trusts its plan, and keeps the lock
+//! until its transaction ends. A schema change holds an exclusive lock until the new catalog is
+//! published. So no statement uses a descriptor that a commit in progress is about to replace.
+//!
+//! Shards have table locks too, but release them at the shard's commit, which precedes the
+//! catalog's. This module detects deadlocks among its own locks (40P01).
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -18,14 +20,14 @@ use tokio::sync::Notify;
 
 use super::changes::TableChanges;
 
-/// A wait without `lock_timeout` ends after this: a shard's row lock may be part of a circle that nobody sees whole. Who waits for
-/// a table whose rows are being copied waits on: the copying waits for nobody.
+/// Longest wait without `lock_timeout`, because deadlocks that involve a shard's row lock are not
+/// detected. It does not apply to a table whose rows are being copied: the copy waits for no lock.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 const READER: TableLock = TableLock::Mode(TableMode::AccessShare);
 const EXCLUDES_READERS: TableLock = TableLock::Mode(TableMode::AccessExclusive);
 
-/// Who holds and awaits which table.
+/// The holders and waiters of each table.
 #[derive(Debug, Default)]
 pub struct TableLocks {
     state: Mutex<State>,
@@ -40,9 +42,9 @@ struct State {
     waiting: HashMap<TxnId, (Oid, TableLock)>,
 }
 
-/// What a transaction holds that took both. LOCK TABLE's modes are as good as `Shared` here: what
-/// they keep out beyond schema changes, they keep out in the shards, for all gateways. They are
-/// kept for who looks.
+/// Returns the lock of a transaction that took both. The modes of LOCK TABLE act like `Shared`
+/// here, because shards enforce their other conflicts for all gateways. The modes are kept for
+/// display.
 fn stronger(held: TableLock, lock: TableLock) -> TableLock {
     match (held, lock) {
         (TableLock::Exclusive, _) | (_, TableLock::Exclusive) => TableLock::Exclusive,
@@ -55,8 +57,8 @@ fn stronger(held: TableLock, lock: TableLock) -> TableLock {
 }
 
 impl State {
-    /// Transactions in the way of this request: holders of a conflicting lock, and, for newcomers, those who wait for
-    /// an exclusive one (or they would never get it).
+    /// Returns the transactions that block this request: holders of a conflicting lock and, for a
+    /// new holder, waiters for an exclusive lock, which would otherwise starve.
     fn blockers(&self, txn: TxnId, table: Oid, lock: TableLock) -> Vec<TxnId> {
         let holders = self.tables.get(&table);
         // Readers hold no lock in the shards, so LOCK TABLE must wait for them here.
@@ -94,7 +96,8 @@ impl State {
         }
     }
 
-    /// Everybody that a transaction waits for, over others; itself in a deadlock.
+    /// Returns all transactions that `txn` waits for, also indirectly. In a deadlock this includes
+    /// `txn`.
     fn awaited(&self, txn: TxnId) -> HashSet<TxnId> {
         let mut seen = HashSet::new();
         let mut queue = vec![txn];
@@ -125,7 +128,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl TableLocks {
-    /// Takes a lock if nobody is in the way: the whole of it for almost every statement.
+    /// Acquires a lock if it is free. This is the path of almost every statement.
     pub fn try_lock(&self, txn: TxnId, table: Oid, lock: TableLock) -> bool {
         let mut state = self.state.lock();
         if !state.blockers(txn, table, lock).is_empty() {
@@ -135,19 +138,20 @@ impl TableLocks {
         true
     }
 
-    /// Whether a transaction has a table, however it is locked.
+    /// Returns true if the transaction holds any lock on the table.
     pub fn is_held(&self, txn: TxnId, table: Oid) -> bool {
         self.state.lock().tables.get(&table).is_some_and(|holders| holders.contains_key(&txn))
     }
 
-    /// Who waits, and for which transactions.
+    /// Returns each waiting transaction with the transactions that block it.
     pub fn waits(&self) -> Vec<(TxnId, Vec<TxnId>)> {
         let state = self.state.lock();
         let waiting = state.waiting.iter();
         waiting.map(|(txn, (table, lock))| (*txn, state.blockers(*txn, *table, *lock))).collect()
     }
 
-    /// Takes a lock, waiting for it. 55P03 after `timeout`, 40P01 in a deadlock.
+    /// Acquires a lock, waiting if needed. Fails with 55P03 after `timeout`, and with 40P01 in a
+    /// deadlock.
     pub async fn lock(
         &self,
         txn: TxnId,
@@ -200,7 +204,7 @@ impl TableLocks {
         result
     }
 
-    /// Tables whose rows are on their way.
+    /// Returns the schema changes that are moving rows.
     pub fn changes(&self) -> &Arc<TableChanges> {
         &self.changes
     }
@@ -230,7 +234,7 @@ impl TableLocks {
         }
     }
 
-    /// (table, transaction, lock, granted), for pg_locks.
+    /// Returns (table, transaction, lock, granted) for `pg_locks`.
     pub fn snapshot(&self) -> Vec<(Oid, TxnId, TableLock, bool)> {
         let state = self.state.lock();
         let held = state.tables.iter().flat_map(|(table, holders)| {

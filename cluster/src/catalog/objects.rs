@@ -1,10 +1,10 @@
-//! Which objects of the catalog a command locks, so that others who would change the same ones wait
-//! for its transaction.
+//! Computes the catalog objects that a command locks, so that conflicting changes wait for its
+//! transaction.
 //!
-//! They are locks of the meta process, beside the advisory ones: they hold over all gateways,
-//! `pg_locks` shows them, and who closes a circle of waiting is told. They put changes in order and
-//! make nothing safe: that is `merge`'s and the guard's. Tables have locks on their shards besides,
-//! for those who write them. Pure.
+//! The meta process keeps these locks with the advisory locks. They apply across all gateways,
+//! appear in `pg_locks` and take part in deadlock detection. They only order changes: safety comes
+//! from `merge` and the publication guard. Shards also lock tables against writers. This module
+//! does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -20,16 +20,15 @@ use cortex_shard_api::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// An object: its class as `CommentKey` has it, and its OID.
+/// Lock on an object: its class as in `CommentKey`, and its OID.
 const OBJECT: u8 = 3;
-/// A name that is given or becomes free: its schema (0 for names of schemas and roles), and what
-/// the name hashes to.
+/// Lock on a name that is assigned or freed: its schema (0 for schemas and roles), and its hash.
 const NAME: u8 = 4;
-/// The catalog: shared by every transaction that changes it. Who moves rows to other shards, or
-/// looks for storage that nothing refers to, has it alone.
+/// Lock on the whole catalog. Every schema change shares it. Shard moves and the search for
+/// unreferenced storage hold it exclusively.
 const CATALOG: u8 = 5;
 
-/// See `CATALOG`.
+/// Returns the lock on the whole catalog; see `CATALOG`.
 pub const fn catalog(is_shared: bool) -> AdvisoryLock {
     AdvisoryLock { key: AdvisoryKey { class: 0, object: 0, form: CATALOG, database: 0 }, is_shared }
 }
@@ -41,13 +40,13 @@ fn object(class: Oid, oid: Oid, is_shared: bool) -> AdvisoryLock {
     }
 }
 
-/// A table that is changed.
+/// Returns the lock for changing a table.
 pub fn table(oid: Oid) -> AdvisoryLock {
     object(class::RELATION, oid, false)
 }
 
 fn name(schema: Oid, name: &str) -> AdvisoryLock {
-    // The same in all gateways, whichever release they are.
+    // The hash must be the same in all releases.
     let object = xxh3_64(name.as_bytes()) as u32;
     AdvisoryLock {
         key: AdvisoryKey { class: schema.0, object, form: NAME, database: 0 },
@@ -55,13 +54,13 @@ fn name(schema: Oid, name: &str) -> AdvisoryLock {
     }
 }
 
-/// Whether a lock only puts schema changes in order: guards find out when it was lost.
+/// Returns true if the lock only orders schema changes, so that guards detect its loss.
 pub(crate) fn is_guarded(lock: &AdvisoryLock) -> bool {
     matches!(lock.key.form, OBJECT | NAME) || lock.key.form == CATALOG && lock.is_shared
 }
 
-/// Whether a session must end when the lock is lost. Not for having read a table: its next
-/// statement sees what has become of it.
+/// Returns true if losing the lock must end the session. Read locks on tables are exempt: the next
+/// statement sees the table's new state.
 pub(crate) fn is_relied_on(lock: &AdvisoryLock) -> bool {
     !(lock.is_shared && relation(lock).is_some())
 }
@@ -72,7 +71,8 @@ pub fn relation(lock: &AdvisoryLock) -> Option<Oid> {
     (key.form == OBJECT && key.class == class::RELATION.0).then_some(Oid(key.object))
 }
 
-/// How pg_locks shows a lock of the catalog: its type, class and object; `None` for advisory locks.
+/// Returns the type, class and object that `pg_locks` shows for a catalog lock; `None` for advisory
+/// locks.
 pub fn shown(key: &AdvisoryKey) -> Option<(&'static str, Oid, Oid)> {
     match key.form {
         OBJECT if key.class == class::RELATION.0 => {
@@ -85,7 +85,7 @@ pub fn shown(key: &AdvisoryKey) -> Option<(&'static str, Oid, Oid)> {
     }
 }
 
-/// What a command locks that makes `after` of `before`.
+/// Returns the locks of a command that changes `before` into `after`.
 pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     let mut locks = Locks::default();
     for (old, new) in changed(&before.schemas, &after.schemas) {
@@ -115,7 +115,7 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     for (old, new) in changed(&before.session_defaults, &after.session_defaults) {
         for of in [old, new].into_iter().flatten().map(|defaults| defaults.of) {
             locks.own.insert(object(class::SESSION_DEFAULTS, of, false));
-            // Neither is the role dropped meanwhile.
+            // Keep the role from being dropped concurrently.
             locks.owners.extend(after.roles.contains_key(&of).then_some(of));
         }
     }
@@ -125,7 +125,7 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
         );
         locks.names([old, new].map(|it| it.map(names_of)));
         locks.shared.extend(new.into_iter().flat_map(sequences_of));
-        // Who makes the first table of a group has others join it.
+        // Serialize the creation of a default group, so that later tables join it.
         let group = new.and_then(|table| table.descriptor.group());
         let fresh = group.filter(|group| !before.groups.contains_key(group));
         if let Some(group) = fresh.and_then(|group| after.groups.get(&group))
@@ -160,9 +160,9 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
 
 #[derive(Default)]
 struct Locks {
-    /// What the command changes, and names.
+    /// Locks on changed objects and on names.
     own: BTreeSet<AdvisoryLock>,
-    /// Relations that must stay.
+    /// Relations that must not be dropped.
     shared: BTreeSet<Oid>,
     types: BTreeSet<Oid>,
     schemas: BTreeSet<Oid>,
@@ -170,7 +170,8 @@ struct Locks {
 }
 
 impl Locks {
-    /// A relation before and after: its OID, schema and owner. Nobody else knows a new one.
+    /// Locks a relation, given its OID, schema and owner before and after. A new relation is
+    /// invisible to other transactions.
     fn relation(&mut self, versions: [Option<(Oid, Oid, Oid)>; 2]) {
         self.own.extend(versions[0].map(|(oid, _, _)| object(class::RELATION, oid, false)));
         for (_, schema, owner) in versions.into_iter().flatten() {
@@ -179,7 +180,7 @@ impl Locks {
         }
     }
 
-    /// Names before and after: those that are not the same.
+    /// Locks the names that differ between the two versions.
     fn names(&mut self, versions: [Option<Vec<(Oid, String)>>; 2]) {
         let [old, new] = versions.map(|names| BTreeSet::from_iter(names.unwrap_or_default()));
         let differing = old.symmetric_difference(&new);
@@ -187,7 +188,7 @@ impl Locks {
     }
 
     fn all(self, after: &Catalog) -> BTreeSet<AdvisoryLock> {
-        // Who drops a schema has all that is in it: nobody can make or change anything there.
+        // DROP SCHEMA locks all of its contents, so nothing can be created or changed there.
         let is_dropped = |schema: u32| !after.schemas.contains_key(&Oid(schema));
         let mut all = self.own;
         all.retain(|lock| {
@@ -210,7 +211,7 @@ impl Locks {
     }
 }
 
-/// Objects that differ, as they were and as they are.
+/// Returns the old and new version of each changed object.
 fn changed<'a, T>(
     before: &'a Objects<T>,
     after: &'a Objects<T>,

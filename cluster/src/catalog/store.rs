@@ -1,10 +1,12 @@
-//! The current version, and how the next one is published.
+//! Holds the current catalog version and publishes the next one.
 //!
-//! The meta shard's entries are the truth; each gateway keeps the version that it loaded or published last, and a task loads
-//! what others publish. Transactions change the schema side by side and publish one after the
-//! other, each with the cluster's DDL lock. That keeps gateways from working in vain; what makes a
-//! change safe is that every publication is guarded by the version that it was made from, and that
-//! shards refuse older versions of a changed table (`transaction`).
+//! The meta shard's entries are authoritative. Each gateway caches the version that it loaded or
+//! published last, and a task loads the versions of other gateways.
+//!
+//! Transactions change the schema concurrently and publish one at a time, under the cluster's DDL
+//! lock. The lock only avoids wasted work. A change is safe because each publication is guarded by
+//! its base version, and because shards reject older versions of a changed table (the gateway's
+//! `catalog::transaction`).
 
 use std::{
     collections::BTreeSet,
@@ -39,40 +41,42 @@ use crate::{
     moves::record::Records,
 };
 
-/// Fences in one request to a shard.
+/// Maximum number of fences in one request to a shard.
 pub const FENCES_PER_REQUEST: usize = 1000;
 
 /// Identifiers reserved at a time: more than any statement takes, few enough to waste at a restart.
 const IDS_RESERVED: u32 = 8192;
 
-/// How many must be left before a statement begins: a table of 1,600 serial columns takes four for each.
+/// IDs that must remain before a statement begins. A table of 1,600 serial columns needs four per
+/// column.
 const IDS_LEFT_MIN: u32 = 7000;
 
-/// Gateways that reserve at the same time take turns; nobody loses so often.
+/// Limit on retries when gateways reserve IDs concurrently.
 const RESERVE_TRIES_MAX: usize = 100;
 
-/// Old contents are deleted this long after nothing refers to them any more: a plan of the old version may be about to
-/// open its snapshot. A restart in between finds them unreferenced.
+/// Delay before unreferenced storage is deleted, because a plan of the old version may be about to
+/// open its snapshot. A restart in between collects the storage.
 const DROP_DELAY: Duration = Duration::from_secs(10);
 
-/// Who commits a schema change waits so long for others who do: their shards may have large new
-/// tables to write.
+/// How long the commit of a schema change waits for other such commits, whose shards may be writing
+/// large new tables.
 const DDL_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How long the meta shard holds a question for changes that has no news.
+/// Duration of a long poll for catalog changes.
 const WATCH_WAIT: Duration = Duration::from_secs(5);
 
-/// Pause after a question to the meta shard that failed.
+/// Pause after a failed request to the meta shard.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Who published a version waits so long for the other gateways to load it. One that is slower learns from the shards.
+/// How long a publisher waits for the other gateways to load its version. A slower gateway learns
+/// of it from the shards.
 const GATEWAYS_WAIT: Duration = Duration::from_secs(2);
 
 /// How long the outcome of a publication is looked up after its answer was lost. A meta process
 /// restarts, or another one is elected, within this time.
 const LOOK_UP_WAIT: Duration = Duration::from_secs(10);
 
-/// How often a gateway tries to undo what a schema change left behind, a pause apart, before it leaves that to the next one.
+/// Attempts to undo a failed schema change before that is left to the next schema change.
 const UNDO_TRIES_MAX: usize = 50;
 
 /// How long clean-up waits for a schema change under way.
@@ -87,19 +91,19 @@ pub struct CatalogStore {
     cluster: Arc<Cluster>,
     meta: Arc<dyn ShardClient>,
     current: ArcSwap<Catalog>,
-    /// The number of `current`; told to whoever waits for a newer one.
+    /// Broadcasts the version number of `current`.
     versions: watch::Sender<u64>,
-    /// One load at a time: who comes meanwhile finds it done.
+    /// Serializes loads, so that concurrent callers share one.
     loading: Mutex<()>,
-    /// The same for undoing what was left behind: many statements find out at once.
+    /// Serializes the undo of unfinished changes, which many statements may detect at once.
     recovering: Mutex<()>,
     locks: TableLocks,
     advisory: Arc<AdvisoryLocks>,
     views: SyncMutex<Views>,
 }
 
-/// The catalog for who moves rows to other shards, or deletes what nothing refers to: no
-/// transaction changes the schema, and nobody else publishes.
+/// Exclusive lock on the catalog, for shard moves and for deleting unreferenced storage. It blocks
+/// all schema changes and other publications.
 #[derive(Debug)]
 pub struct CatalogGuard {
     publishing: ClusterGuard,
@@ -107,15 +111,15 @@ pub struct CatalogGuard {
 }
 
 impl CatalogGuard {
-    /// Whether the right to publish has not been lost meanwhile.
+    /// Returns true if the DDL lock is still held.
     pub async fn is_held(&self) -> Result<bool, PgError> {
         self.publishing.is_held().await
     }
 }
 
 impl CatalogStore {
-    /// Loads the catalog, or makes the first version of it, goes on loading what other gateways publish, and has storage
-    /// that nothing refers to deleted.
+    /// Loads or bootstraps the catalog. Starts the tasks that load other gateways' versions and
+    /// delete unreferenced storage.
     pub async fn open(cluster: Arc<Cluster>) -> Result<Arc<CatalogStore>, PgError> {
         let meta = RetryingMeta::client(&cluster)?;
         let catalog = match load(&*meta).await? {
@@ -124,7 +128,7 @@ impl CatalogStore {
                 let home = cluster.shards.data().first().copied().unwrap_or(ShardId::HOME);
                 match bootstrap(&*meta, home, None).await {
                     Ok(()) => {}
-                    // Another gateway was quicker.
+                    // Another gateway bootstrapped it first.
                     Err(ShardError::MetaConflict) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -183,22 +187,22 @@ impl CatalogStore {
         &self.cluster
     }
 
-    /// The latest version that this gateway has.
+    /// Returns the newest version that this gateway has loaded.
     pub fn current(&self) -> Arc<Catalog> {
         self.current.load_full()
     }
 
     pub(super) fn views(&self) -> MutexGuard<'_, Views> {
-        // One that is half made is made anew.
+        // An incomplete view is rebuilt.
         self.views.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Its number, without touching the reference count.
+    /// Returns the number of the current version, without touching its reference count.
     pub fn version(&self) -> u64 {
         self.current.load().version
     }
 
-    /// Tells of new versions by their numbers.
+    /// Subscribes to the numbers of new versions.
     pub fn versions(&self) -> watch::Receiver<u64> {
         self.versions.subscribe()
     }
@@ -226,7 +230,7 @@ impl CatalogStore {
         self.cluster.led_shard(id).await
     }
 
-    /// Takes over a version unless there is a newer one by now.
+    /// Installs a version unless a newer one is already installed.
     fn adopt(&self, mut catalog: Catalog) -> Arc<Catalog> {
         catalog.ids = self.current.load().ids.clone();
         let catalog = Arc::new(catalog);
@@ -241,7 +245,8 @@ impl CatalogStore {
         catalog
     }
 
-    /// Loads the version that the meta shard has, if it is not the one that is here. Returns the newest.
+    /// Loads the meta shard's version if it differs from the cached one. Returns the newest
+    /// version.
     pub async fn refresh(&self) -> Result<Arc<Catalog>, PgError> {
         let _one = self.loading.lock().await;
         let (key, _) = format::head(0);
@@ -251,7 +256,7 @@ impl CatalogStore {
             && let Some(catalog) = load(&*self.meta).await?
         {
             if self.cluster.is_standby() {
-                // Whoever changes the schema does not wait for it.
+                // Report the version, so that schema changes do not wait for this gateway.
                 self.report_version(catalog.version).await;
                 self.cluster.await_leaders().await;
             }
@@ -277,7 +282,7 @@ impl CatalogStore {
         let _ = tokio::time::timeout(limit, newer).await;
     }
 
-    /// The catalog, alone. The version that is here then is the newest.
+    /// Locks the catalog exclusively and loads the newest version.
     pub async fn lock_catalog(&self, wait: Duration) -> Result<CatalogGuard, PgError> {
         let alone = self.advisory.hold_objects([objects::catalog(false)], wait).await?.ok_or_else(
             || {
@@ -291,15 +296,14 @@ impl CatalogStore {
         Ok(CatalogGuard { publishing: self.lock_ddl(Some(wait)).await?, _alone: alone })
     }
 
-    /// After this, transactions that had begun to read a table on another gateway have its lock.
+    /// Waits until transactions that are reading a table on other gateways have taken its lock.
     pub async fn await_news_of_readers(&self) {
         if self.cluster.has_other_gateways() {
             tokio::time::sleep(READERS_KNOWN_AFTER).await;
         }
     }
 
-    /// Undoes a change of one of these tables whose owner is gone. The caller has the tables'
-    /// locks, so nobody else changes them.
+    /// Undoes an abandoned change of any of these tables. The caller must hold their locks.
     pub async fn undo_behind(&self, tables: &BTreeSet<Oid>) -> Result<(), PgError> {
         if tables.is_empty() {
             return Ok(());
@@ -312,8 +316,7 @@ impl CatalogStore {
         Ok(())
     }
 
-    /// The right to publish. The version that is here then is the newest, and nothing of an
-    /// unfinished change is left.
+    /// Acquires the DDL lock, loads the newest version and undoes unfinished changes.
     pub async fn lock_ddl(&self, timeout: Option<Duration>) -> Result<ClusterGuard, PgError> {
         let limit = timeout.unwrap_or(DDL_WAIT_MAX);
         let Some(guard) = self.cluster.lock(ClusterLock::Ddl, limit).await? else {
@@ -327,7 +330,7 @@ impl CatalogStore {
         Ok(guard)
     }
 
-    /// Reserves identifiers durably, so that none is given twice, not even after a crash.
+    /// Reserves IDs durably, so that none is allocated twice, even after a crash.
     pub async fn reserve_ids(&self, ids: &IdSource) -> Result<(), PgError> {
         if ids.left() >= IDS_LEFT_MIN {
             return Ok(());
@@ -359,8 +362,8 @@ impl CatalogStore {
         Err(ShardError::MetaConflict.into())
     }
 
-    /// The commit point: writes what differs and publishes the version, and with it the end of these intents. The caller
-    /// holds the DDL lock, and the data shards have committed.
+    /// Writes the changed entries, publishes the version and deletes these intents. This is the
+    /// commit point. The caller holds the DDL lock, and the data shards have committed.
     pub async fn publish(
         &self,
         base: &Catalog,
@@ -370,7 +373,8 @@ impl CatalogStore {
         self.publish_with(base, next, intents.iter().map(Intent::delete).collect()).await
     }
 
-    /// The same with other entries of the meta shard, written in the same moment or not at all: a move and its map.
+    /// Like `publish`, and atomically writes other entries of the meta shard, such as a move's
+    /// record.
     pub(crate) async fn publish_with(
         &self,
         base: &Catalog,
@@ -386,7 +390,7 @@ impl CatalogStore {
         writes.push(MetaWrite { key: key.clone(), value: Some(value) });
         writes.push(MetaWrite { key: author.clone(), value: Some(mark.clone()) });
         writes.extend(others);
-        // The watcher hears of the write before it is answered, and would decode the whole catalog.
+        // The watcher is notified before the write returns, and would decode the whole catalog.
         let _adopted = self.loading.lock().await;
         match self.meta.meta_write((key, Some(old)), writes).await {
             Ok(_) => {}
@@ -417,14 +421,15 @@ impl CatalogStore {
         matches!(tokio::time::timeout(LOOK_UP_WAIT, look_up).await, Ok(Ok(true)))
     }
 
-    /// Announces a change before the shards commit it; refused if the catalog is not `base` any more.
+    /// Writes the intent of a change before the shards commit it. Fails if the catalog is no longer
+    /// `base`.
     pub async fn announce(&self, base: &Catalog, intent: &Intent) -> Result<(), PgError> {
         let (key, head) = format::head(base.version);
         self.meta.meta_write((key, Some(head)), vec![intent.write()?]).await?;
         Ok(())
     }
 
-    /// Takes an announcement back; nothing of it was committed.
+    /// Deletes the intent of a change of which nothing was committed.
     pub async fn withdraw(&self, intent: &Intent) {
         let guard = async {
             let value = intent.write()?.value;
@@ -432,13 +437,13 @@ impl CatalogStore {
                 self.meta.meta_write((intent.key(), value), vec![intent.delete()]).await?,
             )
         };
-        // Left behind, it costs the next schema change a version.
+        // A leftover intent only costs the next schema change an extra version.
         if let Err(error) = guard.await {
             tracing::debug!(%error, "an intent stays until the next schema change");
         }
     }
 
-    /// Returns when the other gateways that are up have a version, or after a while.
+    /// Waits until the other running gateways have loaded a version, or until a timeout.
     pub async fn await_gateways(&self, version: u64) {
         match self.cluster.meta().await_catalog(version, GATEWAYS_WAIT).await {
             Ok(slow) if slow.is_empty() => {}
@@ -447,9 +452,11 @@ impl CatalogStore {
         }
     }
 
-    /// Undoes, by going forward, changes whose owner is gone: some shards may demand versions of tables that were never
-    /// published, so the same tables are published with higher ones. The caller has the DDL lock, so that nobody is between
-    /// an intent and its end; an owner that lost the lock without knowing will not get past the guard of its publication.
+    /// Undoes abandoned changes by rolling forward. Some shards may require table versions that
+    /// were never published, so the unchanged tables are published with higher versions.
+    ///
+    /// The caller holds the DDL lock, so no live change has an open intent. An owner that lost the
+    /// lock unknowingly fails the guard of its publication.
     async fn undo_left_behind(&self) -> Result<(), PgError> {
         let base = self.refresh().await?;
         let found = self.meta.meta_scan(&Intent::prefix()).await?;
@@ -482,7 +489,8 @@ impl CatalogStore {
         self.lock_ddl(Some(wait)).await.map(drop)
     }
 
-    /// The same in the background, again and again for a while: the commit of a schema change has failed.
+    /// Runs `recover` in the background with retries, after the commit of a schema change has
+    /// failed.
     pub fn recover_soon(self: &Arc<CatalogStore>) {
         let store = Arc::downgrade(self);
         tokio::spawn(async move {
@@ -500,14 +508,14 @@ impl CatalogStore {
         });
     }
 
-    /// Has storage deleted on every shard, a little later. A failure is not an error: the next start collects.
+    /// Deletes storage on every shard after a delay. After a failure, the next start collects it.
     pub fn drop_storages(&self, storages: Vec<StorageId>) {
         if !storages.is_empty() {
             drop_later(&self.cluster, storages, Vec::new(), DROP_DELAY);
         }
     }
 
-    /// The same behind a change that dropped tables: their fences have no use any more.
+    /// Like `drop_storages`, and also removes the fences of dropped tables.
     pub fn drop_with_fences(&self, storages: Vec<StorageId>, tables: Vec<Oid>) {
         if !storages.is_empty() || !tables.is_empty() {
             drop_later(&self.cluster, storages, tables, DROP_DELAY);
@@ -530,11 +538,11 @@ impl CatalogStore {
 
     /// Deletes storage that no object refers to.
     ///
-    /// The storage of a running CREATE INDEX looks the same. The caller has the catalog alone, but
-    /// a lock does not keep it apart for sure: its gateway may have lost that without knowing. So a
-    /// version is published first. A change that began before it finds that it has lost its lock
-    /// (`Session::commit`), or fails its guard, and never refers to what was found; one that begins
-    /// after it takes identifiers that were not given yet when the shards were asked.
+    /// The storage of a running CREATE INDEX also looks unreferenced. The caller's exclusive lock
+    /// does not rule that out, because the other gateway may have lost its lock unknowingly. So a
+    /// version is published first. A change that began earlier notices the lost lock
+    /// (`Session::commit`) or fails its guard, and never refers to the storage. A later change uses
+    /// IDs that were not yet allocated when the shards were queried.
     async fn collect_storages(&self) -> Result<(), PgError> {
         let base = self.current();
         let referenced = base.storages();
@@ -554,8 +562,9 @@ impl CatalogStore {
                 }),
             );
         }
-        // What a move fills becomes a table's when it is through. Asked for after the shards: a move is written down before
-        // it fills anything, and one that ended meanwhile has published a version.
+        // Storage that a move fills belongs to a table only when the move completes. Read the moves
+        // after the shards: a move is recorded before it fills anything, and a completed one has
+        // published a version.
         let moves = Records(self.meta.clone()).all().await?;
         for record in moves.iter().filter(|record| record.is_open()) {
             orphans.retain(|orphan| record.storages.iter().all(|(_, new)| new != orphan));
@@ -581,8 +590,8 @@ impl CatalogStore {
     }
 }
 
-/// Has storage deleted on every data shard after a while, then the fences of tables that are gone:
-/// a gateway that still does not know meets the storages, which shards refuse by themselves.
+/// Deletes storage on every data shard after a delay, then the fences of dropped tables. Shards
+/// reject the deleted storages if an outdated gateway still uses them.
 fn drop_later(cluster: &Arc<Cluster>, storages: Vec<StorageId>, tables: Vec<Oid>, delay: Duration) {
     let shards = cluster.shards.clone();
     tokio::spawn(async move {
@@ -602,7 +611,7 @@ fn drop_later(cluster: &Arc<Cluster>, storages: Vec<StorageId>, tables: Vec<Oid>
     });
 }
 
-/// Loads what other gateways publish, for as long as the store lives.
+/// Loads the versions that other gateways publish, until the store is dropped.
 fn follow(store: &Arc<CatalogStore>) {
     let (meta, store): (_, Weak<CatalogStore>) = (store.meta.clone(), Arc::downgrade(store));
     tokio::spawn(async move {
@@ -632,7 +641,7 @@ fn report(store: &Arc<CatalogStore>) {
     tokio::spawn(async move {
         while versions.changed().await.is_ok() {
             let version = *versions.borrow_and_update();
-            // After a lost connection it is told again when the gateway joins again.
+            // After a lost connection, the report is repeated when the gateway rejoins.
             if let Err(error) = cluster.report(Report::Catalog(version)).await {
                 tracing::debug!(%error, "the version of the catalog is not reported");
             }
@@ -644,12 +653,11 @@ async fn load(meta: &dyn ShardClient) -> Result<Option<Catalog>, PgError> {
     format::load(&meta.meta_scan(&[format::PREFIX]).await?)
 }
 
-/// Versions that a leader of the meta shard may have published without its successor hearing of
-/// them.
+/// Versions that a leader of the meta shard may have published without replicating them.
 const VERSIONS_SKIPPED: u64 = 1_000;
 
-/// For a new leader of the meta shard: the next version is none that a gateway may know as another
-/// catalog, so all load it.
+/// Skips catalog versions on a new leader of the meta shard. No gateway can have cached the next
+/// number for a different catalog, so all gateways reload.
 pub async fn skip_versions(meta: &dyn ShardClient) -> Result<(), ShardError> {
     let (key, _) = format::head(0);
     let stored = meta.meta_scan(&key).await?;
@@ -664,8 +672,8 @@ pub async fn skip_versions(meta: &dyn ShardClient) -> Result<(), ShardError> {
     Ok(())
 }
 
-/// Makes the first version: system schemas, `public`, the role `postgres` with this password's verifier.
-/// `ShardError::MetaConflict` if there is one.
+/// Creates the first version: the system schemas, `public`, and the role `postgres` with this
+/// password verifier. Fails with `ShardError::MetaConflict` if a catalog exists.
 pub async fn bootstrap(
     meta: &dyn ShardClient,
     home: ShardId,

@@ -1,4 +1,4 @@
-//! Vector indexes as their shards have them: each shard makes its own from its rows, and is asked how far it is.
+//! Collects the build progress of vector indexes. Each shard builds its own index from its rows.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,22 +11,22 @@ use futures::future::join_all;
 
 use crate::catalog::CatalogStore;
 
-/// What the shards of a table say of one of its vector indexes, together.
+/// The status of a vector index, combined over the table's shards.
 #[derive(Debug)]
 pub struct IndexProgress {
     pub shards: usize,
     pub shards_ready: usize,
-    /// Of the shard that is least far.
+    /// The phase of the slowest shard.
     pub phase: BuildPhase,
     pub rows_done: u64,
     pub rows_total: u64,
-    /// In memory.
+    /// Size in memory.
     pub bytes: u64,
     /// A shard that did not answer.
     pub missing: Option<(ShardId, PgError)>,
 }
 
-/// Asks every shard of the table at once, and waits for each of them at most `limit`.
+/// Queries all shards of the table concurrently, and waits at most `limit` for each.
 pub async fn progress(
     store: &CatalogStore,
     table: &Arc<TableDescriptor>,
@@ -68,7 +68,7 @@ async fn status(
     index: usize,
 ) -> Result<VectorIndexStatus, PgError> {
     match store.shard(shard)?.vector_index(table.clone(), index).await {
-        // It knows a newer version of the table, which this gateway is about to learn.
+        // The shard has a newer version of the table, which this gateway is about to load.
         Err(ShardError::StaleEpoch { .. }) => Ok(VectorIndexStatus::default()),
         answer => Ok(answer?),
     }

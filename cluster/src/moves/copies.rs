@@ -1,7 +1,8 @@
-//! Which shards have copies of reference tables.
+//! Adds and removes a shard's copies of reference tables in the catalog.
 //!
-//! The rows get there by themselves: a shard follows all others. Lives here: when a copy counts, as part of the placement. No
-//! fence is needed, for old maps stay right: a copy that is given up goes on following until its shard goes.
+//! The rows are replicated automatically, because each shard follows all others. This module
+//! decides when a copy becomes part of the placement. No fence is needed, because old maps remain
+//! correct: a removed copy keeps following until its shard leaves.
 
 use cortex_catalog::{Catalog, placement::set_placement};
 use cortex_shard_api::{Oid, ShardId, TableDescriptor, descriptor::Placement};
@@ -56,7 +57,7 @@ pub(super) async fn add(
     Ok(())
 }
 
-/// Takes a shard's copies out of the placements; primary copies stay.
+/// Removes a shard's copies from the placements, except primary copies.
 pub(super) async fn remove(
     store: &CatalogStore,
     shard: ShardId,
@@ -91,7 +92,7 @@ fn without(catalog: &Catalog, shard: ShardId) -> Option<Catalog> {
     next
 }
 
-/// What of the catalog is on a shard and nowhere else.
+/// Describes an object that is stored only on this shard, if there is one.
 pub fn held_by(catalog: &Catalog, shard: ShardId) -> Option<String> {
     let owns = |table: &TableDescriptor| match &table.placement {
         Placement::Home(home) => *home == shard,

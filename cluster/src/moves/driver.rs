@@ -1,8 +1,8 @@
-//! Carries out what the machine says: over `ShardClient`s, the catalog and the records.
+//! Executes the commands of the move state machine against shards, the catalog and the records.
 //!
-//! Lives here: one command at a time, and what came of it. Whatever is kept between commands (a
-//! snapshot, a position, the catalog's lock) can be lost at any time: it is asked for again. Not
-//! here: the order of commands (`machine`).
+//! The driver runs one command at a time and reports the result as an event; `machine` decides the
+//! order. State cached between commands (a snapshot, a position, the catalog lock) can be lost at
+//! any time and is then acquired again.
 
 use std::{
     sync::Arc,
@@ -35,25 +35,24 @@ use crate::{
     clock::now_micros,
 };
 
-/// How long things are waited for. Tests make it short.
+/// Timeouts and intervals of a move. Tests shorten them.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Open transactions in the moving ranges may end by themselves for so long, once writers are
-    /// held off.
+    /// Time for open transactions in the moving ranges to finish, once new writers are blocked.
     pub grace: Duration,
-    /// Writers are let in again after so long, whatever becomes of who held them off.
+    /// Writers are unblocked after this time, even if the coordinator has failed.
     pub hold_limit: Duration,
-    /// How long the source holds a question for log that it does not have yet.
+    /// Duration of a long poll for the source's log.
     pub follow_wait: Duration,
-    /// Before something that failed is tried again.
+    /// Pause before a failed step is retried.
     pub pause: Duration,
-    /// For the catalog's lock.
+    /// Timeout for the catalog lock.
     pub lock_wait: Duration,
-    /// For a copy of reference tables to be there.
+    /// Timeout for copying the reference tables.
     pub copies_wait: Duration,
-    /// Between questions whether a range is clean.
+    /// Interval between checks whether a range has been deleted.
     pub clean_poll: Duration,
-    /// Between writes of the record that only tell how far it is.
+    /// Interval between writes of the record that only report progress.
     pub progress: Duration,
 }
 
@@ -72,30 +71,30 @@ impl Default for Timing {
     }
 }
 
-/// Questions about a shard's clean-up before another look at wishes and the lock.
+/// Polls of a shard's clean-up before user requests and the lock are checked again.
 const CLEAN_POLLS_MAX: usize = 100;
 
-/// While pages are copied the log is asked for so often, or the source would purge what comes
-/// behind the snapshot.
+/// Interval of log reads during the copy. Without them the source would purge the log after the
+/// snapshot.
 const LOG_TOUCH: Duration = Duration::from_secs(5);
 
-/// Rows are copied from one state for so long: its shard keeps in memory whatever is written
-/// meanwhile.
+/// Maximum age of the copy's snapshot. The source keeps all later writes in memory while it is
+/// open.
 const SNAPSHOT_KEPT: Duration = Duration::from_secs(10);
 
-/// Bounds of one question for log inside the cutover.
+/// Timeout of one log read during the cutover.
 const DRAIN_WAIT: Duration = Duration::from_millis(20);
 
-/// After a copy that schema changes made worthless the next one keeps them out for so long: less
-/// than they wait. What takes longer to copy goes on without.
+/// After schema changes have invalidated a copy, the next attempt blocks them for this long, which
+/// is less than their timeout. A longer copy continues without the lock.
 const CALM: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// Executes one move.
 pub struct Driver {
     store: Arc<CatalogStore>,
     records: Records,
     timing: Timing,
-    /// The right to drive moves.
+    /// The coordinator lock.
     guard: Arc<ClusterGuard>,
     /// The record as it is on the meta shard.
     stored: Record,
@@ -109,14 +108,14 @@ pub struct Driver {
     log_touched: Instant,
 }
 
-/// What is kept between commands, and asked for again after a failure.
+/// State cached between commands, and acquired again after a failure.
 #[derive(Default)]
 struct Known {
     copying: Option<Snapshot>,
-    /// Of a version of the catalog: a descriptor travels once if it stays the same one.
+    /// Cached per catalog version, so that an unchanged descriptor is sent only once.
     sides: Option<(u64, Sides)>,
     position: Option<MovePosition>,
-    /// How far the log is read; the target may be told later, when there is something for it.
+    /// The position read in the log. The target may learn it later, with the next changes.
     cursor: Option<CopyCursor>,
 }
 
@@ -143,11 +142,11 @@ impl Drop for Snapshot {
 /// Why a driver stops before its move has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stopped {
-    /// The machine has nothing more to do.
+    /// The state machine has no more commands.
     Ended,
-    /// It has waited after a failure: another move may go on meanwhile.
+    /// A step failed and the driver has paused. Another move may run meanwhile.
     HadTrouble,
-    /// Somebody else drives moves now.
+    /// Another gateway has become the coordinator.
     LostLock,
 }
 
@@ -286,7 +285,7 @@ impl Driver {
             Command::Clean(side) => {
                 self.clean(*side, record).await?;
                 if *side == Side::Target {
-                    // This one has ended there for good.
+                    // The shard has permanently ended this attempt.
                     record.attempt = self.records.number().await?;
                 }
                 Event::Cleaned
@@ -301,8 +300,8 @@ impl Driver {
         })
     }
 
-    /// From the look at the catalog to its publication it must stay as it is. A schema without
-    /// tables has no fences.
+    /// Unlocks the catalog unless the command needs it. The catalog must not change between its
+    /// inspection and the publication, because a schema without tables has no fences.
     fn let_catalog_go(&mut self, command: &Command) {
         let keeps_lock = matches!(
             command,
@@ -323,7 +322,7 @@ impl Driver {
         }
     }
 
-    /// Locks the catalog, and says what the move has to do in the version that is there.
+    /// Locks the catalog and reports the move's layout in the current version.
     async fn look_at_catalog(&mut self, record: &Record) -> Result<Event> {
         let guard = self.lock_catalog().await?;
         let catalog = self.store.current();
@@ -344,7 +343,7 @@ impl Driver {
         Ok(Event::Locked(layout))
     }
 
-    /// Keeps writers from what moves.
+    /// Blocks writers of the moving rows.
     async fn hold(&mut self, record: &Record) -> Result<Event> {
         self.held = Some(Instant::now());
         let tables = subject::parts(&*self.locked()?, record, Side::Source, false);
@@ -353,18 +352,18 @@ impl Driver {
         Ok(Event::Held(self.shard(record.from)?.hold_ranges(request).await?))
     }
 
-    /// Lets them in again, and notes how long they have waited.
+    /// Unblocks the writers and records how long they waited.
     async fn release(&mut self, record: &mut Record) -> Result<Event> {
         self.shard(record.from)?.release_ranges(record.attempt).await?;
         if let Some(held) = self.held.take() {
             let micros = held.elapsed().as_micros() as u64;
-            // Of several tries the longest is what a client saw.
+            // Keep the longest stall of all attempts.
             record.stall_micros = Some(record.stall_micros.unwrap_or(0).max(micros));
         }
         Ok(Event::Released)
     }
 
-    /// The record as it is written down, whoever has written it.
+    /// Reads the stored record, which another gateway may have written.
     async fn reload(&mut self, record: &Record) -> Result<Event> {
         let stored = self.records.get(record.id).await?;
         if let Some(stored) = &stored {
@@ -377,7 +376,7 @@ impl Driver {
         })))
     }
 
-    /// What went wrong is to be seen by others, too.
+    /// Saves the last error, so that other sessions can see it.
     async fn tell_of_trouble(&mut self, record: &Record) {
         if record.trouble != self.stored.trouble && record.fenced == self.stored.fenced {
             let told = Record { trouble: record.trouble.clone(), ..self.stored.clone() };
@@ -401,11 +400,11 @@ impl Driver {
         Ok(self.store.lock_catalog(self.timing.lock_wait).await?)
     }
 
-    /// Whether somebody else has written the record.
+    /// Returns true if another gateway has written the record.
     ///
-    /// A publication writes it whatever is there; what guards that is the version of the catalog.
-    /// So the record has to be read after the catalog: with one from before another gateway's
-    /// cutover, and a catalog from after it, what is done would be undone.
+    /// A publication overwrites the record, guarded only by the catalog version. So the record must
+    /// be read after the catalog. A record from before another gateway's cutover, with a catalog
+    /// from after it, would undo the completed move.
     async fn is_overtaken(&self) -> Result<bool> {
         Ok(self.records.get(self.stored.id).await?.as_ref() != Some(&self.stored))
     }
@@ -428,7 +427,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Times, and the estimate of what there is to copy.
+    /// Sets the timestamps and the size estimate.
     async fn stamp(&mut self, record: &mut Record) {
         if record.began_micros == 0 && !record.copied.is_empty() {
             record.began_micros = now_micros();
@@ -441,7 +440,8 @@ impl Driver {
         }
     }
 
-    /// Bytes of what moves: each table's on the source, by its share of the slots or ranges there.
+    /// Estimates the bytes to move: each table's size on the source, scaled by the share of its
+    /// slots or ranges.
     async fn estimate(&self, record: &Record) -> Result<u64> {
         let catalog = self.store.current();
         let source = self.shard(record.from)?;
@@ -459,7 +459,7 @@ impl Driver {
         self.stored = record;
         self.catalog = None;
         let store = self.store.clone();
-        // Who has not loaded it learns from the shards; nobody waits for them here.
+        // Do not wait here: a gateway that has not loaded the version learns of it from the shards.
         tokio::spawn(async move { store.await_gateways(published.version).await });
         Ok(())
     }
@@ -474,7 +474,7 @@ impl Driver {
         let fences: Vec<Fence> = fences.collect();
         let context = RequestContext { now_micros: now_micros(), ..RequestContext::default() };
         if side == Side::Target {
-            // Who reads the old copies would not know what there is to wait for.
+            // Readers of the old copies would not know which position to wait for.
             let catalog = self.locked()?;
             let of_references: Vec<Fence> = record
                 .subject
@@ -496,7 +496,7 @@ impl Driver {
                 let (context, fences, copies) = (&context, of_references.clone(), &copies);
                 async move {
                     match self.shard(other)?.fence(context, fences).await {
-                        // It gave its copies up before, and nobody can read them now.
+                        // The shard has already dropped its copies, so they cannot be read.
                         Err(ShardError::Unavailable { .. }) if !copies.contains(&other) => Ok(()),
                         fenced => fenced.map(drop).map_err(Failure::from),
                     }
@@ -566,7 +566,7 @@ impl Driver {
             None => (None, None),
         };
         let source = self.shard(record.from)?;
-        // A newer state will do: the log is followed from the first one on.
+        // A newer snapshot is fine, because the log is applied from the first one on.
         if self.known.copying.as_ref().is_some_and(|it| it.opened.elapsed() > SNAPSHOT_KEPT) {
             self.known.copying = None;
         }
@@ -608,7 +608,7 @@ impl Driver {
         Ok(Event::Copied { is_last })
     }
 
-    /// A schema without tables: there is nothing but the sequences and the home.
+    /// Handles a schema without tables, where only the sequences and the home shard move.
     async fn nothing_to_copy(&mut self, record: &Record) -> Result<Event> {
         let status = self.shard(record.from)?.status().await?;
         let log = CopyCursor::behind(status.applied);
@@ -617,7 +617,7 @@ impl Driver {
         Ok(Event::Copied { is_last: true })
     }
 
-    /// Keeps the source from purging the log behind the snapshot.
+    /// Keeps the source from purging the log after the snapshot.
     async fn touch_log(&mut self, record: &Record, cursor: CopyCursor) -> Result<()> {
         if self.log_touched.elapsed() < LOG_TOUCH {
             return Ok(());
@@ -636,7 +636,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Reads once behind the cursor and applies it. `None`: the log does not reach back so far.
+    /// Reads and applies one batch of the log after the cursor. Returns `None` if that part has
+    /// been purged.
     async fn read_log(
         &mut self,
         record: &mut Record,
@@ -683,14 +684,14 @@ impl Driver {
             record.trouble = Some(message);
         }
         self.tell_progress(record).await?;
-        // Inside a transaction there is more to come, however little it is.
+        // In the middle of a transaction, more entries always follow.
         let has_more = next.part.is_some() || behind.is_some();
         let behind_bytes = if has_more { u64::MAX } else { behind_bytes };
         Ok(Event::Followed { behind_bytes })
     }
 
-    /// A shard whose copies of moving reference tables do not have what the target has: after the
-    /// cutover they are read.
+    /// Returns a shard whose copies of the moving reference tables lag behind the target. These
+    /// copies are read after the cutover.
     async fn copy_behind(&self, catalog: &Catalog, record: &Record) -> Result<Option<ShardId>> {
         if record.storages.is_empty() {
             return Ok(None);
@@ -754,14 +755,13 @@ impl Driver {
         Err(Failure { message, is_transient: true })
     }
 
-    /// Takes the counters from the source, which gives no values any more, to the target.
+    /// Stops the sequences on the source and transfers their counters to the target.
     async fn move_sequences(&self, record: &Record) -> Result<()> {
         let catalog = self.locked()?;
         for sequence in record.subject.sequences(&catalog) {
             let spec = &sequence.spec;
             let (source, target) = (self.shard(record.from)?, self.shard(record.to)?);
-            // Read first: what another coordinator does from here on must not be undone by this
-            // one.
+            // Read first, so that this coordinator cannot undo later steps of another one.
             let turn = turn_after(target.sequence_get(spec).await?);
             let state = end_sequence(&*source, spec).await?;
             target.sequence_set(spec, SequenceState { is_gone: false, turn, ..state }).await?;
@@ -769,13 +769,12 @@ impl Driver {
         Ok(())
     }
 
-    /// Has the source give values again, from where it stopped.
+    /// Resumes the sequences on the source where they stopped.
     async fn return_sequences(&self, record: &Record) -> Result<()> {
         let catalog = self.locked()?;
         for sequence in record.subject.sequences(&catalog) {
             let source = self.shard(record.from)?;
-            // Also one that gives values: a request to end it may be on its way, and comes too late
-            // then.
+            // Include running sequences, so that a stop request still in flight is rejected.
             let state = end_sequence(&*source, &sequence.spec).await?;
             let turn = turn_after(Some(state));
             let state = SequenceState { is_gone: false, turn, ..state };
@@ -784,8 +783,8 @@ impl Driver {
         Ok(())
     }
 
-    /// After the publication: somebody who thought that the move still could be undone may have had
-    /// the source count again.
+    /// Stops the source's sequences after the publication. A coordinator that believed the move
+    /// could still be undone may have resumed them.
     async fn close_sequences(&self, record: &Record) -> Result<()> {
         let catalog = self.store.current();
         let source = self.shard(record.from)?;
@@ -798,12 +797,12 @@ impl Driver {
     }
 }
 
-/// The number of what is to follow a sequence's state.
+/// Returns the turn number that follows a sequence's state.
 fn turn_after(state: Option<SequenceState>) -> u64 {
     state.map_or(0, |state| state.turn).saturating_add(1)
 }
 
-/// Ends a sequence's life on a shard; tells where the counter stopped.
+/// Stops a sequence on a shard and returns its final state.
 async fn end_sequence(shard: &dyn ShardClient, spec: &SequenceSpec) -> Result<SequenceState> {
     let turn = turn_after(shard.sequence_get(spec).await?);
     let gone = SequenceState { is_gone: true, turn, ..SequenceState::default() };

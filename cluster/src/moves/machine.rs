@@ -1,7 +1,7 @@
-//! The order of a move's steps: from what is known and what happened to what is done next.
+//! The state machine of a move: maps the current state and an event to the next command.
 //!
-//! Pure: no clock, no shard, no store; `driver` carries out the commands and tells what came of them. What is durable is the
-//! record; a machine that is made of a record in any phase goes on from there.
+//! It does no I/O and has no clock; `driver` executes the commands and reports the events. Only the
+//! record is durable, and a machine can resume from a record in any phase.
 //!
 //! ```text
 //!   planned ─► copying ─► following ─► cutover ─► cleaning ─► done
@@ -11,39 +11,42 @@
 //!   any phase before cleaning ─► aborting ─► aborted
 //! ```
 //!
-//! - **Attempts** have numbers of their own: what is still under way of an earlier one (a late request to delete, to store) is
-//!   refused by the shard that ended it.
-//! - **Cutover**: hold the writers, drain the log, fence target and source, drain up to the source's fence, publish. What makes
-//!   it safe is the fence: behind it the source commits nothing under the old map, whether the hold still lasts or not.
-//! - **Undo**: fences that were recorded and not published past are made harmless by a publication of the old owners with an
-//!   epoch beyond them. It needs the meta shard alone, so a source or target that dies blocks nobody else.
-//! - What leaves the cutover, either way, goes through the publication of a catalog: two that drive the same move cannot both
-//!   get past that guard.
+//! - **Attempts** have their own IDs. A shard that has ended an attempt rejects its late requests
+//!   to delete or store rows.
+//! - **Cutover**: block the writers, drain the log, fence target and source, drain up to the
+//!   source's fence, publish. The fence makes this safe: after it the source commits nothing under
+//!   the old map, even if the hold has expired.
+//! - **Undo**: recorded fences that no publication has passed are neutralized by publishing the old
+//!   owners with a higher epoch. This needs only the meta shard, so a failed source or target
+//!   blocks no other shard.
+//! - Both exits from the cutover publish a catalog. Two coordinators of the same move cannot both
+//!   pass that guard.
 
 use cortex_shard_api::{LogIndex, Oid, StorageId};
 
 use super::record::{Phase, Record, Wish};
 
-/// How little of the source's log may be left to read when the cutover begins: read and applied within milliseconds.
+/// Largest log backlog at which the cutover may begin. It is applied within milliseconds.
 const CUTOVER_BEHIND_BYTES: u64 = 256 << 10;
 
-/// Rounds of following before the cutover at the least: the first may have read what the copying left.
+/// Minimum rounds of following before the cutover. The first may only read the backlog of the copy.
 const ROUNDS_MIN: u32 = 2;
 
-/// Each cutover that fails doubles the rounds before the next, so often at the most: what is in its way may need a minute.
+/// Each failed cutover doubles the rounds before the next, at most this many times. The obstacle
+/// may last a minute.
 const FAILED_COUNTED_MAX: u32 = 6;
 
-/// What is done next.
+/// A step for the driver to execute. Each variant names the event that reports its success.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Makes sure that the target has copies of all reference tables, which any table may refer to.
     AddCopies,
-    /// Takes the right to change the catalog and looks at it: `Locked`. It is kept as long as fences are on their way. `Overtaken` if
-    /// the record is not the one that goes with that catalog.
+    /// Locks and inspects the catalog: `Locked`. The lock is kept while fences are in flight.
+    /// Yields `Overtaken` if the record does not match that catalog.
     LockCatalog,
     /// Writes the record: `Saved`.
     Save,
-    /// Has a shard refuse maps below those of `Record::fenced`: `Fenced`.
+    /// Makes a shard reject maps older than those of `Record::fenced`: `Fenced`.
     Fence(Side),
     /// Publishes the same owners with epochs beyond `Record::fenced`, and the record: `Published`. Unlocks the catalog.
     PublishOldOwners,
@@ -51,27 +54,29 @@ pub enum Command {
     PublishNewOwners,
     /// Copies a page: `Copied`.
     Copy,
-    /// Reads and applies what the log has: `Followed`.
+    /// Reads and applies the available log: `Followed`.
     Follow,
-    /// Keeps writers out: `Held`.
+    /// Blocks writers: `Held`.
     Hold,
     /// Reads and applies the log up to this entry: `Drained`.
     Drain(LogIndex),
-    /// Hands the sequences of moved schemas over: `SequencesMoved`.
+    /// Transfers the sequences of moved schemas to the target: `SequencesMoved`.
     MoveSequences,
-    /// Has the source count them again: `SequencesMoved`.
+    /// Resumes the sequences on the source: `SequencesMoved`.
     ReturnSequences,
-    /// Makes sure that the source counts them no more: `SequencesClosed`.
+    /// Ensures that the sequences are stopped on the source: `SequencesClosed`.
     CloseSequences,
-    /// Lets writers in: `Released`.
+    /// Unblocks writers: `Released`.
     Release,
-    /// Deletes what moves from a shard that does not own it, and waits until it is gone: `Cleaned`.
+    /// Deletes the move's rows from the shard that does not own them, and waits for completion:
+    /// `Cleaned`.
     Clean(Side),
-    /// Reads the record anew: somebody else may have written it, or its last write's outcome is not known. `Reloaded`.
+    /// Rereads the record: `Reloaded`. Another gateway may have written it, or the outcome of the
+    /// last write is unknown.
     Reload,
     /// Waits a little before the next try: `Waited`.
     Wait,
-    /// There is nothing to do, now or ever.
+    /// Ends the run, temporarily or permanently.
     End,
 }
 
@@ -81,49 +86,50 @@ pub enum Side {
     Target,
 }
 
-/// What moves, as the catalog has it now.
+/// The objects of a move in the current catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     /// Tables with their versions, by OID.
     pub tables: Vec<(Oid, u32)>,
     /// Placements with their epochs.
     pub placements: Vec<(Oid, u64)>,
-    /// Storages of reference tables, which do not stay the same.
+    /// Storage IDs of reference tables, which the move replaces.
     pub storages: Vec<StorageId>,
-    /// As many that nothing has yet, for a move that begins.
+    /// An equal number of unused storage IDs, for a move that is starting.
     pub fresh: Vec<StorageId>,
     pub owner: Owner,
 }
 
-/// Who owns what moves.
+/// The shard that owns the moving rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
     Source,
     Target,
-    /// Others, or several.
+    /// Another shard, or several shards.
     Other,
-    /// There is nothing of it any more.
+    /// The objects have been dropped.
     Gone,
 }
 
-/// What came of a command.
+/// The result of a command, or a user request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     CopiesAdded,
     Locked(Layout),
-    /// Somebody else has written the record.
+    /// Another gateway has written the record.
     Overtaken,
     Saved,
     Fenced(LogIndex),
     Published,
-    /// Whether it was the last page.
+    /// A page was copied, possibly the last one.
     Copied {
         is_last: bool,
     },
     Followed {
         behind_bytes: u64,
     },
-    /// The tables are not those that are copied: their shape or their number has changed, or the log does not reach back.
+    /// The copy is invalid: the tables or their definitions have changed, or the log has been
+    /// purged.
     Outdated,
     Held(LogIndex),
     Drained,
@@ -131,19 +137,19 @@ pub enum Event {
     SequencesClosed,
     Released,
     Cleaned,
-    /// `None`: there is no such record any more.
+    /// `None` if the record no longer exists.
     Reloaded(Option<Box<Record>>),
     Waited,
-    /// A user wants something.
+    /// A user requested an abort or a retry.
     Wished(Wish),
-    /// It did not work.
+    /// The command failed.
     Failed(Failure),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub message: String,
-    /// Trying again may help: a shard is away, a lock was not to be had.
+    /// True if a retry may succeed, as after an unreachable shard or a lock timeout.
     pub is_transient: bool,
 }
 
@@ -155,7 +161,7 @@ enum Purpose {
     Undo,
 }
 
-/// Where in a phase it is.
+/// The step within a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// At the beginning of the phase.
@@ -173,16 +179,16 @@ enum Step {
     Publishing(Purpose),
     Releasing,
     ClosingSequences,
-    /// The record is being written, without anything to follow but the phase's own beginning.
+    /// The record is being written; the phase starts afterwards.
     Saving,
     Working,
     Waiting,
-    /// Something failed where the record's state on disk matters: it is read again, once writers are let in.
+    /// A failure left the stored record uncertain. It is reread once writers are unblocked.
     ReleasingToReload,
     Reloading,
 }
 
-/// See the module.
+/// The state machine of one move.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub record: Record,
@@ -190,9 +196,9 @@ pub struct Machine {
     rounds: u32,
     /// The target has been given copies of reference tables.
     has_copies: bool,
-    /// Something failed where it could not wait; it waits as soon as nobody else has to.
+    /// A pause after a failure is due, and is taken once it blocks no other session.
     owes_pause: bool,
-    /// Cutovers that failed one after the other.
+    /// Number of consecutive failed cutovers.
     n_failed: u32,
 }
 
@@ -213,14 +219,14 @@ impl Machine {
         self.proceed()
     }
 
-    /// Whether a user's wish can be taken now: nothing is held or half done.
+    /// Returns true if a user request can be handled now: nothing is locked or half done.
     pub fn takes_wishes(&self) -> bool {
         let is_between = matches!(self.step, Step::Idle | Step::Working | Step::Waiting);
-        // Fences that nothing goes beyond yet come first.
+        // Fences that no publication has passed come first.
         is_between && self.record.phase != Phase::Cutover && self.record.fenced.is_empty()
     }
 
-    /// What is done next, after this.
+    /// Handles an event and returns the next command.
     pub fn next(&mut self, event: Event) -> Command {
         match event {
             Event::Failed(failure) => self.failed(failure),
@@ -250,10 +256,10 @@ impl Machine {
         command
     }
 
-    /// From the record alone: what a machine does first, and after each step that ended a part.
+    /// Chooses the next command from the record alone: at the start, and after each completed part.
     fn proceed(&mut self) -> Command {
         if !self.record.is_open() || self.record.failed.is_some() {
-            // A move that failed must not leave fences behind that nobody goes beyond.
+            // A failed move must not leave fences that no publication has passed.
             if self.record.fenced.is_empty() {
                 return self.go(Step::Idle, Command::End);
             }
@@ -278,7 +284,7 @@ impl Machine {
         }
     }
 
-    /// After a pause, if one is owed.
+    /// Like `proceed`, after any pause that is due.
     fn proceed_slowly(&mut self) -> Command {
         if std::mem::take(&mut self.owes_pause) {
             return self.go(Step::Waiting, Command::Wait);
@@ -325,12 +331,12 @@ impl Machine {
             (Step::ClosingSequences, Event::SequencesClosed) => {
                 self.go(Step::Working, Command::Clean(Side::Source))
             }
-            // Something failed, somebody else went on, or the answer does not belong to what was asked: what is durable decides.
+            // After a failure, a takeover or an unexpected event, the stored record decides.
             (_, _) => self.go(Step::Reloading, Command::Reload),
         }
     }
 
-    /// A phase's own work, a piece at a time.
+    /// Handles one unit of a phase's work.
     fn worked(&mut self, event: Event) -> Command {
         match (self.record.phase, event) {
             (Phase::Planned, Event::CopiesAdded) => {
@@ -368,7 +374,7 @@ impl Machine {
         self.go(Step::Saving, Command::Save)
     }
 
-    /// The target has nothing of the move.
+    /// Continues once the move's rows are deleted from the target.
     fn cleared(&mut self) -> Command {
         self.record.copied.clear();
         self.record.storages.clear();
@@ -429,7 +435,7 @@ impl Machine {
         self.go(Step::Announcing, Command::Save)
     }
 
-    /// What was to move was dropped: what is on the target goes, and that is all.
+    /// Ends a move whose objects were dropped, by deleting its rows from the target.
     fn end_as_gone(&mut self) -> Command {
         self.record.trouble = Some("what was to move was dropped".to_owned());
         self.record.phase = Phase::Aborting;
@@ -443,7 +449,8 @@ impl Machine {
 
     fn failed(&mut self, failure: Failure) -> Command {
         match self.step {
-            // Fences may be set, the outcome of a write may be open, or writers may wait: let them in, and see what is durable.
+            // Fences may be set, a write may be in doubt, or writers may be blocked. Unblock them
+            // and reread the record.
             Step::Announcing
             | Step::FencingTarget
             | Step::Holding
@@ -462,7 +469,7 @@ impl Machine {
             // Nothing can be known or written without the meta shard.
             Step::Reloading => self.go(Step::Reloading, Command::Wait),
             Step::Saving => self.go(Step::Reloading, Command::Wait),
-            // The commit point is behind: whatever is in the way, it is tried again for ever.
+            // After the commit point, every failure is retried indefinitely.
             Step::Releasing | Step::ClosingSequences => {
                 self.record.trouble = Some(failure.message);
                 self.go(Step::Waiting, Command::Wait)

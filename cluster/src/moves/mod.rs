@@ -1,9 +1,12 @@
-//! Moves: rows change their shard while both serve.
+//! Moves rows between shards while both shards keep serving.
 //!
-//! Lives here: the state machine (`machine`), what carries out its commands (`driver`), the durable records (`record`), what a
-//! move means for a catalog (`subject`), which moves would be good (`plan`), and the coordinator (this file): the one gateway
-//! that has the lock drives moves one by one, and takes over those that another has left. Not here: SQL
-//! (`exec::administration`), and a shard's part (`shard_node::moves`).
+//! This file is the coordinator: the gateway that holds the lock runs moves one at a time, and
+//! resumes those that another gateway abandoned. `machine` is the state machine, `driver` executes
+//! its commands, and `record` stores them. `subject` applies a move to a catalog, and `plan`
+//! chooses moves.
+//!
+//! The SQL functions are in the gateway's `exec::administration`, and the shard side is in
+//! `shard_node::moves`.
 
 /// What the meta shard keeps.
 pub mod record;
@@ -38,24 +41,24 @@ use self::{
 };
 use crate::{ClusterGuard, catalog::CatalogStore};
 
-/// How long the lock is waited for at a time, before another look whether this gateway still lives.
+/// Timeout of one wait for the lock, after which the task checks whether the gateway still exists.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 
-/// Between looks for moves that other gateways have added.
+/// Interval between checks for moves that other gateways have added.
 const IDLE_WAIT: Duration = Duration::from_secs(1);
 
-/// The moves as one gateway sees them.
+/// A gateway's handle to the shard moves.
 #[derive(Debug)]
 pub struct Moves {
     pub store: Arc<CatalogStore>,
     pub records: Records,
     timing: Timing,
-    /// There may be something to do.
+    /// Signals that there may be work.
     wake: Notify,
 }
 
 impl Moves {
-    /// Takes part in driving moves until it is dropped.
+    /// Starts a task that competes to be the coordinator, until the handle is dropped.
     pub fn start(store: Arc<CatalogStore>, timing: Timing) -> Arc<Moves> {
         let records = Records(store.meta().clone());
         let moves = Arc::new(Moves { store, records, timing, wake: Notify::new() });
@@ -63,7 +66,7 @@ impl Moves {
         moves
     }
 
-    /// A move or a wish was written.
+    /// Wakes the coordinator after a move or a user request was written.
     pub fn wake(&self) {
         self.wake.notify_one();
     }
@@ -73,12 +76,12 @@ impl Moves {
         copies::add(&self.store, shard, self.timing).await.map_err(failed)
     }
 
-    /// Takes a shard's copies of reference tables out of the placements.
+    /// Removes a shard's copies of reference tables from the placements.
     pub async fn drop_copies(&self, shard: ShardId) -> Result<(), PgError> {
         copies::remove(&self.store, shard, self.timing).await.map_err(failed)
     }
 
-    /// A drained shard that has nothing else any more gives up its copies of reference tables.
+    /// Removes the copies of reference tables from drained shards that hold nothing else.
     async fn finish_drains(&self) -> Result<(), PgError> {
         let catalog = self.store.current();
         let members = self.store.cluster().members();
@@ -91,17 +94,17 @@ impl Moves {
         Ok(())
     }
 
-    /// Drives one move a part of the way. False: there is none to drive.
+    /// Advances one move. Returns false if there is none.
     async fn step(&self, guard: &Arc<ClusterGuard>, last: &mut MoveId) -> Result<bool, PgError> {
         let records = self.records.all().await?;
         let wishes = self.records.wishes().await?;
         let wants = |record: &&Record| {
             let goes_on = record.is_open() && record.failed.is_none();
-            // Wishes for those that have ended are taken, and come to nothing.
+            // Requests for moves that have ended are consumed without effect.
             goes_on || !record.fenced.is_empty() || wishes.contains(&record.id)
         };
         let wanting: Vec<&Record> = records.iter().filter(wants).collect();
-        // One after the other: what had trouble waits for its turn.
+        // Round robin, so that a failing move does not block the others.
         let next = wanting.iter().find(|record| record.id > *last).or(wanting.first());
         let Some(record) = next.map(|record| (*record).clone()) else {
             self.finish_drains().await?;
@@ -118,7 +121,7 @@ fn failed(failure: machine::Failure) -> PgError {
     PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, failure.message)
 }
 
-/// Waits for the right to drive moves, and drives them as long as it has it.
+/// Waits for the coordinator lock, and runs moves while it holds the lock.
 async fn coordinate(moves: Weak<Moves>) {
     let mut last = MoveId(0);
     loop {
@@ -127,7 +130,7 @@ async fn coordinate(moves: Weak<Moves>) {
         let pause = this.timing.pause;
         drop(this);
         if cluster.is_standby() {
-            // It reaches followers, which take nothing.
+            // A standby gateway reaches followers, which accept no writes.
             tokio::time::sleep(IDLE_WAIT).await;
             continue;
         }
@@ -145,7 +148,8 @@ async fn coordinate(moves: Weak<Moves>) {
             match this.step(&guard, &mut last).await {
                 Ok(true) => {}
                 Ok(false) => {
-                    // A waiter that keeps the whole gateway alive would never see it end.
+                    // Holding a strong reference while waiting would keep the gateway alive
+                    // forever.
                     let idle = tokio::time::timeout(IDLE_WAIT, this.wake.notified());
                     let _ = idle.await;
                 }

@@ -1,7 +1,8 @@
-//! Which moves would spread rows evenly, and which empty a shard: a catalog and counted bytes in, moves with reasons out.
+//! Plans the moves that rebalance a cluster or drain a shard, from a catalog and storage sizes.
 //!
-//! Pure. Two measures: bytes, or the number of slots and ranges. Slots of a group are taken to be of equal size on a shard, and
-//! so are the ranges of a table there: what a shard counts is whole storages.
+//! It balances either bytes or the number of slots and ranges, and does no I/O. Shards measure only
+//! whole storages. So all slots of a group on a shard are assumed to have the same size, as are the
+//! ranges of a table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,20 +14,20 @@ use cortex_shard_api::{Oid, ShardId, StorageId, TableDescriptor, descriptor::Pla
 
 use super::record::Subject;
 
-/// Moves of one plan at most: more than a cluster needs to be even.
+/// Limit on the moves of one plan. It is more than a cluster needs to be balanced.
 const MOVES_MAX: usize = 10_000;
 
-/// A shard may have so much more than the average, in percent, before something moves.
+/// Percentage by which a shard may exceed the average before rows move.
 const TOLERANCE_PERCENT: u64 = 10;
 
 /// Differences below this are not worth a move.
 const BYTES_WORTH_MOVING: u64 = 1 << 20;
 
-/// What is to be even.
+/// The measure to balance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Strategy {
     Bytes,
-    /// Slots of each group, ranges of each table.
+    /// The number of slots of each group and of ranges of each table.
     Count,
 }
 
@@ -43,14 +44,14 @@ impl Strategy {
 /// Bytes of each storage on each shard.
 pub type Sizes = BTreeMap<(ShardId, StorageId), u64>;
 
-/// What the plan is made from.
+/// The input of the planner.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation<'a> {
     pub catalog: &'a Catalog,
     pub sizes: &'a Sizes,
-    /// Shards that may get something.
+    /// Shards that may receive rows.
     pub takers: &'a BTreeSet<ShardId>,
-    /// Shards that are to be empty.
+    /// Shards to drain.
     pub draining: &'a BTreeSet<ShardId>,
     pub strategy: Strategy,
 }
@@ -94,11 +95,11 @@ pub fn runs_of(slots: impl IntoIterator<Item = u16>) -> Vec<SlotRun> {
     runs
 }
 
-/// A piece that can move by itself: some slots count as many.
+/// A unit that can move independently. It may consist of several slots.
 struct Unit {
     kind: UnitKind,
     shard: ShardId,
-    /// How many of the kind's pieces; 1 but for slots.
+    /// The unit's slots; one element for other kinds of unit.
     slots: Vec<u16>,
     bytes: u64,
 }
@@ -123,7 +124,7 @@ struct Planner<'a> {
     moves: Vec<PlannedMove>,
 }
 
-/// The moves, in the order in which they are best done: shards are emptied first.
+/// Returns the moves in execution order, with drains first.
 pub fn plan(situation: Situation<'_>) -> Vec<PlannedMove> {
     let units = units(situation);
     let mut load: BTreeMap<ShardId, u64> = situation.takers.iter().map(|it| (*it, 0)).collect();
@@ -188,7 +189,7 @@ fn units(situation: Situation<'_>) -> Vec<Unit> {
 }
 
 impl Planner<'_> {
-    /// The taker with the least; ties go to the smaller id.
+    /// Returns the least loaded target; ties go to the smaller ID.
     fn least_loaded(&self) -> Option<ShardId> {
         let takers = self.situation.takers.iter();
         takers.min_by_key(|shard| (self.load.get(shard).copied().unwrap_or(0), shard.0)).copied()
@@ -217,7 +218,7 @@ impl Planner<'_> {
         self.moves.push(PlannedMove { subject, from, to, bytes, reason });
     }
 
-    /// Everything of shards that are to be empty goes to the others, slots in equal shares.
+    /// Moves everything off the draining shards, distributing slots evenly.
     fn drain(&mut self) {
         let takers: Vec<ShardId> = self.situation.takers.iter().copied().collect();
         if takers.is_empty() {
@@ -250,7 +251,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Slots become part of what a shard has of their group.
+    /// Adds slots to a shard's share of their group.
     fn give(&mut self, kind: &UnitKind, to: ShardId, slots: &[u16], bytes: u64) {
         match self.units.iter_mut().find(|unit| unit.kind == *kind && unit.shard == to) {
             Some(unit) => {
@@ -265,7 +266,8 @@ impl Planner<'_> {
         }
     }
 
-    /// From the fullest shard to the emptiest, the biggest piece that fits, until nothing is worth moving.
+    /// Repeatedly moves the largest fitting piece from the fullest shard to the emptiest, until no
+    /// move is worthwhile.
     fn even_bytes(&mut self) {
         let takers = self.situation.takers.clone();
         if takers.len() < 2 {
@@ -296,10 +298,10 @@ impl Planner<'_> {
         }
     }
 
-    /// Moves at most about so many bytes; false if no piece fits.
+    /// Moves up to about `wanted` bytes. Returns false if no piece fits.
     fn move_bytes(&mut self, from: ShardId, to: ShardId, wanted: u64, reason: String) -> bool {
         let fits = |unit: &Unit| {
-            // Homes stay where users put them, unless their shard goes.
+            // Schemas stay where users put them, unless their shard is drained.
             let can_move = !matches!(unit.kind, UnitKind::Schemas(_));
             let piece = unit.bytes / unit.pieces();
             can_move && unit.shard == from && unit.bytes > 0 && piece <= wanted
@@ -312,7 +314,7 @@ impl Planner<'_> {
         true
     }
 
-    /// Moves so many pieces of a unit, or as many as it has.
+    /// Moves up to `n` pieces of a unit.
     fn hand_over(&mut self, position: usize, to: ShardId, n: usize, reason: String) {
         let unit = &mut self.units[position];
         let (kind, from) = (unit.kind.clone(), unit.shard);
@@ -323,7 +325,7 @@ impl Planner<'_> {
             return;
         }
         let n = n.min(unit.slots.len());
-        // All of them take all bytes along: what a division leaves would look like something that can move.
+        // Moving all pieces moves all bytes. A rounding remainder would look like movable data.
         let bytes =
             if n == unit.slots.len() { unit.bytes } else { unit.bytes / unit.pieces() * n as u64 };
         let slots = unit.slots.split_off(unit.slots.len() - n);
@@ -332,7 +334,7 @@ impl Planner<'_> {
         self.add(kind, &slots, from, to, bytes, reason);
     }
 
-    /// Of each group and each range table every shard gets as many pieces as the others, give or take one.
+    /// Gives every shard the same number of pieces of each group and range table, within one.
     fn even_counts(&mut self) {
         let takers: Vec<ShardId> = self.situation.takers.iter().copied().collect();
         if takers.len() < 2 {

@@ -1,7 +1,9 @@
-//! What the meta shard keeps of moves: `[0x03][kind u8][id u32 BE]` → CBOR. Format: docs/format/moves.md.
+//! Stores moves in the meta shard: `[0x03][kind u8][id u32 BE]` → CBOR. Format:
+//! docs/format/moves.md.
 //!
-//! One record for each move, written by whoever drives it and guarded by what it was before; requests of users (abort, retry)
-//! are entries of their own, so that they never meet that guard. Not here: what is done when (`machine`).
+//! Each move has one record, which the coordinator writes with compare-and-swap. User requests
+//! (abort, retry) are separate entries, so they never conflict with that write. The order of steps
+//! is in `machine`.
 
 use bytes::Bytes;
 use cortex_catalog::placement::SlotRun;
@@ -12,50 +14,52 @@ use cortex_shard_api::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// All entries begin with it.
+/// Key prefix of all entries.
 const PREFIX: u8 = 3;
 
-/// Version of this format; another one is refused.
+/// Version of this format. Other versions are rejected.
 const FORMAT: u16 = 1;
 
 const HEAD: u8 = 0;
 const RECORD: u8 = 1;
 const WISH: u8 = 2;
 
-/// How often a new move is numbered again when another gateway was quicker.
+/// Limit on retries when another gateway allocates the same move ID.
 const TRIES_MAX: usize = 100;
 
-/// Moves that have ended and are still shown.
+/// Number of ended moves that are kept for display.
 const ENDED_MAX: usize = 200;
 
-/// What moves.
+/// The data that a move transfers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Subject {
-    /// Slots of a co-location group: of all its tables.
+    /// Slots of a co-location group, in all its tables.
     Slots { group: Oid, runs: Vec<SlotRun> },
     /// Keys in `[start, end)` of a range table.
     Range { table: Oid, start: Option<Vec<u8>>, end: Option<Vec<u8>> },
-    /// Home tables, primary copies of reference tables, and sequences of schemas, and where new ones are made.
+    /// The home tables, primary copies of reference tables and sequences of schemas, and the home
+    /// shard for new ones.
     Schemas { schemas: Vec<Oid> },
 }
 
-/// How far a move is.
+/// The phase of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// Nothing has been done.
     Planned,
-    /// What an attempt copied is taken off the target, because tables changed meanwhile; then it begins anew.
+    /// Tables changed during the attempt. Its rows are deleted from the target, and the move
+    /// restarts.
     Clearing,
     /// Pages of a snapshot go to the target.
     Copying,
     /// The target follows the source's log.
     Following,
-    /// Writers are held off, and shards refuse the old map, or soon do.
+    /// Writers are blocked, and shards reject the old map or are about to.
     Cutover,
     /// The new map is in force; the source's rows are deleted.
     Cleaning,
     Done,
-    /// What was copied is taken off the target.
+    /// The copied rows are deleted from the target.
     Aborting,
     Aborted,
 }
@@ -84,40 +88,42 @@ impl Phase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub id: MoveId,
-    /// What shards know it by: another number for each attempt.
+    /// The ID that shards know the move by. Each attempt has a new one.
     pub attempt: MoveId,
     pub subject: Subject,
     pub from: ShardId,
     pub to: ShardId,
-    /// Why: what a user asked for, or the plan's reason.
+    /// The user's request or the planner's reason.
     pub reason: String,
     pub phase: Phase,
-    /// Tables of this attempt with their versions: what is on the target fits these, and nothing is there before they are set.
+    /// The tables of this attempt with their versions. The target's rows match them, and the target
+    /// is empty until they are set.
     pub copied: Vec<(Oid, u32)>,
-    /// Storages of reference tables: what they are on the source, and what they are on the target and become everywhere. The
-    /// copies of the old ones go on following the source and can do no harm to the new ones.
+    /// Storage IDs of reference tables: the ID on the source, and the new ID on the target and
+    /// later on all shards. Copies of the old storages keep following the source and cannot affect
+    /// the new ones.
     #[serde(default)]
     pub storages: Vec<(StorageId, StorageId)>,
-    /// Fences that shards may have and no published map goes beyond: (placement, epoch). Until one does, those shards refuse
-    /// everybody.
+    /// Fences that shards may have and that no published map has passed: (placement, epoch). Until
+    /// a map does, those shards reject all requests for the placement.
     pub fenced: Vec<(Oid, u64)>,
-    /// Why it does not go on: it waits for `retry` or `abort`.
+    /// The error that stopped the move. It then waits for `retry` or `abort`.
     pub failed: Option<String>,
-    /// What it met last and tries again.
+    /// The last transient error, which is being retried.
     pub trouble: Option<String>,
     pub rows: u64,
     pub bytes: u64,
-    /// What the source was estimated to have when it began.
+    /// The estimated size on the source at the start.
     pub bytes_total: u64,
     /// Log of the source that is not applied yet, as of the last round.
     pub behind_bytes: u64,
     /// How long writers waited in the cutover.
     pub stall_micros: Option<u64>,
-    /// Microseconds since 1970-01-01 UTC; 0: not yet.
+    /// Microseconds since 1970-01-01 UTC, or 0 if not set yet.
     pub created_micros: i64,
     pub began_micros: i64,
     pub ended_micros: i64,
-    /// Part of `rebalance_start`: `rebalance_stop` takes it back if it has not begun.
+    /// True if `rebalance_start` created the move. `rebalance_stop` cancels it if it has not begun.
     pub is_of_plan: bool,
 }
 
@@ -148,12 +154,12 @@ impl Record {
         }
     }
 
-    /// Whether it still wants something done by somebody.
+    /// Returns true if the move still needs action by the coordinator or a user.
     pub fn is_open(&self) -> bool {
         !self.phase.has_ended()
     }
 
-    /// Whether both have a part in common.
+    /// Returns true if the move's subject overlaps `other`.
     pub fn overlaps(&self, other: &Subject) -> bool {
         match (&self.subject, other) {
             (Subject::Slots { group, runs }, Subject::Slots { group: of, runs: others }) => {
@@ -182,13 +188,13 @@ impl Record {
         key(RECORD, id)
     }
 
-    /// Writes the record whatever is there: part of a write that is guarded by more than it.
+    /// Returns an unconditional write of the record, for a batch that has another guard.
     pub fn write(&self) -> Result<MetaWrite, ShardError> {
         Ok(MetaWrite { key: Record::key(self.id), value: Some(encode(self)?) })
     }
 }
 
-/// What a user wants of a move.
+/// A user's request for a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
     Abort,
@@ -214,7 +220,7 @@ fn head_key() -> Vec<u8> {
 pub struct Records(pub std::sync::Arc<dyn ShardClient>);
 
 impl Records {
-    /// All moves, by number.
+    /// Returns all moves in ID order.
     pub async fn all(&self) -> Result<Vec<Record>, ShardError> {
         let entries = self.0.meta_scan(&[PREFIX, RECORD]).await?;
         entries.iter().map(|(_, value)| decode(value)).collect()
@@ -234,7 +240,7 @@ impl Records {
         self.0.meta_write((head_key(), old.map(|old| old.to_vec())), vec![write]).await.map(drop)
     }
 
-    /// A number that nothing else has.
+    /// Allocates a move ID.
     pub async fn number(&self) -> Result<MoveId, ShardError> {
         for _ in 0..TRIES_MAX {
             let stored = self.0.meta_scan(&head_key()).await?;
@@ -251,7 +257,7 @@ impl Records {
         Err(ShardError::MetaConflict)
     }
 
-    /// Numbers new moves and writes them, all or none. `check` sees the moves there are.
+    /// Assigns IDs to new moves and writes them atomically. `check` receives the existing moves.
     pub async fn add<E: From<ShardError>>(
         &self,
         mut new: Vec<Record>,
@@ -303,7 +309,7 @@ impl Records {
         self.0.meta_write(guard, vec![new.write()?]).await.map(drop)
     }
 
-    /// Leaves a wish for whoever drives the move.
+    /// Stores a user request for the coordinator.
     pub async fn wish(&self, id: MoveId, wish: Wish) -> Result<(), ShardError> {
         let key = key(WISH, id);
         for _ in 0..TRIES_MAX {
@@ -319,7 +325,7 @@ impl Records {
         Err(ShardError::MetaConflict)
     }
 
-    /// Takes the wish for a move, if there is one.
+    /// Removes and returns the user request for a move, if there is one.
     pub async fn take_wish(&self, id: MoveId) -> Result<Option<Wish>, ShardError> {
         let key = key(WISH, id);
         let found = self.0.meta_scan(&key).await?;
@@ -327,13 +333,13 @@ impl Records {
         let write = MetaWrite { key: key.clone(), value: None };
         match self.0.meta_write((key, Some(value.to_vec())), vec![write]).await {
             Ok(_) => decode(value).map(Some),
-            // It was changed just now; the next question finds it.
+            // The request has just changed; the next call finds it.
             Err(ShardError::MetaConflict) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Moves that somebody wants something of.
+    /// Returns the moves that have a pending user request.
     pub async fn wishes(&self) -> Result<Vec<MoveId>, ShardError> {
         let entries = self.0.meta_scan(&[PREFIX, WISH]).await?;
         let id = |key: &Bytes| key.last_chunk::<4>().map(|id| MoveId(u32::from_be_bytes(*id)));

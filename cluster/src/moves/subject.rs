@@ -1,6 +1,7 @@
-//! What a move means for a version of the catalog: its tables, their ranges, who owns them, and the maps before and after.
+//! Resolves a move against a catalog version: its tables, ranges and owners, and the new maps.
 //!
-//! Pure: a catalog and a record in, descriptors or the next catalog out.
+//! The functions take a catalog and a record, return descriptors or the next catalog, and do no
+//! I/O.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -28,11 +29,11 @@ use super::{
     record::{Record, Subject},
 };
 
-/// Behind every key: what `prefix_end` gives for a storage id that nothing has.
+/// Sorts after every key: the result of `prefix_end` for an unused storage ID.
 const LAST_KEY: &[u8] = &[0xff; 8];
 
 impl Subject {
-    /// Its tables, by OID.
+    /// Returns the moving tables in OID order.
     pub fn tables(&self, catalog: &Catalog) -> Vec<Arc<TableDescriptor>> {
         let tables = match self {
             Subject::Slots { group, .. } => tables_of_group(catalog, *group),
@@ -46,7 +47,7 @@ impl Subject {
         tables.into_iter().map(|table| table.descriptor.clone()).collect()
     }
 
-    /// Sequences that go along.
+    /// Returns the sequences that move with the tables.
     pub fn sequences(&self, catalog: &Catalog) -> Vec<Arc<Sequence>> {
         match self {
             Subject::Slots { .. } | Subject::Range { .. } => Vec::new(),
@@ -80,7 +81,7 @@ impl Subject {
         }
     }
 
-    /// Who owns any of it.
+    /// Returns the shards that own any part of the subject.
     pub fn owners(&self, catalog: &Catalog) -> BTreeSet<ShardId> {
         match self {
             Subject::Slots { group, runs } => {
@@ -125,7 +126,7 @@ impl Subject {
     }
 }
 
-/// What a record's move is in a version of the catalog.
+/// Returns the layout of a move in a catalog version.
 pub fn layout(catalog: &Catalog, record: &Record) -> Layout {
     let tables = record.subject.tables(catalog);
     let owners = record.subject.owners(catalog);
@@ -145,7 +146,7 @@ pub fn layout(catalog: &Catalog, record: &Record) -> Layout {
     }
 }
 
-/// Those of reference tables.
+/// Returns the storage IDs of the reference tables.
 fn storages(tables: &[Arc<TableDescriptor>]) -> Vec<StorageId> {
     let references = tables.iter().filter(|table| table.primary_copy().is_some());
     let storages = references.flat_map(|table| {
@@ -155,7 +156,7 @@ fn storages(tables: &[Arc<TableDescriptor>]) -> Vec<StorageId> {
     storages.collect()
 }
 
-/// Whether the record says for every reference table what its storages become.
+/// Returns true if the record maps the storages of every reference table to new ones.
 pub fn has_storages(catalog: &Catalog, record: &Record) -> bool {
     let known = record.storages.iter().map(|(old, _)| *old);
     storages(&record.subject.tables(catalog)).into_iter().eq(known)
@@ -169,7 +170,7 @@ pub fn other_copies(catalog: &Catalog, record: &Record) -> BTreeSet<ShardId> {
     copies.filter(|copy| *copy != record.from && *copy != record.to).collect()
 }
 
-/// Keys of the source's rows as they are on the target.
+/// Translates the source's row keys to those of the target.
 #[derive(Debug, Default)]
 pub struct TargetKeys(HashMap<[u8; 4], [u8; 4]>);
 
@@ -180,7 +181,7 @@ impl TargetKeys {
         TargetKeys(record.storages.iter().map(prefixes).collect())
     }
 
-    /// Keys of other tables stay as they are.
+    /// Returns the target's key. Keys of other tables than reference tables are unchanged.
     pub fn of(&self, key: Bytes) -> Bytes {
         let prefix = key.first_chunk::<4>().and_then(|prefix| self.0.get(prefix));
         match prefix {
@@ -189,7 +190,7 @@ impl TargetKeys {
         }
     }
 
-    /// A page `[start, end)` of one table. Its end may be the beginning of the next storage.
+    /// Translates a page `[start, end)` of one table. Its end may be the start of the next storage.
     pub fn of_page(&self, start: Bytes, end: Bytes) -> (Bytes, Bytes) {
         let target = self.of(start.clone());
         let is_moved = target != start;
@@ -204,7 +205,8 @@ impl TargetKeys {
     }
 }
 
-/// Parts of tables for requests to one side, with the epochs of the record's fences where it has some.
+/// Returns the table parts for requests to one side, with the epochs of the record's fences, if
+/// any.
 pub fn parts(
     catalog: &Catalog,
     record: &Record,
@@ -227,7 +229,7 @@ pub fn parts(
         .collect()
 }
 
-/// A reference table as the shard of one side has or gets it as its primary copy.
+/// Returns a reference table's descriptor with its primary copy on the given side.
 fn on_side(table: Arc<TableDescriptor>, record: &Record, side: Side) -> Arc<TableDescriptor> {
     let Placement::Reference(copies) = &table.placement else { return table };
     let shard = match side {

@@ -1,4 +1,4 @@
-//! Replicas of the meta shard: the meta processes, and who of them elects the leading one.
+//! Changes the replicas and voters of the meta shard.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ impl MetaService {
 }
 
 impl MetaSession {
-    /// Forgets a meta process that is away, or has them elect who leads.
+    /// Removes an unreachable meta process, or changes which meta processes vote.
     pub(super) async fn change_meta_replicas(
         &self,
         change: ReplicaChange,
@@ -92,7 +92,7 @@ impl MetaSession {
         Ok(())
     }
 
-    /// Changes who elects the leading meta process. `change` gets to know who that is.
+    /// Changes the voters of the meta shard. `change` receives the current leader.
     async fn change_meta_voters(
         &self,
         change: impl FnOnce(&mut BTreeSet<NodeId>, NodeId) -> Result<(), ClusterError>,

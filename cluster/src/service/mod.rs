@@ -1,8 +1,8 @@
-//! The meta process's part: members, numbers that are given once, locks.
+//! The meta service: membership, ID allocation and locks.
 //!
-//! Lives here: the state and its rules; each connection is a `MetaSession`. What must last is written to the meta shard before it
-//! is answered (`records`); the rest is known again when members have reconnected. `state` is what
-//! is shown. Not here: the network.
+//! Each connection is a `MetaSession`. Durable state is written to the meta shard (`records`)
+//! before a request is answered. The rest is rebuilt as members reconnect. `state` holds the
+//! members that views show, and `remote` is the network layer.
 
 use std::{
     sync::Arc,
@@ -53,29 +53,29 @@ use super::{
     records::{Change, Head, NodeRecord, Records, ShardRecord},
 };
 
-/// How long members have to come back after another meta process has answered them: the loss of its
-/// host is noticed by then. Until they are counted, the cluster's version stays.
+/// Time for members to rejoin a new meta leader; they have noticed the loss of the old host by
+/// then. The cluster's version is not raised before that.
 pub const RETURN_WAIT: Duration = Duration::from_secs(10);
 
 /// Waiters for one lock; more are refused at once.
 const LOCK_QUEUE_MAX: usize = 10_000;
 
-/// Starts of gateways: a number must fit into the high bits of a transaction's (`membership::TXN_BITS`).
+/// Limit on gateway starts. The ID must fit into the high bits of a transaction ID
+/// (`membership::TXN_BITS`).
 pub(crate) const GATEWAYS_MAX: u32 = 1 << 21;
 
 /// Length of an address; a DNS name has 253 characters.
 const ADDRESS_MAX: usize = 300;
 
-/// Starts of gateways that a leader of the meta shard may have numbered without its successor
-/// hearing of them.
+/// Gateway IDs that a leader of the meta shard may have allocated without replicating them.
 const GATEWAYS_SKIPPED: u32 = 100;
 
-/// The meta process of a service.
+/// The meta process that runs a service.
 #[derive(Clone, Debug)]
 pub struct Here {
     pub node: Identity,
     pub address: String,
-    /// Since which it leads.
+    /// The term in which the process became leader.
     pub term: Term,
 }
 
@@ -84,11 +84,12 @@ pub struct Here {
 pub struct MetaService {
     meta: Arc<dyn ShardClient>,
     since: Instant,
-    /// Changed by one at a time; the guard is for two processes that both think they are it.
+    /// The mutex serializes changes. The stored guard protects against two processes that both act
+    /// as leader.
     records: AsyncMutex<Records>,
     state: Mutex<State>,
     positions: Mutex<positions::Positions>,
-    /// Counts up with every change that anybody may wait for.
+    /// Incremented on every change that a request may wait for.
     changes: watch::Sender<u64>,
     advisory: Arc<Advisory>,
     signals: signals::Signals,
@@ -97,13 +98,14 @@ pub struct MetaService {
 }
 
 impl MetaService {
-    /// The service beside a meta shard; makes the cluster if the shard is new.
+    /// Opens the service on a meta shard. Creates the cluster if the shard is new.
     pub async fn open(meta: Arc<dyn ShardClient>) -> Result<Arc<MetaService>, ClusterError> {
         let records = Records::open(&*meta).await?;
         MetaService::with(meta, records, None, false)
     }
 
-    /// The same in a meta process, which others may follow. `is_new`: another one led before.
+    /// Like `open`, in a meta process that may have followers. `is_new` is true if another process
+    /// was the previous leader.
     pub async fn open_at(
         meta: Arc<dyn ShardClient>,
         here: Here,
@@ -111,7 +113,7 @@ impl MetaService {
     ) -> Result<Arc<MetaService>, ClusterError> {
         let mut records = Records::open(&*meta).await?;
         let known = records.nodes.iter().find(|(_, record)| record.node == here.node);
-        // The process that made the meta shard has no number of its own.
+        // The process that created the meta shard has no node ID.
         let node = known.map_or(NodeId(0), |(node, _)| *node);
         let (address, position) = (here.address.clone(), known.and_then(|(_, it)| it.position));
         let record = NodeRecord { node: here.node, address, is_meta: true, position };
@@ -151,7 +153,7 @@ impl MetaService {
     ) -> Result<Arc<MetaService>, ClusterError> {
         let here = seat.as_ref().map(|seat| seat.node);
         let meta_voters = records.head.meta_voters.clone();
-        // Without other processes there is nobody to agree with.
+        // A single process need not agree on a version.
         let version = if seat.is_some() { records.head.version } else { VERSION };
         let mut state = State { seat, meta_voters, version, ..State::default() };
         let away = |node: Identity, address: &str, is_draining: bool| Known {
@@ -179,7 +181,7 @@ impl MetaService {
         for (id, record) in &records.nodes {
             state.meta_positions.extend(record.position.map(|position| (*id, position)));
         }
-        // A revision of an earlier process is not mistaken for one of this.
+        // Start from the clock, so that revisions of an earlier process are not reused.
         state.revision = now_micros().unsigned_abs();
         let may_be_locked = records.head.next_gateway > 1 && !was_unlocked;
         Ok(Arc::new(MetaService {
@@ -195,12 +197,12 @@ impl MetaService {
         }))
     }
 
-    /// A connection inside of this process. It lives until it is dropped.
+    /// Opens an in-process session, which lasts until it is dropped.
     pub fn connect(self: &Arc<MetaService>) -> Arc<MetaSession> {
         self.connect_from(false)
     }
 
-    /// A connection over the network: it lives with the link.
+    /// Opens a remote session, which lasts as long as its connection.
     pub(super) fn connect_remote(self: &Arc<MetaService>) -> Arc<MetaSession> {
         self.connect_from(true)
     }
@@ -210,14 +212,14 @@ impl MetaService {
         Arc::new(MetaSession { service: self.clone(), id, is_remote })
     }
 
-    /// From now on other processes are answered, which may outlive the one that was here before.
+    /// Prepares to serve remote processes, which may have outlived the previous meta process.
     pub(super) fn begin_serving(&self) {
         if self.may_be_locked {
             self.advisory.await_earlier_leases();
         }
     }
 
-    /// Whether a process that joins knows a later leader; then this one steps down.
+    /// Returns true if a joining process has seen a later leader. This leader then steps down.
     pub(super) async fn is_deposed(&self, join: &Join) -> bool {
         let term = self.state.lock().seat.as_ref().map(|seat| seat.term);
         if term.is_none_or(|term| join.meta_term <= term) {
@@ -227,13 +229,13 @@ impl MetaService {
         if join.cluster.is_some() && join.cluster != Some(self.cluster().await) {
             return false;
         }
-        // One that it does not take has come before.
+        // A rejected promise means that the term was already seen.
         let _ = self.meta.pledge(join.meta_term).await;
         true
     }
 
-    /// The process ends in an orderly way, and answers nobody any more: the next one need not wait
-    /// for locks that nobody has.
+    /// Records a clean shutdown after the last request, so that the next process need not wait for
+    /// leases if no lock is held.
     pub async fn end(&self) -> Result<(), ClusterError> {
         if self.advisory.is_free() {
             let mut records = self.records.lock().await;
@@ -248,7 +250,7 @@ impl MetaService {
         self.records.lock().await.head.cluster
     }
 
-    /// Makes embedded shards members: they are up for as long as the process is.
+    /// Registers embedded shards as members, which are up for the life of the process.
     pub fn embed(&self, shards: impl IntoIterator<Item = ShardId>) {
         let mut state = self.state.lock();
         for id in shards {
@@ -273,8 +275,8 @@ impl MetaService {
         state.revision += 1;
     }
 
-    /// Raises the cluster's version when every process speaks a newer one. What came with it may be
-    /// stored from then on, so it never falls.
+    /// Raises the cluster's version once every process supports a newer one. Its features may be
+    /// stored from then on, so the version never decreases.
     async fn raise_version(&self) -> Result<(), ClusterError> {
         let is_due = |state: &State| state.spoken_by_all().filter(|it| *it > state.version);
         if self.since.elapsed() < RETURN_WAIT || is_due(&self.state.lock()).is_none() {
@@ -297,7 +299,7 @@ impl MetaService {
 
     /// Refuses a process that does not speak the cluster's version.
     async fn check_release(&self, join: &Join) -> Result<(), ClusterError> {
-        // Whoever raises it holds them.
+        // Raising the version holds this lock.
         let _records = self.records.lock().await;
         let version = self.state.lock().version;
         check_release(version, join.speaks)
@@ -309,12 +311,12 @@ impl MetaService {
 
     /// Waits for a change.
     async fn wait(changes: &mut watch::Receiver<u64>, limit: Duration) {
-        // The sender lives as long as the service, and whoever waits has that.
+        // The sender lives as long as the service, which every waiter holds.
         let _ = tokio::time::timeout(limit, changes.changed()).await;
     }
 }
 
-/// A member's connection; what it holds ends when this is dropped.
+/// A member's session. Dropping it releases everything that it holds.
 #[derive(Debug)]
 pub struct MetaSession {
     service: Arc<MetaService>,
@@ -331,7 +333,7 @@ impl Drop for MetaSession {
 }
 
 impl MetaSession {
-    /// Who asks for an advisory lock.
+    /// Identifies the gateway that requests an advisory lock.
     fn caller(&self) -> Result<Caller, ClusterError> {
         let state = self.service.state.lock();
         match state.of_session(self.id) {
@@ -381,7 +383,7 @@ impl MetaSession {
         Ok(())
     }
 
-    /// Takes its place at the head of the queue, if the lock is free.
+    /// Takes the lock if it is free and this ticket is first in the queue.
     fn try_lock(&self, lock: ClusterLock, ticket: u64, id: LockId) -> Result<LockId, String> {
         let mut state = self.service.state.lock();
         if let Some(holder) = state.locks.get(&lock) {
@@ -398,7 +400,8 @@ impl MetaSession {
         Ok(id)
     }
 
-    /// Takes a lock by a name that the caller has drawn: it can let go what it does not know to have.
+    /// Acquires a lock under an ID chosen by the caller, which can then release it even if the
+    /// answer is lost.
     pub(super) async fn lock_as(
         &self,
         lock: ClusterLock,
@@ -432,7 +435,7 @@ impl MetaSession {
     }
 }
 
-/// A place in a lock's queue, until the wait ends, however it ends.
+/// An entry in a lock's queue. Dropping it leaves the queue.
 struct Ticket<'a> {
     service: &'a MetaService,
     lock: ClusterLock,
@@ -469,7 +472,7 @@ impl MetaClient for MetaSession {
                 Role::Node | Role::Meta => self.register_node(&join).await?,
             };
             let mut state = self.service.state.lock();
-            // One that came at the same moment is a member by now.
+            // A concurrent join with the same identity may have completed.
             if state.twin_of(&join).is_some() {
                 continue;
             }
@@ -521,7 +524,7 @@ impl MetaClient for MetaSession {
     }
 
     async fn members(&self, known: u64, wait: Duration) -> Result<Members, ClusterError> {
-        // Members ask this all the time, so nobody else has to look.
+        // Members poll this method continuously, so no separate task is needed.
         if let Err(error) = self.service.raise_version().await {
             tracing::debug!(%error, "the cluster's version stays");
         }

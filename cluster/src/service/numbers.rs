@@ -1,4 +1,5 @@
-//! Who joins gets a number, once: a shard and a process by its identity, a gateway at each start.
+//! Allocates IDs for joining processes: one per identity for shards and nodes, one per start for
+//! gateways.
 
 use std::time::{Duration, Instant};
 
@@ -15,15 +16,16 @@ use crate::{
     records::{Change, NodeRecord, ShardRecord},
 };
 
-/// How long a process waits for its twin to end: one whose host has vanished is given up by then.
+/// How long a process waits for another one with the same identity to disconnect. A lost host is
+/// detected by then.
 const TWIN_WAIT: Duration = Duration::from_secs(8);
 
 /// Reserved for the first shard, whichever process joins before it: schema `public` lives there.
 const HOME: u32 = ShardId::HOME.0;
 
 impl MetaSession {
-    /// Waits until no other process with the same identity is up: one whose host has vanished is
-    /// noticed a little later.
+    /// Waits until no other process with the same identity is connected. Detecting a lost host
+    /// takes a moment.
     pub(super) async fn refuse_twins(&self, join: &Join) -> Result<(), ClusterError> {
         let begun = Instant::now();
         let mut changes = self.service.changes.subscribe();
@@ -47,7 +49,7 @@ impl MetaSession {
         }
     }
 
-    /// The shard's id: known by its node, or the next one.
+    /// Returns the shard ID registered for the node, or allocates one.
     pub(super) async fn register_shard(&self, join: &Join) -> Result<u32, ClusterError> {
         let mut records = self.service.records.lock().await;
         let found = records.shards.iter().find(|(_, record)| record.node == join.node);
@@ -89,7 +91,7 @@ impl MetaSession {
         Ok(id.0)
     }
 
-    /// The number of a process that has made no shard: known by its identity, or the next one.
+    /// Returns or allocates the ID of a process that has not created a shard.
     pub(super) async fn register_node(&self, join: &Join) -> Result<u32, ClusterError> {
         let mut records = self.service.records.lock().await;
         let found = records.nodes.iter().find(|(_, record)| record.node == join.node);
@@ -122,12 +124,12 @@ impl MetaSession {
         Ok(id.0)
     }
 
-    /// A number that no other start of a gateway gets.
+    /// Allocates a unique ID for a gateway start.
     pub(super) async fn number_gateway(&self, join: &Join) -> Result<u32, ClusterError> {
         let mut records = self.service.records.lock().await;
         let mut next = records.head.next_gateway;
         match join.member {
-            // It has one from before the connection was lost.
+            // The gateway is reconnecting and keeps its ID.
             Some(number) if number < next => return Ok(number),
             Some(number) => {
                 return Err(refused(format!("gateway {number} is from another cluster")));

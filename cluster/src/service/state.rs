@@ -1,4 +1,4 @@
-//! Who is a member of the cluster and what each has, as the meta process shows it.
+//! The meta service's in-memory state: the members and what each of them holds.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -17,7 +17,7 @@ use cortex_shard_api::{
 
 use crate::{clock::now_micros, held::Held, metas::epoch_of};
 
-/// Gateways that went away are shown so long.
+/// How long a disconnected gateway is still shown.
 pub(super) const GONE_SHOWN: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(super) struct State {
     pub(super) revision: u64,
     pub(super) members: BTreeMap<(Role, u32), Known>,
     pub(super) replicas: BTreeMap<ShardId, Held>,
-    /// Of the meta shard, in the process of the service.
+    /// The meta shard's replica in this process.
     pub(super) seat: Option<Replica>,
     pub(super) meta_voters: BTreeSet<NodeId>,
     /// `Replica::position` of the meta processes.
@@ -39,18 +39,18 @@ pub(super) struct State {
     pub(super) next: u64,
 }
 
-/// A member as the service knows it.
+/// The service's state of a member.
 #[derive(Debug)]
 pub(super) struct Known {
     pub(super) node: Option<Identity>,
     pub(super) run: u64,
     pub(super) address: String,
     pub(super) is_draining: bool,
-    /// What it said last; what is shown also depends on the connection.
+    /// The last reported state. The displayed state also depends on the connection.
     pub(super) state: MemberState,
     /// Its connection.
     pub(super) session: Option<u64>,
-    /// When that was last there.
+    /// The last time that the member was connected.
     pub(super) seen: Instant,
     pub(super) seen_micros: i64,
     pub(super) catalog_version: u64,
@@ -63,7 +63,7 @@ impl Known {
         self.session.is_some()
     }
 
-    /// A gateway that is not awaited any more.
+    /// Returns true for a gateway that is no longer expected to return.
     pub(super) fn has_left(&self) -> bool {
         !self.is_live() && (self.state == MemberState::Leaving || self.seen.elapsed() >= GONE_SHOWN)
     }
@@ -86,7 +86,7 @@ impl State {
         self.next
     }
 
-    /// Another process that is up and has the same identity: its id and address.
+    /// Returns the ID and address of another connected process with the same identity.
     pub(super) fn twin_of(&self, join: &Join) -> Option<(u32, String)> {
         let twin = self.members.iter().find(|((role, _), known)| {
             *role == join.role
@@ -97,7 +97,7 @@ impl State {
         twin.map(|((_, id), known)| (*id, known.address.clone()))
     }
 
-    /// The process that is a node.
+    /// Returns the process with this node ID.
     pub(super) fn process(&self, node: NodeId) -> Option<&Known> {
         let of = |role| self.members.get(&(role, node.0));
         of(Role::Shard).or_else(|| of(Role::Node))
@@ -123,7 +123,7 @@ impl State {
         self.members.iter().filter(|((role, id), known)| !self.is_retired(*role, *id, known))
     }
 
-    /// A shard is shown where its leader is.
+    /// Returns a member for display. A shard is shown at its leader's address.
     pub(super) fn show(&self, role: Role, id: u32, known: &Known) -> Member {
         let leader = self.replicas.get(&ShardId(id)).filter(|_| role == Role::Shard);
         let at = leader.and_then(|held| self.process(held.leader)).unwrap_or(known);
@@ -160,7 +160,7 @@ impl State {
         self.show_meta_replicas().chain(self.replicas.iter().flat_map(of_shard)).collect()
     }
 
-    /// The meta process first, then those that follow it.
+    /// Returns the meta shard's replicas, the leader first.
     fn show_meta_replicas(&self) -> impl Iterator<Item = Replica> {
         let followers = self.members.iter().filter(|((role, _), _)| *role == Role::Meta);
         let term = self.seat.as_ref().map_or(Term(0), |seat| seat.term);
@@ -189,7 +189,7 @@ impl State {
         processes.map(show).collect()
     }
 
-    /// The newest version of the protocol that every process speaks; `None`: that is not known.
+    /// Returns the newest protocol version that every process supports; `None` if unknown.
     pub(super) fn spoken_by_all(&self) -> Option<u32> {
         let counts = |role: Role, known: &Known| role != Role::Gateway || !known.has_left();
         let counted = self.current_members().filter(|((role, _), known)| counts(*role, known));
@@ -219,7 +219,7 @@ impl State {
         self.members.iter().find(|(_, known)| known.session == Some(session))
     }
 
-    /// Ends what a connection holds.
+    /// Releases everything that a session holds.
     pub(super) fn end(&mut self, session: u64) {
         self.locks.retain(|_, holder| holder.session != session);
         for known in self.members.values_mut().filter(|known| known.session == Some(session)) {
