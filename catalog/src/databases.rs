@@ -1,7 +1,7 @@
-//! Databases: schemas that see nothing of each other's.
+//! Databases: sets of schemas that are isolated from each other.
 //!
-//! One version of the catalog has them all. A session works with a view of it, in which the objects of other databases
-//! are missing; its changes are put back into the whole by `gateway::catalog::merge`.
+//! One catalog version contains all databases. A session works with a view that omits the objects
+//! of other databases. `merge` applies its changes to the whole catalog.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use super::{
     links::Link,
 };
 
-/// A database beside the first one, which needs no entry.
+/// An additional database. The first database has no entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Database {
     pub oid: Oid,
@@ -58,7 +58,7 @@ impl Catalog {
         self.databases.get(&oid).map(|database| database.name.as_str())
     }
 
-    /// The one that this is a view of; the first one where there is no other.
+    /// Returns the database of this view, or the first database for the whole catalog.
     pub fn current_database(&self) -> Oid {
         self.view_of.unwrap_or(DATABASE)
     }
@@ -83,7 +83,8 @@ impl Catalog {
         std::iter::once((DATABASE, DATABASE_NAME)).chain(others)
     }
 
-    /// Only what sessions of a database see. Nothing but the system's schemas, if there is none with this OID.
+    /// Returns the view for sessions of a database. It has only the system schemas if the database
+    /// does not exist.
     pub fn seen_from(&self, database: Oid) -> Catalog {
         let mut view = self.clone();
         view.view_of = Some(database);
@@ -163,7 +164,7 @@ impl Catalog {
             && self.has_current_links()
     }
 
-    /// A new database with a schema `public` on this shard.
+    /// Adds a database with a schema `public` on this shard.
     pub fn create_database(&mut self, database: Database, public: Oid, home: ShardId) {
         let (oid, owner) = (database.oid, database.owner);
         let name = "public".to_owned();
@@ -171,7 +172,7 @@ impl Catalog {
         self.databases.insert(oid, Arc::new(database));
     }
 
-    /// Removes a database with all that is in it.
+    /// Removes a database with all its objects.
     pub fn drop_database(&mut self, oid: Oid) {
         self.databases.remove(&oid);
         self.session_defaults.remove(&oid);

@@ -1,7 +1,7 @@
-//! The next version of a catalog.
+//! Edits that produce the next version of a catalog.
 //!
-//! A version is cloned (its maps hold `Arc`s) and changed by these functions, which keep the derived maps true: names
-//! and index owners follow tables, `referenced_by` follows foreign keys.
+//! A version is cloned (its maps hold `Arc`s) and changed by these functions. They keep the derived
+//! maps consistent: names and index owners follow tables, and `referenced_by` follows foreign keys.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -44,7 +44,7 @@ pub const EXTENSIONS: [(&str, Oid); 7] = [
     ("cortex", Oid(9_100)),
 ];
 
-/// Their versions, and what they say of themselves.
+/// The version and description of each extension.
 pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 7] = [
     ("plpgsql", "1.0", "PL/pgSQL procedural language"),
     ("vector", "0.8.7", "vector data type and hnsw access method"),
@@ -55,12 +55,12 @@ pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 7] = [
     ("cortex", "1.0", "views and functions of the cluster"),
 ];
 
-/// Those that catalogs list only once they are created or used: tools write down what is listed, and
-/// want it of the next server.
+/// Extensions that the catalogs list only once they are created or used. Dump tools record every
+/// listed extension and require it on the target server.
 pub const OPTIONAL_EXTENSIONS: [&str; 4] = ["citext", "pgcrypto", "uuid-ossp", "hstore"];
 
-/// CREATE EXTENSION leaves the extension's description, as in PostgreSQL; that it is there says that
-/// somebody created it.
+/// Returns the key of an extension's comment. CREATE EXTENSION stores the description there, as in
+/// PostgreSQL, so the comment shows that the extension was created.
 pub fn extension_comment(extension: Oid) -> CommentKey {
     CommentKey { class: class::EXTENSION, object: extension, column: 0 }
 }
@@ -72,7 +72,7 @@ pub fn extension(name: &str) -> Option<Oid> {
 
 pub use cortex_sql_parser::ddl::TEMPORARY_SCHEMA;
 
-/// The role that exists from the beginning.
+/// The initial role.
 pub const SUPERUSER: Oid = Oid(10);
 /// The first database.
 pub const DATABASE: Oid = Oid(5);
@@ -80,9 +80,9 @@ pub const DATABASE: Oid = Oid(5);
 pub const EVERYBODY: Oid = Oid(0);
 /// The cluster: `ALTER SYSTEM SET`.
 pub const CLUSTER: Oid = Oid(1);
-/// Its name.
+/// The name of the first database.
 pub const DATABASE_NAME: &str = "postgres";
-/// Schemas that exist from the beginning, with Postgres's OIDs where it has them.
+/// The first of the initial schemas, which have PostgreSQL's OIDs where it defines them.
 pub const PG_CATALOG: Oid = Oid(11);
 pub const PUBLIC: Oid = Oid(2200);
 pub const INFORMATION_SCHEMA: Oid = Oid(13207);
@@ -116,7 +116,8 @@ impl Catalog {
         Some(table)
     }
 
-    /// Removes a table with its indexes, constraints and comments; foreign keys on both sides forget each other.
+    /// Removes a table with its indexes, constraints and comments, and its foreign key links in
+    /// both directions.
     pub fn remove_table(&mut self, oid: Oid) {
         let Some(table) = self.take_table(oid) else { return };
         for parent in table.descriptor.foreign_keys.iter().map(|key| key.parent) {
@@ -136,7 +137,7 @@ impl Catalog {
         }
     }
 
-    /// Forgets the names of a table that is about to move to another schema.
+    /// Removes the names of a table that is about to move to another schema.
     pub fn forget_table_names(&mut self, oid: Oid) {
         if let Some(table) = self.tables.get(&oid).cloned() {
             self.forget_names(&table);
@@ -150,7 +151,7 @@ impl Catalog {
         }
     }
 
-    /// Sets a table's `referenced_by` to what the foreign keys say.
+    /// Recomputes a table's `referenced_by` from the foreign keys.
     pub fn refresh_referenced_by(&mut self, parent: Oid) {
         let children: Vec<Oid> =
             self.linked_tables(Link::Parent(parent)).map(|table| table.descriptor.oid).collect();
@@ -165,7 +166,7 @@ impl Catalog {
         self.put_table(table);
     }
 
-    /// Forgets co-location groups without tables, so that the next table starts with a fresh map.
+    /// Removes co-location groups without tables, so that the next table starts with a fresh map.
     pub fn drop_unused_groups(&mut self) {
         let used: BTreeSet<Oid> =
             self.tables.values().filter_map(|table| table.descriptor.group()).collect();
@@ -234,7 +235,7 @@ impl Catalog {
         self.schemas.insert(schema.oid, Arc::new(schema));
     }
 
-    /// Computes the derived maps anew: after loading.
+    /// Rebuilds the derived maps after loading.
     pub fn rebuild_names(&mut self) {
         self.names.clear();
         self.index_tables.clear();
@@ -287,7 +288,7 @@ impl Catalog {
         [&old - &new, &new - &old]
     }
 
-    /// The table of an index with the index's position; `None` as position is the primary key.
+    /// Returns an index's table and position. The position is `None` for the primary key.
     pub fn index(&self, oid: Oid) -> Option<(&Arc<Table>, Option<usize>)> {
         let table = self.tables.get(self.index_tables.get(&oid)?)?;
         Some((table, table.descriptor.indexes.iter().position(|index| index.oid == oid)))
@@ -308,7 +309,8 @@ impl Table {
         }
     }
 
-    /// The table itself, its primary key's index and its other indexes: what takes a name in the schema.
+    /// Returns the names that the table occupies in its schema: its own and those of all its
+    /// indexes.
     pub fn relation_names(&self) -> Vec<(Oid, String)> {
         let mut names = vec![(self.descriptor.oid, self.descriptor.name.clone())];
         if let (Some((_, index)), Some(name)) =
@@ -321,7 +323,7 @@ impl Table {
         names
     }
 
-    /// Its CHECK constraints, without the conditions of domains, which have no OID here.
+    /// Returns the table's CHECK constraints, without those of domains, which have no OID here.
     pub fn own_checks(&self) -> impl Iterator<Item = &CheckDescriptor> {
         self.descriptor.checks.iter().filter(|check| check.oid != Oid::INVALID)
     }
@@ -358,7 +360,7 @@ impl Table {
         storages
     }
 
-    /// The same table without rows, on fresh storage, indexes too.
+    /// Assigns fresh, empty storage to the table and its indexes.
     pub fn move_storage(&mut self, ids: &IdSource) -> Result<(), PlanError> {
         let descriptor = Arc::make_mut(&mut self.descriptor);
         descriptor.storage = ids.storage()?;
@@ -375,7 +377,7 @@ impl Table {
     }
 }
 
-/// What a table's placement says about its group.
+/// Access to the co-location group in a table's placement.
 pub trait Grouped {
     /// The co-location group of a hash table.
     fn group(&self) -> Option<Oid>;

@@ -70,7 +70,7 @@ pub fn visit_constants(expr: &mut ScalarExpr, visit: &mut dyn FnMut(&mut Datum, 
     }
 }
 
-/// The sequence that an expression takes values from, where it is `nextval` of a constant.
+/// Returns the sequence of an expression that is `nextval` of a constant.
 pub fn nextval_sequence(expr: &ScalarExpr) -> Option<Oid> {
     match expr {
         ScalarExpr::Cast { arg, .. } => nextval_sequence(arg),

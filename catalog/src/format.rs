@@ -1,4 +1,5 @@
-//! Entries of the meta shard: `[0x01][kind u8][oid u32 BE]...` → CBOR. Format: docs/format/catalog.md.
+//! Stores the catalog in the meta shard: `[0x01][kind u8][oid u32 BE]...` → CBOR. Format:
+//! docs/format/catalog.md.
 
 use std::sync::Arc;
 
@@ -16,10 +17,10 @@ use crate::{
     SessionDefaults, Table, UserType, View, edit::Grouped,
 };
 
-/// Version of this format; another one is refused.
+/// Version of this format. Other versions are rejected.
 pub const FORMAT: u16 = 1;
 
-/// All entries of the catalog begin with it.
+/// Key prefix of all catalog entries.
 pub const PREFIX: u8 = 1;
 
 /// What an entry is.
@@ -39,9 +40,9 @@ enum Kind {
     Comment = 8,
     /// A schema change that is about to reach its commit point: `[oid 0][gateway u32 BE]`.
     Intent = 9,
-    /// Which publication made the version of the head.
+    /// Identifies the publication that wrote the head's version.
     Author = 10,
-    /// What sessions begin with: of a role, or by the numbers below 16 for all.
+    /// Session defaults of a role, or of all roles for OIDs below 16.
     Defaults = 11,
     /// An enum type or a domain.
     Type = 12,
@@ -77,18 +78,19 @@ struct StoredGroup {
     map: SlotMap,
 }
 
-/// A schema change whose shard transactions may be committed. It ends with the version that has the change; one that was left
-/// behind is undone by raising the versions of its tables (`store`).
+/// Records a schema change whose shard transactions may have committed. The publication of the
+/// change deletes it. `cortex_cluster::catalog::store` undoes an abandoned change by raising the
+/// versions of its tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
-    /// The start of the gateway that wrote it.
+    /// The ID of the gateway start that wrote the intent.
     pub gateway: u32,
-    /// Tables with the versions that shards may demand from now on.
+    /// Tables with the versions that shards may require from now on.
     pub fences: Vec<(Oid, u32)>,
 }
 
 impl Intent {
-    /// What the keys of all begin with.
+    /// Returns the key prefix of all intents.
     pub fn prefix() -> Vec<u8> {
         key(Kind::Intent, Oid::INVALID)
     }
@@ -103,12 +105,12 @@ impl Intent {
         key
     }
 
-    /// What writes it.
+    /// Returns the write that stores the intent.
     pub fn write(&self) -> Result<MetaWrite, PgError> {
         Ok(MetaWrite { key: self.key(), value: Some(encode(self)?) })
     }
 
-    /// What ends it.
+    /// Returns the write that deletes the intent.
     pub fn delete(&self) -> MetaWrite {
         MetaWrite { key: self.key(), value: None }
     }
@@ -134,7 +136,8 @@ pub fn head(version: u64) -> (Vec<u8>, Vec<u8>) {
     (key(Kind::Head, Oid::INVALID), value)
 }
 
-/// Key and value of the mark that a publication leaves: who does not know whether its write was done finds it.
+/// Returns the key and value of a publication's marker. A publisher whose answer was lost looks it
+/// up to learn the outcome.
 pub fn author(mark: u64) -> (Vec<u8>, Vec<u8>) {
     (key(Kind::Author, Oid::INVALID), mark.to_be_bytes().to_vec())
 }
@@ -159,7 +162,8 @@ fn corrupt(what: &str) -> PgError {
     PgError::new(SqlState::DATA_CORRUPTED, format!("catalog entry cannot be read: {what}"))
 }
 
-/// Entries that differ between two versions. Objects are compared by pointer: an edit makes new ones.
+/// Returns the entries that differ between two versions. Objects are compared by pointer, because
+/// an edit replaces them.
 pub fn difference(old: &Catalog, new: &Catalog) -> Result<Vec<MetaWrite>, PgError> {
     let mut writes = Vec::new();
     map_difference(&mut writes, Kind::Schema, &old.schemas, &new.schemas, encode)?;
@@ -213,7 +217,8 @@ fn without_map(table: &Table) -> Table {
     table
 }
 
-/// Rebuilds a catalog from its entries; `None` if there are none. Identifiers go on behind the last reservation.
+/// Rebuilds a catalog from its entries; `None` if there are none. ID allocation resumes after the
+/// last reservation.
 pub fn load(entries: &[(Bytes, Bytes)]) -> Result<Option<Catalog>, PgError> {
     let mut catalog = Catalog::default();
     let mut version = None;
@@ -293,13 +298,13 @@ fn read_comment_key(class: Oid, rest: &[u8]) -> Result<CommentKey, PgError> {
     })
 }
 
-/// The reservation's value.
+/// Decodes the value of the ID reservation.
 pub fn read_ids(value: &[u8]) -> Result<u32, PgError> {
     let bytes = <[u8; 4]>::try_from(value).map_err(|_| corrupt("ids"))?;
     Ok(u32::from_be_bytes(bytes))
 }
 
-/// The version that a head's value says.
+/// Decodes the catalog version from the head's value.
 pub fn read_head(value: &[u8]) -> Result<u64, PgError> {
     let bytes = <[u8; 10]>::try_from(value).map_err(|_| corrupt("head"))?;
     let [f0, f1, version @ ..] = bytes;

@@ -1,8 +1,8 @@
-//! Where OIDs and storage ids come from.
+//! Allocates OIDs and storage IDs.
 //!
-//! One source is shared by all versions of a catalog in a gateway, so an identity that a rolled back statement took is not
-//! given again. It hands out what was reserved durably beforehand, for this gateway alone: after a crash counting goes on
-//! behind the reservation.
+//! All catalog versions in a gateway share one source, so an ID taken by a rolled back statement is
+//! not reused. The source allocates from a range that was durably reserved for this gateway. After
+//! a crash, allocation resumes after that range.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -26,7 +26,7 @@ impl Default for IdSource {
 }
 
 impl IdSource {
-    /// Hands out `next..limit`.
+    /// Creates a source that allocates `next..limit`.
     pub fn new(next: u32, limit: u32) -> IdSource {
         IdSource(Mutex::new(Range { next, limit }))
     }
@@ -35,26 +35,26 @@ impl IdSource {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many are left before the next reservation.
+    /// Returns the number of IDs left in the reservation.
     pub fn left(&self) -> u32 {
         let range = self.range();
         range.limit.saturating_sub(range.next)
     }
 
-    /// `first..limit` is reserved durably. What is left of the last reservation goes on if this one follows it, and is lost
-    /// otherwise: another gateway reserved in between.
+    /// Adds the durably reserved range `first..limit`. The rest of the previous range is kept if
+    /// the two are adjacent, and discarded if another gateway reserved in between.
     pub fn extend(&self, first: u32, limit: u32) {
         let mut range = self.range();
         let next = if range.limit == first { range.next } else { first };
         *range = Range { next, limit };
     }
 
-    /// A fresh object identifier. Storage ids come from the same counter: one number is never both.
+    /// Allocates an OID. Storage IDs use the same counter, so no number is both.
     pub fn oid(&self) -> Result<Oid, PlanError> {
         self.take().map(Oid)
     }
 
-    /// An even one for a new type; the next one is that of its arrays.
+    /// Allocates an even OID for a new type. The following OID belongs to its array type.
     pub fn type_oid(&self) -> Result<Oid, PlanError> {
         loop {
             let oid = self.take()?;

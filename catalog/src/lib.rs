@@ -1,7 +1,15 @@
-//! The catalog as statements see it: an immutable, versioned snapshot.
+//! The catalog: an immutable, versioned snapshot of all database objects, with its edits and its
+//! stored format.
 //!
-//! Lives here: the objects and lookups by name and OID. Not here: how it is stored and changed
-//! (`gateway::catalog`), what pg_catalog shows of it (`gateway::catalog`).
+//! This file defines the objects and their lookup by name and OID. The modules provide:
+//!
+//! - `edit`, `placement`, `naming`, `ids`: building the next version.
+//! - `merge`: applying a transaction's changes to a newer version.
+//! - `dependencies`, `links`, `expressions`, `domain_casts`: references between objects.
+//! - `format`, `earlier_releases`: the entries in the meta shard, and older definitions.
+//!
+//! The crate does no I/O. `cortex_cluster::catalog` loads, locks and publishes versions, and the
+//! gateway's `system_catalog` presents them as `pg_catalog`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,40 +31,28 @@ pub mod dependencies;
 pub use shared_map::{Objects, Shared, SharedMap};
 pub use users::Users;
 
-/// Casts to domains in bound expressions.
 pub mod domain_casts;
 
-/// Definitions that earlier releases stored.
 pub mod earlier_releases;
 
-/// The next version of a catalog.
 pub mod edit;
 
-/// The bound expressions of tables and domains.
 pub mod expressions;
 
-/// Where OIDs and storage ids come from.
 pub mod ids;
 
-/// Tables by their group, their parents and their placement.
 pub mod links;
 
-/// Names that the system chooses.
 pub mod naming;
 
-/// Maps of the next version: who owns which slots, ranges and home tables.
 pub mod placement;
 
-/// Schemas that see nothing of each other's.
 mod databases;
 
-/// Enum types and domains.
 mod user_types;
 
-/// Entries of the meta shard.
 pub mod format;
 
-/// What they are on top of others' changes.
 pub mod merge;
 
 pub use cortex_shard_api::vector_classes;
@@ -81,11 +77,11 @@ pub fn require_upgrade(feature: &str) -> Result<(), cortex_errors::PlanError> {
         .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
 }
 
-/// One version of everything that has a name. Cheap to clone; a change makes the next version.
+/// One version of all named objects. Cloning is cheap, and a change creates the next version.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     pub version: u64,
-    /// The database whose sessions see this version, without the objects of others; `None`: it has all.
+    /// The database to whose objects this view is restricted; `None` for the whole catalog.
     pub view_of: Option<Oid>,
     pub databases: Objects<Database>,
     pub schemas: Objects<Schema>,
@@ -94,9 +90,9 @@ pub struct Catalog {
     pub sequences: Objects<Sequence>,
     pub roles: Objects<Role>,
     pub types: Objects<UserType>,
-    /// The values of enum types, by which texts are read.
+    /// The labels of enum types, for parsing their values.
     pub enums: EnumTypes,
-    /// What new sessions begin with, by whose settings they are (`SessionDefaults::of`).
+    /// Default settings of new sessions, keyed by `SessionDefaults::of`.
     pub session_defaults: Objects<SessionDefaults>,
     /// Co-location groups of hash tables.
     pub groups: Objects<Group>,
@@ -107,14 +103,14 @@ pub struct Catalog {
     pub index_tables: SharedMap<Oid, Oid>,
     /// Derived from `tables`; see `linked_tables`.
     pub links: links::Links,
-    /// Shared by all versions, so that an identity is never given twice.
+    /// Shared by all versions, so that no ID is allocated twice.
     pub ids: Arc<IdSource>,
-    /// Shared by all versions too.
+    /// The reverse dependency index, shared by all versions.
     pub users: Arc<Users>,
 }
 
-/// What a comment is on, as `pg_description` names it: the OID of the system catalog that lists the object, the object,
-/// and a column's number (0: the object itself).
+/// The target of a comment, as in `pg_description`: the OID of the system catalog that lists the
+/// object, the object, and a column number (0 for the object itself).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CommentKey {
     pub class: Oid,
@@ -125,9 +121,9 @@ pub struct CommentKey {
 /// Hash tables that share a slot map and move together.
 #[derive(Clone, Debug)]
 pub struct Group {
-    /// Types of the shard key; only tables with the same may join.
+    /// Types of the shard key. Only tables with the same types may join.
     pub key_types: Vec<SqlType>,
-    /// Whether tables join it without being told to; false for `colocate_with = 'none'`.
+    /// True if tables join the group by default; false for `colocate_with = 'none'`.
     pub default: bool,
     pub map: Arc<SlotMap>,
 }
@@ -148,7 +144,7 @@ fn first_database() -> Oid {
     edit::DATABASE
 }
 
-/// A table with what shards need not know: defaults, identity, options.
+/// A table, including the metadata that shards do not need: defaults, identity and options.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Table {
     pub schema: Oid,
@@ -162,18 +158,18 @@ pub struct Table {
     pub unique_constraints: Vec<(Oid, String, usize)>,
     /// `WITH (...)` as the user gave it, in order.
     pub options: Vec<(String, String)>,
-    /// By the index: `WITH (...)` of a vector index as the user gave it; of an ordered one the
-    /// operator classes that are not the default, by place (`operator_class`).
+    /// Options by index. For a vector index, `WITH (...)` as the user gave it. For an ordered
+    /// index, the non-default operator classes by key position (`operator_class`).
     #[serde(default)]
     pub index_options: BTreeMap<Oid, Vec<(String, String)>>,
     /// Text of each check, by position in `descriptor.checks`.
     pub check_sql: Vec<String>,
-    /// Constraints that are DEFERRABLE: foreign keys by their OID, UNIQUE by its index's. Shards
-    /// are told what to put off with each write.
+    /// DEFERRABLE constraints: foreign keys by their OID, UNIQUE constraints by their index's OID.
+    /// Each write tells the shard which checks to defer.
     #[serde(default)]
     pub deferrable: BTreeMap<Oid, Deferral>,
-    /// By the index: positions of the columns that it INCLUDEs. Its entries lack them, so that shards
-    /// need not know.
+    /// Positions of the INCLUDE columns, by index. The index entries do not store them, so shards
+    /// do not need this.
     #[serde(default)]
     pub included: BTreeMap<Oid, Vec<usize>>,
     /// DISABLE TRIGGER ALL: writes to the table check no foreign key and run no referential action.
@@ -185,14 +181,14 @@ pub struct Table {
     /// Values of SET STATISTICS, by the table or index and the position of its column.
     #[serde(default)]
     pub statistics_targets: BTreeMap<(Oid, usize), i32>,
-    /// Checks and foreign keys that were added NOT VALID: rows from before may violate them.
+    /// Checks and foreign keys that were added NOT VALID. Older rows may violate them.
     #[serde(default)]
     pub not_valid: BTreeSet<Oid>,
     /// Checks that are NO INHERIT. They hold like any other, because no table has children.
     #[serde(default)]
     pub no_inherit: BTreeSet<Oid>,
-    /// By the index, of an ordered one: the collations of its keys, by place. Its entries are ordered by code point whatever
-    /// they are, and serve equality in every collation.
+    /// Collations of the keys of each ordered index, by key position. The entries are always
+    /// ordered by code point, and serve equality in every collation.
     #[serde(default)]
     pub index_collations: BTreeMap<Oid, Vec<IndexCollation>>,
     /// By the index: its predicate with COLLATE and the other syntax that only its definition
@@ -201,22 +197,23 @@ pub struct Table {
     pub written_predicates: BTreeMap<Oid, ScalarExpr>,
 }
 
-/// The collation of a key of an index, where it is another one than the column's.
+/// The collation of an index key, if it differs from the column's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexCollation {
     pub place: usize,
     pub collation: Collation,
-    /// Whether COLLATE says it; otherwise the indexed expression has it.
+    /// True if it comes from a COLLATE clause, false if from the indexed expression.
     pub is_written: bool,
 }
 
 impl Table {
-    /// What shards are told of the table when they write it.
+    /// Returns the descriptor that is sent to shards with writes.
     pub fn written_as(&self) -> Arc<TableDescriptor> {
         if self.triggers_disabled { self.without_foreign_keys() } else { self.descriptor.clone() }
     }
 
-    /// The same where no foreign key is checked or acts, those of other tables neither.
+    /// Like `written_as`, without any foreign key checks or actions, including those of other
+    /// tables.
     pub fn without_foreign_keys(&self) -> Arc<TableDescriptor> {
         let (foreign_keys, referenced_by) = Default::default();
         Arc::new(TableDescriptor {
@@ -236,19 +233,20 @@ impl Table {
         }
     }
 
-    /// Positions of the columns that an index INCLUDEs, the primary key's too.
+    /// Returns the positions of the INCLUDE columns of an index or of the primary key.
     pub fn included_in(&self, index: Oid) -> &[usize] {
         self.included.get(&index).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// The collation that an index's key has by more than its type, and whether the definition says it.
+    /// Returns an index key's collation if it is not the type's default, and whether the definition
+    /// names it.
     pub fn index_collation(&self, index: Oid, place: usize) -> Option<IndexCollation> {
         let all = self.index_collations.get(&index)?;
         all.iter().find(|it| it.place == place).copied()
     }
 
-    /// The operator class that an ordered index was made with at a place, from 0, unless it is the
-    /// default. It means what the default does, and is kept for the definition.
+    /// Returns the non-default operator class of an ordered index at a key position, from 0. It
+    /// behaves like the default class and is stored only for the definition.
     pub fn operator_class(&self, index: Oid, place: usize) -> Option<&str> {
         let classes = self.index_options.get(&index)?;
         classes.iter().find(|(at, _)| at.parse() == Ok(place)).map(|(_, class)| class.as_str())
@@ -264,7 +262,7 @@ pub struct ColumnExtra {
     /// The constraints of the domain are among the table's checks.
     #[serde(default)]
     pub domain: Option<Oid>,
-    /// Where it is another one than the type's.
+    /// The collation, if it differs from the type's.
     #[serde(default)]
     pub collation: Option<Collation>,
     /// Whether `default` is a copy of the domain's default. Earlier releases did not record this.
@@ -288,7 +286,7 @@ pub struct ColumnDefault {
     pub sql: String,
 }
 
-/// A view; if there is a table with its OID, a materialized one.
+/// A view. It is materialized if a table has the same OID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct View {
     pub oid: Oid,
@@ -298,7 +296,7 @@ pub struct View {
     /// The defining query's text, with every relation name schema-qualified at creation.
     pub sql: String,
     pub columns: Vec<(String, TypeMod)>,
-    /// By column, as in `ColumnExtra`; empty where none has one.
+    /// Collations by column, as in `ColumnExtra`; empty if no column has one.
     #[serde(default)]
     pub collations: Vec<Option<Collation>>,
     /// Relations it reads.
@@ -307,7 +305,7 @@ pub struct View {
     /// version 11, or restored from a dump of that time: see `View::used_objects`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uses: Option<Vec<dependencies::Object>>,
-    /// Of a materialized view: whether its table has been filled.
+    /// True if a materialized view's table has been filled.
     #[serde(default)]
     pub is_populated: bool,
     /// Set only from protocol version 11 on.
@@ -343,9 +341,9 @@ pub struct Sequence {
     pub ty: SqlType,
     pub spec: SequenceSpec,
     pub cache: i64,
-    /// The shard that counts.
+    /// The shard that stores the counter.
     pub home: ShardId,
-    /// The column whose drop drops it: (table, position).
+    /// The owning column, with which the sequence is dropped: (table, position).
     pub owned_by: Option<(Oid, usize)>,
     /// START WITH as changed by ALTER SEQUENCE. It takes effect at the next restart: until then
     /// `spec.start` stays the first value of an unused counter.
@@ -380,16 +378,16 @@ pub struct Role {
     pub password: Option<String>,
 }
 
-/// Settings that new sessions begin with: `ALTER ROLE ... SET` and its like.
+/// Default settings of new sessions, from `ALTER ROLE`, `ALTER DATABASE` or `ALTER SYSTEM ... SET`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SessionDefaults {
     /// A role; or `edit::CLUSTER`, `edit::EVERYBODY` or `edit::DATABASE`.
     pub of: Oid,
-    /// Names and values as the user gave them, in the order in which they came.
+    /// Names and values as the user gave them, in order.
     pub values: Vec<(String, String)>,
 }
 
-/// What a relation name in FROM can mean.
+/// A relation that a name in FROM can refer to.
 #[derive(Clone, Debug)]
 pub enum Relation {
     Table(Arc<Table>),
@@ -405,7 +403,7 @@ pub struct SystemRelation {
     pub schema: &'static str,
     pub name: &'static str,
     pub columns: Vec<(&'static str, TypeMod)>,
-    /// Nothing of its kind can exist: it has no rows in any version of the catalog.
+    /// True if the relation has no rows in any version of the catalog.
     pub always_empty: bool,
     /// Yields `columns` in order, as `value::arrow` represents them.
     #[cfg(feature = "datafusion")]
@@ -418,7 +416,7 @@ impl std::fmt::Debug for SystemRelation {
     }
 }
 
-/// Who knows the system relations: the gateway.
+/// Provides the system relations. The gateway implements it.
 pub trait SystemRelations: Send + Sync + std::fmt::Debug {
     fn relation(&self, schema: &str, name: &str) -> Option<Arc<SystemRelation>>;
 
@@ -434,13 +432,13 @@ pub trait SystemRelations: Send + Sync + std::fmt::Debug {
     }
 }
 
-/// A catalog with the way names are looked up in it: what binding needs.
+/// A catalog with the name resolution settings that binding needs.
 #[derive(Clone, Debug)]
 pub struct Namespace {
     pub catalog: Arc<Catalog>,
     /// Schemas in search order; `pg_catalog` comes first unless listed.
     pub search_path: Vec<String>,
-    /// The keyspace of CortexQL that names none.
+    /// The default keyspace of CortexQL statements.
     pub keyspace: String,
     pub system: Arc<dyn SystemRelations>,
 }
@@ -500,14 +498,14 @@ impl Catalog {
         self.roles.values().find(|role| role.name == name)
     }
 
-    /// What sessions of a role begin with; later ones win.
+    /// Returns the default settings for sessions of a role. Later entries override earlier ones.
     pub fn defaults_of(&self, role: Oid) -> impl Iterator<Item = &SessionDefaults> {
         let of = [edit::CLUSTER, edit::EVERYBODY, self.current_database(), role];
         of.into_iter().filter_map(|of| self.session_defaults.get(&of)).map(|it| &**it)
     }
 
-    /// Indexes that queries do not use until they are made anew, because functions in them have
-    /// another meaning now: tables with positions.
+    /// Returns the tables and positions of indexes that use functions whose meaning has changed.
+    /// Queries ignore these indexes until they are rebuilt.
     pub fn outdated_indexes(&self) -> impl Iterator<Item = (&Table, usize)> {
         self.tables.values().flat_map(|table| {
             let indexes = table.descriptor.indexes.iter().enumerate();

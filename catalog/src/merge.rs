@@ -1,9 +1,8 @@
-//! A transaction's schema changes on top of what others have published since it began.
+//! Applies a transaction's schema changes to the newest published version.
 //!
-//! Transactions change the schema side by side. Each works on its own version; before it publishes,
-//! its changes are put on top of the newest one. Locks see to it that nobody else has changed the
-//! same objects (`objects`); what a lost lock let through is found here, and costs the transaction
-//! (40001). Pure.
+//! Concurrent transactions each change their own version, and merge before they publish. Locks
+//! (`cortex_cluster::catalog::objects`) prevent changes to the same objects. A conflict after a
+//! lost lock is detected here and fails the transaction with 40001.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -13,7 +12,7 @@ use cortex_shard_api::{Oid, descriptor::Placement};
 use super::format::{encode, encode_table};
 use crate::{Catalog, Objects, edit::Grouped};
 
-/// `newest` with what `ours` has changed since `base`.
+/// Returns `newest` with the changes from `base` to `ours`.
 pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog, PgError> {
     let mut merged = newest.clone();
     take(&base.schemas, &ours.schemas, &mut merged.schemas, encode)?;
@@ -39,7 +38,7 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
     Ok(merged)
 }
 
-/// Objects of one kind that we have made, changed or dropped.
+/// Applies the created, changed and dropped objects of one kind.
 fn take<T>(
     base: &Objects<T>,
     ours: &Objects<T>,
@@ -94,7 +93,7 @@ fn take_groups(ours: &Catalog, merged: &mut Catalog) -> Result<(), PgError> {
     Ok(())
 }
 
-/// Whether names are given once, and nothing has lost what it needs.
+/// Checks that names are unique and that no object has lost a dependency.
 fn check(
     base: &Catalog,
     ours: &Catalog,

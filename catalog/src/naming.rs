@@ -1,4 +1,4 @@
-//! Names that the system chooses, as Postgres chooses them: `t_pkey`, `t_a_b_key`, `t_a_fkey1`.
+//! Generates names as PostgreSQL does: `t_pkey`, `t_a_b_key`, `t_a_fkey1`.
 
 use super::Catalog;
 use cortex_shard_api::Oid;
@@ -73,7 +73,7 @@ pub fn joined_columns<'a>(columns: impl Iterator<Item = &'a str>) -> String {
     cut(&joined, NAME_BYTES_MAX).to_owned()
 }
 
-/// The first name nobody has: without a number, then with 1, 2, ...
+/// Returns the first unused name: without a number, then with 1, 2, ...
 pub fn choose(
     name1: &str,
     name2: Option<&str>,

@@ -1,7 +1,7 @@
-//! Maps of the next version: who owns which slots, ranges and home tables.
+//! Edits the shard maps of a catalog: the owners of slots, ranges and home tables.
 //!
-//! Each change raises the epoch of the map it changes, and nothing else: table versions count shapes. Lives here: edits of a
-//! catalog's copy. Not here: how rows get to a new owner (`gateway::moves`), where new tables are placed (`bind::ddl`).
+//! Each change raises only the epoch of its map; table versions track definitions.
+//! `cortex_cluster::moves` transfers the rows, and the planner's `bind::ddl` places new tables.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,7 +14,7 @@ use cortex_shard_api::{
 
 use super::{Catalog, Group, Schema, Sequence, Table, links::Link};
 
-/// Ranges of a table at most: the map travels with every request's descriptor.
+/// Limit on the ranges of a table, because the map is sent with every request's descriptor.
 pub const RANGES_MAX: usize = 4096;
 
 /// The first column of a range table's shard key: its position and type.
@@ -38,7 +38,7 @@ fn table_of(catalog: &Catalog, oid: Oid) -> Result<&Arc<Table>, PlanError> {
     })
 }
 
-/// The column that splits a range table; 42809 for other tables.
+/// Returns the column that splits a range table. Fails with 42809 for other tables.
 pub fn range_column(catalog: &Catalog, table: Oid) -> Result<RangeColumn, PlanError> {
     let table = table_of(catalog, table)?;
     match &table.descriptor.placement {
@@ -54,7 +54,7 @@ pub fn range_column(catalog: &Catalog, table: Oid) -> Result<RangeColumn, PlanEr
     }
 }
 
-/// Cuts the range that holds `at` in two, both on its shard.
+/// Splits the range that contains `at`. Both halves stay on its shard.
 pub fn split_range(catalog: &mut Catalog, table: Oid, at: Vec<u8>) -> Result<(), PlanError> {
     edit_ranges(catalog, table, |map| {
         if map.splits.binary_search(&at).is_ok() {
@@ -78,7 +78,7 @@ pub fn split_range(catalog: &mut Catalog, table: Oid, at: Vec<u8>) -> Result<(),
     })
 }
 
-/// Takes a split point out; the ranges on both sides must be on one shard.
+/// Removes a split point. The ranges on both sides must be on the same shard.
 pub fn merge_ranges(catalog: &mut Catalog, table: Oid, at: &[u8]) -> Result<(), PlanError> {
     edit_ranges(catalog, table, |map| {
         let Ok(split) = map.splits.binary_search_by(|split| split.as_slice().cmp(at)) else {
@@ -132,7 +132,7 @@ pub fn tables_of_group(catalog: &Catalog, group: Oid) -> Vec<Arc<Table>> {
     catalog.linked_tables(Link::Group(group)).cloned().collect()
 }
 
-/// Gives slots of a group to a shard; `None` leaves the owners as they are. The map has this epoch then.
+/// Assigns slots of a group to a shard and sets the map's epoch. `None` keeps the owners.
 pub fn set_slots(
     catalog: &mut Catalog,
     group: Oid,
@@ -162,8 +162,8 @@ pub fn set_slots(
     }
 }
 
-/// Gives the keys in `[start, end)` of a range table to a shard; `None` leaves the owners as they are. The map has this
-/// epoch then, and split points at both ends.
+/// Assigns the keys in `[start, end)` of a range table to a shard, adds split points at both ends
+/// and sets the map's epoch. `None` keeps the owners.
 pub fn set_range(
     catalog: &mut Catalog,
     oid: Oid,
@@ -211,7 +211,7 @@ pub fn ranges_between(
     first..last + 1
 }
 
-/// Gives a home or reference table another placement. Its epoch is the placement's then.
+/// Replaces the placement of a home or reference table, including its epoch.
 pub fn set_placement(catalog: &mut Catalog, oid: Oid, placement: Option<Placement>, epoch: u64) {
     let Some(table) = catalog.tables.get(&oid) else { return };
     let mut table = Table::clone(table);
@@ -223,7 +223,7 @@ pub fn set_placement(catalog: &mut Catalog, oid: Oid, placement: Option<Placemen
     catalog.put_table(table);
 }
 
-/// Makes a shard the home of schemas: of tables that are made from now on.
+/// Sets the home shard for the future tables of schemas.
 pub fn set_schema_home(catalog: &mut Catalog, oid: Oid, to: ShardId) {
     if let Some(schema) = catalog.schemas.get(&oid) {
         let schema = Schema { home: to, ..Schema::clone(schema) };
@@ -231,7 +231,7 @@ pub fn set_schema_home(catalog: &mut Catalog, oid: Oid, to: ShardId) {
     }
 }
 
-/// Has a sequence counted on another shard.
+/// Assigns a sequence's counter to another shard.
 pub fn set_sequence_home(catalog: &mut Catalog, oid: Oid, to: ShardId) {
     if let Some(sequence) = catalog.sequences.get(&oid) {
         let sequence = Sequence { home: to, ..Sequence::clone(sequence) };
@@ -247,7 +247,8 @@ fn home_tables(catalog: &Catalog, schemas: &[Oid]) -> Vec<Arc<Table>> {
     catalog.tables.values().filter(is_home).cloned().collect()
 }
 
-/// What of schemas has its rows on their home shards, by OID: home tables, and reference tables by their primary copies.
+/// Returns the home tables and reference tables of schemas in OID order. Their rows or primary
+/// copies are on the home shard.
 pub fn tables_at_home(catalog: &Catalog, schemas: &[Oid]) -> Vec<Arc<Table>> {
     let is_at_home = |table: &&Arc<Table>| {
         let home = catalog.schemas.get(&table.schema).map(|schema| schema.home);
@@ -261,8 +262,8 @@ pub fn tables_at_home(catalog: &Catalog, schemas: &[Oid]) -> Vec<Arc<Table>> {
     catalog.tables.values().filter(is_at_home).cloned().collect()
 }
 
-/// Makes the copy of a reference table on a shard the primary one. Its rows and indexes have other storages then, as
-/// `storage_of` says: a copy of the old storages must never be taken for one of the new.
+/// Makes a shard's copy of a reference table the primary copy. Its rows and indexes get new storage
+/// IDs from `storage_of`, so that a copy of the old storages is never mistaken for the new ones.
 pub fn set_primary_copy(
     catalog: &mut Catalog,
     oid: Oid,
@@ -284,7 +285,8 @@ pub fn set_primary_copy(
     catalog.put_table(table);
 }
 
-/// A schema with all that foreign keys between home tables tie to it: they have one home.
+/// Returns a schema and all schemas linked to it by foreign keys between home tables. They share
+/// one home shard.
 pub fn schemas_tied_to(catalog: &Catalog, schema: Oid) -> Vec<Oid> {
     let mut tied = BTreeSet::from([schema]);
     let mut queue = vec![schema];

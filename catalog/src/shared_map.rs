@@ -8,7 +8,7 @@ use std::{borrow::Borrow, ops::Index, sync::Arc};
 use cortex_shard_api::Oid;
 use imbl::{OrdMap, ordmap::DiffItem};
 
-/// A value of which it is cheap to tell whether an edit has replaced it.
+/// A value for which it is cheap to check whether an edit has replaced it.
 pub trait Shared: Clone {
     fn is_same(&self, other: &Self) -> bool;
 }
@@ -34,7 +34,7 @@ impl<V: Shared> PartialEq for Value<V> {
     }
 }
 
-/// See the module's documentation. Methods have the meaning of those of `BTreeMap`.
+/// An ordered map with structural sharing. Its methods behave like those of `BTreeMap`.
 #[derive(Clone, Debug)]
 pub struct SharedMap<K: Ord, V>(OrdMap<K, Value<V>>);
 

@@ -1,4 +1,4 @@
-//! Types that users make: enum types and domains.
+//! User-defined types: enum types and domains.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Catalog, ColumnDefault, Namespace, require_upgrade};
 
-/// A type with a name of its own. The type of its arrays has the next OID.
+/// A user-defined type. Its array type has the next OID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UserType {
     pub oid: Oid,
@@ -35,14 +35,14 @@ pub enum TypeDefinition {
     Domain(Domain),
 }
 
-/// Another type with conditions: a value of it is a value of that type.
+/// A base type with constraints. Its values are values of the base type.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Domain {
     pub base: TypeMod,
     pub not_null: bool,
     pub default: Option<ColumnDefault>,
     pub checks: Vec<DomainCheck>,
-    /// Where it is another one than the type's.
+    /// The collation, if it differs from the base type's.
     #[serde(default)]
     pub collation: Option<Collation>,
     /// The domain, or array of a domain, that this domain is defined over. `base` is its base type.
@@ -65,9 +65,9 @@ pub struct DomainLevel<'a> {
 pub struct DomainCheck {
     pub oid: Oid,
     pub name: String,
-    /// Over a row with the value alone.
+    /// The condition, bound to a row whose only column is the value.
     pub expr: ScalarExpr,
-    /// As it was written, with VALUE.
+    /// The source text, with VALUE.
     pub sql: String,
     /// NOT VALID: values stored before the constraint was added may violate it.
     #[serde(default)]
@@ -80,7 +80,7 @@ impl UserType {
         self.sort_orders.get(position).copied().unwrap_or(position as f32 + 1.0)
     }
 
-    /// What columns and expressions of the type have.
+    /// Returns the SQL type of columns and expressions of this type.
     pub fn sql_type(&self) -> TypeMod {
         match &self.definition {
             TypeDefinition::Enum(_) => {
@@ -136,7 +136,7 @@ impl Catalog {
         self.types.values().find(|ty| ty.schema == schema && ty.name == name)
     }
 
-    /// The type with this OID, or the type of whose arrays it is.
+    /// Returns the type with this OID, or the element type if the OID is that of an array type.
     pub fn type_by_oid(&self, oid: Oid) -> Option<&Arc<UserType>> {
         self.types.get(&Oid(oid.0 & !1))
     }
@@ -160,7 +160,7 @@ impl Catalog {
         levels
     }
 
-    /// A type by the OID that a client gives: built in, or of this catalog.
+    /// Resolves a type OID from a client to a built-in or user-defined type.
     pub fn sql_type(&self, oid: u32) -> Option<SqlType> {
         let users = || {
             let ty = self.type_by_oid(Oid(oid))?.sql_type().ty;

@@ -1,7 +1,7 @@
-//! What a statement says: names, literals, parameters and their places; no types, no catalog.
+//! The syntax tree: names, literals, parameters and their spans, without types or catalog.
 //!
-//! Names are folded to lower case unless quoted, as in SQL, because keyspaces and collections are tables there.
-//! Durations are milliseconds, JSON literals and numbers keep their text.
+//! Names are folded to lower case unless quoted, as in SQL, because keyspaces and collections are
+//! SQL tables. Durations are milliseconds. JSON literals and numbers keep their text.
 
 pub use crate::duration::Duration;
 use crate::token::Spanned;
@@ -15,7 +15,8 @@ pub type ParameterIndex = u16;
 /// One statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Statement {
-    /// A key-value command; `keyspace` is what `IN` names, none for the session's.
+    /// A key-value command. `keyspace` is the name after `IN`, or `None` for the session's
+    /// keyspace.
     KeyValue {
         keyspace: Option<Name>,
         command: KeyValue,
@@ -55,7 +56,7 @@ pub enum Statement {
     Stats {
         name: Name,
     },
-    /// `statement` is a key-value command, a pipeline or one on a vector.
+    /// EXPLAIN of a key-value command, a pipeline or a vector command.
     Explain {
         analyze: bool,
         statement: Box<Spanned<Statement>>,
@@ -106,7 +107,7 @@ pub enum KeyValue {
     },
 }
 
-/// What must hold for PUT to write.
+/// The condition under which PUT writes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PutCondition {
     /// IF ABSENT
@@ -127,7 +128,7 @@ pub enum Value {
     Text(String),
     Bytes(Vec<u8>),
     Json(Json),
-    /// `JSON $1` says of what kind it is; without, its type decides.
+    /// A parameter. `JSON $1` declares its kind; otherwise its type decides.
     Parameter {
         index: ParameterIndex,
         kind: Option<ValueKind>,
@@ -135,7 +136,7 @@ pub enum Value {
     Cast(Cast),
 }
 
-/// `$1::int8`: a parameter with a type of SQL's, for clients that do not say it.
+/// `$1::int8`: a parameter with an SQL type, for clients that do not send types.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cast {
     pub index: ParameterIndex,
@@ -149,14 +150,14 @@ pub enum ValueKind {
     Json,
 }
 
-/// A literal, or a parameter in its place.
+/// A literal or a parameter.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input<T> {
     Literal(T),
     Parameter(ParameterIndex),
 }
 
-/// The text of a valid JSON value, without blanks around it.
+/// The text of a valid JSON value, without surrounding whitespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Json {
     pub text: String,
@@ -171,7 +172,7 @@ pub enum KeyRange {
     Between(Spanned<Key>, Spanned<Key>),
 }
 
-/// Rows from a source, and what happens to them in turn.
+/// A source of rows and the stages that process them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pipeline {
     pub source: Source,
@@ -207,7 +208,7 @@ pub enum Stage {
         limit: Spanned<Input<u64>>,
         offset: Option<Spanned<Input<u64>>>,
     },
-    /// From where a token points to; without one, from the start. The answer carries the next token.
+    /// Resumes from a token, or from the start without one. The result carries the next token.
     Cursor(Option<Spanned<Input<String>>>),
 }
 
@@ -241,7 +242,7 @@ pub enum AggregateFunction {
     Avg,
 }
 
-/// Something of a row.
+/// A column of a row, or a field within it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Field {
     /// `JSON("$.age")`: inside the document; `value` of a keyspace, `meta` of a collection.
@@ -264,7 +265,7 @@ pub enum Step {
     Index(u32),
 }
 
-/// What WHERE and FILTER ask of a row.
+/// A condition of WHERE or FILTER.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Condition {
     /// Two or more.
@@ -298,7 +299,7 @@ pub enum Condition {
         operand: Spanned<Operand>,
         is_negated: bool,
     },
-    /// The document has the field, be it null.
+    /// True if the document has the field, even if it is null.
     Exists(Spanned<Field>),
 }
 
@@ -329,9 +330,9 @@ pub struct CreateKeyspace {
     pub name: Name,
     pub if_not_exists: bool,
     pub shard_by: Option<ShardBy>,
-    /// Keys at which the ranges of a new keyspace are cut.
+    /// The keys at which a new keyspace is split into ranges.
     pub split_at: Vec<Spanned<Key>>,
-    /// For keys that are put without one.
+    /// The default TTL, for keys that are written without one.
     pub ttl: Option<Spanned<Duration>>,
     pub schema: Option<Spanned<Json>>,
 }

@@ -1,7 +1,7 @@
-//! AST → canonical text: `parse(print(ast)) == ast`.
+//! Prints a syntax tree as canonical text, so that `parse(print(ast)) == ast`.
 //!
-//! Keywords in upper case, options in the order of the grammar, text in double quotes unless it holds quotes or
-//! backslashes itself, names bare unless they would be read otherwise.
+//! Keywords are in upper case, and options in grammar order. Strings use double quotes unless they
+//! contain quotes or backslashes. Names are unquoted unless that would change their meaning.
 
 use std::fmt::{self, Display, Formatter, Write};
 

@@ -1,23 +1,23 @@
-//! Syntax errors: what is wrong, where, what could stand there, and what to do about it.
+//! Syntax errors, with their position, the expected tokens and a hint.
 //!
-//! Not here: SQLSTATEs. `ErrorClass` is what the gateway needs to choose one.
+//! The caller chooses the SQLSTATE from the `ErrorClass`.
 
 use std::fmt::{self, Write};
 
 use crate::{limits::EXCERPT_CHARS_MAX, token::Span};
 
-/// Why a text is not a statement. `Display` is the message alone; `render` shows the place as well.
+/// A syntax error. `Display` prints only the message; `render` also shows the position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}")]
 pub struct SyntaxError {
     pub problem: Box<Problem>,
-    /// Bytes of the query text; empty at its end.
+    /// The byte range in the query text; empty at the end of the text.
     pub span: Span,
-    /// What to write instead, a whole phrase.
+    /// A suggested correction, as a complete phrase.
     pub hint: Option<String>,
 }
 
-/// What is wrong.
+/// The cause of a syntax error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
     #[error("expected {}, found {found}", Expected::list(expected))]
@@ -60,7 +60,7 @@ pub enum Problem {
     LimitExceeded { what: &'static str, max: usize },
 }
 
-/// What is wrong with a JSON literal.
+/// The cause of an invalid JSON literal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JsonProblem {
     #[error("expected a value")]
@@ -89,7 +89,7 @@ pub enum JsonProblem {
     Number,
 }
 
-/// What is wrong with a JSON path.
+/// The cause of an invalid JSON path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathProblem {
     #[error("a path begins with $")]
@@ -111,24 +111,24 @@ pub enum PathProblem {
 /// The kinds of syntax errors between which a caller distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorClass {
-    /// The words do not make a statement.
+    /// The tokens do not form a statement.
     Syntax,
-    /// A literal is no value of its kind.
+    /// A literal is invalid for its kind.
     InvalidLiteral,
     /// A number, a duration or a vector component is well-formed but too big or too small.
     OutOfRange,
-    /// A bound of `limits`.
+    /// A limit in `limits` is exceeded.
     Limit,
 }
 
-/// One thing that could stand at the place of an error.
+/// A token or construct that would be valid at the position of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     /// A keyword.
     Word(&'static str),
     /// Punctuation.
     Symbol(&'static str),
-    /// Something with a name: "a key".
+    /// A named construct, such as "a key".
     Thing(&'static str),
 }
 
@@ -171,7 +171,7 @@ impl SyntaxError {
         self
     }
 
-    /// What could stand there, if the words are what is wrong.
+    /// Returns the expected tokens, if the error is an unexpected token.
     pub fn expected(&self) -> &[Expected] {
         match &*self.problem {
             Problem::Unexpected { expected, .. } => expected,
@@ -203,12 +203,12 @@ impl SyntaxError {
         }
     }
 
-    /// Where it is, in characters counted from one, as the wire protocol wants it.
+    /// Returns the character position, from 1, as the wire protocol requires.
     pub fn position(&self, source: &str) -> usize {
         source.char_indices().take_while(|(offset, _)| *offset < self.span.start).count() + 1
     }
 
-    /// The message, the line with a caret under the place, and the hint.
+    /// Formats the message, the source line with a caret under the position, and the hint.
     pub fn render(&self, source: &str) -> String {
         let start = floor_char_boundary(source, self.span.start);
         let end = floor_char_boundary(source, self.span.end.max(start));

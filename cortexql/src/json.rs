@@ -1,6 +1,7 @@
-//! JSON literals: checked for validity with places inside them, and kept as text, so that numbers keep their digits.
+//! Validates JSON literals, with error positions inside them. They stay text, so numbers keep their
+//! digits.
 //!
-//! The check is a loop over a stack of its own: nesting costs a byte, not a frame.
+//! The check is a loop with an explicit stack, so a nesting level costs a byte, not a stack frame.
 
 use crate::{
     error::{JsonProblem, Problem, SyntaxError},
@@ -18,9 +19,9 @@ enum Container {
 #[derive(Clone, Copy)]
 enum State {
     Value,
-    /// A value or `]`: behind `[`.
+    /// A value or `]`, after `[`.
     FirstValue,
-    /// A name or `}`: behind `{`.
+    /// A name or `}`, after `{`.
     FirstName,
     Name,
     /// `,` or the end of the container.

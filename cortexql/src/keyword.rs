@@ -1,5 +1,7 @@
-//! The words that mean something, in any case. None is reserved everywhere: the place decides whether a word is a
-//! keyword or a name; `is_reserved_in_conditions` names those that cannot be a field's name without a path.
+//! The keywords, which are case-insensitive.
+//!
+//! None is reserved everywhere: the position decides whether a word is a keyword or a name.
+//! `is_reserved_in_conditions` lists those that cannot be a field name without a path.
 
 macro_rules! keywords {
     ($($name:ident $text:literal)*) => {

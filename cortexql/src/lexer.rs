@@ -1,5 +1,7 @@
-//! Text → tokens, one at a time and from any place: no list of tokens is built, so a statement of 64 MB costs its
-//! text. Bare JSON and component lists are read by their own scanners from where the parser stands.
+//! Reads tokens one at a time, from any position.
+//!
+//! No token list is built, so a 64 MB statement needs no memory beyond its text. Bare JSON and
+//! component lists have their own scanners, which start at the parser's position.
 
 use crate::{
     error::{Problem, SyntaxError},
@@ -187,7 +189,7 @@ fn scan_text(source: &str, start: usize, quote: char) -> Result<usize, SyntaxErr
 pub(crate) enum Quoted {
     /// A character, and where the next one starts.
     Char(char, usize),
-    /// The closing quote, and the place behind it.
+    /// The closing quote, and the position after it.
     Close(usize),
     /// The end of the text.
     End,

@@ -1,21 +1,22 @@
-//! The bounds of a statement. Each is checked while parsing, before anything grows past it.
+//! The limits of a statement. The parser checks each before it is exceeded.
 
-/// Bytes of a query text: as many as the gateway takes in one message.
+/// Bytes of a query text, equal to the gateway's message limit.
 pub const TEXT_BYTES_MAX: usize = 64 << 20;
 
-/// Statements in a query text: as many as the gateway takes of SQL.
+/// Statements in a query text, equal to the limit for SQL.
 pub const STATEMENTS_MAX: usize = 10_000;
 
-/// Bytes of a name; Postgres's identifiers are as long, and keyspaces are tables.
+/// Bytes of a name, equal to PostgreSQL's identifier limit, because keyspaces are tables.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// Parentheses and NOTs inside each other in a condition: every pass over it may recurse that deep.
+/// Nesting depth of parentheses and NOT in a condition. Every pass over it may recurse that deep.
 pub const CONDITION_DEPTH_MAX: usize = 100;
 
-/// Comparisons in one condition: each becomes up to four of SQL's, chained into a tree that must fit the stack of later passes.
+/// Comparisons in one condition. Each becomes up to four SQL comparisons, in a tree that must fit
+/// the stack of later passes.
 pub const COMPARISONS_MAX: usize = 500;
 
-/// Objects and arrays inside each other in a JSON literal; a `jsonb` value holds as many.
+/// Nesting depth of a JSON literal, equal to the limit of `jsonb`.
 pub const JSON_DEPTH_MAX: usize = 1_000;
 
 /// Steps of a JSON path.
@@ -24,7 +25,7 @@ pub const PATH_STEPS_MAX: usize = 64;
 /// Stages of a pipeline: each becomes a level of the plan.
 pub const STAGES_MAX: usize = 64;
 
-/// Entries of PROJECT, AGGREGATE, GROUP BY and SORT BY; Postgres's select lists are as long.
+/// Entries of PROJECT, AGGREGATE, GROUP BY and SORT BY, equal to PostgreSQL's select list limit.
 pub const COLUMNS_MAX: usize = 1_664;
 
 /// Keys of MGET and values of an IN list.
@@ -33,7 +34,7 @@ pub const LIST_MAX: usize = 10_000;
 /// Split points of a keyspace.
 pub const SPLITS_MAX: usize = 1_024;
 
-/// Components of a vector; pgvector's `vector` holds as many.
+/// Components of a vector, equal to the limit of pgvector's `vector`.
 pub const VECTOR_DIM_MAX: usize = 16_000;
 
 /// Vectors of one VSEARCH.
@@ -42,8 +43,9 @@ pub const VECTORS_MAX: usize = 1_024;
 /// Parameters are numbered by 16 bits in the wire protocol.
 pub const PARAMETER_MAX: u16 = u16::MAX;
 
-/// A hundred years: beyond it "never" is meant, and arithmetic on timestamps stays far from overflow.
+/// The longest duration, 100 years. Anything longer means "never", and timestamp arithmetic stays
+/// far from overflow.
 pub const DURATION_MS_MAX: u64 = 36_500 * 86_400_000;
 
-/// Characters of source shown before and after the place of an error.
+/// Characters of source shown before and after the position of an error.
 pub const EXCERPT_CHARS_MAX: usize = 60;

@@ -1,4 +1,4 @@
-//! Names, text and bytes as they are printed, so that they are read back as themselves.
+//! Quotes names, text and bytes so that they parse back unchanged.
 
 use std::fmt::{self, Display, Formatter, Write};
 

@@ -1,4 +1,4 @@
-//! Near misses: the word that was probably meant.
+//! Suggests the word that a misspelling probably meant.
 
 /// Longer words are not compared.
 const WORD_BYTES_MAX: usize = 24;

@@ -1,9 +1,9 @@
-//! A query text → its statements, each in its language.
+//! Splits a query text into statements, each with its language.
 //!
-//! Where a statement ends depends on the language that it is in: in SQL a backslash in double quotes is itself, `$$`
-//! quotes, and `#` is an operator; in CortexQL a backslash escapes, and `#` begins a comment. So the head of each
-//! statement decides first, and then its own rules find its semicolon. Nothing is checked here: a text with an open
-//! quote is one statement to its end, and the parser of its language says what is wrong.
+//! The end of a statement depends on its language. In SQL a backslash in double quotes is literal,
+//! `$$` quotes, and `#` is an operator. In CortexQL a backslash escapes, and `#` begins a comment.
+//! So the first words select the language, and its rules then find the semicolon. Nothing is
+//! validated here: an unclosed quote extends to the end of the text, and the parser reports it.
 
 use crate::{
     error::{Problem, SyntaxError},
@@ -20,11 +20,11 @@ pub enum Preference {
     #[default]
     Auto,
     Sql,
-    /// But for what a session is managed with.
+    /// CortexQL, except for session management statements.
     CortexQl,
 }
 
-/// One statement of a query text, without its semicolon and what stands before it.
+/// One statement of a query text, without its semicolon and leading whitespace or comments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
     pub language: Language,

@@ -1,4 +1,4 @@
-//! Spans and tokens. A token is a kind and a place; its text stays in the source.
+//! Spans and tokens. A token is a kind and a span; its text stays in the source.
 
 use std::fmt;
 
@@ -20,8 +20,7 @@ impl Span {
     }
 }
 
-/// A part of the AST with its place. Equality looks at the part alone: the same statement written with other blanks
-/// is the same statement.
+/// A syntax node with its span. Equality ignores the span, so whitespace does not affect it.
 #[derive(Clone)]
 pub struct Spanned<T> {
     pub node: T,
@@ -59,7 +58,7 @@ pub(crate) struct Token {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TokenKind {
-    /// A keyword or a name, by where it stands.
+    /// A keyword or a name, depending on its position.
     Word,
     /// `"text"` with JSON's escapes; a doubled quote stands for one.
     DoubleQuoted,
@@ -69,7 +68,7 @@ pub(crate) enum TokenKind {
     Bytes,
     /// A number as JSON writes it.
     Number,
-    /// Digits and letters that touch: `30s`.
+    /// Digits directly followed by letters: `30s`.
     Measure,
     /// `$1`
     Parameter(u16),

@@ -1,7 +1,8 @@
-//! Any error → SQLSTATE, message, position, hint.
+//! Converts the errors of all layers into a SQLSTATE, message, position and hint for the client.
 //!
-//! Lives here: `SqlState`, `PgError` and the exhaustive matches from the errors of the layers below. Not here: how an
-//! error looks in bytes (`encode`), and who decides that a connection must end (`session`).
+//! Defines `SqlState` and `PgError`, with exhaustive matches on the errors of the lower layers. The
+//! gateway's `encode` module serializes errors, and its `wire` module decides when a connection
+//! ends.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -148,33 +149,33 @@ states! {
     DATA_CORRUPTED = "XX001";
 }
 
-/// What to do about a meta process that cannot be reached.
+/// Hint for an unreachable meta process.
 const META_DOWN_HINT: &str = "Rows can still be read and written. Restart the meta process. If \
     it is permanently lost, promote an asynchronous follower with SELECT cortex.promote(0), or, \
     if Raft has lost its quorum, run \"cortexdb recover\" on a survivor.";
 
-/// What to do about a shard that has lost more than half of the replicas that vote.
+/// Hint for a shard that has lost the majority of its voters.
 pub const LOST_QUORUM_HINT: &str = "Bring one of them back. If they are gone for good, \
     cortex.promote(shard, force => true) has another one lead without what only those had, and \
     cortex.remove_replica takes them out. For shard 0, run \"cortexdb recover\" on a survivor.";
 
-/// What to do about a shard that is down.
+/// Hint for a shard that is down.
 pub const SHARD_DOWN_HINT: &str = "Statements that do not need this shard go on, and it is asked again by the next one that \
      does: bring it back and repeat. SET cortex.partial_reads = 'allow' lets a SELECT over several shards answer without it.";
 
-/// What an error does to its connection.
+/// The effect of an error on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// Ends the statement.
     Error,
     /// Ends the connection.
     Fatal,
-    /// Ends the process; Postgres's word, kept for completeness.
+    /// Ends the process. Included for completeness with PostgreSQL.
     Panic,
 }
 
 impl Severity {
-    /// As it stands in ErrorResponse.
+    /// Returns the name used in ErrorResponse.
     pub const fn name(self) -> &'static str {
         match self {
             Severity::Error => "ERROR",
@@ -192,7 +193,7 @@ pub struct ErrorFields {
     pub message: String,
     pub detail: Option<String>,
     pub hint: Option<String>,
-    /// Characters from 1 in the statement.
+    /// Character position in the statement, from 1.
     pub position: Option<usize>,
     pub schema: Option<String>,
     pub table: Option<String>,
@@ -200,19 +201,21 @@ pub struct ErrorFields {
     pub constraint: Option<String>,
     /// CONTEXT, such as `COPY t, line 3, column b: "x"`.
     pub context: Option<String>,
-    /// The statement was bound to a schema that is no more, and has done nothing: it may be bound again.
+    /// True if the statement was bound to an outdated schema and had no effect, so it may be bound
+    /// again.
     pub is_stale: bool,
-    /// The shard that could not be reached, if that was it.
+    /// The unreachable shard that caused the error, if any.
     pub down: Option<ShardId>,
-    /// The shard that has no leader for a moment. Nothing was written there.
+    /// The shard that temporarily has no leader. Nothing was written there.
     pub leaderless: Option<ShardId>,
-    /// Where in our source it was raised.
+    /// The source location that raised the error.
     pub raised: &'static Location<'static>,
-    /// The routine of Postgres that raises it, where clients know an error by that.
+    /// The PostgreSQL routine that raises this error, if clients identify the error by it.
     pub routine: Option<&'static str>,
 }
 
-/// An error as the client sees it: one pointer, so that `Result`s stay small. Read and change its fields through it.
+/// An error as the client sees it. It is boxed to keep `Result`s small, and dereferences to its
+/// fields.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{}", .0.message)]
 pub struct PgError(Box<ErrorFields>);
@@ -255,13 +258,14 @@ impl PgError {
         }))
     }
 
-    /// An error of a statement that did nothing because the schema has changed since it was bound.
+    /// Marks the error as that of a statement which had no effect because the schema changed after
+    /// binding.
     pub fn stale(mut self) -> PgError {
         self.is_stale = true;
         self
     }
 
-    /// 40001: what the transaction was planned with is no more.
+    /// Returns error 40001 for a transaction whose schema or shard map has changed.
     #[track_caller]
     pub fn schema_changed(detail: impl Into<String>) -> PgError {
         PgError::new(
@@ -280,19 +284,19 @@ impl PgError {
         error
     }
 
-    /// 0A000 with a hint that says what to do instead.
+    /// Returns error 0A000 with a hint that names an alternative.
     #[track_caller]
     pub fn unsupported(message: impl Into<String>, hint: impl Into<String>) -> PgError {
         PgError::new(SqlState::FEATURE_NOT_SUPPORTED, message).with_hint(hint)
     }
 
-    /// XX000: our bug.
+    /// Returns error XX000, which indicates a bug in CortexDB.
     #[track_caller]
     pub fn internal(message: impl Into<String>) -> PgError {
         PgError::new(SqlState::INTERNAL_ERROR, message)
     }
 
-    /// 08P01 that ends the connection: what follows on the wire cannot be trusted.
+    /// Returns a fatal error 08P01, because later messages on the connection cannot be trusted.
     #[track_caller]
     pub fn protocol(message: impl Into<String>) -> PgError {
         PgError::fatal(SqlState::PROTOCOL_VIOLATION, message)
@@ -306,13 +310,13 @@ impl PgError {
         }
     }
 
-    /// The same error at a character position (from 1); keeps one that is already there.
+    /// Sets the character position (from 1), unless the error already has one.
     pub fn at(mut self, position: Option<usize>) -> PgError {
         self.position = self.position.or(position);
         self
     }
 
-    /// Moves the position of an error in one statement to where it is in the whole query text.
+    /// Converts a position in one statement to the position in the whole query text.
     pub fn shifted(mut self, offset: usize) -> PgError {
         self.position = self.position.map(|position| position + offset);
         self

@@ -1,4 +1,4 @@
-//! What can be wrong with a statement before it runs.
+//! Errors that are detected before a statement runs.
 
 use cortex_sql_parser::{ParseError, ParseErrorKind};
 
@@ -13,96 +13,96 @@ pub struct PlanError {
     pub hint: Option<String>,
 }
 
-/// Classes of plan errors; the gateway gives each its SQLSTATE.
+/// Classes of plan errors. `plan_state` maps each to its SQLSTATE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlanErrorKind {
-    /// 42601
+    /// SQLSTATE 42601, `syntax_error`.
     Syntax,
-    /// 42P01
+    /// SQLSTATE 42P01, `undefined_table`.
     UndefinedTable,
-    /// 42703
+    /// SQLSTATE 42703, `undefined_column`.
     UndefinedColumn,
-    /// 42883
+    /// SQLSTATE 42883, `undefined_function`.
     UndefinedFunction,
-    /// 42704
+    /// SQLSTATE 42704, `undefined_object`.
     UndefinedObject,
-    /// 42P02
+    /// SQLSTATE 42P02, `undefined_parameter`.
     UndefinedParameter,
-    /// 3F000
+    /// SQLSTATE 3F000, `invalid_schema_name`.
     UndefinedSchema,
-    /// 42702
+    /// SQLSTATE 42702, `ambiguous_column`.
     AmbiguousColumn,
-    /// 42725
+    /// SQLSTATE 42725, `ambiguous_function`.
     AmbiguousFunction,
-    /// 42P07
+    /// SQLSTATE 42P07, `duplicate_table`.
     DuplicateTable,
-    /// 42701
+    /// SQLSTATE 42701, `duplicate_column`.
     DuplicateColumn,
-    /// 42P06
+    /// SQLSTATE 42P06, `duplicate_schema`.
     DuplicateSchema,
-    /// 42710
+    /// SQLSTATE 42710, `duplicate_object`.
     DuplicateObject,
-    /// 42712
+    /// SQLSTATE 42712, `duplicate_alias`.
     DuplicateAlias,
-    /// 42P09
+    /// SQLSTATE 42P09, `ambiguous_alias`.
     AmbiguousAlias,
-    /// 42803
+    /// SQLSTATE 42803, `grouping_error`.
     Grouping,
-    /// 42P20
+    /// SQLSTATE 42P20, `windowing_error`.
     Windowing,
-    /// 42P19
+    /// SQLSTATE 42P19, `invalid_recursion`.
     InvalidRecursion,
-    /// 42P11
+    /// SQLSTATE 42P11, `invalid_cursor_definition`.
     InvalidCursorDefinition,
-    /// 2202H
+    /// SQLSTATE 2202H, `invalid_tablesample_argument`.
     InvalidSampleArgument,
-    /// 2202G
+    /// SQLSTATE 2202G, `invalid_tablesample_repeat`.
     InvalidSampleRepeat,
-    /// 42804
+    /// SQLSTATE 42804, `datatype_mismatch`.
     DatatypeMismatch,
-    /// 42846
+    /// SQLSTATE 42846, `cannot_coerce`.
     CannotCoerce,
-    /// 42P18
+    /// SQLSTATE 42P18, `indeterminate_datatype`.
     IndeterminateDatatype,
-    /// 42P21
+    /// SQLSTATE 42P21, `collation_mismatch`.
     CollationMismatch,
-    /// 42P22
+    /// SQLSTATE 42P22, `indeterminate_collation`.
     IndeterminateCollation,
-    /// 42P10
+    /// SQLSTATE 42P10, `invalid_column_reference`.
     InvalidColumnReference,
-    /// 42809
+    /// SQLSTATE 42809, `wrong_object_type`.
     WrongObjectType,
-    /// 42P16
+    /// SQLSTATE 42P16, `invalid_table_definition`.
     InvalidTableDefinition,
-    /// 42P15
+    /// SQLSTATE 42P15, `invalid_schema_definition`.
     InvalidSchemaDefinition,
-    /// 42830
+    /// SQLSTATE 42830, `invalid_foreign_key`.
     InvalidForeignKey,
-    /// 42P17
+    /// SQLSTATE 42P17, `invalid_object_definition`.
     InvalidObjectDefinition,
-    /// 42611
+    /// SQLSTATE 42611, `invalid_column_definition`.
     InvalidColumnDefinition,
-    /// 428C9
+    /// SQLSTATE 428C9, `generated_always`.
     GeneratedAlways,
-    /// 22023
+    /// SQLSTATE 22023, `invalid_parameter_value`.
     InvalidParameterValue,
-    /// 55000
+    /// SQLSTATE 55000, `object_not_in_prerequisite_state`.
     WrongState,
-    /// 42939
+    /// SQLSTATE 42939, `reserved_name`.
     ReservedName,
-    /// 42501
+    /// SQLSTATE 42501, `insufficient_privilege`.
     InsufficientPrivilege,
-    /// 2BP01
+    /// SQLSTATE 2BP01, `dependent_objects_still_exist`.
     DependentObjects,
-    /// 0A000
+    /// SQLSTATE 0A000, `feature_not_supported`.
     Unsupported,
-    /// 54001: nesting, terms.
+    /// SQLSTATE 54001, `statement_too_complex`: too much nesting or too many terms.
     TooComplex,
-    /// 54011: columns and the like.
+    /// SQLSTATE 54011, `too_many_columns`.
     TooManyColumns,
-    /// A constant that cannot be, with the value error's own class.
+    /// An invalid constant, with the class of the value error.
     Value(cortex_shard_api::ValueErrorKind),
-    /// XX000
+    /// SQLSTATE XX000, `internal_error`.
     Internal,
 }
 
@@ -112,12 +112,12 @@ impl PlanError {
         PlanError { kind, message: message.into(), position: None, detail: None, hint: None }
     }
 
-    /// 0A000 with a hint that says what to do instead.
+    /// Returns error 0A000 with a hint that names an alternative.
     pub fn unsupported(message: impl Into<String>, hint: impl Into<String>) -> PlanError {
         PlanError::new(PlanErrorKind::Unsupported, message).with_hint(hint)
     }
 
-    /// The same error at a character position (from 1); keeps one that is already there.
+    /// Sets the character position (from 1), unless the error already has one.
     pub fn at(mut self, position: Option<usize>) -> PlanError {
         self.position = self.position.or(position);
         self

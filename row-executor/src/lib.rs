@@ -26,7 +26,7 @@ pub use self::{
     run::{Options, Run, Statement, StepCounts},
 };
 
-/// Rows of a table at most that the executor reads without a key or an index.
+/// Maximum rows of a table that the executor reads without a key or an index.
 pub const SMALL_TABLE_ROWS: usize = 512;
 
 /// The process in which an attempt runs.
@@ -59,7 +59,7 @@ pub enum Halt {
     /// The statement fails with this error.
     Failed(Box<ValueError>),
     Shard(Box<ShardError>),
-    /// The host has refused a call, and knows why.
+    /// The host has rejected a call and stored the error.
     Host,
 }
 

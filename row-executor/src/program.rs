@@ -1,4 +1,5 @@
-//! A block as bytes, for a shard in another process. Tables travel beside it and are named by OID.
+//! Serializes a block for a shard in another process. Tables are sent separately and referenced by
+//! OID.
 
 use std::{
     cell::{Cell, RefCell},
@@ -30,7 +31,7 @@ pub fn encode(block: &Block, tables: &[Arc<TableDescriptor>]) -> Option<Bytes> {
     decode(&bytes, tables).map(|_| bytes)
 }
 
-/// Returns `None` if the bytes are no program over these tables.
+/// Returns `None` if the bytes are not a valid program over these tables.
 pub fn decode(bytes: &[u8], tables: &[Arc<TableDescriptor>]) -> Option<Block> {
     TABLES.set(tables.to_vec());
     DEPTH.set(0);

@@ -54,7 +54,7 @@ pub struct Options {
     pub part: Option<(usize, ShardId)>,
 }
 
-/// What an attempt needs to know of one execution of a statement.
+/// The inputs of an attempt for one execution of a statement.
 pub struct Statement<'a> {
     pub registers: Vec<Datum>,
     pub parameters: &'a [Datum],

@@ -1,30 +1,24 @@
-//! Shards over the network: a `ShardClient` that speaks gRPC, and the server that answers it for any `ShardClient`.
+//! Network access to shards: a gRPC `ShardClient`, and a server for any `ShardClient`.
 //!
-//! Lives here: the bytes between processes (docs/format/wire.md), connections and what happens when they break, TLS, and a
-//! small helper for other calls between nodes. Not here: what a request means (the shard), who is a member of the cluster
-//! and which shard has which address (the gateway).
+//! The crate covers the wire format (docs/format/wire.md), connections and their failures, TLS, and
+//! a helper for other calls between nodes. The shard defines what a request means. Membership and
+//! shard addresses are in `cortex_cluster`.
 //!
 //! ```text
 //! RemoteShard ──► Link ──► Connection ═══ gRPC stream, batched both ways ═══► Session ──► Arc<dyn ShardClient>
 //!      └──────────── execute: Arrow Flight DoGet, a connection of its own ═══► Flight ──────┘
 //! ```
 
-/// What goes over the wire, and its bounds.
 pub mod protocol;
 
-/// `RemoteShard`.
 pub mod client;
 
-/// The server.
 pub mod server;
 
-/// Other calls between nodes, on the same port.
 pub mod service;
 
-/// TCP, or the network of a simulation.
 pub mod network;
 
-/// Certificates between nodes.
 pub mod tls;
 
 /// A process that says nothing for so long is given up: much longer than a busy machine leaves one

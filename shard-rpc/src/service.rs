@@ -1,12 +1,12 @@
-//! Other calls between nodes, on the port of the shards: one question and one answer, or one question and a stream of answers.
+//! Unary and server-streaming calls between nodes, on the same port as the shards.
 //!
-//! Lives here: values in and out (postcard in gRPC messages), and whether a call arrived at all. What a service answers when it
-//! does not want to is part of its answer's type. A stream lives as long as both sides and the link between them: who answers
-//! notices by its stream being dropped.
+//! This module encodes values (postcard in gRPC messages) and reports transport failures.
+//! Application errors are part of the answer's type. A stream lasts as long as both sides and their
+//! connection; the server notices the end when its stream is dropped.
 //!
-//! Questions and answers say in a header which version of the protocol they are in. A node is asked
-//! in the newest that this one speaks, and again in its own if it does not take that; it answers as
-//! it was asked.
+//! A header carries the protocol version of each request and answer. The client first uses its
+//! newest version, and retries with the server's if that is rejected. The server answers in the
+//! version of the request.
 
 use std::{
     collections::HashMap,
@@ -48,16 +48,17 @@ const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// The header with the version of a question or an answer.
 const VERSION_HEADER: &str = "cortexdb-version";
 
-/// Why a call has no answer.
+/// The reason why a call failed without an answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// It may or may not have been done.
+    /// The call may or may not have been executed.
     #[error("{address} cannot be reached: {reason}")]
     Unavailable { address: String, reason: String },
-    /// The node does not know the service or the method, or one side cannot read the other: another release.
+    /// The node does not know the service or method, or a message cannot be decoded, because the
+    /// releases differ.
     #[error("{address} does not understand the call: {reason}")]
     Mismatch { address: String, reason: String },
-    /// Its release and this one have no version of the protocol in common.
+    /// The two releases have no protocol version in common.
     #[error("{address} is of another release: {reason}")]
     Release { address: String, reason: String },
 }
@@ -125,7 +126,8 @@ fn answered<T>(version: u32, answer: Result<T, Status>) -> Result<tonic::Respons
 }
 
 impl Service {
-    /// A service without methods. The name must be the only one of its kind on the port: `cortexdb.Meta`.
+    /// Creates a service without methods. The name, such as `cortexdb.Meta`, must be unique on the
+    /// port.
     pub fn new(name: &'static str) -> Service {
         Service { name, methods: HashMap::new() }
     }
@@ -134,7 +136,7 @@ impl Service {
         self.name
     }
 
-    /// A question and its answer. The future is dropped when the caller is gone.
+    /// Adds a unary method. Its future is dropped when the caller disconnects.
     #[must_use]
     pub fn unary<Q, A, F>(
         mut self,
@@ -157,7 +159,8 @@ impl Service {
         self
     }
 
-    /// A question and a stream of answers, which is dropped when the caller is gone or the link is dead.
+    /// Adds a streaming method. Its stream is dropped when the caller disconnects or the connection
+    /// dies.
     #[must_use]
     pub fn streaming<Q, A, S>(
         mut self,
@@ -250,7 +253,7 @@ impl ServerStreamingService<Bytes> for AnswerMany {
     }
 }
 
-/// Calls services of one node. Connects with the first call, and again after the link broke.
+/// Calls the services of one node. Connects on the first call, and reconnects after a failure.
 #[derive(Clone)]
 pub struct ServiceClient {
     address: Arc<str>,
@@ -272,7 +275,7 @@ impl fmt::Debug for ServiceClient {
 }
 
 impl ServiceClient {
-    /// For a node at `host:port`. Needs a tokio runtime around it.
+    /// Creates a client for the node at `host:port`. Must be called within a tokio runtime.
     pub fn new(address: &str, config: &ClientConfig) -> Result<ServiceClient, CallError> {
         let unavailable = |reason| CallError::Unavailable { address: address.to_owned(), reason };
         let channel =
@@ -321,7 +324,7 @@ impl ServiceClient {
         Ok(grpc)
     }
 
-    /// Asks in the newest version that both speak; also the version of the answer.
+    /// Calls in the newest common protocol version, and also returns the version of the answer.
     async fn ask<Q, A, F>(
         &self,
         question: &Q,
@@ -364,7 +367,7 @@ impl ServiceClient {
         Err(CallError::Release { address: self.address.to_string(), reason })
     }
 
-    /// Asks, and waits for the answer at most so long.
+    /// Calls a unary method with a timeout.
     pub async fn unary<Q: Serialize, A: DeserializeOwned>(
         &self,
         service: &str,
@@ -383,7 +386,8 @@ impl ServiceClient {
         read(version, &answer).map_err(|status| self.mismatch(reason_of(&status)))
     }
 
-    /// Asks for a stream of answers; the first may take at most `timeout` to begin. Dropping it tells the other side.
+    /// Calls a streaming method. `timeout` limits the wait for the stream to begin. Dropping the
+    /// stream notifies the server.
     pub async fn streaming<Q: Serialize, A: DeserializeOwned + 'static>(
         &self,
         service: &str,

@@ -1,7 +1,7 @@
-//! Certificates between nodes: every node has one of the cluster's own authority, and talks to nobody without.
+//! Mutual TLS between nodes, with certificates from the cluster's own certificate authority.
 //!
-//! A certificate is good when the cluster's authority signed it and it names `NODE_NAME`: addresses of nodes change, and whoever
-//! holds such a certificate is a node.
+//! A certificate is valid if that authority signed it and it names `NODE_NAME`. Addresses are not
+//! checked, because they change. Any holder of such a certificate counts as a node.
 
 use std::{
     io,
@@ -32,7 +32,7 @@ pub const NODE_NAME: &str = "node.cortexdb.internal";
 /// The protocol inside of TLS.
 const HTTP_2: &[u8] = b"h2";
 
-/// What a node needs, in PEM.
+/// A node's TLS material, in PEM.
 #[derive(Clone)]
 pub struct TlsConfig {
     /// The cluster's authority.
@@ -197,7 +197,7 @@ impl std::fmt::Debug for CertificatePair {
     }
 }
 
-/// A certificate could not be made.
+/// A certificate could not be created.
 #[derive(Debug, thiserror::Error)]
 #[error("making a certificate failed: {0}")]
 pub struct CertificateError(#[from] rcgen::Error);
@@ -220,7 +220,8 @@ fn authority_parameters(cluster: &str) -> CertificateParams {
     parameters
 }
 
-/// A new authority for a cluster, named after it. Its key signs the certificates of nodes and is needed for nothing else.
+/// Creates a certificate authority named after the cluster. Its key is needed only to sign node
+/// certificates.
 pub fn new_authority(cluster: &str) -> Result<CertificatePair, CertificateError> {
     let key = KeyPair::generate()?;
     let mut parameters = authority_parameters(cluster);
@@ -229,8 +230,8 @@ pub fn new_authority(cluster: &str) -> Result<CertificatePair, CertificateError>
     Ok(CertificatePair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
-/// A certificate for a node, signed with the key of the authority that `new_authority` made for the same `cluster`. `name` is
-/// for people.
+/// Creates a node certificate, signed with the key that `new_authority` created for the same
+/// `cluster`. `name` is only informational.
 pub fn new_node(
     cluster: &str,
     authority_key: &str,
@@ -239,7 +240,7 @@ pub fn new_node(
     new_node_for_days(cluster, authority_key, name, NODE_DAYS)
 }
 
-/// Like `new_node`, with a certificate that expires after so many days.
+/// Like `new_node`, with a certificate that expires after the given number of days.
 pub fn new_node_for_days(
     cluster: &str,
     authority_key: &str,

@@ -1,4 +1,4 @@
-//! What a query text becomes.
+//! The syntax trees of parsed statements.
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ use super::{
 /// A parsed statement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ast {
-    /// Queries and DML, as sqlparser has them.
+    /// A query or DML statement, in sqlparser's representation.
     Sql(Box<Statement>),
-    /// Everything of CortexQL that SQL has not got in the same form.
+    /// A CortexQL statement that has no identical SQL form.
     CortexQl(Box<::cortexql::Parsed>),
     /// Schema changes: read by `ddl`.
     Ddl(Box<DdlCommand>),

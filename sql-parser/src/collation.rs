@@ -8,7 +8,7 @@ use sqlparser::ast::ObjectName;
 
 use crate::{ParseError, ParseErrorKind, fold_ident};
 
-/// The collation behind COLLATE.
+/// Resolves the name after COLLATE.
 pub fn named(name: &ObjectName) -> Result<Collation, ParseError> {
     let parts: Vec<String> =
         name.0.iter().filter_map(|part| part.as_ident()).map(fold_ident).collect();
@@ -62,7 +62,7 @@ pub fn find(schema: Option<&str>, name: &str) -> Result<Collation, ParseError> {
     ))
 }
 
-/// 0A000 as long as a process of the release before is in the cluster.
+/// Returns the 0A000 error for a collation that a process of the previous release does not support.
 pub fn unknown_to_some(collation: Collation) -> ParseError {
     ParseError::unsupported(
         format!(

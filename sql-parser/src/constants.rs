@@ -1,8 +1,8 @@
-//! A statement's text with parameters in the places of its constants.
+//! Replaces the constants in a statement's text with parameters.
 //!
-//! `WHERE id = 17` and `WHERE id = 18` have one text then, and can have one plan. Read here are bytes, as
-//! the text comes with every statement; whoever takes the new text parses it, and finds out whether
-//! it means the same. Where that is in doubt a text has no such form.
+//! `WHERE id = 17` and `WHERE id = 18` then have the same text and can share a plan. This runs for
+//! every statement, so it only scans bytes. The caller parses the new text and verifies that it
+//! means the same. A doubtful text gets no template.
 
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ const CONSTANTS_MAX: usize = 64;
 const ENDS_NUMBERS: [&[u8]; 6] = [b"order", b"group", b"limit", b"offset", b"fetch", b"over"];
 const VERBS: [&[u8]; 4] = [b"select", b"insert", b"update", b"delete"];
 
-/// A text with `$1`, `$2` ... in the places of its constants.
+/// An SQL string with `$1`, `$2` ... instead of its constants.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Template {
     pub text: String,
@@ -28,13 +28,13 @@ pub struct Template {
 pub struct Constant {
     /// `None` for a constant in quotes, whose type is found from context.
     pub ty: Option<SqlType>,
-    /// Where it stands in the original text, a string with its quotes.
+    /// The byte range in the original text, including the quotes of a string.
     pub place: Range<usize>,
 }
 
 impl Template {
-    /// The original text with parameters in the places of some of its constants, which are given by
-    /// their positions, in order. `None` where a constant stands for several places.
+    /// Returns the original text with parameters for the constants at the given ascending
+    /// positions. Returns `None` if one constant stands for several occurrences.
     pub fn with_parameters(&self, text: &str, open: &[usize]) -> Option<String> {
         if self.constants.iter().any(|it| is_vector(it.written(text))) {
             return None;
@@ -53,12 +53,12 @@ impl Template {
 }
 
 impl Constant {
-    /// What stands in the original text.
+    /// Returns the constant's source text.
     pub fn written<'t>(&self, text: &'t str) -> &'t str {
         text.get(self.place.clone()).unwrap_or_default()
     }
 
-    /// Its value as text.
+    /// Returns the constant's value as text.
     pub fn value(&self, text: &str) -> Option<String> {
         let written = self.written(text);
         if self.ty.is_some() {
@@ -69,8 +69,8 @@ impl Constant {
     }
 }
 
-/// The form of a text without constants; `None` if it has none, or is no single query or write in
-/// plain SQL.
+/// Returns the template of an SQL string. Returns `None` if it has none, or is not a single query
+/// or write in plain SQL.
 pub fn template(text: &str) -> Option<Template> {
     let bytes = text.as_bytes();
     let start = bytes.iter().position(|byte| !byte.is_ascii_whitespace())?;

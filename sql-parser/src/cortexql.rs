@@ -1,6 +1,6 @@
-//! Statements of CortexQL.
+//! Parses CortexQL statements.
 //!
-//! EXPLAIN and transactions mean in both languages the same, so they become what SQL's are.
+//! EXPLAIN and transaction control mean the same in both languages, so they become SQL nodes.
 
 use cortex_shard_api::ValueErrorKind;
 use cortexql::{ErrorClass, Language, Span, SyntaxError, ast::Statement, language_of};

@@ -145,7 +145,7 @@ impl<'a> Cursor<'a> {
         (self.sql.get(start..).unwrap_or_default(), tokens.iter().map(|t| (*t).clone()).collect())
     }
 
-    /// Tokens up to the parenthesis that closes the one already taken, which is taken too.
+    /// Consumes the tokens up to the matching closing parenthesis, and returns them without it.
     pub fn parenthesized(&mut self) -> Result<Vec<TokenWithSpan>, ParseError> {
         let mut depth = 0usize;
         let start = self.next;

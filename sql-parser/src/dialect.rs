@@ -1,8 +1,9 @@
-//! The SQL dialect that sqlparser reads for us: its PostgreSQL one, with PostgreSQL's operator precedence.
+//! The dialect for sqlparser: its PostgreSQL dialect with PostgreSQL's operator precedence.
 //!
-//! Lives here: how tightly operators bind, which of them do not chain, and the few infix forms that sqlparser reads otherwise
-//! or not at all (COLLATE after any expression, BETWEEN SYMMETRIC, ISNULL, `LIKE ANY (...)`, `type 'literal'` of every type).
-//! Everybody who parses SQL here uses this dialect, so that a stored view means what the statement meant.
+//! It defines precedence, the non-associative operators, and the infix forms that sqlparser reads
+//! differently or not at all: COLLATE after any expression, BETWEEN SYMMETRIC, ISNULL, `LIKE ANY
+//! (...)` and `type 'literal'` of every type. All SQL is parsed with this dialect, so a stored view
+//! keeps the meaning of its statement.
 //!
 //! The order is that of PostgreSQL's `gram.y`, loosest first:
 //!
@@ -487,7 +488,7 @@ fn parse_membership(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, Par
     Some(quantified(parser, left, op))
 }
 
-/// After LIKE, ILIKE and SIMILAR: the pattern, and what escapes in it, which may be any expression.
+/// Parses the pattern after LIKE, ILIKE or SIMILAR, and its ESCAPE, which may be any expression.
 fn parse_like(
     parser: &mut Parser,
     left: &Expr,

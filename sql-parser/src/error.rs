@@ -17,29 +17,29 @@ pub struct ParseError {
 /// Classes of parse errors, each with its SQLSTATE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParseErrorKind {
-    /// SQLSTATE 42601.
+    /// SQLSTATE 42601, `syntax_error`.
     Syntax,
-    /// SQLSTATE 0A000.
+    /// SQLSTATE 0A000, `feature_not_supported`.
     Unsupported,
-    /// SQLSTATE 54001.
+    /// SQLSTATE 54001, `statement_too_complex`.
     TooComplex,
-    /// SQLSTATE 22023.
+    /// SQLSTATE 22023, `invalid_parameter_value`.
     InvalidParameterValue,
-    /// SQLSTATE 42501.
+    /// SQLSTATE 42501, `insufficient_privilege`.
     InsufficientPrivilege,
-    /// SQLSTATE 42883.
+    /// SQLSTATE 42883, `undefined_function`.
     UndefinedFunction,
-    /// SQLSTATE 42704.
+    /// SQLSTATE 42704, `undefined_object`.
     UndefinedObject,
-    /// SQLSTATE 42P11.
+    /// SQLSTATE 42P11, `invalid_cursor_definition`.
     InvalidCursorDefinition,
-    /// SQLSTATE 42P16.
+    /// SQLSTATE 42P16, `invalid_table_definition`.
     InvalidTableDefinition,
-    /// SQLSTATE 42P17.
+    /// SQLSTATE 42P17, `invalid_object_definition`.
     InvalidObjectDefinition,
-    /// SQLSTATE 42701.
+    /// SQLSTATE 42701, `duplicate_column`.
     DuplicateColumn,
-    /// SQLSTATE XX000.
+    /// SQLSTATE XX000, `internal_error`.
     Internal,
     /// An invalid constant, with the class of the value error.
     Value(ValueErrorKind),

@@ -1,5 +1,5 @@
-//! Which language each statement of a query text is in. The crate `cortexql` decides; here is when
-//! nobody need ask.
+//! Determines the language of each statement in a query text. The crate `cortexql` decides; this
+//! module skips that step where it is unnecessary.
 
 use cortexql::{Language, Piece, Preference, language_of, split};
 

@@ -1,6 +1,6 @@
-//! Tokens as PostgreSQL's lexer makes them, where sqlparser's are others.
+//! Adjusts sqlparser's tokens to match PostgreSQL's lexer.
 //!
-//! String literals with a line break between them are one literal; a sign after an operator stays a
+//! String literals separated by a line break are one literal. A sign after an operator stays a
 //! sign, as in `a>=-1`.
 
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Whitespace};

@@ -3,79 +3,54 @@
 //! No other crate does either. All entry points share one grammar, so SQL that is valid in a query
 //! is valid in a view, a check or a default. `cortex_planner::bind` resolves names and types.
 
-/// Errors of the parser.
 mod error;
 
-/// Operator precedence and the expressions that sqlparser reads differently from PostgreSQL.
 pub mod dialect;
 
-/// Queries and writes.
 mod grammar;
 
-/// Limits on the depth of statements.
 mod bounds;
 
-/// Syntax that sqlparser has no node for.
 pub mod marks;
 
-/// The OVERRIDING clause of INSERT.
 pub mod overriding;
 
-/// Collation names.
 pub mod collation;
 
-/// Names that begin with a database.
 pub mod database_names;
 
-/// Schema changes.
 pub mod ddl;
 
-/// Syntax trees as SQL strings.
 mod print;
 
-/// Equality of trees, which ignores source positions.
 mod equality;
 
-/// What a text becomes.
 mod ast;
 
-/// Which language each statement is in.
 mod language;
 
-/// Texts of SQL.
 mod sql;
 
-/// Statements of CortexQL.
 mod cortexql;
 
-/// Tokens, before anybody parses them.
 mod lexing;
 
-/// Texts without their constants.
 mod constants;
 
-/// Tokens, one after the other.
 mod cursor;
 
-/// Strings and identifiers with Unicode escapes.
 mod unicode_escapes;
 
-/// SELECT INTO.
 mod select_into;
 
-/// COPY.
 mod copy;
 
-/// LOCK TABLE.
 mod lock;
 
-/// ANALYZE and VACUUM.
 mod analyze;
 
-/// DECLARE, FETCH, MOVE, CLOSE.
 mod sql_cursor;
 
-/// Statements that sqlparser does not know or reads in another way.
 mod utility;
 
 use std::sync::Arc;
@@ -121,7 +96,8 @@ fn with_stack<T>(work: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(256 * 1024, 4 * 1024 * 1024, work)
 }
 
-/// Parses every statement of a query text, in either language; empty for blanks and comments alone.
+/// Parses every statement of a query text, in either language. Returns none for only whitespace and
+/// comments.
 pub fn parse(text: &str, preference: Preference) -> Result<Vec<Parsed>, ParseError> {
     let Some(pieces) = language::pieces(text, preference)? else {
         return parse_statements(text);

@@ -1,4 +1,4 @@
-//! `LOCK [TABLE] [ONLY] name [*] [, ...] [IN mode MODE] [NOWAIT]`
+//! Parses `LOCK [TABLE] [ONLY] name [*] [, ...] [IN mode MODE] [NOWAIT]`.
 
 use cortex_shard_api::TableMode;
 use sqlparser::tokenizer::Token;
@@ -6,7 +6,7 @@ use sqlparser::tokenizer::Token;
 use super::{ast::Ast, cursor::Cursor};
 use crate::error::ParseError;
 
-/// What to lock, and how.
+/// A LOCK TABLE statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockTable {
     pub tables: Vec<Vec<String>>,

@@ -17,10 +17,10 @@ pub const PART_MARK: &str = "$ part";
 const KEY: &str = "conflict target";
 const PREDICATE: &str = "conflict predicate";
 
-/// What ON CONFLICT names in parentheses, and the rows that it speaks of.
+/// The index keys and predicate of an ON CONFLICT target.
 #[derive(Clone, Debug)]
 pub struct IndexTarget {
-    /// One in parentheses, or a row of several.
+    /// One parenthesized key, or a row of several.
     pub keys: Expr,
     pub predicate: Option<Expr>,
 }
@@ -55,17 +55,17 @@ const CURRENT_ROW: &str = "exclude current row";
 const GROUP: &str = "exclude group";
 const TIES: &str = "exclude ties";
 
-/// Rows that a frame leaves out.
+/// The rows that a window frame excludes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exclusion {
     CurrentRow,
     /// The current row and its peers.
     Group,
-    /// Its peers alone.
+    /// Only the peers of the current row.
     Ties,
 }
 
-/// What stands for the clause in front of PARTITION BY.
+/// Returns the mark that represents the clause before PARTITION BY.
 pub fn exclusion_mark(exclusion: Exclusion) -> &'static str {
     match exclusion {
         Exclusion::CurrentRow => CURRENT_ROW,
@@ -74,7 +74,7 @@ pub fn exclusion_mark(exclusion: Exclusion) -> &'static str {
     }
 }
 
-/// Takes the mark out of a window's definition.
+/// Removes the mark from a window's definition.
 pub fn take_exclusion(spec: &mut WindowSpec) -> Option<Exclusion> {
     let exclusion = exclusion_of(spec)?;
     spec.partition_by.remove(0);

@@ -1,16 +1,16 @@
-//! `OVERRIDING SYSTEM VALUE` and `OVERRIDING USER VALUE` of INSERT.
+//! Stores `OVERRIDING SYSTEM VALUE` and `OVERRIDING USER VALUE` in the tree of an INSERT.
 //!
-//! sqlparser has no place for the clause. The parser puts it where the AST keeps settings of
-//! another dialect's INSERT, which never come out of a Postgres text; the binder finds it there.
+//! sqlparser has no field for the clause. The parser uses the settings of another dialect's INSERT,
+//! which PostgreSQL syntax never produces, and the binder reads it from there.
 
 use sqlparser::ast::{Expr, Ident, Insert, Setting, Value};
 
 /// Which value an identity column takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overriding {
-    /// The one given, also where it is GENERATED ALWAYS.
+    /// The given value, even if the column is GENERATED ALWAYS.
     SystemValue,
-    /// The sequence's, whatever is given.
+    /// The sequence's value, even if a value is given.
     UserValue,
 }
 

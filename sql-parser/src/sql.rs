@@ -1,4 +1,4 @@
-//! One text of SQL → its statements.
+//! Parses an SQL string into statements.
 //!
 //! The first word selects the grammar: `utility`, `copy`, `ddl` or `grammar`. `bounds` checks the
 //! tokens before any recursive code reads them.
@@ -27,7 +27,7 @@ const RECURSION_MAX: usize = 1_000;
 /// Statements in one simple query.
 const STATEMENTS_MAX: usize = 10_000;
 
-/// Parses every statement of a text that is SQL; empty for blanks and comments alone.
+/// Parses every statement of an SQL string. Returns none for only whitespace and comments.
 pub fn parse_statements(sql: &str) -> Result<Vec<Parsed>, ParseError> {
     let tokens = tokenize(sql)?;
     let pieces: Vec<&[TokenWithSpan]> = tokens

@@ -1,11 +1,11 @@
-//! DECLARE, FETCH, MOVE and CLOSE. Not here: `cursor`, which is one over tokens.
+//! Parses DECLARE, FETCH, MOVE and CLOSE. The token cursor is in `cursor`.
 
 use sqlparser::tokenizer::Token;
 
 use super::{ast::Ast, cursor::Cursor, utility::parse_rest};
 use crate::error::{ParseError, ParseErrorKind};
 
-/// What DECLARE says besides the query.
+/// The options of DECLARE.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CursorOptions {
     pub binary: bool,
@@ -15,18 +15,18 @@ pub struct CursorOptions {
     pub hold: bool,
 }
 
-/// Where FETCH and MOVE go from the cursor's place.
+/// The movement of FETCH or MOVE from the cursor's position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchDirection {
     Forward(u64),
     Backward(u64),
     /// To the row with this number; negative ones count from the end.
     Absolute(i64),
-    /// To the row so far ahead, or back.
+    /// By this many rows, forward or backward.
     Relative(i64),
 }
 
-/// The number of rows that ALL stands for, in the other direction, too.
+/// The row count that represents ALL, in either direction.
 pub const ALL_ROWS: u64 = i64::MAX as u64;
 
 impl FetchDirection {

@@ -1,5 +1,7 @@
-//! Statements that sqlparser reads differently from Postgres, or not at all: transactions, settings, EXPLAIN,
-//! maintenance. What Postgres would accept and we do not is named in the error, never skipped.
+//! Parses the statements that sqlparser reads differently from PostgreSQL, or not at all:
+//! transactions, settings, EXPLAIN and maintenance.
+//!
+//! Unsupported PostgreSQL syntax is named in an error, never skipped.
 
 use cortexql::Span;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -12,7 +14,7 @@ use super::{
 };
 use crate::error::{ParseError, ParseErrorKind};
 
-/// BEGIN and its kin.
+/// A transaction control statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionStatement {
     Begin(TransactionModes),
@@ -100,7 +102,7 @@ pub struct ExplainOptions {
     pub timing: Option<bool>,
     pub summary: Option<bool>,
     pub format: ExplainFormat,
-    /// An option that asks for counters which only PostgreSQL has, of its pages and log.
+    /// An option that requests PostgreSQL's buffer or WAL counters, which CortexDB does not have.
     pub foreign: Option<String>,
 }
 

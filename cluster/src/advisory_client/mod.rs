@@ -5,13 +5,10 @@
 //! are in the gateway's `system_catalog`. A gateway that cannot renew its lease ends the sessions
 //! that hold locks before another gateway can acquire them (docs/adr/0013).
 
-/// How long the gateway may rely on what it holds.
 mod lease;
 
-/// What one session holds.
 pub mod session;
 
-/// Locks of the catalog, which are in the same table.
 pub mod objects;
 
 use std::{

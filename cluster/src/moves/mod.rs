@@ -8,22 +8,16 @@
 //! The SQL functions are in the gateway's `exec::administration`, and the shard side is in
 //! `shard_node::moves`.
 
-/// What the meta shard keeps.
 pub mod record;
 
-/// The order of steps.
 pub mod machine;
 
-/// What a move means for a catalog.
 pub mod subject;
 
-/// Copies of reference tables.
 pub mod copies;
 
-/// Carrying out commands.
 pub mod driver;
 
-/// Which moves to make.
 pub mod plan;
 
 use std::{

@@ -28,19 +28,14 @@ use tokio::sync::{Mutex as AsyncMutex, watch};
 
 mod lease;
 
-/// Replicas of the meta shard.
 mod metas;
 
-/// Who joins gets a number.
 mod numbers;
 
-/// Log positions of replicas.
 mod positions;
 
-/// Cancel and terminate requests between gateways.
 mod signals;
 
-/// Members and what they have.
 mod state;
 
 use state::{GONE_SHOWN, Holder, Known, State};

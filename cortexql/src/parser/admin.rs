@@ -1,4 +1,5 @@
-//! The first word of a statement, keyspaces, indexes, introspection, transactions.
+//! Dispatches on a statement's first word, and parses keyspace, index, introspection and
+//! transaction statements.
 
 use super::Parser;
 use crate::{

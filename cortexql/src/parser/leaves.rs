@@ -1,4 +1,5 @@
-//! Keys, values, numbers, durations, JSON literals, parameters: what stands at the leaves of every production.
+//! Parses the leaves of the grammar: keys, values, numbers, durations, JSON literals and
+//! parameters.
 
 use super::{ParameterRole, ParameterUse, Parser};
 use crate::{

@@ -1,9 +1,9 @@
-//! Tokens → AST: a recursive descent with one token of lookahead.
+//! A recursive descent parser with one token of lookahead.
 //!
-//! Lives here: the token stream, the list of what could stand at the current token, names, keys, values and the other
-//! leaves; `admin`, `kv`, `pipeline`, `condition` and `vector` hold the productions. Every question "is it this?" that
-//! is answered with no notes what was asked for, so an error lists everything that could stand there and suggests the
-//! nearest word of it. Only conditions recurse, and their depth is counted.
+//! This file has the token stream, the expected tokens and names. `leaves`, `admin`, `kv`,
+//! `pipeline`, `condition` and `vector` have the productions. Every failed test for a token records
+//! that token, so an error lists all alternatives and suggests the closest keyword. Only conditions
+//! recurse, and their depth is limited.
 
 mod admin;
 mod condition;
@@ -41,7 +41,7 @@ impl PartialEq for Parsed {
     }
 }
 
-/// A place where a parameter stands.
+/// One occurrence of a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParameterUse {
     pub index: ParameterIndex,
@@ -49,12 +49,12 @@ pub struct ParameterUse {
     pub role: ParameterRole,
 }
 
-/// What a parameter stands for, from which its type follows.
+/// The role of a parameter, which determines its type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ParameterRole {
     /// Text or bytes.
     Key,
-    /// Text, bytes or JSON: which one it says, if anything does.
+    /// Text, bytes or JSON, with the declared kind if there is one.
     Value(Option<ValueKind>),
     Json,
     Vector,
@@ -65,16 +65,17 @@ pub enum ParameterRole {
     Integer,
     /// A pattern, or the token of a cursor.
     Text,
-    /// Compared with another operand, which decides.
+    /// An operand of a comparison. The other operand determines the type.
     Operand,
 }
 
-/// Parses one statement, with or without a semicolon behind it.
+/// Parses one statement, with an optional trailing semicolon.
 pub fn parse(text: &str) -> Result<Parsed, SyntaxError> {
     parse_within(text, Span::new(0, text.len()))
 }
 
-/// Parses the one statement that a part of a text holds, as a literal or parentheses of SQL do; spans count from the start of `text`.
+/// Parses one statement within a part of `text`, such as an SQL literal or parentheses. Spans count
+/// from the start of `text`.
 pub fn parse_within(text: &str, part: Span) -> Result<Parsed, SyntaxError> {
     let mut parser = Parser::new(text.get(..part.end).unwrap_or_default(), part.start)?;
     while parser.eat_symbol(Symbol::Semicolon)? {}
@@ -299,7 +300,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// What is read from `start` on, with its place.
+    /// Parses a node and attaches its span from `start`.
     fn spanned<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, SyntaxError>,

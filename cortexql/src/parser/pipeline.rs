@@ -43,7 +43,8 @@ impl Parser<'_> {
         Ok(Pipeline { source, stages })
     }
 
-    /// A cursor points into the order of keys, so nothing may lose that order, and there is one.
+    /// Checks that there is only one cursor, and that no stage loses the key order on which it
+    /// relies.
     fn check_cursor(
         &self,
         before: &[Spanned<Stage>],

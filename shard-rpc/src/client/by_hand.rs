@@ -1,7 +1,7 @@
-//! Requests that name a transaction or a snapshot: each is one message and its answer.
+//! Sends the requests that refer to a transaction or a snapshot.
 //!
-//! The connection decides which transactions and snapshots the other side knows, so these are
-//! written one by one. All others are made from the table of requests (`calls`).
+//! Transactions and snapshots belong to a connection, so each of these requests has its own code.
+//! All others are generated from the table of requests (`calls`).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! `ShardClient` for `RemoteShard`: what is nothing but its arguments is sent as it is, the rest is
-//! `by_hand`.
+//! Implements `ShardClient` for `RemoteShard`. Plain requests are sent as their arguments; the
+//! others are in `by_hand`.
 
 use std::{
     sync::{Arc, atomic::Ordering},

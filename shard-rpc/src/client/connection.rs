@@ -1,7 +1,9 @@
-//! One connection: requests go out in the order in which they are made, many in flight, and answers find who asked.
+//! Multiplexes requests over one connection: sends them in order and routes each answer to its
+//! caller.
 //!
-//! Callers write their frames into a shared buffer under a lock, which gRPC takes away as one message whenever it can send: so
-//! frames that are made while another is on its way travel together. The reader hands bodies to callers, who decode them.
+//! Callers write frames into a shared buffer under a lock. gRPC sends the buffer as one message
+//! whenever it can, so frames written during a send are batched. The reader passes the bodies to
+//! the callers, which decode them.
 
 use std::{
     collections::HashMap,
@@ -57,13 +59,13 @@ pub(super) fn local_snapshot(snapshot: SnapshotId, epoch: u64) -> Option<Snapsho
 /// See the module.
 pub(super) struct Connection {
     pub shard: ShardId,
-    /// Which connection of its `RemoteShard` this is, counting from 1.
+    /// The sequence number of this connection within its `RemoteShard`, from 1.
     pub epoch: u64,
-    /// Of the protocol, if the server agrees.
+    /// The protocol version, provided that the server accepts it.
     pub version: u32,
-    /// What tickets name, once the server has said it.
+    /// The session ID for Flight tickets, once the server has sent it.
     pub session: AtomicU64,
-    /// Batches have a connection of their own, so that they do not hold up answers.
+    /// Separate connections for batches, so that they do not delay answers.
     pub flight: FlightChannels,
     /// Cancelled by `close`. Ends the streams of batches, which a frozen shard would not end.
     pub closed: CancellationToken,
@@ -101,7 +103,7 @@ struct KnownTable {
 /// Who waits for an answer.
 enum Waiter {
     Caller(oneshot::Sender<Bytes>),
-    /// Nobody any more, but the answer names a snapshot that must be closed.
+    /// The caller is gone, but the answer names a snapshot that must be closed.
     AbandonedSnapshot,
 }
 
@@ -168,7 +170,7 @@ impl Connection {
         }
     }
 
-    /// Returns when there is room for a request.
+    /// Waits until the connection can take another request.
     pub async fn room(&self) {
         loop {
             let drained = self.drained.notified();
@@ -182,7 +184,7 @@ impl Connection {
         }
     }
 
-    /// Sends a request. `None`: its transaction is over, there is nothing to ask.
+    /// Sends a request. Returns `None` if its transaction has ended and nothing needs to be sent.
     pub fn send(
         self: &Arc<Connection>,
         shared: &Shared,
@@ -286,7 +288,7 @@ impl Connection {
         self.tell(id, Kind::Cancel, None);
     }
 
-    /// Hands out answers until the connection ends; returns why it did.
+    /// Dispatches answers until the connection ends, and returns the reason.
     pub async fn read(&self, mut inbound: Streaming<Bytes>) -> String {
         loop {
             let mut message = match inbound.message().await {
@@ -316,7 +318,7 @@ impl Connection {
         }
     }
 
-    /// Whether somebody waits for an answer.
+    /// True if a request is in flight.
     pub fn is_awaited(&self) -> bool {
         !self.pending.lock().is_empty()
     }
@@ -326,7 +328,7 @@ impl Connection {
         self.out.lock().last_sent
     }
 
-    /// Ends the connection: whoever waits gets an error, nothing more is sent.
+    /// Closes the connection. Pending requests fail, and nothing more is sent.
     pub fn close(&self, reason: &str) {
         let waker = {
             let mut out = self.out.lock();
@@ -379,7 +381,8 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    /// The answer, also when it is cancelled meanwhile: the shard says whether that was in time.
+    /// Waits for the answer even after a cancellation, because only the shard knows whether that
+    /// came in time.
     pub async fn outcome<T: DeserializeOwned>(
         &mut self,
         cancel: &CancellationToken,
@@ -395,7 +398,7 @@ impl InFlight {
         }
     }
 
-    /// The answer.
+    /// Waits for the answer.
     pub async fn answer<T: DeserializeOwned>(&mut self) -> Result<T, ShardError> {
         let body = (&mut self.answer).await;
         self.is_answered = true;

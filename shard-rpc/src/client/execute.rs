@@ -1,8 +1,10 @@
-//! `execute`: the request goes over the connection like every other, its batches come by Arrow Flight.
+//! Implements `execute`: sends the request over the connection and fetches its batches by Arrow
+//! Flight.
 //!
-//! Both are sent at once: `DoGet` waits on the shard until the fragment runs. The answer on the connection says, typed, whether
-//! it does; an error between batches, or the report behind them, travels as a last piece of Flight data with it in `app_metadata`
-//! (`protocol::Trailer`). Back-pressure is HTTP/2's. Dropping the stream ends the `DoGet` and with it the fragment.
+//! Both calls start together, and `DoGet` waits on the shard until the fragment runs. The typed
+//! answer on the connection reports whether it started. A later error, or the final report, arrives
+//! in the `app_metadata` of the last Flight message (`protocol::Trailer`). HTTP/2 provides
+//! back-pressure. Dropping the stream ends the `DoGet` and the fragment.
 
 use std::{
     pin::Pin,

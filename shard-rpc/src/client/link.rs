@@ -1,5 +1,4 @@
-//! Keeps a `RemoteShard` connected: one attempt after the other, with a growing pause that requests cut short, for as long as it
-//! lives.
+//! Keeps a `RemoteShard` connected. Reconnects with a growing backoff, which a request cuts short.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -110,8 +109,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Serves a connection until it breaks, and returns why; or until the address changes: then what is
-/// asked next waits for the other one, and what was asked gets its answers.
+/// Serves a connection until it breaks, and returns the reason. Also returns when the address
+/// changes: new requests then wait for the new connection, and pending ones still get their
+/// answers.
 async fn serve(
     shared: &Shared,
     connection: &Arc<Connection>,

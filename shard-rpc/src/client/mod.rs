@@ -1,12 +1,12 @@
-//! `RemoteShard`: a shard in another process.
+//! `RemoteShard`, the client of a shard in another process.
 //!
-//! Lives here: what the gateway holds. `link` keeps a connection (connecting, backing off, taking a new address),
-//! `connection` sends requests over it and finds their answers, `calls` is the trait, `execute` fetches batches.
+//! `link` maintains the connection (connecting, backoff, address changes), `connection` sends
+//! requests and routes answers, `calls` implements the trait, and `execute` fetches batches.
 //!
-//! Rules: nothing here blocks; without a connection requests fail soon: each has the link try again, and waits a moment for what
-//! comes of it. A transaction and a snapshot belong to the connection on which they began. There must be one `RemoteShard`
-//! per shard as long as a process lives (`set_address` when the shard moves house): it is what knows which transactions
-//! have begun.
+//! Nothing here blocks. Without a connection, a request triggers a new attempt, waits briefly for
+//! it and then fails. Transactions and snapshots belong to the connection on which they began. A
+//! process must keep one `RemoteShard` per shard, because it tracks the open transactions. Call
+//! `set_address` when the shard's address changes.
 
 use std::{
     collections::HashMap,
@@ -41,35 +41,35 @@ pub use refused::refused;
 pub(crate) use connection::reason_of;
 pub(crate) use link::{chain, connector, endpoint};
 
-/// Which shard, where, and who asks.
+/// Identifies the shard, its address and the caller.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     pub shard: ShardId,
     /// `host:port`
     pub address: String,
-    /// A shard of another cluster refuses.
+    /// The cluster's identity. A shard of another cluster rejects the connection.
     pub cluster: String,
-    /// For the shard's logs: `gateway 3`.
+    /// The caller's name in the shard's logs, such as `gateway 3`.
     pub caller: String,
 }
 
-/// How connections are made and watched.
+/// Settings for opening and monitoring connections.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// `None`: plaintext.
     pub tls: Option<TlsConfig>,
-    /// For an attempt, handshake included.
+    /// Timeout of one attempt, including the handshake.
     pub connect_timeout: Duration,
-    /// A peer that is silent for so long is asked whether it lives,
+    /// Idle time after which the peer is pinged.
     pub keep_alive_interval: Duration,
-    /// and is given up when it does not answer for so long. A host that has vanished is given up
-    /// earlier (`HOST_TIMEOUT`): this is for a process that hangs, and must be long enough for one
-    /// that gets no CPU time.
+    /// Time after which an unanswered ping closes the connection. A lost host is detected sooner
+    /// (`HOST_TIMEOUT`). This timeout is for a hung process, and must tolerate one that gets no CPU
+    /// time.
     pub keep_alive_timeout: Duration,
     /// Pause after the first failed attempt; doubles up to `backoff_max`.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
-    /// Of the protocol; another process speaks at least one of them.
+    /// The supported protocol versions. The peer must support at least one.
     pub versions: Versions,
 }
 
@@ -91,7 +91,7 @@ impl Default for ClientConfig {
 /// a client when a host does not answer at all.
 const PROBE_WAIT: Duration = Duration::from_millis(150);
 
-/// Whether a shard can be asked, for views.
+/// The state of the connection to a shard, for views.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkState {
     Connecting,
@@ -108,7 +108,7 @@ enum State {
     Down(Arc<str>),
 }
 
-/// A shard in another process. See the module.
+/// A client of a shard in another process.
 pub struct RemoteShard {
     shared: Arc<Shared>,
     link: AbortHandle,
@@ -146,7 +146,7 @@ impl Drop for RemoteShard {
 }
 
 impl RemoteShard {
-    /// Begins to connect in the background and returns. Needs a tokio runtime around it.
+    /// Starts connecting in the background and returns. Must be called within a tokio runtime.
     pub fn connect_lazy(endpoint: Endpoint, config: ClientConfig) -> Arc<RemoteShard> {
         let shared = Arc::new(Shared {
             address: watch::Sender::new(endpoint.address.clone()),
@@ -161,7 +161,7 @@ impl RemoteShard {
         Arc::new(RemoteShard { shared, link })
     }
 
-    /// Goes on with the shard at another address; a connection to the old one is closed.
+    /// Switches to a new address, and closes the connection to the old one.
     pub fn set_address(&self, address: &str) {
         self.shared.address.send_if_modified(|current| {
             let is_new = current != address;
@@ -184,7 +184,7 @@ impl RemoteShard {
         }
     }
 
-    /// The version of the protocol that the shard is asked in, while it can be asked.
+    /// Returns the negotiated protocol version, if connected.
     pub fn version(&self) -> Option<u32> {
         match &*self.shared.state.borrow() {
             State::Up(connection) => Some(connection.version),
@@ -192,12 +192,12 @@ impl RemoteShard {
         }
     }
 
-    /// Transactions that have begun on the shard and have not ended.
+    /// Returns the number of open transactions on the shard.
     pub fn n_transactions(&self) -> usize {
         self.shared.txns.lock().len()
     }
 
-    /// Waits until the shard can be asked, at most so long; whether it can.
+    /// Waits up to `timeout` for a connection. Returns true if there is one.
     pub async fn ready(&self, timeout: Duration) -> bool {
         let mut state = self.shared.state.subscribe();
         let is_up = state.wait_for(|state| matches!(state, State::Up(_)));
@@ -329,6 +329,6 @@ impl Shared {
 enum Entered {
     Begins,
     GoesOn,
-    /// There is nothing to ask the shard.
+    /// Nothing needs to be sent to the shard.
     IsOver,
 }

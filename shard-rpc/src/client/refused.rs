@@ -1,8 +1,8 @@
-//! Why a node that can be reached does not talk to this one.
+//! Diagnoses why a reachable node rejects the connection.
 //!
-//! In TLS 1.3 a client learns that its certificate is refused only after its own handshake, when HTTP/2 has begun, and there the
-//! reason gets lost; without TLS on one side both sides read nonsense. So a failed attempt is followed by a look of its own, which
-//! sends nothing but a handshake.
+//! In TLS 1.3 a client learns that its certificate was rejected only after its own handshake.
+//! HTTP/2 has begun by then and loses the reason. If only one side uses TLS, both read garbage. So
+//! a failed attempt is followed by a probe that sends only a handshake.
 
 use std::{io, time::Duration};
 
@@ -23,7 +23,8 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// How TLS says that it did not understand.
 const TLS_ALERT: u8 = 0x15;
 
-/// What is wrong with the certificates of both; `None` if something else is, or nothing any more.
+/// Returns the certificate problem between the two nodes; `None` if the cause is different or has
+/// gone.
 pub async fn refused(address: &str, tls: Option<&TlsConfig>) -> Option<String> {
     if crate::network::simulated().is_some() {
         // A simulation has neither certificates nor sockets.

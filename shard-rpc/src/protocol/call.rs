@@ -1,4 +1,5 @@
-//! The requests of `ShardClient` as they travel: tables are numbers that the connection knows, snapshots are the server's.
+//! The wire form of `ShardClient` requests. Tables are per-connection numbers, and snapshots are
+//! the server's IDs.
 
 use std::sync::Arc;
 
@@ -172,13 +173,13 @@ pub(crate) enum Call {
 /// What a request does to the transaction that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TxnUse {
-    /// Begins it here, or goes on with it.
+    /// Begins or continues the transaction.
     Statement(TxnId),
-    /// Needs it to be there.
+    /// Requires the transaction to exist.
     Existing(TxnId),
-    /// Commits it, whatever the answer is.
+    /// Commits the transaction, which ends regardless of the outcome.
     Commit(TxnId),
-    /// Ends it without a trace; fine if it is not there.
+    /// Rolls the transaction back. It need not exist.
     Rollback(TxnId),
 }
 
@@ -225,7 +226,7 @@ impl Call {
         }
     }
 
-    /// Whether something may be durable although no answer came.
+    /// Returns true if the request may have committed even though no answer arrived.
     pub fn commits(&self) -> bool {
         match self {
             Call::Commit(_) | Call::MetaWrite { .. } => true,
@@ -235,7 +236,7 @@ impl Call {
         }
     }
 
-    /// Whether it goes on to its end once it is there, cancelled or not.
+    /// Returns true if the request runs to completion once received, even if cancelled.
     pub fn is_uncancellable(&self) -> bool {
         matches!(self, Call::Commit(_) | Call::MetaWrite { .. } | Call::Rollback(_))
     }
@@ -245,7 +246,8 @@ impl Call {
         matches!(self, Call::Write { .. } | Call::RunProgram { .. })
     }
 
-    /// Whether an answer at once, in the task that serves the whole connection, would hold up others for too long.
+    /// Returns true if running the request on the connection's task would delay other requests too
+    /// long.
     pub fn is_long(&self) -> bool {
         match self {
             Call::Plain(plain) => plain.is_long(),

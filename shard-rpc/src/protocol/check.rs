@@ -1,5 +1,5 @@
-//! What of a request can be judged without a shard: positions that must be in a descriptor, lists that must be as long as
-//! others. A shard may then index by them.
+//! Validates a request before the shard sees it: positions must exist in the descriptor, and list
+//! lengths must match. The shard can then index by them safely.
 
 use cortex_shard_api::{
     TableDescriptor,

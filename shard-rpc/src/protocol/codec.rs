@@ -1,4 +1,4 @@
-//! A gRPC codec that leaves messages as they are: their bytes are ours.
+//! A gRPC codec that passes message bytes through unchanged.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::{

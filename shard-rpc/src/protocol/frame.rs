@@ -1,10 +1,8 @@
-//! Frames: `[length u32][request u64][body]`, little-endian, one behind the other in a message.
+//! Packs frames into messages and unpacks them: `[length u32][request u64][body]`, little-endian.
 //!
-//! Lives here: gathering frames into messages and taking them out again, and serde values as bytes
-//! (postcard), as the version has them that both sides speak. The length counts what follows it.
-//! Bodies from a client begin with a `Kind`; bodies from a server are a `Result` of what the
-//! request
-//! answers.
+//! The length counts the bytes that follow it. Values are encoded with postcard in the negotiated
+//! protocol version. A client's body begins with a `Kind`; a server's body is the `Result` of the
+//! request.
 
 use std::collections::VecDeque;
 
@@ -29,13 +27,13 @@ pub(crate) enum Kind {
     Call = 0,
     /// A request with which its transaction begins on this shard.
     Begin = 1,
-    /// The answer to the request is not wanted any more.
+    /// Cancels a request.
     Cancel = 2,
     /// Closes a snapshot (u64). Has no answer.
     CloseSnapshot = 3,
-    /// A table descriptor, with the number (u32) that names it from now on. Has no answer.
+    /// A table descriptor, with the number (u32) that identifies it from now on. Has no answer.
     Table = 4,
-    /// All numbers of tables are free again. Has no answer.
+    /// Frees all table numbers. Has no answer.
     ForgetTables = 5,
 }
 
@@ -110,7 +108,7 @@ impl FrameBuffer {
         Ok(())
     }
 
-    /// Appends a message of its own.
+    /// Appends a separate message.
     pub fn push_message(&mut self, message: Bytes) {
         if !self.open.is_empty() {
             self.full.push_back(self.open.split().freeze());
@@ -130,7 +128,7 @@ impl FrameBuffer {
         Some(message)
     }
 
-    /// Bytes that wait.
+    /// Returns the number of buffered bytes.
     pub fn len(&self) -> usize {
         self.bytes
     }

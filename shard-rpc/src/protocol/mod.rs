@@ -1,25 +1,20 @@
-//! The shard protocol: what client and server say to each other over one bidirectional gRPC stream.
+//! The shard protocol, which runs over one bidirectional gRPC stream.
 //!
-//! Lives here: the handshake, the names of the methods and the bounds of everything. `frame` puts frames into messages,
-//! `call` is the list of requests, `check` refuses what cannot be right before a shard sees it. docs/format/wire.md has the
-//! bytes. Not here: connections (`client`, `server`).
+//! This file defines the handshake, the method names and the limits. `frame` packs frames into
+//! messages, `call` lists the requests, and `check` validates them. docs/format/wire.md specifies
+//! the bytes. Connections are in `client` and `server`.
 
 use cortex_shard_api::{ShardError, ShardId, report::OperatorCounts, version::Versions};
 use serde::{Deserialize, Serialize};
 
-/// Requests.
 pub(crate) mod call;
 
-/// Requests made from a table.
 pub(crate) mod plain;
 
-/// What of a request can be judged without a shard.
 pub(crate) mod check;
 
-/// gRPC messages as plain bytes.
 pub(crate) mod codec;
 
-/// Frames and the messages that carry them.
 pub(crate) mod frame;
 
 /// In which version messages are that come before both sides agree on one. They are the same in
@@ -29,7 +24,7 @@ pub(crate) const BEFORE_VERSIONS: u32 = 0;
 /// The gRPC method of the stream.
 pub(crate) const CONNECT_PATH: &str = "/cortexdb.Shard/Connect";
 
-/// A frame: as much as the largest statement that a gateway accepts, and its rows as a shard stores them.
+/// Maximum frame size: the largest statement that a gateway accepts, with its rows in stored form.
 pub const FRAME_BYTES_MAX: usize = 256 << 20;
 
 /// Frames are gathered into one message until it is so large; a larger frame has a message of its own.
@@ -49,24 +44,24 @@ pub(crate) struct Hello {
     pub protocol: u32,
     pub cluster: String,
     pub shard: ShardId,
-    /// Who calls, for logs.
+    /// The caller's name, for logs.
     pub caller: String,
 }
 
 /// The first message of a server.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Welcome {
-    /// What tickets for `DoGet` name.
+    /// The client is accepted. Tickets for `DoGet` refer to this session.
     Accepted {
         session: u64,
     },
     Refused(Refusal),
 }
 
-/// Why a server does not talk to a client.
+/// The reason why a server rejects a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// `ours`: the newest version that it speaks.
+    /// No common protocol version. `ours` is the server's newest.
     #[error("it speaks version {ours} of the shard protocol")]
     Protocol { ours: u32 },
     #[error("it belongs to another cluster ({ours})")]
@@ -98,8 +93,8 @@ pub(crate) struct Ticket {
 /// What may come behind the batches of an `execute`, in `app_metadata` of a piece of Flight data without a header.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Trailer {
-    /// The fragment failed: the last piece.
+    /// The fragment failed. This is the last message.
     Failed(ShardError),
-    /// What its operators did, for who asked.
+    /// The operators' counters, if the client requested them.
     Report(Vec<OperatorCounts>),
 }

@@ -1,4 +1,4 @@
-//! Requests that are nothing but their arguments: messages made from the second part of
+//! Requests that consist only of their arguments, generated from the second part of
 //! `shard_requests!`.
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -159,7 +159,7 @@ macro_rules! messages {
         }
 
         impl Plain {
-            /// Whether who speaks this version can read it.
+            /// Returns true if this protocol version has the request.
             pub fn is_known_in(&self, version: u32) -> bool {
                 let number = match self {
                     $(Plain::$variant(..) => Number::$variant,)*

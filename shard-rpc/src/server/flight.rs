@@ -1,4 +1,5 @@
-//! Arrow Flight: `DoGet` hands out the batches of a fragment that a session has started. The other methods are not served.
+//! Serves Arrow Flight's `DoGet`, which streams the batches of a fragment that a session has
+//! started. The other methods are not implemented.
 
 use std::{pin::Pin, sync::Arc};
 

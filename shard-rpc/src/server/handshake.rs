@@ -1,7 +1,7 @@
-//! From a connection to one with TLS, and a word on whoever does not pass the handshake.
+//! Performs the TLS handshake of incoming connections, and logs failures.
 //!
-//! A node that is refused learns why on its side; whoever runs this one reads it in the log, once in a while for each peer. Not
-//! here: which certificates are good (`tls`).
+//! The rejected node diagnoses the reason on its side. This side logs it, rate-limited per peer.
+//! `tls` defines which certificates are valid.
 
 use std::{
     collections::HashMap,
@@ -49,7 +49,7 @@ impl Handshakes {
         Ok(Handshakes { tls: tls.clone(), acceptor, complaints: Arc::default() })
     }
 
-    /// Those of the connections whose peers have a certificate of the cluster.
+    /// Returns the connections whose peers have a certificate of the cluster.
     pub fn over(
         self,
         incoming: impl Stream<Item = io::Result<TcpStream>>,
@@ -73,7 +73,8 @@ impl Handshakes {
     }
 }
 
-/// An error says why; `None` is not worth a word: a port scan, a health check, a connection that broke.
+/// Performs the handshake. The error is the reason, or `None` if it is not worth logging: a port
+/// scan, a health check or a broken connection.
 async fn shake_hands(
     acceptor: TlsAcceptor,
     stream: TcpStream,

@@ -1,8 +1,8 @@
-//! The threads that serve connections: each connection stays on one, from its first byte to its last.
+//! The threads that serve connections. Each connection stays on one thread.
 //!
-//! A point request costs a few microseconds of work, and more than that if it wakes another thread. Runtimes that share work
-//! among threads do so for each message; here nothing is shared, so that a request is read, answered and sent by one thread
-//! that was awake anyway. What takes long leaves it for the runtime of queries (see `session`).
+//! A point request costs a few microseconds, less than waking another thread. Work-stealing
+//! runtimes do that for each message. Here one thread that is already awake reads a request, runs
+//! it and sends the answer. Long requests move to the query runtime (see `session`).
 
 use std::{io, net::TcpStream, num::NonZero, thread, time::Duration};
 
@@ -95,7 +95,7 @@ impl Lanes {
         Ok(Lanes { lanes, is_stopping })
     }
 
-    /// Starts one lane as a task, which accepts the connections of a simulation by itself.
+    /// Starts one lane as a task that accepts the connections of a simulation.
     pub fn simulated(builder: transport::Server, dispatch: Dispatch, incoming: Incoming) -> Lanes {
         let (is_stopping, mut stopping) = watch::channel(false);
         let (served, is_served) = oneshot::channel();
@@ -112,7 +112,7 @@ impl Lanes {
         Lanes { lanes: vec![lane], is_stopping }
     }
 
-    /// Hands out connections in turn, for as long as it is polled. A simulation has no listener.
+    /// Distributes connections round robin while it is polled. A simulation has no listener.
     pub async fn accept(&self, listener: Option<TcpListener>) -> ServerError {
         let Some(listener) = listener else { return std::future::pending().await };
         loop {
@@ -132,7 +132,7 @@ impl Lanes {
         }
     }
 
-    /// Has all connections end by themselves; returns when they have.
+    /// Shuts the connections down gracefully and waits for them.
     pub async fn stop(&mut self) -> Result<(), ServerError> {
         self.is_stopping.send_replace(true);
         for lane in &mut self.lanes {
@@ -143,7 +143,7 @@ impl Lanes {
         Ok(())
     }
 
-    /// Closes what is open; returns when all is closed.
+    /// Closes all open connections and waits until they are closed.
     pub async fn end(self) {
         // What else a lane is made of, its hold among it, is dropped here.
         join_all(self.lanes.into_iter().map(|lane| lane.ended)).await;

@@ -1,7 +1,8 @@
-//! The server: shards and services behind one port.
+//! Serves shards and services on one port.
 //!
-//! Lives here: listening, TLS, which method a request is for, and stopping. `lanes` are its threads, `session` is one client's stream, `requests` turns
-//! its frames into calls of a shard, `flight` hands out batches. Not here: what a shard is; any `ShardClient` is served.
+//! This file handles listening, TLS, method dispatch and shutdown. `lanes` are the threads,
+//! `session` is one client's stream, `requests` turns frames into shard calls, and `flight` streams
+//! batches. Any `ShardClient` can be served.
 
 use std::{
     collections::{HashMap, hash_map::RandomState},
@@ -59,18 +60,18 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 /// How long `serve` waits for connections to end by themselves once it is told to stop.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-/// How a server is set up.
+/// Settings of a server.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     /// Clients of another cluster are refused.
     pub cluster: String,
-    /// `None`: plaintext, and whoever reaches the port is let in.
+    /// `None` means plaintext without authentication.
     pub tls: Option<TlsConfig>,
-    /// A client that is silent for so long is asked whether it lives,
+    /// Idle time after which a client is pinged.
     pub keep_alive_interval: Duration,
-    /// and is given up, its transactions rolled back, when it does not answer for so long.
+    /// Time after which an unanswered ping closes the connection and rolls back its transactions.
     pub keep_alive_timeout: Duration,
-    /// Of the protocol; a client chooses among them.
+    /// The supported protocol versions. The client chooses one.
     pub versions: Versions,
 }
 
@@ -159,7 +160,7 @@ impl std::fmt::Debug for Shards {
 }
 
 impl Shards {
-    /// In place of one with the same id, whose connections end.
+    /// Adds a shard. It replaces a shard with the same ID, whose connections are closed.
     pub fn add(&self, shard: Arc<dyn ShardClient>) {
         let id = shard.id();
         if self.0.shards.write().insert(id, shard).is_some() {
@@ -180,7 +181,7 @@ impl Shards {
 }
 
 impl Server {
-    /// Binds the port. Nobody is answered before `serve`.
+    /// Binds the port. No request is answered before `serve`.
     pub async fn bind(address: SocketAddr, config: ServerConfig) -> Result<Server, ServerError> {
         let bind = |error| ServerError::Bind { address, error };
         let (address, listener) = match network::simulated() {
@@ -207,12 +208,13 @@ impl Server {
         Ok(Server { listener, address, config, shared: Arc::new(shared), services: HashMap::new() })
     }
 
-    /// Where it listens: the port is known even if 0 was asked for.
+    /// Returns the bound address, with the actual port if 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Names the cluster, for a process that takes its port before it knows. Before `shards`.
+    /// Sets the cluster's identity, for a process that binds before it knows it. Call before
+    /// `shards`.
     #[must_use]
     pub fn with_cluster(mut self, cluster: impl Into<String>) -> Server {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
@@ -221,7 +223,7 @@ impl Server {
         self
     }
 
-    /// Runs fragments and other long requests on a runtime of their own. Before `shards`.
+    /// Runs fragments and other long requests on a separate runtime. Call before `shards`.
     #[must_use]
     pub fn with_queries(mut self, queries: Handle) -> Server {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
@@ -237,7 +239,7 @@ impl Server {
         self
     }
 
-    /// To add shards later.
+    /// Returns a handle for adding shards later.
     pub fn shards(&self) -> Shards {
         Shards(self.shared.clone())
     }
@@ -249,7 +251,8 @@ impl Server {
         self
     }
 
-    /// Serves until `shutdown` is ready; then ends every connection, rolls back what they had open, and returns.
+    /// Serves until `shutdown` completes. Then closes every connection, rolls back its open
+    /// transactions and returns.
     pub async fn serve(self, shutdown: impl Future<Output = ()> + Send) -> Result<(), ServerError> {
         let builder = tonic::transport::Server::builder()
             .http2_keepalive_interval(Some(self.config.keep_alive_interval))

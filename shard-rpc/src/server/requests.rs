@@ -1,4 +1,5 @@
-//! From a request to the shard's answer: tables by their numbers, whose turn it is, how long it may take, and the call itself.
+//! Executes a request: resolves table numbers, orders it within its transaction, applies its
+//! timeout and calls the shard.
 
 use std::{
     collections::HashMap,
@@ -53,7 +54,7 @@ const TIMEOUT_GRACE: Duration = Duration::from_millis(250);
 pub(super) struct Tables(HashMap<u32, Result<Arc<TableDescriptor>, Wrong>>);
 
 impl Tables {
-    /// Takes a descriptor. One that is wrong in itself fails the requests that use it.
+    /// Registers a descriptor. An invalid one fails the requests that use it.
     pub fn learn(&mut self, version: u32, body: &[u8]) -> Result<(), FrameError> {
         if self.0.len() >= TABLES_MAX {
             return Err(FrameError::TooLarge);
@@ -201,7 +202,8 @@ pub(super) fn start(
     Ok(Started { work, cancelled_by, monitor })
 }
 
-/// Whether a request belongs to a transaction, and the turn it then waits for. `None`: it has nothing to do.
+/// Returns the turn that a request of a transaction waits for. `None` means that there is nothing
+/// to do.
 fn turn(
     session: &Arc<Session>,
     begins: bool,
@@ -334,7 +336,7 @@ macro_rules! answer {
             )*
         }
     ) => {
-        /// The call of a request that is nothing but its arguments.
+        /// Runs a request that consists only of its arguments.
         fn answer(
             session: &Session,
             tables: &Tables,
@@ -555,7 +557,7 @@ const BATCHES_AHEAD: usize = 2;
 /// What a fragment has made.
 enum Made {
     Batch(Result<RecordBatch, ShardError>),
-    /// Without it, the fragment was cut off.
+    /// Marks a complete stream. Without it, the fragment was interrupted.
     End,
 }
 

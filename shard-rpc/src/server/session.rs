@@ -1,11 +1,13 @@
-//! One client's stream: the handshake, its requests in, its answers out, and what it leaves behind when it ends.
+//! Serves one client's stream: the handshake, requests, answers and clean-up.
 //!
-//! The task that sends answers also reads requests and starts them: a request that can be answered at once costs no task and
-//! no wake-up. One that waits is spawned; it writes its answer into the buffer that is sent next.
+//! The task that sends answers also reads and starts requests, so a request that completes
+//! immediately needs no task and no wake-up. A request that waits is spawned, and writes its answer
+//! into the next outgoing buffer.
 //!
-//! What belongs to a session: transactions, snapshots, and fragments whose batches nobody has fetched yet. It ends with the stream
-//! (the client left, the link is dead, the server stops): then its requests are dropped, except commits that have begun, its
-//! transactions are rolled back behind them and its snapshots closed.
+//! A session owns transactions, snapshots and fragments whose batches have not been fetched. It
+//! ends with the stream: when the client leaves, the connection dies or the server stops. Its
+//! requests are then dropped, except commits that have begun. After those, its transactions are
+//! rolled back and its snapshots closed.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -67,7 +69,7 @@ pub(super) type Turn = Arc<tokio::sync::Mutex<()>>;
 /// What its requests share. See the module.
 pub(crate) struct Session {
     pub shard: Arc<dyn ShardClient>,
-    /// Of the protocol, as the client asked.
+    /// The protocol version that the client requested.
     pub version: u32,
     caller: String,
     out: Mutex<Out>,
@@ -119,11 +121,11 @@ impl Running {
 /// What it takes to cancel a request.
 #[derive(Debug)]
 pub(super) enum CancelledBy {
-    /// It is dropped.
+    /// The request is dropped.
     Dropping,
-    /// It is told, and answers what became of it.
+    /// The request is signalled and reports its outcome.
     Token(CancellationToken),
-    /// It goes on to its end.
+    /// The request runs to completion.
     Nothing,
 }
 
@@ -135,9 +137,9 @@ pub(super) struct Batches {
 }
 
 enum Fragment {
-    /// It runs, and waits for `DoGet`.
+    /// The fragment is running and waits for `DoGet`.
     Ready(Batches),
-    /// `DoGet` waits for it.
+    /// `DoGet` waits for the fragment.
     Awaited(oneshot::Sender<Batches>),
 }
 
@@ -194,7 +196,7 @@ impl Session {
         self.state.lock().snapshots.len() < SNAPSHOTS_MAX
     }
 
-    /// Takes over a snapshot that was opened; closes it if the session has ended meanwhile.
+    /// Takes ownership of an open snapshot. Closes it if the session has ended.
     pub fn keep_snapshot(&self, snapshot: SnapshotId) {
         let mut state = self.state.lock();
         if state.has_ended {
@@ -211,7 +213,7 @@ impl Session {
         }
     }
 
-    /// Hands a fragment's batches to whoever asks, or asked, for them.
+    /// Stores a fragment's batches for `DoGet`, or passes them to a waiting one.
     pub fn keep_batches(&self, id: u64, batches: Batches) -> Result<(), ShardError> {
         let mut state = self.state.lock();
         if state.has_ended {
@@ -235,13 +237,13 @@ impl Session {
         }
     }
 
-    /// Nobody will get the batches of a request.
+    /// Records that a request's batches will not be delivered.
     pub fn drop_batches(&self, id: u64) {
         let fragment = self.state.lock().fragments.remove(&id);
         drop(fragment);
     }
 
-    /// The batches of a request, for `DoGet`; waits until it runs. `None`: it does not.
+    /// Waits for a request's batches, for `DoGet`. Returns `None` if the fragment does not run.
     pub async fn batches(&self, id: u64) -> Option<Batches> {
         let answer = {
             let mut state = self.state.lock();
@@ -286,7 +288,7 @@ impl Session {
         drop(fragment);
     }
 
-    /// Ends the session. See the module. Once is enough.
+    /// Ends the session and releases what it owns. Later calls have no effect.
     pub fn end(&self) {
         let state = {
             let mut state = self.state.lock();

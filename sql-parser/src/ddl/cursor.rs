@@ -1,4 +1,4 @@
-//! A cursor over tokens with Postgres's names and errors.
+//! A token cursor for DDL, with PostgreSQL's identifier rules and error messages.
 
 use cortex_shard_api::quoting::is_reserved;
 use sqlparser::{
@@ -17,7 +17,7 @@ pub use cortex_shard_api::value::text::NAME_LEN_MAX as NAME_BYTES_MAX;
 // `cortexql` depends on no other crate of the workspace, so it has a copy of the limit.
 const _: () = assert!(NAME_BYTES_MAX == ::cortexql::limits::NAME_BYTES_MAX);
 
-/// Cuts a name to what fits, at a character boundary.
+/// Truncates a name to the maximum length, at a character boundary.
 pub fn truncate_name(mut name: String) -> String {
     if name.len() > NAME_BYTES_MAX {
         let end = (0..=NAME_BYTES_MAX).rev().find(|end| name.is_char_boundary(*end)).unwrap_or(0);
@@ -124,7 +124,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
         self.parser.next_token();
     }
 
-    /// 42601 at the cursor.
+    /// Returns a syntax error (42601) at the cursor.
     pub fn unexpected(&self) -> ParseError {
         let token = self.parser.peek_token();
         if matches!(token.token, Token::EOF) {
@@ -138,7 +138,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
         .at(self.position())
     }
 
-    /// Where the cursor is, in characters from 1.
+    /// Returns the cursor's character position, from 1.
     pub fn position(&self) -> Option<usize> {
         Some(self.offset(self.parser.peek_token_ref().span.start)? + 1)
     }
@@ -158,7 +158,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
         None
     }
 
-    /// An identifier: quoted as it is, else in lower case.
+    /// Reads an identifier, folded to lower case unless it is quoted.
     pub fn name(&mut self) -> Parsed<String> {
         let token = self.parser.peek_token();
         match token.token {
@@ -194,7 +194,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
         Ok(names)
     }
 
-    /// One or more, with commas between them.
+    /// Reads one or more comma-separated items.
     pub fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
         let mut items = vec![item(self)?];
         while self.eat_token(&Token::Comma) {
@@ -292,7 +292,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
         self.finish_expr(start, expr)
     }
 
-    /// An expression as in DEFAULT: what NOT NULL may follow.
+    /// Reads an expression as in DEFAULT, which NOT NULL may follow.
     pub fn default_expr(&mut self) -> Parsed<SourceExpr> {
         let start = self.parser.peek_token_ref().span.start;
         let lowest = CortexDialect.prec_value(Precedence::Is);
@@ -355,7 +355,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
         }
     }
 
-    /// `((a + b))`-like text up to the parenthesis that closes the one just taken, which is taken too.
+    /// Skips past the parenthesis that closes the one just consumed, including nested ones.
     pub fn skip_parentheses(&mut self) -> Parsed<()> {
         let mut depth = 1usize;
         while depth > 0 {

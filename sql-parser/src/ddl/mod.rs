@@ -10,43 +10,32 @@ use cortex_shard_api::{
 use serde::{Deserialize, Serialize};
 use sqlparser::ast::{Expr, Query};
 
-/// A cursor over tokens with Postgres's names and errors.
 pub mod cursor;
 
-/// Type names with modifiers.
 mod type_name;
 
-/// First words to commands.
 mod parse;
 
-/// Databases.
 mod parse_database;
 
-/// Enum types and domains.
 mod parse_type;
 
-/// CREATE TABLE.
 mod parse_table;
 
-/// Where a range table is cut from the start.
 pub mod split_points;
 
-/// CREATE INDEX.
 mod parse_index;
 
-/// ALTER.
 mod parse_alter;
 
-/// Sequences, roles, views, comments, grants.
 mod parse_other;
 
-/// ALTER ... SET: what sessions begin with.
 mod parse_defaults;
 
 pub use parse::{is_ddl, parse_ddl, unknown_parameter};
 pub use parse_index::pattern_types;
 
-/// The schema of a session's own relations.
+/// The schema of a session's temporary relations.
 pub const TEMPORARY_SCHEMA: &str = "pg_temp";
 
 /// When a DEFERRABLE constraint is checked unless SET CONSTRAINTS says otherwise.
@@ -65,12 +54,12 @@ pub enum Identity {
     ByDefault,
 }
 
-/// A possibly qualified name, folded and cut as Postgres does.
+/// A possibly qualified name, folded and truncated as in PostgreSQL.
 #[derive(Clone, Debug)]
 pub struct QualifiedName {
     pub schema: Option<String>,
     pub name: String,
-    /// Characters from 1 in the statement.
+    /// Character position in the statement, from 1.
     pub position: Option<usize>,
 }
 
@@ -115,7 +104,8 @@ pub enum DdlCommand {
         if_exists: bool,
         options: SequenceOptions,
     },
-    /// Outside of transactions: the catalog has them all, a session sees one.
+    /// A database command. It runs outside of transactions, because a session sees only one
+    /// database.
     Database(DatabaseCommand),
     CreateEnum {
         name: QualifiedName,
@@ -134,17 +124,17 @@ pub enum DdlCommand {
         options: RoleOptions,
     },
     AlterDefaults(AlterDefaults),
-    /// A notice or an error, by the extension's name.
+    /// CREATE EXTENSION, which raises a notice or an error depending on the name.
     CreateExtension {
         name: String,
         if_not_exists: bool,
     },
-    /// A notice, or an error if there is none of this name.
+    /// ALTER EXTENSION UPDATE, which raises a notice, or an error for an unknown name.
     UpdateExtension {
         name: String,
     },
     Drop(Drop),
-    /// DROP ... IF EXISTS of a kind of object that nobody can make: a notice for each name.
+    /// DROP ... IF EXISTS of an unsupported kind of object. Raises a notice for each name.
     DropAbsent {
         tag: &'static str,
         names: Vec<QualifiedName>,
@@ -178,7 +168,8 @@ pub enum DdlCommand {
         target: CommentTarget,
         text: Option<String>,
     },
-    /// Only what changes nothing can be accepted: everybody's rights are those of the superuser.
+    /// GRANT or REVOKE. Only commands without effect are accepted, because every role has superuser
+    /// privileges.
     Grant(Grant),
     /// A command in which these names began with a database.
     InDatabase {
@@ -195,7 +186,7 @@ pub enum DatabaseCommand {
         /// The other options, by their names in lower case.
         options: Vec<(String, String)>,
     },
-    /// `force`: its sessions are ended.
+    /// DROP DATABASE. `force` terminates its sessions.
     Drop {
         name: String,
         if_exists: bool,
@@ -220,7 +211,7 @@ pub struct AlterDefaults {
     pub change: DefaultsChange,
 }
 
-/// Whose sessions.
+/// The sessions that the defaults apply to.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DefaultsOf {
     Role(String),
@@ -231,7 +222,7 @@ pub enum DefaultsOf {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum DefaultsChange {
-    /// Without values: what the session has, which the gateway puts in their place.
+    /// SET. If there are no values, the gateway inserts the session's current value.
     Set {
         name: String,
         values: Option<Vec<String>>,
@@ -245,12 +236,12 @@ pub enum DefaultsChange {
 pub struct CreateTable {
     pub name: QualifiedName,
     pub if_not_exists: bool,
-    /// What messages call it: `relation`, or what CortexQL makes.
+    /// The object's name in messages: `relation`, or the CortexQL term.
     pub called: &'static str,
     pub unlogged: bool,
-    /// `as_query` stays with it, for REFRESH.
+    /// True for a materialized view, which stores `as_query` for REFRESH.
     pub materialized: bool,
-    /// Of a temporary table, unless its rows stay.
+    /// The ON COMMIT action of a temporary table; `None` if its rows are preserved.
     pub on_commit: Option<OnCommit>,
     pub columns: Vec<ColumnDefinition>,
     pub constraints: Vec<ConstraintDefinition>,
@@ -260,7 +251,7 @@ pub struct CreateTable {
     pub as_query: Option<AsQuery>,
 }
 
-/// What becomes of a temporary table when a transaction commits.
+/// The action on a temporary table at commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnCommit {
     DeleteRows,
@@ -271,7 +262,7 @@ pub enum OnCommit {
 #[derive(Clone, Debug, PartialEq)]
 pub struct AsQuery {
     pub query: Box<Query>,
-    /// Column names given in front of AS.
+    /// Column names given before AS.
     pub names: Vec<String>,
     pub with_data: bool,
 }
@@ -294,12 +285,12 @@ pub struct LikeClause {
 pub struct ColumnDefinition {
     pub name: String,
     pub ty: TypeMod,
-    /// A type that somebody made: `ty` is found when the catalog is at hand.
+    /// A user-defined type. `ty` is resolved later, from the catalog.
     pub named_type: Option<NamedType>,
-    /// Found with it, if it is a domain.
+    /// The domain that `named_type` resolved to, if any.
     pub domain: Option<Oid>,
     pub collation: Option<Collation>,
-    /// `serial` and its like: a sequence, a default and NOT NULL.
+    /// True for the serial types, which imply a sequence, a default and NOT NULL.
     pub serial: bool,
     pub default: Option<SourceExpr>,
     /// `Some(false)` for an explicit NULL.
@@ -312,7 +303,7 @@ pub struct ColumnDefinition {
 }
 
 impl ColumnDefinition {
-    /// A column with a type alone, as CREATE TABLE AS makes it.
+    /// Returns a column with only a type, as CREATE TABLE AS creates it.
     pub fn plain(name: impl Into<String>, ty: TypeMod) -> ColumnDefinition {
         ColumnDefinition {
             name: name.into(),
@@ -338,7 +329,7 @@ pub struct NamedType {
     pub is_array: bool,
 }
 
-/// ALTER TYPE, and what ALTER DOMAIN has in common with it.
+/// ALTER TYPE, and the forms that ALTER DOMAIN shares with it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterType {
     pub name: QualifiedName,
@@ -362,7 +353,7 @@ pub enum TypeChange {
     SetSchema(String),
 }
 
-/// Where a new value of an enum type goes.
+/// The position of a new enum value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Neighbour {
     Before(String),
@@ -416,13 +407,13 @@ pub struct ConstraintDefinition {
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyColumns {
     pub columns: Vec<String>,
-    /// No part of the key.
+    /// INCLUDE columns, which are not part of the key.
     pub included: Vec<String>,
     pub nulls_not_distinct: bool,
 }
 
 impl KeyColumns {
-    /// The key of a column that is one by itself.
+    /// Returns a single-column key.
     pub fn one(column: &str) -> KeyColumns {
         KeyColumns {
             columns: vec![column.to_owned()],
@@ -477,7 +468,7 @@ pub struct CreateIndex {
     pub definition: IndexDefinition,
 }
 
-/// What an index is over, by its access method.
+/// The keys and options of an index, by access method.
 #[derive(Clone, Debug, PartialEq)]
 pub enum IndexDefinition {
     /// `USING btree`
@@ -491,7 +482,7 @@ pub struct VectorIndexDefinition {
     pub method: VectorMethod,
     /// A column or an expression.
     pub vector: SourceExpr,
-    /// `vector_l2_ops` and its like.
+    /// The operator class, such as `vector_l2_ops`.
     pub class: Option<QualifiedName>,
     /// `WITH (...)`
     pub options: Vec<(String, String)>,
@@ -500,7 +491,7 @@ pub struct VectorIndexDefinition {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct OrderedIndexDefinition {
-    /// `hash` or `brin`, if that was asked for: a btree answers all that they do.
+    /// `hash` or `brin`, if requested. A btree is created instead, which serves the same queries.
     pub instead_of: Option<String>,
     pub columns: Vec<IndexColumnDefinition>,
     /// `INCLUDE (b, c)`
@@ -514,7 +505,7 @@ pub struct IndexColumnDefinition {
     /// A column or an expression.
     pub key: SourceExpr,
     pub collation: Option<Collation>,
-    /// Unless it is the type's default.
+    /// The operator class, unless it is the type's default.
     pub class: Option<String>,
     pub descending: bool,
     pub nulls_first: bool,
@@ -568,7 +559,7 @@ pub struct RoleOptions {
     pub login: Option<bool>,
     /// `Some(None)`: PASSWORD NULL.
     pub password: Option<Option<String>>,
-    /// Options that we do not have, by name.
+    /// The names of unsupported options.
     pub unsupported: Vec<String>,
     pub if_exists: bool,
 }
@@ -588,7 +579,7 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// `table`, `index`, as messages say it.
+    /// Returns the word used in messages, such as `table` or `index`.
     pub const fn word(self) -> &'static str {
         match self {
             ObjectKind::Table => "table",
@@ -608,7 +599,7 @@ impl ObjectKind {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Drop {
     pub kind: ObjectKind,
-    /// What messages call it: the kind's word, or what CortexQL drops.
+    /// The object's name in messages: the kind's word, or the CortexQL term.
     pub called: &'static str,
     pub names: Vec<QualifiedName>,
     pub if_exists: bool,
@@ -619,7 +610,7 @@ pub struct Drop {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlterTable {
-    /// Which word followed ALTER: each kind has its own errors.
+    /// The word after ALTER. Each kind has its own errors.
     pub kind: ObjectKind,
     pub name: QualifiedName,
     pub if_exists: bool,
@@ -722,7 +713,8 @@ pub enum AlterAction {
     OwnerTo(String),
     SetSchema(String),
     SetOptions(Vec<(String, String)>),
-    /// SET (shard_by = 'none') for the table and all that foreign keys connect with it: `undistribute_table`.
+    /// `undistribute_table`: SET (shard_by = 'none') for the table and all tables connected to it
+    /// by foreign keys.
     BringFamilyHome,
     ResetOptions(Vec<String>),
 }
@@ -737,9 +729,9 @@ pub enum ColumnReference {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Triggers {
-    /// Those that check foreign keys, too.
+    /// All triggers, including foreign key checks.
     All,
-    /// There are none.
+    /// User triggers, which CortexDB does not have.
     User,
     Named(String),
 }

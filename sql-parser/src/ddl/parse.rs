@@ -1,4 +1,4 @@
-//! First words to commands: CREATE, DROP, TRUNCATE. Which statements are ours is decided here.
+//! Recognizes DDL statements by their first words, and parses CREATE, DROP and TRUNCATE.
 
 use cortex_shard_api::collation::Collation;
 use sqlparser::{parser::Parser, tokenizer::Token};
@@ -147,7 +147,8 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::CreateSequence { name, if_not_exists, options })
     }
 
-    /// 0A000 for a statement that Postgres has and we have not; 42601 for what Postgres has not either.
+    /// Returns 0A000 for an unsupported PostgreSQL statement, and 42601 for one that PostgreSQL
+    /// lacks too.
     pub fn no_such_command(&self, verb: &str) -> ParseError {
         const KNOWN: &[&str] = &[
             "access",
@@ -423,7 +424,7 @@ fn instead_of(word: &str) -> &'static str {
     }
 }
 
-/// Puts what a statement makes into the session's own schema.
+/// Puts a new object into the session's temporary schema.
 pub fn make_temporary(name: &mut QualifiedName) -> Parsed<()> {
     match name.schema.as_deref() {
         None | Some(TEMPORARY_SCHEMA) => name.schema = Some(TEMPORARY_SCHEMA.to_owned()),
@@ -442,7 +443,7 @@ pub fn no_tablespaces() -> ParseError {
     ParseError::unsupported("tablespaces are not supported", "Leave TABLESPACE out.")
 }
 
-/// 22023 for a storage parameter nobody knows.
+/// Returns error 22023 for an unknown storage parameter.
 pub fn unknown_parameter(name: &str) -> ParseError {
     ParseError::new(
         ParseErrorKind::InvalidParameterValue,

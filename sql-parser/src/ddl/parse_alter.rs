@@ -1,4 +1,4 @@
-//! ALTER TABLE and its relatives for indexes, views, sequences, schemas and roles.
+//! Parses ALTER for tables, indexes, views, sequences, schemas and roles.
 
 use sqlparser::tokenizer::Token;
 

@@ -12,7 +12,7 @@ use crate::{ParseError, ParseErrorKind};
 const TEMPLATES: [&str; 3] = ["template0", "template1", "default"];
 
 impl Cursor<'_, '_> {
-    /// Behind CREATE DATABASE.
+    /// Parses the rest of CREATE DATABASE.
     pub fn create_database(&mut self) -> Parsed<DdlCommand> {
         let name = self.name()?;
         let (mut owner, mut options) = (None, Vec::new());
@@ -64,7 +64,7 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::Database(DatabaseCommand::Create { name, owner, options }))
     }
 
-    /// Behind DROP DATABASE.
+    /// Parses the rest of DROP DATABASE.
     pub fn drop_database(&mut self) -> Parsed<DdlCommand> {
         let if_exists = self.if_exists();
         let name = self.name()?;
@@ -77,7 +77,7 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::Database(DatabaseCommand::Drop { name, if_exists, force }))
     }
 
-    /// Behind ALTER DATABASE.
+    /// Parses the rest of ALTER DATABASE.
     pub fn alter_database(&mut self) -> Parsed<DdlCommand> {
         let name = self.name()?;
         if self.eat("rename to") {

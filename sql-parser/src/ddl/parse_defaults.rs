@@ -8,12 +8,12 @@ use super::{
 };
 
 impl Cursor<'_, '_> {
-    /// Whether what follows the name of a role is about its settings.
+    /// Returns true if a settings clause follows the role's name.
     pub fn at_defaults(&self) -> bool {
         self.at("set") || self.at("reset") || (self.at("in") && self.at_nth(1, "database"))
     }
 
-    /// From `IN DATABASE`, SET or RESET on.
+    /// Parses from `IN DATABASE`, SET or RESET onward.
     pub fn alter_defaults(
         &mut self,
         of: DefaultsOf,

@@ -1,4 +1,4 @@
-//! CREATE INDEX: what each access method takes, refused by name where we have not got it.
+//! Parses CREATE INDEX for each access method, and rejects unsupported clauses by name.
 
 use cortex_shard_api::{SqlType, collation::Collation, vector_classes::VectorMethod};
 use sqlparser::{
@@ -203,7 +203,8 @@ fn lacks(method: VectorMethod, what: &str) -> ParseError {
     )
 }
 
-/// What an operator class for patterns takes. Here texts compare byte by byte in every class.
+/// Returns the types that a pattern operator class accepts. Strings compare bytewise in every
+/// class.
 pub fn pattern_types(class: &str) -> Option<&'static [SqlType]> {
     match class {
         "text_pattern_ops" | "varchar_pattern_ops" => Some(&[SqlType::Text, SqlType::Varchar]),

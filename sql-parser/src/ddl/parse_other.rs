@@ -1,4 +1,4 @@
-//! Sequences, roles, comments, grants.
+//! Parses the statements for sequences, roles, comments and grants.
 
 use sqlparser::tokenizer::Token;
 
@@ -10,7 +10,7 @@ use super::{
 use crate::{ParseError, ParseErrorKind, database_names::DatabaseName};
 
 impl Cursor<'_, '_> {
-    /// All options up to something else, in any order.
+    /// Reads consecutive sequence options, in any order.
     pub fn sequence_options(&mut self) -> Parsed<SequenceOptions> {
         let mut options = SequenceOptions::default();
         while self.sequence_option(&mut options)? {}
@@ -84,7 +84,7 @@ impl Cursor<'_, '_> {
         Ok((QualifiedName { schema: parts.pop(), name, position }, column))
     }
 
-    /// A role's name; `current_user` and its like stay as they are and are resolved later.
+    /// Reads a role name. Keywords such as `current_user` are kept and resolved later.
     pub fn role_name(&mut self) -> Parsed<String> {
         match self.peek_word().as_deref() {
             Some(word @ ("current_user" | "current_role" | "session_user" | "user")) => {
@@ -173,7 +173,7 @@ impl Cursor<'_, '_> {
         Ok(options)
     }
 
-    /// Behind COMMENT ON.
+    /// Parses the rest of COMMENT ON.
     pub fn comment(&mut self) -> Parsed<DdlCommand> {
         let target = if self.eat("column") {
             let (relation, column) = self.qualified_column()?;
@@ -208,7 +208,7 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::Comment { target, text: text.filter(|text| !text.is_empty()) })
     }
 
-    /// Behind GRANT or REVOKE.
+    /// Parses the rest of GRANT or REVOKE.
     pub fn grant(&mut self, revoke: bool) -> Parsed<DdlCommand> {
         let mut grant =
             Grant { revoke, grantees: Vec::new(), relations: Vec::new(), roles: Vec::new() };

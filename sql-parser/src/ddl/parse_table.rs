@@ -35,7 +35,7 @@ impl Cursor<'_, '_> {
         })
     }
 
-    /// Behind MATERIALIZED VIEW.
+    /// Parses the rest of CREATE MATERIALIZED VIEW.
     pub fn create_materialized_view(&mut self) -> Parsed<DdlCommand> {
         let mut table = CreateTable { materialized: true, ..self.new_table()? };
         let names =
@@ -56,7 +56,7 @@ impl Cursor<'_, '_> {
         true
     }
 
-    /// Behind TEMPORARY TABLE.
+    /// Parses the rest of CREATE TEMPORARY TABLE.
     pub fn create_temporary_table(&mut self) -> Parsed<DdlCommand> {
         let mut table = self.new_table()?;
         make_temporary(&mut table.name)?;
@@ -367,7 +367,7 @@ impl Cursor<'_, '_> {
         Ok(Some(expr))
     }
 
-    /// Behind GENERATED.
+    /// Parses an identity clause after GENERATED.
     pub fn identity(&mut self) -> Parsed<(Identity, super::SequenceOptions)> {
         let identity = if self.eat("by default") {
             Identity::ByDefault
@@ -442,7 +442,7 @@ impl Cursor<'_, '_> {
         Ok(ConstraintDefinition { name, kind, position })
     }
 
-    /// `[NOT VALID]` behind a constraint.
+    /// Reads `[NOT VALID]` after a constraint.
     pub fn not_valid(&mut self, constraint: &ConstraintDefinition) -> Parsed<bool> {
         let position = self.position();
         match (self.eat("not valid"), &constraint.kind) {
@@ -569,7 +569,7 @@ impl Cursor<'_, '_> {
         }
     }
 
-    /// DEFERRABLE and its like, WITH (...), USING INDEX TABLESPACE.
+    /// Reads the deferrability clauses, WITH (...) and USING INDEX TABLESPACE after a constraint.
     pub fn constraint_tail(&mut self) -> Parsed<Option<Deferral>> {
         let (mut deferrable, mut deferred) = (None, None);
         let note = |said: &mut Option<bool>, value: bool, position| {

@@ -1,4 +1,4 @@
-//! CREATE TYPE, CREATE DOMAIN, and their ALTER.
+//! Parses CREATE and ALTER for types and domains.
 
 use sqlparser::tokenizer::Token;
 
@@ -10,7 +10,7 @@ use super::{
 use crate::{ParseError, ParseErrorKind};
 
 impl Cursor<'_, '_> {
-    /// Behind CREATE TYPE.
+    /// Parses the rest of CREATE TYPE.
     pub fn create_type(&mut self) -> Parsed<DdlCommand> {
         let name = self.qualified_name()?;
         let position = self.position();
@@ -28,7 +28,7 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::CreateEnum { name, labels })
     }
 
-    /// Behind ALTER TYPE.
+    /// Parses the rest of ALTER TYPE.
     pub fn alter_type(&mut self) -> Parsed<DdlCommand> {
         let name = self.qualified_name()?;
         let change = if self.eat("add value") {
@@ -64,7 +64,7 @@ impl Cursor<'_, '_> {
         }
     }
 
-    /// Behind CREATE DOMAIN.
+    /// Parses the rest of CREATE DOMAIN.
     pub fn create_domain(&mut self) -> Parsed<DdlCommand> {
         let name = self.qualified_name()?;
         self.eat("as");
@@ -123,7 +123,7 @@ impl Cursor<'_, '_> {
         Ok(DomainConstraint { name, expr, not_valid: false })
     }
 
-    /// Behind ALTER DOMAIN.
+    /// Parses the rest of ALTER DOMAIN.
     pub fn alter_domain(&mut self) -> Parsed<DdlCommand> {
         let name: QualifiedName = self.qualified_name()?;
         let change = if self.eat("add") {

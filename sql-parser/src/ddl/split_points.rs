@@ -1,7 +1,9 @@
-//! The storage parameter `split_at`: values between commas. One that has commas, quotes or blanks of its own is in double quotes, in
-//! which a quote is written twice.
+//! Formats and parses the storage parameter `split_at`, a comma-separated list.
+//!
+//! A value that contains commas, quotes or whitespace is enclosed in double quotes, with inner
+//! quotes doubled.
 
-/// The parameter that says these values.
+/// Formats values as the parameter's text.
 pub fn written(values: &[String]) -> String {
     let quoted = values.iter().map(|value| {
         let is_plain = !value.is_empty()
@@ -12,7 +14,8 @@ pub fn written(values: &[String]) -> String {
     quoted.collect::<Vec<_>>().join(",")
 }
 
-/// The values that the parameter says; blanks around them do not count. `None`: a quote is not closed, or something is behind it.
+/// Parses the values, ignoring whitespace around them. Returns `None` if a quote is unclosed or
+/// followed by other text.
 pub fn read(text: &str) -> Option<Vec<String>> {
     let mut values = Vec::new();
     let mut rest = text.trim_start();

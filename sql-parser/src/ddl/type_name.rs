@@ -13,11 +13,11 @@ use super::{
 };
 use crate::{ParseError, ParseErrorKind, database_names::DatabaseName};
 
-/// A column's type; `serial` and its like are an integer with a sequence.
+/// A column's type. A serial type is an integer with a sequence.
 pub struct ParsedType {
     pub ty: TypeMod,
     pub serial: bool,
-    /// One that the catalog knows, if anybody: then `ty` says nothing.
+    /// A name to look up in the catalog. If set, `ty` is meaningless.
     pub named: Option<NamedType>,
 }
 
@@ -56,7 +56,7 @@ impl Cursor<'_, '_> {
         Ok(ParsedType { ty: TypeMod { ty, typmod: scalar.ty.typmod }, serial: false, named: None })
     }
 
-    /// A type that is there without a catalog; 42704 for others.
+    /// Reads a built-in type. Fails with 42704 for other types.
     pub fn built_in_type(&mut self) -> Parsed<TypeMod> {
         let position = self.position();
         let parsed = self.type_name()?;

@@ -4,22 +4,16 @@
 //! calls back through `dialect` wherever an expression holds a name, a call or a subquery.
 //! The token stream has no whitespace.
 
-/// Arguments of calls, and windows.
 mod call;
 
-/// The FROM clause.
 mod from;
 
-/// Names, parentheses, and the operators that take subqueries.
 pub(crate) mod operand;
 
-/// SELECT, VALUES, set operations and WITH.
 mod query;
 
-/// The SEARCH and CYCLE clauses of recursive queries.
 mod search_cycle;
 
-/// INSERT, UPDATE and DELETE.
 mod write;
 
 use sqlparser::{

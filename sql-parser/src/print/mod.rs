@@ -3,22 +3,16 @@
 //! sqlparser's `Display` does not escape strings and quoted identifiers reliably and does not know
 //! `marks`. It is used only for keywords and for nodes of other dialects, which the binder rejects.
 
-/// COPY.
 mod copy;
 
-/// Schema changes.
 mod ddl;
 
-/// Expressions, constants and type names.
 mod expr;
 
-/// Queries.
 mod query;
 
-/// The other statements.
 mod utility;
 
-/// INSERT, UPDATE and DELETE.
 mod write;
 
 use std::fmt::{Display, Write};

@@ -4,22 +4,16 @@
 //! lacks the clauses that have no effect in CortexDB, such as the privileges of GRANT. Where the
 //! grammar requires such a clause, the printer writes a fixed one.
 
-/// ALTER TABLE and its relatives.
 mod alter;
 
-/// Databases, roles, grants and session defaults.
 mod cluster;
 
-/// CREATE INDEX.
 mod index;
 
-/// Sequence options.
 mod sequence;
 
-/// CREATE TABLE, columns and constraints.
 mod table;
 
-/// Type names, enum types and domains.
 mod types;
 
 use super::Printer;
