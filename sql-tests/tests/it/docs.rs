@@ -1,18 +1,18 @@
-//! Manuals say what the program does.
+//! Checks the documentation against the program.
 //!
-//! - What stands in a block of `sql` goes through the real psql. Where a block of `text` follows,
-//!   it is what psql then shows; elsewhere no statement may fail. `CORTEX_GOLDEN=1` writes the
-//!   answers into the page. All blocks of a page run in one session, as a reader would type them.
-//! - Commands in blocks of `sh` are typed as a reader would (`shell`).
-//! - Tables of settings and flags are compared with the program, in both directions.
-//! - What COMPAT.md calls refused is refused, with the SQLSTATE that it names.
-//! - Links, files and names lead to what is there (`references`).
+//! - Each `sql` block runs in psql. If a `text` block follows, it must equal psql's output.
+//!   Otherwise no statement may fail. All blocks of a page share one session, and
+//!   `CORTEX_GOLDEN=1` writes the output into the page.
+//! - Commands in `sh` blocks run in order (`shell`), and so does the Python tutorial (`python`).
+//! - Tables of settings and flags are compared with the program, in both directions. So are the
+//!   functions and views of docs/reference.md (`sql_reference`).
+//! - Statements that COMPAT.md lists as rejected must fail with the listed SQLSTATE.
+//! - Links, file paths and `cortex` names must exist (`references`).
 
-/// Commands in blocks of `sh`.
-mod shell;
-
-/// What pages name.
+mod python;
 mod references;
+mod shell;
+mod sql_reference;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,9 @@ use std::{
     fs::File,
     io::Write as _,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Command, ExitStatus, Stdio},
+    thread,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail, ensure};
@@ -29,17 +31,20 @@ use cortex_gateway::config::{
     AllGatewayFlags, BackupFlags, CertsFlags, MetaFlags, NodeFlags, ReadyFlags, RecoverFlags,
     RestoreFlags, ShardFlags, StartFlags,
 };
-use cortex_sql_tests::{Client, ClientError, CortexServer, client::Target};
+use cortex_sql_tests::{Client, ClientError, CortexServer, KillAtEnd, client::Target};
 
 use crate::clients::{client, psql_program};
 
-/// Stands between the answers of two blocks.
+/// Separates the output of two blocks.
 const MARK: &str = "-- the next block --";
 
-/// Gives a command its flags.
+/// Time limit for the examples of one page, generous enough for a debug build on a busy machine.
+const EXAMPLES_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A function that adds its flags to a command.
 type GivesFlags = fn(clap::Command) -> clap::Command;
 
-/// Commands of the program, and what gives them their flags.
+/// The program's subcommands, each with the function that adds its flags.
 pub(crate) const COMMANDS: [(&str, GivesFlags); 9] = [
     ("start", StartFlags::augment_args),
     ("meta", NodeFlags::<MetaFlags>::augment_args),
@@ -56,36 +61,48 @@ fn path_of(page: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page)
 }
 
-/// The text of a page, named from the project's folder.
+/// Reads a page. `name` is relative to the repository root.
 pub(crate) fn page(name: &str) -> Result<String> {
     std::fs::read_to_string(path_of(name)).with_context(|| name.to_owned())
 }
 
-/// The part of a page below a heading, up to the next one.
+/// Returns the text between a second-level heading and the next one.
 pub(crate) fn section<'a>(text: &'a str, heading: &str) -> Result<&'a str> {
     let (_, behind) = text.split_once(&format!("\n## {heading}\n")).context("no such heading")?;
     Ok(behind.split("\n## ").next().unwrap_or(behind))
 }
 
-/// The fenced blocks of a language.
+/// Returns the fenced code blocks of a language.
 pub(crate) fn blocks<'a>(text: &'a str, language: &str) -> Vec<&'a str> {
     let parts = text.split("```").skip(1).step_by(2);
     parts.filter_map(|part| part.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
 
-/// Lines in the blocks of `sh`, without comments. One that goes on in the next is one.
+/// Returns the lines of all `sh` blocks, without comments and with continuation lines joined.
 fn shell_lines(text: &str) -> Vec<String> {
     let text = blocks(text, "sh").concat().replace("\\\n", " ");
     let without_comment = |line: &str| line.split(" #").next().unwrap_or(line).trim().to_owned();
     text.lines().map(without_comment).collect()
 }
 
-/// The texts between backquotes.
+/// Returns the inline code spans.
 fn codes(text: &str) -> Vec<String> {
     text.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// What psql shows for each text, errors among the answers as on a terminal.
+/// Waits for a process to exit. Kills it and fails after `EXAMPLES_TIMEOUT`.
+fn wait_for_exit(mut child: KillAtEnd) -> Result<ExitStatus> {
+    let started = Instant::now();
+    loop {
+        if let Some(status) = child.0.try_wait()? {
+            return Ok(status);
+        }
+        ensure!(started.elapsed() < EXAMPLES_TIMEOUT, "the examples timed out");
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Returns psql's output for each script, with errors interleaved as on a terminal.
 fn shown(target: &Target, texts: &[&str]) -> Result<Vec<String>> {
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("shown");
@@ -101,22 +118,22 @@ fn shown(target: &Target, texts: &[&str]) -> Result<Vec<String>> {
         writeln!(input, "{text}\n\\echo '{MARK}'")?;
     }
     drop(input);
-    ensure!(child.wait()?.success(), "psql failed");
+    ensure!(wait_for_exit(KillAtEnd(child))?.success(), "psql failed");
     let shown = std::fs::read_to_string(path)?;
     let answers = shown.split(&format!("{MARK}\n")).map(trimmed).collect::<Vec<_>>();
     ensure!(answers.len() == texts.len() + 1, "{} answers: {shown}", answers.len());
     Ok(answers.into_iter().take(texts.len()).collect())
 }
 
-/// Without the blanks at the ends of lines, which editors take away.
+/// Removes trailing whitespace from each line, as editors do.
 fn trimmed(text: &str) -> String {
     let lines: Vec<&str> = text.trim().lines().map(str::trim_end).collect();
-    // The first line's own blanks belong to it.
+    // Keep the indentation of the first line.
     let indent = text.trim_start_matches('\n').chars().take_while(|c| *c == ' ').count();
     format!("{}{}", " ".repeat(indent), lines.join("\n"))
 }
 
-/// How much time is left is another number each time, and its column may be narrower.
+/// Masks times of day, intervals and column widths, which differ between runs.
 fn without_times(text: &str) -> String {
     let word = |word: &str| match word {
         _ if word.bytes().filter(|byte| *byte == b':').count() == 2
@@ -134,12 +151,12 @@ fn without_times(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Runs the examples of a page.
+/// Runs the SQL examples of a page on a new server.
 pub(crate) fn examples_run(name: &str) -> Result<()> {
     examples_run_in(name, &page(name)?, &[])
 }
 
-/// Runs the examples in a part of a page, on what the statements `before` make for them.
+/// Runs the SQL examples of a part of a page on a new server, after the setup statements `before`.
 fn examples_run_in(name: &str, text: &str, before: &[&str]) -> Result<()> {
     let server = CortexServer::start(4)?;
     let mut client = server.connect()?;
@@ -149,13 +166,12 @@ fn examples_run_in(name: &str, text: &str, before: &[&str]) -> Result<()> {
     examples_run_on(name, text, &server.target)
 }
 
-/// Runs the examples in a part of a page on a database that is there.
+/// Runs the SQL examples of a part of a page on an existing database.
 pub(crate) fn examples_run_on(name: &str, text: &str, target: &Target) -> Result<()> {
     let inputs = blocks(text, "sql");
     ensure!(!inputs.is_empty(), "{name} has no examples");
     if Command::new(psql_program()).arg("--version").output().is_err() {
-        println!("skipped: psql is not installed");
-        return Ok(());
+        return cortex_sql_tests::skip("psql is not installed");
     }
     let answers = shown(target, &inputs)?;
     let mut written = String::new();
@@ -180,7 +196,7 @@ pub(crate) fn examples_run_on(name: &str, text: &str, target: &Target) -> Result
         std::fs::write(path_of(name), page(name)?.replace(text, &written))?;
     } else if let Some((old, new)) = text.lines().zip(written.lines()).find(|(old, new)| old != new)
     {
-        bail!("{name}: {old}\npsql shows: {new}\nCORTEX_GOLDEN=1 writes it");
+        bail!("{name}: {old}\npsql shows: {new}\nCORTEX_GOLDEN=1 updates the page");
     }
     Ok(())
 }
@@ -201,11 +217,21 @@ fn statistics_examples_match_their_output() -> Result<()> {
 }
 
 #[test]
+fn shard_key_examples_match_their_output() -> Result<()> {
+    examples_run("docs/shard-keys.md")
+}
+
+#[test]
+fn ttl_examples_match_their_output() -> Result<()> {
+    examples_run("docs/ttl.md")
+}
+
+#[test]
 fn examples_of_migrating_run() -> Result<()> {
     examples_run("docs/migrating.md")
 }
 
-/// What stands beside the calls of other systems.
+/// Runs the CortexDB statements in the tables that compare CortexDB with other systems.
 #[test]
 fn statements_in_the_tables_of_migrating_run() -> Result<()> {
     let server = CortexServer::start(4)?;
@@ -220,7 +246,7 @@ fn statements_in_the_tables_of_migrating_run() -> Result<()> {
     for row in page("docs/migrating.md")?.lines().filter_map(cells) {
         let ours = row.last().map(|cell| codes(cell)).unwrap_or_default();
         for sql in ours.iter().filter(|it| it.starts_with("ALTER ") || it.starts_with("SELECT ")) {
-            // A shard can only join processes: `cluster::manual` has that.
+            // Adding a shard needs a cluster of processes, so `cluster::manual` tests it.
             if !sql.contains("'host:") {
                 client.simple(sql).with_context(|| sql.clone())?;
                 n_statements += 1;
@@ -255,32 +281,32 @@ fn what_the_operations_ask_and_set_is_there() -> Result<()> {
     Ok(())
 }
 
-/// The cells of a line of a table.
+/// Splits a row of a Markdown table into its cells.
 fn cells(line: &str) -> Option<Vec<&str>> {
     let cells = line.strip_prefix('|')?.strip_suffix('|')?.split('|');
     Some(cells.map(str::trim).collect())
 }
 
-/// The cells of each row whose first cell is a name that `is_wanted`, without that cell.
+/// Maps the name in each row's first cell to the other cells, for names that pass `is_wanted`.
 fn rows(text: &str, is_wanted: impl Fn(&str) -> bool) -> Result<BTreeMap<String, Vec<String>>> {
     let mut rows = BTreeMap::new();
     for row in text.lines().filter_map(cells) {
         let [name, others @ ..] = row.as_slice() else { continue };
         if let Some(name) = codes(name).pop().filter(|name| is_wanted(name)) {
             let others = others.iter().map(|cell| (*cell).to_owned()).collect();
-            ensure!(rows.insert(name.clone(), others).is_none(), "{name} stands twice");
+            ensure!(rows.insert(name.clone(), others).is_none(), "{name} is listed twice");
         }
     }
     Ok(rows)
 }
 
-/// A value as SHOW prints it: `86400000` is `1d`.
+/// Formats a value as SHOW does: `86400000` becomes `1d`.
 fn printed(client: &mut Client, name: &str, value: &str) -> Result<String> {
     let reply = client.simple(&format!("SELECT set_config('{name}', '{value}', true)"))?;
     reply.text().into_iter().flatten().flatten().next().context("a value")
 }
 
-/// Default and accepted values of each setting, as the page has them between backquotes.
+/// Returns the default and the accepted values of each setting, formatted as on the page.
 fn settings(client: &mut Client) -> Result<BTreeMap<String, [Vec<String>; 2]>> {
     let rows = client.simple(
         "SELECT name, boot_val, vartype, min_val, max_val, array_to_string(enumvals, ',')
@@ -297,7 +323,7 @@ fn settings(client: &mut Client) -> Result<BTreeMap<String, [Vec<String>; 2]>> {
             (_, Some(words)) => words.split(',').map(str::to_owned).collect(),
             _ => Vec::new(),
         };
-        // The greatest number is no bound that somebody could meet.
+        // `i64::MAX` means that there is no upper limit.
         let is_bound = |value: &&String| value.parse() != Ok(i64::MAX);
         for bound in [min, max].into_iter().flatten().filter(is_bound) {
             values.push(printed(client, name, bound)?);
@@ -359,10 +385,10 @@ fn settings_of_postgresql_are_taken_as_the_page_says() -> Result<()> {
     Ok(())
 }
 
-/// What the program says of a flag.
+/// A command-line flag as the program declares it.
 struct Flag {
     variable: Option<String>,
-    /// Behind "default" in its help, or clap's own.
+    /// The default named in the help text, or else clap's default value.
     default: Option<String>,
 }
 
@@ -371,7 +397,7 @@ impl Flag {
         let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
         let told = help.split_once("[default: ").and_then(|(_, rest)| rest.strip_suffix(']'));
         let own = arg.get_default_values().first().map(|it| it.to_string_lossy().into_owned());
-        // A switch is off by default.
+        // A switch is off by default, which the page does not list.
         let own = own.filter(|_| arg.get_action().takes_values());
         Flag {
             variable: arg.get_env().map(|name| name.display().to_string()),
@@ -380,7 +406,7 @@ impl Flag {
     }
 }
 
-/// Each flag of each command.
+/// Returns the flags of each subcommand.
 fn flags() -> BTreeMap<&'static str, BTreeMap<String, Flag>> {
     let flag = |arg: &clap::Arg| Some((format!("--{}", arg.get_long()?), Flag::of(arg)));
     let of = |(name, add): (&'static str, fn(clap::Command) -> clap::Command)| {
@@ -398,7 +424,7 @@ fn the_settings_page_has_each_flag_with_its_variable_and_default() -> Result<()>
         let cells = written.get(flag).with_context(|| format!("{flag} is not on the page"))?;
         let [variable, default, _] = cells.as_slice() else { bail!("{flag}: {cells:?}") };
         ensure!(codes(variable).first() == said.variable.as_ref(), "{flag}: {variable}");
-        // Commands may have a default each; the page has them all.
+        // The default can differ between subcommands. The page lists all of them.
         let default = default.replace('`', "");
         let is_told = said.default.as_ref().is_none_or(|said| default.contains(said.as_str()));
         ensure!(is_told, "{flag}: {:?} by default, not {default}", said.default);
@@ -408,7 +434,7 @@ fn the_settings_page_has_each_flag_with_its_variable_and_default() -> Result<()>
     Ok(())
 }
 
-/// Commands of the program in a text: lines in blocks of `sh`, and what stands between backquotes.
+/// Returns the `cortexdb` commands in the `sh` blocks and inline code spans of a text.
 fn commands(text: &str) -> Vec<String> {
     let prose = text.split("```").step_by(2).flat_map(codes);
     let commands = shell_lines(text).into_iter().chain(prose);
@@ -425,7 +451,11 @@ fn commands_have_flags_that_exist() -> Result<()> {
         "docs/recovery.md",
         "docs/migrating.md",
         "docs/settings.md",
+        "docs/reference.md",
+        "docs/errors.md",
         "docker/README.md",
+        "CONTRIBUTING.md",
+        "SECURITY.md",
     ];
     let mut n_commands = 0;
     for name in pages {
@@ -445,7 +475,7 @@ fn commands_have_flags_that_exist() -> Result<()> {
     Ok(())
 }
 
-/// What the refused statements of COMPAT.md are tried on.
+/// Creates the objects that the rejected statements of COMPAT.md refer to.
 const REFUSED_ON: &[&str] = &[
     "CREATE TABLE t (id int PRIMARY KEY, v text, n numeric, at timestamptz, body jsonb,
         e vector(3), b bit(3), s sparsevec(3))",

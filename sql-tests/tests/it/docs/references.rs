@@ -1,5 +1,5 @@
-//! What pages name is there: other pages and their headings, files of the project, and settings,
-//! functions and views of the schema `cortex`.
+//! Checks that everything the pages refer to exists: other pages and their headings, files of the
+//! repository, and the settings, functions and views of the schema `cortex`.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -11,7 +11,7 @@ use crate::kits::script;
 
 const FOLDERS: [&str; 6] = ["", "cortexql", "docker", "docs", "docs/adr", "docs/format"];
 
-/// Every page, named from the project's folder.
+/// Returns the path of every page, relative to the repository root.
 fn pages() -> Result<Vec<String>> {
     let mut pages = Vec::new();
     for folder in FOLDERS {
@@ -26,12 +26,12 @@ fn pages() -> Result<Vec<String>> {
     Ok(pages)
 }
 
-/// A page without its blocks.
+/// Removes the fenced code blocks.
 fn without_blocks(text: &str) -> String {
     text.split("```").step_by(2).collect()
 }
 
-/// Where its links lead, those to other places left out.
+/// Returns the link targets, except for external URLs.
 fn links(text: &str) -> Vec<String> {
     let prose: String = without_blocks(text).split('`').step_by(2).collect();
     let targets = prose.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
@@ -39,7 +39,7 @@ fn links(text: &str) -> Vec<String> {
     targets.filter(|target| !target.starts_with("http")).collect()
 }
 
-/// What leads to the headings of a page, as GitHub makes it of them.
+/// Returns the anchors that GitHub generates for the headings.
 fn anchors(text: &str) -> Vec<String> {
     let anchor = |heading: &str| {
         let heading = heading.trim_start_matches('#').trim().to_lowercase();
@@ -69,14 +69,14 @@ fn links_lead_somewhere() -> Result<()> {
     Ok(())
 }
 
-/// `a/{b,c}.rs` → `a/b.rs`, `a/c.rs`
+/// Expands braces: `a/{b,c}.rs` becomes `a/b.rs` and `a/c.rs`.
 fn spelled_out(path: &str) -> Vec<String> {
     let parts = path.split_once('{').and_then(|(head, rest)| Some((head, rest.split_once('}')?)));
     let Some((head, (choices, tail))) = parts else { return vec![path.to_owned()] };
     choices.split(',').flat_map(|choice| spelled_out(&format!("{head}{choice}{tail}"))).collect()
 }
 
-/// Whether there is such a file or folder. The last part may have a `*`.
+/// Returns true if the file or directory exists. The last component may contain one `*`.
 fn is_there(path: &str) -> bool {
     let Some((head, end)) = path.split_once('*') else { return path_of(path).exists() };
     let (folder, start) = head.rsplit_once('/').unwrap_or(("", head));
@@ -95,10 +95,10 @@ fn files_are_where_pages_say() -> Result<()> {
             else {
                 continue;
             };
-            // COMPAT.md names its evidence from the tests' folder.
+            // COMPAT.md names test files relative to `sql-tests/`.
             let root = match folder {
                 "clients" | "slt" | "tests" if name == "COMPAT.md" => "sql-tests/",
-                // What is built.
+                // Absolute paths and build output.
                 "" | "." | "target" => continue,
                 _ if path_of(folder).is_dir() => "",
                 _ => continue,
@@ -113,7 +113,7 @@ fn files_are_where_pages_say() -> Result<()> {
     Ok(())
 }
 
-/// `cortex.shards` and the like.
+/// Returns the names that start with `cortex.`, such as `cortex.shards`.
 fn names(text: &str) -> BTreeSet<String> {
     let is_of_name = |c: char| c.is_ascii_lowercase() || c == '_';
     let behind = text.split("cortex.").skip(1);
@@ -141,7 +141,7 @@ fn names_of_the_schema_cortex_exist() -> Result<()> {
         unknown.retain(|name| !views.contains(name) && !others.contains(name));
         ensure!(unknown.is_empty(), "{name} names {unknown:?}");
     }
-    // One row of COMPAT.md has all views.
+    // One row of COMPAT.md lists all views.
     let text = page("COMPAT.md")?;
     let row = text.lines().find(|line| line.starts_with("| schema `cortex`"));
     let listed = codes(row.context("the row of the schema")?).into_iter().skip(1);
@@ -150,7 +150,7 @@ fn names_of_the_schema_cortex_exist() -> Result<()> {
     Ok(())
 }
 
-/// Packages that the clients of the tests want, and nobody connects with.
+/// Packages that the client tests install, but that are not clients themselves.
 const HELPERS: [&str; 4] = ["dbt-postgres", "drizzle-kit", "numpy", "pg-cursor"];
 
 #[test]

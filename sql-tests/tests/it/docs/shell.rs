@@ -1,8 +1,8 @@
-//! Commands of the pages, typed from the top of a section to its end.
+//! Runs the shell commands of the pages, in order within each section.
 //!
-//! Hosts are ports on loopback here, and folders are below one of the test's own. What serves goes on
-//! until the shell does; everything else must end well. Not here: `cargo xtask`, whose own tests read
-//! the pages, and Docker (`installed`).
+//! Addresses are mapped to loopback ports, and absolute paths to a temporary directory. Servers run
+//! until the `Shell` is dropped, and every other command must succeed. `cargo xtask` has its own
+//! tests that read the pages, and `installed` tests the Docker commands.
 
 use std::{
     collections::BTreeMap,
@@ -26,13 +26,13 @@ use tempfile::TempDir;
 use super::{blocks, page, section, shell_lines};
 use crate::clients::is_installed;
 
-/// Programs whose commands are typed.
+/// Programs whose commands are run. Other lines are ignored.
 const PROGRAMS: [&str; 3] = ["cortexdb", "pg_dump", "psql"];
 
-/// Commands of `cortexdb` that serve until they are stopped.
+/// Subcommands of `cortexdb` that run until they are stopped.
 const SERVERS: [&str; 4] = ["start", "meta", "shard", "gateway"];
 
-/// Where servers listen and clients connect that are told nothing else.
+/// The default address of servers and clients.
 const ADDRESS: &str = "127.0.0.1:5432";
 const PORT: &str = "5432";
 
@@ -40,14 +40,14 @@ const PORT: &str = "5432";
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Shell {
-    /// Ended before their folder goes.
+    /// Declared before `directory`, so that the servers stop before it is deleted.
     running: Vec<KillAtEnd>,
     directory: TempDir,
-    /// By the address that a page has.
+    /// The loopback port for each address on a page.
     ports: BTreeMap<String, u16>,
-    /// Of the last server that speaks SQL.
+    /// Port of the most recently started SQL server.
     sql_port: Option<u16>,
-    /// For clients, beside what their commands say.
+    /// Additional environment variables for client commands.
     variables: Vec<(&'static str, String)>,
 }
 
@@ -62,9 +62,9 @@ impl Shell {
         })
     }
 
-    /// The port that stands for an address.
+    /// Returns the loopback port that replaces an address.
     fn port(&mut self, address: &str) -> Result<u16> {
-        // Who listens everywhere is reached on loopback.
+        // A server that listens on all interfaces is reached on loopback.
         let address = address.replace("0.0.0.0", "127.0.0.1");
         if let Some(port) = self.ports.get(&address) {
             return Ok(*port);
@@ -74,7 +74,7 @@ impl Shell {
         Ok(port)
     }
 
-    /// A word of a command, or a value of a configuration file, as it is here.
+    /// Maps an address, port or absolute path on a page to its replacement in this test.
     fn word(&mut self, word: &str) -> Result<String> {
         Ok(match word {
             PORT => self.port(ADDRESS)?.to_string(),
@@ -84,7 +84,7 @@ impl Shell {
         })
     }
 
-    /// A program that knows nothing of who runs the tests.
+    /// Creates a command without the CortexDB and PostgreSQL variables of the test's environment.
     fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars_os() {
@@ -97,11 +97,11 @@ impl Shell {
         command
     }
 
-    /// Types the commands in a part of a page; how many there were.
+    /// Runs the commands in a part of a page, and returns their number.
     fn type_all(&mut self, text: &str) -> Result<usize> {
         let mut n_commands = 0;
         for line in shell_lines(text) {
-            // Cargo runs the same program.
+            // `cargo run` starts the same program.
             let line = line.replace("cargo run --release", "cortexdb");
             if PROGRAMS.contains(&line.split(' ').next().unwrap_or_default()) {
                 self.type_in(&line).with_context(|| line.clone())?;
@@ -121,7 +121,7 @@ impl Shell {
         if program == "cortexdb" && serves {
             return self.serve(arguments);
         }
-        // Quotes and files are the shell's.
+        // Let `sh` handle quoting and redirection.
         let mut shell = self.command("sh");
         let cortexdb = format!("cortexdb() {{ '{}' \"$@\"; }}", server::binary()?.display());
         shell.args(["-ec", &format!("{cortexdb}\n{}", words.join(" "))]);
@@ -136,7 +136,7 @@ impl Shell {
         Ok(())
     }
 
-    /// Starts a server, and waits until it serves.
+    /// Starts a server and waits until it is ready.
     fn serve(&mut self, arguments: &[String]) -> Result<()> {
         let told = arguments.iter().skip_while(|it| *it != "--listen").nth(1).cloned();
         let (listen, given) = match told {
@@ -170,9 +170,9 @@ impl Shell {
         Ok(())
     }
 
-    /// A client of the last server that speaks SQL.
+    /// Connects to the most recently started SQL server.
     fn connect(&self) -> Result<Client> {
-        let port = self.sql_port.context("nobody speaks SQL")?;
+        let port = self.sql_port.context("no SQL server was started")?;
         Ok(Client::connect(&Target::local(port))?)
     }
 }
@@ -188,7 +188,7 @@ fn the_readme_gets_to_a_prompt() -> Result<()> {
     Ok(())
 }
 
-/// What a section takes for granted.
+/// Setup commands that a section assumes, by heading.
 const GIVEN: [(&str, &str); 1] =
     [("Backups", "cortexdb start --listen 10.0.0.3:5432 --data-dir given")];
 
@@ -214,14 +214,14 @@ fn commands_of_the_operations_do_what_they_say() -> Result<()> {
     Ok(())
 }
 
-/// The configuration file of the page, with a certificate where it says that there is one.
+/// Starts a server with the page's configuration file, after creating the certificate it names.
 #[test]
 fn the_settings_configure_a_server() -> Result<()> {
     let text = page("docs/settings.md")?;
     let text = section(&text, "The program")?;
     let mut shell = Shell::new()?;
     let mut configuration = String::new();
-    // Values stand between quotes.
+    // The odd pieces are the quoted values.
     for (n, piece) in blocks(text, "toml").concat().split('"').enumerate() {
         match n % 2 {
             0 => configuration += piece,
@@ -250,7 +250,7 @@ fn a_database_is_copied_as_migrating_says() -> Result<()> {
     if !is_installed("pg_dump") {
         return Ok(());
     }
-    // Others may use the same PostgreSQL.
+    // Other tests may use the same PostgreSQL server.
     let database = format!("cortex_shop_{}", std::process::id());
     let mut owner = postgres.connect()?;
     owner.simple(&format!("CREATE DATABASE {database}"))?;
@@ -271,7 +271,7 @@ fn copy(postgres: &Target, database: &str) -> Result<()> {
     )?;
     let mut shell = Shell::new()?;
     shell.type_in("cortexdb start")?;
-    // `pg_dump` asks the PostgreSQL; `psql` says itself whom it asks.
+    // These variables point `pg_dump` at PostgreSQL. The `psql` command names its own server.
     shell.variables = vec![
         ("PGHOST", postgres.host.clone()),
         ("PGPORT", postgres.port.to_string()),
