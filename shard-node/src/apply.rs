@@ -17,7 +17,8 @@ use crate::{
     storage::{KeyRange, Keyspace, Op, Storage, StorageError, StorageSnapshot, after},
 };
 
-/// Chunks from which on a transaction goes into SSTables directly, past the memtable.
+/// Transactions with at least this many chunks are ingested directly into SSTables, bypassing the
+/// memtable.
 const INGEST_CHUNKS_MIN: u64 = 8;
 
 /// Operations applied at a time during replay and cleaning.
@@ -28,10 +29,10 @@ pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 /// `Keyspace::Meta`: storages whose keys are being deleted, `[prefix][storage u32 BE]`.
 pub(crate) const DROP_PREFIX: &[u8] = b"drop/";
 
-/// Is told of every change that is applied, with the entry that makes it seen.
+/// Callback for every applied change, with the index of the entry that makes it visible.
 pub(crate) type OnChange<'a> = Option<&'a mut dyn FnMut(LogIndex, &Op)>;
 
-/// Brings entries into the storage, in log order.
+/// Applies entries to the storage, in log order.
 pub(crate) struct Applier<'a> {
     storage: &'a dyn Storage,
     log: &'a dyn ShardLog,
@@ -51,7 +52,7 @@ impl<'a> Applier<'a> {
         Applier { storage, log, ops: Vec::new(), changes: Vec::new(), begun, on_change }
     }
 
-    /// What the entries so far have begun and not ended.
+    /// Returns the chunked transaction whose commit record has not arrived yet.
     pub(crate) fn begun(&self) -> Option<Begun> {
         self.begun
     }
@@ -93,7 +94,8 @@ impl<'a> Applier<'a> {
         if self.ops.len() >= APPLY_OPS_MAX { self.flush() } else { Ok(()) }
     }
 
-    /// Applies what is left and notes how far the state is; returns what became of the counts.
+    /// Applies the remaining operations and records the applied index. Returns the changes to the
+    /// counts.
     pub(crate) fn finish(mut self, applied: LogIndex) -> Result<Vec<Change>, StorageError> {
         let value = Some(Bytes::copy_from_slice(&applied.0.to_be_bytes()));
         let key = Bytes::from_static(APPLIED_KEY);
@@ -102,8 +104,8 @@ impl<'a> Applier<'a> {
         Ok(self.changes)
     }
 
-    /// Deletes what is left of a storage whose entry says that it is gone: replay brings keys back,
-    /// and a follower deletes them in its own time.
+    /// Deletes the remaining keys of a storage that an entry reports as deleted. Replay restores
+    /// keys, and a follower deletes them at its own pace.
     pub(crate) fn delete_storage(&mut self, storage: StorageId) -> Result<(), StorageError> {
         self.flush()?;
         for keyspace in [Keyspace::Rows, Keyspace::Index] {
@@ -154,7 +156,7 @@ impl<'a> Applier<'a> {
                     n_found.set(n_found.get() + 1);
                     Some(Ok(ops.at(index)))
                 }
-                // What does not change the state may stand in between.
+                // Entries that do not change the state may lie in between.
                 Ok(_) => None,
                 Err(error) => Some(Err(error)),
             }
@@ -205,9 +207,8 @@ pub(crate) fn storage_range(storage: StorageId) -> KeyRange {
     KeyRange::prefix(&cortex_shard_api::key::storage_prefix(storage))
 }
 
-/// Deletes the next keys of a range and moves its start behind them; `None` when there are no more.
-/// Asked with a new snapshot each time: one that is kept keeps in memory whatever is written
-/// meanwhile.
+/// Returns deletes for the next keys of a range and advances its start, or `None` if no keys
+/// remain. Pass a new snapshot each time: a retained snapshot keeps later writes in memory.
 pub(crate) fn next_deletes(
     snapshot: &dyn StorageSnapshot,
     keyspace: Keyspace,
@@ -216,8 +217,8 @@ pub(crate) fn next_deletes(
     let mut ops: Vec<Op> = Vec::new();
     for entry in snapshot.range(keyspace, left.clone(), false).take(APPLY_OPS_MAX) {
         let (key, _) = entry?;
-        // A key that was read is a slice of its block: kept in a memtable as it is, it would keep
-        // the rows too.
+        // A key that was read is a slice of its block. Without a copy, the memtable would keep the
+        // whole block alive.
         ops.push(Op { keyspace, key: Bytes::copy_from_slice(&key), value: None });
     }
     let Some(last) = ops.last() else { return Ok(None) };
@@ -238,7 +239,7 @@ pub(crate) fn dropping(snapshot: &dyn StorageSnapshot) -> Result<Vec<StorageId>,
     Ok(storages)
 }
 
-/// The storage whose deletion begins with an operation.
+/// Returns the storage whose deletion an operation starts.
 pub(crate) fn dropped_storage(op: &Op) -> Option<StorageId> {
     let storage = op.key.strip_prefix(DROP_PREFIX)?.first_chunk::<4>()?;
     op.value.is_some().then(|| StorageId(u32::from_be_bytes(*storage)))

@@ -15,12 +15,12 @@ use crate::{
 };
 
 const CHECKPOINT_FILE: &str = "CHECKPOINT";
-/// Versions of the state's parts at a checkpoint. Written behind it, so there is never one without
-/// a checkpoint.
+/// Versions of the state's parts at a checkpoint. Written after the checkpoint, so it never exists
+/// without one.
 const VERSIONS_FILE: &str = "VERSIONS";
 
 const MAGIC: &[u8; 8] = b"CXCKPT02";
-/// Of format 1, without places in the log and links.
+/// Magic number of format 1, which has no LSNs or links.
 const MAGIC_1: &[u8; 8] = b"CXCKPT01";
 
 /// The counts and the index that a checkpoint guarantees.
@@ -63,7 +63,7 @@ impl Checkpoint {
         }
         let index = LogIndex(body.try_get_u64().ok()?);
         let (lsn, linked) = match is_first {
-            // There may be one as late as that.
+            // The newest link may be as late as the checkpoint.
             true => (Lsn(0), index),
             false => (Lsn(body.try_get_u64().ok()?), LogIndex(body.try_get_u64().ok()?)),
         };
@@ -78,8 +78,8 @@ impl Checkpoint {
         body.is_empty().then_some(Checkpoint { index, lsn, linked, counters })
     }
 
-    /// Replaces the checkpoint file; durable on return. `versions`: of the state that has all of
-    /// it.
+    /// Replaces the checkpoint file durably. `versions` describes the state that contains the
+    /// checkpoint.
     pub(crate) fn write(&self, files: &dyn LogFiles, versions: &Versions) -> io::Result<()> {
         write_file(files, CHECKPOINT_FILE, &self.encode())?;
         write_file(files, VERSIONS_FILE, versions.to_string().as_bytes())
@@ -91,12 +91,12 @@ impl Checkpoint {
     }
 }
 
-/// Refuses a state of which a part is older than the last checkpoint left it.
+/// Rejects a state with a part that is older than at the last checkpoint.
 pub(crate) fn check_versions(files: &dyn LogFiles, state: &Path) -> Result<(), StorageError> {
-    let io_error = |error: io::Error| StorageError::io("reading versions of the state", &error);
+    let io_error = |error: io::Error| StorageError::io("could not read the state's versions", &error);
     let Some(bytes) = read_file(files, VERSIONS_FILE).map_err(io_error)? else { return Ok(()) };
     let kept = Versions::parse(&String::from_utf8_lossy(&bytes));
-    // What is missing altogether is found behind this.
+    // A later check detects parts that are missing entirely.
     let Ok(found) = Versions::of(state) else { return Ok(()) };
     match kept.find_older(&found) {
         Some((part, before, found)) => Err(StorageError::Corrupt(format!(

@@ -34,7 +34,7 @@ use crate::{
     txn::{locks::LockManager, snapshot::Readers},
 };
 
-/// See the module.
+/// The data shared by all parts of a shard.
 pub(crate) struct Core {
     pub id: ShardId,
     pub storage: Box<dyn Storage>,
@@ -80,12 +80,12 @@ impl Core {
         storage_error(self.id, error)
     }
 
-    /// No link is missing behind it, however much of the log is purged.
+    /// Returns an index after which no link is missing, however much of the log is purged.
     pub(crate) fn purged_link(&self) -> LogIndex {
         LogIndex(self.purged_link.load(Ordering::Acquire))
     }
 
-    /// Refuses what would fill the disk.
+    /// Rejects a write that would fill the disk.
     pub(crate) fn check_room(&self, need: Need) -> Result<(), ShardError> {
         self.space.check(&*self.storage, need)
     }
@@ -114,7 +114,7 @@ impl Core {
         Err(ShardError::Unavailable { shard: self.id, reason: reason.to_owned() })
     }
 
-    /// Whether users may write.
+    /// Fails unless users may write.
     pub(crate) fn check_writable(&self) -> Result<(), ShardError> {
         match self.standing.role() {
             ReplicaRole::Leader => self.check_healthy(),
@@ -124,7 +124,7 @@ impl Core {
         }
     }
 
-    /// Whether anything can be written.
+    /// Fails if the shard cannot write at all.
     pub(crate) fn check_healthy(&self) -> Result<(), ShardError> {
         match self.poison.get() {
             Some(reason) => Err(ShardError::Poisoned { shard: self.id, reason: reason.clone() }),

@@ -15,7 +15,7 @@ use crate::{
     storage::{Keyspace, Op, StorageError},
 };
 
-/// What entries changed, in their order, until it is published with their state.
+/// The effects of entries in log order, held until their state is published.
 #[derive(Default)]
 pub(crate) struct Effects {
     fences: Vec<Raised>,
@@ -23,7 +23,7 @@ pub(crate) struct Effects {
     copies: Vec<(ShardId, LogIndex)>,
     /// The newest change of a reference table whose primary copy is here.
     linked: Option<LogIndex>,
-    /// The newest change of what `meta_write` writes.
+    /// The newest change of keys written by `meta_write`.
     meta: Option<LogIndex>,
     openings: Vec<Op>,
     /// Storages that are to be deleted.
@@ -32,7 +32,7 @@ pub(crate) struct Effects {
 }
 
 impl Effects {
-    /// Takes note of an operation of the entry at `index`.
+    /// Records an operation of the entry at `index`.
     pub(crate) fn see(&mut self, index: LogIndex, op: &Op) {
         match op.keyspace {
             Keyspace::Rows | Keyspace::Index => {}
@@ -64,12 +64,12 @@ impl Effects {
         Ok(())
     }
 
-    /// What was found to be not what was written.
+    /// Returns any corruption that was detected.
     pub(crate) fn check(&mut self) -> Result<(), StorageError> {
         self.error.take().map_or(Ok(()), Err)
     }
 
-    /// Before the state is published: nobody may read it past a fence.
+    /// Raises the fences. Called before the state is published, so that no read bypasses a fence.
     pub(crate) fn fence(&mut self, core: &Core) {
         self.fences.drain(..).for_each(|raised| core.fences.raise(raised));
         for (storage, index) in &self.dropped {
@@ -78,7 +78,7 @@ impl Effects {
         self.openings.drain(..).for_each(|op| core.openings.see(&op));
     }
 
-    /// Behind it: who waits for these finds the state that has them.
+    /// Notifies waiters. Called after the state is published, so that they see the changes.
     pub(crate) fn tell(self, core: &Core) {
         self.dropped.iter().for_each(|(storage, _)| core.columns.drop_storage(*storage));
         self.moves.into_iter().for_each(|change| core.moves.change(change));

@@ -26,20 +26,20 @@ const KIND_DROPPED: u8 = 5;
 /// Set in an operation's tag when it deletes.
 const TAG_DELETE: u8 = 0x80;
 
-/// Set in an operation's tag when its stored value begins with the entry's place in the log.
+/// Set in an operation's tag when its stored value begins with the entry's log index.
 const TAG_PLACED: u8 = 0x40;
 
 /// Bytes in front of the operations of an empty batch.
 pub(crate) const HEADER_BYTES: usize = 2;
 
-/// Where a chunk or batch is cut: big enough to be written at disk speed, small enough to be held several times.
-/// Tests cut small, so that big transactions stay quick.
+/// Size at which a chunk or batch is split: large enough for full disk speed, small enough to keep
+/// several copies in memory. Tests use a small size, so that large transactions stay fast.
 pub(crate) const CHUNK_BYTES: usize = if cfg!(test) { 4 << 10 } else { 1 << 20 };
 
-/// Values with their places are put together in pieces of memory of about this size.
+/// Values prefixed with their log index are assembled in buffers of about this size.
 const PLACED_BYTES: usize = 16 << 10;
 
-/// Names the chunks of a transaction, so that they are found wherever the log has them.
+/// Identifies the chunks of a transaction, wherever they are in the log.
 pub(crate) type ChunksId = u64;
 
 /// A decoded entry. Keys and values are slices of the payload.
@@ -47,7 +47,7 @@ pub(crate) type ChunksId = u64;
 pub(crate) enum Entry {
     /// A whole transaction, or a change of the engine's own.
     Batch { deltas: Vec<Delta>, ops: OpReader },
-    /// A part of a transaction that nobody sees before its commit record. `id` is 0 in format 1.
+    /// A part of a transaction, invisible until its commit record. `id` is 0 in format 1.
     Chunk { id: ChunksId, ops: OpReader },
     /// Makes the chunks before it visible.
     Commit { chunks: Chunks, n_chunks: u64, deltas: Vec<Delta> },
@@ -57,7 +57,7 @@ pub(crate) enum Entry {
     Dropped { storage: StorageId },
 }
 
-/// Which chunks a commit record means.
+/// The chunks that a commit record refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chunks {
     Of(ChunksId),
@@ -66,7 +66,7 @@ pub(crate) enum Chunks {
 }
 
 impl Chunks {
-    /// Where they begin, if these stand directly before their commit record.
+    /// Returns the index of the first chunk, if the chunks directly precede their commit record.
     pub(crate) fn begin_at(self, before: Option<Begun>) -> Result<LogIndex, StorageError> {
         let first = match self {
             Chunks::From(first) => Some(first),
@@ -77,8 +77,8 @@ impl Chunks {
     }
 }
 
-/// Chunks whose commit record has not come. They are dead once anything else that changes the state
-/// comes instead: the chunks of a transaction stand together.
+/// Chunks whose commit record has not arrived. A transaction's chunks are contiguous, so any other
+/// entry that changes the state invalidates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Begun {
     id: ChunksId,
@@ -86,7 +86,7 @@ pub(crate) struct Begun {
 }
 
 impl Begun {
-    /// Behind one more chunk.
+    /// Returns the state after one more chunk.
     pub(crate) fn with(before: Option<Begun>, id: ChunksId, index: LogIndex) -> Begun {
         before.filter(|begun| begun.id == id).unwrap_or(Begun { id, first: index })
     }
@@ -121,7 +121,7 @@ impl OpWriter {
         OpWriter { bytes, n_ops: 0 }
     }
 
-    /// Appends a change. A row's version is the place of the entry that commits it.
+    /// Appends a change. A row's version is the log index of the entry that commits it.
     pub(crate) fn push(&mut self, keyspace: Keyspace, key: &[u8], value: Option<&[u8]>) {
         match value {
             Some(value) if keyspace == Keyspace::Rows => self.push_placed(keyspace, key, value),
@@ -129,7 +129,7 @@ impl OpWriter {
         }
     }
 
-    /// Appends a change whose value will have the entry's place in front.
+    /// Appends a change whose value will be prefixed with the entry's log index.
     pub(crate) fn push_placed(&mut self, keyspace: Keyspace, key: &[u8], value: &[u8]) {
         self.push_tagged(keyspace as u8 | TAG_PLACED, key, Some(value));
     }
@@ -235,13 +235,13 @@ impl Entry {
     }
 }
 
-/// The operations of a batch or chunk, before it is known where in the log they are.
+/// The operations of a batch or chunk, before their log index is known.
 #[derive(Debug)]
 pub(crate) struct OpReader(Bytes);
 
 impl OpReader {
-    /// The operations as they are stored, in order: of an entry at this place, or of a chunk of a
-    /// transaction that is committed there.
+    /// Returns the operations in stored form, in order. `place` is the log index of the entry, or
+    /// of the commit record for a chunk.
     pub(crate) fn at(self, place: LogIndex) -> StoredOps {
         StoredOps { ops: self.0, place, values: BytesMut::new() }
     }
@@ -252,7 +252,7 @@ impl OpReader {
 pub(crate) struct StoredOps {
     ops: Bytes,
     place: LogIndex,
-    /// Room for values that begin with their place.
+    /// Buffer for values that are prefixed with their log index.
     values: BytesMut,
 }
 
@@ -279,7 +279,7 @@ impl StoredOps {
     fn place(&mut self, value: &[u8]) -> Bytes {
         let n_bytes = 8 + value.len();
         if self.values.capacity() < n_bytes {
-            // Not more than what may still come: a small entry takes little.
+            // Allocate at most the remaining size, so that a small entry uses little memory.
             let to_come = self.ops.len().min(PLACED_BYTES);
             self.values = BytesMut::with_capacity(n_bytes + to_come);
         }
@@ -344,7 +344,7 @@ pub(crate) fn get_varint(bytes: &mut Bytes) -> Result<u64, EntryError> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         if bytes.is_empty() {
-            return Err(EntryError::Malformed("number cut off"));
+            return Err(EntryError::Malformed("truncated number"));
         }
         let byte = bytes.get_u8();
         value |= u64::from(byte & 0x7f) << shift;
@@ -358,17 +358,17 @@ pub(crate) fn get_varint(bytes: &mut Bytes) -> Result<u64, EntryError> {
 pub(crate) fn get_bytes(bytes: &mut Bytes) -> Result<Bytes, EntryError> {
     let len = get_varint(bytes)? as usize;
     if len > bytes.len() {
-        return Err(EntryError::Malformed("bytes cut off"));
+        return Err(EntryError::Malformed("truncated byte string"));
     }
     Ok(bytes.split_to(len))
 }
 
 fn get_u32(bytes: &mut Bytes) -> Result<u32, EntryError> {
-    bytes.try_get_u32().map_err(|_| EntryError::Malformed("number cut off"))
+    bytes.try_get_u32().map_err(|_| EntryError::Malformed("truncated number"))
 }
 
 fn get_u64(bytes: &mut Bytes) -> Result<u64, EntryError> {
-    bytes.try_get_u64().map_err(|_| EntryError::Malformed("number cut off"))
+    bytes.try_get_u64().map_err(|_| EntryError::Malformed("truncated number"))
 }
 
 #[cfg(test)]
@@ -400,7 +400,7 @@ mod tests {
         }
     }
 
-    /// As format 1 has them: versions are in the values, and a commit record names its first chunk.
+    /// In format 1, versions are in the values, and a commit record names its first chunk.
     #[test]
     fn entries_of_format_1_are_read() {
         let batch = b"\x01\x01\0\x01\x01k\x0b\0\0\0\0\0\0\0\x05row";

@@ -35,14 +35,14 @@ pub(crate) const FENCE_PREFIX: &[u8] = b"fence/";
 const KIND_PLACEMENT: u8 = b'p';
 const KIND_SHAPE: u8 = b's';
 
-/// Versions of one fence that are remembered: a view that is older than so many changes is refused, as one must be that is
-/// from before the shard was opened.
+/// Number of versions remembered per fence. A view older than that many changes is rejected, like a
+/// view from before the shard was opened.
 const HISTORY_MAX: usize = 16;
 
-/// A view that shows whatever is committed: what writers are judged by.
+/// A view of everything committed. Writers are checked against it.
 const NOW: LogIndex = LogIndex(u64::MAX);
 
-/// What a fence is about.
+/// The object that a fence protects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum FenceKey {
     Placement(Oid),
@@ -58,7 +58,7 @@ impl FenceKey {
         }
     }
 
-    /// What a table's requests are judged by, with the versions that they have.
+    /// Returns the fences that apply to a table's requests, with the requests' versions.
     pub(crate) fn of_table(table: &TableDescriptor) -> [(FenceKey, u64); 2] {
         [
             (FenceKey::Shape(table.oid), u64::from(table.version)),
@@ -106,15 +106,16 @@ pub(crate) fn raised(op: &Op, index: LogIndex) -> Result<Option<Raised>, Storage
         None => Some(0),
     };
     let Some((key, version)) = FenceKey::of_stored(&op.key).zip(version) else {
-        return Err(StorageError::Corrupt("a fence is not what was written".to_owned()));
+        return Err(StorageError::Corrupt("a stored fence is malformed".to_owned()));
     };
     Ok(Some(Raised { key, version, index, excused: None }))
 }
 
-/// Tables whose writers a fence lets commit what they wrote before it: a hold has kept them out of all that moves.
+/// Tables whose writers may commit earlier writes despite a fence, because a hold kept them out of
+/// all moving ranges.
 pub(crate) type Excused = Option<Arc<HashSet<Oid>>>;
 
-/// With which version a transaction has written a table.
+/// The version with which a transaction has written a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Used {
     pub table: Oid,
@@ -132,7 +133,7 @@ pub(crate) struct Raised {
 }
 
 impl Raised {
-    /// Whether what was written so must not be committed behind this fence.
+    /// Returns true if a write with this version must not commit after this fence.
     pub(crate) fn forbids(&self, used: &Used) -> bool {
         self.key == used.key && forbids(self.version, &self.excused, used)
     }
@@ -153,7 +154,7 @@ struct Entry {
 #[derive(Clone, Debug, Default)]
 struct History {
     entries: Vec<Entry>,
-    /// Views from before are too old to be judged.
+    /// Earlier views are too old to be checked.
     known_from: LogIndex,
 }
 
@@ -168,7 +169,7 @@ impl History {
         }
         let entry = Entry { index, version, excused };
         match self.entries.last_mut() {
-            // Nobody sees a view in between, and only what both excuse is excused.
+            // No view in between is visible. Only tables that both fences excuse are excused.
             Some(last) if last.index >= index => {
                 *last = Entry { index: last.index, excused: None, ..entry };
             }
@@ -190,7 +191,7 @@ impl History {
             && next.is_none_or(|next| version < next.version)
     }
 
-    /// Whether what was written so must not be committed any more.
+    /// Returns true if a write with this version may no longer commit.
     fn forbids(&self, used: &Used) -> bool {
         let is_forgotten = self.known_from > LogIndex(0)
             && self.entries.first().is_some_and(|first| used.version < first.version);
@@ -198,15 +199,15 @@ impl History {
     }
 }
 
-/// What a transaction is told that wrote before a fence.
+/// Returns the error for a transaction that wrote before a fence.
 pub(crate) fn passed_by() -> ShardError {
-    let reason = "a table that the transaction wrote was changed or moved meanwhile".to_owned();
+    let reason = "a concurrent change or move of a table that the transaction wrote".to_owned();
     ShardError::Conflict { reason }
 }
 
 #[derive(Default)]
 struct Shared {
-    /// Whether there is any: without, nobody takes the lock.
+    /// True if any fence exists. Otherwise readers skip the lock.
     is_used: AtomicBool,
     histories: RwLock<HashMap<FenceKey, History>>,
 }
@@ -226,8 +227,8 @@ impl Fences {
         Ok(fences)
     }
 
-    /// Raises a fence for views from its entry on, or takes it away. Called before such a view can
-    /// be had.
+    /// Raises a fence for views from its entry on, or removes it. Called before such a view is
+    /// published.
     pub(crate) fn raise(&self, raised: Raised) {
         let Raised { key, version, index, excused } = raised;
         if version == 0 {
@@ -277,7 +278,7 @@ impl Fences {
         Ok(())
     }
 
-    /// Refuses what was written under versions that are not served any more.
+    /// Rejects writes made under versions that are no longer served.
     pub(crate) fn check_used(&self, used: &[Used]) -> Result<(), ShardError> {
         if !self.0.is_used.load(Ordering::Acquire) {
             return Ok(());

@@ -3,25 +3,25 @@
 //! The gateway uses only `Shard`, through `cortex_shard_api::client::ShardClient`. Modules are
 //! listed in reading order.
 
-/// The facade: requests in, answers out.
+/// The facade that serves requests.
 mod shard;
 
-/// What all its parts share.
+/// Data shared by all parts of a shard.
 mod core;
 
 /// Opening a shard: its files and formats, replay.
 mod recovery;
 
-/// Up to where the state has everything.
+/// Checkpoints of the state.
 mod checkpoint;
 
-/// From entries of the log to the state.
+/// Applies log entries to the state.
 mod apply;
 
-/// What entries change of what is known in memory.
+/// Effects of entries on in-memory metadata.
 mod effects;
 
-/// Which opening wrote which part of the log.
+/// Which leader incarnation wrote which part of the log.
 mod openings;
 
 /// Reads on one snapshot: by key, by range, by index.
@@ -30,16 +30,16 @@ mod scan;
 /// Runs fragments of distributed plans.
 pub mod exec;
 
-/// Rows that are there until a certain time.
+/// Row expiry (TTL).
 mod expiry;
 
-/// Writes, with everything that rows must satisfy.
+/// Writes and constraints.
 mod write;
 
-/// Indexes that a shard makes by itself from its rows.
+/// Unlogged indexes that a shard builds from its rows.
 mod index;
 
-/// Copies of tables as columns, for whole scans.
+/// The column cache, for full scans.
 mod columns;
 
 /// Transactions: locks, write sets, snapshots, and the sequencer.
@@ -51,25 +51,25 @@ mod fences;
 /// Sequences and hidden row ids.
 mod sequences;
 
-/// Several copies of the shard, of which one leads.
+/// Replicas of the shard, of which one leads.
 mod replica;
 
 /// Moves: rows that go to another shard, or come from one.
 mod moves;
 
-/// Whether there is room for what is to be written.
+/// The disk space guard.
 mod space;
 
-/// Work behind the scenes: checkpoints, deletion of what is dropped or moved away.
+/// Background work: checkpoints, and deleting dropped or moved data.
 mod maintenance;
 
-/// What a shard does, as bytes.
+/// The encoding of log entries.
 mod entry;
 
 /// The shard log: segments, group commit, recovery.
 pub mod log;
 
-/// The state that the log adds up to.
+/// The state that results from applying the log.
 mod storage;
 
 /// Exact counts by storage id.

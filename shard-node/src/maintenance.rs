@@ -35,17 +35,18 @@ const TASK_POLL: Duration = Duration::from_millis(100);
 /// A flush that takes longer is given up; the next checkpoint tries again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Memory kept by open snapshots that is worth a line, and how often.
+/// The amount of memory retained by open snapshots that triggers a warning, and the warning's
+/// interval.
 const KEPT_BYTES_WARN: u64 = 512 << 20;
 const WARN_PAUSE: Duration = Duration::from_secs(60);
 
-/// Between two attempts to give room back.
+/// Pause between two attempts to reclaim space.
 const ROOM_PAUSE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
 
 /// Storages that may wait to be deleted; the list is durable, so beyond it the next open continues.
 pub(crate) const DROPS_MAX: usize = 1 << 16;
 
-/// Attempts to give room back that changed nothing: a compaction may have been in the way of ours.
+/// Number of fruitless attempts to reclaim space. Another compaction may have blocked ours.
 const ROOM_TRIES: u32 = 3;
 
 #[derive(Default)]
@@ -73,7 +74,7 @@ pub(crate) struct Maintenance {
 }
 
 impl Maintenance {
-    /// Serves until `Stop`, or until nobody can ask any more.
+    /// Serves tasks until `Stop`, or until all senders are dropped.
     pub(crate) fn run(self) {
         let (mut tried, mut warned) = (Tried::default(), None);
         let mut columns = Upkeep::default();
@@ -110,12 +111,12 @@ impl Maintenance {
         match task {
             Task::Clean(storage) => {
                 if let Err(error) = self.clean(storage).await {
-                    tracing::warn!(shard = %self.core.id, %storage, %error, "keys of a dropped storage were not deleted; the next open continues");
+                    tracing::warn!(shard = %self.core.id, %storage, %error, "could not delete the keys of a dropped storage; deletion resumes at the next start");
                 }
             }
             Task::CleanRanges(id) => {
                 if let Err(error) = self.clean_ranges(id).await {
-                    tracing::error!(shard = %self.core.id, %id, %error, "what a move left behind was not deleted; the next open continues");
+                    tracing::error!(shard = %self.core.id, %id, %error, "could not delete the rows left by a move; deletion resumes at the next start");
                 }
             }
             Task::Checkpoint(reply) => {
@@ -125,14 +126,14 @@ impl Maintenance {
         }
     }
 
-    /// Looked at also between the pieces of long work: nothing else keeps the log short.
+    /// Also called between the batches of long work, because nothing else keeps the log short.
     pub(crate) async fn checkpoint_if_due(&self) {
         let is_due = self.core.log_bytes.load(Ordering::Relaxed) >= self.checkpoint_log_bytes;
         if is_due
             && self.core.storage.is_persistent()
             && let Err(error) = self.checkpoint().await
         {
-            tracing::warn!(shard = %self.core.id, %error, "no checkpoint was taken");
+            tracing::warn!(shard = %self.core.id, %error, "could not take a checkpoint");
         }
     }
 
@@ -144,18 +145,18 @@ impl Maintenance {
         }
     }
 
-    /// No read is ended for the memory that it keeps, but somebody should know.
+    /// Warns about reads that retain much memory. They are never cancelled for it.
     fn warn_of_snapshots(&self, last: &mut Option<Instant>) {
         let core = &self.core;
         let bytes = core.storage.bytes_kept();
         if bytes > KEPT_BYTES_WARN && last.is_none_or(|last| last.elapsed() > WARN_PAUSE) {
             let (megabytes, oldest) = (bytes >> 20, core.published.oldest());
-            tracing::warn!(shard = %core.id, megabytes, %oldest, "reads that began long ago keep in memory what was written since; cortex.snapshots and pg_stat_activity show them");
+            tracing::warn!(shard = %core.id, megabytes, %oldest, "long-running reads keep later writes in memory; find them in cortex.snapshots and pg_stat_activity");
             *last = Some(Instant::now());
         }
     }
 
-    /// On a disk that is nearly full, gives back what the log and deleted rows still take.
+    /// On a nearly full disk, reclaims the space of the log and of deleted rows.
     async fn make_room(&self, tried: &mut Tried) {
         let core = &self.core;
         if !core.storage.is_persistent()
@@ -171,7 +172,7 @@ impl Maintenance {
             return;
         }
         if let Err(error) = self.compact().await {
-            tracing::warn!(shard = %core.id, %error, "the disk is nearly full, and no room could be made");
+            tracing::warn!(shard = %core.id, %error, "could not reclaim space on the nearly full disk");
         }
         *tried = Tried { last: Some(Instant::now()), n_in_vain: tried.n_in_vain + 1 };
     }
@@ -180,8 +181,8 @@ impl Maintenance {
         let core = &self.core;
         self.checkpoint().await?;
         core.storage.compact().map_err(|error| core.storage_error(error))?;
-        // The state that is published keeps the tables from before until there is a newer one, and
-        // the next flush removes them.
+        // The published state pins the old SSTables until a newer state exists, and the next flush
+        // removes them.
         let key = Bytes::from_static(b"nothing");
         let ops = vec![Op { keyspace: Keyspace::Meta, key, value: None }];
         self.ask(|reply| Request::Clean { ops, reply }).await?;
@@ -201,7 +202,7 @@ impl Maintenance {
         answer.await.map_err(|_closed| stopped())?
     }
 
-    /// Flushes the state, records how far it is, and gives up the log below.
+    /// Flushes the state, records its log index, and purges the log up to that index.
     async fn checkpoint(&self) -> Result<(), ShardError> {
         let core = &self.core;
         let bytes_before = core.log_bytes.load(Ordering::Relaxed);
@@ -270,7 +271,7 @@ impl Maintenance {
                 self.checkpoint_if_due().await;
             }
         }
-        // A follower hears it from its leader.
+        // A follower receives this entry from its leader.
         if core.standing.role() != ReplicaRole::Follower {
             self.ask(|reply| Request::Dropped { storage, reply }).await?;
         }

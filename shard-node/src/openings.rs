@@ -15,13 +15,14 @@ use crate::{
     storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot},
 };
 
-/// `Keyspace::Meta`: `[prefix][mark u64 BE]` → the place of the first entry that it wrote, u64 BE.
+/// `Keyspace::Meta`: `[prefix][mark u64 BE]` → the log index of the incarnation's first entry, u64
+/// BE.
 pub(crate) const PREFIX: &[u8] = b"opening/";
 
-/// Older ones are forgotten: whoever has not read since begins anew.
+/// Older incarnations are forgotten. A reader whose position is that old starts over.
 const OPENINGS_MAX: usize = 1_000;
 
-/// See the module. In the order of the log.
+/// The leader incarnations, in log order.
 #[derive(Debug, Default)]
 pub(crate) struct Openings(RwLock<Vec<Opening>>);
 
@@ -69,7 +70,7 @@ impl Openings {
         self.0.write().retain(|opening| opening.first <= last);
     }
 
-    /// Takes note of an operation, if it is about openings.
+    /// Records an operation, if it concerns incarnations.
     pub(crate) fn see(&self, op: &Op) {
         let mark = op.key.strip_prefix(PREFIX).and_then(|mark| mark.first_chunk::<8>());
         let Some(mark) = mark.map(|mark| u64::from_be_bytes(*mark)) else { return };
@@ -93,12 +94,12 @@ impl Openings {
         behind.checked_sub(1).and_then(|at| openings.get(at)).map_or(0, |opening| opening.mark)
     }
 
-    /// The place with its opening.
+    /// Returns the cursor with the incarnation of its position.
     pub(crate) fn marked(&self, cursor: CopyCursor) -> CopyCursor {
         CopyCursor { opening: self.of(cursor.after), ..cursor }
     }
 
-    /// Whether a reader's place is one of this log.
+    /// Returns true if a reader's position belongs to this log.
     pub(crate) fn know(&self, cursor: CopyCursor) -> bool {
         cursor.opening == 0 || cursor.opening == self.of(cursor.after)
     }

@@ -166,7 +166,7 @@ fn empty_dir(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens the state; told up to which entry a checkpoint says that it has everything.
+/// Opens the state, given the index up to which a checkpoint guarantees that it is complete.
 pub(crate) type OpenStorage =
     Box<dyn FnOnce(Option<LogIndex>) -> Result<Box<dyn Storage>, StorageError> + Send>;
 
@@ -204,7 +204,7 @@ impl Parts {
             if kind == StorageKind::Memory {
                 return Ok(Box::new(MemoryStorage::default()));
             }
-            // Without a checkpoint nothing in it is promised, and it may be half made.
+            // Without a checkpoint the state has no guarantees, and may be only partly created.
             if complete.is_none() {
                 empty_dir(&state)
                     .map_err(|error| StorageError::io("emptying the state", &error))?;
@@ -229,7 +229,7 @@ impl Parts {
     }
 }
 
-/// A shard's durable half, opened and whole.
+/// A shard's durable parts, after recovery.
 pub(crate) struct Recovered {
     pub files: Arc<dyn LogFiles>,
     pub log: Arc<dyn ShardLog>,
@@ -283,7 +283,7 @@ pub(crate) fn recover(
         error: error.to_string(),
     };
     let corrupt = |what: String| OpenError::Corrupt { shard, what };
-    // FORMAT is written behind the log's own first files: once it is there, a log that is missing was lost.
+    // FORMAT is written after the log's first files. So if it exists, a missing log was lost.
     let format = find_format(shard, &*parts.files)?;
     let is_new = format.is_none();
     let _ = empty_dir(&config.directory.join("spill"));
@@ -323,11 +323,11 @@ pub(crate) fn recover(
             checkpoint.index
         )));
     }
-    // Nothing else has what the checkpoint covers: an open without it would answer as if it had
-    // never been.
+    // Only the state has the data that the checkpoint covers. Opening without it would silently
+    // lose that data.
     let lost = |what: &str| {
         corrupt(format!(
-            "{what}. What was committed up to log entry {} is in the state alone. Bring back the \
+            "{what}. Commits up to log entry {} are stored only in the state. Put back the \
              shard's directory as it was (is a volume not mounted?) or restore all of it from one \
              backup",
             checkpoint.index
@@ -371,7 +371,7 @@ pub(crate) fn recover(
     let start = Place { index: LogIndex(first.0 - 1), lsn: start_lsn };
     let dropping = dropping(&*storage.snapshot()).map_err(storage_error)?;
     if format.is_some_and(|format| format < FORMAT_VERSION) {
-        // All is there. What is written from now on is of this format.
+        // Recovery is complete. Later writes use the current format.
         write_format(shard, &*parts.files).map_err(|error| io_error("writing FORMAT", error))?;
     }
     let report = OpenReport {

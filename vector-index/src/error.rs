@@ -24,11 +24,11 @@ pub enum Error {
     OtherElement,
 
     /// The indices of a sparse vector's values are not ascending.
-    #[error("the places of a sparse vector are not in ascending order")]
+    #[error("the indices of a sparse vector are not in ascending order")]
     PlacesNotAscending,
 
     /// The combination of options is not supported.
-    #[error("metric, element type, quantization and engine do not go together")]
+    #[error("metric, element type, quantization and engine are incompatible")]
     OptionsDisagree,
 
     /// An option is outside its bounds.
@@ -67,7 +67,7 @@ pub enum Error {
     },
 
     /// The snapshot was made by another version of this crate, or for another index.
-    #[error("vector index snapshot is not of this index: {what}")]
+    #[error("vector index snapshot does not match this index: {what}")]
     Foreign {
         /// The property that differs.
         what: &'static str,

@@ -179,7 +179,7 @@ fn encode_vector(stored: &Stored<'_>, block: &mut Vec<u8>) {
 }
 
 fn decode_vector(block: &mut Reader<'_>, options: &Options) -> Result<Probe> {
-    let bad = Error::Damaged { what: "a vector is not one" };
+    let bad = Error::Damaged { what: "invalid vector" };
     let (dim, is_coded) = (options.dim, options.quantization == Quantization::Int8);
     if options.element == Element::F32 && is_coded {
         let (factor, norm2) =
@@ -220,7 +220,7 @@ struct Reader<'a>(&'a [u8]);
 impl<'a> Reader<'a> {
     fn bytes(&mut self, n: usize) -> Result<&'a [u8]> {
         let (head, rest) =
-            self.0.split_at_checked(n).ok_or(Error::Damaged { what: "it ends too soon" })?;
+            self.0.split_at_checked(n).ok_or(Error::Damaged { what: "truncated data" })?;
         self.0 = rest;
         Ok(head)
     }
@@ -255,7 +255,7 @@ impl<'a> Reader<'a> {
         if self.u64()? == xxh3_64(bytes) {
             Ok(Reader(bytes))
         } else {
-            Err(Error::Damaged { what: "a checksum is wrong" })
+            Err(Error::Damaged { what: "checksum mismatch" })
         }
     }
 }
@@ -268,7 +268,7 @@ pub(crate) fn read(
 ) -> Result<Opened> {
     let mut reader = Reader(bytes);
     if !bytes.starts_with(MAGIC) {
-        return Err(Error::Damaged { what: "it does not begin as one" });
+        return Err(Error::Damaged { what: "invalid magic number" });
     }
     let mut header = reader.checked(HEADER_BYTES)?;
     header.bytes(MAGIC.len())?;
@@ -301,7 +301,7 @@ pub(crate) fn read(
         }
     }
     if reader.0 != END {
-        return Err(Error::Damaged { what: "it does not end as one" });
+        return Err(Error::Damaged { what: "invalid end marker" });
     }
     store.restore_keys()?;
     if let Some(level) = level {
@@ -396,7 +396,7 @@ fn link(
         }
         for (layer, ids) in node.layers.iter().enumerate() {
             if !ids.iter().all(|&id| is(id, Kind::Linked) && level(id) >= layer) {
-                return Err(Error::Damaged { what: "a link leads nowhere" });
+                return Err(Error::Damaged { what: "a link has no target" });
             }
             slots.set_links(node.id, layer, ids);
         }

@@ -25,7 +25,7 @@ const KEYS: usize = 4096;
 /// A changed key, and the entry from which on readers see the change.
 pub(super) type Change = (Bytes, LogIndex);
 
-/// What has changed since a scan looked last.
+/// The changes since the last scan.
 pub(super) struct Changes {
     keys: Vec<Change>,
     /// The cache covers the keys below this key.
@@ -41,7 +41,7 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// `applied`: it will be told of all later changes.
+    /// All changes after `applied` will be reported.
     pub(super) fn new(end: Bytes, applied: LogIndex) -> Changes {
         Changes {
             keys: Vec::new(),
@@ -53,7 +53,7 @@ impl Changes {
         }
     }
 
-    /// In the order of the log.
+    /// Appends changes, which must be in log order.
     fn append(&mut self, keys: impl Iterator<Item = Change>, newest: LogIndex) {
         (self.newest, self.told) = (newest, Instant::now());
         if self.is_lost {
@@ -74,18 +74,18 @@ impl Changes {
         mem::take(&mut self.keys)
     }
 
-    /// The copy is worth nothing.
+    /// Invalidates the cache.
     pub(super) fn lose(&mut self) {
         self.keys = Vec::new();
         self.is_lost = true;
     }
 
-    /// Nothing is known any more of what has changed behind the end so far.
+    /// Discards the changes tracked so far after the cache's end.
     pub(super) fn forget_behind(&mut self) {
         self.known_since = self.newest;
     }
 
-    /// Begins anew: the copy has nothing.
+    /// Resets the tracking for an empty cache.
     pub(super) fn restart(&mut self, start: Bytes) {
         self.keys = Vec::new();
         self.end = start;
@@ -97,9 +97,9 @@ impl Changes {
 /// One group's changes.
 pub(crate) struct Feed<'a> {
     copies: RwLockReadGuard<'a, Copies>,
-    /// The storage that the last change was in, and its copy.
+    /// The storage of the last change, and its cache.
     last: Option<(StorageId, Option<Arc<ColumnCopy>>)>,
-    /// Keys one behind the other, where each ends, and its entry.
+    /// The concatenated keys, with each key's end offset and entry.
     keys: Vec<u8>,
     ends: Vec<(usize, LogIndex)>,
 }
@@ -109,12 +109,12 @@ impl<'a> Feed<'a> {
         Feed { copies, last: None, keys: Vec::new(), ends: Vec::new() }
     }
 
-    /// Whether anybody wants to be told of changes.
+    /// Returns true if any cache needs the changes.
     pub(crate) fn has_followers(&self) -> bool {
         !self.copies.is_empty()
     }
 
-    /// Takes note of a change that readers see from entry `at` on.
+    /// Records a change that readers see from entry `at` on.
     pub(crate) fn change(&mut self, at: LogIndex, op: &Op) {
         if op.keyspace != Keyspace::Rows {
             return;
@@ -133,11 +133,11 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// Gives the copy what it does not have yet. To be done before the group can be seen.
+    /// Passes the pending keys to the cache. Must be called before the group is published.
     pub(crate) fn hand_over(&mut self) {
         let Some((_, Some(copy))) = &self.last else { return };
         let Some((_, newest)) = self.ends.last().copied() else { return };
-        // One piece of memory for all of them.
+        // One allocation for all keys.
         let keys = Bytes::from(mem::take(&mut self.keys));
         let mut start = 0;
         let changes = self.ends.drain(..).map(|(end, at)| {

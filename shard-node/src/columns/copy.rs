@@ -22,15 +22,15 @@ use super::{
 };
 use crate::{now_micros, storage::after};
 
-/// Changes behind the end that are remembered for scans which move it.
+/// Maximum changes after the cache's end that are tracked for scans that extend it.
 const BEHIND_MAX: usize = 1 << 16;
 
-/// What a table's columns and its share of the keys depend on.
+/// The properties that determine a table's columns and the shard's share of its keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shape {
     version: u32,
     epoch: u64,
-    /// A version whose change was rolled back comes again with other columns.
+    /// After a rollback, the same version number can be reused with other columns.
     columns: Vec<u8>,
 }
 
@@ -45,7 +45,7 @@ impl Shape {
     }
 }
 
-/// A segment in its place: its range begins where that of the one before it ends.
+/// A segment with its range, which begins where the previous segment's range ends.
 struct Held {
     segment: Arc<Segment>,
     /// The range's end, exclusive.
@@ -65,7 +65,7 @@ impl Held {
         }
     }
 
-    /// Whether it has the rows of this state.
+    /// Returns true if the segment has exactly the rows of this state.
     fn is_of(&self, as_of: LogIndex) -> bool {
         self.segment.as_of <= as_of && self.delta.is_later_than(as_of)
     }
@@ -75,12 +75,12 @@ impl Held {
 struct State {
     shape: Option<Shape>,
     table: Option<Arc<TableDescriptor>>,
-    /// What the shard had when it was stopped: read by the first scan.
+    /// The cache saved at shutdown. The first scan loads it.
     saved: Option<Saved>,
     /// Positions of the columns that scans have asked for, ascending.
     columns: Arc<[usize]>,
     held: Vec<Held>,
-    /// Changes behind the end.
+    /// Changes after the cache's end.
     behind: BTreeSet<Change>,
     scanned: Option<Instant>,
     /// `Wanted::memory_bytes`
@@ -89,7 +89,7 @@ struct State {
     rest_since: Option<Instant>,
 }
 
-/// What scans have wanted of a copy.
+/// The demands that scans have placed on a cache.
 pub(super) struct Wanted {
     pub table: Arc<TableDescriptor>,
     pub shape: Shape,
@@ -102,7 +102,7 @@ pub(super) struct Wanted {
     pub rest_since: Option<Instant>,
 }
 
-/// What a copy has for a scan that has come to a key.
+/// The cache's contents at the key that a scan has reached.
 pub(super) enum Found {
     /// All rows up to `end`.
     UpToDate { segment: Arc<Segment>, end: Bytes },
@@ -114,7 +114,7 @@ pub(super) enum Found {
     Nothing,
 }
 
-/// See the module.
+/// The column cache of one table.
 pub(super) struct ColumnCopy {
     pub storage: StorageId,
     /// The start of the table's key range.
@@ -125,14 +125,14 @@ pub(super) struct ColumnCopy {
 }
 
 impl ColumnCopy {
-    /// `applied`: it will be told of all later changes.
+    /// All changes after `applied` will be reported.
     pub(super) fn new(storage: StorageId, applied: LogIndex) -> ColumnCopy {
         let start = Bytes::copy_from_slice(&key::storage_prefix(storage));
         let changes = Mutex::new(Changes::new(start.clone(), applied));
         ColumnCopy { storage, start, changes, state: Mutex::default() }
     }
 
-    /// One that goes on where the shard was stopped, in the state `applied`.
+    /// Creates a cache from the data saved at shutdown, in the state `applied`.
     pub(super) fn reopened(storage: StorageId, applied: LogIndex, saved: Saved) -> ColumnCopy {
         let copy = ColumnCopy::new(storage, applied);
         let shape = Some(saved.shape.clone());
@@ -141,7 +141,8 @@ impl ColumnCopy {
         copy
     }
 
-    /// The columns that segments should have; with those of this scan from now on. `None` if the copy is of no use to it.
+    /// Returns the columns that segments should have, which now include this scan's. Returns `None`
+    /// if the scan cannot use the cache.
     pub(super) fn begin_scan(
         &self,
         table: &Arc<TableDescriptor>,
@@ -171,7 +172,7 @@ impl ColumnCopy {
         Some(state.columns.clone())
     }
 
-    /// What there is from a key on for a reader of the state `as_of`.
+    /// Returns the cached data from a key on, for a reader of the state `as_of`.
     pub(super) fn find(
         &self,
         shape: &Shape,
@@ -180,7 +181,7 @@ impl ColumnCopy {
         columns: &[usize],
     ) -> Found {
         let mut state = self.state.lock();
-        // Others may have begun anew with other columns, or with other keys that are this shard's.
+        // Another scan may have reset the cache for other columns or other owned keys.
         if state.shape.as_ref() != Some(shape) {
             return Found::Nothing;
         }
@@ -198,7 +199,7 @@ impl ColumnCopy {
         Found::Behind { segment, start: self.start_of(&state, place), end, changed }
     }
 
-    /// Puts newer segments into the place of one. Nothing, if somebody else was quicker.
+    /// Replaces a segment with newer segments. Does nothing if another scan replaced it first.
     pub(super) fn replace(
         &self,
         old: &Arc<Segment>,
@@ -209,7 +210,7 @@ impl ColumnCopy {
         self.hear(&mut state);
         let is_old = |held: &Held| Arc::ptr_eq(&held.segment, old);
         let Some(place) = state.held.iter().position(is_old) else { return };
-        // Its memory is theirs. Otherwise nothing would get better when all is taken.
+        // Release its memory for the replacements. Otherwise a full cache could never be refreshed.
         state.held[place].memory.resize(0);
         let reserve = |(segment, end): &(Arc<Segment>, Bytes)| {
             let memory = budget.reserve(segment.bytes(), self)?;
@@ -226,7 +227,8 @@ impl ColumnCopy {
         }
     }
 
-    /// Moves the end: `segment` has all rows from `start` to `end`. False if the copy does not take it.
+    /// Extends the cache with `segment`, which has all rows from `start` to `end`. Returns false if
+    /// the cache rejects it.
     pub(super) fn append(
         &self,
         shape: &Shape,
@@ -239,7 +241,7 @@ impl ColumnCopy {
         state.shape.as_ref() == Some(shape) && self.take_in(&mut state, start, segment, end, budget)
     }
 
-    /// What the shard had when it was stopped.
+    /// Loads the segments saved at shutdown.
     fn load(&self, state: &mut State, saved: Saved, budget: &Budget) {
         let mut start = self.start.clone();
         for segment in saved.segments() {
@@ -259,7 +261,7 @@ impl ColumnCopy {
         end: Bytes,
         budget: &Budget,
     ) -> bool {
-        // Before `changes` is locked: it may free what others have.
+        // Reserve before locking `changes`: reserving may evict other caches.
         let Some(memory) = budget.reserve(segment.bytes(), self) else { return false };
         self.hear(state);
         let mut changes = self.changes.lock();
@@ -267,7 +269,7 @@ impl ColumnCopy {
             return false;
         }
         state.sort_in(changes.take(), start);
-        // From here on changes up to there are this segment's.
+        // From now on, changes up to `end` belong to this segment.
         changes.end = end.clone();
         drop(changes);
         let later = state.behind.split_off(&(end.clone(), LogIndex(0)));
@@ -279,12 +281,12 @@ impl ColumnCopy {
         true
     }
 
-    /// The rows behind its end are worth having, those that come later too.
+    /// Requests that the rows after the cache's end be cached too, including later rows.
     pub(super) fn want_rest(&self) {
         self.state.lock().rest_since = Some(Instant::now());
     }
 
-    /// `None` if it has nothing and is to get nothing.
+    /// Returns `None` if the cache is empty and should stay empty.
     pub(super) fn wanted(&self) -> Option<Wanted> {
         let state = self.state.lock();
         if state.held.is_empty() && state.rest_since.is_none() {
@@ -300,7 +302,7 @@ impl ColumnCopy {
         })
     }
 
-    /// The first segments, as far as they are of this state.
+    /// Returns the leading segments that are up to date for this state.
     pub(super) fn up_to_date(&self, as_of: LogIndex) -> Option<(Shape, Vec<Arc<Segment>>)> {
         let mut state = self.state.lock();
         self.hear(&mut state);
@@ -308,7 +310,7 @@ impl ColumnCopy {
         Some((state.shape.clone()?, right.map(|held| held.segment.clone()).collect()))
     }
 
-    /// What it has, as users are told; nothing of other places.
+    /// Returns the user-visible status of this cache alone.
     pub(super) fn status(&self) -> ColumnCopyStatus {
         let mut state = self.state.lock();
         if state.shape.is_some() {
@@ -328,17 +330,17 @@ impl ColumnCopy {
         }
     }
 
-    /// When it was last scanned; `None` if it has nothing.
+    /// Returns the time of the last scan, or `None` if the cache is empty.
     pub(super) fn idle_since(&self) -> Option<Instant> {
-        // Who is at work in it is not idle.
+        // A locked cache is not idle.
         let state = self.state.try_lock()?;
         if state.held.is_empty() { None } else { state.scanned }
     }
 
-    /// Forgets everything; false if somebody is at work in it.
+    /// Clears the cache. Returns false if it is in use.
     pub(super) fn try_clear(&self) -> bool {
         self.state.try_lock().is_some_and(|mut state| {
-            // Nothing is noted for it until the next scan.
+            // No changes are tracked until the next scan.
             self.changes.lock().lose();
             state.clear();
             state.rest_since = None;
@@ -352,7 +354,7 @@ impl ColumnCopy {
         before.map_or_else(|| self.start.clone(), |before| before.end.clone())
     }
 
-    /// Gives up the segments from one on.
+    /// Drops the segments from `place` on.
     fn cut(&self, state: &mut State, place: usize) {
         let end = self.start_of(state, place);
         let mut changes = self.changes.lock();
@@ -365,7 +367,7 @@ impl ColumnCopy {
         state.behind.clear();
     }
 
-    /// Takes note of what the sequencer has told since.
+    /// Processes the changes that the sequencer has reported since the last call.
     fn hear(&self, state: &mut State) {
         let mut changes = self.changes.lock();
         if changes.is_lost {
@@ -391,7 +393,7 @@ impl ColumnCopy {
 }
 
 impl State {
-    /// Puts changes where they belong: into a segment, or behind the copy's end.
+    /// Assigns each change to its segment, or to the range after the cache's end.
     fn sort_in(&mut self, changes: Vec<Change>, end: &Bytes) {
         for change in changes {
             if change.0 < *end {
@@ -402,13 +404,13 @@ impl State {
         }
     }
 
-    /// Without rows. What scans want stays known.
+    /// Drops all rows, but remembers the scans' demands.
     fn clear(&mut self) {
         self.held = Vec::new();
         self.behind = BTreeSet::new();
     }
 
-    /// Rows that come one after the other do not stay in as many segments.
+    /// Merges the last segments, so that rows appended one by one do not each keep a segment.
     fn join_last(&mut self) {
         let [.., before, last] = &self.held[..] else { return };
         if !before.is_of(last.segment.as_of) || !before.segment.can_join(&last.segment) {
@@ -433,7 +435,7 @@ fn note(held: &mut [Held], key: Bytes, span: Span) {
     }
 }
 
-/// Segments that take the place of another one take over what they lack of its changes.
+/// Passes a replaced segment's changes to the replacements that lack them.
 fn inherit(heirs: &mut [Held], delta: Delta) {
     let (noted, unnoted) = delta.into_parts();
     noted.into_iter().for_each(|(key, span)| note(heirs, key, span));

@@ -5,11 +5,11 @@ use cortex_shard_api::LogIndex;
 
 use super::segment::SEGMENT_ROWS;
 
-/// Keys that are noted. When more have changed, reading all rows in order is quicker.
+/// Maximum tracked keys. If more have changed, reading all rows in order is faster.
 const NOTED_MAX: usize = SEGMENT_ROWS / 8;
 
-/// Entries of the log, any of which may have made a change. Readers from the first on lack it, and
-/// only a segment as of the last has all of it.
+/// A range of log entries, any of which may have made a change. Readers from the first entry on may
+/// see it, and only a segment as of the last entry has all of it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     first: LogIndex,
@@ -21,7 +21,7 @@ impl Span {
         Span { first: entry, last: entry }
     }
 
-    /// What the state `as_of` lacks of it.
+    /// Returns the part of the span that the state `as_of` lacks.
     pub(super) fn behind(self, as_of: LogIndex) -> Option<Span> {
         let first = self.first.max(LogIndex(as_of.0 + 1));
         (first <= self.last).then_some(Span { first, ..self })
@@ -32,11 +32,11 @@ impl Span {
     }
 }
 
-/// See the module.
+/// The changed keys of one segment.
 #[derive(Default)]
 pub(super) struct Delta {
     noted: Vec<(Bytes, Span)>,
-    /// When keys have changed that are not noted.
+    /// The span of changes whose keys are not tracked.
     unnoted: Option<Span>,
 }
 
@@ -54,7 +54,7 @@ impl Delta {
         self.unnoted = Some(self.unnoted.map_or(span, |known| known.union(span)));
     }
 
-    /// A key that changes again and again takes one place. False if too many have changed.
+    /// Deduplicates repeatedly changed keys. Returns false if too many keys have changed.
     fn make_room(&mut self) -> bool {
         if self.noted.len() < 2 * NOTED_MAX {
             return true;
@@ -70,7 +70,8 @@ impl Delta {
         self.noted.len() < NOTED_MAX
     }
 
-    /// The keys that a reader of the state `as_of` may see otherwise, ascending; `None`: any.
+    /// Returns the keys that may differ for a reader of the state `as_of`, ascending. `None` means
+    /// any key.
     pub(super) fn keys(&self, as_of: LogIndex) -> Option<Vec<Bytes>> {
         if self.unnoted.is_some_and(|span| span.first <= as_of) {
             return None;
@@ -82,12 +83,12 @@ impl Delta {
         Some(keys)
     }
 
-    /// Whether a reader of the state `as_of` sees none of it.
+    /// Returns true if a reader of the state `as_of` sees none of the changes.
     pub(super) fn is_later_than(&self, as_of: LogIndex) -> bool {
         self.noted.iter().map(|(_, span)| span).chain(&self.unnoted).all(|span| span.first > as_of)
     }
 
-    /// At most so many keys have changed; `None`: any number.
+    /// Returns an upper bound on the number of changed keys, or `None` if it is unknown.
     pub(super) fn n_keys(&self) -> Option<usize> {
         self.unnoted.is_none().then_some(self.noted.len())
     }

@@ -16,25 +16,18 @@
 //! changed rows. A scan of an older state reads that segment's range from rows. So both paths
 //! return the same rows in the same order.
 
-/// Keys changed since, from the sequencer.
 mod changes;
 
-/// The copy of one table.
 mod copy;
 
-/// What a segment lacks.
 mod delta;
 
-/// Reading a table by way of its copy.
 mod scan;
 
-/// Columns as files, from a stop to the next start.
 mod saved;
 
-/// Rows as arrays.
 mod segment;
 
-/// Bringing copies up to date between scans.
 mod upkeep;
 
 #[cfg(test)]
@@ -68,10 +61,10 @@ use crate::{
     txn::snapshot::ReadView,
 };
 
-/// Of a table with fewer rows a copy saves less than it costs to keep.
+/// For a table with fewer rows, a cache costs more to maintain than it saves.
 const ROWS_MIN: u64 = 8192;
 
-/// A copy that was scanned within this time makes no room for others.
+/// A cache that was scanned within this time is not evicted.
 const IDLE_MIN: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(30) };
 
 /// The column caches of all shards of a process take at most this part of its memory.
@@ -97,18 +90,18 @@ impl Default for ColumnConfig {
 
 type Copies = HashMap<StorageId, Arc<ColumnCopy>>;
 
-/// The column copies of a shard.
+/// The column caches of a shard.
 pub(crate) struct ColumnCopies {
     config: ColumnConfig,
-    /// Where they are while the shard is stopped.
+    /// The directory in which the caches are saved at shutdown.
     directory: PathBuf,
     copies: RwLock<Copies>,
-    /// What they take together.
+    /// Total memory of the caches.
     bytes: Arc<AtomicUsize>,
 }
 
 impl ColumnCopies {
-    /// With what the shard had when it was stopped in this state.
+    /// Opens the caches that were saved if the shard was stopped in this state.
     pub(crate) fn open(
         config: ColumnConfig,
         directory: &Path,
@@ -124,7 +117,8 @@ impl ColumnCopies {
         ColumnCopies { config, directory, copies, bytes: Arc::default() }
     }
 
-    /// For the next start, when nothing changes any more. Nothing depends on it, so a failure is reported and no more.
+    /// Saves the caches for the next start, once nothing changes any more. A failure is only
+    /// logged, because no result depends on them.
     pub(crate) fn save(core: &Core) {
         let copies = &core.columns;
         let view = ReadView::of_state(core.published.load_full());
@@ -132,25 +126,26 @@ impl ColumnCopies {
         for copy in copies.copies.read().values() {
             let Some(wanted) = copy.wanted() else { continue };
             let refreshed = match upkeep::refresh(core, copy, wanted, view.clone(), || true) {
-                // Nobody will ask for these columns again.
+                // No scan will request these columns again.
                 Err(ShardError::StaleEpoch { .. }) => continue,
                 refreshed => refreshed.map_err(|error| io::Error::other(error.to_string())),
             };
             let saved =
                 refreshed.and_then(|()| saved::save(&copies.directory, core.id, copy, applied));
             if let Err(error) = saved {
-                tracing::warn!(shard = %core.id, storage = %copy.storage, %error, "columns of a table were not saved; the first query after the start reads its rows");
+                tracing::warn!(shard = %core.id, storage = %copy.storage, %error, "could not save the column cache of a table; the first query after the restart reads its rows");
             }
         }
     }
 
-    /// For the changes of one group of entries. While it lives no copy begins or ends.
+    /// Returns the feed for one group of entries. While it exists, no cache is created or dropped.
     pub(crate) fn feed(&self) -> Feed<'_> {
         Feed::new(self.copies.read())
     }
 
-    /// Reads by way of the table's copy, which begins now if there is none, and grows while all of them take less than
-    /// `memory_bytes` (`None`: the shard's own bound). `None`: the rows are read without.
+    /// Starts a scan through the table's cache, creating the cache if needed. It grows while all
+    /// caches use less than `memory_bytes` (`None`: the shard's own limit). Returns `None` if the
+    /// scan must read rows instead.
     pub(crate) fn scan(
         core: &Core,
         view: &ReadView,
@@ -212,7 +207,7 @@ impl ColumnCopies {
         status.filter(|status| status.rows > 0).collect()
     }
 
-    /// The storage is dropped, and its copy with it.
+    /// Drops the cache of a dropped storage.
     pub(crate) fn drop_storage(&self, storage: StorageId) {
         if self.copies.read().contains_key(&storage) {
             self.copies.write().remove(&storage);
@@ -220,15 +215,15 @@ impl ColumnCopies {
     }
 }
 
-/// What a scan may have copies take.
+/// The memory that a scan allows the caches to use.
 struct Budget {
     copies: Arc<ColumnCopies>,
-    /// All of them together.
+    /// The limit for all caches together.
     memory_bytes: usize,
 }
 
 impl Budget {
-    /// Takes memory for a copy, if need be from others that nobody has read for a while.
+    /// Reserves memory for a cache, evicting idle caches if necessary.
     fn reserve(&self, bytes: usize, copy: &ColumnCopy) -> Option<Reserved> {
         loop {
             let reserved = Reserved::new(&self.copies.bytes, bytes);
@@ -262,7 +257,7 @@ impl Reserved {
         reserved
     }
 
-    /// From now on for so many bytes.
+    /// Changes the size of the reservation.
     fn resize(&mut self, bytes: usize) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         self.all.fetch_add(change, Ordering::Relaxed);
@@ -276,7 +271,8 @@ impl Drop for Reserved {
     }
 }
 
-/// Whether there are values in a column that arrays cannot have: long intervals. A statement fails on those alone that it reads.
+/// Returns true if the column can hold values that arrays cannot represent: long intervals. A
+/// statement must fail only on the values that it reads.
 fn may_fail(spec: &ScanSpec, column: usize) -> bool {
     let ty = spec.table.columns.get(column).map(|column| column.ty.ty);
     ty.is_some_and(|ty| ty.element().unwrap_or(ty) == SqlType::Interval)

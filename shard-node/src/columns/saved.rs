@@ -29,10 +29,10 @@ const MAGIC: &[u8; 8] = b"CXCOLUMN";
 const VERSION: u32 = 1;
 const EXTENSION: &str = "columns";
 
-/// Longer parts are none of ours.
+/// A longer part indicates a damaged file.
 const PART_BYTES_MAX: u64 = 1 << 30;
 
-/// What a file says of itself before its segments.
+/// The file header, which precedes the segments.
 #[derive(Serialize, Deserialize)]
 struct Header {
     version: u32,
@@ -98,7 +98,7 @@ pub(super) fn save(
     file.flush()
 }
 
-/// Takes the files of the last stop, and deletes them all.
+/// Opens the files of the last shutdown, and deletes them all.
 pub(super) fn take(directory: &Path, shard: ShardId, applied: LogIndex) -> Vec<(StorageId, Saved)> {
     let paths = match fs::read_dir(directory) {
         Ok(entries) => entries.filter_map(|entry| Some(entry.ok()?.path())).collect(),
@@ -106,9 +106,9 @@ pub(super) fn take(directory: &Path, shard: ShardId, applied: LogIndex) -> Vec<(
     };
     let open = |path: PathBuf| {
         let opened = open(&path, shard, applied);
-        // What is open can be read to its end.
+        // An open file stays readable after it is removed.
         if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(%shard, file = %path.display(), %error, "saved columns were not deleted, so they are not read");
+            tracing::warn!(%shard, file = %path.display(), %error, "could not delete a saved column cache file; ignoring it");
             return None;
         }
         opened
@@ -137,7 +137,7 @@ fn write_part(file: &mut impl Write, part: &[u8]) -> io::Result<()> {
     file.write_all(part)
 }
 
-/// `None` at the end, and where the bytes are not what was written.
+/// Returns `None` at the end of the file and for a damaged part.
 fn read_part(file: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
     let (mut length, mut checksum) = ([0; 8], [0; 8]);
     file.read_exact(&mut length)?;

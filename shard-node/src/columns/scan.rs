@@ -39,27 +39,27 @@ pub(crate) struct CopyScan {
     copy: Arc<ColumnCopy>,
     shape: Shape,
     budget: Budget,
-    /// What segments should have.
+    /// The columns that segments should have.
     columns: Arc<[usize]>,
-    /// What this scan needs of them.
+    /// The columns that this scan needs.
     needed: Arc<[usize]>,
-    /// The copy takes what it lacks. Never from a scan of ranges: it has no gaps.
+    /// Whether the scan extends the cache. A range scan never does, because the cache has no gaps.
     is_taken: bool,
     view: ReadView,
     shard: ShardId,
     table: Arc<TableDescriptor>,
-    /// What the batches have.
+    /// The columns of the output batches.
     wanted: Vec<usize>,
     with_identity: bool,
     batch_rows: usize,
-    /// Where it goes on in its range; `None` at the end of that.
+    /// The next key in the current range, or `None` at its end.
     at: Option<Bytes>,
     /// The end of the range, exclusive.
     until: Bytes,
-    /// Those that follow.
+    /// The remaining ranges.
     ranges: std::vec::IntoIter<(Bytes, Bytes)>,
     ready: VecDeque<RecordBatch>,
-    /// Counts rows that were there and not read.
+    /// Counts the rows served from the cache.
     pub(super) copied: Arc<AtomicU64>,
 }
 
@@ -98,7 +98,7 @@ impl CopyScan {
         }
     }
 
-    /// The key that it has come to, and what the copy has there; `None` at the end.
+    /// Returns the cache's contents at the current key, and that key. Returns `None` at the end.
     fn look(&mut self) -> Option<(Found, Bytes)> {
         loop {
             if let Some(at) = self.at.take().filter(|at| *at < self.until) {
@@ -141,7 +141,7 @@ impl CopyScan {
                     Some(patched) => vec![(patched, end.clone())],
                     None => self.read_range(&columns, start, &end)?,
                 };
-                // They stay.
+                // These segments stay in the cache.
                 let compact =
                     |(segment, end): (Segment, Bytes)| Ok((Arc::new(segment.compact()?), end));
                 let new: Result<Vec<_>, ArrowError> = new.into_iter().map(compact).collect();
@@ -168,7 +168,7 @@ impl CopyScan {
             }
             Found::Nothing => {
                 self.read_on(at)?;
-                // Who stops early has no use for the rest.
+                // A scan that stops early does not need the rest.
                 if self.at.is_none() {
                     self.copy.want_rest();
                 }
@@ -177,7 +177,8 @@ impl CopyScan {
         Ok(())
     }
 
-    /// The segment as of this scan's state; `None` if its rows are more than one can have.
+    /// Returns the segment as of this scan's state, or `None` if the rows no longer fit in one
+    /// segment.
     fn patch(&self, segment: &Segment, changed: &[Bytes]) -> Result<Option<Segment>, ShardError> {
         let mut builder = RowBatchBuilder::new(&self.table, segment.columns(), true, changed.len());
         for key in changed {
@@ -209,9 +210,9 @@ impl CopyScan {
         Ok(segments)
     }
 
-    /// The next rows behind the copy's end, which moves on with them.
+    /// Reads the next rows after the cache's end, and extends the cache with them.
     fn read_on(&mut self, at: Bytes) -> Result<(), ShardError> {
-        // What nobody keeps has no more than is needed.
+        // Rows that are not cached need only this scan's columns.
         let columns = if self.is_taken { &self.columns } else { &self.needed };
         let Read { segment, next } = self.read(columns, at.clone(), &self.until)?;
         let segment = match self.is_taken {
@@ -250,7 +251,7 @@ impl CopyScan {
         Ok(Read { segment, next })
     }
 
-    /// Adds a row, if it is this shard's; whether a segment has room for another one.
+    /// Adds a row if this shard owns it. Returns true if the segment can take another row.
     #[inline]
     fn add(
         &self,
@@ -267,7 +268,7 @@ impl CopyScan {
         Ok(builder.len() < SEGMENT_ROWS && !builder.is_full())
     }
 
-    /// Hands out a segment's rows from a key to the end of the range; how many.
+    /// Outputs a segment's rows from a key to the end of the range. Returns their number.
     fn give(&mut self, segment: &Segment, from: &Bytes) -> Result<u64, ShardError> {
         let rows = segment.rows(from, &self.until);
         let batch = segment.select(&self.wanted, self.with_identity, &rows);
@@ -287,7 +288,7 @@ impl CopyScan {
     }
 
     fn engine_error(&self, error: &ArrowError) -> ShardError {
-        ShardError::Internal { shard: self.shard, what: format!("columns of a table: {error}") }
+        ShardError::Internal { shard: self.shard, what: format!("column cache: {error}") }
     }
 }
 
@@ -308,14 +309,14 @@ impl Iterator for CopyScan {
     }
 }
 
-/// What was read for a segment.
+/// The rows read for a segment.
 struct Read {
     segment: Segment,
-    /// Where there may be more.
+    /// The key at which more rows may follow.
     next: Option<Bytes>,
 }
 
-/// Which rows have not expired by a moment; `None`: all.
+/// Returns a mask of the rows that have not expired at a given time, or `None` if none has.
 fn lives(ends: &RecordBatch, at_micros: i64) -> Option<BooleanArray> {
     let ends = ends.columns().first()?.as_any().downcast_ref::<TimestampMicrosecondArray>()?;
     let lives = |end: Option<i64>| end.is_none_or(|end| end > at_micros);

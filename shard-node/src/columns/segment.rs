@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cortex_shard_api::{LogIndex, value::arrow::BATCH_BYTES_MAX};
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 
-/// Rows of a segment when it is made. It grows to twice as many before it is divided.
+/// Rows of a new segment. It grows to twice as many before it is split.
 pub(super) const SEGMENT_ROWS: usize = if cfg!(test) { 32 } else { 8192 };
 
 /// All rows of a range of keys, in their order, as of one state. Expired ones are among them.
@@ -26,7 +26,7 @@ pub(super) struct Segment {
     bytes: usize,
 }
 
-/// Rows of a segment that stay, and the one of its newer rows that follows them.
+/// A range of unchanged rows, and the newer row that follows them.
 type Run = (Range<usize>, Option<usize>);
 
 impl Segment {
@@ -39,7 +39,7 @@ impl Segment {
         &self.batch
     }
 
-    /// Without the room that a builder leaves behind its values.
+    /// Frees the spare capacity that a builder leaves.
     pub(super) fn compact(self) -> Result<Segment, ArrowError> {
         let (schema, mut columns, rows) = self.batch.into_parts();
         columns.iter_mut().for_each(Array::shrink_to_fit);
@@ -69,19 +69,19 @@ impl Segment {
         wanted.iter().all(|column| self.columns.binary_search(column).is_ok())
     }
 
-    /// Whether both can become one.
+    /// Returns true if the two segments can be merged.
     pub(super) fn can_join(&self, other: &Segment) -> bool {
         self.columns == other.columns
             && self.len() + other.len() <= SEGMENT_ROWS
             && self.bytes + other.bytes <= BATCH_BYTES_MAX
     }
 
-    /// Whether it has grown so much that it is to be divided.
+    /// Returns true if the segment must be split.
     pub(super) fn is_overgrown(&self) -> bool {
         self.len() > 2 * SEGMENT_ROWS || self.bytes > 2 * BATCH_BYTES_MAX
     }
 
-    /// The key of a row; empty behind the last one.
+    /// Returns a function from a row to its key. The key is empty after the last row.
     fn keys<'a>(&'a self) -> impl Fn(usize) -> &'a [u8] {
         let keys = self.batch.columns().get(self.columns.len());
         let keys = keys.and_then(|keys| keys.as_any().downcast_ref::<BinaryArray>());
@@ -121,7 +121,7 @@ impl Segment {
     ) -> Result<RecordBatch, ArrowError> {
         let position = |column: &usize| {
             self.columns.binary_search(column).map_err(|_| {
-                ArrowError::InvalidArgumentError(format!("the copy lacks column {column}"))
+                ArrowError::InvalidArgumentError(format!("the column cache lacks column {column}"))
             })
         };
         let mut positions: Vec<usize> = columns.iter().map(position).collect::<Result<_, _>>()?;
@@ -159,8 +159,8 @@ impl Segment {
         Ok(Segment::new(self.columns.clone(), batch, newer.as_of))
     }
 
-    /// How its rows and the newer ones follow each other. If no row has come or gone: also the
-    /// places that the newer ones take.
+    /// Computes how the old and the newer rows interleave. If no row was inserted or deleted, also
+    /// returns the positions of the newer rows.
     fn runs(&self, changed: &[Bytes], newer: &Segment) -> (Vec<Run>, Option<UInt64Array>) {
         let (old_key, new_key) = (self.keys(), newer.keys());
         let mut runs = Vec::with_capacity(changed.len() + 1);
@@ -179,7 +179,7 @@ impl Segment {
         (runs, has_same_keys.then(|| updated.into()))
     }
 
-    /// This one and that behind it.
+    /// Concatenates this segment and the next.
     pub(super) fn joined(&self, next: &Segment) -> Result<Segment, ArrowError> {
         let batch = concat_batches(self.batch.schema_ref(), [&self.batch, &next.batch])?;
         Ok(Segment::new(self.columns.clone(), batch, next.as_of))

@@ -20,26 +20,26 @@ use super::{
 };
 use crate::{core::Core, txn::snapshot::ReadView};
 
-/// A copy follows its table for so long after a scan: dashboards come more often.
+/// A cache is refreshed for this long after a scan. Dashboards query more often than that.
 const FOLLOWED_FOR: Duration = Duration::from_secs(15 * 60);
 
-/// A table that nobody has written for so long is at rest.
+/// A table without writes for this long is considered idle.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// For tables that are being written a shard works one part in so many of the time.
+/// For tables that are being written, a shard spends at most 1/`BUSY_SHARE` of its time.
 const BUSY_SHARE: u32 = 100;
 
-/// What a shard's maintenance knows of its last rounds.
+/// State of the background refresh between rounds.
 #[derive(Default)]
 pub(crate) struct Upkeep {
-    /// When each copy was brought up to which state.
+    /// The time and state of each cache's last refresh.
     done: HashMap<StorageId, (Instant, LogIndex)>,
     /// Tables that are being written wait until then.
     pause_end: Option<Instant>,
 }
 
 impl Upkeep {
-    /// Looks after the copies that are due. `goes_on` is asked between segments.
+    /// Refreshes the caches that are due. `goes_on` is checked between segments.
     pub(crate) fn round(&mut self, core: &Core, goes_on: impl Fn() -> bool) {
         if !core.columns.config.has_upkeep || core.published.read_since().is_some() {
             return;
@@ -54,8 +54,9 @@ impl Upkeep {
             let view = ReadView::of_state(core.published.load_full());
             self.done.insert(storage, (Instant::now(), view.applied()));
             if let Err(error) = refresh(core, &copy, wanted, view, &goes_on) {
-                // The table was altered, or the next scan meets the same and tells its client.
-                tracing::debug!(shard = %core.id, %storage, %error, "columns wait for the next scan");
+                // The table was altered, or the next scan hits the same error and reports it to its
+                // client.
+                tracing::debug!(shard = %core.id, %storage, %error, "could not refresh the column cache; the next scan refreshes it");
             }
         }
         if !is_pausing {
@@ -74,7 +75,7 @@ impl Upkeep {
     }
 }
 
-/// Brings a copy up to a state, as a scan would whose rows nobody takes.
+/// Refreshes a cache to a state, like a scan whose rows are discarded.
 pub(super) fn refresh(
     core: &Core,
     copy: &Arc<ColumnCopy>,

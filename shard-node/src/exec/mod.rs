@@ -137,7 +137,7 @@ pub fn each_scan(
     plan.children().into_iter().try_for_each(|child| each_scan(child, found))
 }
 
-/// What the operators of a plan did, each before its inputs: the order of `FragmentReport`.
+/// Returns the counters of a plan's operators in pre-order, as `FragmentReport` expects.
 fn counts(plan: &Arc<dyn ExecutionPlan>) -> Vec<OperatorCounts> {
     let (mut counts, mut left) = (Vec::new(), vec![plan]);
     while let Some(operator) = left.pop()

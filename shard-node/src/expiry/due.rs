@@ -20,7 +20,7 @@ pub(crate) struct DueRow {
     pub expired_micros: i64,
 }
 
-/// A part of what has expired.
+/// A batch of expired rows.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
     /// Ordered by expiry time; in a hash table, by slot first.
@@ -31,9 +31,10 @@ pub(crate) struct Due {
     pub earliest_micros: Option<i64>,
 }
 
-/// Rows of this shard that have expired by a moment, at most `n_max`. `from` is where the part before ended; `None`: the first.
+/// Returns at most `n_max` rows of this shard that have expired at a given time. `from` is the end
+/// of the previous batch, or `None` for the first batch.
 ///
-/// It reads as many entries as there are such rows, and one more for each slot of a hash table.
+/// It reads one index entry per returned row, and one more for each slot of a hash table.
 pub(crate) fn find(
     view: &ReadView,
     table: &TableDescriptor,
@@ -60,7 +61,7 @@ pub(crate) fn find(
                 if is_ours {
                     due.earliest_micros = earlier(due.earliest_micros, Some(micros));
                 }
-                // What else the slot has expires later still.
+                // The slot's remaining rows expire even later.
                 start = prefix_end(slot);
                 break;
             }
@@ -76,7 +77,7 @@ pub(crate) fn find(
     Ok(due)
 }
 
-/// The earlier one of two moments that there may be.
+/// Returns the earlier of two optional times.
 pub(crate) fn earlier(a: Option<i64>, b: Option<i64>) -> Option<i64> {
     a.into_iter().chain(b).min()
 }

@@ -4,13 +4,10 @@
 //! background. The reads of `txn::snapshot::ReadView` that take a table hide expired rows.
 //! `write::expired` keeps them from conflicting with new rows.
 
-/// Finding them.
 pub(crate) mod due;
 
-/// Which tables have them.
 pub(crate) mod tables;
 
-/// Deleting them.
 pub(crate) mod sweeper;
 
 use std::sync::Arc;
@@ -33,11 +30,11 @@ pub(crate) fn has_expired(
     Ok(is_past(&value.map_err(unreadable)?, at_micros))
 }
 
-/// The same question about many rows of a table.
+/// Checks expiry for many rows of one table.
 pub(crate) struct Expiry {
     table: Arc<TableDescriptor>,
     column: usize,
-    /// Of the table's version: most rows have it.
+    /// Layout of the table's current version, which most rows have.
     layout: RowLayout,
     at_micros: i64,
 }
@@ -64,5 +61,5 @@ fn is_past(expires: &[Datum], at_micros: i64) -> bool {
 }
 
 fn unreadable(error: cortex_shard_api::ValueError) -> StorageError {
-    StorageError::Corrupt(format!("a row does not say until when it is there: {error}"))
+    StorageError::Corrupt(format!("could not read the expiry time of a row: {error}"))
 }

@@ -18,8 +18,9 @@ use tokio::task::JoinHandle;
 use super::due::{self, Due, earlier};
 use crate::{now_micros, shard::Shard, txn::snapshot::ReadView, write};
 
-/// Rows are deleted so long after their end. Gateways decide by their own clocks who is there: one that is behind by less sees no row
-/// go early, and statements that saw a row shortly before its end can still change it.
+/// Rows are deleted this long after they expire. Gateways decide expiry by their own clocks, so a
+/// gateway whose clock lags by less never sees a row vanish early. Statements that saw a row just
+/// before its expiry can still change it.
 const DELAY: Duration = Duration::from_secs(5);
 
 /// Rows found at a time: they are deleted in one transaction, whose locks are held for some milliseconds.
@@ -70,11 +71,11 @@ impl Shard {
                 Err(ShardError::StaleEpoch { .. } | ShardError::Conflict { .. }) => {
                     self.core.expiring.note(&table, |known| known.stale = Some(Instant::now()));
                 }
-                // A schema change has the table, or the leader has no lease.
+                // A schema change has locked the table, or the leader has no lease.
                 Err(ShardError::LockNotAvailable { .. } | ShardError::NotLeader { .. }) => {}
                 Err(error) => self.core.expiring.note(&table, |known| {
                     if !known.is_failing {
-                        tracing::warn!(shard = %self.core.id, table = %table.qualified_name(), %error, "expired rows stay where they are for now");
+                        tracing::warn!(shard = %self.core.id, table = %table.qualified_name(), %error, "could not delete expired rows; will retry");
                     }
                     known.is_failing = true;
                 }),
@@ -102,7 +103,7 @@ impl Shard {
                 rows = &rows[swept.n_seen..];
                 earliest = earlier(earliest, swept.left_micros);
                 self.core.expiring.note(table, |known| known.status.rows_swept += swept.n_rows);
-                // Half of the time is for others.
+                // Leave half of the time to other work.
                 tokio::time::sleep(begun.elapsed()).await;
             }
             from = due.next;

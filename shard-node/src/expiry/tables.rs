@@ -12,10 +12,11 @@ use std::{
 use cortex_shard_api::{Oid, TableDescriptor, expiry::ExpiryStatus};
 use parking_lot::Mutex;
 
-/// A table that has changed or is gone is remembered so long: who knows its new version may come.
+/// A changed or dropped table is remembered this long, because a gateway may still send its new
+/// version.
 const STALE_KEPT: Duration = Duration::from_secs(600);
 
-/// What the sweeper knows of a table.
+/// The sweeper's state for a table.
 pub(super) struct Known {
     pub table: Arc<TableDescriptor>,
     /// The time since which this version of the table has been rejected as stale.
@@ -25,15 +26,15 @@ pub(super) struct Known {
     pub status: ExpiryStatus,
 }
 
-/// The tables of a shard whose rows expire, and what gateways take for now.
+/// The shard's tables with a TTL, and the current time according to gateways.
 #[derive(Default)]
 pub(crate) struct ExpiringTables {
     tables: Mutex<BTreeMap<Oid, Known>>,
     clock: Clock,
 }
 
-/// The time by which statements decide who is there, told with each of them. It goes on from there
-/// at the pace of a clock that nobody sets.
+/// The time that statements use for expiry, sent with each statement. Between statements it
+/// advances by the monotonic clock.
 #[derive(Default)]
 struct Clock {
     is_wanted: AtomicBool,
@@ -41,7 +42,7 @@ struct Clock {
 }
 
 impl ExpiringTables {
-    /// Learns of tables, and answers what has been done for them.
+    /// Registers tables, and returns the sweeper's progress on them.
     pub(crate) fn tell(&self, tables: &[Arc<TableDescriptor>]) -> Vec<ExpiryStatus> {
         self.clock.is_wanted.fetch_or(!tables.is_empty(), Ordering::Relaxed);
         let mut known = self.tables.lock();
@@ -64,15 +65,15 @@ impl ExpiringTables {
         tables.iter().map(tell).collect()
     }
 
-    /// Hears the time of a statement.
+    /// Records the time of a statement.
     pub(crate) fn hear(&self, statement_micros: i64) {
         if statement_micros > 0 && self.clock.is_wanted.load(Ordering::Relaxed) {
             *self.clock.heard.lock() = Some((statement_micros, Instant::now()));
         }
     }
 
-    /// The time up to which rows may go. A clock here that has jumped ahead must not delete what
-    /// every statement still sees.
+    /// Returns the time up to which rows may be deleted. A local clock that jumped ahead must not
+    /// delete rows that every statement still sees.
     pub(super) fn agreed(&self, own_micros: i64) -> i64 {
         let heard = *self.clock.heard.lock();
         let heard = heard.map(|(micros, at)| micros + at.elapsed().as_micros() as i64);

@@ -30,7 +30,7 @@ pub(super) struct Writer {
     pub(super) purged: LogPoint,
     pub(super) durable_seq: u64,
     pub(super) durable_index: u64,
-    /// While a sync runs: entries above were truncated since it began.
+    /// While a sync runs: entries above this index were truncated since it began.
     pub(super) cut_since_sync: u64,
     /// The active segment is full at this size.
     pub(super) limit: u64,
@@ -71,7 +71,7 @@ impl Inner {
         Ok(Ticket { batch: writer.next_seq - 1, last: writer.last.index })
     }
 
-    /// Writes one batch behind the last, in a new segment if this one is full.
+    /// Writes one batch after the last, in a new segment if this one is full.
     pub(super) fn write_batch(
         &self,
         writer: &mut Writer,

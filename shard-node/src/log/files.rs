@@ -69,7 +69,7 @@ pub(super) const LOCK_FILE: &str = "LOCK";
 /// A directory of the operating system.
 pub struct DiskFiles {
     path: PathBuf,
-    /// Without, nothing is waited for that only a crash would lose.
+    /// If false, syncs are skipped.
     is_durable: bool,
 }
 
@@ -89,8 +89,8 @@ impl DiskFiles {
     }
 }
 
-/// A directory exists after a crash only when its parent was synced. One that is there may have
-/// been made by a process that did not come so far.
+/// Creates a directory and syncs its parent, without which it may not survive a crash. An existing
+/// directory may come from a process that crashed before that sync.
 fn create_dir_durably(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -105,7 +105,7 @@ fn create_dir_durably(path: &Path) -> io::Result<()> {
         }
     }
     match File::open(parent).and_then(|parent| parent.sync_all()) {
-        // Somebody else made it, in a directory that we may not read.
+        // Another user created it, in a directory that we may not read.
         Err(error) if !is_new && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,
     }

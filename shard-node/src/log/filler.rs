@@ -22,7 +22,7 @@ pub(super) struct Spare {
     pub(super) is_recycled: bool,
 }
 
-/// Orders to the filler thread.
+/// Requests to the filler thread.
 #[derive(Default)]
 pub(super) struct Fill {
     pub(super) wanted_bytes: Option<u64>,
@@ -58,7 +58,7 @@ impl Inner {
         format!("{SPARE_PREFIX}{:08}", self.n_spares_made.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Orders the next segment when the active one is half full.
+    /// Requests the next segment when the active one is half full.
     pub(super) fn want_spare(&self, writer: &Writer) {
         if self.options.prefill == Prefill::Background
             && writer.spares.is_empty()
@@ -72,7 +72,7 @@ impl Inner {
         }
     }
 
-    /// The filler thread: one order at a time, until the log closes.
+    /// Runs the filler thread: one request at a time, until the log closes.
     pub(super) fn run_filler(&self) {
         loop {
             let bytes = {
@@ -97,7 +97,8 @@ impl Inner {
                     let spare = Spare { name, file, bytes, is_recycled: false };
                     self.writer.lock().spares.push(spare);
                 }
-                // Nothing acknowledged depends on a spare: the log goes on without, and meets a full disk itself.
+                // No acknowledged entry depends on a spare. The log continues without it, and
+                // detects a full disk itself.
                 Err(error) => {
                     tracing::warn!(%error, "could not prepare a log segment");
                     let _ = self.files.remove(&name);

@@ -33,7 +33,7 @@ pub(super) const BATCH_HEADER_BYTES: usize = 56;
 pub(super) const BATCH_ALIGN: usize = 8;
 /// `len u32, term u64` before each payload.
 pub(super) const ENTRY_HEADER_BYTES: usize = 12;
-/// What one body can be: the largest entry, or many small ones (`append::BATCH_BYTES`), which are fewer.
+/// Maximum size of a body: the largest entry. Many small entries (`append::BATCH_BYTES`) take less.
 const BODY_BYTES_MAX: usize = ENTRY_BYTES_MAX + ENTRY_HEADER_BYTES + BATCH_ALIGN;
 
 /// The ID of a log, stored in each of its files. A copy that diverges from the original should get
@@ -181,7 +181,7 @@ impl SegmentHeader {
 pub(super) enum BatchKind {
     /// Entries from `first_index` on.
     Entries = 1,
-    /// Nothing; it stands behind the last batch and says that it is durable. Overwritten by the next batch.
+    /// Follows the last batch and records that it is durable. Overwritten by the next batch.
     Mark = 2,
     /// Removes `first_index` and everything after it.
     Truncate = 3,
@@ -260,7 +260,7 @@ impl BatchHeader {
     }
 }
 
-/// Where a batch stands: the seed of its checksums.
+/// The position of a batch, which seeds its checksums.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub log_id: LogId,

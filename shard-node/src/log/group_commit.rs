@@ -18,7 +18,7 @@ use super::format::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, MARK_OFFSET, Pla
 use super::segment::Segment;
 use super::segmented::Inner;
 
-/// What waiters look at.
+/// The state that waiters check.
 pub(super) struct Commit {
     pub(super) durable_seq: u64,
     pub(super) is_syncing: bool,
@@ -109,7 +109,7 @@ impl Inner {
                 write(active, active.end)?;
             }
         }
-        // A segment that disappears as a whole is missed by the one before it.
+        // The previous segment's mark reveals the loss of a whole segment.
         if durable_seq >= active.first_seq
             && let Some(sealed) = writer.sealed.take()
             && let Some(segment) = writer.segments.iter().find(|segment| segment.number == sealed)

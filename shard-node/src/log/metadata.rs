@@ -108,7 +108,7 @@ impl Metadata {
             .first_chunk::<HEADER_BYTES>()
             .ok_or_else(|| corrupt("shorter than its header"))?;
         if header[..8] != MAGIC {
-            return Err(corrupt("not a log's metadata"));
+            return Err(corrupt("not a log metadata file"));
         }
         let mut plain = bytes.to_vec();
         plain[12..16].fill(0);
@@ -158,7 +158,7 @@ pub(super) fn read(files: &dyn LogFiles) -> Result<Option<Metadata>, LogError> {
     };
     let length = file.len().map_err(|error| LogError::io("length of meta", error))?;
     if length > METADATA_BYTES_MAX as u64 {
-        return Err(LogError::corrupt(META_FILE, length, "longer than it can be"));
+        return Err(LogError::corrupt(META_FILE, length, "the file is too long"));
     }
     let mut bytes = vec![0; length as usize];
     let n = file.read_at(&mut bytes, 0).map_err(|error| LogError::io("read meta", error))?;
@@ -166,7 +166,7 @@ pub(super) fn read(files: &dyn LogFiles) -> Result<Option<Metadata>, LogError> {
     Metadata::decode(&bytes).map(Some)
 }
 
-/// Binds a log by what another one has promised, in whose place it comes.
+/// Copies the vote of a log to the log that replaces it.
 pub(crate) fn carry_vote(from: &dyn LogFiles, to: &dyn LogFiles) -> Result<(), LogError> {
     let promised = read(from)?.and_then(|metadata| metadata.vote());
     let (Some(promised), Some(mut metadata)) = (promised, read(to)?) else { return Ok(()) };

@@ -25,7 +25,7 @@ impl Inner {
             let run = match found {
                 Ok(Some(run)) => run,
                 Ok(None) => break,
-                // Purged while we were reading: what we have is right.
+                // Purged during the read. The entries already read are valid.
                 Err(LogError::Purged { .. }) if !entries.is_empty() => break,
                 Err(error) => return Err(error),
             };
@@ -42,7 +42,7 @@ impl Inner {
         Ok(entries)
     }
 
-    /// The entries from `index` to the end of its run; `None` behind the end of the log.
+    /// Returns the entries from `index` to the end of its run, or `None` after the end of the log.
     pub(super) fn read_run_of(&self, index: u64) -> Result<Option<Vec<Entry>>, LogError> {
         let purged =
             |first: u64| LogError::Purged { index: LogIndex(index), first: LogIndex(first) };

@@ -77,8 +77,8 @@ pub(super) fn recover(files: &dyn LogFiles, meta: &Metadata) -> Result<Recovered
         proof: meta.durable_seq,
         unproven: VecDeque::new(),
     };
-    // A killed process may have left names that read well and are not durable, the metadata's last
-    // one among them. What that makes superfluous must outlive it.
+    // A killed process may have left directory entries that are readable but not durable, including
+    // the metadata's last rename. Make them durable before removing the files that they supersede.
     files.sync_dir().map_err(|error| LogError::io("sync directory", error))?;
     let mut leftovers = remove_leftovers(files)?;
     let live = names.split_off(&meta.first_segment);
@@ -100,7 +100,7 @@ pub(super) fn recover(files: &dyn LogFiles, meta: &Metadata) -> Result<Recovered
             break;
         };
         if (bytes.len() as u64) < header.allocated {
-            return Err(LogError::corrupt(name, bytes.len() as u64, "the file was cut off"));
+            return Err(LogError::corrupt(name, bytes.len() as u64, "the file is truncated"));
         }
         let previous_end = segments.back().map_or(header.previous_end, |segment| segment.end);
         if header.previous_end != previous_end {
@@ -152,13 +152,14 @@ pub(super) fn recover(files: &dyn LogFiles, meta: &Metadata) -> Result<Recovered
     }
     let torn = walk.torn_tail(active.number, &tail, active.end, is_recycled);
     zero(active, torn)?;
-    // After a failed fsync Linux takes the pages for clean: they read well, and no further fsync
+    // After a failed fsync, Linux marks the pages clean: they are readable, but no later fsync
     // would write them.
     walk.prove(walk.proof);
     for segment in &segments {
         write_again(segment, &walk.unproven)?;
     }
-    // What a killed process left in the page cache reads well, but is not durable before this.
+    // Data that a killed process left in the page cache is readable, but not durable until this
+    // sync.
     for segment in &segments {
         let context = || format!("sync {}", segment_name(segment.number));
         segment.file.sync_data().map_err(|error| LogError::io(context(), error))?;
@@ -193,9 +194,9 @@ struct Walk {
     /// Known from the first segment's header on.
     next_index: Option<u64>,
     purged: LogPoint,
-    /// The highest batch that some header outside the walked stream knows to be durable.
+    /// The highest batch that a header outside the scanned stream proves durable.
     proof: u64,
-    /// Batches that no header knows to be durable, in order.
+    /// Batches that no header proves durable, in order.
     unproven: VecDeque<Unproven>,
 }
 
@@ -206,7 +207,7 @@ struct Unproven {
 }
 
 impl Walk {
-    /// Takes in the batches of one segment and returns where they end.
+    /// Scans the batches of one segment and returns their end offset.
     fn segment(
         &mut self,
         name: &str,
@@ -322,10 +323,11 @@ impl Walk {
         self.proof = self.proof.max(self.mark(segment, bytes)).max(found.unwrap_or(0));
     }
 
-    /// How many bytes behind `end` are the remains of batches that a crash tore.
+    /// Returns the number of bytes after `end` that are remains of batches torn by a crash.
     ///
-    /// In a recycled segment, remains cannot be told from the older segment's bytes; those without a valid header can do
-    /// no harm, and if there is a valid header, everything is cleared.
+    /// In a recycled segment, remains cannot be distinguished from the older segment's bytes.
+    /// Remains without a valid header are harmless. If there is a valid header, everything is
+    /// cleared.
     fn torn_tail(&self, segment: u64, bytes: &[u8], end: u64, is_recycled: bool) -> u64 {
         let rest = bytes.get(end as usize..).unwrap_or(&[]);
         let mark_bytes = match BatchHeader::decode(rest, self.place(segment, end as usize)) {
@@ -374,25 +376,24 @@ fn written_bytes(bytes: &[u8]) -> u64 {
     bytes[..end].iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1)
 }
 
-/// Writes what a segment has from its first unproven batch on once more, so that the next fsync has
-/// it to write.
+/// Rewrites a segment from its first unproven batch on, so that the next fsync writes those pages.
 fn write_again(segment: &Segment, unproven: &VecDeque<Unproven>) -> Result<(), LogError> {
     let first = unproven.iter().find(|batch| batch.segment == segment.number);
     let start = match first {
         Some(batch) if batch.seq != segment.first_seq => batch.offset,
-        // The header of the segment is as young as its first batch.
+        // The segment's header is no more durable than its first batch.
         Some(_) => 0,
         None if segment.end == FIRST_BATCH => 0,
         None => return Ok(()),
     };
-    let io = |error| LogError::io(format!("write {} again", segment_name(segment.number)), error);
+    let io = |error| LogError::io(format!("rewrite {}", segment_name(segment.number)), error);
     let mut bytes = vec![0; (segment.end - start) as usize];
     let n_read = segment.file.read_at(&mut bytes, start).map_err(io)?;
     bytes.truncate(n_read);
     segment.file.write_at(&bytes, start).map_err(io)
 }
 
-/// Overwrites `n` bytes behind the end of the last batch.
+/// Zeroes `n` bytes after the end of the last batch.
 fn zero(active: &Segment, n: u64) -> Result<(), LogError> {
     let zeros = vec![0; ZERO_BYTES.min(n as usize)];
     let mut done = 0;
@@ -437,7 +438,7 @@ fn read_segment(files: &dyn LogFiles, name: &str) -> Result<(Arc<dyn LogFile>, V
     let file = files.open(name).map_err(|error| io("open", error))?;
     let length = file.len().map_err(|error| io("length of", error))?;
     if length > SEGMENT_FILE_BYTES_MAX {
-        return Err(LogError::corrupt(name, length, "longer than a segment can be"));
+        return Err(LogError::corrupt(name, length, "the file is too long for a segment"));
     }
     let mut bytes = vec![0; length as usize];
     let n = file.read_at(&mut bytes, 0).map_err(|error| io("read", error))?;

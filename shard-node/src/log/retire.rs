@@ -89,7 +89,7 @@ impl Inner {
         self.retire(&mut meta, point, first_segment)
     }
 
-    /// Records the purge point, then gives up the segments before `first_segment`.
+    /// Records the purge point, then releases the segments before `first_segment`.
     pub(super) fn retire(
         &self,
         meta: &mut Metadata,

@@ -108,7 +108,7 @@ pub(super) fn read_run(
         .read_at(&mut bytes, run.start)
         .map_err(|error| LogError::io(format!("read {}", name()), error))?;
     if n < bytes.len() {
-        return Err(corrupt(run.start + n as u64, "the file was cut off"));
+        return Err(corrupt(run.start + n as u64, "the file is truncated"));
     }
     let bytes = Bytes::from(bytes);
     let mut entries = Vec::new();
@@ -119,7 +119,7 @@ pub(super) fn read_run(
         let rest = bytes.slice(at..);
         let header = BatchHeader::decode(&rest, place)
             .filter(|header| header.kind == BatchKind::Entries && header.first_index.0 == expected)
-            .ok_or_else(|| corrupt(place.offset, "not the batch header that was written here"))?;
+            .ok_or_else(|| corrupt(place.offset, "invalid batch header"))?;
         header
             .body(&rest, place)
             .ok_or_else(|| corrupt(place.offset, "checksum mismatch in a batch"))?;

@@ -96,7 +96,7 @@ impl SegmentedLog {
 }
 
 impl Drop for SegmentedLog {
-    /// A clean end: everything durable, with the marks that prove it.
+    /// Closes cleanly: syncs everything and writes the marks that prove it.
     fn drop(&mut self) {
         self.inner.fill.lock().is_stopped = true;
         self.inner.fill_wanted.notify_all();
@@ -107,7 +107,7 @@ impl Drop for SegmentedLog {
         if self.inner.poison.get().is_none()
             && let Err(error) = self.inner.close()
         {
-            tracing::warn!(%error, "the shard log could not be closed cleanly");
+            tracing::warn!(%error, "could not close the shard log cleanly");
         }
     }
 }
@@ -205,12 +205,12 @@ impl Inner {
         }
     }
 
-    /// The end of this log in this process. Waiters wake up to the error.
+    /// Poisons the log for the rest of the process's life. Waiters wake up with the error.
     pub(super) fn poison(&self, context: impl Into<String>, error: io::Error) -> LogError {
         let error = LogError::io(context, error);
         tracing::error!(%error, location = %self.files.location(), "the shard log is poisoned");
         let _ = self.poison.set(error.to_string().into());
-        // Under the lock, so that nobody checks before and sleeps after.
+        // Notify under the lock, so that no waiter misses the wakeup.
         let _commit = self.commit.lock();
         self.committed.notify_all();
         error

@@ -80,7 +80,8 @@ fn of_table(
         }
     }
     for (position, index) in table.indexes.iter().enumerate() {
-        // Keys are distinct and all that rows need are there: if there are as many, there are no others.
+        // Keys are distinct and every required entry exists, so equal counts prove that there are
+        // no extra entries.
         if index.state == IndexState::Public
             && count(core, view, table, index, ranges)? != expected[position]
         {

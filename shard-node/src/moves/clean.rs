@@ -25,7 +25,8 @@ use crate::{
     write::entries,
 };
 
-/// Rows of one piece: few enough that commits beside it do not wait. Tests cut small, so that crashes come in between.
+/// Rows per batch: few enough that concurrent commits do not wait. Tests use small batches, so that
+/// crashes fall in between.
 const PIECE_ROWS: usize = if cfg!(test) { 20 } else { 2_000 };
 
 /// Answers `drop_ranges`.
@@ -37,7 +38,8 @@ pub(crate) async fn drop_ranges(
     let core = &shard.core;
     if core.moves.is_ended(id) {
         if !core.moves.is_clean(id) {
-            // Whoever asks again may have seen it fail; what is under way is found done.
+            // A repeated request may follow a failure. If the task is still running, the duplicate
+            // finds nothing to do.
             let _ = shard.tasks.try_send(Task::CleanRanges(id));
         }
         return Ok(());
@@ -53,7 +55,7 @@ pub(crate) async fn drop_ranges(
             Placement::Hash { .. } | Placement::Range { .. } => false,
         };
         if is_ours {
-            let what = format!("ranges of {} that are its own", table.qualified_name());
+            let what = format!("cannot delete owned ranges of {}", table.qualified_name());
             return Err(ShardError::Internal { shard: core.id, what });
         }
     }
@@ -106,7 +108,7 @@ impl Maintenance {
         let failed = |error: StorageError| core.storage_error(error);
         let table = &*span.table;
         if gone.contains(&table.storage) {
-            // It goes as a whole.
+            // It is dropped as a whole.
             return Ok(Piece { deletes: Vec::new(), next: None });
         }
         let (mut deletes, mut n_bytes) = (Vec::new(), 0);
@@ -120,7 +122,7 @@ impl Maintenance {
             let is_sharded =
                 matches!(table.placement, Placement::Hash { .. } | Placement::Range { .. });
             if is_sharded && is_owned(table, &key, core.id) {
-                let what = format!("own rows of {} are to be deleted", table.qualified_name());
+                let what = format!("cannot delete owned rows of {}", table.qualified_name());
                 return Err(ShardError::Internal { shard: core.id, what });
             }
             // Slices of their blocks would keep the blocks in memory.
@@ -150,6 +152,6 @@ impl Maintenance {
 
 struct Piece {
     deletes: Vec<FinalWrite>,
-    /// Where the next one begins; `None`: this is the range's last.
+    /// The start of the next batch, or `None` if this is the range's last.
     next: Option<Bytes>,
 }

@@ -29,10 +29,12 @@ use tokio::sync::watch;
 use super::Ranges;
 use crate::{fences::Excused, shard::Shard, txn::request::Request};
 
-/// How often a hold looks whether the transactions inside have ended: much less than a stall that anybody notices.
+/// How often a hold checks whether the transactions inside have ended. Far below a noticeable
+/// stall.
 const TICK: Duration = Duration::from_millis(1);
 
-/// A hold may last so long at the most, whatever it asks for: a coordinator that died keeps writers waiting.
+/// Maximum duration of a hold, regardless of the request, because a dead coordinator keeps writers
+/// waiting.
 const LIMIT_MAX: Duration = Duration::from_secs(30);
 
 /// Holds at a time: one for each move, and moves run one by one.
@@ -47,7 +49,7 @@ struct Hold {
     /// The placements that it is a cutover of, with the epochs that it began with.
     placements: Vec<(Oid, u64)>,
     deadline: Instant,
-    /// The sequencer is raising the fence that follows: it does not end before that stands.
+    /// True while the sequencer raises the following fence. The hold does not end before that.
     is_sealed: AtomicBool,
     inside: Mutex<Inside>,
     /// Set when it ends.
@@ -57,7 +59,7 @@ struct Hold {
 #[derive(Default)]
 struct Inside {
     txns: HashSet<TxnId>,
-    /// Nobody is inside any more, and nobody may enter.
+    /// True once no transaction is inside and none may enter.
     is_drained: bool,
 }
 
@@ -78,7 +80,7 @@ impl Hold {
 /// All holds of a shard.
 #[derive(Default)]
 pub(crate) struct Holds {
-    /// Whether there may be any: without, nobody takes the lock.
+    /// True if a hold may exist. Otherwise writers skip the lock.
     is_used: AtomicBool,
     active: RwLock<Vec<Arc<Hold>>>,
 }
@@ -116,7 +118,7 @@ impl Holds {
             has_waited = true;
             let mut is_over = hold.is_over.subscribe();
             let until = tokio::time::Instant::from_std(hold.deadline);
-            // Over, or its time is up: both are looked at again.
+            // The hold ended or timed out. Both are checked again.
             let _ = tokio::time::timeout_at(until, is_over.wait_for(|is_over| *is_over)).await;
             if hold.is_in_force() {
                 tokio::time::sleep(TICK).await;
@@ -151,8 +153,9 @@ impl Holds {
         true
     }
 
-    /// Before a fence of a placement is raised: if a hold has kept all writers out of what moves, those who wrote other parts
-    /// of its tables may commit behind the fence. The hold stands until `unseal`.
+    /// Called before a placement's fence is raised. If a hold has kept all writers out of the
+    /// moving ranges, writers of other parts of its tables may commit after the fence. The hold
+    /// lasts until `unseal`.
     pub(crate) fn seal(&self, placement: Oid, version: u64) -> Excused {
         if !self.is_used.load(Ordering::SeqCst) {
             return None;
@@ -171,7 +174,7 @@ impl Holds {
         Some(Arc::new(hold.tables.keys().copied().collect()))
     }
 
-    /// The fences stand.
+    /// Called once the fences are raised.
     pub(crate) fn unseal(&self) {
         let mut active = self.active.write();
         active.retain(|hold| {
@@ -203,7 +206,7 @@ impl Holds {
     }
 }
 
-/// Ends a hold that did not come about.
+/// Ends a hold that could not be established.
 struct EndOnDrop<'a> {
     hold: &'a Hold,
     is_armed: bool,
@@ -266,7 +269,8 @@ pub(crate) async fn hold(shard: &Shard, request: HoldRanges) -> Result<LogIndex,
         }
         tokio::time::sleep(TICK).await;
     }
-    // Who was doomed may be in front of the sequencer: behind this, it is refused or in the log.
+    // A doomed transaction may already be queued for the sequencer. After this barrier it is
+    // rejected or in the log.
     let index = shard.ask(|reply| Request::Barrier { reply }).await?;
     if !hold.is_in_force() {
         let reason = "the end of a hold before it was complete".to_owned();

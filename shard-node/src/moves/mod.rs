@@ -53,24 +53,24 @@ const ENDED_PREFIX: &[u8] = b"move/ended/";
 /// `Keyspace::Meta`: the first operation of entries that delete what has moved away. Such deletions are no changes of rows.
 const CLEANING_KEY: &[u8] = b"move/cleaning";
 
-/// Version of ranges that are being deleted: postcard behind it.
+/// Format version of the record of ranges being deleted. A postcard body follows it.
 const RANGES_VERSION: u8 = 2;
 
 /// Version of ranges with an index whose entries depend on a field of protocol version 11. Only a
 /// cluster of that version has such an index.
 const RANGES_VERSION_11: u8 = 4;
 
-/// The same for protocol version 12.
+/// Like `RANGES_VERSION_11`, for protocol version 12.
 const RANGES_VERSION_12: u8 = 5;
 
-/// Version of positions: postcard behind it.
+/// Format version of positions. A postcard body follows it.
 const POSITION_VERSION: u8 = 3;
 
 /// Types of `shard-api` are stored as this version of the protocol has them, whatever came later: a
 /// replica of the release before must be able to read them.
 const STORED_AS: u32 = 9;
 
-/// Positions of version 2, whose cursors do not say which opening of the source they are of.
+/// Positions of version 2, whose cursors lack the source's leader incarnation.
 #[derive(Deserialize)]
 enum PositionBefore {
     Copying { next: Option<Key>, log: (LogIndex, Option<CopyPart>) },
@@ -89,11 +89,11 @@ impl From<PositionBefore> for MovePosition {
     }
 }
 
-/// How long the log is kept for a reader that does not come back. A target that is restarted does within it; one that is gone
-/// must not fill the source's disk.
+/// How long the log is retained for an absent reader. A restarted target returns within this time,
+/// and a lost target must not fill the source's disk.
 const LEASE: Duration = Duration::from_secs(120);
 
-/// What the state says about moves.
+/// The durable move state.
 #[derive(Debug, Default)]
 struct Known {
     positions: HashMap<MoveId, MovePosition>,
@@ -101,11 +101,11 @@ struct Known {
     ended: HashSet<MoveId>,
 }
 
-/// What a shard knows about moves.
+/// A shard's move state.
 #[derive(Default)]
 pub(crate) struct Moves {
     known: Mutex<Known>,
-    /// How far the readers of the log are, and when they last came.
+    /// The position of each log reader, and the time of its last request.
     leases: Mutex<HashMap<MoveId, (LogIndex, Instant)>>,
     pub holds: hold::Holds,
 }
@@ -118,7 +118,7 @@ pub(crate) struct Step {
     pub to: MovePosition,
 }
 
-/// What an entry changes of what is known about moves.
+/// An entry's effect on the move state.
 #[derive(Clone, Debug)]
 pub(crate) enum MoveChange {
     Reached(MoveId, MovePosition),
@@ -165,7 +165,7 @@ impl Moves {
         Ok(Moves { known: Mutex::new(known), ..Moves::default() })
     }
 
-    /// Takes note of an entry that is published.
+    /// Records the effect of a published entry.
     pub(crate) fn change(&self, change: MoveChange) {
         let mut known = self.known.lock();
         match change {
@@ -212,7 +212,7 @@ impl Moves {
         dropping.any(|table| table.ranges.iter().any(|(start, end)| ranges.overlaps(start, end)))
     }
 
-    /// Keeps the log behind `after` for a reader.
+    /// Retains the log after `after` for a reader.
     fn lease(&self, id: MoveId, after: LogIndex) {
         self.leases.lock().insert(id, (after, Instant::now()));
     }
@@ -232,7 +232,7 @@ impl Moves {
     }
 }
 
-/// What an operation changes of what is known about moves.
+/// Returns an operation's effect on the move state.
 pub(crate) fn change_of(op: &Op) -> Result<Option<MoveChange>, StorageError> {
     let id_in = |prefix: &[u8]| {
         let id = op.key.strip_prefix(prefix)?.first_chunk::<4>()?;
@@ -342,14 +342,14 @@ fn decode_position(bytes: &Bytes) -> Result<MovePosition, StorageError> {
 }
 
 fn decode<T: DeserializeOwned>(expected: u8, bytes: &Bytes) -> Result<T, StorageError> {
-    let corrupt = |what: String| StorageError::Corrupt(format!("what is noted of a move: {what}"));
+    let corrupt = |what: String| StorageError::Corrupt(format!("stored move record: {what}"));
     match bytes.split_first() {
         Some((version, rest)) if *version == expected => {
             let value = in_version(stored_as(expected), || postcard::from_bytes(rest));
             value.map_err(|error| corrupt(error.to_string()))
         }
         Some((version, _)) => Err(corrupt(format!(
-            "its format is {version}, and here it is {expected}; the release that wrote it can finish its moves"
+            "format {version}, expected {expected}; finish its moves with the release that wrote it"
         ))),
         None => Err(corrupt("it is empty".to_owned())),
     }
@@ -408,7 +408,7 @@ impl Ranges {
         self.0.get(first).is_some_and(|span| span.start[..] < *end)
     }
 
-    /// The first range that ends behind a key.
+    /// Returns the ranges from the first one that ends after a key.
     fn from(&self, key: &[u8]) -> impl Iterator<Item = &Span> {
         self.0.iter().skip(self.0.partition_point(|span| span.end[..] <= *key))
     }

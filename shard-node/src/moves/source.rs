@@ -22,13 +22,15 @@ use crate::{
     txn::snapshot::ReadView,
 };
 
-/// Where an answer is cut. Tests cut small, so that transactions of many parts stay quick.
+/// Size at which an answer is split. Tests use a small size, so that transactions of many parts
+/// stay fast.
 const ANSWER_BYTES: usize = if cfg!(test) { 1 << 10 } else { CHANGES_BYTES };
 
-/// Log bytes looked through for one answer: a reader that finds nothing for so long is told how far it got.
+/// Maximum log bytes scanned per answer. If nothing is found, the reader receives the position
+/// reached.
 const LOOKED_THROUGH_BYTES: usize = 32 << 20;
 
-/// What an entry of the log takes when none was looked at.
+/// Assumed size of a log entry if none has been read.
 const ENTRY_BYTES_GUESS: u64 = 256;
 
 /// Answers `read_moving`.
@@ -53,7 +55,7 @@ pub(crate) async fn read(shard: &Shard, request: MovingRequest) -> Result<Moving
             if cursor.part.is_none() {
                 let mut applied = core.applied.subscribe();
                 let newer = applied.wait_for(|applied| *applied > cursor.after);
-                // Time is up: the answer says that there is nothing.
+                // After a timeout the answer is empty.
                 let _ = tokio::time::timeout(wait, newer).await;
             }
             crate::blocking(move || of_log(&core, &ranges, cursor)).await
@@ -110,7 +112,7 @@ fn page(
 
 /// Why reading the log stops.
 enum Stop {
-    /// It was purged where the reader is.
+    /// The log was purged at the reader's position.
     Purged,
     Failed(ShardError),
 }
@@ -149,7 +151,7 @@ fn of_log(core: &Core, ranges: &Ranges, cursor: CopyCursor) -> Result<MovingRows
 }
 
 impl LogReader<'_> {
-    /// Bytes of so many entries, if they are like those looked at.
+    /// Estimates the bytes of `n_entries` entries from the entries read so far.
     fn guess_behind(&self, n_entries: u64) -> u64 {
         let average = match self.n_entries {
             0 => ENTRY_BYTES_GUESS,
@@ -174,7 +176,7 @@ impl LogReader<'_> {
     }
 
     fn read_log(&mut self, after: LogIndex, applied: LogIndex) -> Result<CopyCursor, Stop> {
-        // Behind the end is a position in another history: of a log that was lost and begun anew.
+        // A position after the end belongs to another history: a log that was lost and recreated.
         if after > applied || self.core.log.first_index().0 > after.0 + 1 {
             return Err(Stop::Purged);
         }

@@ -38,7 +38,7 @@ pub(crate) async fn apply(shard: &Shard, request: ApplyMoving) -> Result<(), Sha
     }
     let ranges = Ranges::new(core.id, &request.tables)?;
     if core.moves.is_being_cleaned(&ranges) {
-        let reason = "what was in the ranges before is still being deleted".to_owned();
+        let reason = "old rows of the ranges are still being deleted".to_owned();
         return Err(ShardError::Conflict { reason });
     }
     let txn = shard.own_transaction()?;
@@ -50,14 +50,15 @@ pub(crate) async fn apply(shard: &Shard, request: ApplyMoving) -> Result<(), Sha
         let mut state = txn.state.lock();
         for part in &request.tables {
             let table = &part.table;
-            // Also keeps out a coordinator that does not know that the move is over: its maps are older than the fence.
+            // Also rejects a coordinator that is unaware that the move has ended: its maps are
+            // older than the fence.
             core.fences.check_now(core.id, table)?;
             shard.check_dropped(table)?;
             state.note_used(table);
         }
         state.moving = Some(step);
     }
-    // What the log brings is little, and writers may be waiting for it.
+    // Changes from the log are small, and writers may be waiting for them.
     let in_bulk = request.page.is_some();
     let tables: Vec<_> = request.tables.iter().map(|part| part.table.clone()).collect();
     let (built, to_build) = (txn.clone(), core.clone());
@@ -74,7 +75,8 @@ pub(crate) async fn apply(shard: &Shard, request: ApplyMoving) -> Result<(), Sha
 }
 
 impl super::Moves {
-    /// Whether a step is to be made: false if it was, an error if it cannot.
+    /// Returns true if the step is next, and false if it was already applied. Fails if it cannot be
+    /// applied.
     pub(crate) fn is_next(&self, step: &Step) -> Result<bool, ShardError> {
         let known = self.known.lock();
         if known.ended.contains(&step.id) {
@@ -85,14 +87,15 @@ impl super::Moves {
             Place::Before => Ok(true),
             Place::Behind => Ok(false),
             Place::Elsewhere => {
-                let reason = format!("move {} being at another place", step.id);
+                let reason = format!("move {} being at another position", step.id);
                 Err(ShardError::Conflict { reason })
             }
         }
     }
 }
 
-/// Writes the request's rows into the transaction. Nobody else writes in the ranges, so the published state is what they replace.
+/// Writes the request's rows into the transaction. No other transaction writes in the ranges, so
+/// the rows replace those of the published state.
 fn build(core: &Core, txn: &Txn, ranges: &Ranges, request: ApplyMoving) -> Result<(), ShardError> {
     let refuse = |what: &str| ShardError::Internal { shard: core.id, what: what.to_owned() };
     let failed = |error: StorageError| storage_error(core.id, error);
@@ -170,7 +173,8 @@ impl Build<'_> {
         let old_row = old.as_ref().and_then(|old| old.get(8..));
         let table = &*span.table;
         if old_row == value.as_deref() {
-            // Its entries may be missing: it came before an index did, or what is read again of the log gave them away.
+            // The row's entries may be missing: it arrived before the index existed, or replayed
+            // log entries assigned them to other rows.
             if !table.indexes.is_empty()
                 && let Some(value) = old_row
             {
@@ -221,7 +225,7 @@ impl Build<'_> {
         Ok(())
     }
 
-    /// Writes the index entries: all that go, then all that come.
+    /// Writes the index entries: first all deletions, then all insertions.
     fn finish(mut self) -> Result<(), ShardError> {
         let size = |key: &Bytes, value: &Bytes| (key.len() + value.len()) as u64;
         let mut writes = self.txn.writes.write();
@@ -231,7 +235,7 @@ impl Build<'_> {
             }
             let stored = self.snapshot.get(Keyspace::Index, &entry.key);
             let stored = stored.map_err(|error| self.failed(error))?;
-            // One that another row has now stays.
+            // Keep an entry that now belongs to another row.
             if stored.as_ref() == Some(&entry.value) {
                 let committed = Some(size(&entry.key, &entry.value));
                 let put = writes.put(Keyspace::Index, entry.key, None, 0, committed);

@@ -25,10 +25,12 @@ use crate::{
     txn::snapshot::ReadView,
 };
 
-/// Where an answer is cut. Tests cut small, so that transactions of many parts stay quick.
+/// Size at which an answer is split. Tests use a small size, so that transactions of many parts
+/// stay fast.
 const ANSWER_BYTES: usize = if cfg!(test) { 6 << 10 } else { CHANGES_BYTES };
 
-/// Log bytes looked through for one answer: a reader that finds nothing for so long is told how far it got.
+/// Maximum log bytes scanned per answer. If nothing is found, the reader receives the position
+/// reached.
 const LOOKED_THROUGH_BYTES: usize = 32 << 20;
 
 /// Why reading stops.
@@ -51,7 +53,8 @@ impl Stop {
     }
 }
 
-/// What the log has behind a cursor; nothing, with the same cursor, if there is nothing new.
+/// Returns the changes after a cursor. If there are none, the result is empty and has the same
+/// cursor.
 pub(crate) fn of_log(core: &Core, cursor: CopyCursor) -> Result<Changes, ShardError> {
     if !core.openings.know(cursor) {
         return Ok(Changes::Behind);
@@ -72,7 +75,7 @@ fn read_log(core: &Core, after: LogIndex) -> Result<(Vec<CopyEntry>, CopyCursor)
     let end = published.applied;
     let corrupt = |error: StorageError| Stop::of_storage(core.id, error);
     if after > end {
-        // A position in another history: of a log that was lost and begun anew.
+        // A position in another history: a log that was lost and recreated.
         return Err(Stop::Purged);
     }
     let mut next = CopyCursor::behind(after);
@@ -162,7 +165,7 @@ fn link_of_chunks(core: &Core, part: CopyPart) -> Result<Option<Link>, Stop> {
             let linked = linked(ops.at(part.commit));
             Ok(linked.map_err(|error| Stop::of_storage(core.id, error))?.map(|(link, _)| link))
         }
-        _ => Err(corrupt("a commit record names what is no chunk")),
+        _ => Err(corrupt("a commit record refers to an entry that is not a chunk")),
     }
 }
 
@@ -172,7 +175,7 @@ fn linked(mut ops: StoredOps) -> Result<Option<(Link, StoredOps)>, StorageError>
     Ok(Link::of_op(&first)?.map(|link| (link, ops)))
 }
 
-/// Collects what belongs to copies; returns its size.
+/// Collects the operations on reference tables, and returns their size.
 fn take(
     core: &Core,
     link: &Link,
@@ -221,7 +224,7 @@ pub(crate) fn page(
     };
     let storage = storage_of(&from);
     let all = KeyRange::prefix(&storage_prefix(storage));
-    let end = all.end.ok_or_else(|| StorageError::Corrupt("storage ids are used up".to_owned()))?;
+    let end = all.end.ok_or_else(|| StorageError::Corrupt("storage IDs are exhausted".to_owned()))?;
     let range = KeyRange { start: from.clone(), end: Some(end.clone()) };
     let (mut entries, mut n_bytes) = (Vec::new(), 0);
     for entry in snapshot.range(keyspace(of), range, false) {

@@ -22,7 +22,7 @@ use crate::{
     txn::{Follows, Txn, request::Request},
 };
 
-/// How long the source holds a question that it has nothing new for.
+/// How long the source holds a request when it has no new changes.
 const QUESTION_WAIT: Duration = Duration::from_secs(5);
 
 /// Pause after a failure: doubled each time up to the second, so that a source that comes back is found soon.
@@ -61,10 +61,10 @@ impl Shard {
                 if copy.is_closed() {
                     return;
                 }
-                // Once for each time that the source is away.
+                // Log once per outage of the source.
                 if pause == PAUSE_MAX && !is_told {
                     is_told = true;
-                    tracing::warn!(shard = %copy.core.id, source = %source.id(), %error, "copies of reference tables fall behind");
+                    tracing::warn!(shard = %copy.core.id, source = %source.id(), %error, "could not update copies of reference tables; retrying");
                 }
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
@@ -77,11 +77,11 @@ impl Shard {
 pub(crate) struct Following<'a> {
     copy: &'a Shard,
     source: &'a dyn ShardClient,
-    /// What the copies have, as the log says.
+    /// The logged position of the copies.
     position: LogIndex,
     /// How far the source's log is read.
     cursor: CopyCursor,
-    /// What is read and not committed.
+    /// The transaction with the changes that are read but not committed.
     open: Option<Arc<Txn>>,
 }
 
@@ -110,7 +110,8 @@ impl<'a> Following<'a> {
         Following { copy, source, position, cursor, open: None }
     }
 
-    /// Asks once and applies the answer; false if there was nothing new for as long as `wait`.
+    /// Sends one request and applies the answer. Returns false if nothing new arrived within
+    /// `wait`.
     pub(crate) async fn step(&mut self, wait: Duration) -> Result<bool, ShardError> {
         let request = ChangesRequest::Log { cursor: self.cursor, wait };
         let (entries, next) = match self.source.read_changes(request).await? {
@@ -141,9 +142,10 @@ impl<'a> Following<'a> {
         Ok(true)
     }
 
-    /// Makes the copies what a snapshot of the source shows. Pages that are equal already cost nothing but their reading.
+    /// Rebuilds the copies from a snapshot of the source. Pages that are already equal are only
+    /// read.
     async fn rebuild(&mut self) -> Result<(), ShardError> {
-        tracing::info!(shard = %self.copy.core.id, source = %self.source.id(), position = %self.position, "copies of reference tables are made anew");
+        tracing::info!(shard = %self.copy.core.id, source = %self.source.id(), position = %self.position, "rebuilding copies of reference tables");
         if let Some(txn) = self.open.take() {
             self.copy.abandon(&txn);
         }
@@ -171,7 +173,7 @@ impl<'a> Following<'a> {
     }
 
     fn unexpected(&self) -> ShardError {
-        let what = "changes of reference tables came in another shape than asked for".to_owned();
+        let what = "unexpected reply to a request for reference table changes".to_owned();
         ShardError::Internal { shard: self.source.id(), what }
     }
 
@@ -185,7 +187,7 @@ impl<'a> Following<'a> {
         spilled.map_err(|error| self.copy.core.storage_error(error))
     }
 
-    /// One key as it is on the source.
+    /// Writes one key as it is on the source.
     fn put(&self, txn: &Txn, entry: CopyEntry) -> Result<(), ShardError> {
         if self.copy.is_dropped(storage_of(&entry.key)) {
             return Ok(());
@@ -200,7 +202,7 @@ impl<'a> Following<'a> {
         put.map_err(|error| core.storage_error(error))
     }
 
-    /// A range that has these entries and no others.
+    /// Replaces the contents of a range with these entries.
     fn put_page(
         &self,
         txn: &Txn,

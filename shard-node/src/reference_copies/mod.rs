@@ -30,25 +30,26 @@ use crate::{
     storage::{KeyRange, Keyspace, Op, StorageError, StorageSnapshot},
 };
 
-/// `Keyspace::Meta`: the newest link: its place in the log, u64 BE, and storage ids, u32 BE each.
-/// The first operation of every transaction that changed reference tables here.
+/// `Keyspace::Meta`: the newest link: its log index, u64 BE, and storage IDs, u32 BE each. It is
+/// the first operation of every transaction that changed reference tables here.
 const LINK_KEY: &[u8] = b"copied/linked";
 
-/// The same in format 1, where the place of the link before it stands between them.
+/// The link key of format 1, where the previous link's index precedes the storage IDs.
 const LINK_KEY_1: &[u8] = b"copied/link";
 
 /// `Keyspace::Meta`: storages of reference tables whose primary copy is here, `[prefix][storage u32 BE]`.
 const STORAGE_PREFIX: &[u8] = b"copied/storage/";
 
-/// `Keyspace::Meta`: how far copies of another shard's tables are, `[prefix][shard u32 BE]` → index
-/// u64 BE, and which opening of that shard wrote it, u64 BE; earlier releases did not say that.
+/// `Keyspace::Meta`: the position of the copies of another shard's tables. `[prefix][shard u32 BE]`
+/// → index u64 BE, and the leader incarnation that wrote it, u64 BE. Earlier releases omit the
+/// incarnation.
 const POSITION_PREFIX: &[u8] = b"position/";
 
 /// How far all copies of a shard are, by the shard that has the primary copies; under its own id, the newest change of the
 /// primary copies that it has itself.
 pub(crate) type Positions = BTreeMap<ShardId, LogIndex>;
 
-/// What a transaction says in the log about the reference tables that it changed.
+/// A transaction's log record of the reference tables that it changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Link {
     /// The log index of the transaction's commit.
@@ -58,9 +59,9 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// `key`: which of the two there are.
+    /// `key` selects the format.
     fn decode(key: &[u8], mut bytes: Bytes) -> Result<Link, StorageError> {
-        let cut_off = |_| StorageError::Corrupt("a link of reference tables is cut off".to_owned());
+        let cut_off = |_| StorageError::Corrupt("a link of reference tables is truncated".to_owned());
         let index = LogIndex(bytes.try_get_u64().map_err(cut_off)?);
         if key == LINK_KEY_1 {
             bytes.try_get_u64().map_err(cut_off)?;
@@ -85,7 +86,7 @@ impl Link {
         }
     }
 
-    /// Where the newest one of a state is; 0: there is none.
+    /// Returns the log index of a state's newest link, or 0 if there is none.
     pub(crate) fn newest(snapshot: &dyn StorageSnapshot) -> Result<LogIndex, StorageError> {
         let mut newest = LogIndex(0);
         for key in [LINK_KEY, LINK_KEY_1] {
@@ -106,7 +107,7 @@ impl Linked {
         storages(snapshot).map(Linked)
     }
 
-    /// What a transaction logs in front of its changes: the link, then storages that are new.
+    /// Writes the operations that precede a transaction's changes: the link, then new storages.
     pub(crate) fn write(&self, changed: &BTreeSet<StorageId>, writer: &mut OpWriter) {
         if changed.is_empty() {
             return;
@@ -124,7 +125,7 @@ impl Linked {
     }
 }
 
-/// Where the state keeps that a storage is a reference table's.
+/// Returns the key that marks a storage as belonging to a reference table.
 pub(crate) fn storage_key(storage: StorageId) -> Bytes {
     with_number(STORAGE_PREFIX, storage.0)
 }
@@ -136,7 +137,7 @@ pub(crate) fn position_op(source: ShardId, position: LogIndex, opening: u64) -> 
     Op { keyspace: Keyspace::Meta, key, value: Some(value) }
 }
 
-/// What an entry of `POSITION_PREFIX` says.
+/// Decodes an entry under `POSITION_PREFIX`.
 pub(crate) fn position_of(key: &[u8], value: &[u8]) -> Option<(ShardId, LogIndex)> {
     let source = key.strip_prefix(POSITION_PREFIX)?.first_chunk::<4>()?;
     let position = LogIndex(u64::from_be_bytes(*value.first_chunk::<8>()?));
@@ -160,7 +161,7 @@ fn storages(snapshot: &dyn StorageSnapshot) -> Result<BTreeSet<StorageId>, Stora
     Ok(storages)
 }
 
-/// Which opening of `source` wrote the entry that its copies are at; 0: not known.
+/// Returns the incarnation of `source` that wrote the copies' position, or 0 if it is unknown.
 fn opening_of(snapshot: &dyn StorageSnapshot, source: ShardId, position: LogIndex) -> u64 {
     let stored = snapshot.get(Keyspace::Meta, &with_number(POSITION_PREFIX, source.0));
     let opening = stored.ok().flatten().and_then(|value| {

@@ -11,13 +11,13 @@ use tokio::sync::watch;
 
 use crate::{core::Core, replica::clock::Clock};
 
-/// See the module.
+/// State of quorum reads.
 #[derive(Debug)]
 pub(crate) struct Barrier {
     clock: Clock,
-    /// When somebody last wanted to know.
+    /// The time of the last request for confirmation.
     wanted: watch::Sender<Instant>,
-    /// Until when more than half of the replicas have followed, as far as is known.
+    /// The latest time at which a majority is known to have followed this leader.
     followed: watch::Sender<Instant>,
 }
 
@@ -35,17 +35,17 @@ impl Barrier {
         Barrier { clock, wanted: watch::Sender::new(now), followed: watch::Sender::new(now) }
     }
 
-    /// More than half of the replicas have followed until then.
+    /// Records that a majority has followed until that time.
     pub(crate) fn follow(&self, until: Instant) {
         advance(&self.followed, until);
     }
 
-    /// Returns when somebody wants to know more than a follower has said that got its last answer
-    /// then, or just now.
+    /// Waits for a confirmation request that is newer than the follower's last answer (`answered`,
+    /// or now).
     pub(crate) async fn wanted_since(&self, answered: Option<Instant>) {
         let answered = answered.unwrap_or_else(|| self.clock.now());
         let mut wanted = self.wanted.subscribe();
-        // The sender is the shard's.
+        // The sender lives as long as the shard.
         let _ = wanted.wait_for(|wanted| *wanted > answered).await;
     }
 }
@@ -54,7 +54,7 @@ impl Barrier {
 pub(crate) async fn confirm_lead(core: &Core, wait: Duration) -> Result<bool, ShardError> {
     core.check_readable()?;
     if core.quorum.request().is_none() {
-        // Nobody else has a say.
+        // There are no other voters.
         return Ok(true);
     }
     let asked = core.barrier.clock.now();

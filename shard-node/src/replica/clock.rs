@@ -11,14 +11,14 @@ use std::sync::{
 };
 use std::time::{Duration, Instant};
 
-/// See the module. Clones are the same clock.
+/// A monotonic clock. Clones share the same time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Clock {
     #[cfg(test)]
     moved: Option<Moved>,
 }
 
-/// A clock that stands still until somebody moves it.
+/// A clock that advances only manually.
 #[cfg(test)]
 #[derive(Clone, Debug)]
 struct Moved {

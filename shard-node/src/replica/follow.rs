@@ -33,7 +33,7 @@ const HEARTBEAT_LATE: Duration = HEARTBEAT.saturating_add(Duration::from_millis(
 /// How long a follower with nothing to acknowledge waits for its apply before the next request.
 const APPLY_WAIT: Duration = Duration::from_millis(100);
 
-/// How long the leader holds a question that it has nothing new for.
+/// How long the leader holds a request when it has no new entries.
 const QUESTION_WAIT: Duration = Duration::from_secs(5);
 
 /// Pause after a failure: doubled each time up to the longest, so that a leader that comes back is
@@ -127,10 +127,10 @@ async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool
             Ok(false) => return true,
             Err(error) => error,
         };
-        // Once for each time that the leader is away.
+        // Log once per outage of the leader.
         if pause == PAUSE_MAX && !is_told {
             is_told = true;
-            tracing::warn!(shard = %replica.core.id, %error, "this replica falls behind");
+            tracing::warn!(shard = %replica.core.id, %error, "could not replicate from the leader; retrying");
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
@@ -261,14 +261,14 @@ pub(crate) async fn step(
     Ok(is_following)
 }
 
-/// Has the vector indexes made that the leader has: they are no part of the log, and must be ready
+/// Starts building the vector indexes that the leader has. They are not logged, and must be ready
 /// when this replica leads.
 async fn copy_indexes(replica: &Shard, leader: &dyn ShardClient) {
     let Ok(indexes) = leader.vector_indexes().await else { return };
     for (table, position) in indexes {
-        // One whose table is not here yet is asked for again.
+        // An index whose table has not arrived yet is retried later.
         if let Err(error) = replica.vector_index(table, position).await {
-            tracing::debug!(shard = %replica.core.id, %error, "a vector index is not begun");
+            tracing::debug!(shard = %replica.core.id, %error, "could not start building a vector index");
         }
     }
 }

@@ -23,20 +23,21 @@ use crate::{
     txn::snapshot::Published,
 };
 
-/// The log that is kept for a follower that is away or slow. One that needs more copies anew.
+/// Log retained for an unreachable or slow follower. A follower that needs more takes a full copy.
 const LOG_KEPT_BYTES: u64 = 1 << 30;
 
-/// A new follower that is so near has caught up, and is like the others from then on.
+/// A new follower within this distance has caught up, and is then treated like the others.
 const NEAR_BYTES: u64 = 16 << 20;
 
-/// Whoever has not asked for so long is shown no more, and gets no log kept.
+/// A follower without a request for this long is no longer listed, and no log is retained for it.
 const GONE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// Steps in which lag is measured, and how many are remembered.
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_MAX: usize = 4096;
 
-/// A follower that has not asked for so long is away: it asks anew every few seconds.
+/// A follower without a request for this long is unreachable. A live follower sends one every few
+/// seconds.
 const AWAY_AFTER: Duration = Duration::from_secs(12);
 
 /// Answers to one follower that can be in flight: entries and heartbeats overlap.
@@ -45,10 +46,10 @@ const ANSWERS_MAX: usize = 4;
 /// Progress of the other replicas.
 #[derive(Default)]
 pub(crate) struct Followers {
-    /// Of promises and of how long they are waited for.
+    /// The clock for promises and for the waits on them.
     clock: Clock,
     known: Mutex<Known>,
-    /// Counts what followers say.
+    /// Counts the reports of followers.
     heard: watch::Sender<u64>,
     pub pacing: Pacing,
 }
@@ -63,14 +64,14 @@ struct Known {
     /// A replica whose progress is unknown here may need the log after this position. A follower
     /// learns it from its leader, and relies on it once it is elected.
     retained: Place,
-    /// Until when the log ended there, oldest first.
+    /// Samples of the log's end LSN with the last time it was current, oldest first.
     ends: VecDeque<(Instant, Lsn)>,
 }
 
 struct Follower {
-    /// As it says itself: a copy that is under way is nothing that it has.
+    /// The progress that the follower reports. It excludes an unfinished copy.
     progress: Progress,
-    /// Behind this it needs the log.
+    /// The follower needs the log after this position.
     needs: Place,
     seen: Instant,
     seen_micros: i64,
@@ -78,7 +79,7 @@ struct Follower {
     is_new: bool,
     /// The last answers that were sent to it, with their times.
     answered: VecDeque<(u64, Instant)>,
-    /// When the last one was sent of which it said that it has arrived.
+    /// The send time of the last answer that the follower has confirmed.
     promised: Option<Instant>,
 }
 
@@ -90,7 +91,7 @@ struct Copying {
 }
 
 impl Known {
-    /// Whether as many followers have an entry as are asked for.
+    /// Returns true if the requested number of followers have an entry.
     fn have(&self, index: LogIndex, request: &ConfirmRequest) -> bool {
         let has = |follower: &Follower| match request.is_applied {
             true => follower.progress.applied.index >= index,
@@ -110,7 +111,7 @@ impl Known {
         n_having >= request.count
     }
 
-    /// For how long the log has been longer than that.
+    /// Returns for how long the log has extended beyond `applied`.
     fn lag(&self, applied: Lsn) -> Duration {
         let passed = self.ends.partition_point(|(_, end)| *end <= applied);
         self.ends.get(passed).map_or(Duration::ZERO, |(since, _)| since.elapsed())
@@ -180,12 +181,12 @@ impl Followers {
         known.followers.get(&node).map_or(LogIndex(0), |it| it.progress.flushed.index)
     }
 
-    /// Changes with everything that a follower says.
+    /// Subscribes to the reports of followers.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.heard.subscribe()
     }
 
-    /// Whether as many followers have an entry as are asked for.
+    /// Returns true if the requested number of followers have an entry.
     pub(crate) fn have(&self, index: LogIndex, request: &ConfirmRequest) -> bool {
         self.known.lock().have(index, request)
     }
@@ -220,12 +221,14 @@ impl Followers {
         others.clone_into(&mut self.known.lock().voters);
     }
 
-    /// Since when a follower follows nobody else for a while, as far as is known.
+    /// Returns the start of a follower's latest known promise not to follow another leader for a
+    /// while.
     pub(crate) fn promised(&self, node: NodeId) -> Option<Instant> {
         self.known.lock().followers.get(&node)?.promised
     }
 
-    /// Asks for one of the followers that are there and have caught up; `None`: there is none.
+    /// Returns a request for confirmation by any reachable, caught-up follower, or `None` if there
+    /// is none.
     pub(crate) fn any_near(&self, wait: Duration) -> Option<ConfirmRequest> {
         let known = self.known.lock();
         let is_near = |it: &Follower| !it.is_new && it.seen.elapsed() < AWAY_AFTER;
@@ -235,13 +238,13 @@ impl Followers {
         (!near.is_empty()).then_some(ConfirmRequest { count: 1, by, is_applied: false, wait })
     }
 
-    /// Begins a copy; its number.
+    /// Begins a copy and returns its ID.
     pub(crate) fn begin_copy(&self, node: NodeId, state: Arc<Published>, copy: u64) {
         let mut known = self.known.lock();
         known.forget();
         let seen = Instant::now();
         if node == BACKUP {
-            // It needs no log behind this, and there may be several.
+            // This copy needs no later log, and several may run at once.
             known.copies.insert(copy, Copying { state, node, used: seen });
             return;
         }
@@ -268,8 +271,8 @@ impl Followers {
         Some(copying.state.clone())
     }
 
-    /// A backup has read all of its copy: its state takes no more memory. A follower's stays until
-    /// it begins another one, or follows.
+    /// Releases the state of a backup that has read its whole copy. A follower's state stays until
+    /// it begins another copy or starts following.
     pub(crate) fn end_copy(&self, copy: u64) {
         let mut known = self.known.lock();
         if known.copies.get(&copy).is_some_and(|copying| copying.node == BACKUP) {
@@ -289,7 +292,7 @@ impl Followers {
         }
         known.ends.push_back((Instant::now(), end));
         if known.ends.len() > TICKS_MAX {
-            // Coarser, and for twice as long.
+            // Halve the resolution to cover twice the time.
             let mut n = 0;
             known.ends.retain(|_| {
                 n += 1;
@@ -325,7 +328,7 @@ impl Followers {
         status.collect()
     }
 
-    /// Those that are no followers any more need nothing.
+    /// Forgets the nodes that are no longer followers.
     pub(crate) fn keep(&self, nodes: &[NodeId]) {
         let mut known = self.known.lock();
         nodes.clone_into(&mut known.replicas);
@@ -367,7 +370,7 @@ mod tests {
         let limit = |has_room| followers.purge_limit(LogIndex(100), end, true, has_room).0;
         hear(&followers, 1, place(80, end.0 - 5));
         assert_eq!((limit(true), limit(false)), (80, 100));
-        // It has been away for too long, and copies anew.
+        // It was unreachable for too long, and takes a full copy.
         hear(&followers, 2, place(10, 5));
         assert_eq!(limit(true), 80);
         followers.keep(&[NodeId(2)]);

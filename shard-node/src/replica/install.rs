@@ -35,7 +35,7 @@ use crate::{
     storage::{Keyspace, Op, Storage, StorageError},
 };
 
-/// How long readers of a replica that is replaced may take to let it go.
+/// How long readers may take to release a replica that is being replaced.
 const RELEASE_WAIT: Duration = Duration::from_secs(30);
 const RELEASE_POLL: Duration = Duration::from_millis(5);
 
@@ -45,7 +45,8 @@ const PAGES_AHEAD: usize = 2;
 /// First bytes of a file with entries that only this replica had.
 const LOST_MAGIC: &[u8; 8] = b"CXLOST01";
 
-/// What comes for the state: entries of one keyspace after the other, each with an end.
+/// The input of the state's builder: the entries of each keyspace in turn, each followed by an end
+/// marker.
 enum Piece {
     Page(Entries),
     End,
@@ -112,7 +113,7 @@ async fn unless_silent<T>(
     }
 }
 
-/// Brings a leader's state into parts that are empty.
+/// Copies a leader's state into empty parts.
 pub(crate) async fn transfer(
     shard: ShardId,
     parts: Parts,
@@ -120,7 +121,7 @@ pub(crate) async fn transfer(
     leader: &dyn ShardClient,
 ) -> Result<(), ShardError> {
     let start = unless_silent(shard, leader, leader.begin_copy(node)).await?;
-    tracing::info!(%shard, entry = %start.place.index, "a replica is copied");
+    tracing::info!(%shard, entry = %start.place.index, "started copying a replica");
     // A simulation has no thread that could wait for pages, so it reads all of them first.
     let is_simulated = simulation::host().is_some();
     let ahead = if is_simulated { Semaphore::MAX_PERMITS } else { PAGES_AHEAD };
@@ -131,7 +132,7 @@ pub(crate) async fn transfer(
         let mut next_page = |_: u8| match next() {
             Some(Piece::Page(entries)) => Ok(Some(entries)),
             Some(Piece::End) => Ok(None),
-            None => Err(io::Error::other("the leader's state has not come whole")),
+            None => Err(io::Error::other("the leader's state is incomplete")),
         };
         build(shard, parts, &start, &mut next_page)
     };
@@ -142,7 +143,7 @@ pub(crate) async fn transfer(
                 let request = PageRequest { copy, part: keyspace as u8, start };
                 let page = unless_silent(shard, leader, leader.read_page(request)).await?;
                 next = page.next;
-                // Whoever does not take it says why.
+                // A receiver that has stopped reports its own error.
                 if pieces.send(Piece::Page(page.entries)).await.is_err() {
                     return Ok(());
                 }
@@ -194,7 +195,7 @@ pub async fn release_shard(shard: Arc<Shard>) -> Result<(), ShardError> {
     let begun = Instant::now();
     while core.strong_count() > 0 {
         if begun.elapsed() > RELEASE_WAIT {
-            let reason = "somebody still reads what is to be replaced".to_owned();
+            let reason = "the replica to be replaced is still in use".to_owned();
             return Err(ShardError::Unavailable { shard: id, reason });
         }
         tokio::time::sleep(RELEASE_POLL).await;
@@ -233,7 +234,7 @@ pub async fn replace_shard(
     let_go();
     release_shard(shard).await?;
     if is_lost && !has_all {
-        // The log does not reach back so far: the whole state is kept.
+        // The log does not reach back that far, so the whole state is kept.
         drop(carry_promises(&config.directory).map_err(failed)?);
         fs::rename(&config.directory, &lost).map_err(failed)?;
     }
@@ -259,11 +260,11 @@ pub fn put_in_place(directory: &Path) -> io::Result<()> {
     remove(&old)
 }
 
-/// A copy votes for nobody in a term in which the replica before it has done that. Nobody has that
-/// one open for as long as the lock is held.
+/// Carries the old replica's vote over to the copy, so that it does not vote twice in a term. The
+/// returned lock keeps the old replica from being opened.
 fn carry_promises(directory: &Path) -> io::Result<Box<dyn DirLock>> {
     let log = DiskFiles::open(directory.join("log"))?;
-    // Whoever has it open would go on writing under its name.
+    // A process that has it open would continue writing to that path.
     let lock = log.lock()?;
     let copied = DiskFiles::open(beside(directory, ".new").join("log"))?;
     carry_vote(&log, &copied).map_err(io::Error::other)?;
@@ -277,7 +278,7 @@ fn remove(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Stores what comes. An end before its time leaves a directory that does not open.
+/// Stores the incoming pieces. If they end early, the directory does not open.
 fn build(
     shard: ShardId,
     parts: Parts,
@@ -324,7 +325,7 @@ fn build(
     let point = LogPoint { index: start.place.index, term: start.term };
     log.reset_to(point).map_err(|error| other(&error))?;
     drop(log);
-    // Once it is there, so is everything else.
+    // Written last: its presence proves that everything else exists.
     write_format(shard, &*parts.files)
 }
 
@@ -337,7 +338,7 @@ fn flush(storage: &dyn Storage) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Keeps the entries behind `common`.
+/// Saves the entries after `common`.
 fn write_lost(path: &Path, log: &dyn ShardLog, common: LogIndex, last: LogIndex) -> io::Result<()> {
     let mut file = BufWriter::new(fs::File::create(path)?);
     file.write_all(LOST_MAGIC)?;

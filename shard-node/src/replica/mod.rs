@@ -53,17 +53,17 @@ use tokio::{sync::watch, time::Instant};
 /// The term of a shard that never had another leader.
 pub(crate) const FIRST_TERM: Term = Term(1);
 
-/// What this copy does, and the newest term that it knows.
+/// This replica's role, and the newest term that it has seen.
 #[derive(Debug)]
 pub(crate) struct Standing {
     is_following: AtomicBool,
     is_paused: AtomicBool,
-    /// A leader that nobody replaces goes on then.
+    /// The time at which a paused leader resumes, unless it was replaced.
     paused_until: Mutex<Option<Instant>>,
     term: AtomicU64,
     tenure: AtomicU64,
     tenures: watch::Sender<u64>,
-    /// Held while one begins to lead or to follow: nobody leads who knows of a later term.
+    /// Held while the role changes, so that a replica that has seen a later term never leads.
     changing: Mutex<()>,
 }
 
@@ -112,13 +112,14 @@ impl Standing {
             self.next_tenure();
         }
         self.term.store(term.0, Ordering::Release);
-        // What it paused for is over: it may have led, followed, and been chosen again since.
+        // The reason for any pause is obsolete: the replica may have led, followed and been chosen
+        // again since.
         self.is_paused.store(false, Ordering::Release);
         self.is_following.store(false, Ordering::Release);
         Some(self.tenure())
     }
 
-    /// Another one leads, wherever it is.
+    /// Becomes a follower of another replica, whichever that is.
     pub(crate) fn follow(&self, term: Term) {
         let _changing = self.changing.lock();
         if !self.is_following.swap(true, Ordering::AcqRel) {

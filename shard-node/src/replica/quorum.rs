@@ -26,7 +26,7 @@ use crate::{
     txn::request::Request,
 };
 
-/// How long a leader holds a question that it has nothing new for: so often followers are heard.
+/// How long a leader holds a request when it has no new entries. This is the heartbeat interval.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(200);
 
 /// Counted from a leader's answer, and shorter than `SILENCE_MIN`: clocks may differ a little in
@@ -43,40 +43,41 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 /// How often a waiting leader checks these limits.
 const TICK: Duration = Duration::from_millis(100);
 
-/// How long a follower may take to show that it has all.
+/// How long a follower may take to show that it has caught up.
 const ADMIT_WAIT: Duration = Duration::from_millis(100);
 
 /// A leader stops answering followers while one log write takes longer than this. They elect
 /// another leader after `SILENCE_MIN` more. A sync can take a second behind a large compaction.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// On whom a leader counts.
+/// The voters that a leader relies on.
 struct Voters {
     /// The other replicas.
     others: Vec<NodeId>,
-    /// Where the log ended when they became these. Up to there others may have confirmed it.
+    /// The end of the log when this set took effect. Earlier voters may have confirmed entries up
+    /// to there.
     since: LogIndex,
 }
 
-/// See the module.
+/// State of the quorum and the lease.
 pub(crate) struct Quorum {
     clock: Clock,
-    /// `None`: replicas do not vote.
+    /// `None` without Raft.
     voters: Mutex<Option<Voters>>,
     is_on: AtomicBool,
-    /// Tells those who wait by the other rules.
+    /// Wakes waiters when Raft is switched on or off.
     switched: watch::Sender<bool>,
     begun: Instant,
     /// Microseconds from `begun`.
     lease_until: AtomicU64,
-    /// Everything that the log had when this replica was elected is on more than half of them.
+    /// True once a majority has every entry that the log had when this replica was elected.
     is_settled: AtomicBool,
     /// The leader has applied all entries that earlier leaders left in its log.
     is_current: AtomicBool,
     /// When this replica last heard of a leader, and the number of its last answer.
     heard: Mutex<Instant>,
     answer: AtomicU64,
-    /// Since when a write to the disk goes on.
+    /// The start time of the running disk write.
     writing: Mutex<Option<Instant>>,
     /// When the running apply last made progress.
     applying: Mutex<Option<Instant>>,
@@ -117,7 +118,7 @@ impl Quorum {
         let mut voters = self.voters.lock();
         if voters.as_ref().map(|voters| &voters.others[..]) != others {
             *voters = others.map(|others| Voters { others: others.to_vec(), since: end() });
-            // What others have promised binds these only if they are the same.
+            // Earlier promises count only if the voters are the same.
             let followed = voters.as_ref().and_then(|voters| self.followed(voters, promised));
             let until = followed.map_or(0, |followed| self.lease(followed));
             self.lease_until.store(until, Ordering::Release);
@@ -127,7 +128,7 @@ impl Quorum {
         let has_switched =
             self.switched.send_if_modified(|before| std::mem::replace(before, is_on) != is_on);
         if is_on && has_switched {
-            // Until now a leader that had nothing new said nothing for longer.
+            // Until now, an idle leader could stay silent for longer.
             self.hear();
         }
         if !is_on {
@@ -165,23 +166,23 @@ impl Quorum {
         Some((stored[followers_needed(stored.len()) - 1], answered))
     }
 
-    /// Returns when replicas begin to vote, or vote no more.
+    /// Waits until Raft is switched on or off.
     pub(crate) async fn switched(&self) {
         let mut switched = self.switched.subscribe();
-        // The sender is the shard's.
+        // The sender lives as long as the shard.
         let _ = switched.changed().await;
     }
 
-    /// What followers must have before something is shown; `None`: nothing.
+    /// Returns the confirmation that followers must give before a change becomes visible, if any.
     pub(crate) fn request(&self) -> Option<ConfirmRequest> {
         let others = self.voters.lock().as_ref()?.others.clone();
         (!others.is_empty()).then(|| ConfirmRequest::quorum(others, CONFIRM_WAIT))
     }
 
-    /// A leader heard a follower. `promised`: when the last answer was sent of which each follower
-    /// said that it has arrived.
+    /// Renews the lease after a follower's request. `promised` gives the send time of the last
+    /// answer that each follower has confirmed.
     ///
-    /// Until when more than half of the replicas have followed.
+    /// Returns the time until which a majority has followed.
     pub(crate) fn renew(&self, promised: impl Fn(NodeId) -> Option<Instant>) -> Option<Instant> {
         let voters = self.voters.lock();
         let followed = self.followed(voters.as_ref()?, promised)?;
@@ -203,7 +204,8 @@ impl Quorum {
         }
     }
 
-    /// Until when those who have followed until then vote for nobody else.
+    /// Returns the time until which replicas that followed at `followed` vote for no other
+    /// candidate.
     fn lease(&self, followed: Instant) -> u64 {
         (followed + LEASE).saturating_duration_since(self.begun).as_micros() as u64
     }
@@ -214,7 +216,7 @@ impl Quorum {
         is_alone || now < self.lease_until.load(Ordering::Acquire)
     }
 
-    /// There is a leader.
+    /// Records contact with a leader.
     pub(crate) fn hear(&self) {
         *self.heard.lock() = self.clock.now();
     }
@@ -271,9 +273,9 @@ impl Core {
         }
     }
 
-    /// The others that a leader that answers counts on, once more than half of them have all that
-    /// earlier ones may have confirmed. Until then no others may take their places: those who
-    /// confirmed it could be a minority.
+    /// Returns the other voters of a serving leader, once a majority of them has every entry that
+    /// earlier voters may have confirmed. Until then the voters must not change again, because the
+    /// replicas that confirmed those entries could become a minority.
     pub(crate) fn voters(&self) -> Option<BTreeSet<NodeId>> {
         let quorum = &self.quorum;
         let (others, since) = {
@@ -338,8 +340,8 @@ impl Shard {
     pub async fn can_admit(&self, node: NodeId) -> bool {
         let core = &self.core;
         let newcomer = ConfirmRequest::quorum(vec![node], ADMIT_WAIT);
-        // Of one that is silent only what it once had is known: it may be deleted, and to be copied
-        // anew.
+        // The progress of a silent follower is stale: its data may have been deleted, so that it
+        // needs a full copy.
         let heard = core.followers.promised(node);
         heard.is_some_and(|heard| core.quorum.clock.since(heard) < LEASE)
             && self.is_readable()

@@ -25,7 +25,7 @@ use crate::{
     txn::request::Request,
 };
 
-/// How often a leader looks whether its disk answers again.
+/// How often a leader checks whether its disk responds again.
 const DISK_POLL: Duration = Duration::from_millis(10);
 
 /// How long a new commit index waits for entries to travel with. Under load the next group follows
@@ -36,7 +36,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(2);
 pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAnswer, ShardError> {
     let core = &shard.core;
     if request.term > core.standing.term() {
-        tracing::warn!(shard = %core.id, term = %request.term, "another replica leads the shard by now");
+        tracing::warn!(shard = %core.id, term = %request.term, "another replica has become the shard's leader");
         core.standing.follow(request.term);
     }
     // The log can be truncated between two tenures, so all that is read from it is checked again.
@@ -159,12 +159,12 @@ fn stop_outdated(core: &Core, request: &LogRequest) -> ShardError {
     ShardError::Poisoned { shard: core.id, reason }
 }
 
-/// A leader whose disk does not answer says nothing, so that another one is elected.
+/// A leader with a stalled disk stays silent, so that another leader is elected.
 async fn await_disk(core: &Core, wait: Duration) -> Result<(), ShardError> {
     let since = Instant::now();
     while !core.quorum.can_write() {
         if since.elapsed() >= wait {
-            let reason = "its disk does not answer".to_owned();
+            let reason = "its disk is not responding".to_owned();
             return Err(ShardError::Unavailable { shard: core.id, reason });
         }
         tokio::time::sleep(DISK_POLL).await;
@@ -197,7 +197,7 @@ pub(crate) fn term_of(core: &Core, index: LogIndex) -> Result<Term, LogError> {
 /// Answers `read_page`.
 pub(crate) fn read_page(core: &Core, request: &PageRequest) -> Result<Page, ShardError> {
     let Some(state) = core.followers.copying(request.copy) else {
-        let reason = "the copy is forgotten: it must begin anew".to_owned();
+        let reason = "a discarded copy, which must be restarted".to_owned();
         return Err(ShardError::Conflict { reason });
     };
     let Some(keyspace) = Keyspace::from_byte(request.part) else {
@@ -228,7 +228,7 @@ pub(crate) async fn confirm(core: &Core, request: ConfirmRequest) -> Result<bool
     let _waiter = core.followers.pacing.suspend();
     let confirmed = async {
         while !core.followers.have(index, &request) {
-            // The sender is the shard's.
+            // The sender lives as long as the shard.
             let _ = changes.changed().await;
             core.check_writable()?;
         }
@@ -245,7 +245,7 @@ pub(crate) async fn checksum_state(
 ) -> Result<StateChecksum, ShardError> {
     let core = shard.core.clone();
     let mut applied = core.applied.subscribe();
-    // Time is up: the state says where it is.
+    // After a timeout, the state reports its actual position.
     let _ = tokio::time::timeout(wait, applied.wait_for(|applied| *applied >= at)).await;
     let state = core.published.load_full();
     if state.applied != at {

@@ -521,7 +521,7 @@ impl Shard {
     pub(crate) fn note_copied(&self, txn: &Txn, table: &TableDescriptor) -> Result<(), ShardError> {
         let Some(primary) = table.primary_copy() else { return Ok(()) };
         if primary != self.core.id {
-            let what = format!("table {} is written past its primary copy", table.qualified_name());
+            let what = format!("table {} is written outside its primary copy", table.qualified_name());
             return Err(ShardError::Internal { shard: self.core.id, what });
         }
         let storages = table.indexes.iter().map(|index| index.storage);
@@ -544,7 +544,7 @@ impl Shard {
             let owed = if state.deferred.is_some() {
                 Some("a commit before the last request of a statement")
             } else if !state.put_off.tables().is_empty() {
-                Some("a commit before the check of what was put off")
+                Some("a commit before the check of deferred constraints")
             } else {
                 None
             };

@@ -67,7 +67,7 @@ impl From<fjall::Error> for StorageError {
                 StorageError::io("", &error)
             }
             fjall::Error::Poisoned => StorageError::Io(
-                "a write of the state behind the scenes failed: look whether its disk is full or \
+                "a background write of the state failed: check whether its disk is full or \
                  broken"
                     .to_owned(),
             ),

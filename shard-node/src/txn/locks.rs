@@ -248,7 +248,7 @@ impl LockManager {
         };
         waiting.finish();
         granted.map(Some).map_err(|_closed| ShardError::LockNotAvailable {
-            message: "the shard shut down while a lock was waited for".to_owned(),
+            message: "the shard shut down during a lock wait".to_owned(),
         })
     }
 

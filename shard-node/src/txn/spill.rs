@@ -91,7 +91,7 @@ struct RunFile {
 impl Drop for RunFile {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_file(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "a spilled run was not removed");
+            tracing::warn!(path = %self.path.display(), %error, "could not remove a spill file");
         }
     }
 }

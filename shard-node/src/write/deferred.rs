@@ -153,7 +153,7 @@ pub(crate) async fn check_deferred(
                 let state = txn.state.lock();
                 let mut changed = sides.iter().filter(|(side, _)| *side != Side::Parent);
                 if changed.any(|(_, table)| !state.exclusive.contains(table)) {
-                    return Err(internal(shard, "a check came without the tables that it is of"));
+                    return Err(internal(shard, "a check request lacks the tables to check"));
                 }
             }
         }
@@ -222,7 +222,7 @@ impl Statement<'_> {
         let child = self.table;
         let Some(foreign_key) = child.foreign_keys.get(position) else { return Ok(()) };
         let parent = self.table_by_oid(foreign_key.parent);
-        let parent = parent.ok_or_else(|| internal(self.shard, "a check without the parents"))?;
+        let parent = parent.ok_or_else(|| internal(self.shard, "a check lacks parent tables"))?;
         let columns = &foreign_key.parent_columns;
         let view = self.view();
         let mut unindexed = Unindexed::default();

@@ -328,7 +328,7 @@ impl Statement<'_> {
         let mut found = Vec::new();
         for oid in &parent.referenced_by {
             let child = self.table_by_oid(*oid).ok_or_else(|| {
-                internal(self.shard, "a write came without the tables that refer to its own")
+                internal(self.shard, "a write request lacks the referencing tables")
             })?;
             let keys = child.foreign_keys.iter().enumerate();
             let keys = keys.filter(|(_, foreign_key)| foreign_key.parent == parent.oid);
@@ -435,7 +435,7 @@ impl Statement<'_> {
         let child = &first.child;
         let Some(foreign_key) = child.foreign_keys.get(first.foreign_key) else { return Ok(()) };
         let parent = self.table_by_oid(foreign_key.parent).ok_or_else(|| {
-            internal(self.shard, "a write came without the tables that its own refers to")
+            internal(self.shard, "a write request lacks the referenced tables")
         })?;
         self.shard.hold_for_writing(self.txn, parent, self.context).await?;
         let columns = &foreign_key.parent_columns[..];

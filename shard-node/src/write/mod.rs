@@ -95,7 +95,7 @@ struct Commit {
 async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardError> {
     let WriteRequest { context, table, related, op, commit, returning, more, deferred } = request;
     if commit && !deferred.is_empty() {
-        return Err(internal(shard, "a write that commits cannot put checks off"));
+        return Err(internal(shard, "a write that commits cannot defer checks"));
     }
     shard.core.expiring.hear(context.statement_micros);
     // A delete gives room back: it may take what is kept for it.

@@ -5,13 +5,14 @@ use std::{cmp::Ordering, collections::BinaryHeap};
 use bytes::Bytes;
 use cortex_shard_api::{ShardError, client::StoredRow, vector::Neighbor};
 
-/// Bytes of rows that all queries of a request keep together: the answer is made and sent as a whole.
+/// Maximum bytes of rows for all queries of a request together, because the answer is built and
+/// sent whole.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-/// What a kept row takes besides its bytes.
+/// Memory overhead of a retained row.
 const ROW_OVERHEAD_BYTES: usize = 128;
 
-/// Counts what the rows of one request take in memory.
+/// Tracks the memory of one request's rows.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     bytes: usize,
@@ -32,7 +33,7 @@ impl Budget {
     }
 }
 
-/// A row in the order of answers, the farthest first out; and where its primary key begins.
+/// A row in result order (the farthest is popped first), and the offset of its primary key.
 struct Ranked(Neighbor, usize);
 
 impl Ranked {
@@ -75,9 +76,9 @@ impl Best {
         Best { k, distance_max, header, rows: BinaryHeap::new() }
     }
 
-    /// Whether a row at this distance can be one of them, whatever its key is.
+    /// Returns true if a row at this distance can be among the nearest, regardless of its key.
     pub(super) fn wants(&self, distance: f64) -> bool {
-        // As in SQL, no number is nearer than a bound.
+        // As in SQL, NaN is never below a limit.
         if self.distance_max.is_some_and(|max| distance.is_nan() || distance > max) {
             return false;
         }
@@ -89,7 +90,7 @@ impl Best {
         }
     }
 
-    /// Takes a row in, if it is one of them.
+    /// Adds a row if it is among the nearest.
     pub(super) fn offer(
         &mut self,
         row: &StoredRow,
@@ -99,7 +100,7 @@ impl Best {
         if !self.wants(distance) {
             return Ok(());
         }
-        // What was read is a slice of its block: kept as it is, it would keep all of that.
+        // The row is a slice of its block. Without a copy, it would keep the whole block alive.
         let row = StoredRow {
             key: Bytes::copy_from_slice(&row.key),
             value: Bytes::copy_from_slice(&row.value),
@@ -116,7 +117,7 @@ impl Best {
         Ok(())
     }
 
-    /// Gives up the rows.
+    /// Drops the rows and releases their budget.
     pub(super) fn give_back(self, budget: &mut Budget) {
         self.rows.iter().for_each(|row| budget.remove(row.bytes()));
     }

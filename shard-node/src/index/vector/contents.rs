@@ -11,10 +11,11 @@ use super::{
     rows::{Added, RowVersions},
 };
 
-/// From so many numbers on it is looked how many of them are of rows that are gone. Tests have few.
+/// From this many row numbers on, the share of deleted rows is checked. Tests use a small value.
 const NUMBERS_MIN: usize = if cfg!(test) { 100 } else { 10_000 };
 
-/// A number is never used again, and takes memory: past so many for each row they are given anew.
+/// Numbers are never reused, and they take memory. Beyond this many per row, the rows are
+/// renumbered.
 const NUMBERS_PER_ROW_MAX: usize = 3;
 
 pub(super) struct Contents {
@@ -24,28 +25,31 @@ pub(super) struct Contents {
     pub lacks_vectors: AtomicBool,
 }
 
-/// Whether rows of the table carry indexes of this shard's log. Those of reference tables carry what their primary copy gave them.
+/// Returns true if the table's row versions are indexes of this shard's log. Rows of reference
+/// tables carry the versions of their primary copy.
 pub(super) fn is_numbered_here(table: &TableDescriptor) -> bool {
     !matches!(table.placement, Placement::Reference(_))
 }
 
-/// From when on readers see a row version that was stored with an entry up to `at`.
+/// Returns the log index from which readers see a row version that was stored by an entry up to
+/// `at`.
 pub(super) fn since(table: &TableDescriptor, stored: &StoredRow, at: LogIndex) -> LogIndex {
     if is_numbered_here(table) { stored.version } else { at }
 }
 
-/// By what a row version is known again after a restart. What another log has numbered is known by what it says: a copy may have had
-/// its rows from several.
+/// Returns the identifier of a row version across restarts. A row versioned by another log is
+/// identified by its contents, because a copy may have rows from several logs.
 pub(super) fn name_of(table: &TableDescriptor, stored: &StoredRow) -> LogIndex {
     if is_numbered_here(table) {
         return stored.version;
     }
-    // A bit is used in files.
+    // The file format uses one bit.
     LogIndex(xxh3_64(&stored.value) >> 1)
 }
 
 impl Contents {
-    /// Names a row version that readers see from `since` on, and ends the one before it. `None` if it has a name.
+    /// Numbers a row version that readers see from `since` on, and ends the previous version.
+    /// Returns `None` if it already has a number.
     pub(super) fn add(
         &self,
         table: &Arc<TableDescriptor>,
@@ -63,9 +67,10 @@ impl Contents {
         }
     }
 
-    /// A row has changed: readers behind that do not see what is known of it.
+    /// Ends the indexed version of a changed row for later readers.
     pub(super) fn end(&self, key: &[u8], span: Span) -> Result<()> {
-        // A version from between the changes is there if all rows were read then. It ends with the last.
+        // A full read may have indexed a version from between the changes. It ends with the last
+        // change.
         for at in [span.first, span.last] {
             if let Some(number) = self.rows.end(key, at) {
                 self.graph.remove(number, at.0)?;
@@ -81,7 +86,7 @@ impl Contents {
         row.is_some_and(|(_, version)| version == stored.version)
     }
 
-    /// Whether most of what it knows is of rows that are gone.
+    /// Returns true if most numbers belong to rows that no longer exist.
     pub(super) fn is_worn(&self) -> bool {
         let counts = self.rows.counts();
         counts.ended > NUMBERS_MIN + (NUMBERS_PER_ROW_MAX - 1) * counts.open

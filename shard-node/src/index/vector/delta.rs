@@ -16,8 +16,8 @@ use bytes::Bytes;
 use cortex_shard_api::LogIndex;
 use parking_lot::{Mutex, MutexGuard};
 
-/// Keys that are remembered; some 100 bytes each. Whoever changes more at a time makes the index look at all rows again. Tests do so
-/// soon.
+/// Maximum tracked keys, at about 100 bytes each. A larger burst of changes makes the index rescan
+/// all rows. Tests use a small value.
 const KEYS_MAX: usize = if cfg!(test) { 1_000 } else { 1 << 20 };
 
 /// A row that was written or deleted.
@@ -27,7 +27,7 @@ pub(super) struct Change {
     pub key: Bytes,
 }
 
-/// The first and the last change of a row since the index took it in.
+/// The first and the last change of a row since it was indexed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub first: LogIndex,
@@ -42,7 +42,7 @@ struct Gap {
     to: LogIndex,
 }
 
-/// Written by the sequencer, which waits for nobody who looks through the rest.
+/// Written by the sequencer, so that it never waits for readers of the other fields.
 #[derive(Debug, Default)]
 struct Inbox {
     changes: Vec<Change>,
@@ -99,7 +99,7 @@ impl Delta {
         }
     }
 
-    /// Everything up to now.
+    /// Returns all changes so far.
     fn known(&self) -> MutexGuard<'_, Known> {
         let mut known = self.known.lock();
         let Inbox { changes, lost } = std::mem::take(&mut *self.inbox.lock());
@@ -110,18 +110,20 @@ impl Delta {
         known
     }
 
-    /// The last change that was not remembered, if there were too many: the index knows nothing of what came before.
+    /// Returns the last change that was dropped because of overflow. All earlier changes are
+    /// unknown to the index.
     pub(super) fn lost(&self) -> Option<LogIndex> {
         self.known().lost
     }
 
-    /// Rows to be taken in.
+    /// Returns the number of rows waiting to be indexed.
     pub(super) fn len(&self) -> usize {
         self.known().open.len()
     }
 
-    /// Begins to remember again if changes were lost; the last that was. First `give_up` takes away what searches would use: with
-    /// it they would miss those changes, and nothing would tell them.
+    /// Resumes tracking after changes were lost, and returns the last lost change. It first calls
+    /// `give_up` to withdraw the index from searches, which would otherwise silently miss those
+    /// changes.
     pub(super) fn recover(&self, give_up: impl FnOnce()) -> Option<LogIndex> {
         let mut known = self.known();
         let lost = known.lost;
@@ -132,12 +134,13 @@ impl Delta {
         lost
     }
 
-    /// Gives up the memory.
+    /// Frees the memory.
     pub(super) fn clear(&self) {
         *self.known() = Known::default();
     }
 
-    /// Rows that a reader at log index `at` looks at itself. `None`: more than `n_max`, or nobody knows.
+    /// Returns the rows that a reader at log index `at` must read directly. Returns `None` if there
+    /// are more than `n_max` or they are unknown.
     pub(super) fn unseen(&self, at: LogIndex, n_max: usize) -> Option<Vec<Bytes>> {
         let known = self.known();
         if known.lost.is_some() || known.len() > n_max {
@@ -148,7 +151,8 @@ impl Delta {
         Some(open.chain(gaps.map(|gap| &gap.key)).cloned().collect())
     }
 
-    /// The next rows to take in, all of whose changes are in the state as of `applied`. They stay here until they are `taken`.
+    /// Returns the next rows to index, all of whose changes are in the state as of `applied`. They
+    /// stay in the delta until `taken` is called.
     pub(super) fn next(&self, applied: LogIndex, n_max: usize) -> Vec<(Bytes, Span)> {
         let known = &mut *self.known();
         let mut next = Vec::new();
@@ -166,12 +170,12 @@ impl Delta {
         next
     }
 
-    /// `next` gave them away too early.
+    /// Requeues rows that `next` returned too early.
     pub(super) fn put_back(&self, rows: Vec<(Bytes, Span)>) {
         self.known().order.extend(rows.into_iter().map(|(key, _)| key));
     }
 
-    /// The index has these rows as of their last change. `oldest` is the oldest reader there is.
+    /// Records that these rows are indexed as of their last change. `oldest` is the oldest reader.
     pub(super) fn taken(&self, rows: Vec<(Bytes, Span)>, oldest: LogIndex) {
         let known = &mut *self.known();
         if known.lost.is_some() {
@@ -180,7 +184,8 @@ impl Delta {
         for (key, taken) in rows {
             match known.open.get_mut(&key) {
                 Some(span) if span.last > taken.last => {
-                    // It changed again: when for the first time is not known, but not before this.
+                    // The row changed again. Its first new change is unknown, but not earlier than
+                    // this.
                     span.first = LogIndex(taken.last.0 + 1);
                     known.order.push_back(key.clone());
                 }

@@ -13,7 +13,7 @@ use cortex_shard_api::{
 use cortex_vector_index::Vector;
 use half::f16;
 
-/// Query vectors as the column has its own.
+/// Query vectors, converted to the column's type.
 pub(super) enum Targets {
     Full(Vec<Box<[f32]>>),
     Half(Vec<Box<[f16]>>),
@@ -21,7 +21,7 @@ pub(super) enum Targets {
     Bits(Vec<BitString>),
 }
 
-/// One of them, ready to be compared with many.
+/// One query vector, prepared for many comparisons.
 pub(super) enum Target<'a> {
     Full(To<'a, f32>),
     Half(To<'a, f16>),
@@ -96,7 +96,7 @@ impl Target<'_> {
             (Target::Bits(_, to), Datum::Bit(bits)) => hamming(bits.bytes(), to.bytes()) as f64,
             (_, Datum::Null) => return Ok(None),
             (_, other) => {
-                let message = format!("the distance of a {}", other.variant_name());
+                let message = format!("cannot compute the distance of a {}", other.variant_name());
                 return Err(ValueError::new(ValueErrorKind::Internal, message).into());
             }
         }))
@@ -116,7 +116,7 @@ pub(super) fn vector_of(value: &Datum) -> Option<Vector<'_>> {
     })
 }
 
-/// The same of a query.
+/// Returns a query's vector in the form that the graph takes.
 pub(super) fn vector_of_query(query: &NearestQuery) -> Vector<'_> {
     vector_of(&query.other).unwrap_or(Vector::Dense(&query.vector))
 }

@@ -7,7 +7,7 @@ use cortex_shard_api::{ShardError, key::storage_prefix};
 use super::search::{Found, Search};
 use crate::{storage::KeyRange, txn::snapshot::ReadView};
 
-/// What EXPLAIN calls it.
+/// The strategy's name in EXPLAIN.
 pub(super) const STRATEGY: &str = "all rows";
 
 /// Compares all rows that the shard owns with some queries; returns how many rows these are.
@@ -22,7 +22,7 @@ pub(super) fn scan(
     for row in view.rows(&search.table, range, false) {
         let row = row.map_err(|error| search.storage_error(error))?;
         if search.eval.stop.is_set() {
-            // Nobody waits for the answer.
+            // The request was cancelled.
             return Ok(candidates);
         }
         if search.is_owned(&row.key) {

@@ -15,21 +15,21 @@ use crate::{
     storage::{Keyspace, Op},
 };
 
-/// Changes that are handed on together: few locks are taken, and little is held twice.
+/// Changes passed on per batch, which limits both locking and duplicate memory.
 const CHANGES: usize = 4096;
 
 /// Indexes by the storage of their table.
 pub(super) type Followers = HashMap<StorageId, Vec<Arc<Index>>>;
 
-/// One group's changes. While it lives no index begins or ends to follow.
+/// One group's changes. While it exists, no index starts or stops following.
 pub(crate) struct Feed<'a> {
     indexes: &'a VectorIndexes,
     followers: RwLockReadGuard<'a, Followers>,
-    /// The storage that the last change was in, and whether anybody follows it.
+    /// The storage of the last change, and whether any index follows it.
     last: Option<(StorageId, bool)>,
     /// All of one storage.
     changes: Vec<Change>,
-    /// Who got changes.
+    /// The indexes that received changes.
     told: Vec<Arc<Index>>,
 }
 
@@ -41,12 +41,12 @@ impl<'a> Feed<'a> {
         Feed { indexes, followers, last: None, changes: Vec::new(), told: Vec::new() }
     }
 
-    /// Whether anybody wants to be told of changes.
+    /// Returns true if any index needs the changes.
     pub(crate) fn has_followers(&self) -> bool {
         !self.followers.is_empty()
     }
 
-    /// Takes note of a change that readers see from entry `at` on.
+    /// Records a change that readers see from entry `at` on.
     pub(crate) fn change(&mut self, at: LogIndex, op: &Op) {
         if op.keyspace != Keyspace::Rows {
             return;
@@ -62,7 +62,7 @@ impl<'a> Feed<'a> {
             }
         };
         if is_followed {
-            // Not the slice of the log's entry, which would be kept whole.
+            // Copy the key: a slice would keep the whole log entry alive.
             self.changes.push(Change { at, key: Bytes::copy_from_slice(&op.key) });
             if self.changes.len() >= CHANGES {
                 self.hand_over();
@@ -70,7 +70,7 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// Gives the indexes what they do not have yet. To be done before the group can be seen.
+    /// Passes the pending changes to the indexes. Must be called before the group is published.
     pub(crate) fn hand_over(&mut self) {
         let Some((storage, true)) = self.last else { return };
         let changes = std::mem::take(&mut self.changes);
@@ -85,7 +85,7 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// The group can be seen now: the indexes may take it in.
+    /// Wakes the indexes once the group is published.
     pub(crate) fn published(self) {
         self.told.iter().for_each(|index| self.indexes.wake(index));
     }

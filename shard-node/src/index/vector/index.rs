@@ -21,21 +21,21 @@ use parking_lot::Mutex;
 use super::{contents::Contents, delta::Delta, turn::Turn};
 use crate::storage::{StorageError, storage_error};
 
-/// An index is one as long as both storages are the same: TRUNCATE and rewrites change the table's.
+/// Identifies an index by both storages. TRUNCATE and rewrites change the table's storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct IndexId {
     pub table: StorageId,
     pub index: StorageId,
 }
 
-/// What searches use.
+/// The built index that searches use.
 pub(super) struct Built {
     pub contents: Contents,
     /// Readers of earlier log indexes must not use these contents: they would get wrong results.
     pub since: LogIndex,
 }
 
-/// How far a build is.
+/// Progress of a build.
 #[derive(Default)]
 pub(super) struct Progress {
     pub is_linking: AtomicBool,
@@ -106,7 +106,7 @@ impl Index {
         self.is_gone.load(Ordering::Acquire)
     }
 
-    /// Gives up the memory. Who is searching ends first.
+    /// Frees the memory once running searches have finished.
     pub(super) fn give_up(&self) {
         self.is_gone.store(true, Ordering::Release);
         self.built.store(None);
@@ -121,7 +121,8 @@ impl Index {
         graph_error(self.shard, &error)
     }
 
-    /// A schema change keeps the index and may add columns, which later rows have. Whether this is news.
+    /// Records a table version: a schema change keeps the index, and may add columns that later
+    /// rows have. Returns true if the version is new.
     pub(super) fn learn(&self, table: &Arc<TableDescriptor>) -> bool {
         let is_newer = table.version > self.table.load().version;
         if is_newer {
@@ -155,9 +156,9 @@ impl Index {
     }
 }
 
-/// An error of the crate behind indexes as a shard tells it.
+/// Converts an error of the vector index crate to a shard error.
 pub(super) fn graph_error(shard: ShardId, error: &cortex_vector_index::Error) -> ShardError {
-    ShardError::Internal { shard, what: format!("a vector index: {error}") }
+    ShardError::Internal { shard, what: format!("vector index: {error}") }
 }
 
 fn options(spec: &VectorIndexSpec) -> Options {

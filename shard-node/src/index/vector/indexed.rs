@@ -36,29 +36,31 @@ const MORE_CANDIDATES: usize = 256;
 /// A search that has read this part of all rows one by one reads the rest in their order.
 const READ_SHARE: usize = 16;
 
-/// Distances that are computed in the time in which a thread would only begin: more leave the thread that serves others, too.
+/// Number of distances that take as long as starting work on another thread. Larger searches leave
+/// the thread that also serves other requests.
 const QUICK_DISTANCES: f64 = 4_000.0;
 
-/// The same for rows read, and for numbers that a filter goes through.
+/// The same threshold for rows read, and for row numbers that a filter scans.
 const QUICK_ROWS: usize = 32;
 const QUICK_NUMBERS: usize = 50_000;
 
-/// An index as one reader has it.
+/// One reader's view of an index.
 pub(super) struct Indexed {
-    /// The reader's moment.
+    /// The reader's log index.
     at: LogIndex,
     built: Arc<Built>,
-    /// Rows that are looked at by themselves: the index may have them as they were before, or not at all.
+    /// Rows that are read directly, because the index has an old version of them or none.
     apart: HashSet<Bytes>,
 }
 
 impl Indexed {
-    /// `None` if the index is of no use to the reader: it is not ready, lacks too much, or began after the reader's moment.
+    /// Returns `None` if the reader cannot use the index: it is not ready, lags too far, or is
+    /// newer than the reader's snapshot.
     pub(super) fn new(index: &Index, view: &ReadView) -> Result<Option<Indexed>, ShardError> {
         let Some(rows_max) = index.built.load().as_deref().map(Index::unseen_max) else {
             return Ok(None);
         };
-        // First what the index lacks, then the index: whatever is taken in between is in both.
+        // Read the delta before the index, so that rows indexed in between are in both.
         let unseen = index.delta.unseen(view.applied(), rows_max);
         let (Some(unseen), Some(built)) = (unseen, index.built.load_full()) else {
             return Ok(None);
@@ -73,8 +75,8 @@ impl Indexed {
         Ok(Some(Indexed { at: view.applied(), built, apart }))
     }
 
-    /// Whether the search is over before a thread of its own would have begun. Where rows expire, the graph may have many that nobody
-    /// sees any more.
+    /// Returns true if the search takes less time than moving it to another thread. With a TTL, the
+    /// graph may hold many invisible rows.
     pub(super) fn is_quick(&self, search: &Search) -> bool {
         let numbers = self.built.contents.rows.counts();
         let is_filter_quick =
@@ -97,7 +99,7 @@ impl Indexed {
         filter: Filter<'a>,
     ) -> Request<'a> {
         let effort = search.asked.effort;
-        // Some of the nearest may be among the rows apart.
+        // Some of the nearest may be among the rows that are read directly.
         let k = query.k + self.apart.len().min(query.k);
         let visits_max = effort.tuples_max.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
         let exact_below = effort.exact_below;
@@ -123,7 +125,7 @@ impl Indexed {
         let mut statistics = Vec::new();
         for n in 0..search.asked.queries.len() {
             if search.eval.stop.is_set() {
-                // Nobody waits for the answer.
+                // The request was cancelled.
                 break;
             }
             let started = Instant::now();
@@ -146,7 +148,7 @@ impl Indexed {
         Ok(found.finish(statistics))
     }
 
-    /// Which numbers count for a query; `None`: all.
+    /// Returns the row numbers that a query may return, or `None` for all.
     fn select(&self, search: &Search, query: &NearestQuery) -> Option<KeySet> {
         let rows = &self.built.contents.rows;
         let filter = search.asked.filter.as_ref();
@@ -158,7 +160,7 @@ impl Indexed {
     }
 }
 
-/// One query on its way through the index.
+/// The state of one query's indexed search.
 struct OneQuery<'a, 'f> {
     indexed: &'a Indexed,
     search: &'a Search,
@@ -166,7 +168,7 @@ struct OneQuery<'a, 'f> {
     /// Its position in the request.
     n: usize,
     found: &'a mut Found<'f>,
-    /// Candidates that were right.
+    /// Candidates that were valid.
     n_good: usize,
 }
 
@@ -189,7 +191,7 @@ impl OneQuery<'_, '_> {
             statistics.is_cut_short = answer.statistics.is_cut_short && self.n_good < query.k;
             return Ok(statistics);
         }
-        // What was found is found again, but judged once.
+        // Earlier hits are found again, but evaluated only once.
         let known: HashSet<u64> = answer.hits.iter().map(|hit| hit.key).collect();
         let mut cursor = graph.cursor(vector_of_query(query), &request).map_err(failed)?;
         let mut n_read = known.len();
@@ -205,7 +207,7 @@ impl OneQuery<'_, '_> {
                 statistics.is_cut_short = cursor.statistics().is_cut_short && self.n_good < query.k;
                 return Ok(statistics);
             }
-            // Who bounds the search wants no end beyond the bound.
+            // A search with a limit must not fall back to work beyond that limit.
             if request.visits_max.is_none() && n_read > rows_max.max(MORE_CANDIDATES) {
                 break;
             }
@@ -217,7 +219,7 @@ impl OneQuery<'_, '_> {
         Ok(statistics)
     }
 
-    /// Reads the rows behind candidates, nearest first, until there are enough.
+    /// Reads the candidates' rows, nearest first, until there are enough.
     fn take(&mut self, hits: &[Hit]) -> Result<(), ShardError> {
         for hit in hits {
             if self.n_good >= self.search.asked.queries[self.n].k {
@@ -232,7 +234,8 @@ impl OneQuery<'_, '_> {
         Ok(())
     }
 
-    /// The row behind a number, if the reader sees this version of it and it is not looked at apart.
+    /// Returns the row for a number, if the reader sees this version and the row is not read
+    /// directly.
     fn row(&self, number: u64) -> Result<Option<StoredRow>, ShardError> {
         let named = self.indexed.built.contents.rows.row_of(number);
         let Some((key, version)) = named.filter(|(key, _)| !self.indexed.apart.contains(key))

@@ -36,23 +36,23 @@ use crate::{
     txn::snapshot::{Published, ReadView},
 };
 
-/// Changed rows taken in at a time. Searches look at them themselves until the last of them is linked.
+/// Changed rows indexed per batch. Searches read them directly until the whole batch is linked.
 const BATCH_ROWS: usize = 512;
 
-/// From so many vectors on another thread pays.
+/// Number of vectors that justifies another thread.
 const VECTORS_PER_THREAD: usize = 32;
 
-/// Vectors between who reads rows and who links them.
+/// Capacity of the queue between the reading thread and the linking threads.
 const QUEUE_VECTORS: usize = 1024;
 
 /// A graph settles when this part of its rows has come since it did.
 const SETTLED_SHARE: usize = 4;
 
-/// Rows read between two looks at the memory that is left.
+/// Rows read between two checks of the available memory.
 const ROWS_PER_CHECK: usize = 4096;
 
-/// A state is read for so long; then the next rows come from a newer one. What is written behind a
-/// state that is in use stays in memory.
+/// A state is read for this long before the build switches to a newer state. A state in use keeps
+/// later writes in memory.
 const STATE_KEPT: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
 
 /// A row version on its way into the graph.
@@ -63,18 +63,18 @@ struct Entry {
     vector: Datum,
 }
 
-/// What a row is to the index.
+/// The classification of a row for the index.
 enum Sight {
     Vector(Datum),
     /// NULL.
     NoVector,
     /// Outside of a partial index.
     Outside,
-    /// Written with this version of the table, which nobody has named here yet.
+    /// Written with this version of the table, which no request has supplied yet.
     Newer(u32),
 }
 
-/// Gets the vectors out of rows.
+/// Extracts vectors from rows.
 struct Eye<'a> {
     index: &'a Index,
     table: Arc<TableDescriptor>,
@@ -121,10 +121,10 @@ impl Index {
         self.is_gone() || core.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Contents with all rows, and the state that they show, beginning with a graph and what its
-    /// numbers were: rows that have not changed since are not linked again. `None` if it was
-    /// stopped: the shard stops, the index is dropped, or a row is of a newer version of the table
-    /// than anybody has named. What the first build has by the shard's end is saved.
+    /// Indexes all rows, and returns the contents and the state that they reflect. It starts from a
+    /// graph and its numbering, so unchanged rows are not linked again. Returns `None` if the shard
+    /// stops, the index is dropped, or a row has a table version that no request has supplied. If
+    /// the shard stops during the first build, the progress is saved.
     pub(super) fn take_all(
         &self,
         core: &Core,
@@ -162,8 +162,8 @@ impl Index {
         Ok(Some(built))
     }
 
-    /// Has the graph look whether each vector is found, once many have come: that takes a search for each.
-    /// What the shard's end interrupts is done after the next start.
+    /// After many inserts, makes the graph check that each vector can be found, which takes one
+    /// search per vector. If shutdown interrupts the check, it runs after the next start.
     pub(super) fn settle(&self, core: &Core, contents: &Contents) {
         let unsettled = self.progress.rows_unsettled.load(Ordering::Relaxed);
         if unsettled > (contents.rows.counts().open / SETTLED_SHARE) as u64
@@ -173,7 +173,8 @@ impl Index {
         }
     }
 
-    /// Links on some threads what `read` gives away: all of it, for the rows have their numbers already.
+    /// Links the entries that `read` produces, on several threads. All are linked, because their
+    /// rows are already numbered.
     fn link<T>(
         &self,
         n_threads: usize,
@@ -187,10 +188,10 @@ impl Index {
             };
             let threads: Vec<_> =
                 (0..n_threads).map(|_| scope.spawn(link(queue.clone()))).collect();
-            // So that sending fails when they all have.
+            // Makes sending fail once all linking threads have failed.
             drop(queue);
             let mut result = read(&|entry| entries.send(entry).is_ok());
-            // Who links ends when the queue is empty.
+            // The linking threads end when the queue is empty.
             drop(entries);
             for thread in threads {
                 let linked = thread.join().unwrap_or_else(|_| {
@@ -213,9 +214,9 @@ impl Index {
         Ok(())
     }
 
-    /// Numbers all rows and gives away what is not in the graph; whether it came to the end. Begins
-    /// with a state behind which the delta has every change, and leaves the last one that it has
-    /// read: what changed in between is taken in again.
+    /// Numbers all rows and emits those that are not in the graph. Returns true if it finished. It
+    /// starts from a state after which the delta has every change, and leaves the last state that
+    /// it read. Rows changed in between are indexed again.
     fn read_all(
         &self,
         core: &Core,
@@ -231,8 +232,8 @@ impl Index {
             ReadView::of_state(state.clone()).stored_rows(left, false)
         };
         let (mut rows, mut since_when) = (stored_rows(state, left.clone()), Instant::now());
-        // From when on a row that does not say it is seen: what changes behind the first state is
-        // taken in again, from a newer one too.
+        // The visibility start for rows that do not carry one. Rows that change after the first
+        // state are indexed again, even if they were read from a newer state.
         let first = state.applied;
         for n in 0.. {
             if since_when.elapsed() > STATE_KEPT {
@@ -267,7 +268,7 @@ impl Index {
             match numbers.add(&stored.key, name_of(&eye.table, &stored), &stored.value) {
                 Added::New { number, .. } => {
                     if !take(Entry { number, from, vector }) {
-                        // Who links has failed, and says why.
+                        // A linking thread has failed and reports the error.
                         return Ok(false);
                     }
                 }
@@ -282,7 +283,7 @@ impl Index {
         Ok(true)
     }
 
-    /// Takes in some of the rows that changed; whether there were any.
+    /// Indexes a batch of changed rows. Returns true if there were any.
     pub(super) fn catch_up(&self, core: &Core, contents: &Contents) -> Result<bool, ShardError> {
         let state = core.published.load_full();
         let mut rows = self.delta.next(state.applied, BATCH_ROWS);
@@ -292,7 +293,7 @@ impl Index {
         let mut n_seen = 0;
         for (key, span) in &rows {
             let stored = view.committed_row(key).map_err(|error| core.storage_error(error))?;
-            // What came while all rows were read is there already.
+            // Rows that arrived during the full read are already indexed.
             if !stored.as_ref().is_some_and(|stored| contents.has(&eye.table, stored)) {
                 let sight = stored.as_ref().map_or(Ok(Sight::Outside), |stored| eye.see(stored))?;
                 if let Sight::Newer(version) = sight {
@@ -326,7 +327,7 @@ impl Index {
         let Some(linkers) = linkers else {
             return entries.iter().try_for_each(|entry| self.link_one(graph, entry));
         };
-        // Who links ends before the last only with an error, which is told.
+        // Linking ends early only with an error, which is reported.
         self.link(linkers.0, graph, |take| Ok(entries.into_iter().all(take))).map(|_| ())
     }
 }

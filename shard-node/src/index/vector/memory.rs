@@ -4,10 +4,10 @@
 use cortex_limits::{machine, process};
 use cortex_shard_api::ShardError;
 
-/// Vector indexes grow until the process has this part of the memory there is.
+/// Vector indexes grow until the process uses this percentage of the total memory.
 const PERCENT_MAX: usize = 80;
 
-/// What the indexes of a shard ask before they grow.
+/// The memory check that a shard's indexes run before they grow.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     /// Simulates exhausted memory.
@@ -16,7 +16,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Refuses so many bytes more for vector indexes if the process would have too much then.
+    /// Fails if `more` additional bytes would put the process over the limit.
     pub(super) fn check(&self, more: usize) -> Result<(), ShardError> {
         #[cfg(test)]
         if self.is_full.load(std::sync::atomic::Ordering::Relaxed) {
@@ -26,7 +26,7 @@ impl Memory {
     }
 }
 
-/// Where nobody tells how much there is, it is enough.
+/// Succeeds if the system does not report its memory.
 fn check(more: usize) -> Result<(), ShardError> {
     let (Some(used), Some(total)) = (machine::resident(), process::limit()) else {
         return Ok(());

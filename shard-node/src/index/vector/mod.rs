@@ -15,58 +15,40 @@
 //! readers older than the index. The graph is in the crate `vector-index`, and distances are in the
 //! crate `functions`.
 
-/// Rows by number: keys, versions, and columns for filters.
 mod rows;
 
-/// What is asked of a single row.
 mod search;
 
-/// Distances to query vectors.
 mod distance;
 
-/// Decoding what expressions read.
 mod needed;
 
-/// The nearest rows while they are found.
 mod best;
 
-/// All rows.
 mod exact;
 
-/// By way of an index.
 mod indexed;
 
-/// An index and its state.
 mod index;
 
-/// Its graph and its rows.
 mod contents;
 
-/// What it lacks.
 mod delta;
 
-/// From the sequencer to `delta`.
 mod feed;
 
-/// Taking rows in.
 mod link;
 
-/// What workers do.
 mod upkeep;
 
-/// Snapshot files.
 mod saved;
 
-/// A bound for memory.
 mod memory;
 
-/// Threads.
 mod workers;
 
-/// One worker for an index at a time.
 mod turn;
 
-/// Which indexes there are.
 mod registry;
 
 use std::{
@@ -88,12 +70,12 @@ use crate::{shard::Shard, txn::snapshot::ReadView, write::eval_context};
 
 pub(crate) use registry::VectorIndexes;
 
-/// How long rows that come in great number wait for the indexes at a time: an index that is being built from many others takes longer,
-/// and answers without it are as right.
+/// Maximum time that a batch of a bulk load waits for the indexes. An index that is being built
+/// from many other rows takes longer, and searches are correct without it.
 const KEEP_UP_MAX: Duration = Duration::from_secs(1);
 const KEEP_UP_STEP: Duration = Duration::from_millis(2);
 
-/// Ends the work of a request that nobody waits for any more.
+/// Stops the work of a cancelled request.
 struct StopOnDrop(Stop);
 
 impl Drop for StopOnDrop {
@@ -142,8 +124,9 @@ pub(crate) async fn status(
     }
 }
 
-/// For rows that come to tables in great number: begins their indexes, and returns when these have most of the rows, or after a
-/// while. So whoever brings rows is no faster than they can be linked, and finds them in the index when all are there.
+/// Throttles a bulk load: starts the tables' indexes, and waits until they have most of the rows or
+/// a timeout passes. So rows arrive no faster than they are linked, and are indexed when the load
+/// ends.
 pub(crate) async fn keep_up(shard: &Shard, tables: &[Arc<TableDescriptor>]) {
     let positions = |table: &Arc<TableDescriptor>| {
         let (table, n_indexes) = (table.clone(), table.indexes.len());
@@ -158,7 +141,7 @@ pub(crate) async fn keep_up(shard: &Shard, tables: &[Arc<TableDescriptor>]) {
     }
 }
 
-/// The index, which begins to be made if there is none. `None` if it is dropped.
+/// Returns the index, and starts building it if it does not exist. Returns `None` if it is dropped.
 fn index_of(shard: &Shard, table: &Arc<TableDescriptor>, position: usize) -> Option<Arc<Index>> {
     let is_dropped = |storage| shard.is_dropped(storage);
     shard.core.vectors.get(&shard.core, table, position, is_dropped)
@@ -184,7 +167,7 @@ fn check(asked: &NearestSearch) -> Result<(), ShardError> {
         return limit("number of query vectors in one request", NEAREST_QUERIES_MAX);
     }
     if asked.queries.iter().any(|query| query.k > NEAREST_ROWS_MAX) {
-        return limit("number of nearest rows wanted", NEAREST_ROWS_MAX);
+        return limit("number of nearest rows requested", NEAREST_ROWS_MAX);
     }
     Ok(())
 }

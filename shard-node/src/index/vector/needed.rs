@@ -11,7 +11,7 @@ use cortex_shard_api::{
 
 pub(super) struct Needed {
     pub table: Arc<TableDescriptor>,
-    /// Of the table's version: most rows have it.
+    /// Layout of the table's current version, which most rows have.
     layout: RowLayout,
     /// Positions of columns, ascending.
     columns: Vec<usize>,
@@ -28,7 +28,7 @@ impl Needed {
         Needed { layout: RowLayout::new(&table, table.version), table, columns }
     }
 
-    /// A row in which these columns stand where they belong.
+    /// Decodes a row with the needed columns at their positions.
     pub(super) fn read(&self, stored: &[u8]) -> Result<Row, ShardError> {
         let (table, columns) = (&*self.table, &self.columns);
         let values = if row::version_of(stored)? == self.layout.version {

@@ -52,7 +52,7 @@ impl VectorIndexes {
         Feed::new(self, self.followers.read())
     }
 
-    /// Has a worker look after an index.
+    /// Schedules an index for a worker.
     pub(super) fn wake(&self, index: &Arc<Index>) {
         if index.turn.wake() {
             self.queue(index);
@@ -60,12 +60,12 @@ impl VectorIndexes {
     }
 
     pub(super) fn queue(&self, index: &Arc<Index>) {
-        // The queue has no end, and this side of it is ours.
+        // The queue is unbounded, and `self` holds its receiver.
         let _ = self.jobs.0.send(Job::Index(index.clone()));
     }
 
-    /// The index at a position of the table; it is made if there is none. `None`: that is no vector index, or its storage or the
-    /// table's is dropped.
+    /// Returns the index at a position of the table, creating it if needed. Returns `None` if that
+    /// is not a vector index, or if its storage or the table's is dropped.
     pub(super) fn get(
         &self,
         core: &Arc<Core>,
@@ -84,7 +84,7 @@ impl VectorIndexes {
         }
         let spec = descriptor.vector()?.clone();
         let mut indexes = self.indexes.write();
-        // Asked under the lock under which a drop looks for the index.
+        // Checked under the same lock that a drop holds while it looks for the index.
         if is_dropped(id.table) || is_dropped(id.index) {
             return None;
         }
@@ -107,14 +107,14 @@ impl VectorIndexes {
         indexes.iter().filter_map(find).collect()
     }
 
-    /// Begins with the indexes that were saved, before anybody asks for them.
+    /// Starts loading the saved indexes before any request needs them.
     pub(crate) fn open(&self, core: &Arc<Core>) {
         for (table, position) in saved::indexes(self.shard, &self.directory) {
             self.get(core, &table, position, |_| false);
         }
     }
 
-    /// Writes what has changed since it was written, when the threads have ended.
+    /// Saves the indexes that changed since their last save. Called after the threads have ended.
     pub(crate) fn save(&self, core: &Core) {
         for index in self.indexes.read().values() {
             if let Some(built) = index.built.load_full()
@@ -135,17 +135,17 @@ impl VectorIndexes {
             match workers::start(core, self.jobs.1.clone(), n) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
-                    tracing::error!(shard = %self.shard, %error, "no thread for vector indexes: searches are exact");
+                    tracing::error!(shard = %self.shard, %error, "could not start a vector index thread; searches scan all rows");
                 }
             }
         }
     }
 
-    /// Ends the threads. The core must say already that it stops.
+    /// Stops the threads. The core must already be marked as stopping.
     pub(crate) fn stop(&self) {
         let threads = std::mem::take(&mut *self.threads.lock());
         for _ in &threads {
-            // The queue has no end.
+            // The queue is unbounded.
             let _ = self.jobs.0.send(Job::Stop);
         }
         for thread in threads {
@@ -155,7 +155,8 @@ impl VectorIndexes {
         }
     }
 
-    /// From now on the sequencer tells the index of every change: of all groups that are not published when this returns.
+    /// Subscribes the index to the changes of all groups that are not yet published when this
+    /// returns.
     pub(super) fn follow(&self, index: &Arc<Index>) {
         let mut followers = self.followers.write();
         let of_table = followers.entry(index.id.table).or_default();
@@ -174,13 +175,13 @@ impl VectorIndexes {
         }
     }
 
-    /// Wakes indexes that time has given something to do.
+    /// Wakes the indexes that have time-based work due.
     pub(super) fn wake_aged(&self, core: &Core) {
         let indexes: Vec<Arc<Index>> = self.indexes.read().values().cloned().collect();
         indexes.iter().filter(|index| index.is_work_due(core)).for_each(|index| self.wake(index));
     }
 
-    /// Forgets what a dropped storage had, memory and files.
+    /// Removes a dropped storage's indexes from memory and disk.
     pub(crate) fn drop_storage(&self, storage: StorageId) {
         let is_of = |id: &IndexId| id.table == storage || id.index == storage;
         let gone: Vec<Arc<Index>> =
@@ -192,7 +193,8 @@ impl VectorIndexes {
         saved::remove(self.shard, &self.directory, is_of);
     }
 
-    /// Storages of vector indexes, which have no keys by which they would be known.
+    /// Returns the storages of vector indexes. They have no keys from which they could be
+    /// discovered.
     pub(crate) fn storages(&self) -> Vec<StorageId> {
         self.indexes.read().keys().map(|id| id.index).collect()
     }

@@ -33,15 +33,15 @@ const START_BYTES: u64 = 16;
 
 const EXTENSION: &str = "vectors";
 
-/// Changes from which on an index is saved while the shard runs, and this part of its rows: so much is linked again after a crash at
-/// the most. Tests save early.
+/// A running shard saves an index after this many changes and this share of its rows. That limits
+/// the relinking after a crash. Tests save earlier.
 const CHANGES_MIN: u64 = if cfg!(test) { 50 } else { 1_000 };
 const CHANGES_SHARE: u64 = 8;
 
-/// An index is not saved more often: it is written as a whole.
+/// Minimum interval between saves, because an index is written whole.
 const INTERVAL: Duration = if cfg!(test) { Duration::ZERO } else { Duration::from_secs(60) };
 
-/// What a file says of itself before its contents.
+/// The file header.
 #[derive(Serialize, Deserialize)]
 struct Header {
     shard: ShardId,
@@ -62,7 +62,7 @@ enum Unusable {
     Io(#[from] io::Error),
     #[error("{0}")]
     Damaged(&'static str),
-    #[error("its numbers: {0}")]
+    #[error("invalid row numbering: {0}")]
     Numbering(#[from] super::rows::NumberingError),
     #[error(transparent)]
     Graph(#[from] cortex_vector_index::Error),
@@ -72,7 +72,7 @@ fn path_of(directory: &Path, id: IndexId) -> PathBuf {
     directory.join(format!("{}-{}.{EXTENSION}", id.table.0, id.index.0))
 }
 
-/// The index that a file is of, by its name.
+/// Parses the index ID from a file's name.
 fn id_of(path: &Path) -> Option<IndexId> {
     let name = path.file_name()?.to_str()?.strip_suffix(EXTENSION)?.strip_suffix('.')?;
     let (table, index) = name.split_once('-')?;
@@ -97,21 +97,22 @@ impl Index {
     }
 }
 
-/// Replaces the index's file. Nothing depends on it, so a failure is reported and no more. No other thread changes the index meanwhile.
+/// Replaces the index's file. A failure is only logged, because no result depends on the file. No
+/// other thread changes the index meanwhile.
 pub(super) fn save(core: &Core, index: &Index, built: &Built) {
     let (directory, table) = (core.vectors.directory(), index.table.load_full());
     *index.saved_at.lock() = Some(Instant::now());
     index.unsaved.store(0, Ordering::Relaxed);
     if let Err(error) = write(core, index, &table, built) {
-        tracing::warn!(shard = %index.shard, table = table.qualified_name(), index = %index.id.index, %error, "a vector index was not saved; the next start links more of it anew");
+        tracing::warn!(shard = %index.shard, table = table.qualified_name(), index = %index.id.index, %error, "could not save a vector index; the next start must index more rows again");
     }
-    // It may have been dropped meanwhile, and its file deleted before it was there.
+    // The index may have been dropped, and its files deleted, before this file was written.
     if index.is_gone() {
         remove(index.shard, directory, |id| *id == index.id);
     }
 }
 
-/// What each number is, as it will be known again.
+/// Serializes the numbering with identifiers that survive a restart.
 fn numbering(
     core: &Core,
     index: &Index,
@@ -124,8 +125,8 @@ fn numbering(
     }
     let view = ReadView::of_state(core.published.load_full());
     let unseen = index.delta.unseen(view.applied(), usize::MAX);
-    let unseen = unseen.ok_or(Unusable::Damaged("too much has changed since"))?;
-    // What the graph has of these is not what is stored now.
+    let unseen = unseen.ok_or(Unusable::Damaged("too many rows have changed"))?;
+    // The graph has outdated vectors for these rows.
     let unseen: HashSet<Bytes> = unseen.into_iter().collect();
     Ok(rows.numbering_by(|key, _| {
         let stored = view.committed_row(&key).ok().flatten();
@@ -145,12 +146,12 @@ fn write(
         shard: index.shard,
         applied: built.since,
         table: table.clone(),
-        position: position.ok_or(Unusable::Damaged("its table does not have it any more"))?,
+        position: position.ok_or(Unusable::Damaged("the table no longer has the index"))?,
         numbering_bytes: numbering.len() as u64,
         rows_unsettled: index.progress.rows_unsettled.load(Ordering::Relaxed),
     };
     let header = postcard::to_allocvec(&header)
-        .map_err(|_| Unusable::Damaged("its table has no stored form"))?;
+        .map_err(|_| Unusable::Damaged("could not serialize the table"))?;
     let directory = core.vectors.directory();
     fs::create_dir_all(directory)?;
     let path = path_of(directory, index.id);
@@ -169,7 +170,8 @@ fn write(
     Ok(())
 }
 
-/// The graph of the index's file and what its numbers were. `None`: there is none that can be used.
+/// Loads the graph and its numbering from the index's file. Returns `None` if there is no usable
+/// file.
 pub(super) fn open(core: &Core, index: &Index) -> Option<(Arc<dyn VectorIndex>, Refill)> {
     let path = path_of(core.vectors.directory(), index.id);
     match read(core, index, &path) {
@@ -177,7 +179,7 @@ pub(super) fn open(core: &Core, index: &Index) -> Option<(Arc<dyn VectorIndex>, 
         Err(Unusable::Io(error)) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
             let table = index.table.load();
-            tracing::warn!(shard = %index.shard, table = table.qualified_name(), file = %path.display(), %error, "a snapshot of a vector index cannot be used; the index is made anew from its rows");
+            tracing::warn!(shard = %index.shard, table = table.qualified_name(), file = %path.display(), %error, "could not load a vector index snapshot; rebuilding the index from its rows");
             None
         }
     }
@@ -191,10 +193,10 @@ fn read(
     let mut file = BufReader::new(File::open(path)?);
     let header = read_header(&mut file)?;
     if header.shard != index.shard || header.table.storage != index.id.table {
-        return Err(Unusable::Damaged("it is of another index"));
+        return Err(Unusable::Damaged("the file belongs to another index"));
     }
     if header.applied > core.published.load().applied {
-        return Err(Unusable::Damaged("it is of a state that the shard does not have"));
+        return Err(Unusable::Damaged("the file is newer than the shard's state"));
     }
     let numbering = Bytes::from(read_part(&mut file, header.numbering_bytes)?);
     let numbers = Refill::open(&index.table.load_full(), &numbering)?;
@@ -205,30 +207,31 @@ fn read(
     Ok((Arc::from(graph), numbers))
 }
 
-/// So many bytes, of which nothing is believed before they are there.
+/// Reads `len` bytes, without trusting the length before the bytes have been read.
 fn read_part(file: &mut impl Read, len: u64) -> Result<Vec<u8>, Unusable> {
     let mut part = Vec::new();
     file.take(len).read_to_end(&mut part)?;
-    if part.len() as u64 == len { Ok(part) } else { Err(Unusable::Damaged("it ends too soon")) }
+    if part.len() as u64 == len { Ok(part) } else { Err(Unusable::Damaged("truncated file")) }
 }
 
 fn read_header(file: &mut impl Read) -> Result<Header, Unusable> {
     let mut start = Bytes::from(read_part(file, START_BYTES)?);
     if !start.starts_with(MAGIC) {
-        return Err(Unusable::Damaged("it does not begin as one"));
+        return Err(Unusable::Damaged("invalid magic number"));
     }
     start.advance(MAGIC.len());
     if start.get_u32_le() != VERSION {
-        return Err(Unusable::Damaged("it has another version"));
+        return Err(Unusable::Damaged("unsupported format version"));
     }
     let header = read_part(file, u64::from(start.get_u32_le()))?;
     if read_part(file, 8)? != xxh3_64(&header).to_le_bytes() {
-        return Err(Unusable::Damaged("the checksum of its header is wrong"));
+        return Err(Unusable::Damaged("header checksum mismatch"));
     }
-    postcard::from_bytes(&header).map_err(|_| Unusable::Damaged("its header is not one"))
+    postcard::from_bytes(&header).map_err(|_| Unusable::Damaged("malformed header"))
 }
 
-/// Tables with the position of an index that has a file. Unreadable ones are left for whoever asks for the index.
+/// Returns the table and position of each index that has a file. Unreadable files are handled when
+/// the index is requested.
 pub(super) fn indexes(shard: ShardId, directory: &Path) -> Vec<(Arc<TableDescriptor>, usize)> {
     let read = |path: PathBuf| {
         id_of(&path)?;
@@ -246,6 +249,6 @@ pub(super) fn remove(shard: ShardId, directory: &Path, is_gone: impl Fn(&IndexId
         of_gone.into_iter().try_for_each(fs::remove_file)
     });
     if let Err(error) = removed {
-        tracing::warn!(%shard, directory = %directory.display(), %error, "snapshots of dropped vector indexes were not deleted");
+        tracing::warn!(%shard, directory = %directory.display(), %error, "could not delete the snapshots of dropped vector indexes");
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct Found<'a> {
 }
 
 impl Found<'_> {
-    /// Begins a query anew.
+    /// Discards the results of a query, to restart it.
     pub(super) fn forget(&mut self, search: &Search, n: usize) {
         let query = &search.asked.queries[n];
         let before = std::mem::replace(&mut self.best[n], search.best(query));
@@ -114,7 +114,7 @@ impl Search {
         Ok(scalar::holds(filter, row, &query.parameters, &self.eval)?)
     }
 
-    /// Offers an owned row to some queries; whether the last of them has it pass its filter.
+    /// Offers an owned row to some queries. Returns true if it passes the filter of the last query.
     pub(super) fn judge(
         &self,
         stored: &StoredRow,
@@ -150,7 +150,8 @@ impl Search {
         Ok(passes)
     }
 
-    /// The row's vector: of a plain column as it is there, for a copy of it takes as long as a distance.
+    /// Returns the row's vector. A plain column is borrowed, because copying takes as long as
+    /// computing a distance.
     fn vector<'r>(&self, row: &'r [Datum]) -> Result<Cow<'r, Datum>, ShardError> {
         if let ScalarExpr::Column { position, .. } = &self.spec.vector
             && let Some(value) = row.get(*position)

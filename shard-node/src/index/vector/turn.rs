@@ -17,7 +17,7 @@ impl Turn {
         self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, step).unwrap_or(IDLE)
     }
 
-    /// There is something to do. Whether the index is to be put into the queue.
+    /// Records new work. Returns true if the caller must queue the index.
     pub(super) fn wake(&self) -> bool {
         let before = self.step(|state| match state {
             IDLE => QUEUED,

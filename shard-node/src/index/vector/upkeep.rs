@@ -22,23 +22,24 @@ use crate::{core::Core, txn::snapshot::Published};
 /// Steps after which other indexes get their turn.
 const STEPS: usize = 16;
 
-/// Rows that a search reads by itself because the index does not have them: up to this many, and this part of all rows. Beyond it
-/// reading all rows in their order is faster.
+/// A search reads unindexed rows directly, up to this number and this share of all rows. Beyond
+/// that, a sequential scan is faster.
 const UNSEEN_ROWS: usize = 1_000;
 const UNSEEN_SHARE: usize = 8;
 
-/// An index that memory was too small for is tried again when there is room for what it had, and this part more.
+/// An index that ran out of memory is retried once its previous size plus this share is available.
 const ROOM_SHARE: usize = 4;
 
-/// So many rows may be missing in an index that keeps up.
+/// An index that lacks at most this many rows counts as caught up.
 const LAG_ROWS: usize = 16;
 
-/// Ended entries are collected from so many on, and this part of all: the graph is mended as a whole. Tests have few.
+/// Ended entries are collected once they reach this number and this share of all entries, because
+/// the whole graph is repaired. Tests use a small value.
 const ENDED_MIN: usize = if cfg!(test) { 20 } else { 1_000 };
 const ENDED_SHARE: usize = 10;
 
 impl Index {
-    /// Does what there is to do. Called by one worker at a time.
+    /// Performs the pending work. Called by one worker at a time.
     pub(super) fn work(self: &Arc<Index>, core: &Core) {
         for _ in 0..STEPS {
             if self.is_stopping(core) || self.failure.lock().is_some() || self.is_table_missing() {
@@ -53,12 +54,12 @@ impl Index {
         core.vectors.wake(self);
     }
 
-    /// Whether rows are of a newer version of the table than anybody has named.
+    /// Returns true if rows have a table version that no request has supplied.
     fn is_table_missing(&self) -> bool {
         self.table_needed.load(Ordering::Relaxed) > self.table.load().version
     }
 
-    /// Whether there is memory for more rows; tells when that changes.
+    /// Returns true if there is memory for more rows. Logs when that changes.
     fn has_room(&self, core: &Core) -> bool {
         let refused = core.vectors.memory.check(0).err();
         let is_held = refused.is_some();
@@ -67,17 +68,18 @@ impl Index {
             let name = table.qualified_name();
             match refused {
                 Some(error) => {
-                    tracing::warn!(shard = %self.shard, table = name, index = %self.id.index, %error, "a vector index takes in no more rows: searches read them one by one");
+                    tracing::warn!(shard = %self.shard, table = name, index = %self.id.index, %error, "paused updating a vector index; searches scan the unindexed rows");
                 }
                 None => {
-                    tracing::info!(shard = %self.shard, table = name, index = %self.id.index, "a vector index takes in rows again");
+                    tracing::info!(shard = %self.shard, table = name, index = %self.id.index, "resumed updating a vector index");
                 }
             }
         }
         !is_held
     }
 
-    /// Refuses to build more when the process has too much memory. `has` is what the build has of it.
+    /// Fails if the process uses too much memory to continue the build. `has` is the build's own
+    /// share.
     pub(super) fn check_memory(&self, core: &Core, has: usize) -> Result<(), ShardError> {
         core.vectors.memory.check(0).inspect_err(|_| {
             self.bytes_wanted.store(has + has / ROOM_SHARE, Ordering::Relaxed);
@@ -95,22 +97,23 @@ impl Index {
         has_room
     }
 
-    /// Searches are exact from now on, and say nothing of it; who looks after indexes is told here and by `status`.
+    /// Marks the index as failed. Searches silently become exact; operators see the failure in the
+    /// log and in `status`.
     pub(super) fn fail(self: &Arc<Index>, core: &Core, error: ShardError) {
         let table = self.table.load();
         let name = table.qualified_name();
-        tracing::error!(shard = %self.shard, table = name, index = %self.id.index, %error, "a vector index cannot be used until the shard is restarted, or has the memory it lacked: searches compare all rows");
+        tracing::error!(shard = %self.shard, table = name, index = %self.id.index, %error, "vector index is unusable until the shard restarts or the missing memory is available; searches scan all rows");
         self.built.store(None);
         core.vectors.unfollow(self);
         self.delta.clear();
-        // The last: from then on it may be tried again.
+        // Set last, because it allows a retry.
         *self.failure.lock() = Some(error);
     }
 
-    /// One thing; whether there may be more.
+    /// Performs one step. Returns true if there may be more.
     fn step(self: &Arc<Index>, core: &Core) -> Result<bool, ShardError> {
         let Some(built) = self.built.load_full() else { return self.build(core) };
-        // What is not taken in stays in the delta.
+        // Rows that are not indexed stay in the delta.
         if self.has_room(core) {
             if self.delta.lost().is_some() {
                 return self.renew(core, &built);
@@ -132,7 +135,7 @@ impl Index {
         Ok(false)
     }
 
-    /// From the snapshot file, or from nothing.
+    /// Builds the index from the snapshot file, or from scratch.
     fn build(self: &Arc<Index>, core: &Core) -> Result<bool, ShardError> {
         core.vectors.follow(self);
         match saved::open(core, self) {
@@ -141,16 +144,16 @@ impl Index {
         }
     }
 
-    /// From nothing, beside what may be in use.
+    /// Builds the index from scratch, beside the one that may be in use.
     fn rebuild(&self, core: &Core) -> Result<bool, ShardError> {
         let graph = cortex_vector_index::create(&self.options);
         let graph = graph.map_err(|error| self.graph_error(error))?;
         self.fill(core, Arc::from(graph), Refill::new(&self.table.load_full()))
     }
 
-    /// Too much has changed to be remembered: all rows are looked at again.
+    /// Rescans all rows, because too many changed to be tracked.
     fn renew(&self, core: &Core, built: &Built) -> Result<bool, ShardError> {
-        // Searches do without it before it changes under them.
+        // Withdraw the index from searches before changing it.
         self.built.store(None);
         let table = self.table.load_full();
         let numbering = Bytes::from(built.contents.rows.numbering());
@@ -162,7 +165,7 @@ impl Index {
         }
     }
 
-    /// Takes in all rows, then has searches use it.
+    /// Indexes all rows, then publishes the index to searches.
     fn fill(
         &self,
         core: &Core,
@@ -178,7 +181,7 @@ impl Index {
         Ok(true)
     }
 
-    /// A state behind which the delta has every change. `None` if the shard stops before there is one.
+    /// Returns a state after which the delta has every change, or `None` if the shard stops first.
     fn followed_state(&self, core: &Core) -> Option<Arc<Published>> {
         // An index may be in use while another is made.
         let lost = self.delta.recover(|| self.built.store(None)).unwrap_or_default();
@@ -187,7 +190,7 @@ impl Index {
             if state.applied >= lost {
                 return Some(state);
             }
-            // The sequencer tells of changes a moment before it publishes them, unless it fails.
+            // The sequencer reports changes just before it publishes them, unless it fails.
             if self.is_stopping(core) || core.poison.get().is_some() {
                 return None;
             }
@@ -206,17 +209,17 @@ impl Index {
         Ok(())
     }
 
-    /// Rows that a search looks at itself at the most.
+    /// Returns the maximum number of rows that a search reads directly.
     pub(super) fn unseen_max(built: &Built) -> usize {
         UNSEEN_ROWS + built.contents.rows.counts().open / UNSEEN_SHARE
     }
 
-    /// Whether searches do without the index because it lacks too much.
+    /// Returns true if searches bypass the index because it lags too far.
     pub(super) fn is_behind(&self, built: &Built) -> bool {
         self.delta.lost().is_some() || self.delta.len() > Index::unseen_max(built)
     }
 
-    /// Whether it will have many more rows than it has, if one waits.
+    /// Returns true if waiting would let the index gain many more rows.
     pub(super) fn is_lagging(&self) -> bool {
         let is_given_up = self.is_gone()
             || self.failure.lock().is_some()
@@ -225,7 +228,7 @@ impl Index {
         !is_given_up && (self.built.load().is_none() || self.delta.len() > LAG_ROWS)
     }
 
-    /// Whether there is something to do that no change has told of.
+    /// Returns true if work is due that no change has triggered.
     pub(super) fn is_work_due(&self, core: &Core) -> bool {
         let Some(built) = self.built.load_full() else { return self.may_try_again(core) };
         let n_ended = built.contents.graph.counts().n_ended;

@@ -19,13 +19,14 @@ use crate::core::Core;
 /// Threads of a shard: one may build for minutes while the other keeps the rest up to date.
 pub(super) const WORKERS: usize = 2;
 
-/// How often a thread without work looks whether some has come with time: entries that nobody sees any more.
+/// How often an idle thread checks for time-based work: entries that are no longer visible to any
+/// reader.
 const TICK: Duration = Duration::from_secs(1);
 
-/// What a worker is asked for.
+/// A job for a worker.
 pub(super) enum Job {
     Index(Arc<Index>),
-    /// To end. Each worker takes one.
+    /// Stops one worker.
     Stop,
 }
 
@@ -64,7 +65,7 @@ fn run(core: &Core, jobs: &Receiver<Job>) {
 static LINKERS: Mutex<usize> = Mutex::new(0);
 static LINKER_ENDED: Condvar = Condvar::new();
 
-/// The right of some threads to link.
+/// Permits for a number of threads to link.
 pub(super) struct Linkers(pub usize);
 
 impl Linkers {
@@ -76,7 +77,8 @@ impl Linkers {
         (n > 0).then(|| Linkers(n))
     }
 
-    /// All that are free; waits for one at least. `None` if `is_stopping` says so meanwhile.
+    /// Takes all free permits, waiting for at least one. Returns `None` if `is_stopping` becomes
+    /// true meanwhile.
     pub(super) fn take(is_stopping: impl Fn() -> bool) -> Option<Linkers> {
         while !is_stopping() {
             if let Some(linkers) = Linkers::try_take(usize::MAX) {

@@ -25,7 +25,7 @@ pub(super) struct Chunk {
     ended: RwLock<Ended>,
 }
 
-/// The numbers behind the last whole chunk.
+/// The rows after the last full chunk.
 #[derive(Debug)]
 pub(super) struct Tail {
     pub keys: Keys,

@@ -118,7 +118,8 @@ impl<'a> Codes<'a> {
         self.rows(|code| holds[usize::from(code)], null)
     }
 
-    /// Rows whose code holds. In two steps, of which the compiler makes vector instructions: a byte for each row, then a bit.
+    /// Returns the rows whose code satisfies `holds`. It computes a byte per row and then a bit, so
+    /// that the compiler vectorizes both steps.
     fn rows(&self, holds: impl Fn(u16) -> bool, null: bool) -> BooleanBuffer {
         let codes = self.0.keys().values();
         let mut flags = codes.iter().map(|code| u8::from(holds(*code))).collect::<Vec<_>>();

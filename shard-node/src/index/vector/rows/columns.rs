@@ -17,14 +17,15 @@ use cortex_shard_api::{
 
 use super::{CHUNK_ROWS, codes};
 
-/// What the columns of variable width may take of a row on average; the longest are left out until they do. The row's vector takes
-/// some thousand bytes in the graph, and what filters compare should be a small part of it.
+/// Average bytes per row allowed for variable-width columns. The longest columns are omitted until
+/// the rest fit. A row's vector takes a few thousand bytes in the graph, and filter columns should
+/// add little to that.
 const VARIABLE_BYTES: usize = 128;
 
-/// The same for a chunk, which is what is measured.
+/// The same limit per chunk, which is the unit that is measured.
 const CHUNK_BYTES_MAX: usize = VARIABLE_BYTES * CHUNK_ROWS;
 
-/// Rows that wait to be made columns at the most: long values are left out only then.
+/// Maximum rows waiting for conversion to columns. Long values are omitted only at conversion.
 const PENDING_MAX: usize = 1024;
 
 /// Columns of some rows.
@@ -162,7 +163,7 @@ impl Columns {
     }
 }
 
-/// Without room for more.
+/// Frees spare capacity.
 fn shrunk(mut array: ArrayRef) -> ArrayRef {
     if let Some(array) = Arc::get_mut(&mut array) {
         array.shrink_to_fit();
@@ -190,8 +191,9 @@ fn is_held(column: &ColumnDescriptor) -> bool {
     !column.dropped && is_small(column.ty.ty)
 }
 
-/// Makes columns of rows that come one by one. Rows that nobody asks for wait as the builder has them; each question finds few small
-/// parts, and every row is copied a logarithmic number of times at the most.
+/// Builds columns from rows that arrive one by one. Rows stay in the builder until a query needs
+/// them. Each query sees a few small parts, and every row is copied at most a logarithmic number of
+/// times.
 #[derive(Debug)]
 pub(super) struct ColumnsBuilder {
     table: Arc<TableDescriptor>,

@@ -40,7 +40,7 @@ use super::{
     numbers,
 };
 
-/// What DataFusion wants to know to make an expression; it is the same for all.
+/// The properties that DataFusion needs to create an expression. They are the same for all filters.
 static PROPERTIES: LazyLock<ExecutionProps> = LazyLock::new(|| ExecutionProps {
     config_options: Some(Arc::new(ConfigOptions::default())),
     ..ExecutionProps::new()
@@ -50,7 +50,7 @@ static PROPERTIES: LazyLock<ExecutionProps> = LazyLock::new(|| ExecutionProps {
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     conditions: Vec<Condition>,
-    /// Some condition is beyond columns: every row left is to be read.
+    /// True if the columns cannot decide some condition, so every remaining row must be read.
     is_partial: bool,
 }
 
@@ -62,7 +62,7 @@ struct Condition {
     schema: SchemaRef,
     /// Comparisons of columns and constants, which never fail and are as fast as it gets.
     is_native: bool,
-    /// What it is for columns that are held as codes, if it is that simple.
+    /// The condition as a bound on dictionary codes, if it is that simple.
     bound: Option<Bound>,
 }
 
@@ -74,7 +74,8 @@ pub(super) struct LastFilter(Mutex<Option<Compiled>>);
 /// A condition, the columns of its table, and the result of compiling both.
 type Compiled = (ScalarExpr, Vec<ColumnDescriptor>, Arc<Filter>);
 
-/// A table version does not tell: after a rollback, another change gets the same one.
+/// Compares the columns themselves. The table version is not enough, because it is reused after a
+/// rollback.
 fn are_same(left: &[ColumnDescriptor], right: &[ColumnDescriptor]) -> bool {
     let is_same = |(left, right): (&ColumnDescriptor, &ColumnDescriptor)| {
         (left.ty, left.dropped) == (right.ty, right.dropped)
@@ -129,7 +130,7 @@ impl Filter {
     pub fn retain(&self, columns: &Columns, start: usize, selected: &mut [u64]) -> bool {
         let mut failed = self.conditions.iter().collect::<Vec<_>>();
         failed.retain(|condition| condition.retain(columns, start, selected).is_none());
-        // The others may have taken out the rows on which these failed.
+        // The other conditions may have removed the rows on which these failed.
         failed.retain(|condition| condition.retain(columns, start, selected).is_none());
         let is_decided = failed.is_empty() && !self.is_partial;
         is_decided || numbers::bits(selected, start, columns.len()).count_set_bits() == 0
@@ -192,7 +193,7 @@ impl Condition {
             numbers::retain(selected, start, &holds);
             return Some(());
         }
-        // Conditions that cannot fail are faster on all rows than some are found.
+        // Evaluating a condition that cannot fail on all rows is faster than gathering a subset.
         if n_rows == rows.len() || self.is_native {
             numbers::retain(selected, start, &self.holds(&arrays, columns.len())?);
             return Some(());
@@ -214,7 +215,8 @@ impl Condition {
         self.columns.iter().map(array).collect()
     }
 
-    /// Asks once of each value. `None` if that fails, maybe for a value that no selected row has.
+    /// Evaluates the condition once per distinct value. Returns `None` on failure, possibly caused
+    /// by a value that no selected row has.
     fn holds_by_value(&self, codes: Codes<'_>) -> Option<BooleanBuffer> {
         let values = codes.values();
         let holds = self.holds(std::slice::from_ref(values), values.len())?;
@@ -237,8 +239,9 @@ impl Condition {
     }
 }
 
-/// `array @> ARRAY[x]`, which is what `x = ANY ($1)` becomes, as `x IN (...)`: a set is made of that once, and not asked one by one
-/// for each row. They differ where x is NULL, and then neither is true.
+/// Rewrites `array @> ARRAY[x]`, which `x = ANY ($1)` becomes, as `x IN (...)`. That builds a set
+/// once instead of comparing each element per row. The forms differ where x is NULL, and then
+/// neither is true.
 fn listed(term: &ScalarExpr) -> Option<ScalarExpr> {
     let ScalarExpr::Call { function, args, ty } = term else { return None };
     let [ScalarExpr::Literal { value: Datum::Array(list), .. }, ScalarExpr::Array { elements, .. }] =

@@ -1,6 +1,7 @@
 //! Packed row keys and versions, ordered by row number.
 
-/// Byte strings, one after the other; nothing is kept beside them as long as all have the same length, as most keys have.
+/// Concatenated byte strings. No offsets are stored while all have the same length, as most keys
+/// do.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     bytes: Vec<u8>,
@@ -48,7 +49,7 @@ impl Keys {
 /// Log indexes at which rows came, in half the space where they are near one another.
 #[derive(Debug)]
 pub(super) struct Since {
-    /// The greatest: who reads after it sees all rows, unless they ended.
+    /// The greatest index. A later reader sees all rows that have not ended.
     last: u64,
     first: u64,
     after_first: After,

@@ -35,25 +35,18 @@ use hashbrown::HashTable;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Whole chunks and the one that grows.
 mod chunk;
 
-/// Long values as short codes.
 mod codes;
 
-/// Columns of some rows.
 mod columns;
 
-/// Filters over columns.
 mod filter;
 
-/// Packed keys and log indexes.
 mod keys;
 
-/// Sets of numbers.
 mod numbers;
 
-/// Numbers that are saved.
 mod refill;
 
 #[cfg(test)]
@@ -65,8 +58,8 @@ use filter::LastFilter;
 use numbers::NumberSet;
 pub(crate) use refill::{NumberingError, Refill};
 
-/// Numbers of a chunk: enough that what is done once for each does not count, few enough that its columns stay in a core's cache.
-/// Below 65,536, for rows are named by 16 bits inside of it.
+/// Rows per chunk: enough to amortize per-chunk work, few enough that its columns stay in a core's
+/// cache. Below 65,536, because rows have 16-bit offsets within a chunk.
 const CHUNK_ROWS: usize = 8192;
 
 /// Row versions by number.
@@ -93,20 +86,20 @@ struct State {
 #[derive(Debug, Default)]
 struct Foreign {
     placement: Option<(Oid, u64, ShardId)>,
-    /// Numbers below this were looked at.
+    /// Numbers below this were checked.
     end: usize,
     numbers: Arc<Vec<u32>>,
 }
 
-/// What a question is asked of, without a lock.
+/// The data that a query reads without a lock.
 struct View {
     chunks: Arc<Vec<Arc<Chunk>>>,
-    /// Columns of the rows behind the chunks.
+    /// Columns of the rows after the full chunks.
     tail: Vec<Columns>,
     visible: NumberSet,
 }
 
-/// What became of a row version.
+/// The result of adding a row version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Added {
     /// It has this number now, and the version before it, if there was one, has ended.
@@ -244,7 +237,7 @@ impl RowVersions {
         Matching { set: KeySet::from_words(set.into_words()), is_decided }
     }
 
-    /// A key without what all keys begin with.
+    /// Strips the common prefix from a key.
     fn tail_of<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         debug_assert!(key.starts_with(&self.prefix), "a key of another storage");
         key.get(self.prefix.len()..).unwrap_or_default()
@@ -340,7 +333,8 @@ impl State {
         }
     }
 
-    /// Gives a version the next number, unless it has one. Its columns are to follow, and `cut`.
+    /// Assigns the next number to a version, unless it has one. The caller then adds its columns
+    /// and calls `cut`.
     fn place(&mut self, key: &[u8], since: u64) -> Added {
         let before = self.find(key);
         if let Some(before) = before {
@@ -353,7 +347,7 @@ impl State {
         self.tail.keys.push(key);
         self.tail.since.push(since);
         self.tail.newest = self.tail.newest.max(since);
-        let short = u32::try_from(number).expect("memory ends before numbers of 32 bits do");
+        let short = u32::try_from(number).expect("memory runs out before 32-bit numbers do");
         let State { chunks, tail, open, .. } = self;
         open.insert_unique(xxh3_64(key), short, |it| xxh3_64(key_of(chunks, tail, *it as usize)));
         Added::New { number: number as u64, ended: before.map(|before| before as u64) }

@@ -11,7 +11,7 @@ pub(crate) struct NumberSet {
 }
 
 impl NumberSet {
-    /// Room for numbers below `end`, none of them in it.
+    /// Creates an empty set with capacity for numbers below `end`.
     pub(super) fn with_room(end: usize) -> NumberSet {
         NumberSet { words: vec![0; end.div_ceil(WORD)] }
     }
@@ -39,7 +39,7 @@ pub(super) fn contains(words: &[u64], bit: usize) -> bool {
     words.get(bit / WORD).is_some_and(|word| word >> (bit % WORD) & 1 == 1)
 }
 
-/// Puts the first `len` bits in.
+/// Sets the first `len` bits.
 pub(super) fn fill(words: &mut [u64], len: usize) {
     words[..len / WORD].fill(u64::MAX);
     if !len.is_multiple_of(WORD) {
@@ -63,7 +63,7 @@ pub(super) fn bits(words: &[u64], start: usize, len: usize) -> BooleanBuffer {
     BooleanBuffer::new(Buffer::from_vec(words), start % WORD, len)
 }
 
-/// Leaves of the bits from `start` on those that `mask` has, too.
+/// Intersects the bits from `start` on with `mask`.
 pub(super) fn retain(words: &mut [u64], start: usize, mask: &BooleanBuffer) {
     let (mut at, end) = (start, start + mask.len());
     for kept in mask.bit_chunks().iter_padded() {

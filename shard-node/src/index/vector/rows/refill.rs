@@ -27,13 +27,13 @@ pub(crate) enum NumberingError {
     Checksum,
     #[error("its format is {0}, this program reads {FORMAT}")]
     Format(u8),
-    #[error("it is of other rows: storage {0}")]
+    #[error("it belongs to another storage: {0}")]
     Storage(u32),
     #[error(transparent)]
     Malformed(#[from] EntryError),
 }
 
-/// Numbers that are known, and rows that come in any order.
+/// Matches saved numbers with rows that arrive in any order.
 #[derive(Debug)]
 pub(crate) struct Refill {
     state: State,
@@ -41,7 +41,7 @@ pub(crate) struct Refill {
     parts: Vec<Columns>,
     coming: ColumnsBuilder,
     n_coming: usize,
-    /// For each number its part and its place there; `None`: the row has not come.
+    /// The part and offset for each number, or `None` if its row has not arrived.
     places: Vec<Option<(usize, usize)>>,
 }
 
@@ -137,8 +137,8 @@ impl Refill {
         let key = key.get(self.state.prefix().len()..).unwrap_or_default();
         let other = self.state.find(key).filter(|number| self.state.since(*number) != version.0);
         if let Some(other) = other {
-            // No reader of what is made here sees it, whichever of the two is newer: the numbering
-            // may be of a state that was lost, and a version may have a name that says no time.
+            // No reader of the result sees the other version, whichever is newer. The numbering may
+            // come from a lost state, and a version's identifier may not be a log index.
             self.state.end(other, key, 0);
         }
         let added = self.place(key, version.0);
