@@ -243,7 +243,7 @@ async fn answer(sql: &str, tables: &Arc<Tables>, state: &SessionState) -> Answer
     Answer { lines, ordered }
 }
 
-/// PostgreSQL's answer in the same form.
+/// Returns PostgreSQL's result in the same format.
 async fn ask(client: &tokio_postgres::Client, sql: &str, ordered: bool) -> Vec<String> {
     let failure = |error: &tokio_postgres::Error| match error.as_db_error() {
         Some(error) => match error.position() {
@@ -319,7 +319,7 @@ fn answers_are_those_of_postgres() {
     assert!(wrong.is_empty(), "{} wrong answers\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Long chains neither overflow the stack nor go on for ever: they run, or are refused with 54001.
+/// Long chains neither overflow the stack nor hang: they run, or fail with 54001.
 #[test]
 fn long_statements_end() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -376,7 +376,8 @@ async fn check_files() -> Vec<String> {
             let ours = AssertUnwindSafe(answer(&sql, &tables, &state)).catch_unwind().await;
             let ours =
                 ours.unwrap_or_else(|_| Answer { lines: vec!["panic".to_owned()], ordered: false });
-            // "differs": PostgreSQL's answer is not to be had, ours is on record.
+            // "differs" means that PostgreSQL's result is not reproduced, and the file records
+            // ours.
             let differs = comments.iter().any(|comment| comment.starts_with("# differs"));
             let expected = match &server {
                 Some(client) if !differs => ask(client, &sql, ours.ordered).await.join("\n"),

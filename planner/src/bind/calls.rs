@@ -124,7 +124,7 @@ impl Binder<'_> {
             return Ok(TypedExpr::literal(Datum::Oid(domain.0), SqlType::Regtype).at(position));
         }
         match self.special_form(&name, args, position)? {
-            // By this cast a definition tells it from `now()`.
+            // This cast distinguishes it from `now()` in a printed definition.
             Ok(now @ TypedExpr { kind: Kind::Call { .. }, .. })
                 if name == "current_timestamp" && clause == Clause::Default =>
             {
@@ -228,7 +228,7 @@ impl Binder<'_> {
         Ok(found)
     }
 
-    /// A function by name over bound arguments; casts written as calls, `int4('5')`, too.
+    /// Binds a call by name over bound arguments, including casts in function syntax: `int4('5')`.
     pub(crate) fn call(
         &mut self,
         name: &str,
@@ -281,7 +281,7 @@ impl Binder<'_> {
         TypedExpr::new(Kind::Call { call: Arc::new(call), args }, ty)
     }
 
-    /// Names that are syntax. Gives the arguments back for all others.
+    /// Binds names that are syntax. Returns the arguments for all other names.
     fn special_form(
         &mut self,
         name: &str,
@@ -365,7 +365,7 @@ impl Binder<'_> {
         position: Option<usize>,
     ) -> Result<TypedExpr, PlanError> {
         let (args, ty) = self.unify(args, name)?;
-        // All are compared by the collation that they have together.
+        // All arguments are compared by their common collation.
         let collated = args.iter().map(TypedExpr::collation).fold(Collated::Not, Collated::and);
         let mut repeated = Repeated::default();
         let args = args.into_iter().map(|arg| repeated.argument(arg).with_collation(collated));
@@ -374,7 +374,7 @@ impl Binder<'_> {
         for (index, arg) in args.iter().enumerate() {
             let is_null = |arg: &TypedExpr| TypedExpr::boolean(Kind::IsNull(Box::new(arg.clone())));
             let mut terms = vec![is_null(arg).negate()];
-            // Those before have already lost.
+            // The earlier arguments have already been ruled out.
             for other in &args[index + 1..] {
                 let beats = self.compare(op, arg.clone(), other.clone(), position)?;
                 terms.push(TypedExpr::or(vec![is_null(other), beats]));
@@ -516,7 +516,7 @@ impl Binder<'_> {
         }
         if arguments.distinct && !ordered_set {
             take_distinct_order(&args, &mut order_by, position)?;
-            // Lists of different strings come in their order, whether it says so or not.
+            // DISTINCT strings are aggregated in sorted order, even without ORDER BY.
             if order_by.is_empty() && name.ends_with("agg") {
                 let keys = args.iter().map(|arg| Ok(arg.order()?.map(|_| arg.clone())));
                 let keys = keys.collect::<Result<Vec<_>, PlanError>>()?.into_iter().flatten();
@@ -657,7 +657,7 @@ fn normal_form(function: &str, index: usize, arg: &Expr) -> Option<TypedExpr> {
     is_keyword.then(|| TypedExpr::literal(Datum::Text(form.into()), SqlType::Text))
 }
 
-/// A function that changes the cluster, called inside another statement.
+/// Returns the error for an administration function that is called inside another statement.
 pub(crate) fn stands_alone(name: &str) -> PlanError {
     PlanError::unsupported(
         format!("function {name} can only be called as its own statement"),
@@ -668,7 +668,7 @@ pub(crate) fn stands_alone(name: &str) -> PlanError {
     )
 }
 
-/// json has no order and no equality.
+/// Rejects types without ordering and equality, such as json.
 pub(crate) fn check_orderable(expr: &TypedExpr) -> Result<(), PlanError> {
     let ty = expr.ty.ty.element().unwrap_or(expr.ty.ty);
     if matches!(ty, SqlType::Json | SqlType::Void) {
@@ -682,7 +682,8 @@ pub(crate) fn check_orderable(expr: &TypedExpr) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// With DISTINCT, values are ordered by themselves: as the aggregate takes them, whatever type they are written in.
+/// With DISTINCT, the sort keys are the argument values as the aggregate receives them, regardless
+/// of their written type.
 fn take_distinct_order(
     args: &[TypedExpr],
     order_by: &mut [SortKey],
@@ -702,7 +703,7 @@ fn take_distinct_order(
     Ok(())
 }
 
-/// Without the casts that nobody wrote.
+/// Strips implicit casts.
 fn uncast(expr: &TypedExpr) -> &TypedExpr {
     match &expr.kind {
         Kind::Cast { arg, explicit: false } => uncast(arg),

@@ -108,8 +108,8 @@ impl Collated {
         self.known().filter(|collation| Collated::of_type(ty) != Collated::Implicit(*collation))
     }
 
-    /// The collation by which strings are ordered here, where it is another order than that by code point. 42P22 where there
-    /// should be one and is none.
+    /// Returns the sort collation, unless it is code point order. Fails with 42P22 if it is
+    /// indeterminate.
     fn order(self) -> Result<Option<Collation>, PlanError> {
         match self {
             Collated::Unclear(..) | Collated::Missing => Err(indeterminate("string comparison")),
@@ -123,18 +123,18 @@ fn indeterminate(purpose: &str) -> PlanError {
     not_derived(format!("could not determine which collation to use for {purpose}"))
 }
 
-/// 42P22
+/// SQLSTATE 42P22, `indeterminate_collation`.
 pub(super) fn not_derived(message: String) -> PlanError {
     PlanError::new(PlanErrorKind::IndeterminateCollation, message)
         .with_hint("Use the COLLATE clause to set the collation explicitly.")
 }
 
-/// 42P21: COLLATE says two.
+/// SQLSTATE 42P21 for two conflicting explicit collations.
 pub(crate) fn contradictory(left: Collation, right: Collation) -> PlanError {
     mismatch("explicit", left, right)
 }
 
-/// 42P21: columns have two where one must do, and COLLATE says none.
+/// SQLSTATE 42P21 for two conflicting implicit collations where one is required.
 pub(crate) fn unclear(left: Collation, right: Collation) -> PlanError {
     mismatch("implicit", left, right).with_hint(
         "You can choose the collation by applying the COLLATE clause to one or both expressions.",
@@ -149,7 +149,7 @@ fn mismatch(kind: &str, left: Collation, right: Collation) -> PlanError {
     )
 }
 
-/// What an expression of a kind has, from what is in it.
+/// Derives the collation of an expression from its operands.
 pub(super) fn collated(kind: &Kind, ty: SqlType) -> Collated {
     let all = |args: &[TypedExpr]| args.iter().fold(Collated::Not, |all, arg| all.and(of(arg)));
     let inside = match kind {
@@ -160,7 +160,7 @@ pub(super) fn collated(kind: &Kind, ty: SqlType) -> Collated {
         | Kind::Plan(_)
         | Kind::Grouping(_)
         | Kind::Row(_) => Collated::Not,
-        // They are conditions, and those in them have been seen.
+        // The operands are conditions, whose own operands are already checked.
         Kind::And(_) | Kind::Or(_) | Kind::Not(_) | Kind::IsNull(_) => return Collated::Not,
         Kind::Call { args, .. } | Kind::Coalesce(args) | Kind::Array(args) => all(args),
         Kind::Cast { arg, .. } => of(arg),
@@ -190,7 +190,8 @@ pub(super) fn collated(kind: &Kind, ty: SqlType) -> Collated {
     }
 }
 
-/// What an argument gives to its function. Its type may have changed since it was made: a literal gets one late.
+/// Returns the collation that an argument contributes. Its type may have changed since binding,
+/// because literals are typed late.
 fn of(expr: &TypedExpr) -> Collated {
     match (Collated::of_type(expr.ty.ty), expr.collated) {
         (_, Collated::Contradictory(..)) => expr.collated,
@@ -200,7 +201,8 @@ fn of(expr: &TypedExpr) -> Collated {
     }
 }
 
-/// Functions that ask for the collation of their arguments, besides comparisons, and what their errors say it is for.
+/// Returns the purpose named in errors for functions, other than comparisons, that need a
+/// collation.
 fn purpose(function: &str) -> Option<&'static str> {
     Some(match function.split('(').next().unwrap_or_default() {
         "lower" => "lower() function",
@@ -222,12 +224,12 @@ impl TypedExpr {
         self
     }
 
-    /// The collation that it has now: its type may have changed since it was made, as that of a literal does.
+    /// Returns the current collation. The type may have changed since binding, as for a literal.
     pub(crate) fn collation(&self) -> Collated {
         of(self)
     }
 
-    /// The collation by which orders compare it, where that is not the order by code point.
+    /// Returns the sort collation, unless it is code point order.
     pub(crate) fn order(&self) -> Result<Option<Collation>, PlanError> {
         if let Some(row) = Constructor::of(self) {
             return Ok(row.fields.iter().find_map(|field| field.order().ok().flatten()));
@@ -235,7 +237,7 @@ impl TypedExpr {
         of(self).order().map_err(|error| error.at(self.position))
     }
 
-    /// 42P21 where rows are sorted or grouped by it and nothing says in which collation.
+    /// Fails with 42P21 if the collation of a sort or grouping key is ambiguous.
     pub(crate) fn check_collation(&self) -> Result<(), PlanError> {
         match of(self) {
             Collated::Unclear(left, right) => Err(unclear(left, right).at(self.position)),
@@ -243,7 +245,7 @@ impl TypedExpr {
         }
     }
 
-    /// What a sort compares instead of the value: itself, or its key.
+    /// Returns the expression that a sort compares: the value or its collation key.
     pub(crate) fn in_order(self) -> Result<TypedExpr, PlanError> {
         self.check_collation()?;
         match self.order()? {
@@ -253,7 +255,7 @@ impl TypedExpr {
     }
 }
 
-/// `cortex_collation_key(value, collation)`: what is compared instead of strings in the order of a language.
+/// Returns `cortex_collation_key(value, collation)`, the sort key of a string in a collation.
 pub(crate) fn key(value: TypedExpr, collation: Collation) -> Result<TypedExpr, PlanError> {
     let position = value.position;
     if !is_spoken_by_all(KNOWN_SINCE) {
@@ -269,7 +271,7 @@ pub(crate) fn key(value: TypedExpr, collation: Collation) -> Result<TypedExpr, P
         TypeMod::plain(if is_array { SqlType::Array(&SqlType::Text) } else { SqlType::Text });
     let is_explicit = matches!(value.collated, Collated::Explicit(_));
     let value = match value.ty.ty {
-        // It is the same in either case, so its key must be, too.
+        // citext is case-insensitive, so its key must be too.
         SqlType::Citext => {
             let cast = TypedExpr::new(Kind::Cast { arg: Box::new(value), explicit: true }, text);
             call("lower", vec![cast])?
@@ -291,7 +293,7 @@ pub(crate) fn key(value: TypedExpr, collation: Collation) -> Result<TypedExpr, P
     Ok(call(function, vec![value, name])?.at(position))
 }
 
-/// A function of one signature over arguments of its types.
+/// Builds a call of a function with a single signature that matches the arguments.
 fn call(name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr, PlanError> {
     let call = registry::resolve_function(
         name,
@@ -301,13 +303,13 @@ fn call(name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr, PlanError> {
     Ok(TypedExpr::new(Kind::Call { call: Arc::new(call), args }, returns))
 }
 
-/// Both are one type to functions.
+/// Functions treat both as one type.
 fn plain(ty: SqlType) -> SqlType {
     if ty == SqlType::Varchar { SqlType::Text } else { ty }
 }
 
-/// min, max, percentile_disc and mode of strings in the order of a language: the call over their keys, whose value is the key
-/// of the string. `None` where the order is by code point. The string is the last argument.
+/// Rewrites min, max, percentile_disc and mode of collated strings as a call over their keys, which
+/// returns a key. Returns `None` for code point order. The string is the last argument.
 pub(super) fn by_keys(
     call: &ResolvedAggregate,
     args: &[TypedExpr],
@@ -336,7 +338,7 @@ pub(super) fn by_keys(
     Ok(Some((call, args)))
 }
 
-/// The string whose key an aggregate gave.
+/// Recovers the string from the key that an aggregate returned.
 pub(super) fn of_key(value: TypedExpr, ty: SqlType) -> Result<TypedExpr, PlanError> {
     let position = value.position;
     let text = call("cortex_collated_text", vec![value])?.at(position);
@@ -383,8 +385,8 @@ impl Binder<'_> {
         Ok(arg.with_collation(Collated::Explicit(collation)))
     }
 
-    /// The call of an operator or a function with what it compares. Strings in another order than that by code point are
-    /// compared by their keys.
+    /// Builds a call that compares its arguments. Strings with a collation other than code point
+    /// order are compared by their keys.
     pub(super) fn compare_in_order(
         &mut self,
         call: ResolvedCall,
@@ -482,7 +484,7 @@ fn with_dotted_i(signature: &str, args: Vec<TypedExpr>) -> Result<Vec<TypedExpr>
     args.into_iter().map(prepare).collect()
 }
 
-/// 42804
+/// SQLSTATE 42804 for a type that does not support collations.
 pub(crate) fn not_collatable(ty: SqlType) -> PlanError {
     PlanError::new(
         PlanErrorKind::DatatypeMismatch,

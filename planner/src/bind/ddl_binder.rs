@@ -153,7 +153,7 @@ impl DdlBinder for StatementBinder<'_> {
 }
 
 impl StatementBinder<'_> {
-    /// Binds with the table's columns in sight.
+    /// Binds with the table's columns in scope.
     fn over_row(
         &self,
         namespace: &Namespace,
@@ -168,7 +168,7 @@ impl StatementBinder<'_> {
     }
 }
 
-/// What can be evaluated over one row.
+/// Converts an expression for evaluation over one row.
 fn scalar(binder: &Binder<'_>, expr: TypedExpr, clause: &str) -> Result<ScalarExpr, PlanError> {
     if !binder.parameters.is_empty() {
         return Err(PlanError::new(
@@ -205,7 +205,7 @@ fn resolve_relations(namespace: &Namespace, expr: &mut ScalarExpr) {
     children_mut(expr).into_iter().for_each(|child| resolve_relations(namespace, child));
 }
 
-/// Gives every relation its schema; the OIDs of what the query reads, ascending.
+/// Schema-qualifies every relation. Returns the OIDs that the query reads, in ascending order.
 pub(crate) fn qualify(namespace: &Namespace, query: &mut Query) -> Vec<Oid> {
     let mut qualifier =
         Qualifier { namespace, in_sight: Vec::new(), around: Vec::new(), relations: Vec::new() };
@@ -231,7 +231,8 @@ struct Qualifier<'a> {
     namespace: &'a Namespace,
     /// Names of WITH queries, which hide relations.
     in_sight: Vec<String>,
-    /// For each query around: its WITH, which is done, and how many names were in sight before it.
+    /// For each enclosing query: its already visited WITH, and the number of names in scope before
+    /// it.
     around: Vec<(Option<With>, usize)>,
     relations: Vec<Oid>,
 }

@@ -114,8 +114,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A constant default as it is to be shown: 1.5 in a column of type numeric(10,2), which makes
-    /// 1.50 of it.
+    /// Returns a constant default as written, for display: 1.5, although numeric(10,2) stores 1.50.
     fn as_written(&mut self, written: TypedExpr, value: TypedExpr) -> Result<TypedExpr, PlanError> {
         let is_constant = |expr: &TypedExpr| matches!(&expr.kind, Kind::Literal(value) if !matches!(value, Datum::Null));
         if !is_constant(&written) || !is_constant(&value) {
@@ -370,7 +369,7 @@ impl Binder<'_> {
         // The modifier of a record identifies its fields, which a cast to `record` keeps.
         if arg.ty.ty == to.ty && to.typmod == -1 && arg.ty.typmod != -1 && to.ty != SqlType::Record
         {
-            // The value is the same, its modifier is forgotten.
+            // Keep the value and drop its modifier.
             let kind = Kind::Cast { arg: Box::new(arg), explicit: true };
             return Ok(TypedExpr::new(kind, to).at(position));
         }
@@ -570,7 +569,7 @@ impl Binder<'_> {
             .map(|item| self.bind_expr(item, scope, clause))
             .collect::<Result<Vec<_>, _>>()?;
         let (elements, element) = self.unify(elements, "ARRAY")?;
-        // Of arrays there is an array of their own type, with a dimension more.
+        // An array of arrays has the same type, with one more dimension.
         let ty = match element.ty.element() {
             Some(_) => element.ty,
             None => element.ty.array().ok_or_else(|| no_array_type(element.ty).at(position))?,
@@ -579,7 +578,7 @@ impl Binder<'_> {
         Ok(TypedExpr::new(Kind::Array(elements), to).at(position))
     }
 
-    /// `ARRAY[[1, 2], [3, 4]]`: brackets without ARRAY stand beside each other only.
+    /// In `ARRAY[[1, 2], [3, 4]]`, checks that bare brackets are not mixed with other elements.
     fn check_brackets(&self, elements: &[Expr]) -> Result<(), PlanError> {
         let is_bare = |item: &Expr| matches!(item, Expr::Array(array) if !array.named);
         let first = elements.first().is_some_and(is_bare);
@@ -664,7 +663,7 @@ impl Binder<'_> {
         self.binary("->", value, key, position)
     }
 
-    /// `[1]` and `[1:2]` behind an array.
+    /// Binds `[1]` or `[1:2]` after an array.
     pub(super) fn bind_subscript(
         &mut self,
         subscript: &Subscript,
@@ -693,7 +692,8 @@ impl Binder<'_> {
         }
     }
 
-    /// All subscripts behind an array say one element, or with a slice among them one part: `a[1:2][3]` is `a[1:2][1:3]`.
+    /// Applies all subscripts of an array. They select one element, or a slice if any of them is a
+    /// slice: `a[1:2][3]` is `a[1:2][1:3]`.
     fn subscripted(
         &mut self,
         array: TypedExpr,
@@ -717,7 +717,7 @@ impl Binder<'_> {
             }));
             return self.call("array_subscript", args, position, clause);
         }
-        // The function takes NULL for an open end, but a bound that is NULL makes NULL.
+        // The function treats NULL as an open end, but an explicit NULL bound must yield NULL.
         let mut unknown = Vec::new();
         let mut repeated = Repeated::default();
         for subscript in subscripts {
@@ -752,7 +752,7 @@ impl Binder<'_> {
         Ok(repeated.around(TypedExpr::new(kind, ty).at(position)))
     }
 
-    /// What stands in the brackets of `j['key'][1]`, as an array of texts.
+    /// Converts the subscripts of `j['key'][1]` to a text array.
     pub(super) fn json_path(&mut self, steps: Vec<TypedExpr>) -> Result<TypedExpr, PlanError> {
         let steps = steps.into_iter().map(|step| self.json_step(step)).collect::<Result<_, _>>()?;
         Ok(TypedExpr::new(Kind::Array(steps), SqlType::Array(&SqlType::Text)))
@@ -790,7 +790,7 @@ impl Binder<'_> {
     }
 }
 
-/// For brackets that a type does not take.
+/// Returns the error for a subscript that a type does not support.
 pub(super) fn not_subscripted(ty: SqlType) -> PlanError {
     let message = match ty {
         SqlType::Hstore => {
@@ -805,7 +805,7 @@ pub(super) fn not_subscripted(ty: SqlType) -> PlanError {
     PlanError::new(PlanErrorKind::DatatypeMismatch, message)
 }
 
-/// One pair of brackets behind an array; a bound that is left out is `None`.
+/// One subscript of an array. An omitted bound is `None`.
 pub(super) enum ArraySubscript {
     Index(TypedExpr),
     Slice(Option<TypedExpr>, Option<TypedExpr>),

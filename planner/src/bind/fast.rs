@@ -113,7 +113,7 @@ impl Binder<'_> {
         else {
             return None;
         };
-        // Of one that has not been filled the general road has something to say.
+        // The general path reports the error for an unpopulated materialized view.
         let definition = self.namespace.catalog.materialized(table.descriptor.oid);
         if definition.is_some_and(|view| !view.is_populated) {
             return None;
@@ -160,7 +160,7 @@ impl Binder<'_> {
                 | SelectItem::ExprWithAliases { .. } => return None,
             }
         }
-        // The analytic road has the error, whether there is a row or not.
+        // The analytic path reports the error, whether or not a row matches.
         if predicate.iter().chain(&projection).any(always_fails) {
             return None;
         }
@@ -221,7 +221,7 @@ pub(super) fn output(expr: &super::TypedExpr, name: String) -> OutputColumn {
     OutputColumn { name, ty: expr.ty, source }
 }
 
-/// What `SELECT EXISTS (subquery) [AS name]` looks for, and the name of its column.
+/// Returns the subquery and column name of `SELECT EXISTS (subquery) [AS name]`.
 fn existence(select: &Select) -> Option<(&Query, String)> {
     let [item] = &select.projection[..] else { return None };
     let (expr, name) = match item {
@@ -233,7 +233,7 @@ fn existence(select: &Select) -> Option<(&Query, String)> {
     (select.from.is_empty() && select.selection.is_none()).then_some((subquery, name))
 }
 
-/// `LIMIT n` with a number from 1, and nothing else.
+/// True for a bare `LIMIT n` with a literal of at least 1.
 fn admits_a_row(limit: &LimitClause) -> bool {
     let LimitClause::LimitOffset { limit: Some(limit), offset: None, limit_by } = limit else {
         return false;

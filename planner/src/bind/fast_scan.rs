@@ -73,7 +73,7 @@ impl Binder<'_> {
             if sort.collation.is_some() {
                 return None;
             }
-            // Columns of the key that can be NULL have it last.
+            // Nullable key columns sort NULL last.
             if sort.ascending == descending || sort.nulls_first != descending {
                 return None;
             }
@@ -113,7 +113,7 @@ impl Binder<'_> {
 /// Whether rows in the order of their keys are ordered by these columns.
 fn is_key_order(table: &Table, ordered: &[usize]) -> bool {
     let key = key::row_key_columns(&table.descriptor);
-    // What follows the whole primary key orders nothing any more.
+    // Sort keys after the whole primary key have no effect.
     let is_unique = !table.descriptor.primary_key.is_empty();
     key.starts_with(ordered) || (is_unique && ordered.starts_with(&key))
 }

@@ -36,7 +36,7 @@ impl Binder<'_> {
         is_column.then(|| self.bind_expr(inner, scope, clause)).transpose()
     }
 
-    /// `name[0]`: a letter, counted from 0.
+    /// Binds `name[0]`: one character, with a 0-based index.
     pub(super) fn bind_letter(
         &mut self,
         name: TypedExpr,

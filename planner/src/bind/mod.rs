@@ -61,27 +61,28 @@ mod fields;
 /// Row values and their fields.
 mod records;
 
-/// Arguments that stand more than once in what their construct becomes.
+/// Single evaluation of repeated arguments.
 mod repeated;
 
 /// Enum types and domains.
 mod user_types;
 
-/// Arrays that count from 0.
+/// 0-based catalog arrays.
 mod vectors;
 
 pub(crate) use calls::{check_orderable, stands_alone};
 
-/// Characters of the statement that an error points to.
+/// Error positions.
 mod position;
 
 pub use names::{Clause, Scope};
 pub use typed::TypedExpr;
 
-/// Expression nodes of one statement at the most: 20,000 terms of a few nodes each fit; more would only exhaust memory.
+/// Maximum expression nodes per statement. 20,000 terms of a few nodes each fit; more would only
+/// exhaust memory.
 const NODES_MAX: usize = 400_000;
 
-/// Nesting of expressions and queries at the most. Flat AND and OR chains do not nest.
+/// Maximum nesting of expressions and queries. Flat AND and OR chains do not nest.
 const DEPTH_MAX: usize = 800;
 
 /// Stack that must be left before binding goes one level deeper, and what is added when it is not.
@@ -143,13 +144,13 @@ pub struct Binder<'a> {
     text_index: std::sync::OnceLock<position::TextIndex>,
     /// Scopes of the queries around the one being bound, outermost first.
     pub(crate) outer: Vec<Arc<Scope>>,
-    /// For each query around: the columns of it that inner queries used.
+    /// For each enclosing query: its columns that inner queries used.
     pub(crate) outer_used: Vec<Vec<typed::OuterColumn>>,
-    /// WITH queries in sight, innermost last.
+    /// WITH queries in scope, innermost last.
     pub(crate) ctes: Vec<crate::query::with::Cte>,
     /// Qualifiers given to relations in the plan: each is unique.
     pub(crate) qualifiers: HashSet<String>,
-    /// By qualifier: columns in which no two rows of the relation are the same.
+    /// The unique keys of each relation, by qualifier.
     pub(crate) keys: HashMap<String, Vec<Vec<String>>>,
     pub(crate) instances: usize,
     /// The row types that the modifiers of records refer to.
@@ -159,7 +160,7 @@ pub struct Binder<'a> {
     nodes: usize,
     depth: usize,
     pub(crate) view_depth: usize,
-    /// The names in the query that is bound, unless it may mean columns without naming them.
+    /// The names in the query being bound, unless it can use columns without naming them.
     pub(crate) mentioned: Option<Names>,
     /// Filled while the text of a view is resolved.
     resolution: Option<Box<resolution::Resolution>>,
@@ -248,7 +249,7 @@ impl<'a> Binder<'a> {
         result
     }
 
-    /// A number for a new relation instance.
+    /// Allocates the ID of a new relation instance.
     pub(crate) fn next_instance(&mut self) -> usize {
         self.instances += 1;
         self.instances

@@ -9,7 +9,7 @@ use sqlparser::ast::{Expr, Value};
 
 use crate::{PlanError, PlanErrorKind};
 
-/// What stands for an argument that is not given, though one behind it is.
+/// The value for an omitted argument that precedes a given one.
 #[derive(Clone, Copy)]
 enum Missing {
     /// The argument is required.
@@ -100,7 +100,8 @@ impl Missing {
     }
 }
 
-/// The arguments of a call in the order of its parameters; the last ones may be missing. `named` stand behind the others.
+/// Returns the arguments in parameter order; trailing ones may be missing. `named` follow the
+/// positional arguments.
 pub(super) fn in_place<'e>(
     function: &str,
     args: Vec<Cow<'e, Expr>>,

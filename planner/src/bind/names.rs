@@ -120,7 +120,7 @@ pub struct ScopeRelation {
     pub blocked: bool,
     /// True for a single-column function in FROM, whose name denotes the value.
     pub scalar: bool,
-    /// Where its rows are those of one table that has vector indexes.
+    /// Set if its rows are rows of one table that has vector indexes.
     pub(crate) rows: Option<Arc<TableRows>>,
     /// The columns of a relation that is one row of constants.
     pub(crate) constants: Option<Arc<[TypedExpr]>>,
@@ -151,7 +151,7 @@ pub(crate) struct Joined {
 }
 
 impl ScopeRelation {
-    /// What its columns have as their instance.
+    /// Returns the instance ID of its columns.
     pub(crate) fn instance(&self) -> Option<usize> {
         match &self.columns.first()?.expr.kind {
             Kind::Column { column, .. } => Some(column.instance),
@@ -190,7 +190,7 @@ impl Scope {
         self
     }
 
-    /// What was joined to the relations of `first`.
+    /// Returns the scope without the relations of `first`.
     pub(crate) fn without(mut self, first: &Scope) -> Scope {
         self.relations.drain(..first.relations.len());
         self.visible.drain(..first.visible.len());
@@ -199,7 +199,7 @@ impl Scope {
         self
     }
 
-    /// The same, with how they are joined.
+    /// Like `join`, but also records the join type and condition.
     pub(crate) fn joined(self, right: Scope, kind: JoinType, on: Option<&TypedExpr>) -> Scope {
         let instances = |scope: &Scope| {
             scope.relations.iter().filter_map(ScopeRelation::instance).collect::<Vec<_>>()
@@ -378,7 +378,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Moves an expression of a query `level` queries up into this one, and notes what it uses.
+    /// Converts an expression of the query `level` levels up into an outer reference, and records
+    /// the columns that it uses.
     pub(super) fn outer_reference(&mut self, mut found: TypedExpr, level: usize) -> TypedExpr {
         self.raise(&mut found, level);
         found

@@ -35,11 +35,11 @@ impl Binder<'_> {
         let left_bound = self.bind_operand(left, right, scope, clause)?;
         let right_bound = self.bind_operand(right, left, scope, clause)?;
         let result = self.binary(&name, left_bound, right_bound, None);
-        // The operator's place is looked for only when something is wrong.
+        // The operator's position is computed only on error.
         result.map_err(|error| error.at(self.operator_position(left)))
     }
 
-    /// A subquery beside a row is one: `(a, b) = (SELECT ...)`.
+    /// Binds an operand. A subquery compared with a row is a row: `(a, b) = (SELECT ...)`.
     fn bind_operand(
         &mut self,
         operand: &Expr,
@@ -254,7 +254,8 @@ impl Binder<'_> {
             .map(|item| self.bind_expr(item, scope, clause))
             .collect::<Result<Vec<_>, _>>()?;
         let is_row = left.ty.ty == SqlType::Record;
-        // As in PostgreSQL: what names no column has one type together with the left side, a column is compared by itself.
+        // As in PostgreSQL, items without columns share a common type with the left side. Items
+        // with columns are compared individually.
         let (single, together): (Vec<_>, Vec<_>) =
             items.into_iter().partition(|item| is_row || item.has_column());
         let types: Vec<SqlType> =

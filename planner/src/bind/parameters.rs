@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{PlanError, PlanErrorKind};
 
-/// Parameters of a statement at the most: the protocol counts them in 16 bits.
+/// Maximum number of parameters. The protocol counts them in 16 bits.
 const PARAMETERS_MAX: usize = 65_535;
 
 impl Binder<'_> {

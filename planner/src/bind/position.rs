@@ -68,7 +68,7 @@ impl Binder<'_> {
         Some(before + column)
     }
 
-    /// Where the parenthesis in front of a subquery stands.
+    /// Returns the position of the parenthesis before a subquery.
     pub(crate) fn open_paren(&self, query: &Query) -> Option<usize> {
         let start = self.location(query.span().start)?;
         let blanks =
@@ -76,7 +76,8 @@ impl Binder<'_> {
         start.checked_sub(blanks + 1)
     }
 
-    /// Where the operator after `left` stands: Postgres points to it, the parser does not keep it.
+    /// Returns the position of the operator after `left`. PostgreSQL reports it, but the parser
+    /// drops it.
     pub(crate) fn operator_position(&self, left: &Expr) -> Option<usize> {
         let end = self.location(left.span().end)?;
         let skipped = self

@@ -15,7 +15,7 @@ pub(super) struct Repeated(Vec<TypedExpr>);
 impl Repeated {
     /// Returns the argument in a form that may be used several times.
     pub fn argument(&mut self, arg: TypedExpr) -> TypedExpr {
-        // Rows are taken apart, their columns are asked one by one.
+        // Rows are decomposed, and each field is handled separately.
         if is_stable(&arg) || matches!(arg.kind, Kind::Row(_)) {
             return arg;
         }

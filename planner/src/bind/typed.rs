@@ -27,7 +27,7 @@ pub struct TypedExpr {
     pub kind: Kind,
     pub ty: TypeMod,
     pub position: Option<usize>,
-    /// As it was when the expression was made; `collation()` says what it is now.
+    /// The collation at construction time. `collation()` returns the current one.
     pub(crate) collated: Collated,
 }
 

@@ -26,10 +26,10 @@ use crate::{PlanError, PlanErrorKind};
 /// The longest `varchar(n)` and `char(n)`.
 const CHAR_LENGTH_MAX: u64 = 10_485_760;
 
-/// `numeric(p, s)` at the most.
+/// Maximum precision of `numeric(p, s)`.
 const PRECISION_MAX: u64 = 1000;
 
-/// Digits behind the point of a second.
+/// Maximum number of fractional digits of a second.
 const TIME_PRECISION_MAX: u64 = 6;
 
 /// The type that a statement names.
@@ -311,7 +311,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `INTERVAL '1' DAY` and its like.
+    /// Binds interval literals such as `INTERVAL '1' DAY`.
     pub(crate) fn bind_interval(&mut self, interval: &Interval) -> Result<TypedExpr, PlanError> {
         let Expr::Value(value) = &*interval.value else {
             return Err(PlanError::new(PlanErrorKind::Syntax, "INTERVAL requires a string literal"));
@@ -366,7 +366,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The expression as `to`; given back where there is no such cast in this context.
+    /// Casts the expression to `to`, or returns it unchanged if this context has no such cast.
     pub(crate) fn try_coerce(
         &mut self,
         mut expr: TypedExpr,
@@ -382,7 +382,7 @@ impl Binder<'_> {
             expr.ty = TypeMod::plain(self.infer_parameter(index, to.ty));
         }
         if expr.ty == to || (expr.ty.ty == to.ty && to.typmod == -1) {
-            // A modifier that is known stays known only where it is asked for.
+            // The modifier is kept only if the target requests it.
             return Ok(Ok(expr));
         }
         if matches!(expr.kind, Kind::Literal(Datum::Null)) {
@@ -583,7 +583,7 @@ impl Binder<'_> {
         Ok((exprs, to))
     }
 
-    /// An unknown literal or parameter that nothing gave a type is text.
+    /// Types an unknown literal or parameter as text.
     pub(crate) fn default_to_text(&mut self, expr: TypedExpr) -> Result<TypedExpr, PlanError> {
         match expr.ty.ty {
             SqlType::Unknown => {

@@ -165,7 +165,8 @@ impl Binder<'_> {
         domains.all(|domain| domain == Some(first)).then_some(first)
     }
 
-    /// enum_first, enum_last, enum_range and pg_typeof of enum types: the type says it all.
+    /// Binds `enum_first`, `enum_last`, `enum_range` and `pg_typeof` of an enum from the type's
+    /// definition.
     pub(super) fn ask_enum(
         &mut self,
         name: &str,
@@ -245,7 +246,7 @@ pub(super) fn parsed(sql: &str) -> Result<Expr, PlanError> {
     })
 }
 
-/// What VALUE means.
+/// Returns the scope that resolves VALUE.
 pub(super) fn value_alone(value: &TypedExpr) -> Scope {
     let column = ScopeColumn { name: "value".to_owned(), expr: value.clone() };
     let relation = ScopeRelation {

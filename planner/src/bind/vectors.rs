@@ -14,7 +14,8 @@ use super::{
 use crate::PlanError;
 
 impl Binder<'_> {
-    /// A function of such an array. Gives the arguments back where it makes no difference.
+    /// Binds a function of a 0-based array. Returns the arguments if the lower bound does not
+    /// matter.
     pub(super) fn call_from_zero(
         &mut self,
         name: &str,
@@ -52,7 +53,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A cast of such an array: text has its elements with blanks between them, and an array goes on counting from 0.
+    /// Binds a cast of a 0-based array. Text separates the elements by spaces, and an array stays
+    /// 0-based.
     pub(super) fn cast_from_zero(
         &mut self,
         arg: TypedExpr,

@@ -64,7 +64,7 @@ struct OperatorName {
     is_of_extension: bool,
 }
 
-/// Functions that stand behind operators, by signature, with the operator's name.
+/// Maps the signature of an operator's function to the operator's name.
 static OPERATORS: LazyLock<HashMap<String, OperatorName>> = LazyLock::new(|| {
     let functions: HashMap<u32, String> = registry::functions()
         .into_iter()
@@ -97,7 +97,7 @@ pub struct Deparser<'a> {
     pub pretty: bool,
 }
 
-/// CURRENT_DATE and its like are bound as casts of `now()`.
+/// Returns keywords such as CURRENT_DATE, which are bound as casts of `now()`.
 fn clock_word(arg: &ScalarExpr, to: TypeMod) -> Option<String> {
     let word = match to.ty {
         _ if !matches!(arg, ScalarExpr::Call { function, .. } if &**function == "now()") => {
@@ -113,7 +113,8 @@ fn clock_word(arg: &ScalarExpr, to: TypeMod) -> Option<String> {
     Some(if to.typmod < 0 { word.to_owned() } else { format!("{word}({})", to.typmod) })
 }
 
-/// The string whose place in a language's order is compared, and the collation in quotes if the statement names it there.
+/// Returns the string of a collation key, and the quoted collation if the statement specifies it
+/// there.
 fn key_of_string<'e>(
     function: &str,
     args: &'e [ScalarExpr],
@@ -125,14 +126,14 @@ fn key_of_string<'e>(
     is_key.then(|| (value, Some(&**collation).filter(|name| name.starts_with('"'))))
 }
 
-/// Whether the function stands behind brackets, which the grammar has.
+/// True if the function implements subscript syntax.
 fn is_subscript(function: &str) -> bool {
     function.starts_with("array_subscript(") || function.starts_with("array_slice(")
 }
 
 fn operator_of(function: &str) -> Option<OperatorName> {
     let written = as_written(function);
-    // Functions of any array or enum are known without the types that they have here.
+    // Polymorphic array and enum functions are listed without argument types.
     let any = || OPERATORS.get(&*format!("{}()", written.split('(').next().unwrap_or_default()));
     OPERATORS.get(&*written).or_else(any).copied()
 }
@@ -286,7 +287,7 @@ pub fn constraint_definition(
     Some(out + validity)
 }
 
-/// When a constraint is checked (`Table::deferrable`), as its definition says it.
+/// Returns the deferrability clause of a constraint (`Table::deferrable`).
 fn deferral_words(table: &Table, constraint: Oid) -> &'static str {
     match table.deferrable.get(&constraint) {
         None => "",

@@ -189,7 +189,7 @@ fn compare(
     Ok(compared.sql("AND").add(&same_type).sql(")"))
 }
 
-/// Whether a column of text is compared with a number or a truth value: never a match.
+/// True if a text column is compared with a number or a boolean, which never matches.
 fn is_mismatch(column: &Side, other: &Side, context: &Context<'_>) -> bool {
     let ty = match other {
         Side::Number(_) | Side::Bool(_) => Some(SqlType::Numeric),
@@ -204,7 +204,8 @@ fn is_mismatch(column: &Side, other: &Side, context: &Context<'_>) -> bool {
 const NUMBERS_AND_BOOL: [SqlType; 4] =
     [SqlType::Numeric, SqlType::Float4, SqlType::Float8, SqlType::Bool];
 
-/// Where values of the other side's type end, in jsonb's order: null, text, numbers, truth values. With both ends an index serves.
+/// Returns the limit of the other side's type in jsonb order: null, text, numbers, booleans. With
+/// both limits, an index can be used.
 fn other_end(field: &Side, operator: Comparison, constant: &Side) -> Option<&'static str> {
     use Comparison::{Greater, GreaterOrEqual, Less, LessOrEqual};
     match (field, operator, constant) {
@@ -227,7 +228,7 @@ impl Side {
         matches!(self, Side::Text(_) | Side::Number(_) | Side::Bool(_) | Side::Bytes(_))
     }
 
-    /// What `jsonb_typeof` says of it, if that is known.
+    /// Returns the result of `jsonb_typeof`, if it is known.
     fn json_type(&self) -> Option<&'static str> {
         match self {
             Side::Text(_) => Some("string"),

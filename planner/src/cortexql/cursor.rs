@@ -16,7 +16,7 @@ use super::sql::Sql;
 /// The name of the column with the tokens.
 pub(super) const COLUMN: &str = "cursor";
 
-/// What CURSOR adds to a SELECT over a keyspace.
+/// The expressions that CURSOR adds to a SELECT over a keyspace.
 pub(super) struct Cursor {
     /// The condition on `key` for this page. `None` on the first page.
     pub position: Option<Sql>,
@@ -59,7 +59,8 @@ impl Cursor {
     }
 }
 
-/// What pages of one walk have in common: the keyspace, every stage but CURSOR and LIMIT, and the values of the parameters in them.
+/// Fingerprints what all pages of a scan share: the keyspace, every stage except CURSOR and LIMIT,
+/// and their parameter values.
 fn fingerprint(
     pipeline: &Pipeline,
     keyspace: &str,

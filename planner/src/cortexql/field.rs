@@ -24,14 +24,14 @@ pub(super) enum Value {
     Field { document: Sql, path: Vec<Step> },
 }
 
-/// Something with a name.
+/// A named value.
 #[derive(Clone, Debug)]
 pub(super) struct Column {
     pub name: String,
     pub value: Value,
 }
 
-/// What a stage can use.
+/// The columns available to a stage.
 #[derive(Clone, Debug)]
 pub(super) struct Columns {
     /// The current columns of the rows.
@@ -59,7 +59,7 @@ impl Value {
     pub fn ranked(&self, span: Span) -> Sql {
         let (document, path) = match self {
             Value::Plain(_) | Value::Text(_) => return self.compared(span),
-            // Made of what was ranked before.
+            // The value is derived from an already ranked value.
             Value::Field { path, .. } if path.is_empty() => return self.compared(span),
             Value::Document(document) => (document, &[][..]),
             Value::Field { document, path } => (document, &path[..]),
@@ -173,7 +173,7 @@ impl Columns {
         Ok((label.unwrap_or_else(|| column.name.clone()), value))
     }
 
-    /// A column by its name as it was given, or else whatever the case of its letters.
+    /// Finds a column by exact name, or else case-insensitively.
     fn named(&self, name: &str) -> Option<&Column> {
         let columns = || self.shown.iter().chain(&self.hidden);
         columns()
@@ -203,7 +203,7 @@ impl Columns {
     }
 }
 
-/// The name that a column has in the answer.
+/// Returns the name of a result column.
 pub(super) fn label(alias: Option<&Name>, otherwise: String) -> String {
     alias.map_or(otherwise, |alias| alias.node.clone())
 }

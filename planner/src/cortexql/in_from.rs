@@ -29,7 +29,7 @@ pub(crate) struct Call<'a> {
     with_ordinality: bool,
 }
 
-/// What stands in the place of a call.
+/// The subquery that replaces a call.
 pub(crate) struct Subquery {
     pub factor: TableFactor,
     /// The 1-based character position at which the string begins.
@@ -56,7 +56,7 @@ impl<'a> Call<'a> {
         is_call.then_some(Call { name, args, alias: alias.as_ref(), with_ordinality })
     }
 
-    /// The text, with the place of its literal.
+    /// Returns the string and the position of its literal.
     fn text(&self) -> Result<(&'a str, sqlparser::tokenizer::Span), PlanError> {
         if self.with_ordinality {
             return Err(PlanError::unsupported(
@@ -115,7 +115,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Where in `source` the inside of the literal at character `start` is, if it is written there as it is read.
+/// Returns the span in `source` of the contents of the literal at character `start`, if it has no
+/// escapes.
 fn inside(source: &str, start: usize, text: &str) -> Option<Span> {
     let (literal, _) = source.char_indices().nth(start.checked_sub(1)?)?;
     let rest = source.get(literal..)?;
@@ -129,7 +130,8 @@ fn inside(source: &str, start: usize, text: &str) -> Option<Span> {
         .then(|| Span::new(start, start + text.len()))
 }
 
-/// The query that the statement in a part of the source is, its relations with their schemas: a WITH query of the same name is another.
+/// Lowers a part of the source to a query. Its relations are schema-qualified, so that a WITH query
+/// cannot hide them.
 fn query(part: Span, context: &Context<'_>) -> Result<Box<Query>, PlanError> {
     let parsed = cortexql::parse_within(context.source, part)
         .map_err(|error| syntax_error(&error, context.source))?;
@@ -168,7 +170,7 @@ fn syntax_error(error: &SyntaxError, source: &str) -> PlanError {
     PlanError { hint: error.hint.clone(), ..shown }
 }
 
-/// Puts subqueries in the places of the calls in a query that is to be kept.
+/// Replaces the calls by subqueries in a query that will be stored.
 pub(crate) fn expand(query: &mut Query, context: &Context<'_>) -> Result<(), PlanError> {
     struct Expander<'a>(&'a Context<'a>);
     impl VisitorMut for Expander<'_> {
@@ -198,7 +200,7 @@ pub fn reads_missing_default_keyspace(statement: &impl Visit, context: &Context<
 
         fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
             let text = Call::find(factor).and_then(|call| call.text().ok());
-            // What does not parse is refused when it is bound.
+            // Binding reports a string that does not parse.
             let parsed = text.and_then(|(text, _)| cortexql::parse(text).ok());
             match parsed {
                 Some(parsed) if wants_default_keyspace(&parsed.statement.node, self.0) => {

@@ -8,7 +8,7 @@ use cortexql::{
 use super::{Context, Lowered, sql::Sql, storage::is_called};
 use crate::{PlanError, PlanErrorKind, catalog::Relation};
 
-/// What a name stands for: columns, placement, schema, indexes.
+/// Lowers DESCRIBE: columns, placement, schema and indexes.
 pub(super) fn describe(
     name: &Name,
     span: Span,
@@ -29,8 +29,8 @@ pub(super) fn describe(
     Ok(Lowered::Sql(sql.statement(context.source)?))
 }
 
-/// What a keyspace, collection or table holds: in all, on each shard, in its indexes; how far the deletion of
-/// expired keys is; how a collection is searched.
+/// Lowers STATS: sizes in total, per shard and per index, the progress of TTL deletion, and the
+/// search method of a collection.
 pub(super) fn stats(name: &Name, span: Span, context: &Context<'_>) -> Result<Lowered, PlanError> {
     let table = match relation(name, context)? {
         Relation::Table(table) => table.descriptor.oid,

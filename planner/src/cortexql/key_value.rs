@@ -71,8 +71,8 @@ type Put<'a> = (
     Option<&'a PutCondition>,
 );
 
-/// A key that is put anew loses everything that it had, its time to live as well. Without TTL it gets the keyspace's, which is the
-/// default of the column.
+/// Lowers PUT, which replaces everything about an existing key, including its TTL. Without TTL, the
+/// key gets the keyspace's, which is the column default.
 fn put(
     keyspace: &str,
     span: Span,
@@ -118,7 +118,8 @@ fn is_stored(old: &Stored, span: Span) -> Sql {
     is("value", &old.value).sql("AND").add(&is("raw", &old.raw))
 }
 
-/// The value as a whole number, one if the key is new; its time to live stays. Bytes and documents are no numbers, and the cast says so.
+/// Adds to the value as an integer, or creates the key. The TTL is kept. The cast rejects bytes and
+/// documents.
 fn increase(
     keyspace: &str,
     key: &Spanned<Key>,
@@ -129,7 +130,7 @@ fn increase(
     let by = match by {
         None => Sql::at(span).sql("1::bigint"),
         Some(Spanned { node: Input::Literal(by), span }) => {
-            // As text, since the least number is none with its sign taken off.
+            // Passed as text, because the smallest bigint overflows without its sign.
             Sql::at(*span).text(by.to_string()).sql("::bigint")
         }
         Some(Spanned { node: Input::Parameter(index), span }) => {
@@ -157,7 +158,7 @@ fn increase(
         .sql(", raw = NULL RETURNING (value #>> '{}')::bigint AS value")
 }
 
-/// What must hold of `key`; nothing for all keys.
+/// Returns the condition on `key`, if the range restricts it.
 pub(super) fn key_range(range: &KeyRange, context: &Context<'_>) -> Vec<Sql> {
     match range {
         KeyRange::All => Vec::new(),

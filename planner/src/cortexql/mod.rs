@@ -7,10 +7,10 @@
 //! The crate `cortexql` parses the language, and `gateway::exec` runs the statements. The modules
 //! are listed in reading order.
 
-/// SQL, token by token, each with its place in the CortexQL text.
+/// Builder of SQL tokens with source positions.
 mod sql;
 
-/// Keyspaces and collections among the tables, keys and values as they are stored.
+/// Table layout of keyspaces and collections.
 mod storage;
 
 /// PUT, GET and the other commands on keys.
@@ -34,7 +34,7 @@ mod vector;
 /// Statements in FROM.
 pub(crate) mod in_from;
 
-/// CREATE KEYSPACE, VCREATE and the like.
+/// Schema commands.
 mod schema;
 
 /// DESCRIBE, STATS, SHOW.
@@ -167,7 +167,7 @@ pub fn lower(parsed: &Parsed, context: &Context<'_>) -> Result<Lowered, PlanErro
 }
 
 impl Context<'_> {
-    /// Characters from 1, as errors have them.
+    /// Returns the 1-based character position for errors.
     pub(crate) fn position(&self, span: Span) -> Option<usize> {
         let before = self.source.get(..span.start)?;
         Some(before.chars().count() + 1)

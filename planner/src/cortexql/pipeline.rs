@@ -131,7 +131,7 @@ impl Select {
                 self.limit = Some(count(limit));
                 self.offset = offset.as_ref().map(count);
             }
-            // Part of the scan, wherever it stands.
+            // The cursor belongs to the scan, regardless of its position.
             Stage::Cursor(_) => {}
         }
         Ok(())
@@ -157,7 +157,7 @@ impl Select {
         for output in group_by {
             let column = self.output(output, context)?;
             let group = column.value.ranked(output.field.span);
-            // The answer may be made of what is grouped by alone.
+            // The result may use only grouped values.
             let value = column.value.of(group.clone());
             groups.push(group);
             shown.push(Column { name: column.name, value });
@@ -201,7 +201,8 @@ impl Select {
             AggregateFunction::Count => Value::Plain(of(&text)),
             _ if !value.is_json() => value.of(of(&text)),
             AggregateFunction::Sum | AggregateFunction::Avg => Value::Plain(of(&number())),
-            // Numbers, and only where there are none, text. Still a value of JSON: the next stage compares it as one.
+            // Uses numbers, or text if there are none. The result stays JSON, and the next stage
+            // compares it as JSON.
             AggregateFunction::Min | AggregateFunction::Max => {
                 let document = Sql::at(span)
                     .sql("coalesce(to_jsonb(")
@@ -215,7 +216,7 @@ impl Select {
         Ok(Column { name, value })
     }
 
-    /// Begins a SELECT around this one, in the same order.
+    /// Wraps this SELECT in a new one with the same order.
     fn enclose(&mut self) {
         let span = self.span;
         let mut listed: Vec<Sql> = Vec::new();

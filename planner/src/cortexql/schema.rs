@@ -82,18 +82,18 @@ pub(super) fn create_keyspace(
     Ok(Lowered::Ddl(vec![called(sql.schema_change()?, "keyspace")]))
 }
 
-/// 22023 with the place of what is wrong inside of the literal.
+/// Fails with 22023 and the position of the error inside the literal.
 fn check_schema(schema: &Spanned<Json>, context: &Context<'_>) -> Result<(), PlanError> {
     let Json { text } = &schema.node;
     let Err(error) = Schema::parse(text) else { return Ok(()) };
-    // Behind JSON and quotes; with quotes in it that are written twice, the literal as a whole is the place.
+    // Skip JSON and the quotes. If the literal has doubled quotes, report the whole literal.
     let literal = schema.span.of(context.source);
     let offset = literal.find(text.as_str()).map_or(0, |start| start + error.offset);
     let place = Span::new(schema.span.start + offset, schema.span.end);
     Err(invalid(error.message).with_hint(error.hint).at(context.position(place)))
 }
 
-/// A schema change that speaks of what it makes or drops as CortexQL does.
+/// Sets the CortexQL word for the object in the messages of a schema change.
 fn called(mut command: DdlCommand, word: &'static str) -> DdlCommand {
     match &mut command {
         DdlCommand::CreateTable(table) => table.called = word,
@@ -134,7 +134,7 @@ pub(super) fn drop_keyspace(
     Ok(Lowered::Ddl(vec![called(drop.name(&name.node).schema_change()?, "keyspace")]))
 }
 
-/// What drops something that is no keyspace.
+/// Returns the hint on how to drop a relation that is not a keyspace.
 fn drop_hint(name: &Name, context: &Context<'_>) -> String {
     let word = match context.namespace.relation(None, &name.node) {
         Some(Relation::Table(_)) => "TABLE",
@@ -164,7 +164,7 @@ pub(super) fn create_index(
     Ok(Lowered::Ddl(vec![sql.schema_change()?]))
 }
 
-/// 0A000 for what an index over a field cannot be.
+/// Fails with 0A000 for unsupported options of an index on a field.
 fn check_index(
     create: &CreateIndex,
     keyspace: &str,
@@ -199,7 +199,8 @@ fn check_index(
     Ok(())
 }
 
-/// The table, and the index unless it is to be searched flat: then all vectors are compared, exactly.
+/// Creates the table and its index. A flat collection has no index and compares all vectors
+/// exactly.
 pub(super) fn create_collection(
     create: &CreateCollection,
     context: &Context<'_>,

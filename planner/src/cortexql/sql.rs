@@ -19,7 +19,7 @@ use crate::{PlanError, PlanErrorKind, bind::ddl::DdlCommand};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sql {
     tokens: Vec<Placed>,
-    /// Where the next tokens stand in the CortexQL text.
+    /// The position of the next tokens in the CortexQL source.
     span: Span,
 }
 
@@ -37,7 +37,7 @@ impl Sql {
 
     /// Appends fixed SQL.
     pub fn sql(mut self, text: &'static str) -> Sql {
-        // Our own text: one that is no SQL fails in the parser, and in the first test that comes by.
+        // The SQL is a constant. If it is invalid, the parser fails in the first test that uses it.
         let tokens = tokenize(text).unwrap_or_default().into_iter().map(|token| token.token);
         let tokens = tokens.filter(|token| !matches!(token, Token::Whitespace(_)));
         let span = self.span;
@@ -133,7 +133,8 @@ impl Sql {
         Ok(ddl_from_tokens("", tokens.collect())?)
     }
 
-    /// Places as sqlparser has them. In the first line the column is the number of the character, so all are put there.
+    /// Converts positions to sqlparser's spans. All are put on line 1, where the column equals the
+    /// character position.
     fn located(self, source: &str) -> Vec<TokenWithSpan> {
         let characters = Characters::new(source, &self.tokens);
         let location = |offset| Location::new(1, characters.before(offset) + 1);
@@ -145,7 +146,7 @@ impl Sql {
     }
 }
 
-/// What we wrote ourselves does not parse.
+/// Returns the error for generated SQL that does not parse.
 fn wrong(error: ParseError) -> PlanError {
     match error.kind {
         ParseErrorKind::TooComplex => {
@@ -158,7 +159,7 @@ fn wrong(error: ParseError) -> PlanError {
     }
 }
 
-/// Bytes to characters, for the places that tokens have: the text is read once, however many there are.
+/// Converts the byte offsets of tokens to character positions in one pass over the source.
 struct Characters {
     /// Byte offsets with the characters before them, ascending. Empty: each character is one byte.
     known: Vec<(usize, u64)>,

@@ -68,7 +68,7 @@ fn has(table: &TableDescriptor, columns: &[(&str, SqlType)]) -> bool {
         })
 }
 
-/// The keyspace of a statement: what IN names, or the session's.
+/// Resolves the keyspace of a statement: the one after IN, or the session's.
 pub(super) fn keyspace<'a>(
     name: Option<&'a Name>,
     context: &Context<'a>,
@@ -98,7 +98,7 @@ pub(super) fn keyspace<'a>(
     Err(error.at(span.and_then(|span| context.position(span))))
 }
 
-/// A collection, and how near is measured in it.
+/// Resolves a collection and its distance metric.
 pub(super) fn collection<'a>(
     name: &'a Name,
     context: &Context<'_>,
@@ -133,7 +133,7 @@ pub(super) fn collection<'a>(
     Err(error.at(context.position(name.span)))
 }
 
-/// What messages call a relation.
+/// Returns the word for a relation in messages.
 pub(super) fn is_called(relation: &Relation) -> &'static str {
     match relation {
         Relation::Table(table) if is_keyspace(&table.descriptor) => "a keyspace",
@@ -145,8 +145,8 @@ pub(super) fn is_called(relation: &Relation) -> &'static str {
     }
 }
 
-/// 42P07 if a name stands for something else than what is to be made of it: behind IF NOT EXISTS, too, the next statement would not
-/// find what it needs. What is there of the same kind is left to CREATE TABLE.
+/// Fails with 42P07 if the name belongs to another kind of object, even with IF NOT EXISTS, because
+/// later statements would fail on it. CREATE TABLE handles an existing object of the same kind.
 pub(super) fn check_free(
     name: &Name,
     wanted: &str,
@@ -281,15 +281,15 @@ pub(super) fn value(value: &Spanned<Value>, context: &Context<'_>) -> Result<Sto
     })
 }
 
-/// What a keyspace holds, as GET prints it: text as it is, JSON as JSON, bytes as Postgres prints them.
+/// Returns a stored value as GET prints it: text unchanged, JSON as JSON, bytes in bytea format.
 pub(super) fn printed_value(span: Span) -> Sql {
     Sql::at(span).sql("cortexql_value(value, raw)")
 }
 
-/// When something ends that is put now.
+/// Returns the expiry time of a key that is written now.
 pub(super) fn expiry(ttl: &Spanned<Input<Duration>>) -> Sql {
     let sql = Sql::at(ttl.span);
-    // By the statement's time, as rows expire: a transaction may have begun long before.
+    // Use the statement's time, as TTL does. The transaction may have begun much earlier.
     let sql = sql.sql("statement_timestamp() +");
     match &ttl.node {
         Input::Literal(duration) => {
@@ -327,7 +327,8 @@ impl Context<'_> {
         }
     }
 
-    /// What a parameter's type makes of a value. `None`: a number, a date and the like, which `to_jsonb` knows.
+    /// Returns the kind of value for a parameter's type. `None` for other types, such as numbers
+    /// and dates, which `to_jsonb` converts.
     fn kind(&self, index: ParameterIndex) -> Option<ValueKind> {
         match self.parameter(index) {
             None => Some(ValueKind::Text),

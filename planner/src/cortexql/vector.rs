@@ -69,7 +69,8 @@ pub(super) fn delete(
     Ok(Lowered::Sql(sql.statement(context.source)?))
 }
 
-/// The `k` nearest of each vector, nearest first. Of several vectors each row says to which it belongs, counted from 1.
+/// Searches the `k` nearest rows to each vector, nearest first. With several vectors, each row has
+/// the 1-based number of its vector.
 pub(super) fn search(
     collection: &Name,
     vectors: &[VectorInput],
@@ -114,7 +115,7 @@ pub(super) fn search(
     })
 }
 
-/// What a search has of each row.
+/// Returns the columns of a search result.
 fn columns(distance: Sql, span: Span) -> Columns {
     let column = |name: &str, value| Column { name: name.to_owned(), value };
     let sql = |name: &'static str| Sql::at(span).sql(name);
@@ -135,7 +136,7 @@ fn literal(vector: &VectorInput, context: &Context<'_>) -> Sql {
     let sql = Sql::at(vector.span);
     let components = match &vector.node {
         Input::Parameter(index) => {
-            // What drivers make of a list of small whole numbers; pgvector has no cast for it.
+            // Drivers send a list of small integers as this type, for which pgvector has no cast.
             let is_small = context.parameter(*index) == SqlType::Int2.array();
             let sql = sql.parameter(*index);
             return if is_small { sql.sql("::real[]::vector") } else { sql.sql("::vector") };

@@ -26,7 +26,7 @@ use datafusion::{
     },
 };
 
-/// Characters of one expression at the most: a plan is read line by line.
+/// Maximum characters of one expression, to keep plan lines readable.
 const CHARS_MAX: usize = 300;
 
 /// Maps the binder's names of computed columns (`aggregate#3`) to their expressions.
@@ -132,7 +132,8 @@ fn operand(expr: &Arc<dyn PhysicalExpr>, precedence: u8, names: &Names) -> Strin
     AsSql(expr.as_ref()).to_string()
 }
 
-/// One side of a comparison. A constant beside a comparison key is such a key itself, and is shown as what it stands for.
+/// Prints one side of a comparison. A constant next to a comparison key is also a key, and is shown
+/// as its value.
 fn compared(
     expr: &Arc<dyn PhysicalExpr>,
     other: &Arc<dyn PhysicalExpr>,
@@ -159,7 +160,7 @@ fn key_constant(value: &ScalarValue, ty: SqlType) -> Option<String> {
     (length == bytes.len()).then(|| quoted_datum(&datum, ty))
 }
 
-/// An expression in DataFusion's own words.
+/// Prints an expression in DataFusion's own format.
 struct AsSql<'a>(&'a dyn PhysicalExpr);
 
 impl fmt::Display for AsSql<'_> {
@@ -209,7 +210,7 @@ fn function(call: &ScalarFunctionExpr, precedence: u8, names: &Names) -> String 
     format!("{}({})", call.fun().name(), args.join(", "))
 }
 
-/// The string whose place in a collation a call gives, and the collation.
+/// Returns the string and the collation of a collation key call.
 fn collated(call: &ScalarFunctionExpr) -> Option<(&Arc<dyn PhysicalExpr>, Collation)> {
     let [value, collation] = call.args() else { return None };
     let ScalarValue::Utf8(Some(name)) = collation.downcast_ref::<Literal>()?.value() else {
@@ -236,7 +237,7 @@ fn quoted_datum(datum: &Datum, ty: SqlType) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// A constant. Binary is numeric more often than bytea, and says itself whether it is.
+/// Prints a constant. Binary is more often numeric than bytea, and its encoding shows which.
 fn constant(value: &ScalarValue) -> String {
     if value.is_null() {
         return "NULL".to_owned();

@@ -63,14 +63,14 @@ struct Node {
     name: String,
     /// The nearest of Postgres's node types, for plan viewers.
     node_type: &'static str,
-    /// What it does, in order; an empty key stands for a value that speaks for itself.
+    /// The details in order. A value with an empty key is printed without a label.
     details: Vec<(&'static str, String)>,
     actual: Option<Actual>,
-    /// Of a fragment: what each shard did.
+    /// For a fragment: statistics per shard.
     shards: Vec<(ShardId, Actual)>,
-    /// Of a search: what each shard did.
+    /// For a search: statistics per shard.
     searches: Vec<Searched>,
-    /// Of an operator inside a fragment: what it did on each shard.
+    /// For an operator inside a fragment: statistics per shard.
     parts: Vec<(ShardId, Actual)>,
     children: Vec<Node>,
     /// The DataFusion operator that the node shows.
@@ -80,7 +80,7 @@ struct Node {
     cost: Option<Cost>,
 }
 
-/// What really happened, with ANALYZE.
+/// Execution statistics, with ANALYZE.
 #[derive(Clone, Copy, Debug, Default)]
 struct Actual {
     rows: usize,
@@ -93,7 +93,7 @@ pub fn explain(plan: &Arc<dyn ExecutionPlan>, analyze: bool) -> Explain {
     if plan.output_partitioning().partition_count() == 1 {
         return Explain { root };
     }
-    // Whoever runs a plan of several streams brings them together.
+    // The caller that runs a plan with several streams merges them.
     let actual = root.actual.map(|actual| Actual { time: None, ..actual });
     let gather = Node {
         name: "Gather".to_owned(),

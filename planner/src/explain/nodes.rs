@@ -49,7 +49,7 @@ use crate::{
     route::Path,
 };
 
-/// Columns and expressions that are listed at the most.
+/// Maximum number of listed columns and expressions.
 const LISTED_MAX: usize = 20;
 
 /// How DataFusion names an expression that it computes once for several uses.
@@ -72,14 +72,14 @@ enum Counted<'a> {
     InShards(&'a Reports<'a>),
 }
 
-/// What the shards of a fragment reported; the operators are asked for in the order of the reports.
+/// The reports of a fragment's shards. Operators are visited in report order.
 struct Reports<'a> {
     shards: Vec<(ShardId, &'a [OperatorCounts])>,
     next: Cell<usize>,
 }
 
 impl Reports<'_> {
-    /// What the next operator did on each shard that says so.
+    /// Returns the next operator's statistics on each shard that reported them.
     fn next(&self) -> Vec<(ShardId, OperatorCounts)> {
         let place = self.next.replace(self.next.get() + 1);
         let of =
@@ -92,8 +92,8 @@ pub(super) fn as_projection(plan: &dyn ExecutionPlan) -> Option<&ProjectionExec>
     plan.downcast_ref().or_else(|| plan.downcast_ref().map(RowWiseExec::projection))
 }
 
-/// What computes the columns that the binder names by number: aggregates and groups. Innermost first, so that later ones can
-/// name them.
+/// Collects the expressions of the aggregate and group columns that the binder names by number.
+/// Goes innermost first, so that later expressions can reference earlier ones.
 fn collect_names(plan: &Arc<dyn ExecutionPlan>, names: &mut Names) {
     if let Some(fragment) = plan.downcast_ref::<ShardFragmentExec>() {
         fragment.broadcasts().iter().for_each(|small| collect_names(small, names));
@@ -165,7 +165,8 @@ fn in_shard(counts: &OperatorCounts) -> Actual {
     }
 }
 
-/// How many rows of a table came from copies as columns, and how many had to be read beside them; `None` if no copy had any.
+/// Returns the rows read from the column cache and the rows read from storage in addition. `None`
+/// if the cache supplied no rows.
 fn columns_used(counts: &[(ShardId, OperatorCounts)]) -> Option<(u64, u64)> {
     let sum = |of: fn(&OperatorCounts) -> u64| counts.iter().map(|(_, counts)| of(counts)).sum();
     let (rows, copied): (u64, u64) = (sum(|counts| counts.rows), sum(|counts| counts.copied));
@@ -181,7 +182,7 @@ fn actual(plan: &dyn ExecutionPlan) -> Actual {
     }
 }
 
-/// A search with the queries that it answers, if they are more than one, and what it had to sort.
+/// Returns the node of a search, with its queries if there are several, and its fallback sort.
 fn vector_search(vectors: &VectorTopKExec, counted: Counted<'_>, names: &Names) -> Node {
     let mut children = Vec::new();
     if !search::is_plain(vectors) {
@@ -216,7 +217,7 @@ fn shard_fragment(fragment: &ShardFragmentExec, analyze: bool, names: &Names) ->
     let numbers = fragment.shards().iter().map(|shard| shard.to_string());
     let mut details = vec![("shards", list(numbers))];
     if analyze && !untold.is_empty() {
-        // Whoever reads had enough: what these had done by then is not known.
+        // The reader stopped early, so these shards reported no statistics.
         details.push(("stopped", list(untold)));
     }
     let here = if analyze { Counted::Here } else { Counted::Not };
@@ -250,7 +251,7 @@ fn shard_fragment(fragment: &ShardFragmentExec, analyze: bool, names: &Names) ->
     }
 }
 
-/// What one shard answered, and how long it took from the request to the last row.
+/// Returns one shard's row count and the time from the request to its last row.
 fn of_partition(metrics: &MetricsSet, partition: usize) -> Actual {
     let own = || metrics.iter().filter(|metric| metric.partition() == Some(partition));
     let sum = |name: &str| -> usize {
@@ -333,7 +334,7 @@ fn one_input(plan: &dyn ExecutionPlan, names: &Names) -> Option<Description> {
     described("WindowAgg", "Window", vec![("functions", listed(windows))])
 }
 
-/// A subquery that runs for each row, with what it asks of one.
+/// Describes a per-row subquery and its correlated values.
 fn for_each_row(plan: &dyn ExecutionPlan, names: &Names) -> Option<Description> {
     let each = plan.downcast_ref::<ForEachRowExec>()?;
     let mut details = vec![("", listed(each.asked().iter().map(|it| expression(it, names))))];
@@ -396,7 +397,7 @@ fn other(plan: &dyn ExecutionPlan) -> Description {
     };
     known.unwrap_or_else(|| {
         let name = plan.name().strip_suffix("Exec").unwrap_or(plan.name());
-        // The operator's own words, without its name in front.
+        // Use the operator's own description, without its name.
         let line = DisplayableExecutionPlan::new(plan).one_line().to_string();
         let words =
             line.trim().strip_prefix(plan.name()).unwrap_or("").trim_start_matches(':').trim();

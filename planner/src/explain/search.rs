@@ -28,7 +28,7 @@ use crate::{
     route::Route,
 };
 
-/// What one shard did for a search.
+/// Search statistics of one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Searched {
     pub shard: ShardId,
@@ -36,13 +36,13 @@ pub(super) struct Searched {
     pub details: Vec<(&'static str, String)>,
 }
 
-/// What is said of a search.
+/// The details that EXPLAIN shows for a search.
 struct Told<'a> {
     table: &'a TableDescriptor,
     index: usize,
     k: String,
     effort: SearchEffort,
-    /// `None`: each query has its own.
+    /// `None` if each query has its own route.
     route: Option<Route>,
     filter: Option<String>,
     /// With ANALYZE.
@@ -78,7 +78,7 @@ fn parameter_types(fast: &FastSearch) -> impl Iterator<Item = TypeMod> {
     fast.parameters.iter().map(ScalarExpr::ty)
 }
 
-/// The operator's node. `children`: what gives its queries, and what it had to sort.
+/// Returns the operator's node. `children` are the source of its queries and its fallback sort.
 pub(super) fn operator(
     search_exec: &VectorTopKExec,
     analyze: bool,
@@ -152,7 +152,7 @@ fn search(told: Told<'_>, children: Vec<Node>) -> Node {
     }
 }
 
-/// What each shard did for all requests together.
+/// Sums the statistics of all requests per shard.
 fn by_shard(asked: Option<&[Asked]>) -> BTreeMap<ShardId, Asked> {
     let mut shards: BTreeMap<ShardId, Asked> = BTreeMap::new();
     for one in asked.unwrap_or_default() {
@@ -183,7 +183,7 @@ fn condition(table: &TableDescriptor, filter: &ScalarExpr, parameters: &[String]
     let columns: Vec<String> = table.columns.iter().map(|column| column.name.clone()).collect();
     let catalog = Catalog::default();
     let mut text = Deparser { catalog: &catalog, columns: &columns, pretty: true }.top(filter);
-    // The last first: `$1` begins `$10`.
+    // Replace in reverse order, because `$1` is a prefix of `$10`.
     for (index, parameter) in parameters.iter().enumerate().rev() {
         text = text.replace(&format!("${}", index + 1), parameter);
     }
@@ -194,7 +194,7 @@ fn value(value: &Datum, ty: TypeMod) -> String {
     let literal = ScalarExpr::Literal { value: value.clone(), ty };
     let catalog = Catalog::default();
     let text = Deparser { catalog: &catalog, columns: &[], pretty: true }.top(&literal);
-    // A type's name says little where the column is beside it.
+    // Omit the type name, which the adjacent column makes redundant.
     match (ty.ty == SqlType::Text, text.strip_suffix("::text")) {
         (true, Some(bare)) => bare.to_owned(),
         _ => text,

@@ -38,7 +38,7 @@ use tokio::sync::OnceCell;
 
 use super::ShardFragmentExec;
 
-/// What became of a fragment's broadcasts; computed once for all of its partitions.
+/// The outcome of a fragment's broadcasts, computed once for all partitions.
 pub(super) type Gathering = OnceCell<Gathered>;
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ pub(super) async fn gather(
     Ok(Gathered::Here(bound_partitions(here(fragment, shards, &mut sides)?)?))
 }
 
-/// The rows of a small side: all, or the first ones and what comes behind them.
+/// The rows of a small side: all of them, or the first rows and a stream of the rest.
 struct Side {
     rows: Vec<RecordBatch>,
     rest: Option<SendableRecordBatchStream>,
@@ -117,7 +117,7 @@ pub fn has_broadcast(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || (!plan.is::<TableScanExec>() && plan.children().into_iter().any(has_broadcast))
 }
 
-/// Rows that were collected, and those behind them; read once, by the join that keeps them.
+/// Returns the collected rows and then the rest. The join reads them once, as its build side.
 struct GatheredExec {
     schema: SchemaRef,
     side: Mutex<Option<Side>>,

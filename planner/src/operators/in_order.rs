@@ -25,7 +25,7 @@ const BATCHES_AHEAD: usize = 1;
 /// Gathers partitions in order. They run concurrently, each up to `BATCHES_AHEAD` batches ahead.
 #[derive(Debug)]
 pub struct InOrderExec {
-    /// What it is but for the order.
+    /// The equivalent operator without the order guarantee.
     gather: CoalescePartitionsExec,
     metrics: ExecutionPlanMetricsSet,
 }

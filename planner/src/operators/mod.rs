@@ -33,13 +33,13 @@ mod broadcast;
 /// Partial reads that skip unreachable shards.
 pub mod partial;
 
-/// What a plan reads, opened on all shards at a time.
+/// Opening of a plan's reads on all shards.
 mod open;
 
 /// Hash joins whose small side drives lookups.
 mod lookup_joins;
 
-/// Partitions one after the other.
+/// Ordered concatenation of partitions.
 mod in_order;
 
 /// Projections that are computed one row at a time.
@@ -51,7 +51,7 @@ mod limit;
 /// DataFusion's settings for statements of the gateway.
 mod session;
 
-/// What went wrong in a plan, in our own words.
+/// Conversion of DataFusion errors.
 mod failure;
 
 pub use failure::{Failure, find_error};

@@ -28,11 +28,10 @@ use futures::future::try_join_all;
 #[cfg(test)]
 mod tests;
 
-/// Rows asked for beyond those wanted, to see whether the last one has others at its distance: ties
-/// are few, or a repeated vector.
+/// Extra rows requested to detect ties with the last row. Ties are either few or a repeated vector.
 const TIES_AHEAD: usize = 8;
 
-/// How much more a shard is asked for whose rows had no end.
+/// Factor by which the request grows for a shard that may have more rows.
 const GROWTH: usize = 4;
 
 /// The properties that all query vectors of a search share.
@@ -179,21 +178,21 @@ where
     Ok(found)
 }
 
-/// What a shard has told of the rows near one query vector.
+/// A shard's results so far for one query vector.
 struct Told {
     shard: ShardId,
     /// How many rows it was asked for.
     k: usize,
-    /// It was asked for these, or is to be asked now.
+    /// True if these rows were requested, or are to be requested now.
     is_asked: bool,
     rows: Vec<Neighbor>,
     is_cut_short: bool,
-    /// It has no row without a vector.
+    /// True if the shard has no row without a vector.
     is_complete: bool,
 }
 
 impl Told {
-    /// Behind the last of its rows there may be others.
+    /// Returns the shard's last row if more rows may follow it.
     fn bound(&self) -> Option<&Neighbor> {
         self.rows.last().filter(|_| self.rows.len() >= self.k)
     }
@@ -205,8 +204,8 @@ struct Open {
     told: Vec<Told>,
 }
 
-/// Rows to ask of each shard for `wanted` of all: what most have, if the rows lie anywhere. A shard that has more of them is asked
-/// again.
+/// Returns the rows to request per shard for `wanted` in total. That suffices for most shards if
+/// rows are spread randomly. A shard that has more is queried again.
 fn share(wanted: usize, shards: usize, with_ties: bool) -> usize {
     let alone = wanted + if with_ties { TIES_AHEAD } else { 0 };
     if shards <= 1 {
@@ -231,11 +230,11 @@ impl Open {
         Open { query, told: told.collect() }
     }
 
-    /// The first `wanted` rows, if they are known for certain; with ties, those behind them at the same distance, too. Otherwise it
-    /// notes whom to ask for more.
+    /// Returns the first `wanted` rows, and their ties if requested, once they are certain.
+    /// Otherwise marks the shards to query again.
     fn judge(&mut self, nearest: Nearest<'_>, wanted: usize) -> Option<Found> {
         let order = |one: &Neighbor, other: &Neighbor| one.order(other, nearest.key_header);
-        // Up to here the rows of all shards are known.
+        // The rows of all shards are complete up to this row.
         let bound = self.told.iter().filter_map(Told::bound).min_by(|one, other| order(one, other));
         let bound = bound.cloned();
         let is_known = |row: &Neighbor| bound.as_ref().is_none_or(|it| order(row, it).is_le());
@@ -248,7 +247,7 @@ impl Open {
             return self.ask_more(wanted);
         }
         let parts = self.told.iter_mut().map(|told| std::mem::take(&mut told.rows));
-        // One shard's rows stay where they are. Without shards there are none.
+        // The rows of a single shard are used in place. Without shards there are none.
         let mut rows = parts
             .reduce(|mut rows, more| {
                 rows.extend(more);
@@ -266,7 +265,7 @@ impl Open {
         })
     }
 
-    /// Whether rows behind those known may be as near as the last one wanted.
+    /// True if rows not yet fetched may tie with the last requested row.
     fn is_tied(
         &self,
         nearest: Nearest<'_>,
@@ -285,8 +284,8 @@ impl Open {
         cut.zip(last).is_some_and(|(cut, last)| Neighbor::order_of(*cut, *last).is_eq())
     }
 
-    /// Asks all those for more who may have nearer rows than the last one wanted of those seen. An answer only if they have been
-    /// asked for all that they give.
+    /// Marks for a larger request each shard that may have rows nearer than the current last
+    /// result. Returns a result only if they have already reached the request limit.
     fn ask_more(&mut self, wanted: usize) -> Option<Found> {
         let seen = self.told.iter().flat_map(|told| &told.rows);
         let mut seen: Vec<f64> = seen.map(|row| row.distance).collect();
@@ -308,7 +307,7 @@ impl Open {
     }
 }
 
-/// One request to each shard that has to tell something.
+/// Sends one request to each shard with pending queries.
 async fn ask_all<E, F>(
     nearest: Nearest<'_>,
     wanted: &[Wanted],
@@ -320,14 +319,15 @@ async fn ask_all<E, F>(
 where
     F: Future<Output = Result<Vec<NearestRows>, E>>,
 {
-    // Places in `open` and in its `told`.
+    // Indexes into `open` and into its `told`.
     let mut requests: BTreeMap<ShardId, Vec<(usize, usize)>> = BTreeMap::new();
     for (place, query) in open.iter().enumerate() {
         for (part, told) in query.told.iter().enumerate().filter(|(_, told)| !told.is_asked) {
             requests.entry(told.shard).or_default().push((place, part));
         }
     }
-    // A request has one effort: that of the query with the fewest shards, which needs the most of each.
+    // A request has a single effort. Use that of the query with the fewest shards, which is the
+    // highest.
     let fewest = open.iter().map(|query| wanted[query.query].shards.len()).min().unwrap_or(1);
     let effort = effort(fewest);
     let query = |(place, part): &(usize, usize)| {

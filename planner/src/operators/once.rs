@@ -88,8 +88,8 @@ impl UserDefinedLogicalNodeCore for Once {
         Vec::new()
     }
 
-    /// Conditions on other columns may move below, as in PostgreSQL; not where another reader wants
-    /// the rows without them.
+    /// Conditions on other columns may move below, as in PostgreSQL, unless another reader shares
+    /// the rows.
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
         match self.name {
             None => self.kept.iter().cloned().collect(),
@@ -206,7 +206,7 @@ impl fmt::Debug for SharedRows {
 pub struct OnceExec {
     input: Arc<dyn ExecutionPlan>,
     shared: Option<Arc<SharedRows>>,
-    /// Of a subquery with ORDER BY, whose rows PostgreSQL gives in that order.
+    /// The order of a subquery with ORDER BY, which PostgreSQL preserves.
     order: Option<LexOrdering>,
     properties: Arc<PlanProperties>,
 }
@@ -221,8 +221,8 @@ impl OnceExec {
             (None, None) => input.output_partitioning().partition_count(),
             _ => 1,
         };
-        // Nothing is known of the order or of equal columns: DataFusion takes a function of
-        // constants for a constant.
+        // Declare no ordering or equivalences, because DataFusion treats a function of constants as
+        // constant.
         let properties = Arc::new(leaf::properties(&input.schema(), n_partitions, None));
         OnceExec { input, shared, order, properties }
     }

@@ -71,7 +71,7 @@ pub async fn open_shards(
     if failed.is_empty() { Ok(()) } else { Err(failed) }
 }
 
-/// What a plan reads.
+/// The fragments that a plan reads.
 #[derive(Default)]
 struct Read<'a> {
     fragments: Vec<&'a ShardFragmentExec>,
@@ -96,7 +96,7 @@ impl<'a> Read<'a> {
         }
     }
 
-    /// The fragment that alone reads, once, on all of its shards.
+    /// Returns the fragment if it is the only read, and runs once on all of its shards.
     fn only(&self) -> Option<&'a ShardFragmentExec> {
         let [only] = self.fragments[..] else { return None };
         (!self.may_repeat && only.broadcasts().is_empty()).then_some(only)

@@ -50,7 +50,7 @@ pub fn can_leave_out(
         if fragment.shards().iter().all(|shard| missing.contains(shard)) {
             return Err(Needed::Alone);
         }
-        // What the gateway gives to the shards meets whatever operators are in the fragment.
+        // Broadcast rows can reach any operator in the fragment.
         let fed = plan.children().into_iter().any(|child| !shards_of(child).is_disjoint(missing));
         if fed && has_absence(fragment.fragment()) {
             return Err(Needed::Absence);
@@ -69,10 +69,10 @@ fn has_absence(plan: &Arc<dyn ExecutionPlan>) -> bool {
     needs_whole(plan.as_ref()).contains(&true) || plan.children().into_iter().any(has_absence)
 }
 
-/// Which inputs of a join must be whole: left, right.
+/// Returns which join inputs (left, right) must be complete.
 fn needs_whole(plan: &dyn ExecutionPlan) -> [bool; 2] {
     if plan.is::<ForEachRowExec>() {
-        // The subquery may ask for what is not there.
+        // The subquery may test for the absence of rows.
         return [false, true];
     }
     let join_type = if let Some(join) = plan.downcast_ref::<HashJoinExec>() {

@@ -57,7 +57,7 @@ use super::{
 /// Per-partition metric: the time from the request to the shard's last row.
 pub const SHARD_TIME: &str = "shard_time";
 
-/// Adds the time of its life to a metric.
+/// Adds its lifetime to a metric when dropped.
 struct Elapsed {
     time: Time,
     started: Instant,
@@ -72,9 +72,9 @@ impl Drop for Elapsed {
 /// One shard's part of a run.
 #[derive(Default)]
 struct Part {
-    /// The answer to a request that was sent before anybody reads (`ShardFragmentExec::start`).
+    /// The response to a request sent before execution (`ShardFragmentExec::start`).
     started: Mutex<Option<Answer>>,
-    /// What the operators did, if the statement wants to know.
+    /// Operator statistics, if the statement requested them.
     report: OnceLock<Arc<FragmentReport>>,
 }
 
@@ -84,7 +84,7 @@ impl fmt::Debug for Part {
     }
 }
 
-/// What a shard answers, and since when it was asked.
+/// A shard's response and the time of the request.
 struct Answer {
     batches: BatchStream,
     elapsed: Elapsed,
@@ -185,8 +185,8 @@ impl ShardFragmentExec {
         parts.filter_map(|(shard, part)| Some((shard, &**part.report.get()?)))
     }
 
-    /// Sends every shard its part, all at a time; who runs the plan reads the answers. For the only fragment of a statement, which
-    /// has no broadcasts.
+    /// Sends every shard its part concurrently; executing the plan reads the responses. Used for
+    /// the only fragment of a statement, if it has no broadcasts.
     pub(super) async fn start(
         &self,
         context: &Arc<TaskContext>,
@@ -206,7 +206,7 @@ impl ShardFragmentExec {
         .await
     }
 
-    /// What shard `partition` is to be asked.
+    /// Builds the request for the shard of `partition`.
     fn request(
         &self,
         partition: usize,
@@ -250,7 +250,8 @@ impl PartRequest {
     }
 }
 
-/// The fragment for one shard: the same operators, fresh, over scans of that shard alone and the rows of the broadcasts.
+/// Returns a fresh copy of the fragment for one shard, over that shard's scans and the broadcast
+/// rows.
 fn cut(
     fragment: &Arc<dyn ExecutionPlan>,
     shard: ShardId,
@@ -262,7 +263,8 @@ fn cut(
             return Ok(Transformed::yes(Arc::new(sent) as Arc<dyn ExecutionPlan>));
         }
         let Some(scan) = node.downcast_ref::<TableScanExec>() else {
-            // Operators hand what they have gathered (a join's build side) on to their copies unless told not to.
+            // Without a reset, operators share collected state (a join's build side) with their
+            // copies.
             return Ok(Transformed::yes(node.reset_state()?));
         };
         let slice = scan.slice(shard).ok_or_else(|| {
@@ -315,7 +317,8 @@ impl ExecutionPlan for ShardFragmentExec {
         Ok(TreeNodeRecursion::Continue)
     }
 
-    /// Always a fresh one, so that a plan that is run again (a recursive query) starts anew.
+    /// Always returns a fresh operator, so that a rerun (in a recursive query) starts from the
+    /// beginning.
     fn replace_children(
         self: Arc<Self>,
         children: Vec<Arc<dyn ExecutionPlan>>,
@@ -420,7 +423,7 @@ impl ShardFragmentExec {
         Ok(make_cooperative(Box::pin(RecordBatchStreamAdapter::new(output, answers))))
     }
 
-    /// The same run: metrics, parts and broadcasts are this one's.
+    /// Returns a copy that shares this operator's metrics, parts and broadcasts.
     fn shared(&self) -> ShardFragmentExec {
         ShardFragmentExec {
             fragment: self.fragment.clone(),
@@ -479,8 +482,8 @@ impl ShardFragmentExec {
     }
 }
 
-/// Each batch when the next one is there, or the end. Who has the rows it wanted stops reading before the end, and a report comes
-/// with it.
+/// Holds each batch until the next one, or the end, arrives. The report comes with the end, and a
+/// reader that has enough rows stops before it.
 fn one_ahead(batches: BatchStream) -> BatchStream {
     let ahead = stream::unfold((Some(batches), None), |(mut batches, held)| async move {
         let current = match held {

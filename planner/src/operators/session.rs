@@ -53,7 +53,8 @@ fn common_config() -> SessionConfig {
         .with_collect_statistics(false)
         .with_information_schema(false)
         .with_create_default_catalog_and_schema(false);
-    // It compares what columns may hold by the plan and by what was made of it, and would refuse right plans whose types are equal.
+    // The check compares the nullability of logical and physical columns, and would reject correct
+    // plans with equal types.
     config.options_mut().execution.skip_physical_aggregate_schema_check = true;
     let optimizer = &mut config.options_mut().optimizer;
     optimizer.enable_dynamic_filter_pushdown = false;

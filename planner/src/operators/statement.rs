@@ -48,7 +48,8 @@ pub trait Copies: Send + Sync {
     /// The newest change on `source` that the statement must see.
     async fn required(&self, source: ShardId) -> Result<LogIndex, ShardError>;
 
-    /// Returns once the copies on a shard of tables whose primary copies are on `source` have all that the statement must see.
+    /// Waits until the copies on `shard` of tables whose primary copies are on `source` have every
+    /// change that the statement must see.
     async fn reach(&self, source: ShardId, shard: ShardId) -> Result<(), ShardError>;
 }
 
@@ -70,25 +71,25 @@ pub struct StatementContext {
     shards: Arc<Shards>,
     base: RequestContext,
     copies: CopyUse,
-    /// Shards that the statement does without: nothing is asked of them, and they have no rows.
+    /// Skipped shards. They receive no requests and contribute no rows.
     left_out: BTreeSet<ShardId>,
     /// Copies that the plan may read, with the shard of the primary one: known before the first snapshot is opened.
     planned: Mutex<BTreeSet<(ShardId, ShardId)>>,
     /// Shards with primary copies that are left out and could not be asked for their latest changes.
     unasked: Mutex<BTreeSet<ShardId>>,
     snapshots: Mutex<BTreeMap<ShardId, Arc<OnceCell<Pinned>>>>,
-    /// Shards whose only request has been sent: another one would see another state.
+    /// Shards whose only request has been sent. Another request would see a different state.
     alone: Mutex<BTreeSet<ShardId>>,
     is_opened: AtomicBool,
     wants_reports: AtomicBool,
-    /// Whether how many rows a table has makes a difference to the plan.
+    /// True if table row counts can affect the plan.
     counts_rows: AtomicBool,
     statistics: Option<Box<FindStatistics>>,
     /// `FragmentRequest::column_memory`
     column_memory: Option<u64>,
-    /// How hard shards search by vector indexes.
+    /// The effort of vector index searches.
     effort: Arc<Effort>,
-    /// Of searches that ended where the user has set them to: rows found, and wanted.
+    /// Rows found and requested by each search that stopped at a limit that the user set.
     cut_short: Mutex<Vec<(usize, usize)>>,
 }
 
@@ -219,8 +220,8 @@ impl StatementContext {
         planned.iter().filter(|(copy, _)| *copy == shard).map(|(_, source)| *source).collect()
     }
 
-    /// Opens a snapshot while the shards of primary copies are asked what there is to see: in one round trip, if the copies are
-    /// known to have had it before. `None` if they may not.
+    /// Opens a snapshot while fetching the required positions from the primary copies' shards, in
+    /// one round trip. Returns `None` unless the copies were known to have reached those positions.
     async fn open_at_once(
         &self,
         client: &Arc<dyn ShardClient>,
@@ -235,7 +236,7 @@ impl StatementContext {
         let asked = try_join_all(sources.iter().map(|source| copies.required(*source)));
         let (snapshot, required) = join(client.open_snapshot(context, tables), asked).await;
         let pinned = Pinned { client: client.clone(), snapshot: snapshot? };
-        // Who could not be asked is asked again by whoever waits, and what that means is said there.
+        // After a failed request, the waiting path retries and handles the error.
         let is_there = |required: Vec<LogIndex>| required.iter().zip(&known).all(|(a, b)| a <= b);
         Ok(required.is_ok_and(is_there).then_some(pinned))
     }
@@ -288,7 +289,7 @@ impl StatementContext {
         self.pinned(shard, tables).await.map(drop)
     }
 
-    /// The context of the only request to a shard, which reads what is there when it arrives.
+    /// Returns the context for the only request to a shard, which reads the state at its arrival.
     pub(super) async fn alone(&self, shard: ShardId) -> Result<RequestContext, ShardError> {
         let is_first = self.alone.lock().insert(shard);
         if !is_first || self.snapshots.lock().contains_key(&shard) {

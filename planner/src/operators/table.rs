@@ -215,7 +215,8 @@ impl ShardedTable {
         Some(shape.columns.iter().map(count).collect())
     }
 
-    /// Which copies of a reference table will do: rows that are to be written or locked are those of the primary copy.
+    /// Chooses the readable copies of a reference table. Rows to write or lock come from the
+    /// primary copy.
     fn choose_copies(&self, state: &dyn Session, shape: &ScanShape, route: &mut Route) {
         let statement = state.config().get_extension::<StatementContext>();
         if shape.with_identity || statement.as_ref().is_some_and(|it| it.reads_primary_only()) {
@@ -223,17 +224,19 @@ impl ShardedTable {
         }
         if let Some(statement) = statement {
             statement.plan_copies(&route.replicas);
-            // Without the shard of the primary copy any other will do: the statement says what it may lack.
+            // If the primary copy's shard is skipped, use any other copy. The statement reports
+            // that it may be stale.
             route.use_other_copy(|shard| statement.is_left_out(shard));
         }
     }
 }
 
-/// One in so many rows is expected in a key range or behind an index entry, for want of anything better.
+/// Default selectivity: one in this many rows matches a key range or an index lookup.
 const ROWS_PER_HIT: usize = 20;
 
-/// About how many rows the route visits, by the shards' own counts. `None` while planning without shards, and for a statement
-/// without joins: nothing but their order and kind depends on it, so an unreachable shard is not an error yet.
+/// Estimates the rows that the route visits from the shards' row counts. Returns `None` when
+/// planning without shards, and for a statement without joins. Only join order and method depend on
+/// the count, so an unreachable shard is not an error yet.
 async fn expected_rows(
     state: &dyn Session,
     table: &TableDescriptor,
@@ -250,7 +253,7 @@ async fn expected_rows(
     for scan in route.scans.iter().filter(|scan| !statement.is_left_out(scan.shard)) {
         clients.push(statement.client(scan.shard).ok()?);
     }
-    // All at a time: a shard may be a network away.
+    // Send the requests concurrently, because shards may be remote.
     let counts = clients.iter().map(|client| client.storage_stats(table.storage));
     let counts = try_join_all(counts).await.ok()?;
     let rows = usize::try_from(counts.iter().map(|stats| stats.rows).sum::<u64>()).ok()?;
@@ -285,14 +288,15 @@ struct ScanShape {
     /// Positions in the descriptor.
     columns: Vec<usize>,
     with_identity: bool,
-    /// Of the columns, identity behind them.
+    /// The schema of the columns, followed by the identity columns.
     schema: SchemaRef,
     /// Where each output column stands in `schema`, if not in that order.
     reorder: Option<Vec<usize>>,
 }
 
 impl ShardedTable {
-    /// Shards give table columns first and the identity behind them, both parts of it; other orders are made of that.
+    /// Shards return the table columns, then both identity columns. Other orders are projected from
+    /// that.
     fn shape(&self, projection: &[usize]) -> Result<ScanShape> {
         let n_own = self.positions.len();
         let own: Vec<usize> = projection.iter().copied().filter(|field| *field < n_own).collect();

@@ -30,10 +30,10 @@ use crate::{
     },
 };
 
-/// Grouping sets of one query at the most, as in Postgres.
+/// Maximum number of grouping sets, as in PostgreSQL.
 const GROUPING_SETS_MAX: usize = 4096;
 
-/// What a query groups by.
+/// The grouping expressions and sets of a query.
 #[derive(Debug)]
 pub(super) struct Groups {
     pub exprs: Vec<TypedExpr>,
@@ -83,7 +83,7 @@ impl Binder<'_> {
         let mut groups = Groups::default();
         for item in list {
             let sets = self.group_item(item, items, scope, &mut groups)?;
-            // The sets of the items multiply.
+            // The grouping sets are the cross product of the items' sets.
             groups.sets = groups
                 .sets
                 .iter()
@@ -425,7 +425,7 @@ impl Binder<'_> {
         aggregation: &Aggregation,
         groupings: &[(TypedExpr, Vec<usize>)],
     ) -> Result<LogicalPlan, PlanError> {
-        // Names without qualifiers inside, the columns' own names outside.
+        // Use unqualified names inside, and the columns' own names outside.
         let names: Vec<String> = groups.iter().map(|_| self.fresh("group")).collect();
         let mut whole: Option<LogicalPlanBuilder> = None;
         for set in sets {
@@ -549,7 +549,7 @@ fn aggregate_set(
     }
     values.extend(aggregation.parts.iter().map(|(name, part)| part.clone().alias(name)));
     if keys.is_empty() && values.is_empty() {
-        // A group of everything, of which nothing is asked.
+        // A single group without any aggregate.
         values.push(
             datafusion::functions_aggregate::expr_fn::count(datafusion::logical_expr::lit(1_i64))
                 .alias("rows#0"),
@@ -585,7 +585,7 @@ fn collect(
             for arg in &call.direct {
                 collect(arg, groups, calls)?;
             }
-            // Volatile arguments are computed for each call, however alike they look.
+            // Calls with volatile arguments are never merged, even if they look equal.
             if !is_stable(expr) || !calls.iter().any(|call| call.same(expr)) {
                 calls.push(expr.clone());
             }
@@ -682,7 +682,8 @@ fn collect_groupings(
 /// Replaces what the aggregation computed by its columns.
 struct Rewrite {
     originals: Vec<TypedExpr>,
-    /// A volatile one stands for one place in the query, and is taken out there.
+    /// A volatile call belongs to one place in the query, and is removed when that place is
+    /// rewritten.
     calls: Vec<Option<TypedExpr>>,
     aggregation: Aggregation,
     groupings: Vec<(TypedExpr, Vec<usize>)>,
@@ -693,7 +694,7 @@ impl Rewrite {
     fn apply(&mut self, expr: &mut TypedExpr) -> Result<(), PlanError> {
         if let Some(index) = self.originals.iter().position(|group| group.same(expr)) {
             let column = self.aggregation.groups[index].clone();
-            // A plain column stays one: the output knows its table.
+            // A plain column stays a column, so that the output keeps its source table.
             if !matches!(expr.kind, Kind::Column { .. }) {
                 expr.kind = Kind::Plan(Expr::Column(column));
             }
@@ -733,7 +734,7 @@ impl Rewrite {
     }
 }
 
-/// `array_agg(x)` and its like, which show the order of their rows and do not say it.
+/// True for aggregates such as `array_agg(x)` that expose their input order and have no ORDER BY.
 fn lists_rows(expr: &TypedExpr) -> bool {
     let Kind::Aggregate(call) = &expr.kind else { return false };
     let is_list = function_name(&call.call.signature).ends_with("agg");

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Whether a value in a row that the subquery reads, and nobody may ask for, can make it fail.
+/// True if the subquery can fail on an inner row that no outer row needs.
 pub(super) fn needs_care(subquery: &SubqueryExpr) -> bool {
     let mut refuses = |plan: &LogicalPlan| {
         let mut found = false;
@@ -63,8 +63,8 @@ pub(super) fn any_needs_care(expr: &TypedExpr) -> bool {
     })
 }
 
-/// Whether a term of WHERE is such a subquery, other than EXISTS: PostgreSQL makes a join of that,
-/// too.
+/// True if a WHERE term has such a subquery. EXISTS is exempt, because PostgreSQL also makes it a
+/// join.
 pub(super) fn is_careful_term(term: &TypedExpr) -> bool {
     match &term.kind {
         Kind::Not(inner) => is_careful_term(inner),
@@ -75,7 +75,7 @@ pub(super) fn is_careful_term(term: &TypedExpr) -> bool {
     }
 }
 
-/// What holds for the rows that get to a part of an expression.
+/// The conditions that hold for the rows that reach a part of an expression.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Asked(Vec<TypedExpr>);
 
@@ -105,7 +105,8 @@ impl Asked {
         self.add(TypedExpr::boolean(Kind::IsNull(Box::new(value.clone()))));
     }
 
-    /// Conditions that mean something else elsewhere are left out: then more rows count as asking.
+    /// Adds a condition, unless its value depends on where it is evaluated. Omitting it only admits
+    /// more rows.
     fn add(&mut self, condition: TypedExpr) {
         let is_bound = |expr: &TypedExpr| matches!(expr.kind, Kind::Again(_) | Kind::Once { .. });
         if is_stable(&condition)

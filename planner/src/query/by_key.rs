@@ -32,13 +32,13 @@ struct Found {
     /// Qualifiers.
     tables: Vec<String>,
     conditions: Vec<Expr>,
-    /// Those of them that name the outer row.
+    /// The conditions that reference the outer row.
     of_outer: Vec<Expr>,
 }
 
 impl Binder<'_> {
-    /// The outer plan with the subquery's row beside each row, and the subquery's value; `None` where
-    /// the subquery may have more than one row, or is of another shape.
+    /// Joins the outer plan with the subquery's row, and returns it with the subquery's value.
+    /// Returns `None` if the subquery may have several rows or has another shape.
     pub(super) fn join_by_key(
         &mut self,
         outer: &LogicalPlan,
@@ -57,7 +57,7 @@ impl Binder<'_> {
         if is_volatile(&value) || !self.has_one_row(&found) {
             return Ok(None);
         }
-        // The rows under names that nothing else has, each marked.
+        // Give the columns unique names, and mark each row.
         let mut names = further_out(subquery, outer.schema());
         let mut projection = Vec::new();
         for column in rows.schema().columns() {
@@ -83,8 +83,8 @@ impl Binder<'_> {
         Ok(Some((plan, value)))
     }
 
-    /// Whether each table has one row at the most for an outer row: its key is compared with that row, or with rows of
-    /// tables that have one.
+    /// True if each table has at most one row per outer row: its key is compared with the outer
+    /// row, or with other such tables.
     fn has_one_row(&self, found: &Found) -> bool {
         let mut single: HashSet<&str> = HashSet::new();
         let is_known = |expr: &Expr, single: &HashSet<&str>| {

@@ -16,8 +16,8 @@ use crate::{
     },
 };
 
-/// An input of a call with FILTER. Inputs are computed before it is looked at: where they can fail,
-/// they must not see the other rows.
+/// Guards an input of a call with FILTER. Inputs are computed before the filter, so a fallible
+/// input must skip the excluded rows.
 pub(super) fn filtered(input: &TypedExpr, filter: Option<&TypedExpr>) -> TypedExpr {
     match filter {
         Some(filter) if !matches!(input.kind, Kind::Literal(_) | Kind::Column { .. }) => {
@@ -29,8 +29,8 @@ pub(super) fn filtered(input: &TypedExpr, filter: Option<&TypedExpr>) -> TypedEx
 }
 
 impl Binder<'_> {
-    /// The plan with inputs of window functions that can fail on some rows as columns: there,
-    /// conditions are asked as `rules::AskClosely` has it.
+    /// Projects the fallible inputs of window functions as columns, where `rules::AskClosely`
+    /// applies.
     pub(super) fn project_inputs(
         &mut self,
         plan: LogicalPlan,

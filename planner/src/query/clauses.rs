@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// How many rows a query gives, and how many it leaves out first.
+/// The LIMIT and OFFSET of a query.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counts {
     pub limit: Option<TypedExpr>,
@@ -222,7 +222,7 @@ impl Binder<'_> {
     ) -> Result<Option<TypedExpr>, PlanError> {
         let Some(expr) = expr else { return Ok(None) };
         let bound = match self.bind_expr(expr, &Scope::empty(), clause) {
-            // Whatever it names, it is a variable that LIMIT cannot have.
+            // Any column reference is a variable, which LIMIT does not allow.
             Err(error) if error.kind == PlanErrorKind::UndefinedColumn && names_column(expr) => {
                 return Err(PlanError::new(
                     PlanErrorKind::InvalidColumnReference,
@@ -254,7 +254,8 @@ impl Binder<'_> {
         Ok(Some(count))
     }
 
-    /// FOR UPDATE and FOR SHARE: the tables whose rows are to be locked, with the places of their identity columns.
+    /// Binds FOR UPDATE and FOR SHARE: returns the tables to lock, with their identity column
+    /// positions.
     fn bind_locks(
         &mut self,
         locks: &[LockClause],

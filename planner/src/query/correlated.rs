@@ -27,13 +27,13 @@ use super::{
 };
 use crate::{PlanError, bind::Binder};
 
-/// Whether DataFusion makes a join of this correlated subquery by itself.
+/// True if DataFusion can decorrelate this subquery.
 pub(super) fn is_native(plan: &LogicalPlan) -> bool {
     let mut below = plan;
     while let LogicalPlan::Projection(it) = below {
         below = &it.input;
     }
-    // It knows what the outermost aggregation gives for no rows, and no other one.
+    // DataFusion handles empty input only for the outermost aggregation.
     let inner = match below {
         LogicalPlan::Aggregate(it) if it.group_expr.is_empty() => &it.input,
         other => other,
@@ -45,7 +45,7 @@ pub(super) fn is_native(plan: &LogicalPlan) -> bool {
     pulled_up(plan, pull_up).is_some_and(|(_, plan)| has_distinct_names(&plan))
 }
 
-/// Whether it makes a join of EXISTS or IN with this subquery.
+/// True if DataFusion can decorrelate EXISTS or IN with this subquery.
 pub(super) fn is_native_predicate(plan: &LogicalPlan) -> bool {
     if has_row_for_nothing(plan) {
         return false;
@@ -54,8 +54,8 @@ pub(super) fn is_native_predicate(plan: &LogicalPlan) -> bool {
     pulled_up(plan, pull_up).is_some_and(|(_, plan)| has_distinct_names(&plan))
 }
 
-/// The rows of EXISTS with the columns that its conditions on the outer row need, all under names of their own, and those
-/// conditions over them; `None` where the conditions cannot move up.
+/// Returns the rows of an EXISTS subquery and its correlated conditions, with unique names for the
+/// columns that they need. Returns `None` if the conditions cannot be pulled up.
 pub(super) fn predicate_rows(
     binder: &mut Binder<'_>,
     outer: &DFSchema,
@@ -70,12 +70,12 @@ pub(super) fn predicate_rows(
     let Some((pull_up, rows)) = pulled_up else { return Ok(None) };
     // With a qualifier, because a mark is named by it.
     let table = TableReference::bare(binder.qualifier("subquery"));
-    // Tables have names of their own in the whole statement, so what is not among these is the outer row's.
+    // Qualifiers are unique in the statement, so any other column belongs to the outer row.
     let inner: HashSet<&Column> = pull_up.correlated_subquery_cols_map.values().flatten().collect();
     let columns = rows.schema().columns();
     let mut own: Vec<(Column, String)> = Vec::new();
     let mut names = HashMap::new();
-    // In one order, so that the same text makes the same plan.
+    // Sort them, so that the same SQL yields the same plan.
     let named: Vec<BTreeSet<&Column>> =
         pull_up.join_filters.iter().map(|it| it.column_refs().into_iter().collect()).collect();
     for column in named.into_iter().flatten().filter(|column| inner.contains(column)) {
@@ -101,7 +101,7 @@ pub(super) fn predicate_rows(
     if projection.is_empty() {
         projection.push(lit(true).alias(binder.fresh("row")));
     }
-    // What moved up has no outer references any more; those to rows further out are still some.
+    // Pulled-up conditions have no outer references left, except to queries further out.
     names.extend(further_out(subquery, outer));
     let conditions = pull_up
         .join_filters
@@ -131,8 +131,8 @@ fn pulled_up(
     is_whole.then_some((pull_up, plan))
 }
 
-/// Whether an aggregation without groups reads the outer row. It has a row for each of them, also
-/// where it finds nothing: once the condition has moved above it, that row is missing.
+/// True if an aggregation without groups is correlated. It returns a row even without a match, and
+/// that row would be lost if the condition were pulled above it.
 fn has_row_for_nothing(plan: &LogicalPlan) -> bool {
     if plan.all_out_ref_exprs().is_empty() {
         return false;
@@ -141,9 +141,8 @@ fn has_row_for_nothing(plan: &LogicalPlan) -> bool {
         || plan.inputs().into_iter().any(has_row_for_nothing)
 }
 
-/// Whether a subquery inside of it may name a column that it computes of the outer row. In place of
-/// such a column stands the outer row's own one, once the plan has moved up, and the subquery would
-/// name nothing.
+/// True if a nested subquery may reference a column computed from the outer row. Decorrelation
+/// replaces that column by the outer one, which would leave the reference dangling.
 fn gives_outer_to_subquery(plan: &LogicalPlan) -> bool {
     let asks = |expr: &Expr| {
         Ok(match expr {
@@ -163,13 +162,13 @@ fn gives_outer_to_subquery(plan: &LogicalPlan) -> bool {
     plan.exists(computes).unwrap_or(true) && plan.exists(has_subquery).unwrap_or(true)
 }
 
-/// Columns that move up keep their names without their tables: two of one name would be taken for one.
+/// Pulled-up columns lose their qualifiers, so two with the same name would be confused.
 fn has_distinct_names(plan: &LogicalPlan) -> bool {
     let mut seen = HashSet::new();
     plan.schema().fields().iter().all(|field| seen.insert(field.name()))
 }
 
-/// The names of subqueries in FROM that look at the outer row.
+/// Collects the aliases of correlated subqueries in FROM.
 fn correlated_aliases(plan: &LogicalPlan, found: &mut HashSet<TableReference>) {
     if let LogicalPlan::SubqueryAlias(it) = plan
         && !plan.all_out_ref_exprs().is_empty()
@@ -179,7 +178,7 @@ fn correlated_aliases(plan: &LogicalPlan, found: &mut HashSet<TableReference>) {
     plan.inputs().into_iter().for_each(|input| correlated_aliases(input, found));
 }
 
-/// An alias takes the tables off its columns' names.
+/// An alias removes the table qualifiers from its columns.
 fn aliases_have_distinct_names(plan: &LogicalPlan, aliases: &HashSet<TableReference>) -> bool {
     let here = match plan {
         LogicalPlan::SubqueryAlias(it) => {
@@ -190,8 +189,9 @@ fn aliases_have_distinct_names(plan: &LogicalPlan, aliases: &HashSet<TableRefere
     here && plan.inputs().into_iter().all(|input| aliases_have_distinct_names(input, aliases))
 }
 
-/// Whether an operator that looks at several rows stands above a reference to the outer row, so that it would see the rows of
-/// all outer rows once the condition has moved up. DataFusion does not check windows and conditions on aggregates.
+/// True if a multi-row operator is above an outer reference. After the condition is pulled up, it
+/// would see the rows of all outer rows. DataFusion does not check windows and conditions on
+/// aggregates.
 fn computes_over_outer(plan: &LogicalPlan) -> bool {
     let correlated = |plan: &LogicalPlan| !plan.all_out_ref_exprs().is_empty();
     let here = match plan {
@@ -207,7 +207,8 @@ fn computes_over_outer(plan: &LogicalPlan) -> bool {
             matches!(&*filter.input, LogicalPlan::Aggregate(it) if correlated(&it.input))
         }
         LogicalPlan::Join(join) => join.join_type != JoinType::Inner && correlated(plan),
-        // What is pulled up would be a column more of the first term, and none of the steps.
+        // A pulled-up column would be added to the non-recursive term but not to the recursive
+        // term.
         LogicalPlan::RecursiveQuery(_) => correlated(plan),
         _ => false,
     };
@@ -215,7 +216,8 @@ fn computes_over_outer(plan: &LogicalPlan) -> bool {
 }
 
 impl Binder<'_> {
-    /// The outer plan with the subquery's value for each row beside it; `None` where it has another shape.
+    /// Joins the outer plan with the subquery's value. Returns `None` for a subquery of another
+    /// shape.
     pub(super) fn join_scalar(
         &mut self,
         outer: &LogicalPlan,
@@ -230,12 +232,12 @@ impl Binder<'_> {
             return Ok(None);
         }
         let mut pull_up = PullUpCorrelatedExpr::new();
-        // It fails where the columns that move up meet others of their name.
+        // The rewrite fails if pulled-up columns collide with others of the same name.
         let Ok(rows) = input.rewrite(&mut pull_up).data() else { return Ok(None) };
         if !pull_up.can_pull_up || !rows.all_out_ref_exprs().is_empty() {
             return Ok(None);
         }
-        // The rows under names that nothing else has, each marked.
+        // Give the columns unique names, and mark each row.
         let mut names = HashMap::new();
         let mut projection = Vec::new();
         for column in rows.schema().columns() {
@@ -283,8 +285,8 @@ impl Binder<'_> {
         }
         let mut groups = vec![Expr::Column(Column::from_name(&own_number))];
         for column in columns {
-            // Under its own name DataFusion could take a column for a key of the groups that was
-            // one before a join.
+            // Rename the column, or DataFusion could treat it as a group key because it was unique
+            // before a join.
             let own = self.fresh(column.name.split('#').next().unwrap_or_default());
             kept.push(renamed(Expr::Column(Column::from_name(&own)), column.clone()));
             groups.push(Expr::Column(column).alias(own));
@@ -327,7 +329,7 @@ pub(super) fn take_aggregate(plan: &LogicalPlan) -> Result<Option<(Expr, Aggrega
     }
 }
 
-/// The plan below the projections at its top, and what their columns are in terms of it.
+/// Returns the plan below its top projections, and their columns as expressions over that plan.
 pub(super) fn take_projections(
     plan: &LogicalPlan,
 ) -> Result<(LogicalPlan, HashMap<Column, Expr>), PlanError> {
@@ -368,7 +370,7 @@ pub(super) fn substitute(expr: Expr, map: &HashMap<Column, Expr>) -> Result<Expr
     .map_err(engine_error)
 }
 
-/// Above the join the outer row is a row like any other.
+/// Converts outer references to plain columns, for use above the join.
 pub(super) fn outer_to_plain(expr: Expr) -> Result<Expr, PlanError> {
     expr.transform_up(|expr| {
         Ok(match expr {

@@ -47,7 +47,7 @@ use crate::{
     },
 };
 
-/// A subquery that is no longer correlated: its columns, and beside them those of the domain.
+/// A decorrelated subquery, with the domain's columns in addition to its own.
 #[derive(Clone, Debug)]
 pub(super) struct Dependent {
     pub plan: LogicalPlan,
@@ -55,7 +55,7 @@ pub(super) struct Dependent {
     pub keys: Vec<(Column, Column)>,
 }
 
-/// What is joined to the subquery's leaves.
+/// The relation that is joined to the subquery's leaves.
 enum Domain {
     /// The distinct values of the referenced outer columns.
     Values(LogicalPlan),
@@ -68,13 +68,13 @@ struct Push<'b, 'n> {
     domain: Domain,
     /// The columns of the outer plan that are named.
     named: Vec<Column>,
-    /// Recursive queries whose step is being moved through.
+    /// The recursive queries whose recursive term is being rewritten.
     work: Vec<WorkTable>,
 }
 
-/// What the step of a recursive query reads, with the domain's columns in front of its own.
+/// The work table of a recursive query, with the domain's columns before its own.
 struct WorkTable {
-    /// Its name in the plan that is moved through.
+    /// Its name in the original plan.
     before: String,
     name: String,
     provider: Arc<CteWorkTable>,
@@ -82,15 +82,15 @@ struct WorkTable {
     own: Vec<String>,
 }
 
-/// A plan with the domain's columns, in the order of `Push::named`, behind them those that are only carried.
+/// A plan with the domain's columns in the order of `Push::named`, followed by the carried columns.
 struct Pushed {
     plan: LogicalPlan,
     domain: Vec<Column>,
 }
 
 impl Binder<'_> {
-    /// `None` where the subquery holds something that this cannot move through. What it names of
-    /// rows further out than those of `outer` it still does.
+    /// Decorrelates a subquery, or returns `None` if it has an unsupported operator. References to
+    /// queries outside `outer` remain.
     pub(super) fn dependent(
         &mut self,
         outer: &LogicalPlan,
@@ -101,7 +101,8 @@ impl Binder<'_> {
             return Ok(Some(Dependent { plan: subquery.clone(), keys: Vec::new() }));
         }
         if is_volatile_plan(outer)? {
-            // It is evaluated twice, and would give other rows (`steady` sees to what can be helped).
+            // The outer plan is evaluated twice and could return different rows. `steady` prevents
+            // that where possible.
             return Ok(None);
         }
         let exprs: Vec<Expr> = named
@@ -118,8 +119,7 @@ impl Binder<'_> {
         }))
     }
 
-    /// The outer rows with those that the subquery has for each, run for each: where it cannot
-    /// become a join.
+    /// Runs the subquery once per outer row. Used if it cannot become a join.
     pub(super) fn for_each_row(
         &mut self,
         outer: LogicalPlan,
@@ -171,14 +171,14 @@ fn source_of<'p>(plan: &'p LogicalPlan, columns: &[Column]) -> &'p LogicalPlan {
     [&*join.left, &*join.right].into_iter().find(has_all).map_or(plan, |it| source_of(it, columns))
 }
 
-/// Of the outer columns that a subquery names those of one plan.
+/// Returns the columns of `outer` that a subquery references.
 fn columns_of(outer: &LogicalPlan, subquery: &LogicalPlan) -> Vec<Column> {
     let mut columns = outer_columns(subquery);
     columns.retain(|column| outer.schema().has_column(column));
     columns
 }
 
-/// What a subquery names of rows further out than those that it runs for.
+/// Returns the subquery's references to queries outside `outer`.
 pub(super) fn further_out(subquery: &LogicalPlan, outer: &DFSchema) -> HashMap<Column, Expr> {
     let named = subquery.all_out_ref_exprs().into_iter().filter_map(|expr| match &expr {
         Expr::OuterReferenceColumn(_, column) => Some((column.clone(), expr)),
@@ -187,7 +187,7 @@ pub(super) fn further_out(subquery: &LogicalPlan, outer: &DFSchema) -> HashMap<C
     named.filter(|(column, _)| !outer.has_column(column)).collect()
 }
 
-/// Whether there is anything of that kind.
+/// True if the subquery references queries outside `outer`.
 pub(super) fn looks_further(subquery: &LogicalPlan, outer: &DFSchema) -> bool {
     outer_columns(subquery).iter().any(|column| !outer.has_column(column))
 }
@@ -212,7 +212,7 @@ fn carried(named: &[Column], rows: &LogicalPlan) -> Vec<Column> {
     columns
 }
 
-/// A count that only the running statement knows, for `compute_row_counts` to look at.
+/// Marks a count that is known only at execution time, for `compute_row_counts` to check.
 pub(super) fn checked(count: &Expr, clause: &'static str) -> Expr {
     match count {
         Expr::Literal(..) => count.clone(),
@@ -348,7 +348,7 @@ impl Push<'_, '_> {
         }
     }
 
-    /// The domain, under names of its own.
+    /// Returns the domain with fresh column names.
     fn instance(&mut self) -> Result<Option<Pushed>, PlanError> {
         match &mut self.domain {
             Domain::Rows(rows) => {
@@ -376,7 +376,7 @@ impl Push<'_, '_> {
         }
     }
 
-    /// A plan that names nothing of the outer row, beside the domain.
+    /// Combines an uncorrelated plan with the domain.
     fn place(&mut self, plan: &LogicalPlan) -> Result<Option<Pushed>, PlanError> {
         let Some(domain) = self.instance()? else { return Ok(None) };
         if let LogicalPlan::EmptyRelation(empty) = plan
@@ -425,7 +425,7 @@ impl Push<'_, '_> {
         self.built(plan, input.domain)
     }
 
-    /// Top rows for each value of the domain, by their number in the order of the sort below.
+    /// Limits the rows per domain value, by their row number in the order of the sort below.
     fn push_limit(&mut self, limit: &Limit) -> Result<Option<Pushed>, PlanError> {
         // A projection drops sort columns on the way: it works row by row, so the limit moves below it.
         if let LogicalPlan::Projection(projection) = &*limit.input {
@@ -482,7 +482,7 @@ impl Push<'_, '_> {
     fn push_search(&mut self, plan: &LogicalPlan) -> Result<Option<Pushed>, PlanError> {
         let Some(search) = VectorTopK::of(plan) else { return Ok(None) };
         let Some(exact) = self.push(&search.exact)? else { return Ok(None) };
-        // One that has queries already answers them by sorting.
+        // A search that already has queries falls back to sorting.
         if !search.asking.carried.is_empty() {
             return Ok(Some(exact));
         }
@@ -539,7 +539,8 @@ impl Push<'_, '_> {
         }
         let (mut groups, mut calls, mut exprs) = (Vec::new(), Vec::new(), Vec::new());
         for column in &input.domain {
-            // Under its own name DataFusion would take the domain for a key of the groups.
+            // Rename the column, or DataFusion would treat the domain as a unique key of the
+            // groups.
             let own = self.binder.fresh("domain");
             exprs.push(renamed(Expr::Column(Column::from_name(&own)), column.clone()));
             groups.push(Expr::Column(column.clone()).alias(own));
@@ -612,7 +613,7 @@ impl Push<'_, '_> {
         self.built(plan, domain)
     }
 
-    /// Whether it names the outer row, or reads rows that carry the domain already.
+    /// True if the plan references the outer row, or reads rows that already carry the domain.
     fn needs_domain(&self, plan: &LogicalPlan) -> bool {
         let reads_work_table = plan.exists(|node| {
             Ok(matches!(node, LogicalPlan::TableScan(scan) if self.work_table(scan).is_some()))
@@ -625,7 +626,7 @@ impl Push<'_, '_> {
         self.work.iter().rev().find(|work| work.before == scan.table_name.table())
     }
 
-    /// Each value of the domain has a recursion of its own; all of them take their steps together.
+    /// Runs one recursion per domain value, all in lockstep.
     fn push_recursive(
         &mut self,
         query: &RecursiveQuery,
@@ -761,7 +762,7 @@ fn domain_exprs(domain: &[Column]) -> impl Iterator<Item = Expr> {
     domain.iter().cloned().map(Expr::Column)
 }
 
-/// The expression under the name that those above know.
+/// Aliases the expression to the name that the operators above use.
 pub(super) fn renamed(expr: Expr, to: Column) -> Expr {
     if matches!(&expr, Expr::Column(column) if *column == to) {
         return expr;

@@ -59,7 +59,8 @@ impl OptimizerRule for EqualCalls {
     }
 }
 
-/// What computes each function once, and the columns of the node from it. `None`: they all differ.
+/// A plan that computes each function once, and the node's columns over it. `None` if all calls
+/// differ.
 type Merged = Option<(Arc<LogicalPlan>, Vec<Expr>)>;
 
 fn merge_aggregates(aggregate: &Aggregate) -> Result<Merged> {
@@ -87,8 +88,8 @@ fn merge_windows(window: &Window) -> Result<Merged> {
     Ok(Some((input, outputs)))
 }
 
-/// The calls that differ from each other and from what is known, and all columns of the node from
-/// these. `None`: all calls do.
+/// Returns the new distinct calls, and all columns of the node in terms of them. Returns `None` if
+/// there are no duplicates.
 fn distinct(
     calls: &[Expr],
     schema: &DFSchema,

@@ -38,7 +38,7 @@ pub(crate) fn lower_all(exprs: &[TypedExpr]) -> Result<Vec<Expr>, PlanError> {
     exprs.iter().map(lower).collect()
 }
 
-/// What equality, grouping and order compare.
+/// Returns the key that equality, grouping and sorting compare.
 pub(crate) fn key(expr: &TypedExpr) -> Result<Expr, PlanError> {
     Ok(functions::comparison_key(lower(expr)?, expr.ty.ty))
 }
@@ -57,8 +57,7 @@ fn lower_kind(expr: &TypedExpr) -> Result<Expr, PlanError> {
     match &expr.kind {
         Kind::Literal(value) => Ok(functions::literal(value, expr.ty.ty)?),
         Kind::Column { column, level: 0 } => Ok(Expr::Column(column.column.clone())),
-        // Relations have names of their own in the whole statement, so it needs no saying how far
-        // out.
+        // Qualifiers are unique in the statement, so the nesting level is not needed.
         Kind::Column { column, .. } => {
             let field = arrow::plan_field(&column.column.name, expr.ty, true);
             Ok(Expr::OuterReferenceColumn(Arc::new(field), column.column.clone()))
@@ -221,7 +220,8 @@ fn lower_subquery(subquery: &SubqueryExpr) -> Result<Expr, PlanError> {
     }
 }
 
-/// A top-level term of a WHERE clause, where DataFusion makes joins of subqueries and only truth counts.
+/// Lowers a top-level WHERE term, where DataFusion turns subqueries into joins and NULL counts as
+/// false.
 pub(crate) fn lower_native_subquery(term: &TypedExpr) -> Result<Option<Expr>, PlanError> {
     let (inner, negated) = match &term.kind {
         Kind::Not(inner) => (&**inner, true),
@@ -263,7 +263,7 @@ pub(crate) fn lower_native_subquery(term: &TypedExpr) -> Result<Option<Expr>, Pl
     }
 }
 
-/// A row count that a client gave, as LIMIT and OFFSET want it.
+/// Validates a client's value for LIMIT or OFFSET.
 pub(crate) fn check_count(value: &Datum, clause: &str) -> Result<(), PlanError> {
     match value {
         Datum::Int8(count) if *count < 0 => Err(PlanError::new(

@@ -57,7 +57,7 @@ impl OptimizerRule for FilterPushdown {
                 false => self.0.rewrite(plan, config),
             };
         };
-        // DataFusion takes filters on each other for one.
+        // DataFusion merges adjacent filters.
         let mut input = &filter.input;
         while let LogicalPlan::Filter(below) = &**input {
             input = &below.input;
@@ -83,8 +83,8 @@ impl OptimizerRule for FilterPushdown {
             LogicalPlan::Filter(Filter::try_new(balanced(Operator::And, moving), input.clone())?);
         let moved = self.0.rewrite(moving, config)?;
         moved.map_data(|plan| {
-            // What could not move stands in front, so that the volatile terms see as few rows as
-            // they would in one filter.
+            // Terms that could not move come first, so the volatile terms see as few rows as in a
+            // single filter.
             let (mut all, input) = match plan {
                 LogicalPlan::Filter(rest) => (split_conjunction_owned(rest.predicate), rest.input),
                 other => (Vec::new(), Arc::new(other)),
@@ -132,7 +132,7 @@ fn copied_nodes(term: &Expr, projection: &Projection) -> usize {
     copies.sum()
 }
 
-/// The terms of filters on each other, the lowest first.
+/// Returns the terms of adjacent filters, lowest first.
 fn terms(plan: &LogicalPlan) -> Vec<&Expr> {
     let LogicalPlan::Filter(filter) = plan else { return Vec::new() };
     let mut all = terms(&filter.input);

@@ -59,9 +59,9 @@ impl Binder<'_> {
             stage.items.iter_mut().map(|item| &mut item.expr).collect();
         exprs.extend(stage.order_by.iter_mut().filter_map(|key| target_expr(&mut key.target)));
         let mut plan = self.mark_subqueries(stage.plan, &mut exprs)?;
-        // One projection computes all: the visible columns, under names that are unique among them;
-        // what is sorted by and not shown; the rows' identities. DISTINCT and the sort see columns
-        // alone, and what is not shown goes at the end.
+        // One projection computes the visible columns (with unique names), the hidden sort keys and
+        // the row identities. DISTINCT and the sort see only columns. Hidden columns are dropped at
+        // the end.
         let mut used = std::collections::HashSet::new();
         let mut columns = Vec::new();
         let mut projection = Vec::new();
@@ -142,8 +142,8 @@ impl Binder<'_> {
         Ok(Relational { plan, columns, rows, constants, shape: None })
     }
 
-    /// Untyped literals get the types of the columns that they are stored in, or are text. DISTINCT
-    /// compares the values, as text where nothing says otherwise.
+    /// Types untyped literals as their target columns, or else as text. DISTINCT compares them as
+    /// text by default.
     fn settle_types(
         &mut self,
         stage: &mut Stage,
@@ -306,7 +306,7 @@ fn check_distinct_on(targets: &[SortTarget], order_by: &[StageSort]) -> Result<(
     ))
 }
 
-/// Whether an item is computed behind the sort: nothing sorts by it, and it is more than its value.
+/// True if an item is computed after the sort: it is volatile and is not a sort key.
 fn is_behind_sort(stage: &Stage, index: usize) -> bool {
     let Some(item) = stage.items.get(index) else { return false };
     let sorts = |key: &StageSort| matches!(key.target, SortTarget::Output(it) if it == index);
@@ -317,8 +317,8 @@ fn is_behind_sort(stage: &Stage, index: usize) -> bool {
         && !stage.order_by.iter().any(sorts)
 }
 
-/// `min(value)` on Arrow's own order: any one of values that are equal to Postgres, and the same
-/// one every time.
+/// Returns `min(value)` in Arrow's order: a deterministic choice among values that PostgreSQL
+/// considers equal.
 pub(super) fn minimum(value: Expr) -> Expr {
     Expr::AggregateFunction(AggregateFunction::new_udf(
         datafusion::functions_aggregate::min_max::min_udaf(),
@@ -358,7 +358,7 @@ pub(super) fn row_number(partition_by: Vec<Expr>, order_by: Vec<SortExpr>) -> Ex
     ranked(datafusion::functions_window::row_number::row_number_udwf(), partition_by, order_by)
 }
 
-/// A window function that says where a row stands in the order of its partition.
+/// Builds a window function that returns a row's rank or number in its partition.
 pub(super) fn ranked(
     function: Arc<WindowUDF>,
     partition_by: Vec<Expr>,

@@ -54,7 +54,7 @@ use crate::{
 pub use cortex_sql_parser::marks::exclusion_mark;
 pub(crate) use cortex_sql_parser::marks::take_exclusion;
 
-/// Whether what a window function says depends on the frame.
+/// True if a window function's result depends on the frame.
 pub(super) fn reads_frame(call: &WindowCall) -> bool {
     !call.call.window_only || ordered(&call.call.signature).is_some()
 }
@@ -62,18 +62,17 @@ pub(super) fn reads_frame(call: &WindowCall) -> bool {
 /// The columns that number the rows.
 struct Numbers {
     partition: Column,
-    /// In the partition, from 1.
+    /// The 1-based row number in the partition.
     place: Column,
-    /// The same for rows that ORDER BY does not tell apart.
+    /// A number that peers under ORDER BY share.
     peers: Column,
-    /// The frame's first and last place.
+    /// The first and last row number of the frame.
     first: Column,
     last: Column,
 }
 
 impl Binder<'_> {
-    /// The plan with the values of calls over one window, whose frame leaves rows out, beside each
-    /// row.
+    /// Adds columns for the calls over one window whose frame has an EXCLUDE clause.
     pub(super) fn window_without(
         &mut self,
         plan: LogicalPlan,
@@ -248,7 +247,7 @@ fn one_of(function: Arc<AggregateUDF>, args: Vec<(Expr, TypeMod)>, order: SortEx
     ))
 }
 
-/// The plan with numbers beside its rows.
+/// Adds numbering window functions to the plan.
 fn with_windows<const N: usize>(
     plan: LogicalPlan,
     named: [(Expr, &Column); N],

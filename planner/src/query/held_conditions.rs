@@ -74,7 +74,7 @@ impl HoldConditions {
         if !can_fail_in(&filter) {
             return self.0.rewrite(LogicalPlan::Filter(filter), config);
         }
-        // Filters on each other are one, the lower first.
+        // Merge adjacent filters, lowest first.
         let mut terms = split_conjunction_owned(filter.predicate);
         while let LogicalPlan::Filter(below) = filter.input.as_ref() {
             let mut all = split_conjunction_owned(below.predicate.clone());
@@ -105,7 +105,7 @@ impl HoldConditions {
         })
     }
 
-    /// Of ON.
+    /// Handles the terms of a join's ON condition.
     fn below_join(
         &self,
         mut join: Join,
@@ -140,8 +140,7 @@ fn can_fail_in(filter: &Filter) -> bool {
         || matches!(filter.input.as_ref(), LogicalPlan::Filter(below) if can_fail_in(below))
 }
 
-/// Whether rows below the node are not in its output, or the terms that move below it may leave
-/// others above.
+/// True if the node drops input rows, or if some terms can move below it while others stay above.
 fn drops_rows(plan: &LogicalPlan) -> bool {
     matches!(
         plan,
@@ -157,16 +156,16 @@ fn is_held(term: &Expr, input: &LogicalPlan) -> bool {
     can_fail(term) && !matches!(input, LogicalPlan::Join(join) if is_condition_of(term, join))
 }
 
-/// Whether a copy that meets more rows can pay: not one that calls functions of the session, as
-/// `pg_table_is_visible(oid)`.
+/// True if a copy is worth evaluating on more rows. Session functions such as
+/// `pg_table_is_visible(oid)` are too costly.
 fn is_cheap(term: &Expr) -> bool {
     let asks_session =
         |expr: &Expr| Ok(matches!(expr, Expr::ScalarFunction(call) if !runs_in_shard(&call.func)));
     !term.exists(asks_session).unwrap_or(true)
 }
 
-/// Whether the join itself asks it of pairs of rows. While it compares nothing else, any term of
-/// both sides: DataFusion copies one to a single side only where the join has keys.
+/// True if the join itself evaluates the term on row pairs. Without join keys, that is any term
+/// over both sides, because DataFusion copies a term to one side only if the join has keys.
 fn is_condition_of(term: &Expr, join: &Join) -> bool {
     use Operator::{Eq, IsNotDistinctFrom};
     let is_key = matches!(term, Expr::BinaryExpr(BinaryExpr { op: Eq | IsNotDistinctFrom, .. }));

@@ -14,7 +14,7 @@ use datafusion::logical_expr::Operator;
 
 use crate::bind::typed::{Kind, TypedExpr};
 
-/// A condition in a form whose lists stay apart; `None` if they may be merged.
+/// Rewrites a condition so that its lists are not merged. Returns `None` if merging is safe.
 pub(super) fn apart(condition: &TypedExpr) -> Option<TypedExpr> {
     let is_repeated = match &condition.kind {
         Kind::And(terms) => repeats(terms.iter().filter_map(listed)),
@@ -29,7 +29,7 @@ pub(super) fn apart(condition: &TypedExpr) -> Option<TypedExpr> {
     is_repeated.then(|| separate(condition))
 }
 
-/// What a term compares with a list, if it does.
+/// Returns the expression that a term compares with a list, if any.
 fn listed(term: &TypedExpr) -> Option<&TypedExpr> {
     match &term.kind {
         Kind::Not(arg) => listed(arg),

@@ -17,7 +17,7 @@ use datafusion::{
 use super::engine_error;
 use crate::{PlanError, bind::Binder};
 
-/// The plan, perhaps with more columns, and what its rows are sorted by in terms of its columns.
+/// A plan, possibly with extra columns, and its sort keys over those columns.
 type Ordered = (LogicalPlan, Vec<SortExpr>);
 
 impl Binder<'_> {

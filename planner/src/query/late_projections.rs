@@ -104,7 +104,7 @@ impl OptimizerRule for LateProjections {
     }
 }
 
-/// Whether rows without a partner have NULLs for each side.
+/// Returns, for each side, whether the join pads it with NULLs.
 fn puts_nulls(join_type: JoinType) -> (bool, bool) {
     use JoinType::{Full, Left, Right};
     (matches!(join_type, Right | Full), matches!(join_type, Left | Full))
@@ -121,7 +121,7 @@ fn keeps_null(expr: &Expr) -> bool {
     }
 }
 
-/// The projection that makes the columns of a join's side, and the names around it, the outermost
+/// Returns the projection that computes a join side's columns, and the aliases around it, outermost
 /// first.
 fn projection(mut plan: &LogicalPlan) -> Option<(&Projection, Vec<&TableReference>)> {
     let mut aliases = Vec::new();
@@ -153,7 +153,7 @@ fn may_move(expr: &Expr) -> bool {
     can_fail(expr) && expr.exists(stays).is_ok_and(|stays| !stays)
 }
 
-/// The side with what the late columns are made of instead of them, which go to `moved` by their
+/// Replaces a side's late columns by their inputs. The late expressions go to `moved`, under their
 /// names in the join.
 fn split(
     side: &Arc<LogicalPlan>,
@@ -168,7 +168,7 @@ fn split(
     if late.is_empty() {
         return Ok(Arc::clone(side));
     }
-    // What columns of the input are called above.
+    // Maps input columns to their names above.
     let mut names = HashMap::new();
     let mut exprs = Vec::with_capacity(projection.expr.len());
     for (expr, name) in early {

@@ -36,19 +36,19 @@ use datafusion::{
 use super::{BoundQuery, Locking, PlanColumn, Relational, engine_error, volatile::is_open};
 use crate::{PlanError, bind::Binder};
 
-/// Up to so many locked rows are looked up by their values in what they are compared with.
+/// Maximum number of locked rows whose values are used as lookup keys.
 const LISTED_MAX: usize = 1000;
 
 /// A subquery with FOR UPDATE or FOR SHARE.
 #[derive(Clone, Debug)]
 pub struct LockedSubquery {
     pub query: Arc<BoundQuery>,
-    /// Its columns without the identities, under names that nothing else in the statement has.
+    /// Its columns without the identity columns, with names unique in the statement.
     schema: SchemaRef,
 }
 
 impl Binder<'_> {
-    /// What stands for a subquery until its rows are locked.
+    /// Returns the placeholder for a subquery until its rows are locked.
     pub(super) fn locked_subquery(
         &mut self,
         rows: Relational,
@@ -77,7 +77,7 @@ impl Binder<'_> {
 }
 
 impl LockedSubquery {
-    /// The one that a node reads.
+    /// Returns the locking subquery that a node reads, if any.
     pub(crate) fn of(plan: &LogicalPlan) -> Option<LockedSubquery> {
         let LogicalPlan::TableScan(scan) = plan else { return None };
         source_as_provider(&scan.source).ok()?.downcast_ref().cloned()
@@ -154,11 +154,13 @@ impl LockedSubquery {
         Ok(filter)
     }
 
-    /// What a term says is equal to a value in one of the columns, and the place of that one.
+    /// Returns the expression that a term compares with one of the columns, and that column's
+    /// position.
     fn equality<'a>(&self, term: &'a Expr, rows: &[RecordBatch]) -> Option<(&'a Expr, usize)> {
         let place = |expr: &Expr| match expr.clone().unalias() {
             Expr::Column(column) => self.schema.index_of(&column.name).ok(),
-            // Of more rows than one it is an error, which must not be lost with the rows around.
+            // More than one row is an error, which must not be lost by filtering out the outer
+            // rows.
             Expr::ScalarSubquery(it)
                 if rows.iter().map(RecordBatch::num_rows).sum::<usize>() <= 1 =>
             {

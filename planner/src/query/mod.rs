@@ -85,17 +85,17 @@ mod dependent;
 /// DISTINCT aggregates of large inputs.
 pub mod distinct_groups;
 
-/// Columns whose computation is more than their value.
+/// Volatile columns.
 mod volatile;
 
 /// Typed expressions as DataFusion expressions.
 pub(crate) mod expr;
 
-/// IN lists beside each other.
+/// Guards against merging IN lists.
 mod in_lists;
 mod list_merging;
 
-/// What is computed row by row.
+/// Row-by-row evaluation.
 mod row_by_row;
 
 /// Conditions with thousands of AND terms.
@@ -116,19 +116,19 @@ pub mod row_count;
 /// The start key of a cursor page.
 pub mod cursor_key;
 
-/// Conditions that can fail stay where only their rows are.
+/// Pushdown of conditions that can fail.
 mod held_conditions;
 
-/// What can fail is computed behind joins.
+/// Evaluation of fallible expressions above joins.
 mod late_projections;
 
 /// The DataFusion rules that are safe for our typed plans.
 pub mod optimizer;
 
-/// Conditions move towards the tables.
+/// Filter pushdown.
 mod filter_pushdown;
 
-/// The order of rows at one distance.
+/// Tie-breaking for vector distances.
 mod ties;
 
 /// Aggregates and window functions that are the same are computed once.
@@ -213,7 +213,7 @@ pub struct PlanColumn {
 pub struct Relational {
     pub plan: LogicalPlan,
     pub columns: Vec<PlanColumn>,
-    /// Where its rows are those of one table that has vector indexes.
+    /// Set if its rows are rows of one table that has vector indexes.
     pub(crate) rows: Option<Arc<TableRows>>,
     /// Its columns, where it is one row of constants: `SELECT $1::vector AS v`.
     pub(crate) constants: Option<Arc<[TypedExpr]>>,
@@ -240,8 +240,8 @@ pub(crate) fn project(
     projected.and_then(|builder| builder.build()).map_err(engine_error)
 }
 
-/// The different rows of a plan. DataFusion leaves its own DISTINCT out where it takes the first
-/// columns for unique, and it does so of those that were unique before a join.
+/// Returns the distinct rows of a plan. DataFusion drops its own DISTINCT if it considers the first
+/// columns unique, which it wrongly does for columns that were unique before a join.
 fn distinct_rows(plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
     let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
     match columns.is_empty() {
@@ -255,9 +255,8 @@ fn distinct_rows(plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
 
 /// Groups a plan's rows by keys, with these aggregates.
 ///
-/// DataFusion takes a column that was unique before a join for a key of the groups, whatever else
-/// they are by, and leaves the rest out of groupings above. It knows the column by its name, so
-/// keys have others below.
+/// DataFusion treats a column that was unique before a join as the key of the groups, and drops the
+/// other keys from groupings above. It tracks the column by name, so the keys are renamed below.
 fn grouped(
     plan: LogicalPlan,
     keys: Vec<Expr>,
@@ -297,7 +296,8 @@ fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan, Pla
         .map_err(engine_error)
 }
 
-/// What DataFusion says about a plan that we built: our bug, unless it carries a value error.
+/// Converts a DataFusion error about our plan. It is an internal error unless it wraps a value
+/// error.
 pub(crate) fn engine_error(error: DataFusionError) -> PlanError {
     if let DataFusionError::External(inner) = &error
         && let Some(value) = inner.downcast_ref::<cortex_shard_api::ValueError>()

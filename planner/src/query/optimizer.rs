@@ -103,14 +103,15 @@ const FOR_CATALOGS: [&str; 15] = [
     "equal_calls",
     "optimize_projections",
 ];
-/// As many as DataFusion makes of its own accord.
+/// DataFusion's default number of passes.
 const PASSES_MAX: usize = 3;
 
 /// More joins are done in the order in which they are written. Reordering takes cubic time and
 /// cannot be interrupted.
 const REORDERED_JOINS_MAX: usize = 100;
 
-/// What a plan has that only some rules are about. Those that unnest subqueries make all of it.
+/// The features of a plan that decide which rules apply. Subquery unnesting can produce all of
+/// them.
 #[derive(Default)]
 struct Parts {
     subqueries: bool,

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// Whether DataFusion would repeat an argument that is more than its value.
+/// True if DataFusion would evaluate a volatile argument more than once.
 pub(super) fn is_needed(expr: &TypedExpr) -> bool {
     match &expr.kind {
         Kind::Once { .. } => true,
@@ -24,7 +24,7 @@ pub(super) fn is_needed(expr: &TypedExpr) -> bool {
     }
 }
 
-/// The expression as one function of what it reads.
+/// Lowers the expression as a single function of its inputs.
 pub(super) fn lower_whole(expr: &TypedExpr) -> Result<Expr, PlanError> {
     let (mut whole, mut inputs) = (expr.clone(), Vec::new());
     take_inputs(&mut whole, &mut inputs)?;
@@ -37,7 +37,7 @@ pub(super) fn lower_whole(expr: &TypedExpr) -> Result<Expr, PlanError> {
     }
 }
 
-/// Makes columns of a row of all that is not computed from the values of such a row.
+/// Replaces the parts that cannot be evaluated over one row by input columns.
 fn take_inputs(expr: &mut TypedExpr, inputs: &mut Vec<(Expr, SqlType)>) -> Result<(), PlanError> {
     let is_input = matches!(
         expr.kind,

@@ -81,7 +81,7 @@ fn with_counts(
     })
 }
 
-/// Not a number yet, or one that is refused.
+/// True if the count is not a number yet, or is invalid.
 fn is_open(expr: &Expr) -> bool {
     match expr {
         Expr::Literal(ScalarValue::Int64(Some(count)), _) => *count < 0,
@@ -124,7 +124,7 @@ pub(super) fn constant(expr: &Expr, state: &SessionState) -> Result<ScalarValue,
     ScalarValue::try_from_array(&value, 0)
 }
 
-/// NULL is none: all rows, from the first.
+/// Evaluates a count. NULL means no limit or no offset.
 fn evaluate(
     expr: &Expr,
     clause: &str,

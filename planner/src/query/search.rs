@@ -44,7 +44,7 @@ use crate::{
 const COUNT_MAX: i64 = i64::MAX / 2;
 
 impl Binder<'_> {
-    /// Has an index find the rows of a stage, if one gives the order and there is a LIMIT.
+    /// Adds an index search to a stage if an index provides the order and there is a LIMIT.
     pub(super) fn search_index(
         &mut self,
         stage: &mut Stage,
@@ -145,7 +145,7 @@ impl Binder<'_> {
     }
 }
 
-/// What of a stage is searched: all of it, or a part.
+/// Returns the searched part of a stage, which may be the whole stage.
 fn searched(stage: &mut Stage) -> Option<Below> {
     let Some(rows) = &stage.rows else { return stage.below.take() };
     let keys = stage.order_by.iter().map(|key| compared_key(&stage.items, key));
@@ -154,7 +154,7 @@ fn searched(stage: &mut Stage) -> Option<Below> {
     Some(Below { rows, plan, conditions: Vec::new(), keys })
 }
 
-/// The sum of two numbers that are there already.
+/// Returns the sum of two counts that are already known.
 fn known_sum(limit: &Expr, offset: &Expr) -> Expr {
     match (limit, offset) {
         (

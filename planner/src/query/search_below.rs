@@ -76,11 +76,11 @@ pub(super) fn below_joins(
     Some(Below { rows, plan: plan.clone(), conditions, keys })
 }
 
-/// Puts the values of relations that are one row of constants where they are named: `FROM items, (SELECT $1::vector AS v) q`.
+/// Substitutes the values of one-row constant relations: `FROM items, (SELECT $1::vector AS v) q`.
 fn put_constants(scope: &Scope, expr: &mut TypedExpr) {
     let value = column(expr).and_then(|column| {
         let relation = scope.relations.iter().find(|it| it.instance() == Some(column.instance))?;
-        // An outer join may have no row of it.
+        // An outer join may replace the row by NULLs.
         let is_there = scope.joins.iter().all(|joined| joined.kind == JoinType::Inner);
         relation.constants.as_ref().filter(|_| is_there)?.get(column.position).cloned()
     });
@@ -90,8 +90,8 @@ fn put_constants(scope: &Scope, expr: &mut TypedExpr) {
     }
 }
 
-/// The relations whose rows in the result depend on the row of the table that is searched, itself among them. `None`: it may drop
-/// out for want of a partner that others have.
+/// Returns the searched table and the relations whose result rows depend on its row. Returns `None`
+/// if the join may drop some of its rows but not others.
 fn partners(
     scope: &Scope,
     searched: &ScopeRelation,
@@ -138,7 +138,7 @@ fn partners(
     Some(following)
 }
 
-/// Whether a foreign key guarantees each row a partner.
+/// True if a foreign key guarantees a match for each row.
 fn has_parent(child: &ScopeRelation, parent: &ScopeRelation, joined: &Joined) -> bool {
     let (Some(child_table), Some(parent_table)) = (&child.table, &parent.table) else {
         return false;
@@ -160,7 +160,7 @@ fn has_parent(child: &ScopeRelation, parent: &ScopeRelation, joined: &Joined) ->
     child_table.descriptor.foreign_keys.iter().any(|key| {
         let own = key.columns.iter().copied();
         key.parent == parent_table.descriptor.oid
-            // Inside of a transaction such a one need not hold.
+            // A deferrable key need not hold inside a transaction.
             && !child_table.deferrable.contains_key(&key.oid)
             && !child_table.not_valid.contains(&key.oid)
             && key.columns.iter().all(|at| columns.get(*at).is_some_and(|column| column.not_null))
@@ -168,7 +168,7 @@ fn has_parent(child: &ScopeRelation, parent: &ScopeRelation, joined: &Joined) ->
     })
 }
 
-/// The rows that ranks are given to, if the first rows by rank, or in the order of the ranks, are wanted.
+/// Returns the rows to be ranked, if the query needs only the first rows by rank or in rank order.
 pub(super) fn below_ranks(
     rows: TableRows,
     plan: &LogicalPlan,
@@ -253,7 +253,7 @@ fn equality(term: &TypedExpr) -> Option<(&TypedExpr, &TypedExpr)> {
     }
 }
 
-/// The column that a condition gives one value.
+/// Returns the column that a condition fixes to one value.
 fn fixed_column(condition: &TypedExpr) -> Option<&ColumnRef> {
     let (left, right) = equality(condition)?;
     match (column(left), column(right)) {

@@ -33,7 +33,7 @@ use crate::{
     rows::Shape,
 };
 
-/// Columns of a select list at the most, as in Postgres.
+/// Maximum number of columns in a select list, as in PostgreSQL.
 const COLUMNS_MAX: usize = 1664;
 
 /// A query before its select list is computed.
@@ -96,7 +96,7 @@ pub(crate) enum StageDistinct {
     On(Vec<SortTarget>),
 }
 
-/// A SELECT on its way: the plan below the select list, and what is still to be computed above it.
+/// A partly planned SELECT: the plan below the select list, and the expressions still to compute.
 struct Clauses {
     scope: Scope,
     plan: LogicalPlan,
@@ -112,7 +112,7 @@ struct Clauses {
 }
 
 impl Clauses {
-    /// All expressions that see the rows behind HAVING.
+    /// Returns all expressions that are evaluated after HAVING.
     fn exprs(&mut self) -> Vec<&mut TypedExpr> {
         stage_exprs(&mut self.items, &mut self.order_by, &mut self.distinct)
     }
@@ -152,13 +152,12 @@ impl Binder<'_> {
         identity: Identity,
     ) -> Result<Stage, PlanError> {
         refuse_foreign(select)?;
-        // Everything is bound before anything is grouped: whether there are groups at all, any
-        // clause may say.
+        // Bind all clauses before grouping, because any clause may make the query an aggregate.
         let mut clauses = self.bind_clauses(select, order_by, identity)?;
         let shape = self.shape_of_from(&select.from, &clauses.scope, None);
         let shape = shape.and_then(|from| clauses.shape(from));
-        // Then in the order in which SQL evaluates. Each step leaves columns in the place of what
-        // it has computed, so the next one meets aggregates, window functions and sets as values.
+        // Then follow SQL's evaluation order. Each step replaces what it computed by columns, so
+        // the next step sees aggregates, window functions and sets as plain values.
         let is_grouped = self.group(&mut clauses)?;
         let below = match clauses.distinct {
             StageDistinct::No if !is_grouped => below(
@@ -383,8 +382,8 @@ impl Binder<'_> {
             .collect()
     }
 
-    /// A key of ORDER BY or DISTINCT ON: an ordinal, an output name, or an expression. With the language in whose order its
-    /// strings come.
+    /// Resolves a key of ORDER BY or DISTINCT ON (an ordinal, an output name or an expression) with
+    /// its collation.
     fn sort_target(
         &mut self,
         expr: &AstExpr,
@@ -458,7 +457,7 @@ fn identities(scope: &Scope) -> Vec<(String, Arc<Table>, Column, Column)> {
     scope.relations.iter().filter_map(identity).collect()
 }
 
-/// What Postgres calls the reason why rows of groups cannot be locked.
+/// Returns PostgreSQL's name for the grouping construct that prevents row locking.
 fn grouped_by(select: &Select) -> &'static str {
     match &select.group_by {
         ast::GroupByExpr::Expressions(list, _) if list.is_empty() => match select.having {
@@ -477,7 +476,7 @@ fn only_rows(scope: &Scope) -> Option<TableRows> {
     }
 }
 
-/// What can be searched of a plan with joins, or below windows.
+/// Returns the searchable part of a plan with joins or windows.
 fn below(
     scope: &Scope,
     plan: &LogicalPlan,

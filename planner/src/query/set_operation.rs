@@ -318,7 +318,8 @@ impl Binder<'_> {
     }
 }
 
-/// The collation of a column of both sides. 42P21 where they differ, unless nothing is compared.
+/// Returns the common collation of a column. Fails with 42P21 on a conflict, unless no rows are
+/// compared.
 fn common_collation(pair: &[TypedExpr], may_differ: bool) -> Result<Collated, PlanError> {
     let common = pair.iter().map(TypedExpr::collation).fold(Collated::Not, Collated::and);
     let position = pair.last().and_then(|expr| expr.position);

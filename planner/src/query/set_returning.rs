@@ -54,7 +54,7 @@ pub(super) fn expand(
     let has_keys = !input.schema().functional_dependencies().is_empty();
     let mut exprs: Vec<Expr> = kept.iter().cloned().map(Expr::Column).collect();
     if has_keys {
-        // Their rows may come several times from here on, which DataFusion does not see.
+        // Rows may be duplicated from here on, which DataFusion does not track.
         for (expr, column) in exprs.iter_mut().zip(&kept) {
             let Column { relation, name, .. } = column.clone();
             *expr = functions::kept(std::mem::take(expr)).alias_qualified(relation, name);
@@ -67,7 +67,7 @@ pub(super) fn expand(
         let (list, outputs) = call_list(call)?;
         let (list, name) = match series::bounds(&list) {
             Some(bounds) => (bounds, SERIES_COLUMN),
-            // An alias must not pass for a mark.
+            // An alias must not be mistaken for a marker column.
             None if name.starts_with(SERIES_COLUMN) || name.starts_with(ORDINALITY_COLUMN) => {
                 (list, "set")
             }
@@ -269,8 +269,8 @@ impl Binder<'_> {
 }
 
 impl Binder<'_> {
-    /// Unnests the set-returning calls by which rows are grouped, below the groups. They name columns
-    /// then, and so does whatever else has the same call.
+    /// Unnests the set-returning calls in GROUP BY below the aggregation. Every occurrence of such
+    /// a call becomes a column reference.
     pub(super) fn expand_grouped_sets(
         &mut self,
         plan: LogicalPlan,
@@ -333,7 +333,7 @@ fn collect_sets(expr: &TypedExpr, calls: &mut Vec<TypedExpr>) {
     expr.children().into_iter().for_each(|child| collect_sets(child, calls));
 }
 
-/// What has become of a call: a column, or a row of them.
+/// Returns the replacement of a call: a column, or a row of columns.
 fn value_of(call: &TypedExpr, columns: &mut impl Iterator<Item = PlanColumn>) -> Kind {
     let n_columns = match &call.kind {
         Kind::Call { call, .. } => registry::set_columns(call).len(),

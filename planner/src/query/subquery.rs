@@ -46,7 +46,7 @@ use crate::{
     },
 };
 
-/// The version of the protocol with whose shards `array_of_list` came.
+/// The protocol version in which shards gained `array_of_list`.
 const ARRAY_OF_LIST_SINCE: u32 = 10;
 
 /// A subquery as it was planned: its rows, and what it uses of the query around it.
@@ -119,7 +119,7 @@ impl Binder<'_> {
         let position = self.position(query.span());
         let Nested { relational, outer } = self.bind_nested(query, scope, clause)?;
         let Relational { plan, columns, .. } = relational;
-        // By these names the outer rows know whether they have them already.
+        // These names show whether the outer rows already have the columns.
         let names: Vec<String> = columns.iter().map(|_| self.fresh("field")).collect();
         let values = columns.iter().map(|column| Expr::Column(column.column.clone())).zip(names);
         let plan = match yields_one_row(&plan) {
@@ -154,7 +154,7 @@ impl Binder<'_> {
         let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
         let (plan, order_by) = ordered_rows(self, nested.relational.plan)?;
         let collected = Expr::Column(Column::from_name("elements"));
-        // Of arrays there is an array of their own type, with a dimension more.
+        // An array of arrays has the same type, with one more dimension.
         let (array, aggregate, collected) = match ty.ty.element() {
             Some(_) => (ty.ty, array_of_arrays(column, ty, order_by)?, collected),
             None => {
@@ -293,8 +293,8 @@ impl Binder<'_> {
                 None => plain.push(lower(&term)?),
             }
         }
-        // Subqueries that are joined come behind the rest of the condition: what they are joined with may be a product of
-        // tables that only the rest makes small.
+        // Join the subqueries after the rest of the condition. The input may be a cross product
+        // that only the rest makes small.
         if !plain.is_empty() && !others.is_empty() {
             plan = filtered(plan, std::mem::take(&mut plain))?;
         }
@@ -321,7 +321,7 @@ impl Binder<'_> {
         Ok(plan)
     }
 
-    /// `asked`: of the rows that get to the expression, if that matters.
+    /// `asked` restricts the rows that reach the expression, if that matters.
     fn mark_in(
         &mut self,
         mut plan: LogicalPlan,
@@ -405,7 +405,7 @@ impl Binder<'_> {
                 let condition = comparison(subquery, plan.schema())?;
                 let decided = match (all, asked) {
                     (true, _) => Expr::Not(Box::new(condition.clone())),
-                    // An equality would become what is joined on, and be computed for all rows.
+                    // A plain equality would become a join key and be evaluated for all rows.
                     (false, Some(_)) => Expr::IsTrue(Box::new(condition.clone())),
                     (false, None) => condition.clone(),
                 };
@@ -427,7 +427,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The parts of an expression, each for the rows that get there.
+    /// Marks the subqueries in each part of an expression, for only the rows that reach that part.
     fn mark_closely(
         &mut self,
         mut plan: LogicalPlan,
@@ -471,8 +471,7 @@ impl Binder<'_> {
         Ok(plan)
     }
 
-    /// The plan with the value of a subquery of one row and one column beside each of its rows that
-    /// asks for it.
+    /// Adds the value of a scalar subquery to each row that needs it.
     fn join_dependent(
         &mut self,
         plan: LogicalPlan,
@@ -489,7 +488,7 @@ impl Binder<'_> {
         Ok((joined, Expr::Column(Column::from_name(own))))
     }
 
-    /// The plan with the only row of a subquery beside each of its rows that asks for it.
+    /// Adds the only row of a subquery to each row that needs it.
     pub(super) fn join_row(
         &mut self,
         plan: LogicalPlan,
@@ -541,7 +540,8 @@ impl Binder<'_> {
         asked: Option<&Asked>,
     ) -> Result<(LogicalPlan, Expr), PlanError> {
         let joined = match asked {
-            // From other rows each time that it is asked, they cannot begin it.
+            // A volatile plan returns different rows on each evaluation, so it cannot supply the
+            // domain.
             Some(asked) if !is_volatile_plan(&plan)? => {
                 return self.mark_dependent(plan, &subquery, asked);
             }
@@ -598,8 +598,8 @@ impl Binder<'_> {
     }
 }
 
-/// Whether DataFusion makes a join of this EXISTS or IN, of which it takes all outer rows for the
-/// next ones.
+/// True if DataFusion can turn this EXISTS or IN into a join. It assumes that all outer references
+/// belong to the next enclosing query.
 fn is_native_form(expr: &Expr, outer: &DFSchema) -> bool {
     let subquery = match expr {
         Expr::Exists(exists) => &exists.subquery.subquery,
@@ -643,8 +643,8 @@ fn comparison(subquery: &SubqueryExpr, outer: &DFSchema) -> Result<Expr, PlanErr
     Ok(balanced(Operator::And, terms))
 }
 
-/// What names columns of the outer plan, as its subquery says it. Rows further out have their
-/// references already.
+/// Converts columns of the outer plan to outer references. References further out are already
+/// converted.
 fn outer_references(expr: Expr, outer: &DFSchema) -> Result<Expr, PlanError> {
     expr.transform(|expr| {
         let Expr::Column(column) = expr else { return Ok(Transformed::no(expr)) };
@@ -655,7 +655,8 @@ fn outer_references(expr: Expr, outer: &DFSchema) -> Result<Expr, PlanError> {
     .map_err(engine_error)
 }
 
-/// A top-level term of WHERE of the form [NOT] ANY/ALL (subquery), where only truth counts, as [NOT] EXISTS.
+/// Rewrites a top-level WHERE term `[NOT] ANY/ALL (subquery)`, where NULL counts as false, as
+/// `[NOT] EXISTS`.
 fn native_quantified(term: &TypedExpr, outer: &DFSchema) -> Result<Option<Expr>, PlanError> {
     let (inner, not) = match &term.kind {
         Kind::Not(inner) => (&**inner, true),
@@ -681,7 +682,8 @@ fn native_quantified(term: &TypedExpr, outer: &DFSchema) -> Result<Option<Expr>,
     })))
 }
 
-/// Rows for EXISTS, without what they show: as in PostgreSQL, the select list, ORDER BY and DISTINCT are not computed.
+/// Returns the rows for EXISTS. As in PostgreSQL, the select list, ORDER BY and DISTINCT are not
+/// computed.
 fn bare_rows(mut plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
     loop {
         plan = match plan {
@@ -745,7 +747,7 @@ fn one_row(
     column: &Column,
     correlated: bool,
 ) -> Result<LogicalPlan, PlanError> {
-    // Of one row, the first one and the different ones are that row.
+    // For a single row, taking the first row or the distinct rows changes nothing.
     while let LogicalPlan::Distinct(Distinct::All(input)) = &plan
         && yields_one_row(input)
     {

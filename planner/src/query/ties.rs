@@ -15,7 +15,7 @@ use crate::{
     operators::table::IDENTITY_KEY,
 };
 
-/// The keys that follow behind those of an ORDER BY with a distance in it, as far as the plan has their columns.
+/// Returns the tie-breaking keys for an ORDER BY with a distance, if the plan has their columns.
 pub(super) fn tie_breakers<'e>(
     plan: &LogicalPlan,
     keys: impl Iterator<Item = &'e TypedExpr>,
@@ -47,14 +47,14 @@ pub(super) fn tie_breakers<'e>(
     found
 }
 
-/// Whether a scan of the table has the key of its rows beside them, for `tie_breakers`.
+/// True if a scan of the table includes the row key, for `tie_breakers`.
 pub(super) fn needs_key_of_ties(table: &Table) -> bool {
     let descriptor = &table.descriptor;
     descriptor.primary_key.is_empty()
         && descriptor.live_columns().any(|(_, column)| column.ty.ty.is_vector())
 }
 
-/// What of a hidden key tells rows apart, whatever slot they are in.
+/// Returns the part of a hidden key that identifies a row, without its slot.
 fn row_number(table: &Table, key: Expr) -> Expr {
     let header = row_key_header(&table.descriptor);
     let types = [SqlType::Bytea, SqlType::Int4];
@@ -67,7 +67,7 @@ fn row_number(table: &Table, key: Expr) -> Expr {
     }
 }
 
-/// The vectors whose distance from something an expression has, one of each relation.
+/// Collects the vector columns in the distances of an expression, one per relation.
 fn searched<'e>(expr: &'e TypedExpr, found: &mut Vec<&'e ColumnRef>) {
     if let Kind::Call { args, .. } = &expr.kind
         && !expr.ty.ty.is_vector()

@@ -106,8 +106,8 @@ impl Binder<'_> {
         ))
     }
 
-    /// The rows of an INSERT in which a value is a query's: each value is assigned to its column,
-    /// so a text may be a date in one row and a query's date in the next.
+    /// Binds the VALUES of an INSERT that contain subqueries. Each value is cast to its column
+    /// separately, so a date can be a string in one row and a subquery in the next.
     pub(crate) fn bind_values_into(
         &mut self,
         values: &Values,
@@ -129,8 +129,7 @@ impl Binder<'_> {
         Ok(BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape: None })
     }
 
-    /// Rows of equal types, one after the other. Halves are put together, not one row to all before
-    /// it: plans are walked by recursion.
+    /// Concatenates rows of equal types as a balanced tree, because plans are walked recursively.
     fn computed_rows(&mut self, mut rows: Vec<Vec<TypedExpr>>) -> Result<Relational, PlanError> {
         if rows.len() > 1 {
             let second = rows.split_off(rows.len() / 2);

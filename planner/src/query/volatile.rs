@@ -23,7 +23,7 @@ use crate::{
     operators::once::{Once, readers},
 };
 
-/// The plan, whose volatile columns are computed once for each row, read or not.
+/// Wraps a plan so that its volatile columns are computed once per row, even if unused.
 pub(super) fn computed_once(plan: LogicalPlan) -> LogicalPlan {
     let names = plan.schema().fields().iter().map(|field| field.name().clone());
     let kept = names.zip(volatile_columns(&plan)).filter(|(_, volatile)| *volatile);
@@ -83,7 +83,7 @@ pub fn is_volatile_plan(plan: &LogicalPlan) -> Result<bool, PlanError> {
     })
 }
 
-/// Whether a node is such, subqueries included; rows that are shared already have no say.
+/// True if any node passes the test, including in subqueries. Already shared rows are skipped.
 pub(super) fn any_node(
     plan: &LogicalPlan,
     test: &mut dyn FnMut(&LogicalPlan) -> Result<bool, DataFusionError>,
@@ -100,8 +100,7 @@ pub(super) fn any_node(
     Ok(found)
 }
 
-/// Whether it means something else in another place: it names the row around it, or a step of a
-/// recursive query around it.
+/// True if the plan depends on its context: it references an outer row or an enclosing recursion.
 pub(super) fn is_open(plan: &LogicalPlan) -> bool {
     fn reads_step(plan: &LogicalPlan, inside: &mut Vec<String>) -> bool {
         match plan {
@@ -159,9 +158,9 @@ impl OptimizerRule for OnlyReader {
 }
 
 impl Binder<'_> {
-    /// The plan in a form that stands in several places and gives the same rows in each.
+    /// Returns the plan in a form that returns the same rows wherever it is used.
     pub(super) fn steady(&mut self, plan: LogicalPlan) -> Result<LogicalPlan, PlanError> {
-        // LIMIT takes the rows that come first, which may be others the next time.
+        // LIMIT takes the first rows to arrive, which may differ between runs.
         let has_limit = any_node(&plan, &mut |plan| Ok(matches!(plan, LogicalPlan::Limit(_))))?;
         if !(has_limit || is_volatile_plan(&plan)?) || is_open(&plan) {
             return Ok(plan);
@@ -169,8 +168,8 @@ impl Binder<'_> {
         Ok(Once { kept: Vec::new(), name: Some(self.fresh("rows")), input: plan }.into_plan())
     }
 
-    /// A volatile expression as it stands behind a sort, so that it runs in the order of the rows.
-    /// Its columns are carried there under names of their own.
+    /// Rewrites a volatile expression to run after a sort, in row order. Its columns pass through
+    /// the sort under fresh names.
     pub(super) fn behind_sort(
         &mut self,
         expr: Expr,

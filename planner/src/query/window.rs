@@ -43,10 +43,10 @@ use crate::{
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 const NANOS_PER_MICRO: i64 = 1000;
-/// Of intervals, where they are compared.
+/// Days per month when intervals are compared.
 const DAYS_PER_MONTH: i128 = 30;
 
-/// The largest decimals that Arrow has, with half of the digits behind the point.
+/// Arrow's largest decimal type, with half of the digits after the point.
 const STEPPED_NUMERIC: DataType = DataType::Decimal256(76, 38);
 /// The modifier of `numeric(76, 38)`.
 const NUMERIC_76_38: i32 = ((76 << 16) | 38) + 4;
@@ -77,7 +77,7 @@ impl Binder<'_> {
         Ok(scope.window_names)
     }
 
-    /// What an OVER clause says, named windows looked up.
+    /// Resolves an OVER clause, including named windows.
     pub(crate) fn window_spec(
         &self,
         over: &WindowType,
@@ -296,14 +296,14 @@ impl Binder<'_> {
 }
 
 impl Binder<'_> {
-    /// Computes the calls whose frames leave rows out, those of one window together. By their
-    /// places.
+    /// Computes the calls whose frames have EXCLUDE, grouped by window. Returns the results by
+    /// position.
     fn windows_with_holes(
         &mut self,
         plan: &mut LogicalPlan,
         calls: &[TypedExpr],
     ) -> Result<HashMap<usize, Expr>, PlanError> {
-        /// The calls of one window, with their places.
+        /// The calls of one window, with their positions.
         struct Window<'a> {
             over: String,
             exclusion: Exclusion,
@@ -340,7 +340,7 @@ impl Binder<'_> {
 pub(super) struct WindowParts {
     computed: Vec<(Expr, Column)>,
     named: Vec<Expr>,
-    /// Those whose names others have already: DataFusion's names say nothing of casts.
+    /// Calls whose names are already taken, because DataFusion's names omit casts.
     renamed: Vec<Expr>,
     /// Sort keys that are computed before the windows, with their column names.
     keys: Vec<(Expr, String)>,
@@ -601,7 +601,7 @@ fn offset(
     }
 }
 
-/// The offset in the type of `stepped_key`; `None` if it leads the wrong way.
+/// Returns the offset in the type of `stepped_key`, or `None` if it is negative.
 fn step(offset: &Datum, key: SqlType) -> Result<Option<ScalarValue>, PlanError> {
     let (ty, is_negative) = match (offset, key) {
         // Only its time counts, as in `time + interval`.
@@ -662,8 +662,8 @@ fn step(offset: &Datum, key: SqlType) -> Result<Option<ScalarValue>, PlanError> 
     Ok((!is_negative).then_some(step))
 }
 
-/// The key of a RANGE frame with an offset, in a type in which DataFusion can step from it, and in
-/// which no step from a small number is too large.
+/// Converts the key of a RANGE frame with an offset to a type in which DataFusion can add the
+/// offset, without overflow for small keys.
 fn stepped_key(expr: &TypedExpr) -> Result<Expr, PlanError> {
     let cast = |expr, from, to| functions::cast(expr, from, to, false);
     Ok(match expr.ty.ty {

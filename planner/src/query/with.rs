@@ -42,7 +42,7 @@ pub struct Cte {
 }
 
 impl Binder<'_> {
-    /// Plans the WITH queries and brings them in sight; the caller takes them out again.
+    /// Plans the WITH queries and adds them to the scope. The caller removes them.
     pub(crate) fn bind_with(&mut self, with: &With) -> Result<(), PlanError> {
         let first = self.ctes.len();
         for index in self.binding_order(with)? {
@@ -225,7 +225,7 @@ impl Binder<'_> {
         self.finish(step, None, false)
     }
 
-    /// A WITH query by name, if it is in sight.
+    /// Finds a WITH query in scope by name.
     pub(super) fn find_cte(&self, name: &str) -> Option<Cte> {
         self.ctes.iter().rev().find(|cte| cte.name == name).cloned()
     }
@@ -246,7 +246,7 @@ impl Binder<'_> {
     }
 }
 
-/// A term's columns under the names of the start's: DataFusion wants the fields of both terms to be equal.
+/// Renames a term's columns to those of the non-recursive term. DataFusion requires equal fields.
 fn under_names(term: LogicalPlan, start: Option<&LogicalPlan>) -> Result<LogicalPlan, PlanError> {
     let names = start.unwrap_or(&term).schema().columns();
     let exprs: Vec<_> = term

@@ -15,8 +15,8 @@ use datafusion::{
 use super::{dependent::checked, engine_error, filtered, finish::ranked, project};
 use crate::{PlanError, PlanErrorKind};
 
-/// The rows of a sorted plan. Of the sort's keys the first `n_keys` say what a tie is; others only
-/// make the order certain.
+/// Limits a sorted plan. The first `n_keys` sort keys define a tie; the others only make the order
+/// deterministic.
 pub(super) fn with_ties(
     plan: LogicalPlan,
     n_keys: usize,
@@ -49,7 +49,7 @@ pub(super) fn with_ties(
         before = before - offset;
     }
     let limit = checked(limit, "LIMIT");
-    // Rows behind the offset may be ties of one before it.
+    // Rows after the offset may tie with a row before it.
     terms.push(limit.clone().gt(lit(0_i64)));
     terms.push(before.lt_eq(limit));
     let ranked = LogicalPlanBuilder::window_plan(Arc::unwrap_or_clone(sort.input), [place, rank])

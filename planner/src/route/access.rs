@@ -20,13 +20,13 @@ use super::{
     prune::ShardSlots,
 };
 
-/// Encoded ranges that one shard is given at the most. Enough for one in each slot; beyond, a scan is no slower.
+/// Maximum encoded ranges per shard. It allows one per slot; with more, a scan is no slower.
 const RANGES_MAX: usize = 4096;
 
-/// Ranges looked at behind each value of the columns that are skipped, at the most: each is a search of its own.
+/// Maximum ranges per value of the skipped columns. Each range needs its own seek.
 const SKIP_RANGES_MAX: usize = 16;
 
-/// Combinations of listed values that make prefixes, at the most.
+/// Maximum number of prefixes formed from combinations of listed values.
 const PREFIXES_MAX: usize = 1000;
 
 /// The access path, for EXPLAIN.
@@ -64,7 +64,7 @@ impl std::fmt::Display for Path {
     }
 }
 
-/// A key whose columns can be followed.
+/// The columns of a row key or an index.
 struct KeyShape {
     storage: StorageId,
     /// Position of the column (or of an index's expression, see `indexed`), type, order in the key.
@@ -77,8 +77,8 @@ struct KeyShape {
     uses_slots: bool,
 }
 
-/// How far a constraint reaches into a key: values of the leading columns that can be listed, in all combinations, and a
-/// range on the next.
+/// The part of a key that a constraint restricts: all combinations of listed values of the leading
+/// columns, and a range on the next.
 struct Reach {
     prefixes: Vec<Vec<Datum>>,
     /// Leading columns with listed values.
@@ -111,8 +111,8 @@ pub fn choose(
     skips(table, constraint, shards).unwrap_or_else(|| everything(table, shards))
 }
 
-/// Where nothing is known of the key's first columns, but values of a later one: from each value of the first ones to the
-/// next. With few of them that is a few rows instead of all.
+/// Plans a skip scan if only a later key column has known values. It seeks from each value of the
+/// leading columns to the next, so it reads few rows if they have few values.
 fn skips(
     table: &TableDescriptor,
     constraint: &Constraint,
@@ -217,11 +217,12 @@ fn reach(shape: &KeyShape, constraint: &Constraint) -> Reach {
     reach
 }
 
-/// How much a key narrows the search; 0 is not at all. Without statistics: a whole unique key first, then more listed columns,
-/// then a range closed on both sides. An index is not worth its row lookups for an open range; the row key is.
+/// Scores how much a key narrows the search; 0 is not at all. Without statistics, a whole unique
+/// key ranks first, then more listed columns, then a closed range. An open range is worthwhile on
+/// the row key, but not on an index with its row lookups.
 fn worth(shape: &KeyShape, reach: &Reach) -> usize {
     let is_row_key = usize::from(shape.index.is_none());
-    // One that has fewer rows is the better one.
+    // Prefer a partial index, which has fewer rows.
     let is_small = usize::from(shape.is_partial);
     let whole = shape.unique && reach.n_listed == shape.columns.len() && reach.n_listed > 0;
     let range = match &reach.range {
@@ -246,7 +247,7 @@ fn path(table: &TableDescriptor, shape: &KeyShape, reach: &Reach) -> Path {
     }
 }
 
-/// Without a usable key: the slots, where they are known, or all.
+/// Without a usable key, scans the known slots, or else everything.
 fn everything(
     table: &TableDescriptor,
     shards: &BTreeMap<ShardId, Option<ShardSlots>>,
@@ -271,7 +272,8 @@ fn everything(
     (path, scans)
 }
 
-/// The ranges of each shard, or `None` when they are too many (or cannot be said).
+/// Encodes the ranges of each shard. Returns `None` if there are too many or they cannot be
+/// expressed.
 fn encode(
     table: &TableDescriptor,
     shape: &KeyShape,
@@ -329,7 +331,7 @@ fn slot_of_prefix(
     Some(hash::slot_of(&values.collect::<Option<Vec<_>>>()?))
 }
 
-/// Appends the ranges of one prefix behind `start`. `None` if a range has no end.
+/// Appends the ranges of one prefix after `start`. Returns `None` if a range has no end.
 fn add_ranges(
     ranges: &mut Vec<(Bytes, Bytes)>,
     start: &[u8],

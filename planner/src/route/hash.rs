@@ -8,7 +8,7 @@ use cortex_shard_api::{
 
 use super::domain::Constraint;
 
-/// Combinations of shard key values that are hashed at the most; beyond, most slots would be hit anyway.
+/// Maximum combinations of shard key values to hash. More would hit most slots anyway.
 const POINTS_MAX: usize = 1000;
 
 /// Returns the slots that can hold rows under the constraint. `None` means all slots.

@@ -58,9 +58,9 @@ pub fn terms(predicate: Option<&ScalarExpr>) -> &[ScalarExpr] {
     }
 }
 
-/// The rows for which a term is true, if a constraint can say just that.
+/// Returns the constraint that is exactly equivalent to a term, if there is one.
 fn exactly(table: &TableDescriptor, term: &ScalarExpr) -> Option<Constraint> {
-    /// Alternatives at the most: many would be taken together as one range.
+    /// Maximum number of alternatives. More could be merged into one range.
     const ALTERNATIVES_MAX: usize = 100;
     let is_exact = |term: &ScalarExpr| match term {
         ScalarExpr::Column { .. } | ScalarExpr::IsNull(_) => true,
@@ -77,7 +77,8 @@ fn exactly(table: &TableDescriptor, term: &ScalarExpr) -> Option<Constraint> {
     if !is_exact {
         return None;
     }
-    // Nothing is known of a comparison with more than a constant, and too much of alternatives about several columns.
+    // A comparison with a non-constant has no constraint, and alternatives over several columns
+    // have an inexact one.
     scalar::constraint(table, term, &[], &EvalContext::default()).of_one_column()
 }
 
@@ -87,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    /// What such an index holds was computed by another rule: it would lack rows.
+    /// Such an index was computed with other semantics, so a lookup would miss rows.
     #[test]
     fn an_expression_with_an_old_function_is_not_that_of_a_query() {
         let text = TypeMod::plain(SqlType::Text);

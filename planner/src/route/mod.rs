@@ -121,7 +121,7 @@ pub fn has_all_rows(
     indexed::has_all(table, index, &constraint, &demands(predicate))
 }
 
-/// Whether a term is one of those that a predicate demands together.
+/// Returns a test for whether a term is one of the predicate's AND terms.
 fn demands(predicate: Option<&ScalarExpr>) -> impl Fn(&ScalarExpr) -> bool {
     move |term| indexed::terms(predicate).iter().any(|demand| demand.is_same(term))
 }

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::catalog::domain_casts::remove_markers;
 
-/// Nesting that is followed; deeper parts narrow nothing.
+/// Maximum nesting that is analyzed. Deeper parts narrow nothing.
 const DEPTH_MAX: usize = 200;
 
 /// The filters of a scan, all of which must hold, with the table's index expressions.
@@ -52,8 +52,8 @@ impl<'a> Filters<'a> {
         let is_compared =
             !indexed.is_empty() || table.indexes.iter().any(|index| index.predicate.is_some());
         let terms = filters.iter().flat_map(|filter| flatten(filter, Operator::And));
-        // The rows that such a copy of a condition fails on are not needed: the condition would be
-        // asked of them above.
+        // Rows on which such a copy fails may be pruned, because the original condition is
+        // evaluated above.
         let terms = terms.map(|term| lower::unmarked(Mark::OrFails, term).unwrap_or(term));
         let terms = terms.map(|term| if is_compared { unqualified(term) } else { term.clone() });
         Filters { table, indexed, terms: terms.collect() }
@@ -101,7 +101,7 @@ fn constraint_at(filters: &Filters<'_>, filter: &Expr, depth: usize) -> Constrai
     known(filters, filter, depth).unwrap_or_else(Constraint::everything)
 }
 
-/// `None`: nothing is known.
+/// Returns the constraint of a filter, or `None` if it narrows nothing.
 #[expect(clippy::wildcard_enum_match_arm, reason = "an unknown expression may be true of any row")]
 fn known(filters: &Filters<'_>, filter: &Expr, depth: usize) -> Option<Constraint> {
     let deeper = |expr: &Expr| constraint_at(filters, expr, depth + 1);
@@ -347,9 +347,9 @@ fn integer(value: &ScalarValue) -> Option<i64> {
     }
 }
 
-/// What an Arrow comparison of the values says about their order as keys. Arrow tells apart what keys hold equal (1.0 and 1.00,
-/// 0 and -0, blanks at the end), so strict comparisons become inclusive, and of types whose order is another one only
-/// equality counts.
+/// Translates an Arrow comparison to key order. Arrow distinguishes values whose keys are equal
+/// (1.0 and 1.00, 0 and -0, trailing spaces), so strict comparisons become inclusive. For types
+/// with a different order, only equality is used.
 #[expect(clippy::wildcard_enum_match_arm, reason = "unknown types narrow nothing")]
 fn arrow_comparison(comparison: Comparison, ty: SqlType) -> Option<Comparison> {
     match ty {

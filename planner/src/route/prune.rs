@@ -56,7 +56,7 @@ pub fn owners(table: &TableDescriptor, constraint: &Constraint) -> Vec<ShardId> 
     if constraint.is_nothing() {
         return vec![];
     }
-    // Searches ask this each time, and have no use for a thousand slots.
+    // Every search calls this, so avoid listing a thousand slots.
     if let Placement::Hash { key, map } = &table.placement
         && hash::slots(table, key, &constraint).is_none()
     {
@@ -66,7 +66,7 @@ pub fn owners(table: &TableDescriptor, constraint: &Constraint) -> Vec<ShardId> 
     shards(table, &constraint).into_keys().collect()
 }
 
-/// Columns that cannot be NULL lose NULL from what is known of them, so that points stay points.
+/// Removes NULL from the domains of NOT NULL columns, so that points stay points.
 fn with_not_null(table: &TableDescriptor, constraint: &Constraint) -> Constraint {
     let mut narrowed = constraint.clone();
     for (position, column) in table.live_columns() {

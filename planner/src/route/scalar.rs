@@ -14,7 +14,7 @@ use super::{
     predicate::{self, integer_domain},
 };
 
-/// What routing knows besides the predicate.
+/// The context of routing, apart from the predicate.
 struct Scope<'a> {
     table: &'a TableDescriptor,
     parameters: &'a [Datum],
@@ -32,7 +32,7 @@ pub fn constraint(
     known(&scope, predicate).unwrap_or_else(Constraint::everything)
 }
 
-/// `None`: nothing is known. The binder bounds the depth.
+/// Returns the constraint, or `None` if the predicate narrows nothing. The binder limits the depth.
 fn known(scope: &Scope<'_>, predicate: &ScalarExpr) -> Option<Constraint> {
     let deeper = |expr: &ScalarExpr| known(scope, expr).unwrap_or_else(Constraint::everything);
     match predicate {

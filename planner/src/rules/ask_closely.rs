@@ -57,13 +57,13 @@ impl PhysicalOptimizerRule for AskClosely {
     }
 }
 
-/// The expression as it is to be asked, if that is another one.
+/// Returns the term-by-term form of the expression, if it differs.
 fn changed(expr: &Arc<dyn PhysicalExpr>, usage: Use) -> Result<Option<Arc<dyn PhysicalExpr>>> {
     let guarded = guarded(expr, usage)?;
     Ok((!Arc::ptr_eq(expr, &guarded)).then_some(guarded))
 }
 
-/// Puts that in its place; whether it was another one.
+/// Replaces the expression by its term-by-term form. Returns true if it changed.
 fn ask(expr: &mut Arc<dyn PhysicalExpr>, usage: Use) -> Result<bool> {
     let changed = changed(expr, usage)?;
     let is_changed = changed.is_some();
@@ -114,7 +114,7 @@ fn of_projection(projection: &ProjectionExec) -> Result<Option<Arc<dyn Execution
     Ok((asked.schema() == projection.schema()).then(|| Arc::new(asked) as _))
 }
 
-/// What it groups by, what its functions read, and what their FILTER lets through.
+/// Rewrites the group keys, arguments and FILTER conditions of an aggregate.
 fn of_aggregate(aggregate: &AggregateExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let mut is_changed = false;
     let mut filters = aggregate.filter_expr().to_vec();

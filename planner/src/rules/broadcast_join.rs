@@ -54,10 +54,10 @@ use super::{
 };
 use crate::operators::ShardFragmentExec;
 
-/// Rows that the small side may be expected to have: what fits the bound on their bytes when rows are short.
+/// Maximum estimated rows of the small side. This many short rows fit the byte limit.
 const BROADCAST_ROWS_MAX: usize = 50_000;
 
-/// Small sides of one fragment, whose rows travel in one message.
+/// Maximum small sides per fragment. Their rows are sent in one message.
 const BROADCASTS_MAX: usize = 4;
 
 /// Rule that broadcasts the small side of a join to the shards.
@@ -103,12 +103,12 @@ fn broadcast(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Executi
     Ok(Transformed::yes(Arc::new(fragment)))
 }
 
-/// Whether each shard's answer to the join is its part of the whole answer.
+/// True if the shards' join results together form the complete result.
 fn is_right(shape: &JoinShape, large: &Side) -> bool {
     large.shards.len() == 1 || (decides(shape.join_type, JoinSide::Right) && !shape.null_aware)
 }
 
-/// Whether the join keeps its whole left side, whoever reads the right one.
+/// True if the join collects its whole left side for every partition of the right side.
 fn keeps_left(node: &dyn ExecutionPlan) -> bool {
     let hash = node.downcast_ref::<HashJoinExec>();
     hash.is_none_or(|join| *join.partition_mode() != PartitionMode::Partitioned)

@@ -76,7 +76,7 @@ impl PhysicalOptimizerRule for GatherProbeSide {
     }
 }
 
-/// Whether what comes out depends on all that a left row met.
+/// True if the output depends on all matches of a left row.
 fn tells_unmatched_left(kind: JoinType) -> bool {
     match kind {
         JoinType::Left

@@ -50,7 +50,7 @@ pub struct HoldProjections {
     pushdown: ProjectionPushdown,
 }
 
-/// No limit at all: below a projection while the others are moved, because nothing moves below a
+/// A no-op limit. It is placed below a projection during pushdown, because nothing moves below a
 /// limit.
 const HOLD: usize = usize::MAX;
 
@@ -120,8 +120,8 @@ fn hold(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPla
     Ok(Transformed::yes(with_children(node, held)?))
 }
 
-/// Whether what is computed above the node might come to be computed below it. Below joins go only
-/// columns, below all others nothing.
+/// True if a projection above the node could be pushed below it. Only columns move below joins, and
+/// nothing moves below the remaining operators.
 fn moves_below(mut node: &Arc<dyn ExecutionPlan>) -> bool {
     while let Some(projection) = node.downcast_ref::<ProjectionExec>() {
         node = projection.input();

@@ -56,7 +56,7 @@ impl PhysicalOptimizerRule for KeepUnionOrder {
             Ok(Transformed::yes(Arc::new(in_order) as Arc<dyn ExecutionPlan>))
         })?;
         let plan = rewritten.data;
-        // Whoever runs the plan would gather it.
+        // The caller would otherwise gather the partitions in any order.
         Ok(if has_arms(&plan) { Arc::new(InOrderExec::new(plan, None)) } else { plan })
     }
 
@@ -69,7 +69,7 @@ impl PhysicalOptimizerRule for KeepUnionOrder {
     }
 }
 
-/// Whether the partitions are those of a union's arms, whatever was done to each.
+/// True if the partitions are a union's branches, possibly after per-partition operators.
 fn has_arms(plan: &Arc<dyn ExecutionPlan>) -> bool {
     plan.output_partitioning().partition_count() > 1
         && (plan.is::<UnionExec>() || plan.children().into_iter().any(has_arms))

@@ -81,8 +81,8 @@ fn first_by(sort: &SortExec) -> Option<(usize, Wanted)> {
     Some((column, Wanted { limit: sort.fetch()?, descending, nulls_first }))
 }
 
-/// The plan with a limit on the aggregate that makes its rows; `None` if something between the two
-/// looks at several of them.
+/// Limits the aggregate that produces the plan's rows. Returns `None` if an operator between them
+/// reads several rows at once.
 fn limited(
     plan: &Arc<dyn ExecutionPlan>,
     column: usize,
@@ -107,12 +107,12 @@ fn limited(
     if !matches!(aggregate.mode(), AggregateMode::Final | AggregateMode::FinalPartitioned) {
         return Ok(Some(whole));
     }
-    // What is among the first of all is among the first of its part.
+    // A group among the first overall is also among the first of its partition.
     let part = limited_part(aggregate.input(), options)?;
     part.map_or(Ok(Some(whole.clone())), |part| with_children(whole, vec![part]).map(Some))
 }
 
-/// The first half of an aggregate with the limit of the second.
+/// Applies the final aggregate's limit to the partial aggregate.
 fn limited_part(
     plan: &Arc<dyn ExecutionPlan>,
     options: LimitOptions,
@@ -130,8 +130,8 @@ fn limited_part(
     part.map(|part| with_children(plan.clone(), vec![part])).transpose()
 }
 
-/// Whether the aggregate can tell the first groups by this column: its only key, or the only MIN or
-/// MAX beside one.
+/// True if the aggregate can find the first groups by this column: its only key, or its only MIN or
+/// MAX with one key.
 fn is_ordered_by(aggregate: &AggregateExec, column: usize, wanted: Wanted) -> bool {
     let groups = aggregate.group_expr();
     let [(key, _)] = groups.expr() else { return false };

@@ -15,28 +15,28 @@ use crate::interruptible::Interruptible;
 /// Where the rows of a fragment are: shards, copies, shard key.
 mod placement;
 
-/// What a shard can run.
+/// Operators that a shard can run.
 mod pushable;
 
-/// Conditions that can fail are asked of the rows that are left.
+/// Term-by-term evaluation of fallible conditions.
 mod ask_closely;
 
-/// What can fail is not computed below filters.
+/// Keeps fallible projections above filters.
 mod hold_projections;
 
 /// A window function gets its rows in one stream.
 mod gather_windows;
 
-/// Aggregates keep no more groups than ORDER BY and LIMIT want.
+/// Top-k limits in aggregates.
 mod limit_groups;
 
 /// Joins of rows that are on the same shard run there.
 mod push_join_to_shards;
 
-/// Joins with a small side run where the other side is.
+/// Broadcast joins.
 mod broadcast_join;
 
-/// Joins that would count partners apart for each shard get one stream.
+/// Gathers the probe side of nested loop joins.
 mod gather_probe_side;
 
 /// The longest chain above a scan runs in the shards.
@@ -45,7 +45,7 @@ mod push_to_shards;
 /// Groups that never span shards are finished in the shards.
 mod push_groups_to_shards;
 
-/// Small plans are spared rules that do nothing for them.
+/// Skips needless rules for small plans.
 mod where_needed;
 
 /// The arms of UNION ALL come out in the order in which they are written.
@@ -76,9 +76,9 @@ pub use where_needed::WhereNeeded;
 /// partial aggregates are placed.
 pub fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
-    // DataFusion's physical filter pushdown maps columns by name through the projection above a swapped join, and so takes
-    // one side's column for the other's where both have the name: wrong rows. It has nothing to give here either: scans
-    // prune in `scan()`, and dynamic filters are off.
+    // DataFusion's physical filter pushdown maps columns by name through the projection above a
+    // swapped join. It confuses columns with the same name on both sides and returns wrong rows. It
+    // is also useless here: scans prune in `scan()`, and dynamic filters are off.
     rules.retain(|rule| !rule.name().starts_with("FilterPushdown"));
     for rule in &mut rules {
         match rule.name() {
@@ -131,7 +131,7 @@ pub fn local_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules
 }
 
-/// The operator over other inputs, its properties made anew.
+/// Returns the operator over other inputs, with recomputed properties.
 fn with_children(
     node: Arc<dyn ExecutionPlan>,
     children: Vec<Arc<dyn ExecutionPlan>>,

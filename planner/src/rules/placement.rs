@@ -83,8 +83,8 @@ fn of_table(table: &TableDescriptor, columns: &[usize]) -> Option<Spread> {
     Spread { group, key }.complete()
 }
 
-/// Of a join in the shards: the rows are where those of the side are that decides on its output. A side that NULLs are
-/// put in for says nothing.
+/// Returns the spread of a join in the shards, which is that of the side that determines its
+/// output. A NULL-padded side contributes nothing.
 fn of_join(join: &HashJoinExec) -> Option<Spread> {
     let left = || spread(join.left());
     let right = || spread(join.right());
@@ -111,7 +111,7 @@ impl Spread {
         (!self.key.is_empty() && self.key.iter().all(|columns| !columns.is_empty())).then_some(self)
     }
 
-    /// The same rows with other columns; `None` when a shard key column is lost.
+    /// Maps the spread to other columns. Returns `None` if a shard key column is lost.
     fn moved(self, to: impl Fn(usize) -> BTreeSet<usize>) -> Option<Spread> {
         let key =
             self.key.iter().map(|old| old.iter().flat_map(|old| to(*old)).collect()).collect();
@@ -171,7 +171,7 @@ pub fn join_shards(
 ) -> Option<Vec<ShardId>> {
     match (replicas(&left.fragment), replicas(&right.fragment)) {
         (Some(copies), Some(others)) => {
-            // Where one of them would be read alone.
+            // Prefer a shard from which one side would be read anyway.
             let chosen = left.shards.iter().chain(&right.shards);
             let mut chosen = chosen.filter(|it| copies.contains(it) && others.contains(it));
             let shard = chosen.next().or_else(|| copies.intersection(&others).next());
@@ -187,8 +187,8 @@ pub fn join_shards(
     }
 }
 
-/// A side with copies beside one that is spread: each row of the spread side meets a whole copy. Rows that only the
-/// copied side decides on would come out once for each shard.
+/// Joins a replicated side with a sharded side, so each sharded row sees a full copy. Output rows
+/// that depend only on the replicated side would be returned once per shard.
 fn beside(
     copies: &BTreeSet<ShardId>,
     shards: &[ShardId],

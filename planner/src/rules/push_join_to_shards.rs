@@ -66,7 +66,7 @@ impl PhysicalOptimizerRule for PushJoinToShards {
     }
 }
 
-/// What decides whether a join can run in the shards.
+/// The properties that decide whether a join can run in the shards.
 pub(super) struct JoinShape {
     pub on: Vec<(usize, usize)>,
     pub join_type: JoinType,
@@ -96,7 +96,7 @@ fn absorb_join(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Execu
     let (Some(left), Some(right)) = (side(left)?, side(right)?) else {
         return Ok(Transformed::no(node));
     };
-    // Were the rows too many to be sent, the join would run in the gateway, and then not shard by shard.
+    // If a broadcast were too large to send, the join would run in the gateway, and not per shard.
     if !left.broadcasts.is_empty() || !right.broadcasts.is_empty() {
         return Ok(Transformed::no(node));
     }

@@ -29,7 +29,7 @@ fn is_pushable_expr(root: &Arc<dyn PhysicalExpr>) -> Result<bool> {
         if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             pushable &= runs_in_shard(call.fun());
         }
-        // Its value is put in its place by an operator of the gateway while the plan runs.
+        // A gateway operator substitutes its value while the plan runs.
         if expr.downcast_ref::<ScalarSubqueryExpr>().is_some() {
             pushable = false;
         }

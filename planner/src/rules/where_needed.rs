@@ -52,7 +52,7 @@ impl PhysicalOptimizerRule for WhereNeeded {
     }
 }
 
-/// Whether it is where rows come from, and these are not in memory.
+/// True if the node is a source whose rows are not already in memory.
 fn computes_rows(node: &dyn ExecutionPlan) -> bool {
     let is_ready =
         node.is::<DataSourceExec>() || node.is::<EmptyExec>() || node.is::<PlaceholderRowExec>();
@@ -62,6 +62,6 @@ fn computes_rows(node: &dyn ExecutionPlan) -> bool {
 fn asks_for_order(node: &dyn ExecutionPlan) -> bool {
     node.output_partitioning().partition_count() > 1
         || node.required_input_ordering().iter().any(Option::is_some)
-        // What the rules leave for each other.
+        // The rules pass requirements to each other in this node.
         || node.name() == "OutputRequirementExec"
 }

@@ -132,7 +132,7 @@ impl ScanSource for Keys {
             Access::IndexEntries { .. } | Access::Count { .. } | Access::AcrossSlots(_) => {
                 panic!("a fragment reads rows")
             }
-            // More than it asks for, as is allowed.
+            // Returning extra rows is allowed.
             Access::Full | Access::KeySkips { .. } | Access::IndexLookups { .. } => {
                 let start = Bytes::copy_from_slice(&key::storage_prefix(table.storage));
                 let end = key::prefix_end(&start).expect("an end");
@@ -264,7 +264,7 @@ impl ShardClient for FakeShard {
         Ok(Box::pin(stream.map(|batch| batch.map_err(|error| shard_error(&error)))))
     }
 
-    /// Compares all.
+    /// Compares all rows.
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
         assert_eq!(request.context.snapshot, Some(SnapshotId(7)));
         assert!(request.search.queries.len() <= NEAREST_QUERIES_MAX);
@@ -456,7 +456,7 @@ impl TableBuilder {
     }
 }
 
-/// The plan as a shard in another process would read it: the same in all that shows.
+/// Returns the plan as a remote shard would decode it, which must be equivalent.
 fn travelled(
     fragment: &dyn FragmentPlan,
     original: &Arc<dyn ExecutionPlan>,

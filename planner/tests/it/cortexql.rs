@@ -64,7 +64,8 @@ fn schema_change(sql: &str) -> String {
     shown(&ddl_from_tokens("", tokens).expect(sql))
 }
 
-/// A schema change but for what messages call the thing: that is the language's own.
+/// Prints a schema change without the object's word in messages, which differs between the
+/// languages.
 fn shown(command: &DdlCommand) -> String {
     let words = ["keyspace", "collection", "relation", "table"];
     words.iter().fold(format!("{command:?}"), |shown, word| {

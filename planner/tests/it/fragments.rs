@@ -188,7 +188,8 @@ fn grown() -> ScalarExpr {
     call(">=", age, ScalarExpr::literal(Datum::Int4(18), SqlType::Int4))
 }
 
-/// Queries that must not notice how many shards there are. A top-level ORDER BY orders completely.
+/// Queries whose results must not depend on the number of shards. A top-level ORDER BY is a total
+/// order.
 const QUERIES: &[&str] = &[
     "SELECT * FROM orders",
     "SELECT * FROM orders WHERE tenant = 3 AND id = 5",

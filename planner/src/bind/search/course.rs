@@ -12,7 +12,7 @@ use crate::{
     route::{comparison, domain::Comparison},
 };
 
-/// Where an expression goes as the distance in it grows.
+/// The direction in which an expression changes as its distance grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Course {
     Grows,
@@ -28,7 +28,7 @@ impl Course {
     }
 }
 
-/// The distance that an expression follows: itself, `1 - distance`, `distance * -1`.
+/// Finds the distance in a monotonic expression: itself, `1 - distance` or `distance * -1`.
 pub(super) fn distance_in<'e>(
     expr: &'e TypedExpr,
     operator: &str,
@@ -71,7 +71,7 @@ fn following<'e>(
                 (None, None) => return None,
             };
             let (distance, course) = following(arg, is_distance)?;
-            // Times 0, all are equal.
+            // A factor of 0 makes all values equal.
             match factor.partial_cmp(&0.0)? {
                 std::cmp::Ordering::Greater => Some((distance, course)),
                 std::cmp::Ordering::Less => Some((distance, course.turned())),
@@ -90,7 +90,7 @@ fn number(expr: &TypedExpr) -> Option<f64> {
     }
 }
 
-/// What a condition says that rows satisfy up to some distance and none beyond.
+/// A condition that holds only up to some distance.
 pub(super) struct Limit<'e> {
     /// The distance, if the expression contains it.
     pub distance: Option<&'e TypedExpr>,

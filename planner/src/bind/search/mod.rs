@@ -97,14 +97,14 @@ impl TableRows {
         Some(expr)
     }
 
-    /// The rows for which a condition over the relation holds, too.
+    /// Restricts the rows by a condition over the relation.
     pub(crate) fn filtered(mut self, condition: &TypedExpr) -> Option<TableRows> {
         let condition = self.over_table(condition)?;
         self.conditions.extend(conjuncts(condition));
         Some(self)
     }
 
-    /// The rows behind a select list over the relation.
+    /// Applies a select list over the relation.
     pub(crate) fn projected<'e>(
         &self,
         items: impl Iterator<Item = &'e TypedExpr>,
@@ -127,7 +127,7 @@ impl TableRows {
             self.search_with(position, spec, &sorted, key)
         });
         let first = found.next()?;
-        // One that has fewer rows is the better one.
+        // Prefer a partial index, which has fewer rows.
         let is_partial = |search: &Search| {
             let index = &self.table.descriptor.indexes[search.index];
             index.vector().is_some_and(|spec| spec.predicate.is_some())
@@ -168,7 +168,8 @@ impl TableRows {
         }
         let follows = match course {
             Course::Grows => key.ascending,
-            // NaN is greater than all: it would come first, where an index has it last. Only cosine distances can be it.
+            // NaN is the greatest value, so it would sort first, but an index returns it last. Only
+            // cosine distances can be NaN.
             Course::Falls => !key.ascending && spec.metric != VectorMetric::Cosine,
         };
         if !follows || (key.nulls_first && search.may_lack_vector) {
@@ -180,7 +181,7 @@ impl TableRows {
     }
 }
 
-/// A WHERE clause as a search takes it.
+/// A WHERE clause, split up for a search.
 #[derive(Default)]
 struct Terms {
     filter: Vec<ScalarExpr>,
@@ -192,8 +193,8 @@ fn all_of(mut terms: Vec<ScalarExpr>) -> Option<ScalarExpr> {
 }
 
 impl Search {
-    /// What the columns of the relation that is searched are, over the table's row and the parameters; with the search that has
-    /// them. `None` if a column is more than a value of its row.
+    /// Returns the relation's columns over the table's row and the parameters, with the updated
+    /// search. Returns `None` if a column is not a scalar function of its row.
     pub(crate) fn outputs_of(mut self, rows: &TableRows) -> Option<(Vec<Output>, Search)> {
         let outputs = match &rows.columns {
             None => {
@@ -214,7 +215,7 @@ impl Search {
         Some((outputs, self))
     }
 
-    /// Sorts a condition into what the index can do with it; `None` if that is nothing.
+    /// Classifies a condition by how the index can use it. Returns `None` if it cannot.
     fn take(
         &mut self,
         condition: &TypedExpr,
@@ -246,8 +247,8 @@ impl Search {
     }
 }
 
-/// An expression over the table's row as one over a row found: the distance, then these columns of the table, to which those that
-/// are missing are added.
+/// Rewrites an expression over the table's row for a result row: the distance, then these table
+/// columns. Missing columns are appended.
 pub(crate) fn over_found(
     expr: &TypedExpr,
     distance: &TypedExpr,
@@ -271,7 +272,7 @@ pub(crate) fn over_found(
     expr
 }
 
-/// The terms that a WHERE clause demands together.
+/// Returns the AND terms of a WHERE clause.
 pub(crate) fn conjuncts(predicate: TypedExpr) -> Vec<TypedExpr> {
     match predicate.kind {
         Kind::And(terms) => terms.into_iter().flat_map(conjuncts).collect(),
@@ -306,7 +307,7 @@ fn is_expr(expr: &TypedExpr, other: &ScalarExpr) -> bool {
     }
 }
 
-/// Whether the conditions demand everything that the index's predicate does: each of its terms is one of them.
+/// True if each term of the index's predicate is one of the conditions.
 fn implies(conditions: &[TypedExpr], predicate: Option<&ScalarExpr>) -> bool {
     let Some(predicate) = predicate else { return true };
     let terms = match predicate {
@@ -317,7 +318,8 @@ fn implies(conditions: &[TypedExpr], predicate: Option<&ScalarExpr>) -> bool {
     terms.iter().all(|term| conditions.iter().any(|condition| condition.is_same(term)))
 }
 
-/// A value that is there before the rows are: columns of queries around, parameters, subqueries of their own.
+/// True for a value that is known before the scan: outer columns, parameters, independent
+/// subqueries.
 pub(crate) fn is_constant(expr: &TypedExpr) -> bool {
     let depends = |expr: &TypedExpr| match &expr.kind {
         Kind::Column { level, .. } => *level == 0,
@@ -342,8 +344,9 @@ fn may_be_null(vector: &ScalarExpr, table: &TableDescriptor) -> bool {
     }
 }
 
-/// `x = ANY (array)` as `array @> ARRAY[x]`, which travels to a shard. Where only truth counts they are the same. Drivers send small
-/// integers as int2[], whatever the column is: both sides get the wider type.
+/// Rewrites `x = ANY (array)` as `array @> ARRAY[x]`, which a shard can evaluate. They are
+/// equivalent where NULL counts as false. Drivers send small integers as `int2[]` for any column,
+/// so both sides get the wider type.
 fn contained(condition: &TypedExpr) -> Option<TypedExpr> {
     let Kind::Quantified { left, array, call, all: false } = &condition.kind else { return None };
     let (element, listed) = (left.ty.ty, array.ty.ty.element()?);
@@ -373,7 +376,7 @@ fn widened(expr: &TypedExpr, ty: SqlType) -> TypedExpr {
     TypedExpr { position: expr.position, ..TypedExpr::new(cast, ty) }
 }
 
-/// The expression with parameters for all that no row is needed for.
+/// Replaces the parts of an expression that need no row by parameters.
 fn parted(expr: &TypedExpr, parameters: &mut Vec<TypedExpr>) -> Option<TypedExpr> {
     if matches!(expr.kind, Kind::Literal(_)) {
         return Some(expr.clone());

@@ -35,7 +35,7 @@ impl Binder<'_> {
             Some(Arbiter::Index(position)) => {
                 indexes.get(position).is_some_and(|it| it.is_deferrable())
             }
-            // Each of them decides.
+            // Every unique index is an arbiter.
             None => indexes.iter().any(|index| index.is_deferrable()),
         };
         if is_deferrable {
@@ -116,8 +116,8 @@ fn named(target: &WriteTarget, name: &str) -> Result<Arbiter, PlanError> {
     index.map(Arbiter::Index).ok_or_else(|| missing(&descriptor.name))
 }
 
-/// The unique index over just these keys that has all rows of which the target speaks. One over all rows goes before a partial one: what
-/// conflicts in this also does in that.
+/// Finds the unique index on exactly these keys that covers all rows of the conflict target. A full
+/// index is preferred, because it detects every conflict that a partial index does.
 fn find(
     table: &Table,
     keys: &[ScalarExpr],
@@ -138,7 +138,7 @@ fn find(
         return Ok(Arbiter::PrimaryKey);
     }
     let is_arbiter = |index: &IndexDescriptor| {
-        // One that was made before its functions changed still decides what a conflict is.
+        // An index created before its functions changed is still an arbiter.
         let index = &index.in_todays_meaning();
         let keys: Vec<IndexKey<'_>> = index.keys().map(|(key, _)| key).collect();
         index.is_distinct() && is_over(&keys) && has_all_rows(descriptor, index, predicate)
@@ -148,7 +148,7 @@ fn find(
     found.map(|(position, _)| Arbiter::Index(position)).ok_or_else(no_arbiter)
 }
 
-/// 42P10
+/// SQLSTATE 42P10: no index matches the conflict target.
 fn no_arbiter() -> PlanError {
     PlanError::new(
         PlanErrorKind::InvalidColumnReference,

@@ -200,8 +200,8 @@ impl Binder<'_> {
         Ok(InsertSource::Values(rows))
     }
 
-    /// VALUES lists with subqueries, as the query that they are. DEFAULT has no place in one: a
-    /// column that takes its default in all rows is left out.
+    /// Binds VALUES lists with subqueries as a query. A query cannot contain DEFAULT, so a column
+    /// that takes its default in all rows is omitted.
     fn bind_insert_computed(
         &mut self,
         into: Destination<'_>,
@@ -375,8 +375,8 @@ pub fn column_default(table: &Table, position: usize) -> ScalarExpr {
     table.default_of(position)
 }
 
-/// Whether a column takes the value that is given for it, or its default. 428C9: GENERATED ALWAYS AS IDENTITY takes none
-/// without OVERRIDING.
+/// True if a column takes the given value instead of its default. Fails with 428C9 for GENERATED
+/// ALWAYS AS IDENTITY without OVERRIDING.
 fn takes_value(
     table: &Table,
     position: usize,

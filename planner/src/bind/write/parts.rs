@@ -20,10 +20,10 @@ use crate::{
 
 pub use cortex_sql_parser::marks::PART_MARK;
 
-/// Subscripts of one target. A document gets as deep.
+/// Maximum subscripts of one target, which also limits the depth of the resulting document.
 const SUBSCRIPTS_MAX: usize = 64;
 
-/// Parts that one statement assigns to. Each is a call around those before it.
+/// Maximum parts that one statement assigns. Each nests a call around the previous ones.
 const PARTS_MAX: usize = 200;
 
 pub(super) fn check_parts(n_parts: usize) -> Result<(), PlanError> {
@@ -34,7 +34,7 @@ pub(super) fn check_parts(n_parts: usize) -> Result<(), PlanError> {
     Err(PlanError::new(PlanErrorKind::TooComplex, message).with_hint("Assign the whole value."))
 }
 
-/// What stands behind the column's name.
+/// The subscripts after the column's name, with the assigned value.
 pub(super) struct Part<'a> {
     subscripts: Vec<&'a Subscript>,
     value: &'a Expr,
@@ -103,7 +103,7 @@ impl Binder<'_> {
                     self.bind_assignment(index, scope, clause, text)?,
                     self.assign(value, text)?,
                 ];
-                // As an array it refuses a key that is NULL.
+                // The array form rejects a NULL key.
                 let pair = TypedExpr::new(Kind::Array(pair), SqlType::Array(&SqlType::Text));
                 let pair = self.call("hstore", vec![pair], None, clause)?;
                 let whole = self.or_empty(whole, "")?;

@@ -36,8 +36,9 @@ impl Binder<'_> {
         Ok(bound.map(|(returning, _)| returning))
     }
 
-    /// The RETURNING list over the scope of a write's query: the written table first (`width` columns, dropped ones
-    /// included), then what is joined with it. Returns also what the query must compute of the latter, in order.
+    /// Binds RETURNING over the scope of a write's query: the written table (`width` columns,
+    /// including dropped ones), then the joined tables. Also returns the joined values that the
+    /// query must compute, in order.
     pub(super) fn bind_joined_returning(
         &mut self,
         items: Option<&[SelectItem]>,
@@ -128,7 +129,7 @@ struct Joined {
 }
 
 impl Joined {
-    /// Makes every column that is not the written table's a column behind its row.
+    /// Replaces each column of a joined table by a position after the written table's row.
     fn move_behind(&mut self, expr: &mut TypedExpr) {
         let is_joined = match &expr.kind {
             Kind::Column { column, level: 0 } => Some(column.instance) != self.written,

@@ -46,7 +46,7 @@ impl Binder<'_> {
         };
         self.note_whole_rows(from, update);
         let row = self.target_row(&target)?;
-        // What is no UPDATE anywhere comes before what this one may not do.
+        // Report invalid statements before unsupported ones.
         let assigned = self.assigned_positions(&target, &update.assignments)?;
         for assignment in &update.assignments {
             let is_value = !is_default(&assignment.value)
@@ -199,7 +199,8 @@ impl Binder<'_> {
         Ok(BoundWrite::Delete(BoundDelete { table, query, direct, returning }))
     }
 
-    /// RETURNING of a write with a query: what it needs of joined tables is added to the query's outputs.
+    /// Binds RETURNING for a write with a query. Adds the needed columns of joined tables to its
+    /// outputs.
     fn returning_of_query(
         &mut self,
         items: Option<&[SelectItem]>,
@@ -346,7 +347,7 @@ impl Binder<'_> {
         self.bind_value_for(table, position, value, scope, clause)
     }
 
-    /// A stored default as a part of this statement, by way of its text.
+    /// Binds a stored default within this statement, by way of its SQL string.
     fn bind_default(
         &mut self,
         table: &Table,
@@ -401,7 +402,7 @@ fn old_value(scope: &Scope, name: &str) -> Result<TypedExpr, PlanError> {
     found.ok_or_else(|| PlanError::new(PlanErrorKind::Internal, "missing target column"))
 }
 
-/// What stands in the parentheses, if it is a call of this function.
+/// Returns the arguments if the value is a call of this function.
 pub(super) fn arguments_of<'a>(value: &'a Expr, function: &str) -> Option<Vec<&'a Expr>> {
     let Expr::Function(call) = value else { return None };
     let FunctionArguments::List(list) = &call.args else { return None };
@@ -436,7 +437,7 @@ fn is_pushable(expr: &ScalarExpr) -> bool {
     cortex_functions::scalar::runs_in_shard(expr)
 }
 
-/// 428C9: GENERATED ALWAYS takes no value but DEFAULT.
+/// Fails with 428C9 if a GENERATED ALWAYS column gets a value other than DEFAULT.
 fn refuse_generated(table: &Table, position: usize) -> Result<(), PlanError> {
     let identity = table.columns.get(position).and_then(|extra| extra.identity);
     let what = match identity {

@@ -198,7 +198,7 @@ fn in_lines(items: &[String], from: &str) -> String {
     format!(" SELECT {}\n   FROM {from};", items.join(",\n    "))
 }
 
-/// The one that names the columns.
+/// Returns the SELECT that names the columns.
 pub(super) fn first_select(body: &SetExpr) -> Option<&Select> {
     match body {
         SetExpr::Select(select) => Some(select),

@@ -38,8 +38,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 /// The metric of how often the subquery ran.
 pub const RUNS: &str = "runs";
 
-/// Memory of answers that are kept for rows to come: far more than catalogs ask for, and little of
-/// `cortex.query_memory`.
+/// Memory for cached subquery results. It is far more than catalog queries need, and a small part
+/// of `cortex.query_memory`.
 const REMEMBERED_BYTES_MAX: usize = 16 << 20;
 
 /// The parts of the operator that do not depend on its inputs.
@@ -193,14 +193,14 @@ struct Running {
 /// Rows of the input for which the subquery runs.
 struct Asking {
     batch: RecordBatch,
-    /// What the subquery asks, and the same as a key of each row.
+    /// The correlated values, and their encoding as a key for each row.
     asked: Vec<ArrayRef>,
     keys: Vec<Vec<u8>>,
     next: usize,
 }
 
 impl Running {
-    /// The next rows of the input, each with those that the subquery has for it.
+    /// Returns the next input rows, each joined with its subquery rows.
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         loop {
             let mut asking = match self.asking.take() {
@@ -247,9 +247,9 @@ impl Running {
         Ok(answer)
     }
 
-    /// The subquery's rows for one row, whose values stand at a place of what is asked.
+    /// Runs the subquery for the correlated values at index `place`.
     async fn run(&mut self, asked: &[ArrayRef], place: usize) -> Result<RecordBatch> {
-        // Subqueries that wait for nothing would let nobody cancel the statement.
+        // A subquery that never waits would otherwise prevent cancellation.
         tokio::task::yield_now().await;
         let values = asked.iter().map(|values| ScalarValue::try_from_array(values, place));
         self.each.row.set(values.collect::<Result<_>>()?);
@@ -280,7 +280,7 @@ fn nothing(schema: &SchemaRef, n_columns: usize) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new_with_options(schema, columns, &options)?)
 }
 
-/// What the subquery answered before.
+/// Cache of subquery results.
 struct Answers {
     converter: RowConverter,
     known: HashMap<Vec<u8>, RecordBatch>,
@@ -306,8 +306,8 @@ impl Answers {
         Ok(rows.iter().map(|row| row.as_ref().to_vec()).collect())
     }
 
-    /// Where there is no room, all that is known is forgotten: what comes next is as likely to be
-    /// asked for again.
+    /// Caches a result. A full cache is cleared, because new values are as likely to repeat as old
+    /// ones.
     fn remember(&mut self, key: &[u8], answer: &RecordBatch) {
         let bytes = get_record_batch_memory_size(answer) + key.len();
         if bytes > REMEMBERED_BYTES_MAX {
@@ -323,10 +323,10 @@ impl Answers {
     }
 }
 
-/// Rows that are to be put together.
+/// Rows waiting to be joined.
 #[derive(Default)]
 struct Pending {
-    /// Of the input's batch, one for each row.
+    /// The index in the input batch for each row.
     places: Vec<u32>,
     answers: Vec<RecordBatch>,
 }

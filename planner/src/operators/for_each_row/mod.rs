@@ -42,16 +42,16 @@ pub use self::exec::{ForEachRowExec, RUNS};
 /// Logical node that joins each input row with the rows of a correlated subquery.
 #[derive(Clone, Debug)]
 pub struct ForEachRow {
-    /// What the subquery's functions know the node by.
+    /// The name by which the subquery's functions refer to the node.
     name: String,
     input: LogicalPlan,
-    /// What the subquery asks of a row.
+    /// The correlated values that the subquery reads.
     asked: Vec<Expr>,
     subquery: LogicalPlan,
-    /// `Inner`, or `Left`: rows for which the subquery has none stay, with NULLs.
+    /// `Inner`, or `Left`, which pads input rows without a subquery row with NULLs.
     join_type: JoinType,
     schema: DFSchemaRef,
-    /// Where the subquery finds the row; `None` until the statement is about to run.
+    /// The slot for the outer row. `None` until the statement is about to run.
     row: Option<Arc<OuterRow>>,
 }
 
@@ -125,8 +125,8 @@ impl ForEachRow {
         Ok(ForEachRow { input, asked, schema, ..self.clone() })
     }
 
-    /// The same, whose subquery finds its row in a place of its own: a statement may run several
-    /// times at once, and the node may stand in several places of it.
+    /// Returns a copy with its own slot for the outer row. A statement may run concurrently with
+    /// itself, and may contain the node several times.
     fn about_to_run(&self) -> Result<ForEachRow> {
         let row = Arc::new(OuterRow::default());
         let subquery =
@@ -135,7 +135,7 @@ impl ForEachRow {
     }
 }
 
-/// The plan with the nodes in it about to run.
+/// Gives each node of the plan its own slot for the outer row.
 pub(super) fn about_to_run(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     let mut found = false;
     plan.apply_with_subqueries(|plan| {
@@ -154,8 +154,8 @@ pub(super) fn about_to_run(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     ready.data().map(Some)
 }
 
-/// The plan with other expressions in it, under the names that those above know. Subqueries inside
-/// expressions name columns of the plan itself and stay.
+/// Maps the plan's expressions and keeps their output names. Subqueries inside expressions
+/// reference the plan's own columns and are unchanged.
 fn map_exprs(
     plan: LogicalPlan,
     change: &mut dyn FnMut(Expr) -> Result<Transformed<Expr>>,

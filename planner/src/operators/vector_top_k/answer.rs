@@ -108,7 +108,7 @@ impl Answering {
         Ok(Answer { rows: self.batch(&hits, &carried, &parameters)?, carried, unknown })
     }
 
-    /// What is asked for a query; `None` where no index helps.
+    /// Returns the search arguments of a query, or `None` if the index cannot answer it.
     fn wanted(
         &self,
         vector: &Datum,

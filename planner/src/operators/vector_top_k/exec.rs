@@ -39,7 +39,7 @@ use crate::{
     route::Route,
 };
 
-/// Query vectors that are answered together: with 10 rows of a few kilobytes for each, what comes back fits into memory.
+/// Query vectors per batch. With 10 rows of a few kilobytes for each, the result fits in memory.
 const QUERIES_AT_ONCE: usize = 256;
 
 /// The physical form of `Asking`, over the rows of the queries' plan.
@@ -279,7 +279,7 @@ impl OpenQueries {
         Ok(())
     }
 
-    /// Of the exact plan's rows those of the open queries.
+    /// Keeps only the exact plan's rows that belong to the open queries.
     fn only(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         if self.places.is_empty() {
             return Ok(batch.clone());

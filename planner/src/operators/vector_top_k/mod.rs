@@ -111,7 +111,7 @@ impl Asking {
         first.into_iter().chain(&self.parameters).chain(&self.carried).cloned().collect()
     }
 
-    /// The same with other expressions, in the order of `exprs`.
+    /// Returns a copy with other expressions, in the order of `exprs`.
     fn with_exprs(&self, exprs: Vec<Expr>) -> Option<Asking> {
         let mut exprs = exprs.into_iter();
         let asking = Asking {
@@ -148,7 +148,7 @@ impl UserDefinedLogicalNodeCore for VectorTopK {
         write!(f, "VectorTopK: {}", self.shape.table.descriptor.name)
     }
 
-    /// Columns that nobody needs may be missing in `exact`; then they are in the node, too.
+    /// Unused columns may have been pruned from `exact`; they are then pruned from the node too.
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<Self> {
         let lost = || internal_datafusion_err!("a vector search lacks an input or expression");
         let [queries, exact] = <[LogicalPlan; 2]>::try_from(inputs).map_err(|_| lost())?;
@@ -161,7 +161,7 @@ impl UserDefinedLogicalNodeCore for VectorTopK {
         Ok(VectorTopK { shape: self.shape.clone(), asking, queries, exact, outputs })
     }
 
-    /// The query's own columns tell whose rows are whose.
+    /// The carried columns identify the query of each row.
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
         let queries = (0..self.queries.schema().fields().len()).collect();
         let is_needed = |(place, output): (usize, &Output)| {
@@ -173,7 +173,7 @@ impl UserDefinedLogicalNodeCore for VectorTopK {
     }
 }
 
-// The shape says what the node is; everything that a rule may change is an expression or an input.
+// The shape identifies the node. Rules can change only its expressions and inputs.
 impl PartialEq for VectorTopK {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shape, &other.shape)

@@ -13,10 +13,10 @@ use datafusion::{
 use super::FromItem;
 use crate::{PlanError, bind::Scope, query::engine_error};
 
-/// See the module.
+/// The FROM items before a comma.
 pub(super) struct Before {
     scope: Scope,
-    /// `None` once the join has them.
+    /// `None` once the items are part of the join.
     plan: Option<LogicalPlan>,
     is_named: bool,
 }
@@ -72,7 +72,7 @@ impl Before {
     }
 }
 
-/// Every row of one plan with every row of another.
+/// Returns the cross join of two plans.
 pub(super) fn crossed(left: LogicalPlan, right: LogicalPlan) -> Result<LogicalPlan, PlanError> {
     LogicalPlanBuilder::from(left)
         .cross_join(right)

@@ -30,8 +30,7 @@ pub(super) struct TableFunction<'f> {
     position: Option<usize>,
 }
 
-/// Functions that PostgreSQL makes its views of. Here the views are relations, and the functions
-/// are read as these.
+/// Functions on which PostgreSQL defines system views. Here a call reads the view instead.
 const BEHIND_VIEWS: [(&str, &str); 5] = [
     ("pg_show_all_settings", "pg_settings"),
     ("pg_prepared_statement", "pg_prepared_statements"),
@@ -211,7 +210,7 @@ impl Binder<'_> {
                 .collect();
         }
         let name = match function.name.as_str() {
-            // Constructs that are no functions elsewhere are none here.
+            // These constructs are special syntax here too.
             "current_date" | "current_timestamp" => "now",
             other => other,
         };
@@ -235,7 +234,7 @@ impl Binder<'_> {
             }
         };
         let single = calls.len() == 1;
-        // What it was made of: arrays that count from 0 have another.
+        // The source expression has another type for 0-based arrays.
         let called = match calls.first().map(|call| &call.kind) {
             Some(Kind::Call { call, .. }) => function_of(&call.signature).to_owned(),
             _ => function.name.clone(),

@@ -95,7 +95,7 @@ impl Binder<'_> {
         self.bind_joined(left, factor, kind, &mut nothing, identity)
     }
 
-    /// The same, where a LATERAL item sees the items before a comma, too.
+    /// Like `bind_lateral_join`, but a LATERAL item also sees the items before a comma.
     fn bind_joined(
         &mut self,
         left: FromItem,
@@ -424,8 +424,8 @@ impl Binder<'_> {
         }
     }
 
-    /// An outer join with subqueries in its condition. Those that name one side only are computed
-    /// beside its rows first.
+    /// Plans an outer join with subqueries in its condition. A subquery that references only one
+    /// side is first computed on that side.
     fn outer_join(
         &mut self,
         mut left: LogicalPlan,
@@ -483,8 +483,7 @@ fn names_column_of(expr: &TypedExpr, schema: &DFSchema) -> bool {
     })
 }
 
-/// A condition of a join, as it is said in a subquery on one side of it, for which `outer` is the
-/// row around.
+/// Rewrites a join condition for a subquery on one side of the join, with `outer` as its outer row.
 fn seen_from_inside(mut condition: TypedExpr, outer: &DFSchema) -> TypedExpr {
     fn raise(expr: &mut TypedExpr, outer: &DFSchema) {
         if let Kind::Column { column, level } = &mut expr.kind
@@ -542,7 +541,7 @@ fn cross_join(left: FromItem, right: FromItem) -> Result<FromItem, PlanError> {
     Ok(FromItem { plan, scope: left.scope.joined(right.scope, JoinType::Inner, None) })
 }
 
-/// What NATURAL JOIN is by.
+/// Returns the columns that NATURAL JOIN compares.
 fn common_columns(left: &Scope, right: &Scope) -> Vec<String> {
     let names = left.visible.iter().map(|column| &column.name);
     names.filter(|name| right.visible.iter().any(|other| other.name == **name)).cloned().collect()

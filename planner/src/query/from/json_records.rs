@@ -57,7 +57,7 @@ impl Binder<'_> {
         Ok(Some(JsonRecords { document, ty, is_set: form.ends_with("set"), columns }))
     }
 
-    /// Of `r(a int, b text)`.
+    /// Returns the columns of `r(a int, b text)`.
     fn defined_columns(&self, alias: Option<&TableAlias>) -> Result<Vec<Field>, PlanError> {
         let missing = || {
             let message = "a column definition list is required for functions returning \"record\"";
@@ -71,7 +71,7 @@ impl Binder<'_> {
         columns.collect()
     }
 
-    /// Of `NULL::table`.
+    /// Returns the columns of `NULL::table`.
     fn columns_of_row(&self, row: &Expr) -> Result<Vec<Field>, PlanError> {
         if let Expr::Cast { expr, data_type: DataType::Custom(name, _), .. } = row
             && matches!(&**expr, Expr::Value(it) if it.value == Value::Null)
@@ -103,7 +103,7 @@ impl Binder<'_> {
         self.call(&name, vec![document], None, Clause::FromFunction)
     }
 
-    /// Puts the members of the first column, the objects, into its place.
+    /// Replaces the first column, which holds the objects, by their members.
     pub(super) fn json_members(
         &mut self,
         plan: LogicalPlan,

@@ -13,7 +13,7 @@ use sqlparser::ast::{
 
 use crate::bind::names::fold_ident;
 
-/// The names in a query; `None` if it may mean columns without naming them: `*`, NATURAL.
+/// Returns the names in a query, or `None` if it can use columns without naming them: `*`, NATURAL.
 pub(crate) fn mentioned_names(query: &Query) -> Option<Names> {
     let mut names = Names::default();
     query.visit(&mut names).is_continue().then_some(names)
@@ -23,7 +23,7 @@ pub(crate) fn mentioned_names(query: &Query) -> Option<Names> {
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     all: HashSet<String>,
-    /// Those that stand alone: of a column, or of a relation for its whole row.
+    /// Unqualified names, of a column or of a whole row.
     alone: HashSet<String>,
 }
 

@@ -46,17 +46,17 @@ use crate::{
     operators::table::{IDENTITY_KEY, IDENTITY_VERSION, provider},
 };
 
-/// Views inside views at the most.
+/// Maximum nesting of views.
 const VIEW_DEPTH_MAX: usize = 32;
 
-/// A plan and what may be named of it.
+/// A plan and its scope.
 #[derive(Clone, Debug)]
 pub(crate) struct FromItem {
     pub plan: LogicalPlan,
     pub scope: Scope,
 }
 
-/// What the relations of a FROM clause are scanned for.
+/// Selects whether scans include the identity columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
     Without,
@@ -122,7 +122,7 @@ impl Binder<'_> {
         }
     }
 
-    /// One item of the FROM list beside those before it.
+    /// Binds one item of the FROM list and joins it with the earlier items.
     pub(crate) fn bind_joins(
         &mut self,
         before: Option<FromItem>,
@@ -140,7 +140,7 @@ impl Binder<'_> {
         item: &TableWithJoins,
         identity: Identity,
     ) -> Result<FromItem, PlanError> {
-        // Columns of the list before are in sight of LATERAL items only.
+        // Columns of earlier items are visible only to LATERAL items.
         let simple = item.joins.is_empty();
         if simple && let Some(before) = before {
             return self.bind_lateral_join(
@@ -274,7 +274,7 @@ impl Binder<'_> {
             source: &self.sql,
         };
         let subquery = call.subquery(&context, |span| self.position(span))?;
-        // As in the text of a view, places in it mean nothing then.
+        // As in a view's query, its source positions are then meaningless.
         let hides_places = usize::from(!subquery.has_places);
         self.view_depth += hides_places;
         let bound = self.bind_factor(&subquery.factor, identity);
@@ -400,7 +400,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Positions of the columns that the query can mean.
+    /// Returns the positions of the columns that the query may reference.
     fn mentioned_columns(
         &self,
         system: &SystemRelation,
@@ -408,7 +408,7 @@ impl Binder<'_> {
         alias: Option<&TableAlias>,
     ) -> Vec<usize> {
         let all = || (0..system.columns.len()).collect();
-        // The query of a view has names of its own, and an alias may name columns by their places.
+        // A view's query has its own names, and an alias may rename columns by position.
         let is_renamed = alias.is_some_and(|alias| !alias.columns.is_empty());
         let Some(names) = self.mentioned.as_ref().filter(|_| self.view_depth == 0 && !is_renamed)
         else {
@@ -490,7 +490,7 @@ impl Binder<'_> {
         Ok(relational)
     }
 
-    /// The query of a relation, bound where nothing of this statement is in sight.
+    /// Binds the query of a relation, with no name of this statement in scope.
     fn bind_apart(&mut self, sql: &str, relation: &str) -> Result<Relational, PlanError> {
         let query = cortex_sql_parser::parse_stored_query(sql).map_err(|error| {
             PlanError::new(
@@ -577,7 +577,8 @@ impl Binder<'_> {
     }
 }
 
-/// Functions see the relations before them even without the word LATERAL; a text of CortexQL names none of them.
+/// True for LATERAL items. Functions are lateral even without the keyword; `cortexql(...)` never
+/// is.
 fn is_lateral(factor: &TableFactor) -> bool {
     match factor {
         _ if Call::find(factor).is_some() || view_of_call(factor).is_some() => false,

@@ -189,7 +189,7 @@ impl Ddl<'_> {
         }
     }
 
-    /// A copy of a table to change, one version up.
+    /// Returns a copy of a table with its version incremented.
     pub(super) fn next_version(&self, oid: Oid) -> Result<Table, PlanError> {
         let mut table = Table::clone(&*self.table_by_oid(oid)?);
         Arc::make_mut(&mut table.descriptor).version += 1;
@@ -234,8 +234,8 @@ impl Ddl<'_> {
                 let is_null = matches!(missing, Datum::Null);
                 Arc::make_mut(&mut table.descriptor).columns[position].missing = missing;
                 if not_null && is_null {
-                    // The rows that are there read NULL: looked for while the column may still hold it, or the
-                    // optimizer would know that there are none.
+                    // Existing rows read NULL. Check for them while the column is still nullable,
+                    // or the optimizer would assume that there are none.
                     let descriptor = Arc::make_mut(&mut table.descriptor);
                     descriptor.columns[position].not_null = false;
                     self.catalog.put_table(table.clone());
@@ -316,7 +316,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Indexes and constraints with the column go with it; foreign keys of other tables need CASCADE.
+    /// Drops the indexes and constraints on the column. Foreign keys of other tables need CASCADE.
     fn drop_uses(&mut self, oid: Oid, position: usize, cascade: bool) -> Result<(), PlanError> {
         let table = self.table_by_oid(oid)?;
         let primary_key = table.primary_key_oids.map(|(_, index)| index);
@@ -516,7 +516,8 @@ impl Ddl<'_> {
         self.move_to_schema(oid, &schema)
     }
 
-    /// What is on the home shard of its schema must be on that of the other one: schemas move with all they have.
+    /// Requires both schemas to have the same home shard for an object stored there, because a
+    /// schema moves with all its objects.
     fn check_home(&self, oid: Oid, schema: &Schema) -> Result<(), PlanError> {
         let of_table =
             self.catalog.tables.get(&oid).and_then(|table| match &table.descriptor.placement {
@@ -580,7 +581,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// SET (...): parameters of Postgres are kept; `shard_by` moves the rows.
+    /// Applies SET (...). PostgreSQL's parameters are only stored; `shard_by` moves the rows.
     fn set_options(&mut self, oid: Oid, options: &[(String, String)]) -> Result<(), PlanError> {
         check_options(options)?;
         let mut table = self.next_version(oid)?;
@@ -590,7 +591,7 @@ impl Ddl<'_> {
             moves |= matches!(name.as_str(), "shard_by" | "colocate_with" | "split_at");
             table.options.retain(|(other, _)| other != name);
             if name == "shard_by" {
-                // What belonged to the old kind goes with it, unless it is given anew.
+                // Drop the options of the old placement, unless they are specified again.
                 table.options.retain(|(other, _)| {
                     !matches!(other.as_str(), "colocate_with" | "split_at")
                         || options.iter().any(|(given, _)| given == other)
@@ -617,7 +618,7 @@ impl Ddl<'_> {
         self.move_rows(from, table)
     }
 
-    /// Rows go to where the changed table says, under fresh storage.
+    /// Moves the rows to the table's new placement, under a new storage ID.
     pub(super) fn move_rows(
         &mut self,
         from: Arc<TableDescriptor>,
@@ -632,7 +633,7 @@ impl Ddl<'_> {
         });
         self.catalog.put_table(table);
         self.catalog.drop_unused_groups();
-        // Tables that refer to this one must still find it.
+        // Foreign keys that reference this table must remain enforceable.
         for child in self.table_by_oid(oid)?.descriptor.referenced_by.clone() {
             let child = self.table_by_oid(child)?;
             for key in child.descriptor.foreign_keys.iter().filter(|key| key.parent == oid) {
@@ -659,7 +660,8 @@ impl Ddl<'_> {
         self.rebuild_for_ttl(from, table)
     }
 
-    /// Whether the keys fit the placement. A table that the user did not shard comes home for a key that does not fit.
+    /// Checks that the keys fit the placement. If not, a table that was sharded by default moves to
+    /// its home shard.
     pub(super) fn settle_keys(&mut self, table: &mut Table) -> Result<(), PlanError> {
         let Err(error) = check_keys(&table.descriptor) else { return Ok(()) };
         if table.option("shard_by").is_some()
@@ -737,7 +739,7 @@ fn in_passes(actions: &[AlterAction]) -> Vec<&AlterAction> {
     ordered
 }
 
-/// The shard key, and the column by which rows expire, are kept by name in the options.
+/// The options refer to the shard key and the TTL column by name.
 fn rename_in_options(table: &mut Table, from: &str, to: &str) {
     let quote = crate::catalog::deparse::quote;
     let renamed = |column: &str| {

@@ -178,7 +178,7 @@ impl Ddl<'_> {
         if using.is_none() && domain.is_none() && is_same_stored(old, ty) {
             self.verify_length(&table, position, old, ty);
             self.catalog.put_table(table.clone());
-            // What was less than something may be more in another language.
+            // Comparisons can have other results in another collation.
             let checks = before.iter().zip(&table.descriptor.checks).enumerate();
             for (place, (before, now)) in checks.filter(|_| !has_same_order) {
                 if format!("{:?}", before.expr) != format!("{:?}", now.expr) {
@@ -322,7 +322,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// A bound expression over the table as it would be written.
+    /// Converts a bound expression over the table back to syntax.
     pub(super) fn reread(&self, table: &Table, expr: &ScalarExpr) -> Result<Expr, PlanError> {
         let names = deparse::column_names(table);
         let deparser = Deparser { catalog: &self.catalog, columns: &names, pretty: false };
@@ -335,7 +335,7 @@ impl Ddl<'_> {
         })
     }
 
-    /// A shorter varchar(n) must hold what is there.
+    /// Verifies that existing values fit a shorter varchar(n).
     fn verify_length(&mut self, table: &Table, position: usize, old: TypeMod, new: TypeMod) {
         let Some(limit) = new.char_limit() else { return };
         if old.char_limit().is_some_and(|old| old <= limit) {

@@ -37,7 +37,7 @@ impl Ddl<'_> {
         }
     }
 
-    /// NOT VALID: it holds for what is written from now on.
+    /// Adds a NOT VALID constraint, which applies only to later writes.
     pub(super) fn add_not_valid(
         &mut self,
         oid: Oid,
@@ -68,7 +68,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// The rows get another key, so they are written anew.
+    /// Adds a primary key. The row keys change, so the table is rewritten.
     fn add_primary_key(
         &mut self,
         oid: Oid,
@@ -138,7 +138,7 @@ impl Ddl<'_> {
         self.catalog.put_table(table.clone());
         self.catalog.refresh_referenced_by(key.parent);
         if let Err(error) = self.foreign_key_fits(&table.descriptor, &key) {
-            // Neither side was sharded by the user's word: both come home.
+            // Neither table was sharded explicitly, so both move to the home shard.
             if self.bring_family_home(oid).is_err() {
                 return Err(error);
             }
@@ -268,7 +268,7 @@ impl Ddl<'_> {
         let by_default = table.option("shard_by").is_none()
             && matches!(table.descriptor.placement, Placement::Hash { .. });
         if by_default {
-            // It was sharded by the key that goes.
+            // The table was sharded by the key being dropped.
             let home = self.home_of(&table)?;
             Arc::make_mut(&mut table.descriptor).placement = Placement::Home(home);
             return self.move_rows(from, table);
@@ -322,7 +322,8 @@ impl Ddl<'_> {
         self.check_constraint_name(table, name)
     }
 
-    /// When a foreign key is checked. Its shards need not know: they are told with each write.
+    /// Sets when a foreign key is checked. Shards need no update, because each write carries the
+    /// mode.
     pub(super) fn set_deferral(
         &mut self,
         oid: Oid,
@@ -347,7 +348,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// PostgreSQL checks foreign keys by triggers; who loads tables in any order turns them off.
+    /// PostgreSQL checks foreign keys with triggers, which tools disable to load tables in any
+    /// order.
     pub(super) fn set_triggers(
         &mut self,
         oid: Oid,
@@ -370,7 +372,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Checks the rows from before a constraint that is NOT VALID.
+    /// Validates the rows that predate a NOT VALID constraint.
     pub(super) fn validate_constraint(&mut self, oid: Oid, name: &str) -> Result<(), PlanError> {
         self.check_has_constraint(oid, name)?;
         let mut table = Table::clone(&*self.table_by_oid(oid)?);

@@ -129,7 +129,7 @@ impl Ddl<'_> {
         ))
     }
 
-    /// Adds a CHECK constraint; rows are not looked at. Returns its position.
+    /// Adds a CHECK constraint without checking rows. Returns its position.
     pub(super) fn add_check(
         &mut self,
         table: &mut Table,
@@ -165,7 +165,7 @@ impl Ddl<'_> {
         Ok(table.check_sql.len() - 1)
     }
 
-    /// Resolves and adds a FOREIGN KEY; neither rows nor placement are looked at. Returns its position.
+    /// Resolves and adds a FOREIGN KEY without checking rows or placement. Returns its position.
     pub(super) fn add_foreign_key(
         &mut self,
         table: &mut Table,

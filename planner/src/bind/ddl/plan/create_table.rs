@@ -66,8 +66,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Rows of the new table on other shards are checked against copies of a reference table, which show rows until their
-    /// deletion commits: deletions that are under way must end before there can be such rows.
+    /// Waits for deletions in progress on a reference table. Rows of the new table on other shards
+    /// are checked against its copies, which show a row until its deletion commits.
     fn wait_for_reference(&mut self, parent: Oid, child: Oid) -> Result<(), PlanError> {
         if parent != child {
             let parent = self.table_by_oid(parent)?;

@@ -94,7 +94,7 @@ impl Ddl<'_> {
         Ok(expr)
     }
 
-    /// What conditions of a domain are over: VALUE.
+    /// Returns the row over which domain constraints are bound. It contains only VALUE.
     fn value_alone(&self, ty: TypeMod, collation: Option<Collation>) -> Result<Table, PlanError> {
         let schema = Schema {
             oid: Oid::INVALID,

@@ -42,7 +42,7 @@ impl Ddl<'_> {
             self.notice("42710", format!("{message}, skipping"));
             return Ok(());
         }
-        // What a script for a new database says.
+        // Setup scripts for a new database contain these statements.
         if name != "plpgsql" && !is_optional {
             self.notice("00000", format!("extension \"{name}\" is part of every database"));
             return Ok(());
@@ -88,7 +88,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// 2BP01 if a column has the type that an extension of this name brings.
+    /// Fails with 2BP01 if a column has the type that this extension provides.
     fn refuse_used_type(&self, extension: &str) -> Result<(), PlanError> {
         let is_of = |ty: SqlType| ty.element().unwrap_or(ty).sql_name() == extension;
         let used = self.catalog.tables.values().find_map(|table| {

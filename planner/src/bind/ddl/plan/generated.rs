@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Ddl<'_> {
-    /// Binds the expressions of new columns: they may use columns that come behind them.
+    /// Binds the generation expressions of new columns, which may reference later columns.
     pub(super) fn add_generated(
         &self,
         table: &mut Table,
@@ -27,7 +27,7 @@ impl Ddl<'_> {
         for (column, source) in generated {
             let Some(position) = table.descriptor.column(&column.name) else { continue };
             let expr = self.generation(table, position, source);
-            // pg_attrdef has the expression under a number of its own.
+            // `pg_attrdef` lists the expression under its own OID.
             let nothing = ScalarExpr::Literal { value: Datum::Null, ty: column.ty };
             let (oid, sql) = (self.catalog.ids.oid()?, source.sql.clone());
             table.columns[position].default = Some(ColumnDefault { oid, expr: nothing, sql });
@@ -97,7 +97,8 @@ pub(super) fn generated_from(table: &Table, position: usize) -> Vec<usize> {
     generated.filter(|it| uses(&it.expr)).map(|it| it.column).collect()
 }
 
-/// 42P17 for one that is computed from another: there is no order among them.
+/// Fails with 42P17 if a generated column references another, because they have no evaluation
+/// order.
 fn refuse_generated_inputs(table: &Table) -> Result<(), PlanError> {
     for generated in &table.descriptor.generated {
         if !generated_from(table, generated.column).is_empty() {
@@ -112,7 +113,7 @@ fn refuse_generated_inputs(table: &Table) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// 42601 for a column that has another source of values, too.
+/// Fails with 42601 if a generated column also has another source of values.
 pub(super) fn refuse_other_values(column: &ColumnDefinition, table: &str) -> Result<(), PlanError> {
     let other = match () {
         () if column.generated.is_none() => return Ok(()),

@@ -149,7 +149,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// What the catalog keeps of the collation of an index's key. 42804 for types without.
+    /// Returns the collation to store for an index key. Fails with 42804 for a non-collatable type.
     fn index_collation(
         &self,
         table: &Table,
@@ -177,7 +177,7 @@ impl Ddl<'_> {
         })
     }
 
-    /// What an index of the table is over. 42P17 unless it is immutable.
+    /// Binds an index expression. Fails with 42P17 unless it is immutable.
     pub(super) fn index_expression(
         &self,
         table: &Table,
@@ -187,7 +187,7 @@ impl Ddl<'_> {
         if is_immutable(&bound) { Ok(bound) } else { Err(not_immutable("expression")) }
     }
 
-    /// Which rows of the table an index has. 42P17 unless it is immutable.
+    /// Binds the predicate of a partial index. Fails with 42P17 unless it is immutable.
     pub(super) fn index_predicate(
         &self,
         table: &Table,
@@ -222,7 +222,7 @@ impl Ddl<'_> {
         IndexExpression { expr, name, sql }
     }
 
-    /// After a column was renamed: expressions with it read otherwise.
+    /// Updates the printed index expressions after a column was renamed.
     pub(super) fn describe_indexes(&self, table: &mut Table) {
         let mut indexes = table.descriptor.indexes.clone();
         for expression in indexes.iter_mut().flat_map(|index| &mut index.expressions) {
@@ -232,7 +232,7 @@ impl Ddl<'_> {
         Arc::make_mut(&mut table.descriptor).indexes = indexes;
     }
 
-    /// A column has another type: what is computed from it is bound again, as CREATE INDEX would do now.
+    /// Rebinds an index's expressions after a column's type changed, as CREATE INDEX would now.
     pub(super) fn rebind_ordered_index(
         &self,
         table: &Table,
@@ -285,8 +285,8 @@ fn expression_name(expr: &Expr) -> String {
     }
 }
 
-/// Positions of columns that an index INCLUDEs: of any type, and also such as are in the key.
-/// `named`: what the message says of one that is missing.
+/// Returns the positions of the INCLUDE columns, which may have any type and may be key columns.
+/// `named` is inserted into the error for a missing column.
 pub(super) fn included_columns(
     table: &Table,
     names: &[String],
@@ -301,7 +301,7 @@ pub(super) fn included_columns(
     names.iter().map(position).collect()
 }
 
-/// What the columns of an index give to its name, those that it INCLUDEs too.
+/// Joins the column names, including INCLUDE columns, for a generated index name.
 pub(super) fn joined_names(mut names: Vec<String>, included: &[String]) -> String {
     for name in included {
         let name = free_name(name, &names);
@@ -317,7 +317,7 @@ fn free_name(name: &str, taken: &[String]) -> String {
     std::iter::once(name.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
 }
 
-/// 42P16 for what is no type of a column.
+/// Fails with 42P16 for a pseudo-type.
 fn check_value(name: &str, ty: SqlType) -> Result<(), PlanError> {
     if !matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record) {
         return Ok(());
@@ -328,7 +328,7 @@ fn check_value(name: &str, ty: SqlType) -> Result<(), PlanError> {
     ))
 }
 
-/// 42P17
+/// SQLSTATE 42P17 for an index expression or predicate that is not immutable.
 fn not_immutable(part: &str) -> PlanError {
     PlanError::new(
         PlanErrorKind::InvalidObjectDefinition,
@@ -336,12 +336,12 @@ fn not_immutable(part: &str) -> PlanError {
     )
 }
 
-/// The entries of an index may stay as they are, and then its functions must mean what they did.
+/// If the index entries are kept, its functions must keep their meaning.
 fn like_before(before: &ScalarExpr, bound: ScalarExpr) -> ScalarExpr {
     bound.in_revisions_of(before)
 }
 
-/// 42804 where an operator class for patterns does not take the type.
+/// Fails with 42804 if a pattern operator class does not accept the type.
 fn check_pattern_class(class: &str, ty: SqlType) -> Result<(), PlanError> {
     if pattern_types(class).is_none_or(|types| types.contains(&ty)) {
         return Ok(());

@@ -26,7 +26,7 @@ impl Ddl<'_> {
             name: table.descriptor.name.clone(),
             sql: bound.sql,
             columns: columns.map(|(_, column)| (column.name.clone(), column.ty)).collect(),
-            // Those of its table.
+            // The collations are stored with the table.
             collations: Vec::new(),
             depends_on: bound.relations,
             uses: self.recorded(bound.uses).filter(|_| !bound.has_unresolved_names),
@@ -36,8 +36,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// REFRESH: the rows go to fresh storage, which is filled afterwards. Others read the old ones until the commit, so
-    /// CONCURRENTLY needs nothing more.
+    /// Plans REFRESH: the table switches to new storage, which is filled afterwards. Other sessions
+    /// read the old rows until commit, so CONCURRENTLY needs no extra work.
     pub(super) fn refresh(
         &mut self,
         name: &QualifiedName,

@@ -36,10 +36,10 @@ mod constraint;
 /// Column types of foreign keys.
 mod foreign_key_types;
 
-/// Where a table's rows live.
+/// Table placement.
 mod placement;
 
-/// Rows that expire.
+/// TTL.
 mod ttl;
 
 /// CREATE INDEX.
@@ -57,7 +57,7 @@ mod cascade;
 /// Stored SQL after renames and added columns.
 mod follow;
 
-/// ALTER TABLE and its like.
+/// ALTER TABLE and ALTER of other relations.
 mod alter;
 
 /// ALTER COLUMN.
@@ -75,7 +75,7 @@ mod truncate;
 /// ALTER TYPE ... RENAME VALUE.
 mod rename_value;
 
-/// Views, and what changes under them.
+/// Views.
 mod view;
 
 /// Schemas, roles, comments, grants.
@@ -84,10 +84,10 @@ mod other;
 /// Extensions.
 mod extensions;
 
-/// What sessions begin with.
+/// Default settings of sessions.
 mod defaults;
 
-/// A table as it is made or changed.
+/// Table definitions.
 mod table;
 
 /// Sequences, serial and identity columns.
@@ -102,7 +102,7 @@ mod user_types;
 /// CREATE and ALTER DOMAIN.
 mod domain;
 
-/// Columns that are computed from others.
+/// Generated columns.
 mod generated;
 
 mod hidden_indexes;
@@ -154,7 +154,7 @@ pub trait DdlBinder {
         expr: &Expr,
     ) -> Result<Collated, PlanError>;
 
-    /// Which rows of the table an index has.
+    /// Binds the predicate of a partial index.
     fn predicate(
         &self,
         namespace: &Namespace,
@@ -298,7 +298,7 @@ pub struct DdlPlan {
     pub created: Option<Oid>,
 }
 
-/// Takes a catalog through one command.
+/// Applies one command to a catalog.
 pub(crate) struct Ddl<'a> {
     env: &'a DdlEnvironment<'a>,
     catalog: Catalog,
@@ -441,7 +441,8 @@ impl Ddl<'_> {
         })
     }
 
-    /// What a name means: the OID of a user's relation, indexes included. System relations are refused with 42501.
+    /// Resolves a name to the OID of a user relation or index. Fails with 42501 for system
+    /// relations.
     fn lookup(&self, name: &QualifiedName) -> Result<Option<Oid>, PlanError> {
         let in_schema = |schema: &str| -> Option<Oid> {
             let schema = self.catalog.schema_by_name(schema)?;
@@ -522,7 +523,8 @@ impl Ddl<'_> {
         ))
     }
 
-    /// 42P07 if a relation has this name already; with IF NOT EXISTS a notice and `true`.
+    /// Fails with 42P07 if a relation has this name. With IF NOT EXISTS, adds a notice and returns
+    /// true.
     fn name_taken(
         &mut self,
         schema: &Schema,
@@ -532,7 +534,7 @@ impl Ddl<'_> {
         self.name_taken_by("relation", schema, name, if_not_exists)
     }
 
-    /// The same in the words of who makes something: `keyspace "s" already exists`.
+    /// Like `name_taken`, with the caller's word for the object: `keyspace "s" already exists`.
     fn name_taken_by(
         &mut self,
         called: &str,

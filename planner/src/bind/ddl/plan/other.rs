@@ -53,7 +53,7 @@ impl Ddl<'_> {
             }
             None => self.next_home(),
         };
-        // Public keeps its OID when it is made anew: the types of extensions are in it.
+        // `public` keeps its OID when it is recreated, because it contains the types of extensions.
         let oid = match name.as_str() {
             "public"
                 if !self.catalog.schemas.contains_key(&PUBLIC)
@@ -115,7 +115,7 @@ impl Ddl<'_> {
 
     fn next_home(&self) -> ShardId {
         let default = self.catalog.schemas.get(&PUBLIC).map(|schema| schema.home);
-        // One that is being emptied gets nothing new.
+        // A draining shard gets no new schemas.
         let default = default.filter(|home| self.env.shards.contains(home));
         let default = default.or(self.env.shards.first().copied()).unwrap_or(ShardId::HOME);
         match self.env.schema_placement {
@@ -242,7 +242,7 @@ impl Ddl<'_> {
         Some(password.as_ref().map(|password| (self.env.password_verifier)(password)))
     }
 
-    /// Nothing that would have to be enforced and is not.
+    /// Rejects role options that would not be enforced.
     fn check_role_options(&self, options: &RoleOptions) -> Result<(), PlanError> {
         let refused = match options.superuser {
             Some(false) => Some("NOSUPERUSER"),
@@ -375,7 +375,7 @@ impl Ddl<'_> {
         }
     }
 
-    /// Every role has every right, so granting changes nothing, and what is revoked would not be enforced.
+    /// Every role has all privileges, so GRANT changes nothing, and REVOKE would not be enforced.
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<(), PlanError> {
         for relation in &grant.relations {
             if self.lookup(relation)?.is_none() {

@@ -19,10 +19,11 @@ use crate::{
     cortexql::metric_by_name,
 };
 
-/// Split points of a table at most: the map travels with every request's descriptor.
+/// Maximum number of split points. The map is sent with the descriptor in every request.
 const SPLITS_MAX: usize = 1024;
 
-/// Storage parameters of Postgres. They tune how its pages are filled and vacuumed; kept, shown, without effect here.
+/// PostgreSQL's storage parameters for page fill and vacuum. They are stored and shown, but have no
+/// effect.
 const POSTGRES_PARAMETERS: &[&str] = &[
     "fillfactor",
     "parallel_workers",
@@ -34,7 +35,7 @@ const POSTGRES_PARAMETERS: &[&str] = &[
     "oids",
 ];
 
-/// What `shard_by` says.
+/// A parsed value of `shard_by`.
 enum ShardBy {
     Home,
     Hash(Vec<String>),
@@ -42,7 +43,7 @@ enum ShardBy {
     Reference,
 }
 
-/// 22023 for a storage parameter that neither we nor Postgres have.
+/// Fails with 22023 for a storage parameter that neither CortexDB nor PostgreSQL has.
 pub(super) fn check_options(options: &[(String, String)]) -> Result<(), PlanError> {
     for (position, (name, value)) in options.iter().enumerate() {
         if options[..position].iter().any(|(other, _)| other == name) {
@@ -114,7 +115,7 @@ fn parse_shard_by(text: &str) -> Result<ShardBy, PlanError> {
 }
 
 impl Ddl<'_> {
-    /// Decides where a new table lives. Its keys and foreign keys are already there.
+    /// Chooses the placement of a new table, whose keys and foreign keys are already defined.
     pub(super) fn place(&mut self, table: &mut Table) -> Result<(), PlanError> {
         if self.home_of(table)? == ShardId::TEMPORARY {
             if table.option("shard_by").is_some_and(|kind| kind != "none") {
@@ -199,7 +200,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// `cortex.default_shard_by = 'primary_key'`: by hash of the primary key where everything fits, else home with a notice.
+    /// Applies `cortex.default_shard_by = 'primary_key'`: hashes the primary key if all constraints
+    /// allow it. Otherwise uses the home shard and adds a notice.
     fn place_by_primary_key(&mut self, table: &mut Table) -> Result<(), PlanError> {
         let key = table.descriptor.primary_key.clone();
         let reason = if key.is_empty() {
@@ -256,7 +258,7 @@ impl Ddl<'_> {
         Ok(positions)
     }
 
-    /// The map of the group that a hash table joins or founds.
+    /// Returns the slot map of the co-location group that a hash table joins or creates.
     fn slot_map(&mut self, table: &Table, key: &[usize]) -> Result<Arc<SlotMap>, PlanError> {
         let key_types: Vec<SqlType> =
             key.iter().map(|position| table.descriptor.columns[*position].ty.ty).collect();
@@ -310,7 +312,7 @@ impl Ddl<'_> {
         Ok(map.clone())
     }
 
-    /// Ranges cut at `split_at`, one after the other to the shards.
+    /// Splits the ranges at `split_at` and assigns them to the shards in turn.
     fn range_map(&self, table: &Table, column: usize) -> Result<RangeMap, PlanError> {
         let ty = table.descriptor.columns[column].ty.ty;
         let mut splits = Vec::new();
@@ -340,14 +342,14 @@ impl Ddl<'_> {
         }
         let home = self.home_of(table)?;
         let mut shards = self.env.shards.to_vec();
-        // The home shard comes first, unless it is being emptied.
+        // The home shard comes first, unless it is draining.
         shards.sort_by_key(|shard| *shard != home);
         let owner = (0..=splits.len()).map(|range| shards[range % shards.len()]).collect();
         Ok(RangeMap { group: self.catalog.ids.oid()?, epoch: 1, splits, owner })
     }
 
-    /// Makes sure that a foreign key can be enforced inside one shard. A parent that was sharded by default, not by the
-    /// user's word, comes home for it.
+    /// Ensures that a foreign key can be enforced inside one shard. If necessary, a parent that was
+    /// sharded by default moves to its home shard.
     pub(super) fn settle_foreign_key(
         &mut self,
         table: &Table,
@@ -381,7 +383,8 @@ impl Ddl<'_> {
         family
     }
 
-    /// Brings a table and all that foreign keys connect with it home, unless the user sharded one of them.
+    /// Moves a table and all tables connected to it by foreign keys to the home shard, unless one
+    /// of them was sharded explicitly.
     pub(super) fn bring_family_home(&mut self, oid: Oid) -> Result<(), PlanError> {
         let family = self.foreign_key_family(oid);
         for oid in &family {
@@ -401,10 +404,10 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// The same for tables that the user sharded, because the user says so.
+    /// Like `bring_family_home`, but also moves explicitly sharded tables, at the user's request.
     pub(super) fn undistribute_family(&mut self, start: Oid) -> Result<(), PlanError> {
         let family = self.foreign_key_family(start);
-        // All of them before the first row goes: nobody is waited for in the middle.
+        // Lock all tables before moving any row, to avoid waiting partway through.
         for oid in &family {
             let table = self.table_by_oid(*oid)?;
             self.work.push(Work::Lock(table.descriptor.clone()));
@@ -512,14 +515,14 @@ fn describe(table: &TableDescriptor) -> String {
     }
 }
 
-/// Whether a table that is told to be of a kind is of it already, with its rows where they should be.
+/// True if the table already has the requested placement, so no row has to move.
 pub(super) fn is_same_kind(from: &TableDescriptor, to: &TableDescriptor, splits: bool) -> bool {
     match (&from.placement, &to.placement) {
         (Placement::Home(a), Placement::Home(b)) => a == b,
         (Placement::Hash { key: a, .. }, Placement::Hash { key: b, .. }) => {
             a == b && from.group() == to.group()
         }
-        // Its ranges are its own, however they have come to be.
+        // A range table keeps its current ranges, however they were created.
         (Placement::Range { key: a, .. }, Placement::Range { key: b, .. }) => a == b && !splits,
         (Placement::Reference(_), Placement::Reference(_)) => true,
         _ => false,
@@ -568,7 +571,7 @@ fn spread_slots(shards: &[ShardId]) -> Vec<ShardId> {
     (0..slots).map(|slot| shards[slot * shards.len() / slots]).collect()
 }
 
-/// Every column as it is.
+/// Returns expressions that copy every column unchanged.
 pub(super) fn same_columns(table: &TableDescriptor) -> Arc<[ScalarExpr]> {
     table
         .columns

@@ -254,7 +254,7 @@ impl Ddl<'_> {
     }
 }
 
-/// Takes an index off a table and moves the positions behind it.
+/// Removes an index from a table and shifts the positions after it.
 pub(super) fn remove_index(table: &mut Table, position: usize) {
     let removed = remove_from_list(table, position);
     table.index_options.remove(&removed.oid);

@@ -92,7 +92,8 @@ impl Ddl<'_> {
         }
     }
 
-    /// Changes what is mentioned. RESTART takes a fresh counter, so that a rollback keeps the old one.
+    /// Applies the specified options. RESTART uses a new counter, so that a rollback keeps the old
+    /// one.
     pub(super) fn change_sequence(
         &mut self,
         oid: Oid,
@@ -156,7 +157,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Makes the sequence behind a serial or identity column and returns `nextval` of it.
+    /// Creates the sequence of a serial or identity column and returns its `nextval` call.
     pub(super) fn sequence_default(
         &mut self,
         table: &Table,
@@ -193,7 +194,7 @@ impl Ddl<'_> {
         })
     }
 
-    /// A sequence as its options say, with Postgres's checks.
+    /// Builds and validates a sequence from its options.
     pub(super) fn new_sequence(
         &self,
         schema: &Schema,

@@ -131,14 +131,14 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Whether the catalog has a place for collations in every process. Without one COLLATE "C" is taken and forgotten, which
-    /// changes no order.
+    /// True if every process can store collations in the catalog. Otherwise COLLATE "C" is accepted
+    /// but not stored, which changes no order.
     pub(super) fn keeps_collations(&self) -> bool {
         self.env.version >= KNOWN_SINCE
     }
 
-    /// What a column is declared with, besides its type: the collation that COLLATE says, or else its domain's. 42804 for types
-    /// without.
+    /// Returns a column's declared collation: that of COLLATE, or else of its domain. Fails with
+    /// 42804 for a non-collatable type.
     pub(super) fn column_collation(
         &self,
         ty: SqlType,
@@ -155,7 +155,7 @@ impl Ddl<'_> {
         }
     }
 
-    /// The default of something else, for a column.
+    /// Copies another object's default for use by a column.
     pub(super) fn own_default(&self, default: ColumnDefault) -> Result<ColumnDefault, PlanError> {
         Ok(ColumnDefault { oid: self.catalog.ids.oid()?, ..default })
     }
@@ -195,7 +195,7 @@ impl Ddl<'_> {
         self.check_known(ty)
     }
 
-    /// Catalogs and rows have no types that a process of the cluster cannot read.
+    /// Rejects types that a process of the cluster cannot read.
     pub(super) fn check_known(&self, ty: SqlType) -> Result<(), PlanError> {
         if ty.since() <= self.env.version {
             return Ok(());
@@ -224,7 +224,8 @@ impl Ddl<'_> {
         Ok(Some(ColumnDefault { oid: self.catalog.ids.oid()?, expr, sql: default.sql.clone() }))
     }
 
-    /// `nextval('s')` names a relation by text: from now on it means the relation itself, whatever it is called later.
+    /// Resolves the name in `nextval('s')` to the relation, so that the reference survives a
+    /// rename.
     fn resolve_relations(&self, expr: &mut ScalarExpr) -> Result<(), PlanError> {
         let args: &mut [ScalarExpr] = match expr {
             ScalarExpr::Call { args, .. } => args,
@@ -377,7 +378,7 @@ pub(super) fn ascending(column: usize) -> IndexColumn {
     IndexColumn { column: Some(column), descending: false, nulls_first: false }
 }
 
-/// 42704 for types without an order.
+/// Fails with 42704 for types without an order.
 pub(super) fn check_ordered(ty: SqlType) -> Result<(), PlanError> {
     let scalar = ty.element().unwrap_or(ty);
     if !matches!(scalar, SqlType::Json) {

@@ -17,11 +17,11 @@ use super::{
 };
 use crate::{PlanError, PlanErrorKind, catalog::Table};
 
-/// What messages call the index.
+/// The name of the hidden index in messages.
 const INDEX_NAME: &str = "ttl";
 
 impl Ddl<'_> {
-    /// Makes the descriptor what the parameter says. Rows that are there need `rebuild_for_ttl`.
+    /// Updates the descriptor from the parameter. Existing rows also need `rebuild_for_ttl`.
     pub(super) fn settle_ttl(&self, table: &mut Table) -> Result<(), PlanError> {
         let column = match table.option("ttl") {
             Some(name) => Some(expiry_column(table, name)?),
@@ -49,7 +49,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Takes the changed table into the catalog, and does to its rows what another `ttl` needs.
+    /// Stores the changed table in the catalog, and plans the row work that the new `ttl` requires.
     pub(super) fn rebuild_for_ttl(
         &mut self,
         from: Arc<TableDescriptor>,
@@ -82,7 +82,8 @@ fn expiry_column(table: &Table, text: &str) -> Result<usize, PlanError> {
     Ok(position)
 }
 
-/// Only a timestamptz is a moment by itself, whatever the time zone of a session.
+/// Requires timestamptz, the only type that denotes an instant regardless of the session's time
+/// zone.
 pub(super) fn check_type(name: &str, ty: cortex_shard_api::TypeMod) -> Result<(), PlanError> {
     if ty.ty == SqlType::Timestamptz {
         return Ok(());
@@ -94,7 +95,7 @@ pub(super) fn check_type(name: &str, ty: cortex_shard_api::TypeMod) -> Result<()
     .with_hint("The column of parameter \"ttl\" must be of type timestamp with time zone."))
 }
 
-/// Rows that expire would leave others behind that refer to them.
+/// Rejects a referenced table, because expiry would leave dangling references.
 fn check_unreferenced(table: &TableDescriptor) -> Result<(), PlanError> {
     if table.referenced_by.is_empty() && !table.refers_to_itself() {
         return Ok(());
@@ -102,7 +103,7 @@ fn check_unreferenced(table: &TableDescriptor) -> Result<(), PlanError> {
     Err(refers_to_expiring(&table.name))
 }
 
-/// The error of a foreign key to a table whose rows expire.
+/// Returns the error for a foreign key that references a TTL table.
 pub(super) fn refers_to_expiring(table: &str) -> PlanError {
     PlanError::unsupported(
         format!("a foreign key cannot refer to table \"{table}\", whose rows expire"),

@@ -14,7 +14,7 @@ use crate::{
     catalog::{Schema, TypeDefinition, UserType, naming::NAME_BYTES_MAX, require_upgrade},
 };
 
-/// Values of an enum type at most: each statement that reads one has them all at hand.
+/// Maximum number of values of an enum type. A statement that reads one has them all in memory.
 const VALUES_MAX: usize = 100_000;
 
 impl Ddl<'_> {
@@ -91,7 +91,7 @@ impl Ddl<'_> {
         Ok(columns)
     }
 
-    /// What a named type is to a column, and the domain if it is one.
+    /// Resolves a type name to a column type, and to a domain if it names one.
     pub(super) fn named_type(
         &self,
         named: &NamedType,
@@ -166,7 +166,7 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Values carry their labels, so the rows that have this one are written anew.
+    /// Renames a value. Values contain their labels, so the affected rows are rewritten.
     fn rename_value(&mut self, mut ty: UserType, from: &str, to: &str) -> Result<(), PlanError> {
         check_label(to)?;
         let sql_type = ty.sql_type();
@@ -225,7 +225,7 @@ fn position_of(values: &[String], wanted: &str) -> Result<usize, PlanError> {
     })
 }
 
-/// 42602
+/// Fails with 42602 for an invalid label.
 fn check_label(label: &str) -> Result<(), PlanError> {
     if label.len() <= NAME_BYTES_MAX && !label.contains('\u{1}') {
         return Ok(());

@@ -33,7 +33,7 @@ const EF_CONSTRUCTION_RANGE: (u16, u16) = (4, 1_000);
 const LISTS: u16 = 100;
 const LISTS_RANGE: (u16, u16) = (1, 32_768);
 
-/// Bits of an index at most.
+/// Maximum dimensions of an indexed bit string.
 const BITS_MAX: i32 = 64_000;
 
 impl Ddl<'_> {
@@ -105,8 +105,8 @@ impl Ddl<'_> {
         Ok(spec)
     }
 
-    /// A column has another type: indexes over it are made again, as CREATE INDEX would make them now. The entries of ordered ones are
-    /// written with their rows.
+    /// Rebuilds the indexes on a column whose type changed, as CREATE INDEX would now. The entries
+    /// of ordered indexes are written with their rows.
     pub(super) fn rebind_indexes(
         &self,
         table: &mut Table,
@@ -150,8 +150,8 @@ pub fn columns_of_index(index: &IndexDescriptor) -> BTreeSet<usize> {
     used
 }
 
-/// The storage parameter `metric` says how CortexQL measures distances in `embedding`, so there must be that column, and an index
-/// over it that measures otherwise would never be used.
+/// Validates the storage parameter `metric`, which sets CortexQL's distance metric for `embedding`.
+/// That column must exist. An index on it with another metric would never be used.
 pub(super) fn check_metric(table: &Table) -> Result<(), PlanError> {
     let Some(metric) = table.option("metric").and_then(metric_by_name) else { return Ok(()) };
     let descriptor = &table.descriptor;
@@ -236,7 +236,7 @@ fn dimensions(vector: &ScalarExpr, method: VectorMethod) -> Result<u16, PlanErro
     Ok(if ty == SqlType::Sparsevec { 0 } else { n as u16 })
 }
 
-/// Said of every ivfflat index: it is not what its name says.
+/// Returns the notice that an ivfflat index is built as a graph.
 fn graph_for_lists(index: &str) -> DdlNotice {
     DdlNotice {
         code: "00000",
@@ -254,7 +254,7 @@ fn graph_for_lists(index: &str) -> DdlNotice {
 struct Options {
     m: u16,
     ef_construction: u16,
-    /// `None`: as is best.
+    /// `None` selects the quantization automatically.
     quantization: Option<Quantization>,
     engine: VectorEngine,
 }
@@ -269,7 +269,7 @@ impl Options {
         VectorMethod::of_engine(self.engine)
     }
 
-    /// Codes are for what is compared by products and squares.
+    /// Chooses the quantization. It applies only to metrics based on products and squares.
     fn quantization_for(
         self,
         ty: SqlType,

@@ -200,6 +200,6 @@ pub fn derived_collations(
         collated => Ok(collated.declared(ty.ty)),
     });
     let declared = declared.collect::<Result<Vec<_>, _>>()?;
-    // Most have none.
+    // Most relations declare no collation.
     Ok(if declared.iter().any(Option::is_some) { declared } else { Vec::new() })
 }
