@@ -45,14 +45,15 @@ use crate::{
     lower::{Mark, is_volatile_function, parts::is_mark, physical_can_fail, runs_in_shard},
 };
 
-/// Conditions inside of each other's terms (by CASE) that are asked closely: each level may double
-/// the work.
+/// Maximum nesting (through CASE) of conditions that are evaluated term by term. Each level may
+/// double the work.
 const NESTED_MAX: usize = 4;
 
-/// How often terms of one condition are asked again over one batch of rows, whoever wrote it.
+/// Maximum retries of one condition's terms over one batch, for any input.
 const RETRIES_MAX: usize = 1_000;
 
-/// Rows of which a failing copy of a condition lets all pass, instead of looking for the one.
+/// A failing copy of a condition passes this many rows at once, instead of searching for the
+/// failing row.
 const KEPT_ROWS: usize = 64;
 
 const STACK_RED_ZONE: usize = 256 * 1024;
@@ -75,9 +76,10 @@ pub enum Use {
 pub struct Condition {
     whole: Arc<dyn PhysicalExpr>,
     usage: Use,
-    /// Its columns, which are all that other rules see of it: what is inside stays together.
+    /// The condition's columns. Other rules see only these, so the expression stays intact.
     columns: Vec<Arc<dyn PhysicalExpr>>,
-    /// It failed on earlier rows, or is never the same twice.
+    /// True if the condition failed on earlier rows or is volatile, so it is evaluated term by
+    /// term.
     is_asked_closely: AtomicBool,
 }
 
@@ -116,7 +118,7 @@ pub fn guarded(expr: &Arc<dyn PhysicalExpr>, usage: Use) -> Result<Arc<dyn Physi
 /// calls that fail. As in PostgreSQL, the error occurs even without rows.
 pub fn check_constants(expr: &Arc<dyn PhysicalExpr>) -> Result<()> {
     expr.apply(|expr| {
-        // Whatever an alternative decides on may never be asked for.
+        // A conditional branch may never be evaluated.
         if expr.is::<CaseExpr>() || operator(expr) == Some(Operator::Or) {
             return Ok(TreeNodeRecursion::Jump);
         }
@@ -175,8 +177,9 @@ fn wrapped(
     Ok(Arc::new(Condition::new(cheap_first(&wrapped_inside(expr, nested + 1)?), usage)?))
 }
 
-/// AND whose terms that call functions of the session (`pg_table_is_visible(oid)`) come last: they take
-/// longest, and get the rows that the others leave. Where a term is volatile all keep their places.
+/// Moves the AND terms that call session functions (`pg_table_is_visible(oid)`) to the end. They
+/// are the slowest, and then see only the remaining rows. If any term is volatile, the order is
+/// unchanged.
 fn cheap_first(expr: &Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
     let calls = |expr: &Arc<dyn PhysicalExpr>, is_such: fn(&ScalarUDF) -> bool| {
         let is_found = |expr: &Arc<dyn PhysicalExpr>| {
@@ -222,12 +225,12 @@ fn wrapped_inside(expr: &Arc<dyn PhysicalExpr>, nested: usize) -> Result<Arc<dyn
     })
 }
 
-/// Whether it makes a difference for which rows it is asked.
+/// Returns true if it matters on which rows the expression is evaluated.
 fn matters(expr: &Arc<dyn PhysicalExpr>) -> bool {
     physical_can_fail(expr) || is_volatile(expr)
 }
 
-/// Whether it is made of conditions that may decide without each other.
+/// Returns true if the expression combines conditions that can each decide the result.
 fn connects(expr: &Arc<dyn PhysicalExpr>) -> bool {
     expr.is::<NotExpr>() || operator(expr).is_some()
 }
@@ -238,7 +241,7 @@ fn operator(expr: &Arc<dyn PhysicalExpr>) -> Option<Operator> {
     matches!(op, Operator::And | Operator::Or).then_some(op)
 }
 
-/// Whether it is an error of the values, which other rows need not have.
+/// Returns true for a value error, which other rows need not have.
 fn is_of_values(error: &DataFusionError) -> bool {
     find::<ValueError>(error).is_some()
 }
@@ -266,7 +269,7 @@ impl Condition {
     }
 }
 
-/// Asks closely.
+/// Evaluates a condition term by term.
 struct Closer {
     retries: Cell<usize>,
 }
@@ -290,11 +293,11 @@ impl Closer {
         let values = expr.evaluate(rows)?.into_array(rows.num_rows())?;
         match values.as_boolean_opt() {
             Some(values) => Ok(values.clone()),
-            None => exec_err!("a condition of type {}", values.data_type()),
+            None => exec_err!("condition has non-boolean type {}", values.data_type()),
         }
     }
 
-    /// AND, or OR, which a true term `decides`.
+    /// Evaluates AND or OR. `decides` is true for OR, where a true term decides the result.
     fn connected(
         &self,
         mut terms: Vec<&Arc<dyn PhysicalExpr>>,
@@ -304,7 +307,7 @@ impl Closer {
     ) -> Result<BooleanArray> {
         let mut answers = vec![Some(!decides); all.num_rows()];
         let mut rows = all.clone();
-        // Which row of all each is.
+        // The original positions of the undecided rows.
         let mut open =
             UInt32Array::from_iter_values(0..u32::try_from(all.num_rows()).unwrap_or(u32::MAX));
         loop {

@@ -10,7 +10,7 @@
 use cortex_shard_api::value::SparseVector;
 use half::f16;
 
-/// Sums side by side: four registers of AVX2, enough to hide the latency of an addition.
+/// Number of parallel sums: four AVX2 registers, enough to hide the latency of an addition.
 const LANES: usize = 32;
 
 /// A vector element, either a number or its stored little-endian bytes.

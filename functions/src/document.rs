@@ -13,7 +13,7 @@ use crate::kernels::{
     text,
 };
 
-/// Schemas inside each other at the most: reading one is recursive.
+/// Maximum nesting depth of schemas, because parsing is recursive.
 const DEPTH_MAX: usize = 100;
 
 /// Names of types, and what errors call their values.
@@ -93,7 +93,7 @@ impl Schema {
         }
     }
 
-    /// What is wrong with an object, if anything is: `$.hits must be a number, found text`.
+    /// Describes the first mismatch of an object, such as `$.hits must be a number, found text`.
     fn mismatch(&self, path: &str, object: &str) -> Option<String> {
         if self.fields.is_empty() {
             return None;
@@ -117,7 +117,7 @@ impl Type {
             Type::Any => true,
             Type::Text => kind(value) == "string",
             Type::Number => kind(value) == "number",
-            // jsonb prints no exponents, and keeps zeros behind the point.
+            // jsonb prints no exponents, and keeps trailing zeros after the decimal point.
             Type::Integer => {
                 let fraction = value.split_once('.').map_or("", |(_, fraction)| fraction);
                 kind(value) == "number" && fraction.bytes().all(|digit| digit == b'0')
@@ -150,7 +150,7 @@ fn found_word(wanted: Type, value: &str) -> &'static str {
     }
 }
 
-/// A path with a field behind it, as CortexQL writes it.
+/// Appends a field to a path, in CortexQL syntax.
 fn step(path: &str, name: &str) -> String {
     let is_plain = !name.is_empty()
         && !name.starts_with(|c: char| c.is_ascii_digit())
@@ -164,7 +164,7 @@ fn step(path: &str, name: &str) -> String {
     out
 }
 
-/// Reads a schema out of a JSON text, of which every value is a part: so each has its place.
+/// Parses a schema from JSON text. Every value is a slice of that text, which gives its position.
 struct Reader<'a> {
     text: &'a str,
 }
@@ -172,7 +172,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn schema(&self, object: &str, path: &str, depth: usize) -> Result<Schema, SchemaError> {
         if depth > DEPTH_MAX {
-            let message = format!("a schema has at most {DEPTH_MAX} objects inside each other");
+            let message = format!("a schema can nest at most {DEPTH_MAX} objects");
             return Err(self.error(object, message));
         }
         let Some(members) = members(object) else {
@@ -226,7 +226,7 @@ impl Reader<'_> {
         field.ty = match (ty, fields) {
             (None, Some(_)) => Type::Object,
             (Some(ty), Some(fields)) if ty != Type::Object => {
-                let message = format!("{path} has fields, but is no object");
+                let message = format!("{path} has fields, but is not an object");
                 return Err(self.error(fields, message));
             }
             (ty, _) => ty.unwrap_or(Type::Any),
@@ -247,7 +247,7 @@ impl Reader<'_> {
         })
     }
 
-    /// `part` is a slice of the text, and where it begins is the place.
+    /// `part` is a slice of the text, and its start is the error position.
     fn error(&self, part: &str, message: String) -> SchemaError {
         let names: Vec<&str> = TYPES.iter().map(|(name, _, _)| *name).collect();
         SchemaError {
@@ -258,8 +258,8 @@ impl Reader<'_> {
     }
 }
 
-/// `cortexql_document(value, schema)`: true, or the error that says what does not fit. Without a document there is nothing that
-/// could fit.
+/// `cortexql_document(value, schema)`: returns true, or an error that describes the mismatch. A
+/// missing document cannot match.
 pub(crate) fn check(_: &Call<'_>, args: &[Datum]) -> Result<Datum, ValueError> {
     let schema = match args.get(1) {
         None | Some(Datum::Null) => return Ok(Datum::Null),
@@ -335,7 +335,11 @@ mod tests {
             (r#"{"a": {"req": true}}"#, "true", "$.a has the unknown attribute \"req\""),
             (r#"{"a": {"required": 1}}"#, "1}", "\"required\" of $.a must be true or false"),
             (r#"{"a": {"fields": []}}"#, "[]", "the fields of $.a must be an object"),
-            (r#"{"a": {"type": "text", "fields": {}}}"#, "{}}", "$.a has fields, but is no object"),
+            (
+                r#"{"a": {"type": "text", "fields": {}}}"#,
+                "{}}",
+                "$.a has fields, but is not an object",
+            ),
         ] {
             let error = Schema::parse(schema).expect_err(schema);
             assert_eq!(

@@ -9,7 +9,7 @@ use std::error::Error;
 use cortex_shard_api::{ShardError, ValueError};
 use datafusion::{arrow::error::ArrowError, error::DataFusionError};
 
-/// Wrappers that are looked through at the most: more would be a cycle.
+/// Maximum number of wrappers to unwrap. More would indicate a cycle.
 const DEPTH_MAX: usize = 64;
 
 /// Returns the first error of type `E` inside a DataFusion error.

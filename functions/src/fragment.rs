@@ -15,7 +15,8 @@ use crate::{codec, session::EvalContext};
 /// A plan of one partition whose leaves are `TableScanExec`s of one shard.
 pub struct PlanFragment {
     plan: Arc<dyn ExecutionPlan>,
-    /// What the plan's functions see; those in the plan have it already, and another process must be told.
+    /// Evaluation context of the plan's functions. The plan already holds it, but a remote shard
+    /// must receive it.
     context: Arc<EvalContext>,
     encoded: OnceLock<Result<Bytes, ShardError>>,
 }

@@ -9,7 +9,6 @@ pub mod registry;
 
 pub mod version;
 
-/// What each function computes over single values.
 mod kernels;
 
 pub use cortex_shard_api::{collation, encoding, quoting};

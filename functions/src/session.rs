@@ -25,7 +25,7 @@ pub use crate::kernels::system::SESSION_FUNCTIONS;
 pub trait SessionFunctions: Send + Sync + fmt::Debug {
     fn call(&self, signature: &str, args: &[Datum]) -> Result<Datum, ValueError>;
 
-    /// The same for a statement that may end while the function waits for something.
+    /// Like `call`, for a statement that may end while the function waits.
     fn call_until(
         &self,
         signature: &str,

@@ -67,13 +67,13 @@ pub struct TableScanExec {
     partitions: Vec<ScanPartition>,
     replicas: Arc<[ShardId]>,
     ordering: Option<LexOrdering>,
-    /// About how many rows all partitions yield together.
+    /// Estimated total rows of all partitions.
     rows: Option<usize>,
     /// Estimated distinct values of the first columns in the whole table.
     distinct_counts: Vec<Option<usize>>,
     /// Joins above the scan that may narrow it, the outermost first.
     lookups: Vec<Arc<Lookup>>,
-    /// What EXPLAIN says, made by the planner: opaque here.
+    /// The planner's opaque annotation for EXPLAIN.
     note: Arc<dyn Any + Send + Sync>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
@@ -256,7 +256,7 @@ impl ExecutionPlan for TableScanExec {
         let all_copied = MetricBuilder::new(&self.metrics).counter(COPIED_ROWS, partition);
         let schema = self.schema.clone();
         let stream = stream::poll_fn(move |context| {
-            // Reading is done by whoever polls.
+            // The polling task does the reading.
             let _timer = baseline.elapsed_compute().timer();
             let batch = ready!(batches.poll_next_unpin(context));
             let n_copied = copied.swap(0, Ordering::Relaxed);

@@ -29,7 +29,7 @@ pub fn program() -> String {
     commit().map_or(version.to_owned(), |commit| format!("{version} ({commit})"))
 }
 
-/// What `version()` answers.
+/// Returns the result of `version()`.
 pub(crate) fn full() -> String {
     let platform = format!("{}-pc-linux-gnu, compiled by rustc, 64-bit", std::env::consts::ARCH);
     let commit = commit().map_or(String::new(), |commit| format!(", commit {commit}"));

@@ -339,7 +339,7 @@ pub enum ClusterError {
 
 /// The error of an implementation without advisory locks.
 fn no_advisory_locks() -> ClusterError {
-    ClusterError::Refused { message: "this meta process has no advisory locks".to_owned() }
+    ClusterError::Refused { message: "meta process does not support advisory locks".to_owned() }
 }
 
 /// One member's connection to the meta process.
@@ -399,7 +399,7 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
         _answers: Vec<(u64, bool)>,
         _wait: Duration,
     ) -> Result<Vec<QueuedSignal>, ClusterError> {
-        Err(ClusterError::Refused { message: "this meta process forwards no signals".to_owned() })
+        Err(ClusterError::Refused { message: "meta process does not forward signals".to_owned() })
     }
 
     /// Waits up to `wait` until all other running gateways have reported at least this catalog
@@ -416,7 +416,7 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
         _shard: ShardId,
         _change: ReplicaChange,
     ) -> Result<(), ClusterError> {
-        Err(ClusterError::Refused { message: "this meta process has no replicas".to_owned() })
+        Err(ClusterError::Refused { message: "meta process does not manage replicas".to_owned() })
     }
 
     /// Stores the positions of a process's replicas durably, and returns a recent position of the
@@ -425,7 +425,7 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
         &self,
         _report: PositionReport,
     ) -> Result<Option<LogPosition>, ClusterError> {
-        Err(ClusterError::Refused { message: "this meta process has no replicas".to_owned() })
+        Err(ClusterError::Refused { message: "meta process does not manage replicas".to_owned() })
     }
 
     /// Permanently removes a shard from the cluster and rejects its process from then on. The

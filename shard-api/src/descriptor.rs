@@ -436,7 +436,7 @@ impl TableDescriptor {
             Placement::Range { map, .. } => &map.owner,
             Placement::Reference(shards) => shards,
         };
-        // Every write asks this, and most of the 1,024 slots have the owner of their neighbor.
+        // Every write calls this, and most of the 1,024 slots have the owner of their neighbor.
         let mut shards: Vec<ShardId> = owners.chunk_by(|a, b| a == b).map(|run| run[0]).collect();
         shards.sort_unstable();
         shards.dedup();

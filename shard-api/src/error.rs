@@ -66,7 +66,7 @@ pub enum ShardError {
 
     /// The caller's shard map or descriptor is older than the shard's. SQLSTATE 40001 if the error
     /// persists after a refresh.
-    #[error("shard {shard} has another version of the table or of its shard map")]
+    #[error("shard {shard} has a different version of the table or its shard map")]
     StaleEpoch { shard: ShardId, current: u64 },
 
     /// The shard does not know the transaction, because it was rolled back or the shard restarted.
@@ -97,7 +97,7 @@ pub enum ShardError {
 
     /// SQLSTATE 58000: after a failed fsync or write, the shard rejects writes until it is
     /// restarted.
-    #[error("shard {shard} refuses writes after an I/O error: {reason}")]
+    #[error("shard {shard} rejects writes after an I/O error: {reason}")]
     Poisoned { shard: ShardId, reason: String },
 
     /// SQLSTATE XX001, `data_corrupted`.
@@ -127,7 +127,7 @@ pub enum ShardError {
     DiskFull { shard: ShardId },
 
     /// SQLSTATE 40001: another replica is the leader or is about to be. Nothing was written.
-    #[error("this replica of shard {shard} does not lead it")]
+    #[error("this replica is not the leader of shard {shard}")]
     NotLeader { shard: ShardId },
 }
 

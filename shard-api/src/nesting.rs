@@ -33,7 +33,7 @@ impl Drop for Level {
 pub(crate) fn read<T, E: Error>(read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     let depth = DEPTH.get();
     if depth >= DEPTH_MAX {
-        return Err(E::custom(format!("nests more than {DEPTH_MAX} levels deep")));
+        return Err(E::custom(format!("value is nested more than {DEPTH_MAX} levels deep")));
     }
     DEPTH.set(depth + 1);
     let _level = Level;

@@ -301,10 +301,10 @@ mod tests {
         let old = [opening(1, 7), opening(50, 8)];
         let promoted = [opening(1, 7), opening(50, 8), opening(81, 9)];
         let end = |one, other| common_end(one, other).0;
-        // The old leader had 20 entries that nobody else has.
+        // The old leader had 20 unreplicated entries.
         assert_eq!(end((&old, LogIndex(100)), (&promoted, LogIndex(300))), 80);
         assert_eq!(end((&promoted, LogIndex(300)), (&old, LogIndex(100))), 80);
-        // Nothing is written behind the promotion yet.
+        // Nothing is written after the promotion yet.
         assert_eq!(end((&old, LogIndex(100)), (&old, LogIndex(80))), 80);
         let restored = [opening(1, 7), opening(31, 10)];
         assert_eq!(end((&restored, LogIndex(90)), (&promoted, LogIndex(300))), 30);

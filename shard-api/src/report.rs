@@ -34,7 +34,7 @@ impl FragmentReport {
     /// Stores the operators in pre-order. Operators beyond `OPERATORS_REPORTED_MAX` are omitted.
     pub fn fill(&self, mut operators: Vec<OperatorCounts>) {
         operators.truncate(OPERATORS_REPORTED_MAX);
-        // A report that is there stays: a fragment ends once.
+        // An existing report is kept, because a fragment ends only once.
         let _ = self.0.set(operators);
     }
 

@@ -33,7 +33,7 @@ use crate::{
 
 /// The error for a request that a client neither implements nor can delegate.
 fn unanswered(shard: ShardId, request: &str) -> ShardError {
-    ShardError::Unavailable { shard, reason: format!("it does not answer {request}") }
+    ShardError::Unavailable { shard, reason: format!("request {request} is not supported") }
 }
 
 macro_rules! shard_client {

@@ -1,6 +1,6 @@
 //! Quotes identifiers and literals as PostgreSQL does.
 
-/// Reserved keywords of PostgreSQL 15, sorted: without quotes they name no table and no column.
+/// Reserved keywords of PostgreSQL 15, sorted. They need quotes as table or column names.
 const RESERVED: &[&str] = &[
     "all",
     "analyse",
@@ -81,7 +81,8 @@ const RESERVED: &[&str] = &[
     "with",
 ];
 
-/// The other keywords that PostgreSQL prints in quotes, sorted: without them they name only some kinds of things.
+/// The other keywords that PostgreSQL quotes, sorted. Unquoted, they can name only some kinds of
+/// objects.
 const PARTLY_RESERVED: &[&str] = &[
     "authorization",
     "between",

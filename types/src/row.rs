@@ -90,8 +90,8 @@ pub fn write_value(out: &mut Vec<u8>, value: &Datum) {
     }
 }
 
-/// In place of an array's number of elements, which is lower: it has more than one dimension, of which the other bits are the
-/// number. Their lengths follow, and the lower bounds of all but the first.
+/// Flag in the element count field of a multidimensional array. The other bits then hold the number
+/// of dimensions. Their lengths follow, and the lower bounds of all but the first.
 const MORE_DIMENSIONS: u32 = 1 << 31;
 
 /// `[lower bound i32][count u32][null bitmap][elements]`; elements of variable width have their length before them.
@@ -157,7 +157,7 @@ pub fn read_value(bytes: &[u8], ty: SqlType) -> Result<Datum, ValueError> {
     })
 }
 
-/// Elements of a dense vector, which stand one behind the other.
+/// Reads the consecutive elements of a dense vector.
 fn stored_elements<const N: usize, T>(
     bytes: &[u8],
     element: impl Fn([u8; N]) -> T,
@@ -182,7 +182,7 @@ pub(crate) fn read_interval(bytes: &[u8]) -> Result<Interval, ValueError> {
     })
 }
 
-/// A stored array, opened.
+/// A view of a stored array.
 pub(crate) struct StoredArray<'a> {
     pub lower_bound: i32,
     /// The inner dimensions, as in `ArrayValue::inner`.
@@ -215,10 +215,10 @@ impl<'a> StoredArray<'a> {
     }
 }
 
-/// How many elements there are, the inner dimensions, and the bytes behind them.
+/// The number of elements, the inner dimensions, and the remaining bytes.
 type Dimensions<'b> = (u32, Box<[Dimension]>, &'b [u8]);
 
-/// The number of elements, the inner dimensions, and what is behind them.
+/// Reads the number of elements and the inner dimensions, and returns the remaining bytes.
 #[cold]
 fn read_dimensions(n: u32, bytes: &[u8]) -> Result<Dimensions<'_>, ValueError> {
     let n = n as usize;

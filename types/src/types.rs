@@ -107,7 +107,7 @@ macro_rules! types {
             const fn array_oid(self) -> u32 {
                 match self {
                     $(SqlType::$variant => $array_oid,)*
-                    // Whoever makes a type takes two numbers.
+                    // CREATE TYPE allocates two consecutive OIDs.
                     SqlType::Enum(ty) => ty.oid + 1,
                     SqlType::Array(_) => 0,
                 }
@@ -342,7 +342,7 @@ impl SqlType {
 
     /// Returns the text of a `reg*` value that refers to no object.
     pub const fn no_object(self) -> &'static str {
-        // A line alone is an operator's name.
+        // A single `-` is an operator name.
         if matches!(self, SqlType::Regoper | SqlType::Regoperator) { "0" } else { "-" }
     }
 

@@ -41,7 +41,7 @@ impl Versions {
 }
 
 impl Default for Versions {
-    /// Of a process that does not say it.
+    /// Returns the versions of a process that does not report them.
     fn default() -> Versions {
         Versions { oldest: VERSION_UNSAID, newest: VERSION_UNSAID }
     }
@@ -56,12 +56,12 @@ impl fmt::Display for Versions {
     }
 }
 
-/// What all processes of this one's cluster speak, as far as it has heard; 0: it is not in one.
+/// The newest cluster version that this process has seen, or 0 outside a cluster.
 static OF_CLUSTER: AtomicU32 = AtomicU32::new(0);
 
 /// Records `Members::version`, which never decreases.
 pub fn hear_of_cluster(version: u32) {
-    // The meta process of the release before does not say it.
+    // The meta process of the previous release does not report the version.
     OF_CLUSTER.fetch_max(version.max(VERSION_UNSAID), Ordering::Relaxed);
 }
 

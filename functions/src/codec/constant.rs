@@ -79,7 +79,7 @@ fn unsupported(value: &ScalarValue) -> CodecError {
     CodecError::Constant(value.data_type().to_string())
 }
 
-/// Whether the message is a value without others inside.
+/// Checks that the message is a scalar without nested values.
 fn check(node: &protobuf::ScalarValue) -> Result<(), CodecError> {
     match &node.value {
         Some(
@@ -95,7 +95,7 @@ fn check(node: &protobuf::ScalarValue) -> Result<(), CodecError> {
             | Value::RunEndEncodedValue(_),
         ) => Err(CodecError::Constant("a nested type".to_owned())),
         Some(_) => Ok(()),
-        None => Err(malformed("a constant without a value")),
+        None => Err(malformed("constant has no value")),
     }
 }
 
@@ -121,7 +121,7 @@ pub(super) fn decode_nested(bytes: &[u8]) -> Result<ScalarValue, CodecError> {
                 .into_iter()
                 .map(|element| match element {
                     Element::Plain(bytes) => read_plain(&bytes),
-                    Element::Record(_) => Err(malformed("a record among plain values")),
+                    Element::Record(_) => Err(malformed("unexpected record in a list of scalars")),
                 })
                 .collect::<Result<Vec<_>, _>>()?;
             column(ty, values)?
@@ -140,7 +140,7 @@ fn read_plain(bytes: &[u8]) -> Result<ScalarValue, CodecError> {
 
 fn column(ty: &DataType, values: Vec<ScalarValue>) -> Result<ArrayRef, CodecError> {
     if values.iter().any(|value| value.data_type() != *ty) {
-        return Err(malformed("a constant of another type than its field's"));
+        return Err(malformed("constant type does not match its field"));
     }
     match values.is_empty() {
         true => Ok(new_empty_array(ty)),
@@ -168,7 +168,7 @@ fn records(fields: &Fields, elements: Vec<Element>) -> Result<ArrayRef, CodecErr
                 valid.push(false);
             }
             Element::Record(_) | Element::Plain(_) => {
-                return Err(malformed("a record of other columns"));
+                return Err(malformed("record does not match its columns"));
             }
         }
     }

@@ -45,15 +45,16 @@ use crate::{
     session::{self, EvalContext},
 };
 
-/// The plan of which these are the nodes.
+/// Decodes a plan from its nodes.
 pub(super) fn decode(
     nodes: &Nodes<&[u8]>,
     context: &Arc<EvalContext>,
 ) -> Result<Arc<dyn ExecutionPlan>, CodecError> {
     let Some(root) = nodes.plans.len().checked_sub(1) else {
-        return Err(malformed("it has no operator"));
+        return Err(malformed("plan has no operator"));
     };
-    // Making these takes longer than decoding a small plan. Nothing is run here, so nothing in them is used up.
+    // Creating these takes longer than decoding a small plan. Nothing runs here, so they can be
+    // shared.
     static CONFIG: LazyLock<SessionConfig> = LazyLock::new(SessionConfig::new);
     static RUNTIME: LazyLock<Arc<RuntimeEnv>> = LazyLock::new(Arc::default);
     let mut config = CONFIG.clone();
@@ -77,13 +78,13 @@ pub(super) fn decode(
     let plan = decoder.plan(root, &PhysicalPlanDecodeContext::new(&task, &NameCodec))?;
     let is_left = |list: &RefCell<Vec<Option<&[u8]>>>| list.borrow().iter().any(Option::is_some);
     if is_left(&decoder.plans) || is_left(&decoder.expressions) {
-        return Err(malformed("a part of it belongs nowhere"));
+        return Err(malformed("plan has an unreferenced node"));
     }
     Ok(plan)
 }
 
 struct Decoder<'a> {
-    /// Nodes that nobody has referred to yet.
+    /// Nodes that are not referenced yet.
     plans: RefCell<Vec<Option<&'a [u8]>>>,
     expressions: RefCell<Vec<Option<&'a [u8]>>>,
     plan_depth: Cell<usize>,
@@ -117,12 +118,12 @@ impl Drop for Level<'_> {
 fn take<'a>(nodes: &RefCell<Vec<Option<&'a [u8]>>>, number: usize) -> Result<&'a [u8], CodecError> {
     let mut nodes = nodes.borrow_mut();
     let node = nodes.get_mut(number).and_then(Option::take);
-    node.ok_or_else(|| malformed("a reference to no node, or to one that has its place"))
+    node.ok_or_else(|| malformed("reference to a missing or already used node"))
 }
 
 /// The number in a reference.
 fn referred(extension: &[u8]) -> Result<usize, CodecError> {
-    let no_reference = || malformed("a child that is no reference");
+    let no_reference = || malformed("child is not a reference");
     let (REFERENCE, number) =
         extension.split_first().map(|(tag, rest)| (*tag, rest)).ok_or_else(no_reference)?
     else {
@@ -146,7 +147,7 @@ impl Decoder<'_> {
             return match extension.node.split_first() {
                 Some((&SCAN, bytes)) => Ok(Arc::new(scan::decode(bytes)?)),
                 Some((&ROWS, bytes)) => Ok(Arc::new(rows::decode(bytes)?)),
-                _ => Err(malformed("an operator of no known kind").into()),
+                _ => Err(malformed("unknown operator kind").into()),
             };
         }
         let plan = stacker::maybe_grow(STACK_RED_ZONE, STACK_GROWTH, || {
@@ -186,14 +187,14 @@ impl Decoder<'_> {
         Ok(expression)
     }
 
-    /// An expression of ours with one input.
+    /// Decodes a custom expression with one input.
     fn extension(
         &self,
         extension: &PhysicalExtensionExprNode,
         schema: &Schema,
         ctx: &PhysicalPlanDecodeContext<'_>,
     ) -> Result<Arc<dyn PhysicalExpr>> {
-        let no_such = || malformed("an expression of no known kind");
+        let no_such = || malformed("unknown expression kind");
         let (Some((tag, rest)), [input]) = (extension.expr.split_first(), &extension.inputs[..])
         else {
             return Err(no_such().into());
@@ -225,7 +226,7 @@ impl PhysicalProtoConverterExtension for Decoder<'_> {
             Some(PhysicalPlanType::Extension(extension)) if extension.inputs.is_empty() => {
                 self.plan(referred(&extension.node)?, ctx)
             }
-            Some(_) | None => Err(malformed("an operator inside of another").into()),
+            Some(_) | None => Err(malformed("unexpected nested operator").into()),
         }
     }
 
@@ -241,7 +242,7 @@ impl PhysicalProtoConverterExtension for Decoder<'_> {
                 let known =
                     usize::try_from(column.index).is_ok_and(|index| index < schema.fields().len());
                 if !known {
-                    return Err(malformed("a column that its input does not have").into());
+                    return Err(malformed("column does not exist in the input").into());
                 }
                 self.default_proto_to_physical_expr(proto, schema, ctx)
             }
@@ -256,7 +257,7 @@ impl PhysicalProtoConverterExtension for Decoder<'_> {
                     _ => self.expression(referred(&extension.expr)?, schema, ctx),
                 }
             }
-            Some(_) | None => Err(malformed("an expression inside of another").into()),
+            Some(_) | None => Err(malformed("unexpected nested expression").into()),
         }
     }
 
@@ -265,7 +266,7 @@ impl PhysicalProtoConverterExtension for Decoder<'_> {
         _plan: &Arc<dyn ExecutionPlan>,
         _codec: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalPlanNode> {
-        Err(malformed("a decoder does not encode").into())
+        Err(malformed("decoder cannot encode").into())
     }
 
     fn physical_expr_to_proto(
@@ -273,13 +274,13 @@ impl PhysicalProtoConverterExtension for Decoder<'_> {
         _expression: &Arc<dyn PhysicalExpr>,
         _codec: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalExprNode> {
-        Err(malformed("a decoder does not encode").into())
+        Err(malformed("decoder cannot encode").into())
     }
 }
 
 /// Kernels index their arguments and trust the announced type of their result.
 fn check_call(call: &ScalarFunctionExpr, schema: &Schema) -> Result<(), CodecError> {
-    let wrong = || malformed(format!("a wrong call of {}", call.name()));
+    let wrong = || malformed(format!("invalid call of {}", call.name()));
     if !takes(call.fun().signature(), call.args().len()) {
         return Err(wrong());
     }
@@ -297,13 +298,14 @@ fn check_aggregate(plan: &dyn ExecutionPlan) -> Result<(), CodecError> {
     let Some(aggregate) = plan.downcast_ref::<AggregateExec>() else { return Ok(()) };
     for call in aggregate.aggr_expr() {
         if !takes(call.fun().signature(), call.expressions().len()) {
-            return Err(malformed(format!("a wrong call of {}", call.fun().name())));
+            return Err(malformed(format!("invalid call of {}", call.fun().name())));
         }
     }
     Ok(())
 }
 
-/// Whether a function of this signature takes so many arguments. The engine's own check theirs when they run.
+/// Returns true if the signature accepts this number of arguments. DataFusion's functions check
+/// their arguments at run time.
 fn takes(signature: &Signature, n_args: usize) -> bool {
     match &signature.type_signature {
         TypeSignature::Any(n) => *n == n_args,

@@ -68,7 +68,7 @@ impl State {
     }
 }
 
-/// An extension that says: the node with this number.
+/// Returns an extension that refers to the node with this number.
 fn reference(number: usize) -> Vec<u8> {
     let number = u32::try_from(number).unwrap_or(u32::MAX);
     [&[REFERENCE][..], &number.to_le_bytes()].concat()
@@ -140,7 +140,7 @@ impl Encoder {
         self.extension([&[CAST_TO_FIELD][..], &field.encode_to_vec()].concat(), cast.expr())
     }
 
-    /// An expression of ours with one input.
+    /// Encodes a custom expression with one input.
     fn extension(&self, expr: Vec<u8>, input: &Arc<dyn PhysicalExpr>) -> Result<PhysicalExprNode> {
         let inputs = vec![self.physical_expr_to_proto(input, &NameCodec)?];
         let extension = PhysicalExtensionExprNode { expr, inputs };
@@ -174,7 +174,8 @@ impl PhysicalProtoConverterExtension for Encoder {
         _codec: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalExprNode> {
         if kinds::is_run_state(expression.as_ref()) {
-            // Left out of its operator again by `without_run_state`; anywhere else it would be refused on arrival.
+            // `without_run_state` removes this from its operator. Anywhere else, the receiver would
+            // reject it.
             return Ok(PhysicalExprNode { expr_id: None, expr_type: None });
         }
         if let Some(literal) = expression.downcast_ref::<Literal>() {
@@ -205,7 +206,7 @@ impl PhysicalProtoConverterExtension for Encoder {
         _proto: &PhysicalPlanNode,
         _ctx: &PhysicalPlanDecodeContext<'_>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Err(malformed("an encoder does not decode").into())
+        Err(malformed("encoder cannot decode").into())
     }
 
     fn proto_to_physical_expr(
@@ -214,11 +215,11 @@ impl PhysicalProtoConverterExtension for Encoder {
         _input_schema: &datafusion::arrow::datatypes::Schema,
         _ctx: &PhysicalPlanDecodeContext<'_>,
     ) -> Result<Arc<dyn PhysicalExpr>> {
-        Err(malformed("an encoder does not decode").into())
+        Err(malformed("encoder cannot decode").into())
     }
 }
 
-/// What datafusion-proto asks for: table scans, and the names of functions.
+/// The extension codec for datafusion-proto: table scans and function names.
 #[derive(Debug)]
 pub(super) struct NameCodec;
 
@@ -230,7 +231,7 @@ impl PhysicalExtensionCodec for NameCodec {
         _ctx: &TaskContext,
         _proto_converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        Err(malformed("an operator of no known kind").into())
+        Err(malformed("unknown operator kind").into())
     }
 
     fn try_encode(

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{BYTES_MAX, CodecError, NODES_MAX};
 use crate::session::EvalContext;
 
-/// What a fragment's expressions see besides rows: the session's settings and the statement's time.
+/// Evaluation context of a fragment: the session's settings and the statement's time.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Header {
     time_zone: String,
@@ -58,7 +58,7 @@ impl Header {
     /// shards.
     pub fn context(&self) -> Result<EvalContext, CodecError> {
         let time_zone =
-            self.time_zone.parse().map_err(|_| malformed("its time zone is unknown here"))?;
+            self.time_zone.parse().map_err(|_| malformed("unknown time zone"))?;
         let settings = ValueSettings {
             time_zone,
             zone_rules: self.zone_rules,
@@ -94,7 +94,7 @@ pub(super) fn write(header: &Header, nodes: Nodes<Vec<u8>>) -> Result<Bytes, Cod
     }
     let mut out = Vec::with_capacity(bytes);
     let number = |out: &mut Vec<u8>, n: usize| {
-        // Lengths and counts are below the bounds, which fit.
+        // Lengths and counts are below the limits, which fit in a u32.
         out.extend_from_slice(&u32::try_from(n).unwrap_or(u32::MAX).to_le_bytes());
     };
     number(&mut out, header.len());
@@ -112,15 +112,15 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Header, Nodes<&[u8]>), CodecError> {
     let mut rest = bytes;
     let length = take_number(&mut rest)?;
     let header = postcard::from_bytes(take(&mut rest, length)?)
-        .map_err(|error| malformed(format!("its header: {error}")))?;
+        .map_err(|error| malformed(format!("invalid header: {error}")))?;
     let (n_plans, n_expressions) = (take_number(&mut rest)?, take_number(&mut rest)?);
     if n_plans.saturating_add(n_expressions) > NODES_MAX {
         return Err(CodecError::TooManyNodes);
     }
     let mut list = |n: usize| -> Result<Vec<&[u8]>, CodecError> {
-        // Each has at least its length, so that a short message cannot announce many.
+        // Each node takes at least its length field, so a short message cannot declare many nodes.
         if n.saturating_mul(4) > rest.len() {
-            return Err(malformed("it ends too early"));
+            return Err(malformed("data is truncated"));
         }
         (0..n)
             .map(|_| {
@@ -131,21 +131,21 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Header, Nodes<&[u8]>), CodecError> {
     };
     let nodes = Nodes { plans: list(n_plans)?, expressions: list(n_expressions)? };
     if !rest.is_empty() {
-        return Err(malformed("it goes on behind its end"));
+        return Err(malformed("unexpected trailing data"));
     }
     Ok((header, nodes))
 }
 
 fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], CodecError> {
     let (taken, left) =
-        rest.split_at_checked(length).ok_or_else(|| malformed("it ends too early"))?;
+        rest.split_at_checked(length).ok_or_else(|| malformed("data is truncated"))?;
     *rest = left;
     Ok(taken)
 }
 
 fn take_number(rest: &mut &[u8]) -> Result<usize, CodecError> {
     let taken = take(rest, 4)?;
-    let bytes: [u8; 4] = taken.try_into().map_err(|_| malformed("it ends too early"))?;
+    let bytes: [u8; 4] = taken.try_into().map_err(|_| malformed("data is truncated"))?;
     usize::try_from(u32::from_le_bytes(bytes)).map_err(|_| malformed("a length"))
 }
 

@@ -34,13 +34,13 @@ pub(super) const ROWS: u8 = 4;
 /// First byte of an extension that is a condition: the number of its use follows, its one input is the whole.
 pub(super) const CONDITION: u8 = 5;
 
-/// What becomes of a condition, by number.
+/// The uses of a condition, by their encoded number.
 pub(super) const USES: [Use; 3] = [Use::Value, Use::Filter, Use::Copy];
 
-/// Whether a message of this kind may be made, or made a plan of.
+/// Checks that an operator of this kind may be encoded or decoded.
 pub(super) fn check_plan(node: &PhysicalPlanNode) -> Result<(), CodecError> {
     let Some(kind) = &node.physical_plan_type else {
-        return Err(CodecError::Malformed("an operator without a kind".to_owned()));
+        return Err(CodecError::Malformed("operator has no kind".to_owned()));
     };
     let known = matches!(
         kind,
@@ -64,15 +64,15 @@ pub(super) fn check_plan(node: &PhysicalPlanNode) -> Result<(), CodecError> {
         && aggregate.group_expr.is_empty()
         && !aggregate.groups.is_empty()
     {
-        return Err(CodecError::Malformed("groups of no expressions".to_owned()));
+        return Err(CodecError::Malformed("grouping has no expressions".to_owned()));
     }
     if known { Ok(()) } else { Err(CodecError::Operator(name_of(kind))) }
 }
 
-/// Whether an expression of this kind may be made, or made one of.
+/// Checks that an expression of this kind may be encoded or decoded.
 pub(super) fn check_expression(node: &PhysicalExprNode) -> Result<(), CodecError> {
     let Some(kind) = &node.expr_type else {
-        return Err(CodecError::Malformed("an expression without a kind".to_owned()));
+        return Err(CodecError::Malformed("expression has no kind".to_owned()));
     };
     let known = matches!(
         kind,
@@ -94,13 +94,13 @@ pub(super) fn check_expression(node: &PhysicalExprNode) -> Result<(), CodecError
     if known { Ok(()) } else { Err(CodecError::Expression(name_of(kind))) }
 }
 
-/// The variant's name in a message's own words.
+/// Returns the variant's name from its debug text.
 fn name_of(kind: &impl std::fmt::Debug) -> String {
     let text = format!("{kind:?}");
     text.chars().take_while(|c| c.is_alphanumeric()).collect()
 }
 
-/// What operators know of each other while they run does not travel: the receiving ones make their own.
+/// Removes the run-time state that operators share. The receiving operators create their own.
 pub(super) fn without_run_state(mut node: PhysicalPlanNode) -> PhysicalPlanNode {
     match &mut node.physical_plan_type {
         Some(PhysicalPlanType::Sort(sort)) => sort.dynamic_filter = None,
@@ -111,7 +111,7 @@ pub(super) fn without_run_state(mut node: PhysicalPlanNode) -> PhysicalPlanNode 
     node
 }
 
-/// Whether the expression is such knowledge.
+/// Returns true if the expression is shared run-time state.
 pub(super) fn is_run_state(expression: &dyn PhysicalExpr) -> bool {
     expression.is::<DynamicFilterPhysicalExpr>()
 }

@@ -23,28 +23,20 @@ use datafusion::{error::DataFusionError, physical_plan::ExecutionPlan};
 
 use crate::{failure::find, session::EvalContext};
 
-/// Nested constants.
 mod constant;
 
-/// Bytes to a plan.
 mod decode;
 
-/// A plan to bytes.
 mod encode;
 
-/// The bytes: header and nodes.
 mod frame;
 
-/// Which operators and expressions may travel.
 mod kinds;
 
-/// Functions by name.
 mod names;
 
-/// Rows of a broadcast.
 mod rows;
 
-/// Table scans.
 mod scan;
 
 #[cfg(test)]
@@ -54,8 +46,8 @@ mod tests;
 /// accepts only its own version.
 pub const VERSION: u16 = 6;
 
-/// Types of `shard-api` are in this format as this version of the shard protocol has them, whatever
-/// came later: a shard of the release before runs fragments of this one.
+/// Types of `shard-api` are always serialized in this shard protocol version, so that a shard of
+/// the previous release can run this release's fragments.
 const TYPES_AS_OF: u32 = 9;
 
 /// Maximum size of a fragment. It is far above a typical plan (a few kilobytes) plus its broadcast
@@ -76,33 +68,33 @@ pub const EXPRESSION_DEPTH_MAX: usize = 6_000;
 /// drop them.
 pub const STACK_BYTES: usize = 32 << 20;
 
-/// Stack to have before a whole plan is read or written; where it is missing, `STACK_BYTES` are added.
+/// Free stack required to encode or decode a plan. With less, the stack grows by `STACK_BYTES`.
 const STACK_WHOLE: usize = 16 << 20;
 
-/// The same for one node more. Frames of unoptimized builds are large.
+/// Free stack required for one more node. Unoptimized builds have large frames.
 const STACK_RED_ZONE: usize = 256 << 10;
 const STACK_GROWTH: usize = 4 << 20;
 
 /// Error in encoding or decoding a plan.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CodecError {
-    #[error("a fragment of format {found} cannot be run here, which takes format {VERSION}")]
+    #[error("fragment format {found} is not supported: expected format {VERSION}")]
     Version { found: u16 },
-    #[error("a fragment of {bytes} bytes is more than the {BYTES_MAX} that travel")]
+    #[error("fragment of {bytes} bytes exceeds the limit of {BYTES_MAX} bytes")]
     TooBig { bytes: usize },
-    #[error("a fragment with more than {NODES_MAX} operators and expressions does not travel")]
+    #[error("fragment exceeds the limit of {NODES_MAX} operators and expressions")]
     TooManyNodes,
-    #[error("a fragment nested deeper than {limit} does not travel")]
+    #[error("fragment exceeds the nesting limit of {limit}")]
     TooDeep { limit: usize },
-    #[error("the operator {0} does not travel between processes")]
+    #[error("operator {0} cannot be sent between processes")]
     Operator(String),
-    #[error("the expression {0} does not travel between processes")]
+    #[error("expression {0} cannot be sent between processes")]
     Expression(String),
-    #[error("the function {0} does not travel between processes")]
+    #[error("function {0} cannot be sent between processes")]
     Function(String),
-    #[error("a constant of type {0} does not travel between processes")]
+    #[error("constant of type {0} cannot be sent between processes")]
     Constant(String),
-    #[error("a fragment cannot be read: {0}")]
+    #[error("could not decode fragment: {0}")]
     Malformed(String),
 }
 
@@ -162,13 +154,13 @@ pub fn decode(version: u16, bytes: &[u8]) -> Result<Decoded, CodecError> {
     }
     let (header, nodes) = frame::read(bytes)?;
     let context = Arc::new(header.context()?);
-    // The engine's constructors trust their arguments in places. A panic there costs no more than the request.
+    // Some DataFusion constructors trust their arguments. A panic there fails only this request.
     let plan = catch_unwind(AssertUnwindSafe(|| {
         let decode = || in_version(TYPES_AS_OF, || decode::decode(&nodes, &context));
         stacker::maybe_grow(STACK_WHOLE, STACK_BYTES, decode)
     }));
     let plan = plan.unwrap_or_else(|_| {
-        Err(CodecError::Malformed("its parts do not belong together".to_owned()))
+        Err(CodecError::Malformed("plan nodes are inconsistent".to_owned()))
     })?;
     Ok(Decoded { plan, context })
 }

@@ -31,7 +31,7 @@ struct Rows<'a> {
 
 pub(super) fn encode(exec: &BroadcastRowsExec, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let Some(rows) = exec.rows() else {
-        return Err(malformed("broadcast rows that were not collected"));
+        return Err(malformed("broadcast rows were not collected"));
     };
     let schema: protobuf::Schema = exec
         .schema_ref()

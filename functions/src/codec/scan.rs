@@ -58,7 +58,7 @@ struct Table {
 
 pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let [partition] = scan.partitions() else {
-        return Err(malformed("a scan that was not cut to one shard"));
+        return Err(malformed("scan is not restricted to one shard"));
     };
     let schema: protobuf::Schema = scan
         .schema_ref()
@@ -68,7 +68,7 @@ pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), Code
     let ordering = scan.ordering().map(|ordering| {
         ordering.iter().map(|term| {
             let column = term.expr.downcast_ref::<Column>();
-            let column = column.ok_or_else(|| malformed("an order by more than columns"))?;
+            let column = column.ok_or_else(|| malformed("scan order is not a list of columns"))?;
             Ok((column.index(), term.options.descending, term.options.nulls_first))
         })
     });
@@ -147,7 +147,7 @@ impl Scan {
         let positions = positions.copied();
         let mut positions = positions.chain(indexed.filter_map(|column| column.column));
         if positions.any(|position| position >= n_columns) {
-            return Err(malformed("a scan of a column that its table does not have"));
+            return Err(malformed("scanned column does not exist in the table"));
         }
         let has_index = match &self.access {
             Access::IndexRanges { index, .. } | Access::IndexLookups { index, .. } => {
@@ -159,16 +159,16 @@ impl Scan {
             Access::IndexEntries { .. } | Access::Count { .. } | Access::AcrossSlots(_) => false,
         };
         if !has_index || self.batch_rows > BATCH_ROWS_MAX {
-            return Err(malformed("a scan by an index that its table does not have"));
+            return Err(malformed("scanned index does not exist on the table"));
         }
         let own = self.columns.iter().map(|position| arrow_type(table.columns[*position].ty.ty));
         let identity = [DataType::Binary, DataType::UInt64];
         let types = own.chain(identity.into_iter().filter(|_| self.with_identity));
         if !types.eq(schema.fields().iter().map(|field| field.data_type().clone())) {
-            return Err(malformed("a scan whose schema is not that of its columns"));
+            return Err(malformed("scan schema does not match its columns"));
         }
         if self.ordering.iter().any(|(column, ..)| *column >= schema.fields().len()) {
-            return Err(malformed("a scan ordered by a column that it does not have"));
+            return Err(malformed("scan is ordered by a column that it does not return"));
         }
         Ok(())
     }

@@ -561,7 +561,7 @@ fn bytes_that_are_no_plan_are_errors() {
         let longer = [&bytes[..], &[0]].concat();
         assert!(decode(VERSION, &longer).is_err());
     }
-    // What panics inside of the engine is caught, and need not be told.
+    // Panics inside DataFusion are caught and need not be printed.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let mut random = StdRng::seed_from_u64(55);
@@ -575,7 +575,7 @@ fn bytes_that_are_no_plan_are_errors() {
                 _ => [0, 0xff, 0x7f, 0x80][random.random_range(0..4)],
             };
         }
-        // Either is fine, as long as it is an answer.
+        // Success and failure are both fine, as long as the call returns.
         drop(decode(VERSION, &bytes));
     }
     std::panic::set_hook(hook);

@@ -97,7 +97,7 @@ fn subtract(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 
 fn multiply(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let result = apply(call, args, i64::checked_mul, |l, r| l * r, Numeric::mul)?;
-    // Only floats can lose a product; the error that others give would be made for each row.
+    // Only floats can underflow. For other types, the check would build an error for each row.
     let zero = |value: &Datum| match value {
         Datum::Float4(value) => *value == 0.0,
         Datum::Float8(value) => *value == 0.0,

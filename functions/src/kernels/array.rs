@@ -62,7 +62,7 @@ pub(super) fn element_type(call: &Call<'_>) -> SqlType {
     call.returns.element().unwrap_or(call.returns)
 }
 
-/// What there is to say of the dimension with a number, from 1 on; NULL where there is none.
+/// Returns a property of the dimension with this one-based number, or NULL if there is none.
 fn of_dimension(args: &[Datum], of: fn(Dimension) -> i32) -> Result<Datum> {
     let found = dimension(array(&args[0])?, int4(&args[1])?);
     Ok(found.map_or(Datum::Null, |found| Datum::Int4(of(found))))
@@ -73,7 +73,7 @@ pub(super) fn dimension(value: &ArrayValue, number: i32) -> Option<Dimension> {
     value.dimensions().nth(place)
 }
 
-/// An array (or NULL for an empty one) with elements added behind it or before it.
+/// Appends or prepends elements to an array. NULL counts as an empty array.
 fn joined(call: &Call<'_>, base: &Datum, added: &[Datum], behind: bool) -> Result<Datum> {
     let empty = ArrayValue::flat(element_type(call), Vec::new());
     let base = if matches!(base, Datum::Null) { &empty } else { array(base)? };
@@ -243,7 +243,7 @@ fn subscript(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(value.elements.get(at).cloned().unwrap_or(Datum::Null))
 }
 
-/// `a[i:j]`, `a[i:j][k:l]`; NULL bounds stand for an open end. Dimensions behind those that have bounds are whole.
+/// `a[i:j]` and `a[i:j][k:l]`. A NULL bound is open. Dimensions without bounds are taken whole.
 fn slice(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if matches!(args[0], Datum::Null) {
         return Ok(Datum::Null);
@@ -346,7 +346,7 @@ fn trim_array(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     }
 }
 
-/// Elements `array_fill` may make.
+/// Maximum number of elements that `array_fill` creates.
 const FILL_MAX: usize = 10_000_000;
 
 fn array_fill(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
@@ -375,7 +375,7 @@ fn array_fill(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     ArrayValue::shaped(element_type(call), &dimensions, elements.collect()).map(made)
 }
 
-/// What `array_fill` is told of dimensions: one number for each.
+/// Reads a dimensions argument of `array_fill`: one number per dimension.
 fn numbers(value: &Datum) -> Result<Vec<i32>> {
     if matches!(value, Datum::Null) {
         return error(

@@ -7,7 +7,8 @@ use cortex_shard_api::{
 
 use super::{Call, Kernel, Result, array, error, int4, invalid_parameter, json, make_array};
 
-/// Places that one assignment may fill with NULLs: a mistaken subscript must not take gigabytes.
+/// Maximum positions that one assignment may fill with NULLs, so that a wrong subscript cannot
+/// allocate gigabytes.
 const GAP_MAX: i64 = 1 << 20;
 
 pub(super) fn find(name: &str) -> Option<Kernel> {
@@ -143,7 +144,7 @@ fn slice_ranges(whole: &ArrayValue, bounds: &[Option<i32>]) -> Result<Vec<(i32, 
     (0..n_written.max(whole.n_dimensions())).map(range).collect()
 }
 
-/// NULL is like an empty one.
+/// Returns the array, treating NULL as empty.
 fn whole(call: &Call<'_>, value: &Datum) -> Result<ArrayValue> {
     match value {
         Datum::Null => Ok(ArrayValue::flat(array::element_type(call), Vec::new())),
@@ -179,7 +180,7 @@ fn check_gap(n_nulls: i64) -> Result<()> {
     if n_nulls <= GAP_MAX {
         return Ok(());
     }
-    let message = format!("a subscript may be at most {GAP_MAX} places outside of its array");
+    let message = format!("subscript must be within {GAP_MAX} positions of the array bounds");
     error(ValueErrorKind::LimitExceeded, message)
 }
 

@@ -56,7 +56,7 @@ fn make(bits: BitString) -> Datum {
     Datum::Bit(Box::new(bits))
 }
 
-/// 22000, as pgvector words it.
+/// Returns the error 22000 with pgvector's message.
 pub(crate) fn different_lengths(left: u32, right: u32) -> ValueError {
     ValueError::new(
         ValueErrorKind::DataException,
@@ -88,7 +88,7 @@ fn merged(
     Ok(BitString::new(a.len(), bytes.collect::<Vec<_>>()))
 }
 
-/// What `bit_and`, `bit_or` and `bit_xor` do with two values, by the name of the aggregate.
+/// Combines two values for the aggregate `bit_and`, `bit_or` or `bit_xor`.
 pub(crate) fn fold(aggregate: &str, a: &BitString, b: &BitString) -> Result<Datum> {
     match aggregate {
         "bit_and" => merged(a, b, "AND", |a, b| a & b),
@@ -156,7 +156,8 @@ fn substring(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(make(BitString::from_bits(inside.map(|(_, bit)| bit))))
 }
 
-/// The second string in the place of `length` bits of the first, as many as it has itself unless said.
+/// Replaces `length` bits of the first string with the second. `length` defaults to the second
+/// string's length.
 fn overlay(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let (string, new) = (bits(&args[0])?, bits(&args[1])?);
     let start = i64::from(int4(&args[2])?);
@@ -198,7 +199,7 @@ pub(crate) fn to_integer(string: &BitString, to: SqlType) -> Result<Datum> {
     make_int(if width == 64 { number as i64 } else { i64::from(number as u32 as i32) }, to)
 }
 
-/// The last bits of a number, as many as `bit(n)` has; its sign goes on to the left.
+/// Returns the lowest n bits of a number for `bit(n)`, sign-extended on the left.
 pub(crate) fn from_integer(number: &Datum, to: TypeMod) -> Result<Datum> {
     let number = int(number)?;
     let len = to.typmod.max(1);

@@ -50,7 +50,7 @@ pub(crate) fn days_in_month(year: i64, month: i64) -> i64 {
 
 /// (ISO year, ISO week): week 1 has the year's first Thursday.
 pub(crate) fn iso_week(days: i64) -> (i64, i64) {
-    // The week's Thursday tells the year. 1970-01-01 was one.
+    // The week's Thursday determines the year. 1970-01-01 was a Thursday.
     let thursday = days - (days + 3).rem_euclid(7) + 3;
     let year = civil(thursday).year;
     (year, (thursday - days_of(year, 1, 1)) / 7 + 1)

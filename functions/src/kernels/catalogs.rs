@@ -79,13 +79,13 @@ pub(super) fn find_set(name: &str) -> Option<SetKernel> {
             };
             array(&args[0])?.elements.iter().map(row).collect()
         },
-        // Nobody can listen to anything.
+        // No session listens on any channel.
         "pg_listening_channels" => |_, _| Ok(Vec::new()),
         _ => return None,
     })
 }
 
-/// What the session's gateway says of something that only it can look up.
+/// Calls a session function, for information that only the gateway has.
 fn ask(call: &Call<'_>, signature: &str, arg: Datum) -> Result<Datum> {
     match &call.context.session {
         Some(session) => session.call(signature, &[arg]),
@@ -93,7 +93,7 @@ fn ask(call: &Call<'_>, signature: &str, arg: Datum) -> Result<Datum> {
     }
 }
 
-/// How many transactions ago a number was given out. The first three mean none: those are older
+/// Returns the age of a transaction ID in transactions. The first three IDs are special, and older
 /// than all others.
 fn transaction_age(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     const FIRST_NORMAL: u32 = 3;
@@ -104,11 +104,11 @@ fn transaction_age(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let session = call.context.session.as_ref();
     let now = session.map(|session| session.call("txid_current()", &[])).transpose()?;
     let now = now.as_ref().map_or(Ok(0), int)?;
-    // Numbers go round.
+    // Transaction IDs wrap around.
     Ok(Datum::Int4((now as u32).wrapping_sub(*txn) as i32))
 }
 
-/// `aclexplode`: a row for each right.
+/// `aclexplode`: returns one row per privilege.
 fn explode_grants(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
     let role = |name: &str| match name {
         "" => Ok(Datum::Oid(0)),
@@ -129,7 +129,7 @@ fn explode_grants(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
 fn sequence_state(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
     let state = ask(call, "cortex_sequence_state(regclass)", args[0].clone())?;
     let [last_value, is_called] = &array(&state)?.elements[..] else {
-        return error(ValueErrorKind::Internal, "a sequence's state has two parts");
+        return error(ValueErrorKind::Internal, "sequence state must have two parts");
     };
     // Values that are reserved ahead are counted by the shard, not in the sequence.
     Ok(vec![vec![last_value.clone(), Datum::Int8(0), Datum::Bool(int4(is_called)? != 0)]])
@@ -165,8 +165,8 @@ fn record_fields(record: &str) -> impl Iterator<Item = Option<String>> + '_ {
     })
 }
 
-/// The parts of `"My schema".tab`, folded as names in statements are. Without `is_strict` what
-/// comes behind them does not matter.
+/// Splits a name such as `"My schema".tab`, folding case as in statements. Without `is_strict`,
+/// trailing text is ignored.
 fn parse_identifier(name: &str, is_strict: bool) -> Result<Vec<String>> {
     let wrong = |detail: Option<&str>| {
         let error = ValueError::new(

@@ -19,8 +19,8 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
     }
 }
 
-/// (string, collation) → key. The collation stands in quotes where the statement names it there, as behind COLLATE, so that
-/// the expression can be printed again.
+/// (string, collation) → key. The collation name is quoted if the statement names it here, as after
+/// COLLATE, so that the expression can be printed again.
 fn collation_key(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let (value, name) = (text(&args[0])?, text(&args[1])?.trim_matches('"'));
     let collation = Collation::by_name(name).ok_or_else(|| {
@@ -45,11 +45,11 @@ fn collation_keys(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 /// key → string
 fn collated_text(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let value = of_key(bytes(&args[0])?)
-        .ok_or_else(|| ValueError::new(ValueErrorKind::Internal, "no key of a collation"))?;
+        .ok_or_else(|| ValueError::new(ValueErrorKind::Internal, "invalid collation key"))?;
     Ok(make_text(value))
 }
 
-/// The version by which a collation was made is the one that it has.
+/// The actual version of a collation always equals its recorded version.
 fn actual_version(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let oid = int(&args[0])?;
     let collation = Collation::all().find(|it| i64::from(it.oid()) == oid).ok_or_else(|| {

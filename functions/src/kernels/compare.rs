@@ -187,7 +187,7 @@ fn compare_instants(left: &Datum, right: &Datum, context: &EvalContext) -> Order
     let zoned = matches!(left, Datum::Timestamptz(_)) || matches!(right, Datum::Timestamptz(_));
     let instant = |value: &Datum| -> i128 {
         match value {
-            // There are dates behind the last timestamp.
+            // The date range extends beyond the last timestamp.
             Datum::Date(i32::MIN) | Datum::Timestamp(i64::MIN) | Datum::Timestamptz(i64::MIN) => {
                 i128::MIN
             }

@@ -28,12 +28,12 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
                 (value, _) => value,
             })
         },
-        // What PUT stores of a parameter: without a value, JSON's null, as of the literal.
+        // The value that PUT stores for a parameter. NULL becomes JSON null, as for the literal.
         "cortexql_json" => |call, args| match &args[0] {
             Datum::Null => Ok(wrap_slice(call, Some("null"))),
             _ => to_json(call, args),
         },
-        // (document, path) → what is there; JSON's null is nothing.
+        // (document, path) → the value at the path. JSON null becomes NULL.
         "cortexql_field" => |call, args| {
             let found = extract_path(args)?.filter(|found| kind(found) != "null");
             Ok(wrap_slice(call, found))
@@ -44,7 +44,7 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
     })
 }
 
-/// A time to live, within the bounds that CortexQL sets for those that are written out.
+/// Checks a TTL against the limits that CortexQL applies to literals.
 fn time_to_live(value: Interval) -> Result<Interval> {
     const MICROS_MAX: i128 = 36_500 * DAY_MICROS as i128;
     if (1..=MICROS_MAX).contains(&interval_key(value)) {

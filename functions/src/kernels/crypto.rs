@@ -17,11 +17,11 @@ const RANDOM_BYTES_MAX: i64 = 1024;
 
 /// Rounds of bcrypt: two to the power of this.
 const COST_DEFAULT: i64 = 6;
-/// More would hold a core for minutes, and whoever asks for it can ask again.
+/// A higher cost would occupy a core for minutes, and a client could repeat the call.
 const COST_MAX: i64 = 16;
 const COST_MIN: i64 = 4;
 
-/// What bcrypt takes of a password.
+/// Maximum password bytes that bcrypt uses.
 const KEY_BYTES_MAX: usize = 72;
 
 const SALT_BYTES: usize = 16;
@@ -72,7 +72,7 @@ fn hmac(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         ($hash:ty) => {{
             // Keys of any length are taken.
             let Ok(mut mac) = Hmac::<$hash>::new_from_slice(key) else {
-                return invalid_parameter("the key cannot be used");
+                return invalid_parameter("invalid HMAC key");
             };
             mac.update(data);
             mac.finalize().into_bytes().to_vec()
@@ -112,7 +112,7 @@ fn gen_salt(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if kind != "bf" {
         return error(
             ValueErrorKind::Unsupported,
-            format!("gen_salt: \"{kind}\" is not supported; \"bf\" is, and safer"),
+            format!("gen_salt: \"{kind}\" is not supported; use \"bf\", which is safer"),
         );
     }
     let cost = args.get(1).map_or(Ok(COST_DEFAULT), int)?;
@@ -142,7 +142,7 @@ fn crypt(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if i64::from(cost) > COST_MAX {
         return invalid_parameter(format!("crypt: rounds must be at most {COST_MAX}"));
     }
-    // As in C, the zero byte behind a string belongs to it, unless it is too long.
+    // As in C, the key includes the terminating zero byte, unless the password is too long.
     let mut key = [password.as_bytes(), &[0]].concat();
     key.truncate(KEY_BYTES_MAX);
     let hash = bcrypt(cost, &salt, &key);

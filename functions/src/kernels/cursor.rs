@@ -39,7 +39,8 @@ fn cursor_token(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(make_text(checksum(&rest) + &rest))
 }
 
-/// (token, fingerprint of the pipeline) → key. 22023 for anything but a token of this pipeline.
+/// (token, fingerprint of the pipeline) → key. Fails with 22023 unless the token belongs to this
+/// pipeline.
 fn cursor_key(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let (token, pipeline) = (text(&args[0])?, text(&args[1])?);
     let refused = |message: &str, hint: &str| {
@@ -48,7 +49,8 @@ fn cursor_key(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let damaged = || {
         refused(
             "invalid cursor token",
-            "Give back the last row's column cursor as it came; CURSOR without a token begins at the first row.",
+            "Pass the last row's cursor column unchanged, or omit the token to start at \
+             the first row.",
         )
     };
     let (sum, rest) = token.split_at_checked(CHECKSUM_DIGITS).ok_or_else(damaged)?;

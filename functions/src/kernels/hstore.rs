@@ -123,7 +123,7 @@ fn keys(value: &Datum) -> Result<HashSet<&str>> {
     elements.filter(|element| !element.is_null()).map(text).collect()
 }
 
-/// What a set has under a key.
+/// Result of a key lookup.
 enum Found {
     Nothing,
     Null,
@@ -170,7 +170,7 @@ fn kept(value: &Datum, keeps: impl Fn(&Pair<'_>) -> bool) -> Result<Datum> {
     of_pairs(set(value)?.filter(keeps).collect())
 }
 
-/// Without a key, without several, or without the pairs of another set.
+/// Deletes a key, several keys, or the pairs of another hstore.
 fn delete(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     match call.args[1] {
         SqlType::Hstore => {
@@ -209,7 +209,7 @@ fn construct(_: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         [Datum::Array(keys), _] => made(keys.elements.iter().map(|key| (key, &Datum::Null))),
         [Datum::Null, ..] => Ok(Datum::Null),
         [key, value] => made([(key, value)].into_iter()),
-        _ => error(ValueErrorKind::Internal, "hstore has one argument or two"),
+        _ => error(ValueErrorKind::Internal, "hstore expects one or two arguments"),
     }
 }
 

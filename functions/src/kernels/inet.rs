@@ -9,7 +9,7 @@ use cortex_shard_api::{
 
 use super::{Call, Kernel, Result, int, invalid_parameter, make_text, text};
 
-/// What an address may be moved by is a bigint, and so is the distance of two.
+/// Offsets added to an address, and differences of two addresses, are bigints.
 type Distance = i64;
 
 pub(super) fn find(name: &str) -> Option<Kernel> {
@@ -75,7 +75,7 @@ pub(crate) fn cast(value: &Datum, from: SqlType, to: SqlType) -> Option<Result<D
     }
 }
 
-/// As text the length is always there, also where a value does not print it.
+/// The cast to text always includes the prefix length, even if the value's output omits it.
 pub(crate) fn whole_text(value: &str) -> Result<String> {
     match value.contains('/') {
         true => Ok(value.to_owned()),
@@ -87,7 +87,7 @@ pub(crate) fn whole_text(value: &str) -> Result<String> {
 pub(crate) fn compare(left: &str, right: &str) -> Ordering {
     match (Inet::of(left), Inet::of(right)) {
         (Ok(left), Ok(right)) => left.cmp(&right),
-        // What is no value of the type is below all that are, as in keys.
+        // An invalid value sorts below all valid ones, as in keys.
         (left, right) => left.is_ok().cmp(&right.is_ok()),
     }
 }
@@ -100,7 +100,7 @@ fn both(args: &[Datum]) -> Result<(Inet, Inet)> {
     Ok((inet(&args[0])?, inet(&args[1])?))
 }
 
-/// An address of the same family, alone.
+/// Returns a host address of the same family.
 fn host(like: Inet, address: u128) -> Datum {
     Inet { bits: like.family.width(), address, ..like }.datum(SqlType::Inet)
 }
@@ -163,7 +163,8 @@ fn distance(_: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if a.family != b.family {
         return invalid_parameter("cannot subtract inet values of different sizes");
     }
-    // Half of all addresses of IPv6 are further apart than a number with a sign can say, and all of those are too far.
+    // The difference of two IPv6 addresses can exceed a signed integer. All such differences are
+    // out of range.
     let distance = a.address.wrapping_sub(b.address) as i128;
     Distance::try_from(distance).map(Datum::Int8).map_err(|_| out_of_range())
 }
@@ -181,8 +182,8 @@ fn abbreviated(it: Inet) -> String {
     }
 }
 
-/// Groups of zeros are left out as PostgreSQL does: not always the most of them, and the last byte of an address of IPv4 is
-/// dropped by the length alone.
+/// Abbreviates like PostgreSQL. The omitted run of zero groups is not always the longest, and the
+/// prefix length alone decides whether the last byte of an IPv4 tail is dropped.
 fn abbreviated_v6(it: Inet) -> String {
     let bytes = it.address.to_be_bytes();
     let group = |at: usize| u16::from_be_bytes([bytes[2 * at], bytes[2 * at + 1]]);

@@ -174,7 +174,7 @@ pub(super) fn wrap_slice(call: &Call<'_>, slice: Option<&str>) -> Datum {
     }
 }
 
-/// What `->>` gives: strings without quotes, NULL for null.
+/// Returns the result of `->>`: strings without quotes, and NULL for JSON null.
 pub(super) fn slice_text(slice: Option<&str>) -> Datum {
     match slice {
         None | Some("null") => Datum::Null,
@@ -194,7 +194,7 @@ fn unquoted(slice: &str) -> String {
     }
 }
 
-/// What `json_typeof` says of a value.
+/// Returns the result of `json_typeof`.
 pub(crate) fn kind(document: &str) -> &'static str {
     match document.trim_start().as_bytes().first() {
         Some(b'{') => "object",
@@ -228,7 +228,7 @@ impl<'a> Scanner<'a> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    /// The next value's text; the scanner stands behind it.
+    /// Returns the text of the next value and advances past it.
     fn value(&mut self) -> &'a str {
         cortex_limits::poll();
         self.blank();
@@ -273,7 +273,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The members of an object in their order; `None` for what is no object.
+/// Returns the members of an object in order, or `None` for a non-object.
 pub(crate) fn members(document: &str) -> Option<Vec<(String, &str)>> {
     let mut scanner = Scanner::new(document);
     if scanner.byte() != Some(b'{') {
@@ -293,7 +293,7 @@ pub(crate) fn members(document: &str) -> Option<Vec<(String, &str)>> {
     Some(found)
 }
 
-/// The elements of an array; `None` for what is no array.
+/// Returns the elements of an array, or `None` for a non-array.
 pub(super) fn elements(document: &str) -> Option<Vec<&str>> {
     let mut scanner = Scanner::new(document);
     if scanner.byte() != Some(b'[') {
@@ -446,7 +446,7 @@ fn key_null(call: &Call<'_>, position: usize) -> ValueError {
         .with_hint("Object keys should be text.")
 }
 
-/// A row, which has no spaces: names and values in turns behind what stands before it.
+/// Formats a row without spaces. The arguments are a prefix, then alternating names and values.
 fn row(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let mut out = text(&args[0])?.to_owned();
     out.push('{');
@@ -752,7 +752,7 @@ fn path(value: &Datum) -> Result<&[Datum]> {
     if steps.n_dimensions() > 1 { wrong_subscripts() } else { Ok(&steps.elements) }
 }
 
-/// What a path ends at.
+/// The target of a path.
 enum Place {
     Member,
     Element,
@@ -969,7 +969,7 @@ fn strip(value: Json) -> Json {
     }
 }
 
-/// The text form without members that are null, blanks gone, keys as they stood.
+/// Copies the text without null members and whitespace, keeping the keys unchanged.
 fn strip_text(document: &str, out: &mut String) {
     if let Some(members) = members(document) {
         out.push('{');

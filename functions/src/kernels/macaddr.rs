@@ -11,7 +11,7 @@ use super::{Kernel, Result, text};
 /// The manufacturer's part.
 const MAKER_BYTES: usize = 3;
 
-/// Says in the first byte that whoever runs the network gave the address.
+/// Bit of the first byte that marks a locally administered address.
 const IS_LOCAL: u8 = 0x02;
 
 pub(super) fn find(name: &str) -> Option<Kernel> {

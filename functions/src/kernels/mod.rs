@@ -46,7 +46,7 @@ mod uuids;
 mod variadic;
 pub(crate) mod vector;
 
-/// What a kernel knows besides its arguments.
+/// The context of a kernel call, besides its arguments.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub context: &'a EvalContext,
@@ -161,7 +161,7 @@ pub(crate) fn find(
         .map(Implementation::Scalar)
 }
 
-/// What a function did before its meaning changed.
+/// Returns the first revision of a changed function.
 pub(crate) fn first_meaning(name: &str) -> Option<Implementation> {
     let kernel = strings::first_meaning(name).or_else(|| regex::first_meaning(name));
     kernel
@@ -184,7 +184,7 @@ fn comparison(symbol: &str) -> Option<Comparison> {
 
 /// `int4,_text`: the argument list of a signature.
 pub(crate) fn arguments_text(args: &[SqlType]) -> String {
-    // To functions a value of an enum type is the string as which it is kept: it orders as the type says.
+    // Functions receive an enum value as its stored string, which sorts in the type's order.
     let name = |ty: &SqlType| match ty {
         SqlType::Enum(_) => SqlType::Text.catalog_name(),
         SqlType::Array(SqlType::Enum(_)) => SqlType::Array(&SqlType::Text).catalog_name(),
@@ -201,7 +201,7 @@ pub(crate) fn invalid_parameter<T>(message: impl Into<String>) -> Result<T> {
     error(ValueErrorKind::InvalidParameter, message)
 }
 
-/// A value of another type than the signature says: our bug, not the user's.
+/// Returns the internal error for a value whose type does not match the signature.
 fn unexpected(wanted: &str, got: &Datum) -> ValueError {
     ValueError::new(ValueErrorKind::Internal, format!("expected {wanted}, got {got:?}"))
 }
@@ -306,7 +306,7 @@ pub(crate) fn make_int(value: i64, ty: SqlType) -> Result<Datum> {
     }
 }
 
-/// What a value's type prints (its output function).
+/// Formats a value with its type's output function.
 pub(crate) fn output(value: &Datum, ty: SqlType, call: &Call<'_>) -> Result<String> {
     output_in(value, ty, call.context)
 }

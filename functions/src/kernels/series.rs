@@ -130,7 +130,7 @@ pub(super) fn collect(call: &Call<'_>, args: &[Datum]) -> Result<Vec<Row>> {
     let (mut series, mut rows) = (Series::new(call, args)?, Vec::new());
     while let Some(value) = series.next(call)? {
         if rows.len() == COLLECTED_ROWS_MAX {
-            let message = format!("a function may not yield more than {COLLECTED_ROWS_MAX} rows");
+            let message = format!("a function cannot return more than {COLLECTED_ROWS_MAX} rows");
             return invalid_parameter(message);
         }
         rows.push(vec![value]);

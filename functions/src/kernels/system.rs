@@ -142,7 +142,8 @@ pub const SESSION_FUNCTIONS: &[&str] = &[
     "user",
 ];
 
-/// The longest `pg_sleep`, in seconds: it holds a thread, if not one of the executor's. Longer ones are refused.
+/// Maximum seconds for `pg_sleep`, because it occupies a thread (though not an executor thread).
+/// Longer sleeps are rejected.
 const SLEEP_SECONDS_MAX: f64 = 600.0;
 
 /// How long a statement that was cancelled may go on sleeping.
@@ -298,13 +299,13 @@ fn sleep(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         let until = Instant::now() + Duration::from_secs_f64(seconds);
         let sleep = || sleep_until(until, &call.context.stop);
         match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-            // Another thread takes over what this one was to do.
+            // Another thread takes over this thread's tasks.
             Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(sleep),
             _ => sleep(),
         }
     }
     if call.context.stop.is_set() {
-        return error(ValueErrorKind::Internal, "the statement ended while it slept");
+        return error(ValueErrorKind::Internal, "the statement ended during pg_sleep");
     }
     Ok(make_text(""))
 }
@@ -322,7 +323,7 @@ fn sleep_until(until: Instant, stop: &Stop) {
 /// How a reg* value prints: the object's name, or its number where there is none.
 pub(crate) fn object_name(value: &Datum, ty: SqlType, context: &EvalContext) -> Result<String> {
     let Datum::Oid(oid) = value else {
-        return error(ValueErrorKind::Internal, "a reg* value is an OID");
+        return error(ValueErrorKind::Internal, "a reg* value must be an OID");
     };
     if *oid == 0 {
         return Ok(ty.no_object().to_owned());
@@ -364,7 +365,7 @@ pub(crate) fn object_by_name(name: &str, ty: SqlType, context: &EvalContext) -> 
         }
         None => Err(ValueError::new(
             ValueErrorKind::Unsupported,
-            format!("a name cannot be looked up as {} here", ty.sql_name()),
+            format!("cannot resolve a name as {} in this context", ty.sql_name()),
         )),
     }
 }

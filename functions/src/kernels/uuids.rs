@@ -22,7 +22,7 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
         "uuid_ns_url" => |_, _| Ok(name_space(0x11)),
         "uuid_ns_oid" => |_, _| Ok(name_space(0x12)),
         "uuid_ns_x500" => |_, _| Ok(name_space(0x14)),
-        // The address of a network card says more of the server than its users need to know.
+        // Never reveal the server's MAC address to users.
         "uuid_generate_v1" | "uuid_generate_v1mc" => |_, _| Ok(by_time()),
         "uuid_generate_v3" => |_, args| by_name(args, 3, |bytes| md5::Md5::digest(bytes).to_vec()),
         "uuid_generate_v4" => |_, _| Ok(Datum::Uuid(*uuid::Uuid::new_v4().as_bytes())),
@@ -47,7 +47,7 @@ fn with_version(mut uuid: [u8; 16], version: u8) -> Datum {
 
 fn by_name(args: &[Datum], version: u8, digest: fn(&[u8]) -> Vec<u8>) -> Result<Datum> {
     let Datum::Uuid(space) = &args[0] else {
-        return error(ValueErrorKind::Internal, "a name space is a uuid");
+        return error(ValueErrorKind::Internal, "namespace must be a uuid");
     };
     let digest = digest(&[&space[..], text(&args[1])?.as_bytes()].concat());
     let mut uuid = [0; 16];
@@ -55,7 +55,7 @@ fn by_name(args: &[Datum], version: u8, digest: fn(&[u8]) -> Vec<u8>) -> Result<
     Ok(with_version(uuid, version))
 }
 
-/// The time, then a random node with the bit that says so.
+/// Generates a time-based UUID with a random node ID, and sets the bit that marks it as random.
 fn by_time() -> Datum {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let steps = (elapsed.as_nanos() / 100) as u64 + EPOCH;

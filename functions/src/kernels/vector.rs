@@ -59,7 +59,7 @@ pub(crate) fn distance_named(name: &str) -> Option<Distance> {
     })
 }
 
-/// 22000, as pgvector words it.
+/// Returns the error 22000 with pgvector's message.
 pub(crate) fn different_dimensions(ty: SqlType, left: usize, right: usize) -> ValueError {
     let name = ty.sql_name();
     ValueError::new(
@@ -116,7 +116,7 @@ fn norm(vector: &Datum) -> Result<f64> {
     Ok(squares.fold(0.0, |sum, square| sum + square).sqrt())
 }
 
-/// The same vector with other elements: a result of arithmetic, so an infinite one is an overflow.
+/// Returns a vector of the same type with computed elements. An infinite element is an overflow.
 fn with_values(like: &Datum, values: Vec<f32>) -> Result<Datum> {
     let overflow = || out_of_range("overflow");
     match like {

@@ -96,7 +96,7 @@ impl ExecutionPlan for KeyTapExec {
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("a key tap has one input");
+            return internal_err!("a key tap must have one input");
         };
         Ok(Arc::new(KeyTapExec::new(input, self.columns.clone(), self.keys.clone())))
     }

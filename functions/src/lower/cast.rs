@@ -78,7 +78,7 @@ fn widens(from: SqlType, to: SqlType) -> bool {
     )
 }
 
-/// What is cast, where the expression is a cast between these types.
+/// Returns the operand if the expression is a cast between these types.
 pub(super) fn cast_argument(expr: &Expr, from: SqlType, to: SqlType) -> Option<&Expr> {
     let Expr::ScalarFunction(function) = expr else { return None };
     let udf = (function.func.inner().as_ref() as &dyn std::any::Any).downcast_ref::<CastUdf>()?;
@@ -130,7 +130,8 @@ impl CastUdf {
     /// Returns whether a shard can run the cast. Only the gateway can resolve OIDs to names.
     pub fn runs_in_shard(&self) -> bool {
         let element = |ty: SqlType| ty.element().unwrap_or(ty);
-        // Labels are looked up in the catalog, too; a value knows its own.
+        // Parsing an enum label needs the catalog. Printing does not, because a value contains its
+        // label.
         let is_read = matches!(element(self.to.ty), SqlType::Enum(_));
         crate::registry::releases::is_read_by_all_releases(self.from.ty)
             && !is_read

@@ -20,7 +20,7 @@ use datafusion::{
 
 use super::shifted::{NthOfRow, not_positive};
 
-/// A count of zero or less is an error where there are rows, NULL gives NULL.
+/// A count of zero or less is an error if there are rows. A NULL count gives NULL.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Counted {
     function: Arc<WindowUDF>,

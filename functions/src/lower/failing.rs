@@ -132,7 +132,7 @@ pub fn physical_can_fail(expr: &Arc<dyn PhysicalExpr>) -> bool {
     };
     let mut found = false;
     let visited = expr.apply(|expr| {
-        // Copies never fail, but are not yet made of their marks here.
+        // Copies never fail, but their markers have not been converted to copies yet.
         found |= expr.downcast_ref::<Condition>().is_some_and(|it| it.usage() != Use::Copy);
         if let Some(call) = expr.downcast_ref::<ScalarFunctionExpr>() {
             found |= is_mark(call.fun(), Mark::OrFails)
@@ -154,8 +154,7 @@ fn function_can_fail(
     };
     let inner: &dyn std::any::Any = function.inner().as_ref();
     if let Some(kernel) = inner.downcast_ref::<KernelUdf>() {
-        // Which arguments vary is asked only where it matters: calls may be deep inside of each
-        // other.
+        // Check which arguments vary only when necessary, because calls may be deeply nested.
         return !is_total(&kernel.call, None)
             && match varying(&args())[..] {
                 [] => false,
@@ -172,11 +171,12 @@ fn function_can_fail(
     if inner.is::<RowByRow>() {
         return true;
     }
-    // Arrays of different dimensions make no array.
+    // Arrays of different dimensions cannot be combined.
     if inner.downcast_ref::<MakeList>().is_some_and(|list| list.nests) {
         return !varying(&args()).is_empty();
     }
-    // What is left of ours makes keys and unpacks rows; DataFusion's own put values together.
+    // The remaining custom functions build keys and unpack rows. DataFusion's functions only
+    // assemble values.
     let Some(arithmetic) = inner.downcast_ref::<ArithmeticUdf>() else { return false };
     match &args()[..] {
         [_, Some(divisor)] if arithmetic.divides_by(divisor) => false,
@@ -184,7 +184,7 @@ fn function_can_fail(
     }
 }
 
-/// To text, and to types that have all values of the other.
+/// Returns true for a cast to text, or to a type that contains all values of the source type.
 fn always_casts(cast: &CastUdf) -> bool {
     let (from, to) = (cast.from.ty, cast.to.ty);
     let to_text = matches!(to, SqlType::Text | SqlType::Varchar | SqlType::Bpchar);
@@ -251,12 +251,12 @@ impl ScalarUDFImpl for MarkUdf {
         true
     }
 
-    /// What is inside is not to be computed apart.
+    /// Prevents the optimizer from computing subexpressions separately.
     fn short_circuits(&self) -> bool {
         true
     }
 
-    /// The optimizer asks of constants.
+    /// The optimizer calls this when it folds constants.
     fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         Ok(args.args.swap_remove(0))
     }

@@ -18,7 +18,7 @@ use crate::{
 
 const DAY_MICROS: i64 = 86_400_000_000;
 
-/// What a call gives for columns; `None` if it compares anything else.
+/// Evaluates the comparison over columns. Returns `None` for any other call.
 pub(super) fn compute(call: &BoundCall, args: &[ColumnarValue]) -> Option<Result<ArrayRef>> {
     let Implementation::Compare(comparison) = call.implementation else { return None };
     let ([SqlType::Date, SqlType::Timestamp] | [SqlType::Timestamp, SqlType::Date], [left, right]) =
@@ -56,7 +56,7 @@ fn micros(arg: &ColumnarValue, ty: SqlType) -> Result<Int64Array> {
     if ty == SqlType::Timestamp {
         return Ok(array.as_primitive::<TimestampMicrosecondType>().reinterpret_cast());
     }
-    // Dates go on where timestamps end, and are before infinity there.
+    // Dates extend beyond the last timestamp, and still sort before infinity.
     let start = |day| match day {
         i32::MIN => i64::MIN,
         i32::MAX => i64::MAX,

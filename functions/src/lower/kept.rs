@@ -38,14 +38,14 @@ impl ScalarUDFImpl for Kept {
     fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
         match arg_types {
             [only] => Ok(only.clone()),
-            _ => internal_err!("one value is kept at a time"),
+            _ => internal_err!("expected exactly one argument"),
         }
     }
 
     fn invoke_with_args(&self, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         match args.args.pop() {
             Some(value) => Ok(value),
-            None => internal_err!("no value to keep"),
+            None => internal_err!("missing argument"),
         }
     }
 }

@@ -46,7 +46,8 @@ pub fn comparison_key(expr: Expr, ty: SqlType) -> Expr {
     if !needs_key(ty) {
         return expr;
     }
-    // A cidr has the key that it has as inet: so its column is seen, and found by its index.
+    // A cidr has the same key as the equal inet, so the column stays visible and its index can be
+    // used.
     if ty == SqlType::Inet
         && let Some(cidr) = cast_argument(&expr, SqlType::Cidr, ty)
     {

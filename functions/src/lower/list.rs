@@ -43,7 +43,7 @@ pub(crate) struct MakeList {
 }
 
 impl MakeList {
-    /// What plans and shards know the function by.
+    /// The function's name in plans and on shards.
     pub(crate) const NAME: &str = "make_array";
 
     pub fn new() -> MakeList {
@@ -69,7 +69,7 @@ impl ScalarUDFImpl for MakeList {
         }
         match type_union_resolution(types) {
             Some(element) => Ok(vec![element; types.len()]),
-            None => plan_err!("the elements of an array have no type in common: {types:?}"),
+            None => plan_err!("array elements have no common type: {types:?}"),
         }
     }
 
@@ -132,7 +132,7 @@ pub(crate) struct ArrayOfList {
 }
 
 impl ArrayOfList {
-    /// What plans and shards know the function by. Those of the release before do not.
+    /// The function's name in plans and on shards. Shards of the previous release lack it.
     pub(crate) const NAME: &str = "array_of_list";
 
     pub fn new() -> ArrayOfList {
@@ -152,7 +152,7 @@ impl ScalarUDFImpl for ArrayOfList {
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         match types {
             [list @ DataType::List(_)] => Ok(list.clone()),
-            _ => plan_err!("an array is made of one list, not of {types:?}"),
+            _ => plan_err!("expected one list argument, got {types:?}"),
         }
     }
 
@@ -160,7 +160,7 @@ impl ScalarUDFImpl for ArrayOfList {
         guard(|| {
             let arrays = |lists: &ArrayRef| match lists.as_list_opt::<i32>() {
                 Some(lists) => arrays_of_lists(lists.clone()).map_err(external),
-                None => exec_err!("an array is made of a list, not of {}", lists.data_type()),
+                None => exec_err!("expected a list argument, got {}", lists.data_type()),
             };
             match args.args.as_slice() {
                 [ColumnarValue::Array(lists)] => arrays(lists).map(ColumnarValue::Array),
@@ -168,7 +168,7 @@ impl ScalarUDFImpl for ArrayOfList {
                     let array = arrays(&list.to_array_of_size(1)?)?;
                     ScalarValue::try_from_array(&array, 0).map(ColumnarValue::Scalar)
                 }
-                _ => exec_err!("an array is made of one list"),
+                _ => exec_err!("expected one list argument"),
             }
         })
     }

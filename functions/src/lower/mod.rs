@@ -71,7 +71,7 @@ pub use udf::value_error;
 pub(crate) use udf::{Columns, KernelUdf, external, list_array};
 pub use window::{WindowSpec, window};
 
-/// What `codec` names functions by.
+/// The function types that `codec` encodes by name.
 pub(crate) mod parts {
     pub(crate) use super::{
         accumulate::{OrderedBy, StateUdaf, function as state_function},
@@ -182,7 +182,7 @@ pub fn literal(value: &Datum, ty: SqlType) -> Result<Expr, ValueError> {
     let scalar = ScalarValue::try_from_array(&array, 0).map_err(|error| {
         ValueError::new(
             ValueErrorKind::Internal,
-            format!("a constant of {}: {error}", ty.sql_name()),
+            format!("could not build a constant of type {}: {error}", ty.sql_name()),
         )
     })?;
     Ok(Expr::Literal(scalar, None))

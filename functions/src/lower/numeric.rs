@@ -24,7 +24,7 @@ fn operation(call: &BoundCall) -> Option<Operation> {
     })
 }
 
-/// What a call gives for columns; `None` if it is none of these.
+/// Evaluates the call over columns. Returns `None` if it has no vectorized form here.
 pub(super) fn compute(
     call: &BoundCall,
     args: &[ColumnarValue],

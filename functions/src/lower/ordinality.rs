@@ -49,7 +49,7 @@ impl ScalarUDFImpl for Ordinality {
         for array in &arrays {
             match array.as_list_opt::<i32>() {
                 Some(list) => lists.push(list),
-                None => return exec_err!("ordinality wants lists, not {}", array.data_type()),
+                None => return exec_err!("ordinality expects lists, not {}", array.data_type()),
             }
         }
         let mut out = ListBuilder::new(Int64Builder::new());

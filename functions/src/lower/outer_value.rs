@@ -117,7 +117,7 @@ impl ScalarUDFImpl for OuterValue {
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let value = self.row.as_ref().and_then(|row| row.get(self.place));
         let value = value.ok_or_else(|| {
-            internal_datafusion_err!("{} is asked for while no subquery runs", self.shown)
+            internal_datafusion_err!("{} was evaluated outside of its subquery", self.shown)
         })?;
         Ok(ColumnarValue::Scalar(value))
     }

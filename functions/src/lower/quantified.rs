@@ -77,7 +77,7 @@ impl ScalarUDFImpl for Quantified {
             }
             let arrays = ColumnarValue::values_to_arrays(&args.args)?;
             let [left, array] = arrays.as_slice() else {
-                return exec_err!("{} wants two arguments", self.name);
+                return exec_err!("{} expects two arguments", self.name);
             };
             let context = session::installed(&args.config_options);
             let mut out = BooleanBuilder::with_capacity(left.len());

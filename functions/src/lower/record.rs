@@ -43,7 +43,7 @@ pub(crate) struct Record {
 
 impl Record {
     pub fn new(types: Vec<SqlType>, is_key: bool) -> Record {
-        // Dates look as the session wants them.
+        // The output of dates depends on the session's settings.
         let signature = match types.len() {
             0 => Signature::nullary(Volatility::Stable),
             n_fields => Signature::any(n_fields, Volatility::Stable),

@@ -51,7 +51,7 @@ impl RecordSet {
     pub fn new(function: String, args: Vec<SqlType>, columns: Vec<(String, SqlType)>) -> RecordSet {
         let field = |(name, ty): &(String, SqlType)| Field::new(name, arrow_type(*ty), true);
         let fields = columns.iter().map(field).collect();
-        // What a sequence says changes without a new plan.
+        // The state of a sequence changes without replanning.
         let is_volatile = registry::bound_call(&function)
             .is_some_and(|call| call.volatility == registry::Volatility::Volatile);
         let volatility = if is_volatile { Volatility::Volatile } else { Volatility::Stable };

@@ -44,12 +44,12 @@ impl ScalarUDFImpl for RowCount {
         Ok(DataType::Int64)
     }
 
-    /// The optimizer asks of constants: those are to be looked at first.
+    /// Prevents constant folding, because constant counts must be validated first.
     fn short_circuits(&self) -> bool {
         true
     }
 
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        datafusion::common::internal_err!("a count of rows was not computed")
+        datafusion::common::internal_err!("LIMIT or OFFSET count was not computed")
     }
 }

@@ -68,7 +68,7 @@ fn form(expr: &ScalarExpr, column: &dyn Fn(usize) -> Expr) -> Result<Expr, Value
 fn call(function: &str, args: &[ScalarExpr], exprs: Vec<Expr>) -> Result<Expr, ValueError> {
     let call = known(function)?;
     if call.returns_set {
-        return Err(internal(format!("{} yields rows, not a value", call.name)));
+        return Err(internal(format!("{} returns a set, not a single value", call.name)));
     }
     // A constant array is a list of conditions, which may be native.
     if let Implementation::ArrayComparison { all } = call.implementation

@@ -23,11 +23,12 @@ use datafusion::{
 
 use super::udf::external;
 
-/// `lag` or `lead`: DataFusion's own where all that it needs is the same for every row.
+/// `lag` or `lead`. Uses DataFusion's implementation if the other arguments are the same for every
+/// row.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Shifted {
     function: Arc<WindowUDF>,
-    /// Of the row that is shown, where `n` is 1.
+    /// Offset of the returned row if `n` is 1.
     step: i64,
 }
 
@@ -39,7 +40,7 @@ pub(crate) fn lead() -> Arc<WindowUDF> {
     Arc::new(WindowUDF::from(Shifted { function: lead_udwf(), step: 1 }))
 }
 
-/// Whether an argument behind the value differs from row to row.
+/// Returns true if an argument after the value varies by row.
 pub(super) fn varies(args: &[Arc<dyn PhysicalExpr>]) -> bool {
     args.iter().skip(1).any(|arg| !arg.is::<Literal>())
 }
@@ -117,13 +118,13 @@ impl PartitionEvaluator for Shift {
 /// `nth_value(x, n)` by the `n` of each row.
 #[derive(Debug, Default)]
 pub(super) struct NthOfRow {
-    /// Rows are asked for in order, each once.
+    /// The next row. Rows are evaluated in order, once each.
     row: usize,
 }
 
 impl PartitionEvaluator for NthOfRow {
     fn evaluate(&mut self, args: &[ArrayRef], frame: &Range<usize>) -> Result<ScalarValue> {
-        // What the window sorts by follows.
+        // The window's sort keys follow.
         let [values, counts, ..] = args else { return Err(missing()) };
         let counts: &Int64Array = counts.as_primitive();
         let row = self.row;
@@ -150,5 +151,5 @@ pub(super) fn not_positive(function: impl fmt::Display, kind: ValueErrorKind) ->
 }
 
 fn missing() -> DataFusionError {
-    DataFusionError::Internal("a window function without its arguments".to_owned())
+    DataFusionError::Internal("window function is missing its arguments".to_owned())
 }

@@ -49,7 +49,7 @@ impl AggregateUDFImpl for SingleValue {
     fn return_type(&self, arg_types: &[DataType]) -> Result<DataType> {
         match arg_types {
             [ty] => Ok(ty.clone()),
-            _ => exec_err!("single_value wants one argument"),
+            _ => exec_err!("single_value expects one argument"),
         }
     }
 

@@ -30,7 +30,7 @@ use crate::{
     scalar, session,
 };
 
-/// A value error as it travels through DataFusion.
+/// Wraps a value error in a DataFusion error.
 pub(crate) fn external(error: ValueError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
@@ -60,8 +60,8 @@ pub fn value_error(error: &DataFusionError) -> Option<&ValueError> {
     None
 }
 
-/// What DataFusion may do with a call at planning time. Plans are cached across executions, so what is stable in Postgres (it
-/// depends on the session, the clock or the catalog) must not be folded into them.
+/// Returns the volatility for DataFusion. Plans are cached across executions, so functions that are
+/// stable in PostgreSQL (they depend on the session, the clock or the catalog) must not be folded.
 pub(super) fn native_volatility(volatility: Volatility) -> NativeVolatility {
     match volatility {
         Volatility::Immutable => NativeVolatility::Immutable,
@@ -126,7 +126,7 @@ impl KernelUdf {
                 _ => Err(external(
                     ValueError::new(
                         ValueErrorKind::Unsupported,
-                        format!("{} yields several columns in a select list", self.call.name),
+                        format!("{} returns several columns in a select list", self.call.name),
                     )
                     .with_hint("Call it in FROM."),
                 )),
@@ -243,7 +243,7 @@ impl Columns {
         self.columns.iter().all(|column| matches!(column, Column::Constant(_)))
     }
 
-    /// Room for one row, constants filled in.
+    /// Returns a buffer for one row, with the constants filled in.
     pub(crate) fn buffer(&self) -> Vec<Datum> {
         self.columns
             .iter()

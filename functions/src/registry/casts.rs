@@ -33,7 +33,7 @@ pub(crate) fn cast_table() -> &'static HashMap<(SqlType, SqlType), (char, char)>
     &facts::facts().casts
 }
 
-/// The way from one type to another in a context, if there is one.
+/// Returns the cast method between two types in a context, if there is one.
 pub(crate) fn pathway(from: SqlType, to: SqlType, context: CastContext) -> Option<Pathway> {
     if from == to {
         return Some(Pathway::Relabel);

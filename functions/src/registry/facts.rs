@@ -119,7 +119,7 @@ impl Facts {
 }
 
 fn load() -> Facts {
-    // The operator behind a function tells most about what it computes: every `=` is one kernel.
+    // A function's operator best identifies its kernel: every `=` uses the same one.
     let mut operator_of = HashMap::new();
     for line in operator_lines() {
         let fields = line.split('\t').collect::<Vec<_>>();
@@ -236,7 +236,7 @@ fn procedure(
 fn operator(line: &'static str) -> Option<Operator> {
     let fields = line.split('\t').collect::<Vec<_>>();
     let left_oid = number(fields[2]);
-    // Types that are another one's values here would double that one's operators.
+    // Types that are represented as another type would duplicate that type's operators.
     if [left_oid, number(fields[3])].iter().any(|oid| matches!(oid, 22 | 30 | 194)) {
         return None;
     }
@@ -264,7 +264,7 @@ fn oids(list: &str) -> Vec<u32> {
 }
 
 fn number(text: &str) -> u32 {
-    text.parse().expect("the facts hold numbers where numbers belong")
+    text.parse().expect("numeric fields of the facts are valid")
 }
 
 fn letter(text: &str) -> char {

@@ -186,7 +186,7 @@ fn resolved(procedure: &Procedure, arg_types: Vec<SqlType>, returns: SqlType) ->
     }
 }
 
-/// `text || x` is written in SQL, and so as steady as the text of x.
+/// `text || x` is an SQL function, so it has the volatility of casting x to text.
 fn volatility(procedure: &Procedure, args: &[SqlType]) -> Volatility {
     match procedure.name {
         "textanycat" | "anytextcat" if !args.iter().any(|ty| cast_depends_on_session(*ty)) => {
@@ -397,7 +397,7 @@ pub(crate) struct BoundCall {
     pub inner: Option<Arc<BoundCall>>,
 }
 
-/// Signatures remembered at the most; variadic functions have as many as users write.
+/// Maximum cached signatures. Variadic functions have an unlimited number of them.
 const BOUND_CALLS_MAX: usize = 10_000;
 
 /// The call of a signature made by `resolve_*`; `None` if no such function exists (any more).
@@ -421,7 +421,8 @@ pub(crate) fn bound_call(signature: &str) -> Option<Arc<BoundCall>> {
 fn bind_signature(signature: &str) -> Option<BoundCall> {
     for (prefix, all) in [(ANY_PREFIX, false), (ALL_PREFIX, true)] {
         if let Some(rest) = signature.strip_prefix(prefix) {
-            // An element is no array, so there is nothing to quantify twice; signatures may come from outside.
+            // An element is never an array, so nested quantifiers are invalid. Signatures may be
+            // untrusted.
             if [ANY_PREFIX, ALL_PREFIX].iter().any(|prefix| rest.starts_with(prefix)) {
                 return None;
             }

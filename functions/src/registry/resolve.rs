@@ -148,8 +148,8 @@ pub(super) fn operator(
     choice(candidate.item, &candidate.args, procedure.returns, &given)
 }
 
-/// `select`. Extensions are part of every database, so what is clear without them must stay so:
-/// `'{"a": 1}' ? 'a'` is about jsonb, not hstore.
+/// Like `select`. Extensions exist in every database, so a call that is unambiguous without them
+/// must stay so: `'{"a": 1}' ? 'a'` uses jsonb, not hstore.
 fn select_operator(
     candidates: &[Candidate<'_, Operator>],
     matching: Vec<usize>,
@@ -164,7 +164,7 @@ fn select_operator(
     })
 }
 
-/// Comparisons of two values of one enum type: those of the strings as which they are kept.
+/// Resolves comparisons of one enum type to comparisons of the stored strings.
 fn enum_operator(
     name: &str,
     left: Option<SqlType>,
@@ -344,7 +344,8 @@ fn unknown_categories<T>(
     Some(slots)
 }
 
-/// The types that anyelement and anycompatible stand for in a call; `None` where only unknowns speak.
+/// The actual types of anyelement and anycompatible in a call. `None` if all such arguments are
+/// unknown.
 #[derive(Clone, Copy, Default)]
 struct Polymorphic {
     element: Option<SqlType>,
@@ -426,7 +427,7 @@ fn choice<'a, T>(
     Ok(Choice { item, arg_types: arg_types.collect(), returns })
 }
 
-/// Functions that make something else of values of any type get the labels of enum types.
+/// Polymorphic functions that convert their argument receive the label of an enum value.
 fn labelled(ty: SqlType) -> SqlType {
     match ty {
         SqlType::Enum(_) => SqlType::Text,
@@ -456,7 +457,7 @@ fn concrete(
     };
     match declared {
         ArgType::Type(ty) => Ok(ty),
-        // "any" takes what comes; a literal nobody gave a type stays text.
+        // "any" accepts every type. An untyped literal stays text.
         ArgType::Any => Ok(match given {
             None | Some(SqlType::Unknown) => SqlType::Unknown,
             Some(ty) => ty,

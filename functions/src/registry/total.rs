@@ -9,7 +9,7 @@ use cortex_shard_api::SqlType;
 use super::BoundCall;
 use crate::kernels::Implementation;
 
-/// Whatever the arguments.
+/// Functions that are total for all arguments.
 const ALWAYS: [&str; 80] = [
     "abbrev",
     "array_length",
@@ -93,8 +93,8 @@ const ALWAYS: [&str; 80] = [
     "upper",
 ];
 
-/// Where all arguments but the one at this place are the same for every row: a pattern or a field's
-/// name that is wrong is wrong for all of them.
+/// Functions that are total if only the argument at this position varies by row. An invalid pattern
+/// or field name then fails for all rows alike.
 const WITH_CONSTANTS: [(&str, usize); 28] = [
     ("bpcharicregexeq", 0),
     ("bpcharicregexne", 0),
@@ -126,8 +126,8 @@ const WITH_CONSTANTS: [(&str, usize); 28] = [
     ("textregexne", 0),
 ];
 
-/// Whether the call has a value for every row. `only`: the place of the one argument that is not the
-/// same for all rows, if there is just one.
+/// Returns true if the call cannot fail on an individual row. `only` is the position of the only
+/// varying argument, if there is exactly one.
 pub(crate) fn is_total(call: &BoundCall, only: Option<usize>) -> bool {
     match call.implementation {
         // Records can have fields of different types.

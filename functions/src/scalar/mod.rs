@@ -202,7 +202,7 @@ fn call_kernel(
             "set-valued function called in context that cannot accept a set",
         )),
         Implementation::Aggregate | Implementation::Window => {
-            Err(internal(format!("{} is no scalar function", call.signature)))
+            Err(internal(format!("{} is not a scalar function", call.signature)))
         }
     }
 }
@@ -246,7 +246,7 @@ pub fn always_fails(expr: &ScalarExpr) -> bool {
             always_fails(arg)
         }
         ScalarExpr::And(terms) => in_any(terms),
-        // What is an alternative may never be asked for.
+        // A conditional branch may never be evaluated.
         ScalarExpr::Literal { .. }
         | ScalarExpr::Column { .. }
         | ScalarExpr::Parameter { .. }

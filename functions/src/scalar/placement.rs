@@ -36,7 +36,7 @@ pub fn is_volatile(expr: &ScalarExpr) -> bool {
         || children(expr).into_iter().any(is_volatile)
 }
 
-/// Whether the expression's own operation means the same everywhere.
+/// Returns true if the expression's top-level operation has the same result in every process.
 fn is_known(expr: &ScalarExpr) -> bool {
     match expr {
         ScalarExpr::Call { function, .. } => runs(function),
@@ -48,7 +48,8 @@ fn is_known(expr: &ScalarExpr) -> bool {
     }
 }
 
-/// Functions that are stable only because some types print by the session's settings, over others.
+/// Returns true for a function that is stable only because some types print by session settings, if
+/// its arguments have other types.
 fn prints_alike(expr: &ScalarExpr) -> bool {
     const PRINTING: [&str; 10] = [
         "array_to_string",

@@ -56,7 +56,7 @@ pub(super) fn evaluated(
     let [name, value, body] = parts(function, args)?;
     let evaluated = || {
         let ScalarExpr::Literal { value: Datum::Int4(name), .. } = name else {
-            return Err(internal("a value without a name"));
+            return Err(internal("repeated value has no name"));
         };
         let ty = value.ty();
         let value = evaluate(value, row, parameters, context)?;

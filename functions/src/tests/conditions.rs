@@ -89,7 +89,7 @@ fn physical(expr: &Expr) -> Arc<dyn PhysicalExpr> {
 
 fn ask(expr: &Expr, usage: Use, rows: &RecordBatch) -> Result<BooleanArray, DataFusionError> {
     let asked = guarded(&physical(expr), usage)?;
-    // The second time it knows that it fails.
+    // The second evaluation remembers the failure.
     let first = asked.evaluate(rows)?.into_array(rows.num_rows())?;
     let second = asked.evaluate(rows)?.into_array(rows.num_rows())?;
     assert_eq!(first.as_ref(), second.as_ref());

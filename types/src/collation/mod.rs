@@ -56,11 +56,11 @@ fn facts(line: &'static str) -> Option<Facts> {
     })
 }
 
-/// Languages whose rules the Unicode consortium's data for this library lacks. They would be ordered by those of no
-/// language, silently.
+/// Languages whose rules are missing from this library's Unicode data. They would silently sort by
+/// the root collation.
 const WITHOUT_RULES: [&str; 8] = ["en-US-u-va-posix", "haw", "kl", "lkt", "ln", "se", "smn", "yi"];
 
-/// Languages whose rules hold in whatever script they are written; others have rules for each.
+/// Languages whose rules apply to every script. Other languages have rules per script.
 const IN_ANY_SCRIPT: [&str; 4] = ["az", "hi", "pa", "uz"];
 
 impl Collation {
@@ -128,7 +128,7 @@ impl Collation {
     pub fn write_key(self, text: &str, out: &mut Vec<u8>) -> Result<(), ValueError> {
         if !self.is_by_code_point() {
             let Some(collator) = self.collator() else {
-                let message = format!("collation \"{}\" has no rules here", self.name());
+                let message = format!("collation \"{}\" is not supported", self.name());
                 return Err(ValueError::new(ValueErrorKind::Unsupported, message));
             };
             let Ok(()) = collator.write_sort_key_to(text, out);
@@ -145,7 +145,7 @@ pub fn of_key(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(&key[end + 1..]).ok()
 }
 
-/// By name: numbers would change with the list.
+/// Serializes by name, because positions change with the list.
 impl Serialize for Collation {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.name())

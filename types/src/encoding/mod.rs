@@ -9,13 +9,10 @@ use std::borrow::Cow;
 
 use crate::{ValueError, ValueErrorKind};
 
-/// Encodings of two bytes and more.
 mod multi_byte;
 
-/// Encodings of one byte.
 mod single_byte;
 
-/// Text inside of values in binary form.
 mod values;
 
 pub use values::{TextConversion, convert_value};
@@ -24,7 +21,7 @@ pub use values::{TextConversion, convert_value};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encoding(u8);
 
-/// Names by number.
+/// Encoding names by ID.
 const NAMES: [&str; 42] = [
     "SQL_ASCII",
     "EUC_JP",
@@ -70,7 +67,7 @@ const NAMES: [&str; 42] = [
     "SHIFT_JIS_2004",
 ];
 
-/// Other names, letters and digits alone.
+/// Aliases, reduced to letters and digits.
 const ALIASES: &[(&str, &str)] = &[
     ("abc", "WIN1258"),
     ("alt", "WIN866"),
@@ -155,7 +152,7 @@ impl Encoding {
             return crate::value::binary::check_text(bytes).map(Cow::Borrowed);
         }
         if bytes.is_ascii() {
-            // Every encoding has ASCII as it is.
+            // Every encoding is a superset of ASCII.
             return Ok(std::str::from_utf8(bytes).map_or(Cow::Borrowed(""), Cow::Borrowed));
         }
         if self.is_single_byte() {
@@ -220,7 +217,7 @@ impl Encoding {
     }
 }
 
-/// 22P05
+/// Returns the error 22P05, `untranslatable_character`.
 fn untranslatable(bytes: &[u8], from: Encoding, to: Encoding) -> ValueError {
     ValueError::new(
         ValueErrorKind::UntranslatableCharacter,

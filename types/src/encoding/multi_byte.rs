@@ -22,7 +22,8 @@ pub(super) fn codec(encoding: Encoding) -> Option<&'static encoding_rs::Encoding
     })
 }
 
-/// Characters that PostgreSQL writes in Shift-JIS and the web does not: older systems knew these signs by other numbers.
+/// Characters that PostgreSQL encodes in Shift-JIS but `encoding_rs` does not, because older
+/// systems mapped them to other code points.
 const SJIS_ALSO: &[(char, [u8; 2])] = &[
     ('\u{a2}', [0x81, 0x91]),
     ('\u{a3}', [0x81, 0x92]),
@@ -44,7 +45,8 @@ static EUC_JP_ALSO: LazyLock<HashMap<char, [u8; 3]>> = LazyLock::new(|| {
     also
 });
 
-/// Bytes of the character at the start, by its first bytes alone; more than are there where they do not tell.
+/// Returns the length of the first character from its leading bytes. If they are insufficient, the
+/// result exceeds the input length.
 fn length(encoding: Encoding, bytes: &[u8]) -> usize {
     match (encoding.name(), bytes) {
         (_, [0..0x80, ..]) => 1,
@@ -80,7 +82,7 @@ pub(super) fn whole_characters(encoding: Encoding, bytes: &[u8]) -> usize {
     while at < bytes.len() {
         let rest = &bytes[at..];
         let length = length(encoding, rest);
-        // A GB18030 character tells its length with the second byte.
+        // The second byte of a GB18030 character determines its length.
         if length > rest.len() {
             return at;
         }

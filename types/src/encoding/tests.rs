@@ -134,7 +134,7 @@ fn text_in_binary_values_is_converted() {
         assert_eq!(sent.len() + usize::from(ty != SqlType::Bytea), ours.len());
         convert_value(ty, &sent, TextConversion::FromClient(latin1), &mut back).expect("text");
         assert_eq!(back, ours);
-        // What is cut off is passed on, for the decoder to refuse.
+        // Truncated input is passed through for the decoder to reject.
         for cut in 0..sent.len() {
             let conversion = TextConversion::FromClient(latin1);
             convert_value(ty, &sent[..cut], conversion, &mut back).expect("no panic");

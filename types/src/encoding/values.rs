@@ -71,8 +71,8 @@ pub fn convert_value(
     }
 }
 
-/// Dimensions, flags and the elements' OID; length and lower bound of each dimension; each element behind its length.
-/// `None`: the bytes are no array.
+/// Converts an array: dimensions, flags, element OID, each dimension's length and lower bound, then
+/// length-prefixed elements. Returns `None` if the array is malformed.
 fn convert_array(
     element: SqlType,
     bytes: &[u8],
@@ -105,7 +105,7 @@ fn convert_record(
     Ok(Some(()))
 }
 
-/// The number of pairs; then keys and values, each behind its length.
+/// Converts the number of pairs, followed by length-prefixed keys and values.
 fn convert_hstore(
     bytes: &[u8],
     conversion: TextConversion,
@@ -116,13 +116,13 @@ fn convert_hstore(
     convert_values(SqlType::Text, rest, conversion, out)
 }
 
-/// A length; `None` within for that of NULL.
+/// Reads a length. The inner `None` is the length of NULL.
 fn number(bytes: &[u8]) -> Option<Option<usize>> {
     let number = bytes.first_chunk::<4>().map(|bytes| i32::from_be_bytes(*bytes));
     number.map(|number| usize::try_from(number).ok())
 }
 
-/// Values behind their lengths up to the end.
+/// Converts length-prefixed values up to the end of the input.
 fn convert_values(
     ty: SqlType,
     mut rest: &[u8],

@@ -25,12 +25,13 @@ pub const NOT_NULL_MARKERS: std::ops::Range<u8> = VALUE..NULL_LAST;
 /// Ends the elements of an array; below the markers, so that a shorter array is less.
 const ARRAY_END: u8 = 0x00;
 
-/// Behind that, instead of the lower bound: an array of more than one dimension. It is above those of one, as no array begins
-/// at the highest subscript.
+/// Follows `ARRAY_END` in place of the lower bound to mark a multidimensional array. It sorts above
+/// one-dimensional arrays, because no array starts at the highest subscript.
 const MORE_DIMENSIONS: [u8; 4] = [0xff; 4];
 
-/// Plus the number of dimensions. What follows an array otherwise begins lower, and higher when it is inverted: a
-/// release that let arrays begin at the highest subscript left such keys.
+/// Added to the number of dimensions. Any other data after an array starts with a lower byte, or a
+/// higher one if inverted. This distinguishes keys from a release that let arrays start at the
+/// highest subscript.
 const N_DIMENSIONS: u8 = 0x80;
 
 /// A zero byte in a string is followed by this, the end of a string by `STRING_END`.
@@ -117,8 +118,8 @@ fn encode_value(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
     }
 }
 
-/// The lower bound alone, or the number of dimensions, their lengths and their lower bounds: what counts in this order where
-/// all elements are equal.
+/// Appends the lower bound alone, or the number of dimensions, their lengths and their lower
+/// bounds. They break ties in this order if all elements are equal.
 fn encode_dimensions(out: &mut Vec<u8>, array: &ArrayValue) {
     let lower_bound = |bound: i32| ((bound as u32) ^ 0x8000_0000).to_be_bytes();
     if array.inner.is_empty() {
@@ -131,7 +132,7 @@ fn encode_dimensions(out: &mut Vec<u8>, array: &ArrayValue) {
     array.dimensions().for_each(|it| out.extend_from_slice(&lower_bound(it.lower_bound)));
 }
 
-/// The number of dimensions that an array says behind its elements; 1 if it has just a lower bound.
+/// Reads the number of dimensions after the elements. Returns 1 if there is only a lower bound.
 fn n_dimensions(bytes: &[u8]) -> usize {
     let n = match bytes.strip_prefix(&MORE_DIMENSIONS) {
         Some([n, ..]) => usize::from(n.wrapping_sub(N_DIMENSIONS)),
@@ -171,7 +172,7 @@ pub(super) fn f32_of_ordered(ordered: u32) -> f32 {
     f32::from_bits(if ordered >> 31 == 1 { ordered & !(1 << 31) } else { !ordered })
 }
 
-/// What intervals are compared by: months of 30 days, days of 24 hours.
+/// Returns the comparison value of an interval, with 30-day months and 24-hour days.
 fn interval_total(interval: &Interval) -> i128 {
     (i128::from(interval.months) * DAYS_PER_MONTH + i128::from(interval.days)) * MICROS_PER_DAY
         + i128::from(interval.micros)

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Two ends of four bytes, and the mark of NULL.
+/// Two four-byte end offsets and the NULL flag.
 const PAIR_BYTES: usize = 9;
 
 pub(super) fn encode(out: &mut Vec<u8>, value: &str) {
@@ -34,7 +34,7 @@ pub(super) fn encode(out: &mut Vec<u8>, value: &str) {
     out.extend_from_slice(&ends);
 }
 
-/// The length of an ascending one.
+/// Returns the length of an ascending encoded value.
 pub(super) fn len(bytes: &[u8]) -> Result<usize, ValueError> {
     let string = bytes_len(bytes, 0)?;
     let count =
@@ -70,7 +70,7 @@ mod tests {
         value::{Datum, hstore::parse},
     };
 
-    /// As PostgreSQL's ORDER BY has them.
+    /// Values in PostgreSQL's ORDER BY order.
     const ASCENDING: [&str; 12] = [
         "",
         "\"\"=>NULL",

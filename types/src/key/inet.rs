@@ -19,7 +19,7 @@ const V6: u8 = 6;
 
 pub(super) fn encode(out: &mut Vec<u8>, value: &str) {
     let Ok(inet) = Inet::of(value) else {
-        // No value of the type: below all of them, and refused where it is read back.
+        // An invalid value sorts below all valid ones, and fails when decoded.
         return out.push(0);
     };
     let n_bytes = inet.family.bytes();
@@ -73,7 +73,7 @@ mod tests {
         value::{Datum, inet::parse},
     };
 
-    /// As PostgreSQL's ORDER BY has them.
+    /// Values in PostgreSQL's ORDER BY order.
     const ASCENDING: [&str; 16] = [
         "0.0.0.0/0",
         "1.2.3.4/0",
@@ -102,7 +102,7 @@ mod tests {
                 let mut key = Vec::new();
                 encode_datum(&mut key, &value, SqlType::Inet, order);
                 let whole = key.len();
-                // What follows a value is none of it.
+                // Trailing bytes are not part of the value.
                 key.push(7);
                 assert_eq!(datum_len(&key, SqlType::Inet, order).expect("whole"), whole);
                 key.pop();

@@ -28,7 +28,7 @@ pub(super) fn encode(out: &mut Vec<u8>, canonical: &str) {
     match json::parse(canonical) {
         Ok(Json::Array(elements)) if elements.is_empty() => out.push(EMPTY_TOP_ARRAY),
         Ok(value) => encode_json(out, &value),
-        // A jsonb datum always holds valid JSON; should one not, it still gets a place of its own.
+        // A jsonb datum always holds valid JSON. An invalid one would still get a distinct key.
         Err(_) => {
             out.push(STRING);
             encode_bytes(out, canonical.as_bytes());

@@ -6,19 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{ValueError, ValueErrorKind};
 
-/// The bytes of one value.
 mod datum;
 
-/// The bytes of an hstore value.
 mod hstore;
 
-/// The bytes of an address.
 mod inet;
 
-/// The bytes of a jsonb value.
 mod jsonb;
 
-/// The bytes of vectors and bit strings.
 mod vector;
 
 pub(crate) use datum::ordered_f32;

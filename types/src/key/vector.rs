@@ -14,7 +14,8 @@ use crate::{
     value::{BitString, SparseVector},
 };
 
-/// What comes next in a sparse vector behind zeros: something below zero (its end, too) or above.
+/// Marks what follows a run of zeros in a sparse vector: a negative element (or the end), or a
+/// positive one.
 const BELOW: u8 = 0x01;
 const ABOVE: u8 = 0x02;
 

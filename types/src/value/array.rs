@@ -21,8 +21,8 @@ pub const DIMENSIONS_MAX: usize = 6;
 /// Maximum number of array elements. It derives from PostgreSQL's allocation limit.
 pub const ELEMENTS_MAX: usize = 134_217_727;
 
-/// The version of the protocol that brought more than one dimension. Until a whole cluster speaks it, nobody makes such an
-/// array, as processes of the release before cannot read it.
+/// First protocol version with multidimensional arrays. They cannot be created until the whole
+/// cluster supports it, because the previous release cannot read them.
 pub(crate) const DIMENSIONS_SINCE: u32 = 10;
 
 /// An array whose elements are of type `element` or `Null`, in row-major order. The empty array has
@@ -50,7 +50,7 @@ pub struct Dimension {
 impl Dimension {
     /// Returns the last subscript.
     pub fn upper_bound(self) -> i32 {
-        // Both were added up when the array was made.
+        // Their sum was checked when the array was created.
         self.lower_bound.wrapping_add_unsigned(self.length).wrapping_sub(1)
     }
 }
@@ -71,7 +71,7 @@ impl ArrayValue {
         if dimensions.len() > 1 && !elements.is_empty() && !is_spoken_by_all(DIMENSIONS_SINCE) {
             return Err(ValueError::new(
                 ValueErrorKind::NotInPrerequisiteState,
-                "arrays of more than one dimension have to wait until the whole cluster is upgraded",
+                "multidimensional arrays are not available until the whole cluster is upgraded",
             )
             .with_hint(
                 "SELECT * FROM cortex.nodes shows which processes have the earlier release.",
@@ -90,7 +90,7 @@ impl ArrayValue {
             return Ok(ArrayValue::flat(element, elements));
         };
         if n_elements(dimensions.iter().map(|it| i64::from(it.length)))? != elements.len() {
-            let message = "an array has other dimensions than its elements";
+            let message = "array dimensions do not match the number of elements";
             return Err(ValueError::new(ValueErrorKind::Internal, message));
         }
         let too_large = |it: &&Dimension| it.lower_bound.checked_add_unsigned(it.length).is_none();
@@ -189,8 +189,9 @@ pub(crate) fn too_many_elements() -> String {
     format!("array size exceeds the maximum allowed ({ELEMENTS_MAX})")
 }
 
-/// How an array travels and is kept in the catalog. One that has inner dimensions says them in an array of numbers before its
-/// elements: length and lower bound of each. No release before reads an array within an array.
+/// Serialized form of an array, for the protocol and the catalog. Inner dimensions are encoded as a
+/// leading array element with the length and lower bound of each. Earlier releases reject such a
+/// nested array.
 #[derive(Deserialize)]
 #[serde(rename = "ArrayValue")]
 struct Sent {
@@ -235,19 +236,19 @@ impl TryFrom<Sent> for ArrayValue {
             Some(Datum::Array(numbers)) => inner_dimensions(&numbers.elements),
             _ => Some(Box::default()),
         };
-        let Some(inner) = inner else { return Err("an array has no such dimensions") };
+        let Some(inner) = inner else { return Err("invalid array dimensions") };
         if !inner.is_empty() {
             elements.remove(0);
         }
         if elements.iter().any(|element| matches!(element, Datum::Array(_))) {
-            return Err("arrays are no elements of arrays");
+            return Err("array elements cannot be arrays");
         }
         let array = ArrayValue { element, lower_bound, elements, inner };
         let n_inner = array.n_inner();
         if !array.inner.is_empty()
             && (array.elements.is_empty() || !array.elements.len().is_multiple_of(n_inner))
         {
-            return Err("an array has other dimensions than its elements");
+            return Err("array dimensions do not match the number of elements");
         }
         Ok(array)
     }
@@ -268,11 +269,12 @@ fn inner_dimensions(numbers: &[Datum]) -> Option<Box<[Dimension]>> {
     n_elements(inner.iter().map(|it| i64::from(it.length))).ok().map(|_| inner)
 }
 
-/// Elements of an array, or of the one in it: bytes from outside could nest them until the stack ends.
+/// Deserializes the elements of an array or of its dimension array. Deeper nesting is rejected,
+/// because untrusted bytes could overflow the stack.
 fn shallow_elements<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Datum>, D::Error> {
     thread_local!(static DEPTH: Cell<u8> = const { Cell::new(0) });
     if DEPTH.get() == 2 {
-        return Err(D::Error::custom("arrays are no elements of arrays"));
+        return Err(D::Error::custom("array elements cannot be arrays"));
     }
     struct Left;
     impl Drop for Left {
@@ -313,8 +315,8 @@ mod tests {
         out
     }
 
-    /// In rows and in keys, old arrays are what they were, byte by byte, and others are nothing that earlier
-    /// releases read.
+    /// One-dimensional arrays keep their exact bytes in rows and keys. Earlier releases cannot
+    /// misread the other arrays.
     #[test]
     fn bytes_stay_as_they_are() {
         let flat = array("[2:3]={7,NULL}");
@@ -369,7 +371,8 @@ mod tests {
         }
     }
 
-    /// What a process has heard holds for all of it, so a process of its own hears that others are of the release before.
+    /// The cluster version is global to a process, so this test uses a separate process to simulate
+    /// an older cluster.
     #[test]
     fn a_cluster_has_one_dimension_until_it_is_upgraded() {
         const NAME: &str = "value::array::tests::a_cluster_has_one_dimension_until_it_is_upgraded";
@@ -396,14 +399,14 @@ mod tests {
         let refused = refused.expect_err("others do not know it");
         assert_eq!(refused.kind, ValueErrorKind::NotInPrerequisiteState);
         assert_eq!(length("[0:1]={1,2}"), 2);
-        // Somebody who has heard more may have made it.
+        // A process that has seen a newer cluster version may have created the array.
         assert_eq!(text(&read_value(&stored, INTS).expect("an array")), "{{1,2}}");
         hear_of_cluster(DIMENSIONS_SINCE);
         assert!(length("{{1,2}}") > 2);
         assert!(length("[0:1]={1,2}") > 2);
     }
 
-    /// NULLs that stand where a list has them that says dimensions.
+    /// Uses NULL elements that look like a dimension header.
     #[test]
     fn an_array_is_not_taken_for_dimensions() {
         let is_null = |at: u32| 0x5a3c_96e5u32 >> at & 1 == 1;
@@ -416,7 +419,7 @@ mod tests {
         let column = array_from_datums(INTS, std::slice::from_ref(&value)).expect("a column");
         assert!(datum_at(&column, 0, INTS).expect("an array").is_identical(&value));
 
-        // An engine's own function makes just the elements.
+        // A DataFusion function returns only the elements.
         let plain = array_from_datums(SqlType::Int4, &elements).expect("a column");
         let field = match column.data_type() {
             arrow::datatypes::DataType::List(field) => field.clone(),

@@ -40,7 +40,6 @@ use crate::{
 
 pub mod column;
 
-/// What lists say of the dimensions of arrays.
 mod dimensions;
 
 /// Metadata keys of `field`.

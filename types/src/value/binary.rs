@@ -21,19 +21,16 @@ const EPOCH_2000_MICROS: i64 = 946_684_800_000_000;
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 
-/// The version byte in front of jsonb.
+/// The version byte that precedes jsonb.
 const JSONB_VERSION: u8 = 1;
 
-/// Sets of pairs of two texts.
 mod hstore;
 
-/// Addresses of hosts and networks.
 mod inet;
 
-/// The vector types and bit strings.
 mod vector;
 
-/// Elements that are believed before they are seen: a forged count must not allocate.
+/// Maximum elements to preallocate, so that a forged count cannot exhaust memory.
 const PREALLOCATE_MAX: usize = 1024;
 
 /// Decodes one value; `bytes` is the whole field.
@@ -331,7 +328,7 @@ fn text(bytes: &[u8]) -> Result<&str, ValueError> {
     }
     std::str::from_utf8(bytes).map_err(|error| {
         let at = error.valid_up_to();
-        // Postgres shows as many bytes as the first one promises.
+        // PostgreSQL shows as many bytes as the leading byte announces.
         let length = match bytes[at] {
             0xc0..0xe0 => 2,
             0xe0..0xf0 => 3,

@@ -64,7 +64,7 @@ impl BitString {
         if len == self.len { self } else { BitString::new(len, self.bytes) }
     }
 
-    /// How many bits of the last byte are not the string's.
+    /// Returns the number of unused bits in the last byte.
     pub(crate) const fn n_unused(&self) -> u8 {
         (self.bytes.len() * 8 - self.len as usize) as u8
     }

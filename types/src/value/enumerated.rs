@@ -14,7 +14,7 @@ use crate::{
     types::SqlType,
 };
 
-/// Ends a place; less than every digit, so that a place comes before those that begin with it.
+/// Terminates a sort position. It sorts below every digit, so a position precedes its extensions.
 const END: char = '\u{1}';
 
 /// In the order of their bytes.
@@ -31,7 +31,7 @@ pub struct EnumType {
     itself: OnceLock<&'static SqlType>,
 }
 
-/// Any enum type: what functions that take all of them are declared for.
+/// The pseudo-type `anyenum`, for functions that accept every enum type.
 static ANY: EnumType = EnumType {
     oid: 3500,
     name: "anyenum",
@@ -75,7 +75,7 @@ impl EnumType {
     }
 }
 
-/// It knows itself as a `SqlType`, which is not to be printed again and again.
+/// The type contains itself as a `SqlType`, so a derived `Debug` would recurse forever.
 impl std::fmt::Debug for EnumType {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} ({})", self.name, self.oid)
@@ -159,7 +159,7 @@ pub fn at_place(place: &str, label: &str) -> String {
 
 /// Values with these labels, in this order.
 pub fn in_order(labels: &[String]) -> Vec<String> {
-    // Neighbours are far enough apart that most additions need no longer place.
+    // Leave gaps between neighbors, so that most added values need no longer position.
     let mut width = 1;
     while 62u64.pow(width) < 4 * (labels.len() as u64 + 1) {
         width += 1;

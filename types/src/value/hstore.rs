@@ -12,7 +12,7 @@ use crate::error::{ValueError, ValueErrorKind};
 /// Maximum number of pairs. It derives from PostgreSQL's allocation limit.
 pub const PAIRS_MAX: usize = 26_843_545;
 
-/// Bytes of a value's text at most, as of any text that a function makes.
+/// Maximum bytes of a value's text, as for any text that a function returns.
 const BYTES_MAX: usize = 0x3fff_ffff;
 
 /// A key, and its value unless that is NULL.
@@ -85,7 +85,7 @@ impl<'a> Iterator for Pairs<'a> {
     }
 }
 
-/// The text in quotes that comes first, and what is behind it.
+/// Returns the leading quoted string and the remaining text.
 fn quoted(text: &str) -> Option<(Cow<'_, str>, &str)> {
     let text = text.strip_prefix('"')?;
     let mut plain = String::new();
@@ -146,7 +146,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// What comes behind blanks.
+    /// Returns the next character after whitespace.
     fn next_sign(&mut self) -> Option<char> {
         let rest = &self.text[self.at..];
         self.at += rest.bytes().take_while(|byte| is_space(*byte)).count();
@@ -162,7 +162,7 @@ impl Reader<'_> {
 
     fn arrow(&mut self) -> Result<(), ValueError> {
         for wanted in ['=', '>'] {
-            // Blanks may stand in front of the arrow, not in it.
+            // Whitespace may precede the arrow, but not split it.
             let found = match wanted {
                 '=' => self.next_sign(),
                 _ => self.text[self.at..].chars().next(),
@@ -176,8 +176,9 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The next word, and whether it was in quotes; `None` at the end. Without quotes it ends at a blank or at `end`, which is
-    /// `=` for a key and a comma for a value; a value that begins with its comma has it.
+    /// Returns the next word and whether it was quoted, or `None` at the end. An unquoted word ends
+    /// at whitespace or at `end`, which is `=` for a key and a comma for a value. A leading comma
+    /// belongs to the value.
     fn word(&mut self, end: char) -> Result<Option<(String, bool)>, ValueError> {
         let is_quoted = match self.next_sign() {
             None => return Ok(None),
@@ -219,7 +220,7 @@ mod tests {
         }
     }
 
-    /// All of them are PostgreSQL's answers.
+    /// The expected values are PostgreSQL's results.
     #[test]
     fn what_users_write_is_read_as_in_postgres() {
         let odd = r#" a => 1 , "b c"=> "d\"e\\" , n=>NULL, m=>"NULL", a"b=>c"d, x\=y=>z\,w, "#;
@@ -263,7 +264,7 @@ mod tests {
             ("é".into(), Some("\\é\"".into())),
         ];
         assert_eq!(found, expected);
-        // What is no value at all is not read on.
+        // Iteration stops at malformed text.
         for broken in ["\"a", "\"a\"=>", "\"a\"=>\"\\", "a", "\\"] {
             assert_eq!(pairs(broken).count(), 0, "{broken}");
         }

@@ -17,7 +17,6 @@ use crate::{
     types::SqlType,
 };
 
-/// What users write.
 mod input;
 
 pub use input::parse;
@@ -74,7 +73,7 @@ impl Inet {
     /// Parses the stored text of an inet or cidr value.
     pub fn of(text: &str) -> Result<Inet, ValueError> {
         input::read(text, false).ok_or_else(|| {
-            ValueError::new(ValueErrorKind::Internal, format!("\"{text}\" is no value of inet"))
+            ValueError::new(ValueErrorKind::Internal, format!("invalid inet value: \"{text}\""))
         })
     }
 
@@ -92,7 +91,7 @@ impl Inet {
     pub fn address_text(self) -> String {
         match self.family {
             Family::V4 => Ipv4Addr::from_bits(self.address as u32).to_string(),
-            // An address of IPv4 in front of which there is nothing; `::1` and the like are none.
+            // An IPv4-compatible address. Small addresses such as `::1` are excluded.
             Family::V6 if self.address >> 32 == 0 && self.address >> 16 != 0 => {
                 format!("::{}", Ipv4Addr::from_bits(self.address as u32))
             }
@@ -119,7 +118,7 @@ impl Inet {
 }
 
 impl Ord for Inet {
-    /// As PostgreSQL's btree class has them: networks before what is inside of them.
+    /// Compares in PostgreSQL's btree order: a network sorts before its contents.
     fn cmp(&self, other: &Inet) -> Ordering {
         let key = |it: &Inet| (it.family, it.network(), it.bits, it.address);
         key(self).cmp(&key(other))

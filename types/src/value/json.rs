@@ -334,7 +334,7 @@ impl<'a> Parser<'a> {
             at += 1 + usize::from(matches!(bytes.get(at + 1), Some(b'+' | b'-')));
             (at, valid) = digits(at);
         }
-        // What is glued to a number belongs to the bad token.
+        // Characters directly after a number belong to the invalid token.
         while bytes.get(at).is_some_and(|byte| is_word(*byte)) {
             valid = false;
             at += 1;

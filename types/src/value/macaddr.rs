@@ -11,7 +11,7 @@ use crate::{
     types::SqlType,
 };
 
-/// What stands in the middle of an address of six bytes that is made one of eight.
+/// The bytes inserted in the middle to widen a six-byte address to eight.
 const MIDDLE: [u8; 2] = [0xff, 0xfe];
 
 /// The bytes of a value.
@@ -66,7 +66,8 @@ pub fn parse(ty: SqlType, text: &str) -> Result<Datum, ValueError> {
     Ok(of_bytes(&bytes.map(Option::unwrap_or_default)))
 }
 
-/// How six numbers may be written: what stands behind each of the first five, and how many digits a number has at the most.
+/// Accepted formats of six numbers: the separator after each of the first five, and the maximum
+/// digits per number.
 const FORMS: [([&str; 5], usize); 7] = [
     ([":", ":", ":", ":", ":"], usize::MAX),
     (["-", "-", "-", "-", "-"], usize::MAX),
@@ -98,7 +99,8 @@ fn of_six(text: &[u8], (between, digits_max): &([&str; 5], usize)) -> Option<[u3
     rest.iter().all(|byte| is_space(*byte)).then_some(numbers)
 }
 
-/// Pairs of digits with nothing or one and the same sign between them; six pairs are made eight.
+/// Parses pairs of digits with no separator or one consistent separator. Six pairs are widened to
+/// eight.
 fn of_eight(text: &[u8]) -> Option<[u8; 8]> {
     let mut rest = text;
     while let [first, after @ ..] = rest

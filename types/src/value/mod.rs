@@ -87,7 +87,6 @@ pub mod record;
 
 pub mod text;
 
-/// Times of day with an offset.
 mod timetz;
 
 pub mod vector;

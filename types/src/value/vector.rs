@@ -228,12 +228,12 @@ pub(super) fn too_many_elements() -> ValueError {
     limit(format!("sparsevec cannot have more than {SPARSE_ELEMENTS_MAX} non-zero elements"))
 }
 
-/// 22000
+/// Returns the error 22000, `data_exception`.
 pub(super) fn refused(message: impl Into<String>) -> ValueError {
     ValueError::new(ValueErrorKind::DataException, message)
 }
 
-/// 54000
+/// Returns the error 54000, `program_limit_exceeded`.
 pub(super) fn limit(message: impl Into<String>) -> ValueError {
     ValueError::new(ValueErrorKind::LimitExceeded, message)
 }

@@ -14,7 +14,6 @@ use super::calendar::{
 };
 use crate::error::{ValueError, ValueErrorKind};
 
-/// Zones that are written as rules.
 mod posix;
 
 pub use posix::PosixZone;
@@ -29,7 +28,7 @@ pub enum Zone {
     MoscowStandard,
 }
 
-/// The last year whose rules are asked for; later ones are as a like year of the 28 before.
+/// The last year that is looked up. Later years map to an equivalent year among the preceding 28.
 const RULE_YEAR_MAX: i64 = 2065;
 const RULE_YEARS: i64 = 28;
 
@@ -443,12 +442,12 @@ impl Zone {
     }
 }
 
-/// A second of a year whose zone rules are known, at the same place of a like year: the database ends, Postgres's last
-/// rules go on.
+/// Maps a second to the same position in an equivalent year with known rules. The database ends,
+/// but PostgreSQL applies the last rules indefinitely.
 fn like_second(seconds: i64) -> i64 {
     const SECONDS_PER_DAY: i64 = 86_400;
     let days = seconds.div_euclid(SECONDS_PER_DAY);
-    // The database knows nothing before 1800 but the first local mean time.
+    // Before 1800 the database has only the initial local mean time.
     if days < -JULIAN_EPOCH / 20 {
         return -JULIAN_EPOCH / 20 * SECONDS_PER_DAY;
     }

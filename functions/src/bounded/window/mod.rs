@@ -56,7 +56,7 @@ pub(super) fn execute(
     context: Arc<TaskContext>,
     metrics: &ExecutionPlanMetricsSet,
 ) -> Result<Batches> {
-    let [input] = plan.children()[..] else { return internal_err!("a window has one input") };
+    let [input] = plan.children()[..] else { return internal_err!("a window must have one input") };
     let batches = input.execute(partition, context.clone())?.boxed();
     let Some(window) = plan.downcast_ref::<WindowAggExec>() else {
         return streaming(plan, input, batches, partition, context, metrics);

@@ -8,7 +8,7 @@ use crate::kernels::Result;
 
 const DAYS_PER_MONTH: i64 = 30;
 
-/// An interval as a template sees it; all parts of the time have its sign.
+/// An interval split into template fields. All time parts have the sign of the time.
 pub(super) struct Span {
     years: i64,
     months: i64,
@@ -29,7 +29,7 @@ impl Span {
     /// One field; 22007 for those that need a date.
     pub(super) fn field(&self, name: &str, written: &str, fill: bool) -> Result<String> {
         let Span { years, months, days, micros } = *self;
-        // The width counts the sign, which some fields have room for.
+        // The width includes the sign, for which some fields reserve space.
         let padded = |value: i64, width: usize| match fill {
             true => format!("{value:0width$}"),
             false => value.to_string(),
@@ -102,7 +102,8 @@ impl Span {
     }
 }
 
-/// The Julian day of a date whose month and day need not be any, in integers as PostgreSQL divides them.
+/// Returns the Julian day of a date whose month and day may be out of range, using PostgreSQL's
+/// integer division.
 fn julian(year: i64, month: i64, day: i64) -> i64 {
     let (year, month) =
         if month > 2 { (year + 4800, month + 1) } else { (year + 4799, month + 13) };

@@ -161,7 +161,7 @@ pub(super) fn format_interval(value: Interval, template: &str) -> Result<String>
     show(template, |name, written, fill| span.field(name, written, fill))
 }
 
-/// A template with what `field` gives for each field: its name, how it was written, and whether it is padded.
+/// Expands a template. `field` receives each field's name, its spelling, and whether it is padded.
 fn show(template: &str, field: impl Fn(&str, &str, bool) -> Result<String>) -> Result<String> {
     let mut out = String::new();
     for piece in pieces(template) {
@@ -188,7 +188,7 @@ fn field(parts: &Parts, name: &str, written: &str, fill: bool) -> String {
     let number = |value: i64, width: usize| padded(value, width, fill);
     let days = parts.date;
     let weekday = (days + 4).rem_euclid(7);
-    // Years before Christ are shown without a sign; BC says it.
+    // BC years have no sign. The BC field marks them.
     let shown_year = if parts.year > 0 { parts.year } else { 1 - parts.year };
     let day_of_year = days - days_of(parts.year, 1, 1) + 1;
     let (iso_year, week) = iso_week(days);

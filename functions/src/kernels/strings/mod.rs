@@ -126,7 +126,8 @@ fn octet_length(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     }))
 }
 
-/// What functions did that knew the letters of ASCII alone: indexes made with them still need it.
+/// Returns the first revisions, which handled only ASCII letters. Indexes built with them still
+/// need them.
 pub(super) fn first_meaning(name: &str) -> Option<Kernel> {
     Some(match name {
         "lower" => |_, args| Ok(make_text(text(&args[0])?.to_ascii_lowercase())),
@@ -250,7 +251,7 @@ fn pad(args: &[Datum], at_start: bool) -> Result<Datum> {
     Ok(make_text(if at_start { format!("{padding}{value}") } else { format!("{value}{padding}") }))
 }
 
-/// Longer than any string may be.
+/// Returns the error for a string that exceeds the maximum length.
 fn invalid_limit<T>() -> Result<T> {
     error(ValueErrorKind::LimitExceeded, "requested length too large")
 }

@@ -58,7 +58,7 @@ impl Rows {
         self.bytes +=
             key.len() + args.iter().map(|arg| size_of::<Datum>() + heap_size(arg)).sum::<usize>();
         self.rows.push((key, args));
-        // Duplicates go before they fill memory.
+        // Remove duplicates before they fill memory.
         if self.distinct && self.rows.len().is_power_of_two() && self.rows.len() >= DEDUPE_ROWS_MIN
         {
             self.dedupe();
@@ -140,7 +140,7 @@ impl State for Rows {
         let mut inner = plain(&self.inner).ok_or_else(|| {
             ValueError::new(
                 cortex_shard_api::ValueErrorKind::Internal,
-                "an aggregate lost its state",
+                "aggregate state is missing",
             )
         })?;
         for (_, _, args) in rows {

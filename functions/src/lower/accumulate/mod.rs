@@ -78,7 +78,8 @@ pub(super) fn implemented(name: &str) -> bool {
     ) || ORDERED_SET.contains(&name)
 }
 
-/// The arguments as the state wants them: values for JSON aggregates become JSON first, where the session's settings are at hand.
+/// Converts the arguments for the state. JSON aggregates convert values to JSON first, while the
+/// session's settings are available.
 pub(super) fn prepare(name: &str, args: Vec<Expr>, types: &[SqlType]) -> (Vec<Expr>, Vec<SqlType>) {
     let convert = match name {
         "json_agg" | "json_object_agg" => "to_json",
@@ -91,7 +92,8 @@ pub(super) fn prepare(name: &str, args: Vec<Expr>, types: &[SqlType]) -> (Vec<Ex
         .enumerate()
         .map(|(position, (arg, ty))| {
             if position < last {
-                // A key is what the value prints. An inet as text has more, as a name it has not.
+                // A key is the value's output text. Casting inet to text would add the prefix
+                // length, but casting to name does not.
                 let to = if *ty == SqlType::Inet { SqlType::Name } else { SqlType::Text };
                 let key = super::cast(arg, TypeMod::plain(*ty), TypeMod::plain(to), true);
                 return (key, SqlType::Text);
@@ -121,7 +123,7 @@ pub(crate) fn function(
         order,
         ordered_set: ORDERED_SET.contains(&name),
     };
-    // A state that cannot be made now could never be made.
+    // If the state cannot be created now, it cannot be created later either.
     collect::state(&spec)?;
     Some(Arc::new(AggregateUDF::from(udaf::StateUdaf::new(spec))))
 }

@@ -8,7 +8,7 @@ use cortex_shard_api::{
 
 type Result<T> = std::result::Result<T, ValueError>;
 
-/// What a state does.
+/// The state of an aggregate for one group.
 pub(super) trait State: std::fmt::Debug + Send + Sync {
     fn update(&mut self, args: &[Datum]) -> Result<()>;
     fn save(&self, out: &mut Vec<u8>);

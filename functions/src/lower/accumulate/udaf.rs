@@ -107,7 +107,7 @@ impl AggregateUDFImpl for StateUdaf {
         Ok(arrow_type(self.spec.returns))
     }
 
-    /// What it gives for no rows: `regr_count` is 0 then.
+    /// Returns the result for no rows, such as 0 for `regr_count`.
     fn default_value(&self, _data_type: &DataType) -> Result<ScalarValue> {
         scalar(&self.fresh()?.finish().map_err(external)?, self.spec.returns)
     }
@@ -265,7 +265,8 @@ impl Accumulator for StateAccumulator {
     }
 }
 
-/// Keeps the frame's rows and computes anew each time it is asked: right for every state, whatever cannot be taken out again.
+/// Buffers the frame's rows and recomputes on every evaluation. This works for every state,
+/// including those that cannot retract values.
 #[derive(Debug)]
 struct SlidingAccumulator {
     reader: Reader,

@@ -25,7 +25,7 @@ use crate::{
     types::SqlType,
 };
 
-/// Validity of a column, made only when the first NULL comes.
+/// Validity bitmap of a column, allocated at the first NULL.
 #[derive(Debug, Default)]
 struct Validity {
     bits: Option<Vec<bool>>,
@@ -150,7 +150,7 @@ impl ColumnBuilder {
         self.push_nothing(false);
     }
 
-    /// Appends NULL, or a value of zeros that means nothing.
+    /// Appends NULL, or a placeholder of zeros.
     #[inline]
     fn push_nothing(&mut self, valid: bool) {
         match &mut self.values {
@@ -172,7 +172,7 @@ impl ColumnBuilder {
         self.len += 1;
     }
 
-    /// Appends the elements of a stored array, behind what its dimensions need.
+    /// Appends the elements of a stored array, after its dimension header if it needs one.
     fn push_array(&mut self, stored: &[u8]) -> Result<(), ValueError> {
         let array = StoredArray::open(stored)?;
         for is_null in dimensions::front_of(&array) {

@@ -33,7 +33,7 @@ const COUNT_BITS: u32 = 3;
 const WIDTH_BITS: u32 = 5;
 const BOUND_BITS: u32 = 32;
 
-/// What a list says in front of its elements.
+/// The dimension header of a list.
 pub(super) struct Front {
     pub lower_bound: i32,
     pub inner: Box<[Dimension]>,
@@ -41,12 +41,12 @@ pub(super) struct Front {
     pub length: usize,
 }
 
-/// Which elements are to be in front of a stored array's own: NULL where it is true.
+/// Returns the header elements for a stored array. True means NULL.
 #[inline]
 pub(super) fn front_of(array: &StoredArray<'_>) -> Vec<bool> {
     let is_marked = || may_be_marked(array.count) && array.bitmap.starts_with(&MARK.to_le_bytes());
     let is_odd = array.count > 0 && (array.lower_bound != 1 || is_marked());
-    // Who is of the release before would read them as elements, and has arrays of one dimension.
+    // The previous release would read a header as elements, and has only one-dimensional arrays.
     let has_front = !array.inner.is_empty() || is_odd && is_spoken_by_all(DIMENSIONS_SINCE);
     if has_front { written(array) } else { Vec::new() }
 }
@@ -72,7 +72,7 @@ fn written(array: &StoredArray<'_>) -> Vec<bool> {
     bits
 }
 
-/// What the elements of one list say; `None`: they are just elements.
+/// Reads the header of a list. Returns `None` if it has no header.
 #[inline]
 pub(super) fn read(list: &dyn Array) -> Option<Front> {
     if list.is_empty() || list.is_valid(0) { None } else { read_front(list) }
@@ -83,7 +83,7 @@ pub(super) fn may_be_marked(n_elements: usize) -> bool {
     n_elements >= MARK_BITS as usize
 }
 
-/// Whether a list of elements alone looks as if it said more.
+/// Returns true if the list's first elements look like `MARK`.
 pub(super) fn is_marked(list: &dyn Array) -> bool {
     Bits { list, at: 0 }.take(MARK_BITS) == Some(MARK)
 }
@@ -106,7 +106,7 @@ fn read_front(list: &dyn Array) -> Option<Front> {
     }
     let (first, inner) = dimensions.split_first()?;
     let count = n_elements(dimensions.iter().map(|it| i64::from(it.length))).ok()?;
-    // Lists of the release before may have elements that begin like that.
+    // Lists from the previous release may have ordinary elements that begin like a header.
     let is_front = count > 0 && count == list.len() - bits.at;
     is_front.then(|| Front { lower_bound: first.lower_bound, inner: inner.into(), length: bits.at })
 }

@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// `AF_INET` where PostgreSQL was first built, and one more for IPv6.
+/// PostgreSQL's fixed value of `AF_INET`. IPv6 uses this value plus 1.
 const V4: u8 = 2;
 const V6: u8 = 3;
 

@@ -55,7 +55,7 @@ pub(super) fn decode_sparsevec(bytes: &[u8]) -> Result<Datum, ValueError> {
     let dimensions = u32::try_from(i32::from_be_bytes(reader.take()?)).unwrap_or(0);
     let count = i32::from_be_bytes(reader.take()?);
     let unused = i32::from_be_bytes(reader.take()?);
-    // What is wrong with the dimensions is said first.
+    // Report invalid dimensions first.
     SparseVector::new(dimensions, [])?;
     let count = usize::try_from(count)
         .map_err(|_| refused("sparsevec cannot have negative number of elements"))?;
@@ -125,6 +125,6 @@ pub(super) fn encode(value: &Datum, out: &mut Vec<u8>) {
             out.extend_from_slice(&bits.len().to_be_bytes());
             out.extend_from_slice(bits.bytes());
         }
-        _ => debug_assert!(false, "{} has no form here", value.variant_name()),
+        _ => debug_assert!(false, "{} has no binary format", value.variant_name()),
     }
 }

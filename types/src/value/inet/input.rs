@@ -43,7 +43,7 @@ impl Octets {
         Some(())
     }
 
-    /// With zeros for what is missing.
+    /// Returns the address, with zeros for missing bytes.
     fn address(&self) -> u32 {
         u32::from_be_bytes(self.bytes)
     }
@@ -53,7 +53,7 @@ impl Octets {
     }
 }
 
-/// A number of digits alone, zeros in front of it included.
+/// Parses a number that consists only of digits, allowing leading zeros.
 fn number(digits: &str) -> Option<u8> {
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     let significant = digits.trim_start_matches('0');
@@ -63,7 +63,7 @@ fn number(digits: &str) -> Option<u8> {
     }
 }
 
-/// What is in front of the slash, and the length behind it.
+/// Splits the text into the address and the prefix length after the slash.
 fn split(text: &str) -> Option<(&str, Option<u8>)> {
     match text.split_once('/') {
         Some((address, bits)) => {
@@ -73,7 +73,7 @@ fn split(text: &str) -> Option<(&str, Option<u8>)> {
     }
 }
 
-/// An address of a host: whole, or with a length that says no more than it does.
+/// Parses a host address. It must be complete, or have a prefix length that the given bytes cover.
 fn v4(text: &str) -> Option<(Octets, u8)> {
     let (address, bits) = split(text)?;
     let mut octets = Octets::default();
@@ -87,7 +87,8 @@ fn v4(text: &str) -> Option<(Octets, u8)> {
     }
 }
 
-/// A network: as many bytes as matter. Its class says how long it is if nothing else does.
+/// Parses a network, which may omit trailing bytes. Without a prefix length, the address class
+/// determines it.
 fn v4_network(text: &str) -> Option<(Octets, u8)> {
     let (address, bits) = split(text)?;
     let mut octets = Octets::default();
@@ -184,7 +185,7 @@ fn v6(text: &[u8]) -> Option<(u128, u8)> {
     Some((address, bits))
 }
 
-/// The length behind an address of IPv6, without zeros in front.
+/// Parses the prefix length of an IPv6 address, without leading zeros.
 fn length(digits: &[u8]) -> Option<u8> {
     if digits.len() > 1 && digits[0] == b'0' {
         return None;
@@ -192,8 +193,8 @@ fn length(digits: &[u8]) -> Option<u8> {
     number(std::str::from_utf8(digits).ok()?).filter(|bits| *bits <= Family::V6.width())
 }
 
-/// An address of IPv4 at the end of one of IPv6, and the length behind it. What is missing of it is zeros, and between two
-/// dots there may be nothing.
+/// Parses the IPv4 tail of an IPv6 address, and the prefix length after it. Missing or empty parts
+/// are zero.
 fn v4_in_v6(text: &[u8]) -> Option<(u32, Option<u8>)> {
     let mut parts = text.splitn(2, |byte| *byte == b'/');
     let (address, bits) = (parts.next()?, parts.next());

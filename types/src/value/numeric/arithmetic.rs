@@ -9,13 +9,13 @@ use crate::error::{ValueError, ValueErrorKind};
 /// Digits a quotient shows at least: `NUMERIC_MIN_SIG_DIGITS`.
 pub(super) const SIGNIFICANT_MIN: i32 = 16;
 
-/// Digits behind the point that a computed result shows at most: `NUMERIC_MAX_DISPLAY_SCALE`.
+/// Maximum decimal places of a computed result: `NUMERIC_MAX_DISPLAY_SCALE`.
 pub(super) const DISPLAY_SCALE_MAX: i32 = 1000;
 
 /// Every number rounds to zero at this scale and below.
 const ROUND_SCALE_MIN: i32 = -(INTEGER_DIGITS_MAX as i32) - 1;
 
-/// Which way a cut goes.
+/// Rounding direction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cut {
     HalfAwayFromZero,

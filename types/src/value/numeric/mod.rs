@@ -18,22 +18,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::error::{ValueError, ValueErrorKind};
 
-/// Addition, subtraction, multiplication, division, rounding.
 mod arithmetic;
 
-/// To and from integers and floats.
 mod convert;
 
-/// Roots, powers, logarithms.
 mod math;
 
-/// Text to numbers.
 mod parse;
 
-/// Bytes that order as the numbers do.
 mod sortable;
 
-/// The wire's base-10000 form.
 mod wire;
 
 pub use sortable::SCALE_BYTES;
@@ -117,7 +111,7 @@ fn digits_big(value: &BigInt) -> usize {
     nearest as usize + usize::from(value.magnitude() >= pow10(nearest as usize).magnitude())
 }
 
-/// 22003 as Postgres words it when a result has too many digits.
+/// Returns PostgreSQL's error 22003 for a result with too many digits.
 fn overflow() -> ValueError {
     ValueError::new(ValueErrorKind::OutOfRange, "value overflows numeric format")
 }
@@ -216,7 +210,8 @@ impl Numeric {
     fn checked(self) -> Result<Numeric, ValueError> {
         match &self.0 {
             Repr::Big { unscaled, scale } => {
-                // Bits first: counting digits of every big number would be dear.
+                // Check the bit length first, because counting the digits of every large number is
+                // expensive.
                 let at_most = unscaled.bits() as f64 * std::f64::consts::LOG10_2 + 1.0;
                 if at_most - f64::from(*scale) > INTEGER_DIGITS_MAX as f64
                     && self.n_digits() > INTEGER_DIGITS_MAX + usize::from(*scale)
@@ -340,7 +335,8 @@ impl Ord for Numeric {
             if s == t {
                 return a.cmp(b);
             }
-            // Bring both to the larger scale; what overflows there is decided by the sign and the long way.
+            // Convert both to the larger scale. On overflow, compare the signs and then use the
+            // slow path.
             let (a2, b2) = if s < t {
                 (pow10_i128(usize::from(t - s)).and_then(|p| a.checked_mul(p)), Some(*b))
             } else {

@@ -93,7 +93,8 @@ impl Numeric {
     }
 }
 
-/// Appends a number of up to 18 digits as `write_long` does; false, and nothing, for others.
+/// Fast path of `write_long` for up to 18 digits. Returns false and appends nothing for longer
+/// numbers.
 fn write_short(out: &mut Vec<u8>, unscaled: i128, scale: u16) -> bool {
     let Ok(mut magnitude) = u64::try_from(unscaled.unsigned_abs()) else { return false };
     // Pairs begin at the decimal point.
@@ -103,7 +104,7 @@ fn write_short(out: &mut Vec<u8>, unscaled: i128, scale: u16) -> bool {
     }
     magnitude *= if scale.is_multiple_of(2) { 1 } else { 10 };
     let flip = if unscaled < 0 { 0xff } else { 0 };
-    // The exponent, ten pairs and the end, filled from behind.
+    // The exponent, ten pairs and the terminator, filled from the end.
     let mut bytes = [0u8; PAIRS_U64 + 3];
     let (mut at, mut n_pairs) = (bytes.len() - 1, 0);
     bytes[at] = flip;
@@ -127,8 +128,8 @@ fn write_short(out: &mut Vec<u8>, unscaled: i128, scale: u16) -> bool {
     true
 }
 
-/// The unscaled integer of a key of up to nine pairs, as `read_key` has it; `None` for others, and for
-/// what is no key.
+/// Fast path of `read_key` for up to nine pairs, which returns the unscaled integer. Returns `None`
+/// for longer or invalid keys.
 fn read_short(key: &[u8], scale: u16) -> Option<i128> {
     let (&first, rest) = key.split_first()?;
     let (&end, pairs) = rest.split_last()?;
@@ -204,7 +205,7 @@ fn decimal_digits(mut magnitude: u128, buffer: &mut [u8; DIGITS_U128]) -> &[u8] 
 /// Writes digits (0-9, no leading zero, not empty) × 10^-scale.
 fn write_digits(out: &mut Vec<u8>, negative: bool, digits: &[u8], scale: i32) {
     let start = out.len();
-    // Digits before the decimal point (negative: zeros behind it), then pairs of them.
+    // Digits before the decimal point (if negative, zeros after it), then pairs of digits.
     let point = digits.len() as i32 - scale;
     let exponent = point.div_euclid(2) + point.rem_euclid(2);
     if exponent < EXPONENT_MIN {

@@ -12,7 +12,7 @@ const NAN: u16 = 0xc000;
 const INFINITY: u16 = 0xd000;
 const NEGATIVE_INFINITY: u16 = 0xf000;
 
-/// What Postgres sends as the scale of an infinity: bits of its storage format shine through.
+/// The scale that PostgreSQL sends for an infinity, which leaks bits of its storage format.
 const INFINITE_SCALE: u16 = 0x20;
 
 const BASE: u32 = 10_000;

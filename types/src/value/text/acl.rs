@@ -58,7 +58,7 @@ impl Grant {
     }
 }
 
-/// The name that a text begins with, without its quotes, and what comes behind it.
+/// Returns the leading name without its quotes, and the remaining text.
 fn split_name(text: &str) -> (String, &str) {
     let (mut name, mut is_quoted) = (String::new(), false);
     let mut letters = text.char_indices().peekable();

@@ -78,7 +78,7 @@ impl Reader<'_> {
         malformed(self.text, detail)
     }
 
-    /// `[2:3][5]=`; nothing where the braces say it all.
+    /// Parses an optional prefix such as `[2:3][5]=`.
     fn dimensions(&mut self) -> Result<Vec<Dimension>, ValueError> {
         let mut dimensions = Vec::new();
         while self.peek() == Some(b'[') {
@@ -124,17 +124,17 @@ impl Reader<'_> {
         Ok(Dimension { length, lower_bound })
     }
 
-    /// All between the outermost braces, with the lengths of the dimensions; `None` is NULL. The elements are read when it is
-    /// known that the braces are in order.
+    /// Returns the items between the outermost braces (`None` is NULL) and the dimension lengths.
+    /// The elements are parsed only after the braces are validated.
     fn elements(&mut self) -> Result<(Vec<Option<String>>, Vec<u32>), ValueError> {
         const DIFFER: &str =
             "Multidimensional arrays must have sub-arrays with matching dimensions.";
         let mut elements = Vec::new();
-        // Of open braces: how much is between them by now.
+        // For each open brace, the number of items so far.
         let mut open: Vec<u32> = Vec::new();
-        // What was between those that were closed first, at each depth.
+        // For each depth, the length of the first closed sub-array.
         let mut lengths: Vec<Option<u32>> = Vec::new();
-        // Braces around elements: as many everywhere.
+        // Brace depth of the elements, which must be the same for all.
         let mut depth = None;
         loop {
             // A brace that opens, or an element.
@@ -181,7 +181,7 @@ impl Reader<'_> {
                     });
                 }
             }
-            // What is behind it, until the next one.
+            // Consume what follows the item, up to the next item.
             loop {
                 if let Some(length) = open.last_mut() {
                     *length += 1;
@@ -231,7 +231,7 @@ impl Reader<'_> {
     /// An element without quotes, blanks around cut.
     fn plain(&mut self) -> Result<String, ValueError> {
         let mut content = String::new();
-        // Blanks behind the last character that counts are dropped.
+        // Trailing unescaped whitespace is dropped.
         let mut kept = 0;
         let mut escaped = false;
         let start = self.at;

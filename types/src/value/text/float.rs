@@ -34,7 +34,7 @@ pub(super) fn parse_f32(text: &str) -> Result<f32, ValueError> {
     Ok(value)
 }
 
-/// Refuses what Rust reads and Postgres does not.
+/// Rejects syntax that Rust accepts but PostgreSQL does not.
 fn number_body<'a>(text: &'a str, type_name: &str) -> Result<&'a str, ValueError> {
     let body = trim(text);
     let unsigned = body.strip_prefix(['+', '-']).unwrap_or(body);
@@ -89,9 +89,9 @@ pub fn format_f32(value: f32, extra_float_digits: i32, out: &mut String) {
     }
 }
 
-/// Whether every algorithm finds the same digits, and none writes an exponent: so it is with nearly all elements of
-/// embeddings. With that many binary digits behind the point neither the value nor a midpoint to a neighbour has so few
-/// decimal ones that there could be a tie.
+/// Returns true if every algorithm finds the same digits and none writes an exponent, which holds
+/// for almost all embedding elements. With this many fractional bits, neither the value nor a
+/// midpoint to a neighbor has few enough decimal digits for a tie.
 fn has_one_plain_form(value: f32) -> bool {
     const FRACTION_BITS_MIN: i32 = 15;
     if !(1e-4..1e6).contains(&value.abs()) {
@@ -186,7 +186,7 @@ fn write_digits(scientific: &str, fixed_max: i32, out: &mut String) {
     }
 }
 
-/// Room for any float in scientific form.
+/// Buffer size for any float in scientific notation.
 const BUFFER_LEN: usize = 40;
 
 /// A small string on the stack.

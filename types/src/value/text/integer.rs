@@ -18,7 +18,7 @@ pub fn parse_integer<T: TryFrom<i64>>(text: &str, type_name: &str) -> Result<T, 
     let mut value = Some(0i64);
     for digit in digits {
         let digit = i64::from(digit - b'0');
-        // Counted downwards, because the least number has no positive twin.
+        // Accumulate negatively, because the minimum value has no positive counterpart.
         value = value.and_then(|value| value.checked_mul(10)?.checked_sub(digit));
     }
     value

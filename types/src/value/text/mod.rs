@@ -16,39 +16,32 @@ use datetime::DateStyle;
 
 pub mod acl;
 
-/// `{1,2,NULL,"a b"}`
 mod array;
 
-/// `bytea` in hex and escape form.
 mod bytea;
 
 pub mod datetime;
 
-/// Shortest float output, float input.
 mod float;
 
-/// Integers and OIDs.
 mod integer;
 
-/// Amounts of currency.
 mod money;
 
 pub mod single_byte;
 
-/// Type modifiers and type names.
 mod typmod;
 
 pub use float::{format_f32, format_f64};
 pub use integer::parse_integer;
 pub use typmod::{apply_typmod, interval_typmod, type_name};
 
-/// The vector types and bit strings.
 mod vector;
 
 /// Maximum bytes of a `name`, without its terminator: `NAMEDATALEN - 1`.
 pub const NAME_LEN_MAX: usize = 63;
 
-/// What Postgres's `isspace` takes for a blank.
+/// Returns true for whitespace, like PostgreSQL's `isspace`.
 pub(crate) fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
 }
@@ -111,7 +104,7 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
         SqlType::Enum(ty) => match settings.enums.get(&ty.oid) {
             Some(values) => Datum::Enum(values.value(text)?.into()),
             None => {
-                let message = format!("the values of type {} are not known here", ty.name);
+                let message = format!("the values of enum type {} are not available", ty.name);
                 return Err(ValueError::new(ValueErrorKind::Internal, message));
             }
         },
@@ -198,7 +191,7 @@ fn parse_bool(text: &str) -> Result<bool, ValueError> {
     }
 }
 
-/// 32 hex digits, a hyphen allowed behind every four of them, braces around.
+/// Parses 32 hex digits, with an optional hyphen after each group of four and optional braces.
 fn parse_uuid(text: &str) -> Result<[u8; 16], ValueError> {
     let invalid = || ValueError::invalid_text("uuid", text);
     let body = match text.strip_prefix('{') {

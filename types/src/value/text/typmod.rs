@@ -6,7 +6,7 @@ use crate::{
     value::{ArrayValue, BitString, Datum, Interval, TimeTz, vector},
 };
 
-/// Precision of times at most; a value has microseconds anyway.
+/// Maximum precision of time types, whose values have microsecond resolution.
 const TIME_PRECISION_MAX: i32 = 6;
 
 /// `interval`'s modifier: fields in the high half, precision in the low one; these mean "all" and "none given".
@@ -167,7 +167,7 @@ fn round_micros(micros: i64, precision: i32) -> i64 {
     micros.checked_add(half).map_or(micros, |micros| micros / unit * unit)
 }
 
-/// Microseconds from 1970 to 2000: Postgres rounds as seen from there.
+/// Microseconds from 1970 to 2000. PostgreSQL rounds relative to 2000.
 const EPOCH_2000: i64 = 946_684_800_000_000;
 
 fn round_timestamp(micros: i64, precision: i32) -> i64 {
@@ -245,7 +245,7 @@ pub fn type_name(ty: TypeMod) -> String {
     }
 }
 
-/// What an interval's type may name, and the bits for it.
+/// The field ranges of an interval type, with their bits.
 const INTERVAL_FIELDS: [(&str, i32); 13] = [
     ("year", YEAR),
     ("month", MONTH),

@@ -36,7 +36,7 @@ impl<'a> Reader<'a> {
         self.rest = self.rest.trim_start_matches(|c: char| c.is_ascii() && is_space(c as u8));
     }
 
-    /// Takes a character and the blanks behind it, if it comes next.
+    /// Consumes the character and the whitespace after it, if it comes next.
     fn take(&mut self, c: char) -> bool {
         match self.rest.strip_prefix(c) {
             Some(rest) => {
@@ -48,7 +48,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The characters up to the next blank or mark, and the blanks behind them.
+    /// Consumes the characters up to the next whitespace or delimiter, and the whitespace after
+    /// them.
     fn word(&mut self) -> &'a str {
         let is_end = |c: char| matches!(c, ',' | ':' | '/' | ']' | '}') || c.is_ascii_whitespace();
         let end = self.rest.find(is_end).unwrap_or(self.rest.len());
@@ -158,7 +159,8 @@ pub(super) fn parse_sparsevec(text: &str) -> Result<Datum, ValueError> {
 }
 
 impl Reader<'_> {
-    /// `3:1.5`; the index is given back counted from 0, out of every bound if it cannot be.
+    /// Parses an element such as `3:1.5`. The returned index is zero-based, and out of bounds if
+    /// the input is not representable.
     fn sparse_element(&mut self) -> Result<(u32, f32), ValueError> {
         let from_zero = self.integer()?.checked_sub(1).and_then(|index| u32::try_from(index).ok());
         if !self.take(':') {

@@ -13,12 +13,12 @@ use super::super::calendar::{
 /// Largest displacement of a zone, and time of a change, in hours.
 const HOURS_MAX: u32 = 167;
 
-/// Bytes of an abbreviation at most: a zone is copied with the settings.
+/// Maximum bytes of an abbreviation, because the zone is copied with the settings.
 const NAME_BYTES_MAX: usize = 15;
 
 const HOUR: i32 = 3600;
 
-/// When summer time begins and ends where a zone does not say: the rules of the United States.
+/// Default daylight saving rules: those of the United States.
 const DEFAULT_RULES: &str = "M3.2.0,M11.1.0";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

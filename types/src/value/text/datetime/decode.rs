@@ -32,7 +32,7 @@ pub(super) enum Decoded {
     NegativeInfinity,
 }
 
-/// Hours of a zone's displacement at most.
+/// Maximum hours of a zone offset.
 const OFFSET_HOURS_MAX: i32 = 15;
 
 // Which parts are known, as bits.
@@ -49,7 +49,7 @@ const WEEKDAY: u32 = 1 << 9;
 const SPECIAL: u32 = 1 << 10;
 const DATE: u32 = YEAR | MONTH | DAY;
 
-/// A label in front of the next field.
+/// A label that precedes the next field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Label {
     Julian,
@@ -175,7 +175,7 @@ impl Parts {
             }
             self.known |= new;
         }
-        // A label that labels nothing is passed over, as in Postgres.
+        // An unused label is ignored, as in PostgreSQL.
         Ok(())
     }
 
@@ -208,7 +208,7 @@ impl Parts {
         self.take_time_with_offset(text, self.known)
     }
 
-    /// The same where only the time is wanted.
+    /// Like `take_date`, when only a time is expected.
     fn take_date_of_time(
         &mut self,
         text: &str,
@@ -254,7 +254,7 @@ impl Parts {
                 return Err(Failure::Format);
             }
             pieces.push(&rest[..end]);
-            // The character behind a piece only separates.
+            // The character after a piece is only a separator.
             rest = rest.get(end + usize::from(end < rest.len())..).unwrap_or("");
         }
         let mut known = self.known;
@@ -344,7 +344,7 @@ impl Parts {
         self.julian = true;
     }
 
-    /// A number behind `j` or `t`.
+    /// Decodes a number after `j` or `t`.
     fn take_labelled(&mut self, text: &str, label: Label) -> Result<u32, Failure> {
         let (value, rest) = leading_i32(text)?;
         if !rest.is_empty() && !rest.starts_with('.') {
@@ -491,7 +491,7 @@ impl Parts {
         settings: &ValueSettings,
         time_only: bool,
     ) -> Result<u32, Failure> {
-        // Abbreviations of zones go before other words.
+        // Zone abbreviations take precedence over other words.
         if let Some(zone) = zone::by_abbreviation(text) {
             match zone {
                 Zone::Fixed(offset) => self.offset = offset,

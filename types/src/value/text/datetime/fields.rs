@@ -2,7 +2,7 @@
 
 use super::{super::is_space, Failure, words::date_word};
 
-/// Fields of an input at most.
+/// Maximum number of fields in an input.
 const FIELDS_MAX: usize = 25;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,13 +154,13 @@ pub(super) fn leading_int(text: &str) -> Result<(i64, &str), Failure> {
     Ok((value, &text[end..]))
 }
 
-/// The same, within 32 bits.
+/// Like `leading_int`, limited to 32 bits.
 pub(super) fn leading_i32(text: &str) -> Result<(i32, &str), Failure> {
     let (value, rest) = leading_int(text)?;
     Ok((i32::try_from(value).map_err(|_| Failure::Field)?, rest))
 }
 
-/// Digits behind a point as microseconds; `text` begins with the point.
+/// Converts a fraction to microseconds. `text` begins with the decimal point.
 pub(super) fn fraction_micros(text: &str) -> Result<i64, Failure> {
     Ok((fraction(text)? * 1e6).round_ties_even() as i64)
 }

@@ -122,7 +122,7 @@ pub(super) fn write_two(value: u64, out: &mut String) {
     }
 }
 
-/// Six digits behind a point, zeros at the end cut; nothing for 0.
+/// Appends up to six decimal places without trailing zeros, or nothing for 0.
 pub(super) fn write_fraction(micros: u64, out: &mut String) {
     if micros == 0 {
         return;
@@ -136,7 +136,7 @@ pub fn format_interval(interval: &Interval, out: &mut String) {
     let years = interval.months / 12;
     let months = interval.months % 12;
     let mut is_first = true;
-    // Behind a negative part a positive one shows its sign.
+    // A positive part after a negative one shows its sign.
     let mut after_negative = false;
     for (value, unit) in [(years, "year"), (months, "mon"), (interval.days, "day")] {
         if value == 0 {

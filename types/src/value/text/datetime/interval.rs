@@ -100,7 +100,7 @@ fn by_fields(text: &str, typmod: i32, style: IntervalStyle) -> Result<Sum, Failu
                 match interval_word(text).ok_or(Failure::Format)? {
                     Unit::Ago => {
                         ago = true;
-                        // A bare number in front is none.
+                        // A bare number before this field is invalid.
                         unit = Some(Unit::Ago);
                     }
                     Unit::Quarter => return Err(Failure::Format),
@@ -149,7 +149,7 @@ impl Sum {
         })
     }
 
-    /// A number with the unit behind it, or `default`; returns which part it was.
+    /// Adds a number with its following unit, or `default`. Returns the part that it set.
     fn add_number(
         &mut self,
         text: &str,
@@ -398,7 +398,7 @@ fn iso_8601(text: &str) -> Result<Sum, Failure> {
     Ok(sum)
 }
 
-/// `mm[-dd]` behind the year.
+/// Parses `mm[-dd]` after the year.
 fn iso_date_rest<'a>(sum: &mut Sum, text: &'a str) -> Result<&'a str, Failure> {
     let mut next = None;
     let (value, part, rest) = iso_number(text)?;
@@ -411,7 +411,7 @@ fn iso_date_rest<'a>(sum: &mut Sum, text: &'a str) -> Result<&'a str, Failure> {
     Ok(rest)
 }
 
-/// `mm[:ss]` behind the hour.
+/// Parses `mm[:ss]` after the hour.
 fn iso_clock_rest(sum: &mut Sum, text: &str) -> Result<(), Failure> {
     let mut next = None;
     let (value, part, rest) = iso_number(text)?;

@@ -15,25 +15,18 @@ use crate::{
     },
 };
 
-/// Fields to a date and time.
 mod decode;
 
-/// Text to fields.
 mod fields;
 
-/// Values to text.
 mod format;
 
-/// Text to intervals.
 mod interval;
 
-/// The common form, quickly.
 mod iso;
 
-/// The other styles of dates and intervals.
 mod style;
 
-/// Words that mean something in dates and intervals.
 mod words;
 
 pub use format::{
@@ -46,7 +39,7 @@ pub(super) use style::{write_date, write_interval, write_timestamp};
 
 use decode::{Clock, Decoded};
 
-/// Why an input is no date, time or interval.
+/// The reason why an input is not a valid date, time or interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Failure {
     /// SQLSTATE 22007: invalid input syntax.

@@ -106,7 +106,8 @@ fn shown_year(year: i64) -> i64 {
     if year > 0 { year } else { 1 - year }
 }
 
-/// Day, month and year as numbers. Whether the year is before Christ: the caller says so at the end.
+/// Appends day, month and year as numbers. Returns true for a BC year, which the caller marks at
+/// the end.
 fn write_numbers(days: i64, settings: &ValueSettings, out: &mut String) -> bool {
     let (year, month, day) = civil_from_days(days);
     let (separator, day_first) = match settings.date_style {
@@ -202,7 +203,7 @@ fn verbose(parts: &Parts, out: &mut String) {
     }
 }
 
-/// `1-2`, `3 4:05:06`, and with signs everywhere what the standard has no form for.
+/// Appends `1-2` or `3 4:05:06`. A value without a standard form gets a sign on every part.
 fn sql_standard(interval: &Interval, parts: &Parts, out: &mut String) {
     let signs = [i64::from(interval.months), parts.days, interval.micros].map(i64::signum);
     let has_negative = signs.contains(&-1);

@@ -1,9 +1,9 @@
 //! Keywords in date and interval input.
 
-/// Longer words are compared by so many letters only, as in Postgres.
+/// Only this many letters of a word are compared, as in PostgreSQL.
 const WORD_LEN_MAX: usize = 10;
 
-/// What a word in a date or time says.
+/// Meaning of a word in a date or time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
     Month(u32),
@@ -31,7 +31,7 @@ pub(super) enum Word {
     Ignored,
 }
 
-/// What a word in an interval says.
+/// Meaning of a word in an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Microsecond,
