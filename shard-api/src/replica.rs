@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_part_where_somebody_else_writes() {
+    fn logs_diverge_where_another_leader_writes() {
         let opening = |first, mark| Opening { first: LogIndex(first), mark };
         let old = [opening(1, 7), opening(50, 8)];
         let promoted = [opening(1, 7), opening(50, 8), opening(81, 9)];

@@ -50,5 +50,5 @@ fn time_to_live(value: Interval) -> Result<Interval> {
     if (1..=MICROS_MAX).contains(&interval_key(value)) {
         return Ok(value);
     }
-    error(ValueErrorKind::OutOfRange, "a duration must be longer than nothing and at most 36500d")
+    error(ValueErrorKind::OutOfRange, "a duration must be greater than zero and at most 36500d")
 }

@@ -38,7 +38,7 @@ pub fn list(elements: Vec<Expr>, nests: bool) -> Expr {
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct MakeList {
     signature: Signature,
-    /// For who asks whether a row can make it fail. Otherwise the types of the elements say it.
+    /// True if the elements are arrays. Only `can_fail` needs it; evaluation uses the types.
     pub nests: bool,
 }
 

@@ -45,7 +45,7 @@ impl BitString {
         BitString { len, bytes: bytes.into() }
     }
 
-    #[expect(clippy::len_without_is_empty, reason = "nobody asks")]
+    #[expect(clippy::len_without_is_empty, reason = "no caller needs `is_empty`")]
     pub const fn len(&self) -> u32 {
         self.len
     }
