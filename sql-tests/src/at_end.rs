@@ -1,15 +1,13 @@
-//! What works beside a test, and a test that fails meanwhile: threads that go on until a flag is
-//! set, and processes.
+//! Drop guards that stop a test's background threads and processes, even if the test fails.
 
 use std::{
     process::Child,
     sync::atomic::{AtomicBool, Ordering},
 };
 
-/// Sets a flag when it goes.
+/// Guard that sets a flag when it is dropped.
 ///
-/// A scope waits for its threads, also when it is left by an error or a panic: without this it
-/// would wait forever.
+/// A scope joins its threads even after an error or a panic, and would otherwise wait forever.
 pub struct SetAtEnd<'a>(pub &'a AtomicBool);
 
 impl Drop for SetAtEnd<'_> {
@@ -18,12 +16,12 @@ impl Drop for SetAtEnd<'_> {
     }
 }
 
-/// Ends a process when it goes.
+/// Guard that kills a process when it is dropped.
 pub struct KillAtEnd(pub Child);
 
 impl Drop for KillAtEnd {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -1,9 +1,9 @@
 //! A blocking client of the Postgres wire protocol, version 3.
 //!
-//! Lives here: startup without a password, the simple and the extended protocol, COPY. Drivers hide
+//! Supports startup without a password, the simple and extended protocols, and COPY. Drivers hide
 //! what a comparison needs (type OIDs, raw bytes in both formats, notices, every error field), so
-//! the tests speak the protocol themselves, in the messages of pgwire; that drivers work is tested
-//! with drivers. Not here: TLS and SCRAM, which the gateway's own tests cover.
+//! this client sends pgwire's messages directly. Separate tests cover drivers, and the gateway's
+//! own tests cover TLS and SCRAM.
 
 use std::{
     fmt,
@@ -27,16 +27,16 @@ use pgwire::{
     },
 };
 
-/// A longer silence is a hang, and a hang is a failure with a message instead of a stuck test.
+/// Read timeout, which turns a hang into a test failure with a message.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
-/// Between questions what other sessions do.
+/// Interval for polling the activity of other sessions.
 const POLL: Duration = Duration::from_millis(20);
-/// What is read or sent at once, as drivers do.
+/// Size of one read or write, as in drivers.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Rows of one COPY when there are many: a transaction of them has room in memory.
+/// Maximum rows per COPY statement, so that each transaction fits in memory.
 const COPY_ROWS: usize = 100_000;
 
-/// Where to connect, and as whom.
+/// Connection parameters.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub host: String,
@@ -55,8 +55,8 @@ impl Target {
         }
     }
 
-    /// Reads `postgres://user@host:port/database`; the server must trust the user, a password is
-    /// not sent.
+    /// Parses `postgres://user@host:port/database`. No password is sent, so the server must trust
+    /// the user.
     pub fn parse(url: &str) -> Option<Self> {
         let rest = url.strip_prefix("postgres://").or_else(|| url.strip_prefix("postgresql://"))?;
         let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
@@ -78,8 +78,7 @@ pub struct Column {
     pub oid: u32,
 }
 
-/// What one statement answered: the columns if it has any, the rows' raw bytes, and the command
-/// tag.
+/// Result of one statement: its columns, if any, the rows as raw bytes, and the command tag.
 #[derive(Clone, Debug, Default)]
 pub struct Reply {
     pub columns: Vec<Column>,
@@ -109,15 +108,14 @@ pub struct DbError {
     pub message: String,
     pub detail: Option<String>,
     pub hint: Option<String>,
-    /// Characters of the statement, from 1.
+    /// Character position in the statement, starting at 1.
     pub position: Option<usize>,
 }
 
 #[derive(Debug)]
 pub enum ClientError {
     Db(DbError),
-    /// The conversation broke: the server went away, fell silent or sent what the protocol does not
-    /// allow.
+    /// The connection failed: the server closed it, timed out or violated the protocol.
     Io(io::Error),
 }
 
@@ -184,7 +182,7 @@ impl Parameter {
     }
 }
 
-/// What CancelRequest needs to name a session.
+/// Key that identifies a session in a CancelRequest.
 #[derive(Clone, Debug, Default)]
 pub struct CancelKey {
     address: String,
@@ -193,8 +191,7 @@ pub struct CancelKey {
 }
 
 impl CancelKey {
-    /// Sends a CancelRequest on a connection of its own. The server answers with nothing but its
-    /// end.
+    /// Sends a CancelRequest on a new connection. The server closes it without a response.
     pub fn cancel(&self) -> Result<()> {
         self.cancel_at(&self.address)
     }
@@ -217,7 +214,7 @@ pub struct Client {
     /// Messages that wait for `flush`.
     unsent: BytesMut,
     context: DecodeContext,
-    /// Messages of the notices since the caller last took them.
+    /// Notice messages received since the caller last took them.
     pub notices: Vec<String>,
     pub cancel_key: CancelKey,
 }
@@ -246,13 +243,13 @@ impl Client {
         Ok(client)
     }
 
-    /// For statements that may take longer than a test's.
+    /// Sets the read timeout, for statements that run longer than usual in a test.
     pub fn set_read_timeout(&self, timeout: Duration) -> Result<()> {
         Ok(self.stream.set_read_timeout(Some(timeout))?)
     }
 
-    /// Waits until another session runs a statement that is LIKE this: on a busy machine it may
-    /// begin late.
+    /// Waits until another session runs a statement that matches the LIKE pattern. On a busy
+    /// machine the statement may start late.
     pub fn await_statement(&mut self, like: &str) -> Result<()> {
         let since = Instant::now();
         let running = format!(
@@ -268,20 +265,20 @@ impl Client {
         Ok(())
     }
 
-    /// One Query message. With several statements in it, the reply is the last one's.
+    /// Runs one Query message and returns the result of its last statement.
     pub fn simple(&mut self, sql: &str) -> Result<Reply> {
         self.send_query(sql)?;
         self.until_ready()
     }
 
-    /// Sends a Query message; `answer` waits for what comes of it.
+    /// Sends a Query message without waiting. `answer` reads the result.
     pub fn send_query(&mut self, sql: &str) -> Result<()> {
         self.put(Query::new(sql.to_owned()))?;
         self.flush()
     }
 
-    /// Parse, Bind, Describe, Execute and Sync, with parameters as text and results as text or
-    /// binary.
+    /// Sends Parse, Bind, Describe, Execute and Sync, with text parameters and text or binary
+    /// results.
     pub fn extended(
         &mut self,
         sql: &str,
@@ -293,7 +290,7 @@ impl Client {
         self.extended_with(sql, &parameters, binary)
     }
 
-    /// As `extended`, with each parameter's type and format given.
+    /// Like `extended`, with an explicit type and format for each parameter.
     pub fn extended_with(
         &mut self,
         sql: &str,
@@ -305,7 +302,7 @@ impl Client {
         self.run("", parameters, binary)
     }
 
-    /// Parse, Bind and Execute for each statement, then one Sync.
+    /// Sends Parse, Bind and Execute for each statement, then one Sync.
     pub fn pipeline(&mut self, statements: &[&str]) -> Result<Reply> {
         for sql in statements {
             self.parse("", sql, &[])?;
@@ -317,7 +314,7 @@ impl Client {
         self.until_ready()
     }
 
-    /// Makes a named statement; `oids` are the types of its first parameters.
+    /// Prepares a named statement. `oids` are the types of its first parameters.
     pub fn prepare(&mut self, name: &str, sql: &str, oids: &[u32]) -> Result<()> {
         self.parse(name, sql, oids)?;
         self.put(Sync::new())?;
@@ -335,8 +332,8 @@ impl Client {
         self.run(name, parameters, binary)
     }
 
-    /// Binds a named statement without parameters so many times and runs the last one, before the
-    /// one Sync.
+    /// Binds a named statement without parameters repeatedly, executes the last portal, and then
+    /// sends a single Sync.
     pub fn run_behind_binds(&mut self, name: &str, binds: usize) -> Result<Reply> {
         for _ in 0..binds {
             self.put(Bind::new(None, Some(name.to_owned()), vec![], vec![], vec![]))?;
@@ -364,7 +361,8 @@ impl Client {
         self.until_ready()
     }
 
-    /// Describe, Execute and Sync for a portal that is there: at most `rows_max` rows, 0 for all.
+    /// Sends Describe, Execute and Sync for an existing portal. Fetches at most `rows_max` rows, or
+    /// all rows if it is 0.
     pub fn run_portal(&mut self, name: &str, rows_max: i32) -> Result<Reply> {
         self.put(Describe::new(TARGET_TYPE_BYTE_PORTAL, Some(name.to_owned())))?;
         self.put(Execute::new(Some(name.to_owned()), rows_max))?;
@@ -373,7 +371,7 @@ impl Client {
         self.until_ready()
     }
 
-    /// Close and Sync.
+    /// Closes a portal with Close and Sync.
     pub fn close_portal(&mut self, name: &str) -> Result<()> {
         self.put(Close::new(TARGET_TYPE_BYTE_PORTAL, Some(name.to_owned())))?;
         self.put(Sync::new())?;
@@ -381,7 +379,7 @@ impl Client {
         self.until_ready().map(drop)
     }
 
-    /// COPY FROM STDIN with the whole input at hand, in messages of a size that drivers use.
+    /// Runs COPY FROM STDIN with the complete input, in messages of a size that drivers use.
     pub fn copy_in(&mut self, sql: &str, mut input: impl Read) -> Result<Reply> {
         self.copy_begin(sql)?;
         let mut chunk = vec![0; CHUNK_BYTES];
@@ -395,8 +393,7 @@ impl Client {
         self.copy_done()
     }
 
-    /// COPY FROM STDIN of any number of rows as they are made, in as many statements as that takes.
-    /// Returns how many were copied.
+    /// Streams rows through as many COPY FROM STDIN statements as needed. Returns the row count.
     pub fn copy_lines(&mut self, sql: &str, lines: impl Iterator<Item = String>) -> Result<u64> {
         let mut lines = lines.peekable();
         let mut n_rows = 0;
@@ -436,7 +433,7 @@ impl Client {
         }
     }
 
-    /// One CopyData message, sent at once.
+    /// Sends one CopyData message immediately.
     pub fn copy_data(&mut self, data: &[u8]) -> Result<()> {
         self.put(CopyData::new(Bytes::copy_from_slice(data)))?;
         self.flush()
@@ -454,7 +451,7 @@ impl Client {
         self.until_ready()
     }
 
-    /// Reads the answer to what was sent before, up to ReadyForQuery.
+    /// Reads the response to the messages sent so far, up to ReadyForQuery.
     pub fn answer(&mut self) -> Result<Reply> {
         self.until_ready()
     }
@@ -479,7 +476,7 @@ impl Client {
             self.received.truncate(held + read.as_ref().unwrap_or(&0));
             match read {
                 Ok(0) => return Err(ClientError::Io(io::ErrorKind::UnexpectedEof.into())),
-                // After a signal the kernel does not take up a read that has a timeout.
+                // The kernel does not restart a read with a timeout after a signal.
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
                     return Err(error.into());
                 }
@@ -488,13 +485,13 @@ impl Client {
         }
     }
 
-    /// Reads up to ReadyForQuery. The first error wins, and the connection stays usable behind it.
+    /// Reads up to ReadyForQuery. Returns the first error, after which the connection stays usable.
     fn until_ready(&mut self) -> Result<Reply> {
         let mut reply = Reply::default();
         let mut error = None;
         loop {
             let answer = match (self.receive(), error.take()) {
-                // An error that ends the session is the last thing that is said.
+                // A fatal error is the server's last message.
                 (Err(_), Some(error)) => return Err(ClientError::Db(error)),
                 (received, before) => {
                     error = before;
@@ -515,7 +512,7 @@ impl Client {
                 Answer::CommandComplete(complete) => reply.tag = complete.tag,
                 Answer::ErrorResponse(found) => {
                     let found = db_error(found.fields);
-                    // Before ReadyForQuery of the startup, an error is the end of the conversation.
+                    // During startup, an error ends the connection.
                     let fatal = found.code.starts_with("28") || found.code.starts_with("53300");
                     if fatal {
                         return Err(ClientError::Db(found));

@@ -1,7 +1,9 @@
-//! A cluster as processes on loopback: one meta process, shards, gateways, each started, killed and started again alone.
+//! A test cluster on loopback, whose meta, shard and gateway processes can be started, killed and
+//! restarted individually.
 //!
-//! Lives here: ports, directories, the order of a start, and ends of every kind. `cargo xtask cluster` and the tests share
-//! it. Not here: the embedded database (`server`). A process keeps its port and its directory over restarts, as on a host.
+//! Manages ports, directories, startup order and shutdown for the tests and `cargo xtask cluster`.
+//! A process keeps its port and directory across restarts, as on a real host. See `server` for the
+//! single-process database.
 
 use std::{
     collections::BTreeSet,
@@ -27,15 +29,15 @@ use crate::{
 
 /// A debug build on a busy machine takes a while to open its log; longer than this is a failure.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a clean end may take before the process is killed.
+/// Time allowed for a clean shutdown before the process is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Ports that the system gives to no outgoing connection, so that one is still free when its process comes back.
+/// Ports outside the ephemeral range, so that a port is still free when its process restarts.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
-/// Attempts to find a free one; most of them are.
+/// Maximum attempts to find a free port. Most ports are free.
 const PORT_TRIES: u32 = 200;
 const POLL: Duration = Duration::from_millis(30);
 
-/// One of the processes; each kind is counted from 1.
+/// A process of the cluster. Each process type is numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Node {
     Meta,
@@ -43,7 +45,7 @@ pub enum Node {
     MetaFollower(usize),
     Shard(usize),
     Gateway(usize),
-    /// It holds replicas and has made no shard.
+    /// A shard process that holds replicas and has created no shard.
     Replica(usize),
 }
 
@@ -72,9 +74,9 @@ impl fmt::Display for Node {
 /// Where a process runs.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// The address it listens on, and at which the others reach it.
+    /// Listen address, which is also the advertised address.
     pub address: String,
-    /// A command in front of the program's, `ip netns exec NAME`.
+    /// Command prefix, such as `ip netns exec NAME`.
     pub prefix: Vec<String>,
 }
 
@@ -84,20 +86,22 @@ impl Host {
     }
 }
 
-/// What a cluster is to be.
+/// Configuration of a test cluster.
 pub struct ClusterOptions {
     pub binary: PathBuf,
-    /// The first and those that follow it.
+    /// Number of meta processes, including followers.
     pub n_metas: usize,
     pub n_shards: usize,
     pub n_gateways: usize,
-    /// Where data and logs go; `None`: a directory that goes with the cluster.
+    /// Directory for data and logs. `None` uses a temporary directory, deleted with the cluster.
     pub directory: Option<PathBuf>,
-    /// The first gateway's port, and the meta process's; the others follow them. `None`: free ones.
+    /// Ports of the first gateway and the meta process. Other processes use the following ports.
+    /// `None` chooses free ports.
     pub ports: Option<(u16, u16)>,
     /// Where each process runs.
     pub host: Box<dyn Fn(Node) -> Host>,
-    /// The cluster's certificates as `cortexdb certs` makes them for the names "meta", "shard" and "gateway"; `None`: plaintext.
+    /// Certificates created by `cortexdb certs` for the names "meta", "shard" and "gateway". `None`
+    /// disables TLS.
     pub certificates: Option<PathBuf>,
 }
 
@@ -121,7 +125,7 @@ struct Process {
     binary: PathBuf,
     host: Host,
     port: u16,
-    /// Besides those that every process of its kind has.
+    /// Flags in addition to those of the process type.
     flags: Vec<String>,
     child: Option<Child>,
 }
@@ -145,8 +149,8 @@ impl ClusterServer {
         Self::start_with(ClusterOptions::new(n_shards, n_gateways)?)
     }
 
-    /// Starts meta, the shards in their order, which gives them their numbers, and the gateways;
-    /// all serve when it returns. New followers of the meta process get their numbers last.
+    /// Starts the meta process, the shards in ID order, and the gateways, and waits until all are
+    /// ready. New meta followers get their node IDs last.
     pub fn start_with(options: ClusterOptions) -> Result<Self> {
         let (directory, temporary) = match options.directory {
             Some(directory) => (directory, None),
@@ -189,7 +193,7 @@ impl ClusterServer {
         Ok(cluster)
     }
 
-    /// Starts all processes, of which none runs, and waits until they serve.
+    /// Starts all processes of a stopped cluster and waits until they are ready.
     pub fn start_all(&mut self) -> Result<()> {
         let nodes: Vec<Node> = self.nodes().collect();
         nodes.into_iter().try_for_each(|node| self.restart(node))
@@ -206,7 +210,7 @@ impl ClusterServer {
         self.add(Node::Replica(n), vec!["--replica-of".into(), shard.to_string()])
     }
 
-    /// Starts one more gateway, a standby; its health checks are at the second.
+    /// Starts an additional gateway as a standby. Returns it with its health check address.
     pub fn add_standby(&mut self) -> Result<(Node, String)> {
         let health = format!("127.0.0.1:{}", free_port()?);
         let flags = vec!["--read-only".into(), "--health".into(), health.clone()];
@@ -242,12 +246,12 @@ impl ClusterServer {
         found.with_context(|| format!("the cluster has no {node}"))
     }
 
-    /// Where the process listens.
+    /// Returns the listen address of a process.
     pub fn address(&self, node: Node) -> Result<String> {
         Ok(self.process(node)?.address())
     }
 
-    /// A gateway, for clients; they are counted from 1.
+    /// Returns the connection parameters of a gateway. Gateways are numbered from 1.
     pub fn target(&self, gateway: usize) -> Result<Target> {
         let process = self.process(Node::Gateway(gateway))?;
         Ok(Target { host: process.host.address.clone(), ..Target::local(process.port) })
@@ -257,7 +261,7 @@ impl ClusterServer {
         Ok(Client::connect(&self.target(gateway)?)?)
     }
 
-    /// `None` while it is not running.
+    /// Returns the process ID, or `None` if the process is not running.
     pub fn process_id(&self, node: Node) -> Result<Option<u32>> {
         Ok(self.process(node)?.child.as_ref().map(Child::id))
     }
@@ -283,12 +287,12 @@ impl ClusterServer {
         Ok(())
     }
 
-    /// What the process said since it was started first.
+    /// Returns the log of a process since its first start.
     pub fn log(&self, node: Node) -> String {
         std::fs::read_to_string(self.log_file(node)).unwrap_or_default()
     }
 
-    /// What all processes said, for reports of failures.
+    /// Returns the logs of all processes, for failure reports.
     pub fn logs(&self) -> String {
         self.nodes().map(|node| format!("== {node}\n{}", self.log(node))).collect()
     }
@@ -306,7 +310,7 @@ impl ClusterServer {
             }
             None => Command::new(&process.binary),
         };
-        // A setting of whoever runs the tests must not change their meaning.
+        // The user's environment must not affect the tests.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("CORTEX_") || text == "PGPORT" {
@@ -322,7 +326,7 @@ impl ClusterServer {
         certificate_flags(directory, &directory.join(node.role()))
     }
 
-    /// Starts a process that does not run, without waiting until it serves.
+    /// Starts a stopped process without waiting until it is ready.
     pub fn launch(&mut self, node: Node) -> Result<()> {
         let process = self.process(node)?;
         if process.child.is_some() {
@@ -341,20 +345,20 @@ impl ClusterServer {
             command.args(["--join", &metas.join(",")]);
         }
         command.args(&process.flags);
-        // Ctrl-C in a terminal is for whoever started the cluster; it ends the processes in their order.
+        // Ctrl-C must reach only the parent process, which stops the cluster in order.
         command.process_group(0).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().with_context(|| format!("starting {node}"))?;
         self.process_mut(node)?.child = Some(child);
         Ok(())
     }
 
-    /// Starts a process that does not run, and waits until it serves.
+    /// Starts a stopped process and waits until it is ready.
     pub fn restart(&mut self, node: Node) -> Result<()> {
         self.launch(node)?;
         self.wait_ready(node)
     }
 
-    /// Stops a process, and starts that of another release in its place.
+    /// Stops a process and restarts it with the binary of another release.
     pub fn replace(&mut self, node: Node, binary: &Path) -> Result<()> {
         self.stop(node)?;
         self.process_mut(node)?.binary = binary.to_owned();
@@ -378,7 +382,7 @@ impl ClusterServer {
         Ok(())
     }
 
-    /// Whether it serves, as `cortexdb ready` sees it.
+    /// Returns true if `cortexdb ready` reports the process as ready.
     pub fn is_ready(&self, node: Node) -> Result<bool> {
         let process = self.process(node)?;
         let mut command = self.command(process)?;
@@ -388,7 +392,7 @@ impl ClusterServer {
         Ok(status.context("cortexdb ready")?.success())
     }
 
-    /// kill -9: no drain, no flush.
+    /// Sends SIGKILL, so the process neither drains nor flushes.
     pub fn kill(&mut self, node: Node) -> Result<()> {
         let process = self.process_mut(node)?;
         let mut child = process.child.take().with_context(|| format!("{node} is not running"))?;
@@ -397,8 +401,7 @@ impl ClusterServer {
         Ok(())
     }
 
-    /// Sends a signal to a process that runs: `STOP` takes its processor time away, `CONT` gives it
-    /// back.
+    /// Sends a signal to a running process: `STOP` suspends it and `CONT` resumes it.
     pub fn signal(&self, node: Node, name: &str) -> Result<()> {
         let process = self.process_id(node)?.with_context(|| format!("{node} is not running"))?;
         let sent = Command::new("kill").args(["-s", name, &process.to_string()]).status()?;
@@ -406,7 +409,7 @@ impl ClusterServer {
         Ok(())
     }
 
-    /// SIGTERM, and the clean exit that must follow it.
+    /// Sends SIGTERM and waits for a clean exit.
     pub fn stop(&mut self, node: Node) -> Result<()> {
         let Some(mut child) = self.process_mut(node)?.child.take() else { return Ok(()) };
         terminate(child.id())?;
@@ -423,7 +426,8 @@ impl ClusterServer {
         bail!("{node} did not stop within {STOP_TIMEOUT:?}: {}", self.log(node))
     }
 
-    /// Ends gateways, then shards, then meta, each cleanly; the first failure is told, and none stays.
+    /// Stops the gateways, the shards and the meta processes, in this order. Continues after a
+    /// failure and returns the first error.
     pub fn stop_all(&mut self) -> Result<()> {
         let mut nodes: Vec<Node> = self.nodes().collect();
         nodes.reverse();
@@ -431,7 +435,7 @@ impl ClusterServer {
         stopped.into_iter().collect()
     }
 
-    /// The first process that has ended by itself, and how.
+    /// Returns the first process that has exited on its own, with its exit status.
     pub fn ended(&mut self) -> Result<Option<(Node, std::process::ExitStatus)>> {
         for process in &mut self.processes {
             if let Some(child) = &mut process.child
@@ -456,7 +460,7 @@ impl Drop for ClusterServer {
     }
 }
 
-/// Flags for the authority in a directory, and a certificate whose files are named without their endings.
+/// Returns the flags for a CA directory and a certificate, whose path has no file extension.
 pub fn certificate_flags(authority: &Path, node: &Path) -> Vec<String> {
     let path = |path: PathBuf| path.display().to_string();
     let ca = path(authority.join("ca.crt"));
@@ -465,7 +469,7 @@ pub fn certificate_flags(authority: &Path, node: &Path) -> Vec<String> {
     flags.into_iter().map(|(name, path)| format!("--cluster-{name}={path}")).collect()
 }
 
-/// SIGTERM.
+/// Sends SIGTERM.
 pub fn terminate(process_id: u32) -> Result<()> {
     Command::new("kill").arg(process_id.to_string()).status()?;
     Ok(())

@@ -1,8 +1,7 @@
-//! Registers, lists and a set under load: what clients were told, against what is there in the end.
+//! Register, list and set workloads, and a check of the recorded outcomes against the final data.
 //!
-//! Each write has a value of its own and counts its row's writes, so that a lost or a doubled one
-//! shows, and one that took effect out of its time. Lives here: the tables, the clients, the check.
-//! Not here: what is done to the cluster meanwhile.
+//! Each write has a unique value and increments its row's write counter, which reveals lost,
+//! duplicated and reordered writes. The caller injects the faults.
 
 use std::{
     collections::BTreeMap,
@@ -18,20 +17,20 @@ use crate::{
     transfers::{Connections, PAUSE, is_confirmed, may_fail},
 };
 
-/// Rows of each table; few, so that clients meet.
+/// Rows per table. A small number causes contention.
 const KEYS: i64 = 6;
 
 /// A statement's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// Committed, as its row's write of this number.
+    /// Committed, with this value of the row's write counter.
     Done(i64),
     Refused,
-    /// Nobody can know.
+    /// The write may or may not have committed.
     Unknown,
 }
 
-/// What a client did, and what it was told.
+/// A write and its reported outcome.
 #[derive(Clone, Debug)]
 struct Write {
     key: i64,
@@ -72,7 +71,7 @@ pub fn create(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Writes until it is told to stop, over the gateways in turn whenever one fails.
+/// Writes until stopped, switching to the next gateway after a connection failure.
 pub fn write(
     gateways: &[Target],
     client: i64,
@@ -85,7 +84,7 @@ pub fn write(
             break;
         }
         let Some(session) = connections.session() else { continue };
-        // No other client has it.
+        // The value is unique across clients.
         let (key, value) = ((n / 3 + client) % KEYS + 1, client * 1_000_000_000 + n);
         let (sql, writes) = match n % 3 {
             0 => (
@@ -125,7 +124,7 @@ pub fn write(
     Ok(())
 }
 
-/// When everything is back: whether what is there is what the clients were told.
+/// Checks the final data against the clients' histories. Call it after the cluster has recovered.
 pub fn check(client: &mut Client, histories: &[History]) -> Result<()> {
     let mut rows = |sql: &str| -> Result<Vec<Vec<String>>> {
         let rows = client.simple(sql)?.text().into_iter();
@@ -195,7 +194,7 @@ fn check_members(values: &[i64], writes: &[&Write]) -> Result<()> {
     Ok(())
 }
 
-/// Numbers are given once, and a write that began when another one was over has a later one.
+/// Checks that counter values are unique and follow the real-time order of the writes.
 fn check_order(writes: &[&Write]) -> Result<()> {
     let number = |write: &&Write| match write.outcome {
         Outcome::Done(number) => Some((number, write.began, write.ended)),
@@ -203,7 +202,7 @@ fn check_order(writes: &[&Write]) -> Result<()> {
     };
     let mut done: Vec<_> = writes.iter().filter_map(number).collect();
     done.sort();
-    // The latest beginning of those in front.
+    // The latest start time among the preceding writes.
     let mut latest: Option<(i64, Instant)> = None;
     for (number, began, ended) in done {
         if let Some((before, begun)) = latest {

@@ -1,8 +1,10 @@
-//! Rounds of kill -9 under load: five in the normal run of the tests, as many as wanted with `cargo xtask kill9`.
+//! Crash test: rounds of kill -9 under load. The test suite runs five rounds, and `cargo xtask
+//! kill9` any number.
 //!
-//! Writers insert, update and delete rows of their own and note what was acknowledged. After the kill and a restart every
-//! acknowledged state must be there, the statement in flight may or may not be, and an index must agree with its table.
-//! This keeps the page cache, so it proves less than the crash images of the shard log's tests; it proves the whole process.
+//! Writers insert, update and delete their own rows and record the acknowledged state. After a
+//! restart that state must be present, and the index must match its table. The statement in flight
+//! may or may not have committed. The page cache survives, so this test proves less about
+//! durability than the crash images of the shard log's tests, but it covers the whole process.
 
 use std::{
     collections::BTreeMap,
@@ -20,14 +22,14 @@ const WRITERS: i64 = 4;
 const KEYS: i64 = 200;
 const SHARDS: usize = 4;
 
-/// What a writer knows: acknowledged values by key, and the statement whose answer never came.
+/// A writer's acknowledged values by key, and its statement in flight.
 #[derive(Default)]
 struct Known {
     values: BTreeMap<i64, Option<i64>>,
     in_flight: Option<(i64, Option<i64>)>,
 }
 
-/// Starts a server, and kills it so often.
+/// Starts a server and kills it `rounds` times.
 pub fn run(rounds: u32) -> Result<()> {
     let mut server = CortexServer::start(SHARDS)?;
     let mut client = server.connect()?;

@@ -1,7 +1,7 @@
-//! The Debian package table, for tests and figures with the shape of real data.
+//! The Debian package table, which gives tests and benchmarks realistic data.
 //!
-//! Lives here: finding the real file, parsing it, and generating a table of the same shape where it is missing, so that
-//! what uses it never becomes empty.
+//! Finds and parses the real file. If the file is missing, generates a table of the same shape, so
+//! that callers always get data.
 
 use std::{fs::File, io::Read, path::PathBuf};
 
@@ -15,7 +15,7 @@ pub const COLUMNS: &str = "id int PRIMARY KEY, name text, section text, priority
 /// Rows of the generated table; the real one has 63,666.
 const GENERATED_ROWS: i32 = 20_000;
 
-/// The table as CSV with a header line.
+/// Returns the table as CSV with a header line.
 pub fn csv() -> Result<String> {
     let Some(path) = file() else {
         println!("CORTEX_TEST_DATA is not set; using a generated package table");
@@ -47,7 +47,7 @@ fn generated() -> String {
         let stem = stems[pick(stems.len())];
         let kib = pick(90_000);
         let mut built = (pick(6_000) * pick(100) / 100, kib * 300 + pick(300));
-        // One source makes packages of one size, now and then.
+        // Occasionally, all packages of one source have the same size.
         if id % 50 == 0 {
             built = before;
         }

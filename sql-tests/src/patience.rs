@@ -1,4 +1,4 @@
-//! Clients that try again: until a value has come, or until a write is taken.
+//! Retry helpers that poll for a value, or repeat a write until it succeeds.
 
 use std::{
     thread,
@@ -9,14 +9,14 @@ use anyhow::{Result, bail, ensure};
 
 use crate::client::{Client, ClientError};
 
-/// Whatever is awaited has come by then, also on a busy machine.
+/// Timeout of every wait, long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
-/// A write is tried again soon: how long that takes is measured.
+/// Retry interval of a write. It is short because callers measure the time to success.
 const WRITE_POLL: Duration = Duration::from_millis(5);
 
-/// Waits until a query has this value.
+/// Waits until a query returns the expected value.
 pub fn await_value(client: &mut Client, sql: &str, expected: &str) -> Result<()> {
     let since = Instant::now();
     loop {
@@ -29,7 +29,7 @@ pub fn await_value(client: &mut Client, sql: &str, expected: &str) -> Result<()>
     }
 }
 
-/// Runs a write until it is taken, as often as it fails with what comes of a leader that is gone.
+/// Retries a write for as long as it fails with an error caused by an unreachable leader.
 pub fn insist(client: &mut Client, sql: &str, max: Duration) -> Result<()> {
     let since = Instant::now();
     loop {

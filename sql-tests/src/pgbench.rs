@@ -1,6 +1,7 @@
-//! pgbench over every placement of its tables: its own scripts, no error, and balances that agree afterwards.
+//! Runs pgbench's built-in scripts for every table placement, and checks for errors and
+//! inconsistent balances.
 //!
-//! Lives here: what the test (small) and `cargo xtask bench pgbench` (full size, release build) share.
+//! Shared by the test (small scale) and `cargo xtask bench pgbench` (full scale, release build).
 
 use std::{
     path::{Path, PathBuf},
@@ -22,19 +23,19 @@ pub struct Load {
     pub scale: u32,
 }
 
-/// Where the tables lie.
+/// Placement of pgbench's tables.
 #[derive(Clone, Copy, Debug)]
 struct Placement {
     name: &'static str,
     /// Runs before pgbench makes its tables, in each of its sessions.
     options: &'static str,
-    /// The tables by hand, where pgbench's own statements cannot say it.
+    /// Custom DDL, for placements that pgbench's own DDL cannot express.
     tables: Option<&'static str>,
     /// Steps of `pgbench -i`: `g` sends rows with COPY, `G` makes them in the server.
     steps: &'static str,
 }
 
-/// Everything that belongs to a branch lies with it; pgbench's script does not know, and finds rows by index.
+/// Co-locates all rows of a branch. pgbench's script is unaware of this and finds rows by index.
 const BY_BRANCH: &str = "
     CREATE TABLE pgbench_accounts (aid int NOT NULL, bid int, abalance int, filler char(84),
         PRIMARY KEY (bid, aid)) WITH (shard_by = 'hash(bid)');
@@ -57,7 +58,7 @@ const PLACEMENTS: &[Placement] = &[
     Placement { name: "hash(bid)", options: "", tables: Some(BY_BRANCH), steps: "gv" },
 ];
 
-/// The program, if it is installed.
+/// Returns the path of pgbench, if it is installed.
 pub fn program() -> Option<PathBuf> {
     let in_path = std::env::var_os("PATH");
     let dirs: Vec<PathBuf> = in_path.iter().flat_map(std::env::split_paths).collect();
@@ -68,7 +69,7 @@ pub fn program() -> Option<PathBuf> {
         .find(|it| it.exists())
 }
 
-/// Runs everything; an error of any transaction, or balances that differ, is an error.
+/// Runs all scripts and placements. Fails if a transaction fails or the balances differ.
 pub fn run(pgbench: &Path, target: &Target, load: &Load) -> Result<()> {
     for placement in PLACEMENTS {
         let name = placement.name;
@@ -102,12 +103,12 @@ pub fn run(pgbench: &Path, target: &Target, load: &Load) -> Result<()> {
     Ok(())
 }
 
-/// pgbench's tables in the home shard.
+/// Creates and fills pgbench's tables on the home shard.
 pub fn fill(pgbench: &Path, target: &Target, scale: u32) -> Result<()> {
     call(pgbench, target, &PLACEMENTS[0], &["-i", "-q", "-s", &scale.to_string()]).map(drop)
 }
 
-/// Transactions of TPC-B in a second, prepared.
+/// Returns the TPC-B transactions per second with prepared statements.
 pub fn tpcb(pgbench: &Path, target: &Target, clients: u32, seconds: u32) -> Result<f64> {
     let (clients, seconds) = (clients.to_string(), seconds.to_string());
     let options = ["-n", "-M", "prepared", "-c", &clients, "-j", "2", "-T", &seconds];
@@ -115,7 +116,7 @@ pub fn tpcb(pgbench: &Path, target: &Target, clients: u32, seconds: u32) -> Resu
     rate(&said).with_context(|| format!("no rate in {said}"))
 }
 
-/// What was booked is in every sum: TPC-B's own consistency condition.
+/// Checks TPC-B's consistency condition: all balance totals are equal.
 fn balances(client: &mut Client) -> Result<()> {
     let sums = client.simple(
         "SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers),
@@ -134,7 +135,7 @@ fn balances(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Transactions per second, from what pgbench prints.
+/// Parses the transactions per second from pgbench's output.
 pub fn rate(said: &str) -> Option<f64> {
     said.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse().ok())
 }

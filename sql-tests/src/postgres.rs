@@ -1,7 +1,8 @@
-//! The PostgreSQL that answers are compared with.
+//! The reference PostgreSQL server for comparing results.
 //!
-//! `CORTEX_TEST_PG=postgres://user@host:port/database` names a running one that trusts the user. Without it, a PostgreSQL
-//! that is installed is started in a temporary directory; where none is installed the comparisons say so and are skipped.
+//! `CORTEX_TEST_PG=postgres://user@host:port/database` names a running server that trusts the user.
+//! Otherwise an installed PostgreSQL is started in a temporary directory. If none is installed, the
+//! comparisons are skipped with a message.
 
 use std::{
     net::TcpListener,
@@ -36,7 +37,7 @@ struct Process {
 }
 
 impl Postgres {
-    /// `None`, with a message, where there is no PostgreSQL.
+    /// Finds or starts a server. Reports a skip and returns `None` if there is no PostgreSQL.
     pub fn find() -> Result<Option<Self>> {
         if let Ok(url) = std::env::var("CORTEX_TEST_PG") {
             let target = Target::parse(&url).with_context(|| {
@@ -51,13 +52,13 @@ impl Postgres {
         Self::start(&bin).map(Some)
     }
 
-    /// A cluster of its own with C collation and the letters of Unicode, trusted on loopback, without the durability that
-    /// tests do not need.
+    /// Starts a new cluster with C collation, Unicode character classes, trust authentication on
+    /// loopback, and durability disabled.
     pub fn start(bin: &Path) -> Result<Self> {
         Self::start_with(bin, &["-c", "fsync=off"])
     }
 
-    /// As `start`, with the server's arguments given; figures are measured with fsync on.
+    /// Like `start`, with explicit server arguments. Benchmarks run with fsync on.
     pub fn start_with(bin: &Path, options: &[&str]) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("cortex-pg").tempdir()?;
         let data = dir.path().join("data");
@@ -87,7 +88,7 @@ impl Postgres {
         Ok(server)
     }
 
-    /// Ends a server that was started here, cleanly, and starts it again over its data.
+    /// Cleanly restarts a server that this module started, keeping its data.
     pub fn restart(&mut self) -> Result<()> {
         let process = self.process.as_mut().context("PostgreSQL was not started here")?;
         process.stop();
@@ -114,7 +115,7 @@ impl Postgres {
 
 impl Process {
     fn stop(&mut self) {
-        // The system may have given its id to another process since.
+        // The process ID may have been reused since.
         if matches!(self.child.try_wait(), Ok(Some(_))) {
             return;
         }
@@ -148,7 +149,7 @@ fn launch(bin: &Path, dir: &Path, port: u16, options: &[String]) -> Result<Child
     Ok(child)
 }
 
-/// The directory of the newest installed server's programs.
+/// Returns the binary directory of the newest installed PostgreSQL.
 pub fn bin_dir() -> Option<PathBuf> {
     let mut versions: Vec<(u32, PathBuf)> = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()

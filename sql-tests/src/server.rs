@@ -1,7 +1,7 @@
-//! `cortexdb` as a process on a free port with a data directory of its own.
+//! Runs `cortexdb` as a single process on a free port, with its own data directory.
 //!
-//! Lives here: finding or building the binary, starting, stopping and killing it. Tests reach the database only over its
-//! port, so they see exactly what a user sees, and `kill -9` is a real one.
+//! Finds or builds the binary, and starts, stops and kills it. Tests connect only over TCP, so they
+//! see exactly what a user sees, and `kill -9` is a real crash.
 
 use std::{
     fs::File,
@@ -52,7 +52,7 @@ impl CortexServer {
         Ok(Self { child, target, binary: binary.into(), n_shards, flags, data })
     }
 
-    /// Starts over a data directory that is there already, `data` below the given one.
+    /// Starts the server on the existing data directory `data` inside `directory`.
     pub fn open(directory: TempDir, n_shards: usize) -> Result<Self> {
         let binary = binary()?;
         let (child, target) = launch(&binary, directory.path(), n_shards, &[])?;
@@ -63,14 +63,14 @@ impl CortexServer {
         Ok(Client::connect(&self.target)?)
     }
 
-    /// kill -9: no drain, no flush.
+    /// Sends SIGKILL, so the server neither drains nor flushes.
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// Starts again over the same data, after `kill`.
+    /// Restarts the server with the same data after `kill`.
     pub fn restart(&mut self) -> Result<()> {
         let (child, target) = launch(&self.binary, self.data.path(), self.n_shards, &self.flags)?;
         self.child = child;
@@ -82,29 +82,29 @@ impl CortexServer {
         self.child.id()
     }
 
-    /// The data directory that it was started with.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.data.path().join("data")
     }
 
-    /// Asks for the end, as Ctrl-C or an init system does, without waiting for it.
+    /// Requests a shutdown, as Ctrl-C or an init system does, without waiting for the exit.
     pub fn terminate(&self) -> Result<()> {
         Command::new("kill").arg(self.child.id().to_string()).status()?;
         Ok(())
     }
 
-    /// What the server said, for reports of failures.
+    /// Returns the server log, for failure reports.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.data.path().join("stderr")).unwrap_or_default()
     }
 
-    /// SIGTERM, and the exit that must follow it.
+    /// Sends SIGTERM and waits for the exit.
     pub fn stop(&mut self) -> Result<()> {
         self.terminate()?;
         self.wait()
     }
 
-    /// The clean exit that must follow `terminate`.
+    /// Waits for a clean exit after `terminate`.
     pub fn wait(&mut self) -> Result<()> {
         let since = Instant::now();
         while since.elapsed() < STOP_TIMEOUT {
@@ -142,7 +142,7 @@ fn launch(
         .arg(data.join("data"))
         .args(["--shards", &n_shards.to_string()])
         .args(flags)
-        // A configuration file where the tests happen to run must not change their meaning.
+        // A configuration file in the working directory must not affect the tests.
         .current_dir(data)
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)

@@ -1,10 +1,11 @@
-//! sqllogictest over the wire client: one connection of the runner, and the letters that stand for column types.
+//! Adapter between sqllogictest and the wire client.
 //!
-//! Lives here: `Session` (what the sqllogictest runner talks to), `TypeLetter`, running one file, and the marking of
-//! expectations. Not here: which files run where (`tests/it/matrix.rs`).
+//! Provides the runner's connection (`Session`) and column types (`TypeLetter`), runs a file, and
+//! marks known failures. `tests/it/matrix.rs` decides which files run in which configuration.
 //!
-//! A record that CortexDB answers wrongly today keeps the right expectation and carries `skipif cortexdb` under a comment
-//! with today's answer. It still runs: when it comes out right, the report says so, and the mark can go.
+//! A known failure keeps the correct expectation and has `skipif cortexdb` under a comment with the
+//! actual result. The record still runs. Once it passes, the report lists it, and the mark can be
+//! removed.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -21,7 +22,7 @@ use sqllogictest::{ColumnType, Condition, DB, DBOutput, Record, Runner};
 
 use crate::client::{Client, ClientError, Reply, Target};
 
-/// Which half of the protocol carries the statements.
+/// The query protocol used for statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Simple,
@@ -83,7 +84,7 @@ fn types_agree(actual: &Vec<TypeLetter>, expected: &Vec<TypeLetter>) -> bool {
     actual.len() == expected.len() && actual.iter().zip(expected).all(|(a, e)| a == e || e.0 == '?')
 }
 
-/// How many tables a sharded run made, and how many of them became sharded.
+/// Number of tables that a sharded run created, and how many of them were sharded.
 #[derive(Default)]
 pub struct TableCount {
     pub made: AtomicUsize,
@@ -185,7 +186,7 @@ fn shown(value: Option<&str>) -> String {
     }
 }
 
-/// A way to run files.
+/// A configuration for running files.
 #[derive(Clone)]
 pub struct Case {
     pub target: Target,
@@ -194,22 +195,22 @@ pub struct Case {
     pub engine: &'static str,
     /// Further labels: `home` or `sharded`, `simple` or `extended`.
     pub labels: Vec<&'static str>,
-    /// What every connection begins with.
+    /// Statements that run at the start of every connection.
     pub setup: Vec<String>,
     pub tables: Arc<TableCount>,
 }
 
-/// What a file came to, by the line of each record.
+/// Results of a file, by the line number of each record.
 #[derive(Default)]
 pub struct Outcome {
     pub n_records: usize,
     pub failures: Vec<(u32, String)>,
-    /// Records that came out right, and those that carry the mark of a wrong answer.
+    /// Records that passed, and records marked as known failures.
     pub right: HashSet<u32>,
     pub marked: HashSet<u32>,
 }
 
-/// Runs every record of a file, also those behind a failure, so that one report shows all.
+/// Runs every record of a file and continues after failures, so that one report lists them all.
 pub fn run_file(path: &Path, case: &Case) -> Result<Outcome> {
     let records = sqllogictest::parse_file::<TypeLetter>(path)
         .with_context(|| format!("parsing {}", path.display()))?;
@@ -241,7 +242,7 @@ pub fn run_file(path: &Path, case: &Case) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Takes the conditions away that mark a wrong answer of this case; true if there were any.
+/// Removes the conditions that mark a known failure in this case. Returns true if there were any.
 fn take_mark(conditions: &mut Vec<Condition>, case: &Case) -> bool {
     let before = conditions.len();
     conditions.retain(|condition| match condition {
@@ -254,7 +255,8 @@ fn take_mark(conditions: &mut Vec<Condition>, case: &Case) -> bool {
     conditions.len() < before
 }
 
-/// Marks records as answered wrongly: the label that covers all failing cases, and the first of today's answers.
+/// Marks records as known failures, with a label that covers all failing cases and the first actual
+/// result.
 pub fn mark(path: &Path, wrong: &HashMap<u32, (String, String)>) -> Result<()> {
     let text = std::fs::read_to_string(path)?;
     let mut out = String::new();
@@ -267,7 +269,7 @@ pub fn mark(path: &Path, wrong: &HashMap<u32, (String, String)>) -> Result<()> {
     Ok(std::fs::write(path, out)?)
 }
 
-/// Takes the marks away from the records at these lines.
+/// Removes the known-failure marks from the records at these lines.
 pub fn unmark(path: &Path, lines: &[u32]) -> Result<()> {
     let text = std::fs::read_to_string(path)?;
     let mut out: Vec<&str> = Vec::new();
@@ -316,7 +318,8 @@ pub fn rewrite(path: &Path, case: &Case) -> Result<()> {
             body.iter().skip(usize::from(headed)).take_while(|l| **l != "----").copied().collect();
         let sql = sql.join("\n");
         let sql = sql.trim_end_matches(';');
-        // PostgreSQL's words are its own; of ours, a new record shows them, and an old one as it did.
+        // PostgreSQL's error messages are not recorded. CortexDB's are recorded for new records,
+        // and for existing records that had one.
         let is_ours = case.engine == "cortexdb";
         let with_words = is_ours && !(first.starts_with("statement error (") && headed);
         write_record(&mut out, &mut session, sql, with_words)?;

@@ -1,9 +1,10 @@
-//! A bank under load: transfers whose every balance can be checked, whatever happens to the processes meanwhile.
+//! Bank workload: transfers whose balances can be verified after any faults that the caller
+//! injects.
 //!
-//! Accounts are sharded by their branch, and a transfer stays in one, so it is one shard's transaction: it happens whole or
-//! not at all, and it writes its own record beside the balances. So at every moment each statement must see the same total,
-//! and at the end each balance must be what the records say, and the records what the clients were told. Lives here: the
-//! tables, clients that write, clients that watch, the last check. Not here: what is done to the cluster meanwhile.
+//! Accounts are sharded by branch, and a transfer stays within one branch. It is therefore an
+//! atomic single-shard transaction, which also inserts a transfer record. Every statement must see
+//! the same total. At the end, the balances must match the records, and the records must match the
+//! outcomes reported to the clients.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,12 +18,12 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::client::{Client, ClientError, Target};
 
-/// Accounts of a branch; few, so that transfers meet.
+/// Accounts per branch. A small number causes contention.
 const ACCOUNTS: i64 = 10;
 const BALANCE: i64 = 1_000;
-/// Pause behind a failure, so that a client does not spin while a process is away.
+/// Pause after a failure, so that a client does not spin while a process is down.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
-/// What a statement may take, whatever is down; the clients set it.
+/// The clients' `statement_timeout`, which must hold whichever process is down.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Grace on a busy machine before a statement counts as one that its timeout did not end.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(10);
@@ -33,7 +34,7 @@ pub struct Bank {
     pub branches: i64,
 }
 
-/// A transfer, by who made it.
+/// Identifies a transfer and the client that made it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Transfer {
     pub branch: i64,
@@ -44,13 +45,13 @@ pub struct Transfer {
     pub amount: i64,
 }
 
-/// What a writing client knows.
+/// Outcomes recorded by a writing client.
 #[derive(Debug, Default)]
 pub struct Ledger {
     pub acknowledged: BTreeSet<Transfer>,
-    /// The answer never came, or it was 40003.
+    /// Transfers whose response was lost, or that failed with 40003.
     pub unknown: BTreeSet<Transfer>,
-    /// Refused transfers by SQLSTATE; each must have left nothing.
+    /// Count of rejected transfers by SQLSTATE. They must have had no effect.
     pub refused: BTreeMap<String, u64>,
     /// The longest time between two acknowledgements.
     pub stall: Duration,
@@ -76,7 +77,7 @@ impl Bank {
         Ok(())
     }
 
-    /// The slots of the bank that a shard owns, as `cortex.move_slots` takes them.
+    /// Returns the bank's slots on a shard, in the format of `cortex.move_slots`.
     pub fn slots(&self, client: &mut Client, shard: u64) -> Result<String> {
         let rows = client.simple(&format!(
             "SELECT first_slot, last_slot FROM cortex.slots WHERE shard_id = {shard} AND colocation_group IN
@@ -99,7 +100,7 @@ impl Bank {
         self.n_accounts() * BALANCE
     }
 
-    /// Transfers until it is told to stop, over the gateways in turn whenever one fails.
+    /// Runs transfers until stopped, switching to the next gateway after a connection failure.
     pub fn write(
         &self,
         gateways: &[Target],
@@ -110,7 +111,7 @@ impl Bank {
         let mut random = StdRng::seed_from_u64(client as u64);
         let mut connections = Connections::new(gateways, client as usize);
         let mut last = Instant::now();
-        // A number is used once, also where its transfer was refused: a late ghost of it would be seen.
+        // Even a rejected transfer's ID is not reused, so that a late commit would be detected.
         let first = ledger.acknowledged.len() + ledger.unknown.len();
         let mut number = first as i64 + ledger.refused.values().sum::<u64>() as i64;
         while !stop.load(Ordering::Relaxed) {
@@ -146,8 +147,8 @@ impl Bank {
         Ok(())
     }
 
-    /// Reads the total in every way there is until it is told to stop; the number of totals that were seen. A statement may
-    /// fail while a process is away, but what it answers must be whole.
+    /// Reads the total through every execution path until stopped, and returns the number of totals
+    /// read. A statement may fail while a process is down, but must not return a partial result.
     pub fn watch(&self, gateways: &[Target], first: usize, stop: &AtomicBool) -> Result<u64> {
         const WAYS: [&str; 3] = [
             "SELECT count(*), sum(balance) FROM accounts",
@@ -182,7 +183,8 @@ impl Bank {
         Ok(n_seen)
     }
 
-    /// When everything is back: the records are what the clients were told, and the balances what the records say.
+    /// Checks the records against the clients' ledgers, and the balances against the records. Call
+    /// it after the cluster has recovered.
     pub fn check(&self, client: &mut Client, ledgers: &[Ledger]) -> Result<()> {
         let mut recorded = BTreeSet::new();
         let rows = client
@@ -240,7 +242,7 @@ impl Bank {
 
 enum Outcome {
     Done,
-    /// With an SQLSTATE that says it did not happen.
+    /// Failed with a SQLSTATE that guarantees no effect.
     Refused(String),
     Unknown {
         is_lost: bool,
@@ -259,7 +261,7 @@ impl Transfer {
         let record = format!(
             "INSERT INTO transfers VALUES ({branch}, {client}, {number}, {source}, {target}, {amount})"
         );
-        // Locks in one order: what a deadlock does is another test's.
+        // Lock rows in a fixed order. Other tests cover deadlocks.
         let (first, second) = if source < target { (take, give) } else { (give, take) };
         let statements: Vec<String> = match in_one {
             true => vec![format!("BEGIN; {first}; {second}; {record}; COMMIT")],
@@ -301,23 +303,23 @@ impl Transfer {
     }
 }
 
-/// Whether the last answer means that followers have the commit, where they must. A statement whose
-/// time was up while it waited for them succeeds with a warning.
+/// Returns true if the required followers confirmed the last commit. A statement that times out
+/// while waiting for them succeeds with a warning.
 pub(crate) fn is_confirmed(session: &mut Client) -> bool {
     let notices = std::mem::take(&mut session.notices);
     notices.iter().all(|notice| !notice.contains("wait for synchronous replication"))
 }
 
-/// Errors that clients must expect while processes die and slots move; anything else is a finding.
+/// Accepts the errors that clients must expect during crashes and slot moves, and fails on others.
 pub(crate) fn may_fail(code: &str) -> Result<()> {
-    // Unreachable; serialization and locks; cancelled by its timeout; the gateway goes or comes.
+    // Unreachable shard, serialization or lock failure, timeout, or gateway shutdown or startup.
     const EXPECTED: &[&str] =
         &["58000", "40001", "40P01", "55P03", "57014", "57P01", "57P02", "57P03", "25P02"];
     ensure!(EXPECTED.contains(&code), "unexpected SQLSTATE {code}");
     Ok(())
 }
 
-/// A session on one of the gateways, made anew on the next one when it was lost.
+/// A session that reconnects to the next gateway when its connection is lost.
 pub(crate) struct Connections<'a> {
     gateways: &'a [Target],
     next: usize,
@@ -329,7 +331,7 @@ impl<'a> Connections<'a> {
         Self { gateways, next: first, session: None }
     }
 
-    /// `None`, after a pause, where the gateway does not take it now.
+    /// Returns the session, or pauses and returns `None` if connecting fails.
     pub(crate) fn session(&mut self) -> Option<&mut Client> {
         if self.session.is_none() {
             let target = &self.gateways[self.next % self.gateways.len()];

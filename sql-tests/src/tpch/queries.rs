@@ -1,4 +1,5 @@
-//! The 22 queries: a file for each in `xtask/tpch/`, in the standard's words, with its values and row limits.
+//! The 22 TPC-H queries, one per file in `xtask/tpch/`, with the standard's text, parameter values
+//! and row limits.
 
 use std::{fs, ops::RangeInclusive, path::Path};
 
@@ -8,7 +9,7 @@ use crate::client::{Client, ClientError, Reply};
 
 pub const NUMBERS: RangeInclusive<u32> = 1..=22;
 
-/// Query 11 wants this part of a sum at scale 1, and less of it in larger databases.
+/// The FRACTION parameter of query 11 at scale 1. It is smaller at larger scales.
 const FRACTION: f64 = 0.0001;
 
 pub struct Query {
@@ -25,8 +26,8 @@ impl From<&str> for Query {
 }
 
 impl Query {
-    /// Runs it; in the extended protocol, because a simple query would allow a plan with its values
-    /// in it alone.
+    /// Runs the query with the extended protocol, because a simple query would allow a plan
+    /// specialized to its literals.
     pub fn run(&self, client: &mut Client) -> Result<Reply, ClientError> {
         if let Some(before) = &self.before {
             client.simple(before)?;

@@ -1,4 +1,4 @@
-//! The eight tables, and COPY of their rows.
+//! Creates the eight TPC-H tables and loads them with COPY.
 
 use std::fmt::Display;
 
@@ -10,7 +10,7 @@ use tpchgen::generators::{
 
 use crate::client::Client;
 
-/// Names and columns, each behind those that it refers to.
+/// Table names and columns. Referenced tables come first.
 const TABLES: [(&str, &str); 8] = [
     ("region", "r_regionkey int PRIMARY KEY, r_name char(25) NOT NULL, r_comment varchar(152)"),
     (
@@ -73,7 +73,7 @@ const FOREIGN_KEYS: [&str; 7] = [
     "lineitem (l_suppkey)",
 ];
 
-/// Makes and fills the tables. `placement` gives the storage parameters of each, or nothing.
+/// Creates and fills the tables. `placement` returns each table's storage parameters, if any.
 pub fn load(
     client: &mut Client,
     scale: f64,
@@ -87,7 +87,8 @@ pub fn load(
     Ok(())
 }
 
-/// What PostgreSQL plans with. Without the indexes it takes minutes for correlated queries.
+/// Prepares the tables for PostgreSQL's planner. Without the indexes, correlated queries take
+/// minutes.
 pub fn index(client: &mut Client) -> Result<()> {
     for key in FOREIGN_KEYS {
         client.simple(&format!("CREATE INDEX ON {key}"))?;

@@ -1,9 +1,9 @@
-//! Applications and frameworks, as their users have them: they migrate, look at the schema that they
-//! made, query it, and go back.
+//! Tests with unmodified applications and frameworks, which migrate a schema, inspect it, query it
+//! and revert it.
 //!
-//! `clients/` holds what they do. Each script runs against a PostgreSQL first, if there is one, so
-//! what it asks for is right. Ignored tests install what they need and take longer; `.ci/nightly`
-//! runs them.
+//! The scripts are in `clients/`. Each first runs against PostgreSQL, if available, to validate its
+//! expectations. The ignored tests install their dependencies and take longer; `.ci/nightly` runs
+//! them.
 
 use std::{
     ffi::OsStr,
@@ -31,7 +31,7 @@ fn run(mut command: Command) -> Result<String> {
     Ok(said.into_owned())
 }
 
-/// Has an application use a PostgreSQL, then a CortexDB, which is returned.
+/// Runs an application against PostgreSQL and then CortexDB. Returns the CortexDB server.
 fn use_both(application: impl Fn(&Target) -> Command) -> Result<CortexServer> {
     if let Some(postgres) = Postgres::find()? {
         let mut setup = postgres.connect()?;
@@ -94,7 +94,7 @@ fn active_record() -> Result<()> {
     Ok(())
 }
 
-/// The tests of the normal check that were skipped there if nobody had installed their packages.
+/// Installs the drivers and runs the tests that the normal run skips without them.
 #[test]
 #[ignore = "installs packages"]
 fn drivers_are_installed_and_used() -> Result<()> {

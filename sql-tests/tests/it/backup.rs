@@ -1,4 +1,5 @@
-//! `cortexdb backup` and `cortexdb restore`: of one process, of a cluster of processes, under load, and what is refused.
+//! Tests of `cortexdb backup` and `cortexdb restore`: single process, cluster, under load, and
+//! error cases.
 
 use std::{
     fs,
@@ -22,7 +23,8 @@ const REFUSAL_MAX: Duration = Duration::from_secs(60);
 /// How long writers go on before a backup begins, and behind it.
 const WRITING: Duration = Duration::from_millis(300);
 
-/// One of each: home, sharded and reference tables, sequences, views, roles, documents, vectors.
+/// One object of each kind: home, sharded and reference tables, sequences, views, roles, documents
+/// and vectors.
 pub(crate) const SCHEMA: &str = "
     CREATE TABLE home (id serial PRIMARY KEY, name text NOT NULL UNIQUE);
     CREATE TABLE hashed (id int PRIMARY KEY, home int, v numeric) WITH (shard_by = 'hash(id)');
@@ -76,7 +78,7 @@ fn said(out: &Output) -> String {
     String::from_utf8_lossy(&out.stderr).into_owned()
 }
 
-/// One line that says all of `what`, and a non-zero exit.
+/// Checks that the command exits with an error and prints one line that contains all of `what`.
 pub(crate) fn refused(command: &mut Command, what: &[&str]) -> Result<()> {
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let since = Instant::now();

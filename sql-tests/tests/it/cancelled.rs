@@ -1,8 +1,7 @@
-//! 57014 means that nothing happened: whoever gets it may run the statement again.
+//! Tests that a statement that fails with 57014 had no effect, so that the client can retry it.
 //!
-//! A write that commits itself waits in its shard behind whatever is being committed there. When a
-//! client's patience ended meanwhile, it was told that the write was cancelled, and the write was
-//! committed all the same: run again, it was applied twice.
+//! An autocommit write queues behind the shard's current commit. If it were reported as cancelled
+//! during that wait but still committed, a retry would apply it twice.
 
 use std::{
     collections::BTreeMap,

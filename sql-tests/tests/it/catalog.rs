@@ -1,4 +1,4 @@
-//! The system relations' shape beside PostgreSQL's: the same relations, with the same columns in the same order.
+//! Checks that the system relations and their columns, in order, match PostgreSQL's.
 
 use std::collections::BTreeMap;
 

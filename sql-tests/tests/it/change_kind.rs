@@ -1,5 +1,5 @@
-//! A table changes its kind while it is read and written: readers see all of it, old or new; writers wait; a cancel, a
-//! timeout and a crash leave it as it was.
+//! Tests of changing a table's kind during reads and writes. Readers see the complete old or new
+//! table, and writers wait. A cancel, timeout or crash leaves the table unchanged.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, Ordering},

@@ -1,6 +1,6 @@
-//! Real clients: psql, psycopg 2 and 3, SQLAlchemy 2, asyncpg, pgvector-python and tokio-postgres
-//! against the program. A client that is not installed is skipped with a message; `clients/*.py`
-//! hold what the Python ones do, and run against a PostgreSQL too.
+//! Tests with real clients: psql, psycopg 2 and 3, SQLAlchemy 2, asyncpg, pgvector-python and
+//! tokio-postgres. A client that is not installed is skipped with a message. The Python scripts in
+//! `clients/*.py` also run against PostgreSQL.
 
 use std::{
     path::PathBuf,
@@ -13,7 +13,7 @@ use tokio_postgres::{NoTls, types::Type};
 
 use crate::kits::{Kit, script};
 
-/// A command that finds the server in its environment.
+/// Returns a command with the connection parameters in its environment.
 pub fn client(program: impl AsRef<std::ffi::OsStr>, target: &Target) -> Command {
     let mut command = Command::new(program);
     command
@@ -25,7 +25,7 @@ pub fn client(program: impl AsRef<std::ffi::OsStr>, target: &Target) -> Command 
     command
 }
 
-/// Whether a program is there; says so if not.
+/// Returns true if a program is installed, and reports a skip otherwise.
 pub fn is_installed(program: &str) -> bool {
     let found = Command::new(program).arg("--version").output();
     let found = found.is_ok_and(|out| out.status.success());
@@ -35,8 +35,8 @@ pub fn is_installed(program: &str) -> bool {
     found
 }
 
-/// The Python that has these modules: the machine's, or the one that ignored tests have installed.
-/// Says so if there is none.
+/// Returns a Python that has these modules: the system's, or the one installed by the ignored
+/// tests. Reports a skip if there is none.
 pub fn python_with(modules: &[&str]) -> Result<Option<PathBuf>> {
     let imports = format!("import {}", modules.join(", "));
     let has_them = |python: &PathBuf| {
@@ -102,7 +102,7 @@ pub fn pgvector() -> Result<()> {
     python("pgvector_types.py", &["pgvector", "psycopg", "asyncpg", "sqlalchemy", "numpy"])
 }
 
-/// The psql of the PostgreSQL that is found, or else the one on the path.
+/// Returns the psql of the installed PostgreSQL, or else the psql in `PATH`.
 pub fn psql_program() -> PathBuf {
     let program = postgres::bin_dir().map(|dir| dir.join("psql")).filter(|path| path.exists());
     program.unwrap_or_else(|| "psql".into())

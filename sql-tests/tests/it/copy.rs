@@ -1,4 +1,5 @@
-//! COPY FROM as one thing: what is acknowledged is there with its keys, and whatever ends it half-way leaves nothing.
+//! Tests that COPY FROM is atomic: acknowledged rows exist with their keys, and an interrupted COPY
+//! leaves nothing.
 
 use std::{io::Write, thread, time::Duration};
 

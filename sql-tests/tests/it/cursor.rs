@@ -1,4 +1,4 @@
-//! Walks with CURSOR: pages of a scan while other rows come and go, and while the server restarts.
+//! Tests paging with CURSOR during concurrent inserts and deletes, and across server restarts.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Databases beside each other, and what a gateway that was killed leaves of temporary tables.
+//! Tests of multiple databases, and of the temporary tables that a killed gateway leaves behind.
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, CortexServer, client::Target};

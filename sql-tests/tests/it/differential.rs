@@ -1,7 +1,8 @@
-//! Thousands of generated statements against CortexDB and PostgreSQL: equal values, column names, type OIDs and command
-//! tags, or the same class of SQLSTATE.
+//! Runs thousands of generated statements on CortexDB and PostgreSQL. Values, column names, type
+//! OIDs and command tags must be equal, or both must fail with the same SQLSTATE class.
 //!
-//! `CORTEX_TEST_SEED` repeats a run, `CORTEX_TEST_STATEMENTS` sets its length. Where no PostgreSQL is, it is skipped.
+//! `CORTEX_TEST_SEED` reproduces a run, and `CORTEX_TEST_STATEMENTS` sets its length. Skipped
+//! without PostgreSQL.
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, ClientError, CortexServer, Reply, postgres::Postgres};

@@ -1,5 +1,4 @@
-//! pg_dump of a CortexDB, restored into another one and into a PostgreSQL: nothing is lost on the
-//! way.
+//! Tests that pg_dump's output restores without loss into CortexDB and into PostgreSQL.
 
 use std::{
     io::Write,

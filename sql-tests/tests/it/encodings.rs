@@ -1,4 +1,5 @@
-//! psql where text is not UTF-8: in a terminal without a locale, on Windows, with files that come from there.
+//! Tests psql with encodings other than UTF-8: terminals without a locale, Windows, and files from
+//! Windows.
 
 use std::{io::Write, process::Stdio};
 

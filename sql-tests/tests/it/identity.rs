@@ -1,4 +1,5 @@
-//! Who may be a member: data directories with an identity, copies of them, certificates.
+//! Tests of cluster membership checks: data directory identities, copied directories, and
+//! certificates.
 
 use std::{
     path::Path,

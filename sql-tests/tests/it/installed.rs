@@ -1,7 +1,8 @@
-//! What is packaged runs where nothing else is: the archive, the wheel, the image, and what `cargo install` makes.
+//! Tests that the packages run in a clean environment: the archive, the wheel, the image, and the
+//! result of `cargo install`.
 //!
-//! `CORTEX_PACKAGES` names the folder that `cargo xtask package` has filled; `CORTEX_PACKAGES_PROFILE` the profile of the others,
-//! if it is not `release`.
+//! `CORTEX_PACKAGES` names the output directory of `cargo xtask package`. `CORTEX_PACKAGES_PROFILE`
+//! sets the build profile of the other packages (default `release`).
 
 use std::{
     fs::File,
@@ -100,7 +101,7 @@ fn runs(program: &Path) -> Result<()> {
 }
 
 #[test]
-#[ignore = "it wants packages: .ci/nightly makes them"]
+#[ignore = "needs the packages that .ci/nightly builds"]
 fn the_archive_runs() -> Result<()> {
     let empty = tempfile::tempdir()?;
     let archive = package(".tar.gz")?;
@@ -125,7 +126,7 @@ fn the_archive_runs() -> Result<()> {
 }
 
 #[test]
-#[ignore = "it wants packages: .ci/nightly makes them"]
+#[ignore = "needs the packages that .ci/nightly builds"]
 fn the_wheel_gives_a_command_and_throw_away_servers() -> Result<()> {
     let mut python = Command::new("python3");
     if !is_there(python.args(["-c", "import ensurepip, venv"]), "no Python with venv and pip") {
@@ -168,7 +169,7 @@ fn the_wheel_gives_a_command_and_throw_away_servers() -> Result<()> {
 
 /// By its folder, and by the address of a repository, of which cargo makes a clone of its own.
 #[test]
-#[ignore = "it builds for as long as a release takes: part of .ci/nightly"]
+#[ignore = "as slow as a release build: part of .ci/nightly"]
 fn cargo_installs_the_program() -> Result<()> {
     let root = root().canonicalize()?;
     let url = format!("file://{}", root.display());
@@ -196,7 +197,7 @@ impl Drop for Container {
 }
 
 #[test]
-#[ignore = "it builds for as long as a release takes: part of .ci/nightly"]
+#[ignore = "as slow as a release build: part of .ci/nightly"]
 fn the_image_runs() -> Result<()> {
     let is_running = is_there(Command::new("docker").arg("version"), "no Docker engine answers");
     if !is_running || !is_installed("psql") {
@@ -256,7 +257,7 @@ impl Drop for Composed {
 
 /// As docker/README.md has it.
 #[test]
-#[ignore = "it builds for as long as a release takes: part of .ci/nightly"]
+#[ignore = "as slow as a release build: part of .ci/nightly"]
 fn containers_are_a_cluster() -> Result<()> {
     const GATEWAYS: [u16; 2] = [5432, 5433];
     let docker = |arguments: &[&str]| {

@@ -1,8 +1,8 @@
-//! Packages that clients and applications need, installed once into a cache of the user's.
+//! Installs the dependencies of client and application tests into a per-user cache.
 //!
-//! The normal check takes what is there; the tests that install are ignored ones, which
-//! `.ci/nightly` runs. Which versions they are say the lists beside the scripts in `clients/`.
-//! `CORTEX_CLIENTS_CACHE` names another place than ~/.cache/cortexdb/clients.
+//! The normal test run uses what is already installed. Only ignored tests, which `.ci/nightly`
+//! runs, install packages. The package lists in `clients/` specify the versions.
+//! `CORTEX_CLIENTS_CACHE` overrides the default location, ~/.cache/cortexdb/clients.
 
 use std::{
     hash::{DefaultHasher, Hasher},
@@ -18,11 +18,11 @@ use cortex_sql_tests::note_skip;
 pub enum Kit {
     /// Drivers and frameworks of Python.
     Python,
-    /// dbt, which wants other versions of its packages.
+    /// dbt, which needs different package versions.
     Dbt,
     /// node-postgres and the ORMs over it.
     Node,
-    /// The JDBC driver, as Debian has it.
+    /// Debian's package of the JDBC driver.
     Jdbc,
 }
 
@@ -71,7 +71,7 @@ impl Kit {
         Ok(cache.context("there is no home directory for the clients' cache")?.join(name))
     }
 
-    /// The packages, if they are installed; says so if not.
+    /// Returns the path of the packages, or reports a skip if they are not installed.
     pub fn find(self) -> Result<Option<PathBuf>> {
         let used = self.folder()?.join(self.used());
         if used.exists() {
@@ -81,7 +81,8 @@ impl Kit {
         Ok(None)
     }
 
-    /// The packages, installed if they are missing. Says so where that cannot be.
+    /// Returns the path of the packages, installing them if needed. Reports a skip if that is
+    /// impossible.
     pub fn install(self) -> Result<Option<PathBuf>> {
         /// Several tests want the same packages.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
@@ -111,7 +112,7 @@ impl Kit {
     }
 }
 
-/// A file of `clients/`.
+/// Returns the path of a file in `clients/`.
 pub fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name)
 }

@@ -1,4 +1,4 @@
-//! Locks of rows, advisory locks and LOCK TABLE between sessions: who waits, for how long, and what
+//! Tests of row locks, advisory locks and LOCK TABLE: which sessions block, for how long, and what
 //! ends a wait.
 
 use std::{

@@ -1,5 +1,4 @@
-//! Prepared statements and portals have one space of names: what the protocol names, SQL knows, and
-//! the reverse.
+//! Tests that the protocol and SQL share the names of prepared statements and portals.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::CortexServer;

@@ -1,4 +1,5 @@
-//! One session deletes a parent while another one commits its child, and the server is killed meanwhile: never an orphan.
+//! Tests that no orphan row remains when one session deletes a parent, another commits its child,
+//! and the server is killed.
 
 use std::{
     sync::{

@@ -1,7 +1,8 @@
-//! Real data: the Debian package table through COPY into a table sharded by hash, and analytic questions about it.
+//! Loads the Debian package table with COPY into a hash-sharded table and runs analytic queries on
+//! it.
 //!
-//! The answers are PostgreSQL's where there is one; everywhere, they are the same from a home table, which goes another way
-//! through planner and shards.
+//! The results must match PostgreSQL's, if it is available. They must also match those of a home
+//! table, which takes a different execution path.
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, CortexServer, packages, postgres::Postgres};

@@ -1,5 +1,5 @@
-//! Statements and cursors that SQL has made, by the messages of the protocol; cursors in binary,
-//! and with more rows than memory is for.
+//! Tests protocol access to statements and cursors created in SQL, binary cursors, and cursors that
+//! spill to disk.
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{

@@ -1,7 +1,7 @@
-//! Random chains of operators, read by CortexDB as PostgreSQL reads them: equal values, or an error on both sides that is a
-//! syntax error on both or on none (which of several other errors comes first is not compared).
+//! Compares operator precedence with PostgreSQL on random operator chains. Both must return equal
+//! values or both must fail. Errors are compared only by whether they are syntax errors.
 //!
-//! `CORTEX_TEST_SEED` repeats a run. Where no PostgreSQL is, it is skipped.
+//! `CORTEX_TEST_SEED` reproduces a run. Skipped without PostgreSQL.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClientError, CortexServer, postgres::Postgres};

@@ -1,4 +1,4 @@
-//! The real program as a process: its command line, its end, kill -9, pgbench.
+//! Tests of the `cortexdb` process: command line, shutdown, kill -9 and pgbench.
 
 use std::{
     io::{BufRead, BufReader},

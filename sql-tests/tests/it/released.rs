@@ -1,10 +1,11 @@
-//! What a released version stored opens, whole: data directories that its own binary wrote, one folder for each format
-//! version below `sql-tests/released/`.
+//! Tests that data directories written by released versions open without loss.
+//! `sql-tests/released/` has one directory per format version.
 //!
-//! `fill.sql` says what went in; the processes were killed at the end. `answers.slt` holds what the release itself answered
-//! over the same files. `embedded.tar.gz` is the directory of `cortexdb start --shards 3`, `cluster.tar.gz` those of a meta
-//! process and three shards, which had been stopped and started once, so that they hold a checkpoint and a log behind it.
-//! `backup.tar.gz` is a `cortexdb backup` of the same data. A folder has at least one of the three.
+//! `fill.sql` created the data, and the processes were then killed. `answers.slt` holds the
+//! release's own results on the same files. `embedded.tar.gz` is the directory of `cortexdb start
+//! --shards 3`. `cluster.tar.gz` has the directories of a meta process and three shards, restarted
+//! once so that they hold a checkpoint and a later log. `backup.tar.gz` is a `cortexdb backup` of
+//! the same data. Each format has at least one of the three archives.
 
 use std::{
     fs::File,

@@ -1,4 +1,4 @@
-//! The catalog after kill -9: every kind of object, and everything that the system relations say of it, as before.
+//! Tests that every kind of catalog object, and its rows in the system relations, survive kill -9.
 
 use std::collections::BTreeMap;
 

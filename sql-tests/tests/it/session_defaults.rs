@@ -1,4 +1,4 @@
-//! Settings that sessions begin with: `ALTER ROLE ... SET` and its like.
+//! Tests of stored session defaults, such as those of `ALTER ROLE ... SET`.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, CortexServer, client::Target};

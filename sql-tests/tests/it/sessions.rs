@@ -1,4 +1,4 @@
-//! What ends sessions from the server's side, and what they are told meanwhile.
+//! Tests of server-side session termination and the errors that clients receive.
 
 use std::{
     thread,

@@ -1,10 +1,11 @@
-//! TPC-H: all 22 queries over sharded tables answer as PostgreSQL does.
+//! Tests that all 22 TPC-H queries on sharded tables return PostgreSQL's results.
 //!
-//! Orders and their lines are co-located, parts and what suppliers ask for them too; nations and regions are on every shard.
-//! So the queries need joins inside the shards, joins with reference tables, and joins that fit no placement. Rows are
-//! compared as text, in order: sums and averages of numeric agree to the last digit, and no query's order has ties.
+//! `orders` is co-located with `lineitem`, and `part` with `partsupp`. `nation` and `region` are
+//! reference tables. The queries therefore need co-located joins, reference table joins, and joins
+//! that fit no placement. Rows are compared as text, in order: numeric sums and averages agree to
+//! the last digit, and no sort order has ties.
 //!
-//! `CORTEX_TPCH_SCALE` is the scale; 0.01 without it, because a debug build is what tests have.
+//! `CORTEX_TPCH_SCALE` sets the scale factor. The default is 0.01, because tests use a debug build.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! Expired rows go by themselves, on whatever shards they are: their space comes back, also after a crash and around moves.
+//! Tests that TTL deletes expired rows on every shard and reclaims their space, including after a
+//! crash and during moves.
 
 use std::{
     thread,

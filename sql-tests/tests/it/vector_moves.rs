@@ -1,7 +1,9 @@
-//! Searches while rows change their shard and clients write: an answer has k rows, each once, and every row that is near enough.
+//! Tests vector searches during shard moves and writes. A result must have k distinct rows and
+//! include every row that is near enough.
 //!
-//! Few rows and the highest `hnsw.ef_search`, so that a graph looks at all of its points: what is missing then was lost. Writes can be
-//! repeated, for when a process dies nobody knows what became of them. Not here: how moves go (`embedded::moves`, `cluster`).
+//! With few rows and the maximum `hnsw.ef_search`, a search visits the whole graph, so a missing
+//! row is a lost row. Writes are idempotent, because their outcome is unknown after a crash.
+//! `embedded::moves` and `cluster` test the moves themselves.
 
 use std::{
     collections::BTreeSet,
@@ -121,7 +123,7 @@ fn rows(found: &Reply, query: &Vector) -> Result<Vec<(usize, f64)>> {
     Ok(rows)
 }
 
-/// The table and who uses it.
+/// The test table and its workload.
 pub(crate) struct Items {
     gateways: Vec<Target>,
     stable: Vec<Vector>,

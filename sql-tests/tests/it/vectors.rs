@@ -1,7 +1,8 @@
-//! Vector search over the wire, as a user of pgvector does it: recall at default settings, answers that are never short, and an
-//! index that is there again after kill -9.
+//! Tests vector search as a pgvector user runs it: recall at default settings, complete results,
+//! and index recovery after kill -9.
 //!
-//! Exact answers are computed here, from the vectors themselves, so that neither kernels nor plans of the database are trusted.
+//! The test computes the exact results itself, so it does not rely on the database's distance
+//! kernels or plans.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Advisory locks over two gateways whose processes, or whose meta process, are killed, restarted
-//! and stopped: never two holders.
+//! Tests that an advisory lock never has two holders while two gateways and the meta process are
+//! killed, restarted and paused.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering},

@@ -1,4 +1,5 @@
-//! Backups of a cluster of processes: by its gateway and by its certificates, restored as processes and as one.
+//! Tests of cluster backups, taken through a gateway or with certificates, and restored to a
+//! cluster or a single process.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{

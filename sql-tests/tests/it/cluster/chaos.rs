@@ -1,7 +1,8 @@
-//! Transfers with a running total while slots move back and forth and processes are killed at random.
+//! Runs the bank workload while slots move back and forth and random processes are killed.
 //!
-//! `CORTEX_CHAOS_MOVES` is the number of moves, few without it; `CORTEX_CHAOS_SEED` repeats the choices of a run;
-//! `CORTEX_CHAOS_DDL=1` has a client change the moving table's columns and indexes all the time.
+//! `CORTEX_CHAOS_MOVES` sets the number of moves (a few by default). `CORTEX_CHAOS_SEED` reproduces
+//! a run's random choices. `CORTEX_CHAOS_DDL=1` continuously alters the columns and indexes of the
+//! moving table.
 
 use std::{
     collections::BTreeMap,
@@ -115,7 +116,8 @@ fn moves(cluster: &mut ClusterServer, n_moves: u64, random: &mut StdRng) -> Resu
     Ok(())
 }
 
-/// One move, started in gateway 1 and seen through to its end whatever dies meanwhile; of all slots that the shard has, or some.
+/// Starts a move of some or all of a shard's slots on gateway 1, and waits for it to finish despite
+/// crashes.
 pub(super) fn move_slots(
     cluster: &mut ClusterServer,
     table: &str,

@@ -1,5 +1,5 @@
-//! The home shard is emptied while it serves and processes die, and taken out for good: with it go the primary copies of
-//! reference tables, and nothing that was acknowledged is lost.
+//! Drains and removes the home shard under load and crashes. The primary copies of reference tables
+//! move too, and no acknowledged write is lost.
 
 use std::{
     collections::BTreeSet,

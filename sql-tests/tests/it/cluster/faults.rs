@@ -1,9 +1,7 @@
-//! Leaders that are killed, stopped and cut off while others take over: with followers that confirm
-//! commits, nothing acknowledged is lost, doubled or out of its order, and in the end all replicas
-//! are equal.
+//! Tests of failover after leaders are killed, paused and partitioned. With synchronous followers,
+//! no acknowledged write is lost, duplicated or reordered, and all replicas converge.
 //!
-//! `CORTEX_FAULTS` is how many times each kind of fault comes; needs network namespaces, as
-//! `network`.
+//! `CORTEX_FAULTS` sets the repetitions of each fault. Needs network namespaces, like `network`.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -1,4 +1,4 @@
-//! Two gateways of one cluster: schema changes in one, statements in the other, one answer in both.
+//! Tests that two gateways return the same results when one of them changes the schema.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -1,4 +1,5 @@
-//! kill -9 of a shard, a gateway and the meta process under load: what was acknowledged is there, and nothing else.
+//! Kills a shard, a gateway and the meta process under load, and checks that exactly the
+//! acknowledged writes remain.
 
 use std::{
     thread,
@@ -90,7 +91,7 @@ fn statements_fail_on_a_dead_shard_alone_and_never_partly() -> Result<()> {
     Ok(())
 }
 
-/// The answer of a statement whose shard is back: it may still be replaying its log.
+/// Retries a statement until it succeeds, because a restarted shard may still be replaying its log.
 pub(super) fn eventually(client: &mut Client, sql: &str) -> Result<Vec<Vec<Option<String>>>> {
     let since = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! Rows move and a shard is emptied while leaders change: moves know shards, and a shard is
-//! wherever its leader is.
+//! Tests of shard moves and draining during leader changes. A move addresses shards, so it follows
+//! their leaders.
 
 use std::{
     thread,

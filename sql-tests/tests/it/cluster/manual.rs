@@ -1,4 +1,4 @@
-//! What docs/operations.md says of a cluster of processes, typed from top to bottom.
+//! Runs the cluster examples of docs/operations.md in order.
 
 use anyhow::{Context, Result};
 use cortex_sql_tests::{ClusterServer, patience::await_value};

@@ -1,4 +1,5 @@
-//! A cluster of processes: several gateways, kill -9 of each part under load, moves, cut and slow networks.
+//! Multi-process cluster tests: several gateways, kill -9 under load, shard moves, network
+//! partitions and slow links.
 
 mod advisory;
 mod backup;

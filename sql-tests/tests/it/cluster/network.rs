@@ -1,8 +1,10 @@
-//! Networks that fail: a shard cut off and healed, cuts in one direction, a slow link.
+//! Tests of network faults: a partitioned shard, one-way partitions, and a slow link.
 //!
-//! Needs root and `ip`, and is skipped with a message where namespaces may not be made. Meta and shards each live in a network
-//! namespace of their own, linked by a bridge in another one; gateways stay with the clients, which trust loopback. A cut
-//! gives a neighbour a hardware address that nobody has: packets leave and never arrive, as with a broken switch.
+//! Needs root and `ip`, and is skipped with a message if namespaces cannot be created. Each meta
+//! and shard process runs in its own network namespace, connected by a bridge in another one.
+//! Gateways share the clients' namespace, because loopback connections are trusted. A partition
+//! assigns an unused MAC address to a neighbor, so packets are dropped silently, as by a broken
+//! switch.
 
 use std::{
     process::{self, Command},
@@ -40,7 +42,7 @@ pub(super) enum Cut {
     FromNode,
 }
 
-/// Namespaces of one test; they go with it.
+/// Network namespaces of one test, deleted on drop.
 pub(super) struct Network {
     name: String,
     /// The first three numbers of its addresses.
@@ -77,7 +79,7 @@ fn number(node: Node) -> u8 {
 }
 
 impl Network {
-    /// `None`, with a message, where it may not be made.
+    /// Creates the namespaces. Reports a skip and returns `None` if that is not permitted.
     pub(super) fn make(name: &str, n_shards: usize) -> Result<Option<Network>> {
         let nodes: Vec<Node> =
             std::iter::once(Node::Meta).chain((1..=n_shards).map(Node::Shard)).collect();

@@ -1,5 +1,5 @@
-//! Followers take over: a shard goes from process to process, killed or not, and nothing confirmed
-//! is lost.
+//! Tests of failover and switchover: leadership moves between processes, and no confirmed commit is
+//! lost.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -1,4 +1,5 @@
-//! Everything dies at once, in the middle of load and moves, and comes back in any order: nothing is lost, and nobody has to help.
+//! Kills all processes at once during load and moves, and restarts them in any order. The cluster
+//! must recover without data loss or operator action.
 
 use std::{
     thread,

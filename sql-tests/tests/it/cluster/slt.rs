@@ -1,5 +1,5 @@
-//! The slt files over three copies of every shard, while a leader is killed every few seconds: a
-//! client that tries again what may be tried again gets the same answers as ever.
+//! Runs the slt files with three replicas per shard while a leader is killed every few seconds. A
+//! client that retries on retryable errors must get the usual results.
 
 use std::{
     path::Path,

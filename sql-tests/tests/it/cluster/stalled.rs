@@ -1,8 +1,8 @@
-//! A disk that does not answer: the process lives, takes requests, and can do nothing. Others lead
-//! its shards.
+//! Tests failover when a leader's disk stalls: the process accepts requests but cannot complete
+//! them.
 //!
-//! Needs root and loop devices: the leader's data is on a file system of its own, which is frozen.
-//! Skipped with a message elsewhere.
+//! Needs root and loop devices, to freeze the file system that holds the leader's data. Otherwise
+//! the test is skipped with a message.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,5 +1,5 @@
-//! A shard's process that gets no CPU time for a while is not a dead one: its transactions go on
-//! when it does.
+//! Tests that a shard process starved of CPU time is not treated as dead: its transactions continue
+//! when it resumes.
 
 use std::{thread, time::Duration};
 

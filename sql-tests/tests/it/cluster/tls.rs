@@ -1,5 +1,5 @@
-//! Certificates between processes: everything works over them, and a process without a good one is refused, with a word on both
-//! sides.
+//! Tests of TLS between processes. A process without a valid certificate is rejected, and both
+//! sides report it.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! A cluster of the release before becomes one of this, process by process, while clients go on.
+//! Tests a rolling upgrade from the previous release under load.
 //!
 //! `CORTEX_RELEASE_BEFORE` names the binary of that release, which `.ci/nightly` builds.
 

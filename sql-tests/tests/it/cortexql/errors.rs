@@ -1,4 +1,5 @@
-//! Every syntax error of the parser's golden file, as a client gets it: SQLSTATE, message, place and hint.
+//! Checks each syntax error of the parser's golden file over the wire: SQLSTATE, message, position
+//! and hint.
 
 use ::cortexql::{Language, Piece, Preference, split};
 use anyhow::{Context, Result, ensure};

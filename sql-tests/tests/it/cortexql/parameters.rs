@@ -1,4 +1,5 @@
-//! Parameters in every place that takes a value, as a driver sends them: it asks for their types first, and then sends binary.
+//! Tests parameters in every position that takes a value. Like a driver, the client asks for their
+//! types and then sends binary values.
 
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, BytesMut};

@@ -1,4 +1,4 @@
-//! `docs/cortexql.md`: its examples give what the page shows, and those in Python run, too.
+//! Checks the output of the examples in `docs/cortexql.md` with psql, and runs its Python examples.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::CortexServer;

@@ -1,7 +1,8 @@
-//! `twins.txt`: statements in CortexQL, and what a user of SQL would write by hand for the same.
+//! Compares the CortexQL statements in `twins.txt` with their equivalents in SQL.
 //!
-//! Both run over the same packages as documents and the same vectors. Their answers must be equal, with names and types, and for
-//! writes also what the keyspace and the collection hold afterwards; and all of it over one shard as over four.
+//! Both run on the same package documents and vectors, with one shard and with four. Results,
+//! column names and types must be equal. After a write, the contents of the keyspace and the
+//! collection must be equal too.
 
 use std::fmt::Write;
 

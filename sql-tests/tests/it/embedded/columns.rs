@@ -1,5 +1,5 @@
-//! Copies of tables as columns, as users see them. Whether they have the right rows: `shard-node/src/columns/tests.rs`, and every
-//! slt file, whose run over embedded shards takes them for each table.
+//! Tests the user-visible behavior of the column cache. Its contents are checked by the shard's
+//! unit tests and by every slt file, in the configuration that caches all tables.
 
 use anyhow::{Result, ensure};
 

@@ -1,4 +1,5 @@
-//! Commits over several shards when one of them refuses, or when its answer is lost: what the client is told is what the rows say.
+//! Tests multi-shard commits when a shard rejects the commit or its response is lost. The reported
+//! outcome must match the stored rows.
 
 use std::collections::BTreeMap;
 

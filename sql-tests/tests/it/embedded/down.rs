@@ -1,4 +1,5 @@
-//! Shards that are down, hang, or were restarted: statements that need them say so, others work, and nothing is half done.
+//! Tests with shards that are down, hung or restarted. Statements that need such a shard fail
+//! without partial effects, and other statements succeed.
 
 use std::{
     collections::BTreeMap,

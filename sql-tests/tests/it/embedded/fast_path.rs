@@ -1,8 +1,9 @@
-//! Every fast form beside the DataFusion plan of the same statement: equal answers, tags, errors and rows afterwards.
+//! Compares each fast-path statement form with its DataFusion plan: results, command tags, errors
+//! and the rows afterwards.
 //!
-//! Each statement runs in two sessions, `cortex.fast_path` on and off, each over its own copy of the table; INSERT, which is
-//! never planned as VALUES, is compared with its INSERT ... SELECT. The gateway's counters say which road was taken, and
-//! EXPLAIN must say the same.
+//! Each statement runs in two sessions, with `cortex.fast_path` on and off, each on its own copy of
+//! the table. INSERT is never planned as VALUES, so it is compared with INSERT ... SELECT. The
+//! gateway's counters show the execution path, and EXPLAIN must agree.
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::client::{Client, ClientError, Parameter, Reply};

@@ -1,7 +1,8 @@
-//! Every search that takes the fast path beside the analytic plan of the same statement: equal answers, tags and errors, over all
-//! placements and both protocols, with rows of the transaction's own.
+//! Compares each fast-path vector search with its analytic plan: results, command tags and errors.
+//! Covers all placements, both protocols, and the transaction's own writes.
 //!
-//! Few rows, so that answers are exact. Not here: whether they are what pgvector answers (`slt/vector/search.slt`).
+//! The tables are small, so results are exact. `slt/vector/search.slt` checks compatibility with
+//! pgvector.
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::client::{Client, ClientError, Parameter, Reply};

@@ -1,5 +1,6 @@
-//! A `ShardClient` that fails, or loses the answer of, the n-th commit, counts what reaches the shards, and behaves as one of a
-//! shard process that is down, hangs, breaks off its answers or was restarted.
+//! A fault-injecting `ShardClient`. It fails the n-th commit or loses its response, counts
+//! requests, and simulates a shard process that is down, hangs, truncates responses or has
+//! restarted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +31,7 @@ use futures::StreamExt;
 /// What happens to a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The shard refuses it: nothing is committed, and the gateway is told so.
+    /// The shard rejects the commit, and the gateway receives the error.
     Refuse,
     /// The shard commits, but its answer never arrives.
     LoseAnswer,
@@ -38,7 +39,7 @@ pub enum Fault {
     LoseRequest,
 }
 
-/// How a shard is, seen from outside.
+/// Simulated state of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     #[default]
@@ -47,9 +48,9 @@ pub enum Health {
     Down,
     /// No request is answered, until the shard is up again.
     Hangs,
-    /// Requests are carried out, and their answers are lost; streams break off behind their first batch.
+    /// Requests are executed, but their responses are lost. Streams fail after their first batch.
     LosesAnswers,
-    /// Only streams break off, behind their first batch.
+    /// Only streams fail, after their first batch.
     BreaksStreams,
 }
 
@@ -76,7 +77,7 @@ pub struct Faults {
     hold_changes: AtomicBool,
     /// No vector index is ever ready.
     hold_builds: AtomicBool,
-    /// The shards claim to be in other processes.
+    /// If true, the shards report themselves as remote.
     pub are_remote: AtomicBool,
     commits: AtomicU64,
     writes: AtomicU64,
@@ -124,12 +125,12 @@ impl Faults {
         self.seen(ShardId(shard), |seen| seen.lost.extend(begun));
     }
 
-    /// The shard says that it would commit, and is gone when it should.
+    /// Makes the shard pass validation and go down before the commit.
     pub fn down_after_validation(&self, shard: u32) {
         self.seen(ShardId(shard), |seen| seen.down_after_validation = true);
     }
 
-    /// Some fragments are taken, then some meet a schema change.
+    /// Accepts `fresh` fragments, then rejects `stale` fragments as if the schema had changed.
     pub fn make_stale(&self, fresh: u64, stale: u64) {
         *self.stale.lock().unwrap_or_else(PoisonError::into_inner) = (fresh, stale);
     }
@@ -149,7 +150,7 @@ impl Faults {
         }
     }
 
-    /// Reading requests that reached a shard, by name; counts anew.
+    /// Returns the counts of read requests by name, and resets them.
     pub fn asked(&self) -> BTreeMap<&'static str, u64> {
         std::mem::take(&mut *self.asked.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -159,7 +160,7 @@ impl Faults {
         *asked.entry(name).or_default() += 1;
     }
 
-    /// The next `n` requests that open a snapshot or a fragment go on when all of them are there.
+    /// Blocks the next `n` requests that open a snapshot or a fragment until all have arrived.
     pub fn expect_together(&self, n: u64) {
         self.together.store(n, Ordering::SeqCst);
     }
@@ -180,7 +181,7 @@ impl Faults {
         self.samples.load(Ordering::SeqCst)
     }
 
-    /// Counts anew; the commits with these numbers meet these faults.
+    /// Resets the commit counter and assigns faults to commits by number.
     pub fn plan(&self, faults: impl IntoIterator<Item = (u64, Fault)>) {
         *self.planned.lock().unwrap_or_else(PoisonError::into_inner) = faults.into_iter().collect();
         self.commits.store(0, Ordering::SeqCst);
@@ -191,22 +192,22 @@ impl Faults {
         *self.refuse_validation.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// Keeps changes of reference tables from their copies, or lets them through again.
+    /// Pauses or resumes the replication of changes to reference table copies.
     pub fn hold_changes(&self, held: bool) {
         self.hold_changes.store(held, Ordering::SeqCst);
     }
 
-    /// Keeps vector indexes from being ready, or says how far they are.
+    /// Sets whether vector index builds are reported as unfinished.
     pub fn hold_builds(&self, held: bool) {
         self.hold_builds.store(held, Ordering::SeqCst);
     }
 
-    /// Commits that were asked for, with those that a write brings along.
+    /// Returns the number of commit requests, including writes that also commit.
     pub fn commits(&self) -> u64 {
         self.commits.load(Ordering::SeqCst)
     }
 
-    /// Write requests that reached a shard.
+    /// Returns the number of write requests that reached a shard.
     pub fn writes(&self) -> u64 {
         self.writes.load(Ordering::SeqCst)
     }

@@ -1,8 +1,9 @@
-//! A `ShardClient` on which everything that belongs to moves goes wrong now and then, as a seed says: requests and answers are
-//! lost, come late or twice, the coordinator dies before or behind them, the shard's process is restarted.
+//! A `ShardClient` that injects seeded faults into the requests of shard moves. Requests and
+//! responses are lost, delayed or duplicated, the coordinator crashes before or after a request, or
+//! the shard process restarts.
 //!
-//! What happens to a request depends on the seed, the shard, the request's name and how many of its name came before, not on
-//! the order in which threads run.
+//! A request's fault depends on the seed, the shard, the request's name and the count of earlier
+//! requests with that name. It does not depend on thread scheduling.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +35,7 @@ const TROUBLE_EVERY: u64 = 6;
 /// Requests with trouble of one seed at the most; then everything works, so that every run ends.
 const TROUBLES_MAX: u64 = 25;
 
-/// What all shards of a simulation share.
+/// Fault injection state shared by all shards of a simulation.
 #[derive(Debug, Default)]
 pub struct Weather {
     seed: AtomicU64,
@@ -42,9 +43,9 @@ pub struct Weather {
     troubles: AtomicU64,
     down: Mutex<BTreeSet<u32>>,
     counts: Mutex<BTreeMap<(u32, &'static str), u64>>,
-    /// The coordinator is to die now.
+    /// Signals the coordinator to crash.
     pub crash: Notify,
-    /// What went wrong, for whoever looks into a seed.
+    /// Log of injected faults, for debugging a seed.
     pub story: Mutex<Vec<String>>,
 }
 
@@ -84,7 +85,7 @@ impl Weather {
         lock(&self.story).push(what);
     }
 
-    /// Shards that are down.
+    /// Returns the shards that are down.
     pub fn down(&self) -> Vec<u32> {
         lock(&self.down).iter().copied().collect()
     }

@@ -1,4 +1,5 @@
-//! CREATE INDEX of a vector index waits for the shards that build it. Nobody else does, and whatever ends the waiting ends nothing else.
+//! Tests that CREATE INDEX waits for the shards to build a vector index. Other sessions do not
+//! wait, and interrupting the wait has no other effect.
 
 use std::{
     thread::{self, JoinHandle},

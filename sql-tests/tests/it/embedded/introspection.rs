@@ -1,4 +1,5 @@
-//! STATS tells what each shard holds, asks for one table alone, and says which shard it could not ask.
+//! Tests that STATS reports each shard's contents, queries only the requested table, and names
+//! unreachable shards.
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::client::Client;

@@ -1,11 +1,10 @@
-//! Whatever a transaction does and however it ends, nothing of it is left in the shards, nor in the
-//! connections to them.
+//! Tests that a finished transaction leaks no state in the shards or in the connections to them.
 //!
-//! What is left is not seen in any answer. A connection remembered each transaction that had
-//! written on one shard and read on another one, and after 65,536 of them nobody could begin a
-//! transaction there.
+//! Query results do not reveal such leaks. For example, a connection that remembers finished
+//! transactions rejects new ones after 65,536. Transactions that write on one shard and read on
+//! another are prone to this.
 //!
-//! `CORTEX_LEFTOVER_TRANSACTIONS` is their number, few without it.
+//! `CORTEX_LEFTOVER_TRANSACTIONS` sets the number of transactions (a few by default).
 
 use std::{
     thread,

@@ -1,8 +1,8 @@
-//! The database inside the test's own process, where its counters can be read and its shards can be made to fail. Fragments
-//! reach these shards as bytes only.
+//! Runs the database inside the test process, so that tests can read its counters and inject shard
+//! faults. Fragments always reach these shards serialized.
 //!
-//! Lives here: opening shards under `Faulty` clients and serving them on a port. Clients still come over the wire. Not here:
-//! anything that a process of its own can show (`CortexServer`).
+//! This module opens shards behind `Faulty` clients and serves them on a port, so clients still use
+//! the wire protocol. Tests that need no internals use `CortexServer` instead.
 
 mod columns;
 mod commits;
@@ -62,11 +62,11 @@ const STALL_MS_MAX: i64 = 5000;
 pub struct Database {
     pub target: Target,
     pub counters: Arc<Counters>,
-    /// What every data shard's client asks before it commits.
+    /// Faults that the clients of all data shards inject.
     pub faults: Arc<Faults>,
     /// All shards, the meta shard first.
     pub shards: Vec<Arc<Shard>>,
-    /// How the gateway reaches data shards that are `Way::Served`.
+    /// The gateway's clients for data shards with `Way::Served`.
     pub remote: Vec<Arc<RemoteShard>>,
     stop: CancellationToken,
     serving: Option<JoinHandle<()>>,

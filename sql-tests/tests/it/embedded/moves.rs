@@ -1,4 +1,4 @@
-//! Rows change their shard while clients read and write them: none is lost, doubled or seen twice, by any path.
+//! Tests shard moves during reads and writes. No execution path may lose or duplicate a row.
 
 use std::{
     sync::{

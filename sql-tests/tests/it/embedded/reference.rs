@@ -1,4 +1,5 @@
-//! Reference tables whose copies are behind: what was committed is waited for, and never a part of it shown.
+//! Tests reference tables with lagging copies. Readers wait for committed changes and never see
+//! part of a commit.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicI64, Ordering},

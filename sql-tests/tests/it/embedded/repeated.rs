@@ -1,4 +1,5 @@
-//! Texts that come again in one session: their plans are reused, and never for something that now means another thing.
+//! Tests that a session reuses the plans of repeated SQL strings, but never after their meaning has
+//! changed.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::client::{Client, Parameter};

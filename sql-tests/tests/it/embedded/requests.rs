@@ -1,7 +1,7 @@
-//! What an analytic statement asks of the shards: one request for each where one does, all at a time, and one snapshot where a
-//! statement comes to a shard more than once.
+//! Counts the shard requests of analytic statements. Each shard gets one request where that
+//! suffices, all requests are concurrent, and repeated visits to a shard share one snapshot.
 //!
-//! An extra request to each shard is not seen in any answer. It is a round trip to other hosts for every query.
+//! An extra request does not change results, but costs every query a network round trip.
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::client::Client;

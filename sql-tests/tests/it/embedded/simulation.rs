@@ -1,8 +1,9 @@
-//! Moves in bad weather: the coordinator of production over real shards in memory, through clients that lose, repeat and delay
-//! requests, while sessions write. Whatever happens, a move ends as done or as if it had not been, and no row is lost, doubled
-//! or left behind.
+//! Simulates shard moves under faults. The production coordinator runs on in-memory shards while
+//! sessions write, and requests are lost, duplicated and delayed. Every move must complete or roll
+//! back, without lost, duplicated or orphaned rows.
 //!
-//! `CORTEX_SIM_SEEDS=from..to` runs other seeds, `CORTEX_SIM_SEED=s` one, with its story.
+//! `CORTEX_SIM_SEEDS=from..to` runs other seeds. `CORTEX_SIM_SEED=s` runs one seed and prints its
+//! fault log.
 
 use std::{
     ops::Range,

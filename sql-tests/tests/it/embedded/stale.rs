@@ -1,4 +1,5 @@
-//! Queries that meet a schema change on a shard: run again before anything is sent, 40001 when it is too late or does not end.
+//! Tests queries that encounter a schema change on a shard. They are retried if nothing has been
+//! sent yet, and fail with 40001 otherwise or if the schema keeps changing.
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::client::{Client, ClientError};

@@ -1,4 +1,5 @@
-//! Several gateways over the same shards, in one process: schema changes in one, rows in another, and gateways that die.
+//! Tests with several gateways on the same shards in one process: concurrent schema changes and
+//! writes, and gateway crashes.
 
 mod joins;
 mod mortal;

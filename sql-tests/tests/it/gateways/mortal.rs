@@ -1,4 +1,5 @@
-//! What a gateway has of its cluster, until it dies: from then on nothing it asks is done, as if its process were killed.
+//! Cluster clients that simulate a gateway crash. After the crash no request is executed, as if the
+//! process had been killed.
 
 use std::{
     collections::BTreeSet,
@@ -28,15 +29,15 @@ use cortex_shard_api::{
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 
-/// When a gateway dies: with the n-th request to a shard from `arm` on.
+/// Crash point of a gateway: the n-th shard request after `arm`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Death {
     pub at: usize,
-    /// The request is still done; its answer comes to nobody.
+    /// If true, the request is still executed, but its response is lost.
     pub after_request: bool,
 }
 
-/// A gateway's life.
+/// Liveness state of a gateway.
 #[derive(Debug, Default)]
 pub struct Life(Mutex<Lived>);
 
@@ -55,7 +56,7 @@ impl Life {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on requests count.
+    /// Sets the crash point and starts counting requests.
     pub fn arm(&self, death: Death) {
         let mut lived = self.lived();
         lived.requests = 0;
@@ -66,7 +67,8 @@ impl Life {
         self.lived().is_over
     }
 
-    /// What the shards and the meta process do when they notice: transactions are rolled back, locks end.
+    /// Rolls back transactions and releases locks, as the shards and the meta process do when they
+    /// detect the crash.
     pub async fn bury(&self) {
         let (session, shards, txns) = {
             let mut lived = self.lived();
@@ -115,7 +117,7 @@ impl Life {
     }
 }
 
-/// A shard as a mortal gateway sees it.
+/// Shard client of a gateway that can crash.
 #[derive(Debug)]
 pub struct MortalShard {
     shard: Arc<dyn ShardClient>,
@@ -137,7 +139,7 @@ macro_rules! mortal {
                 self.shard.id()
             }
 
-            // What is not below is no moment to die at.
+            // Only the requests implemented below are crash points.
             fn behind(&self) -> Option<&dyn ShardClient> {
                 (!self.life.is_over()).then_some(&*self.shard)
             }
@@ -195,7 +197,7 @@ mortal! {
     fn meta_write(guard: (Vec<u8>, Option<Vec<u8>>), writes: Vec<MetaWrite>) -> LogIndex, txn None;
 }
 
-/// The meta service as a mortal gateway sees it.
+/// Meta service client of a gateway that can crash.
 #[derive(Debug)]
 pub struct MortalMeta(Arc<Life>);
 

@@ -1,5 +1,5 @@
-//! Processes of two releases in one cluster, as its meta process sees them: which version of the
-//! protocol all speak.
+//! Tests how the meta process determines the common protocol version in a cluster with two
+//! releases.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Transactions that change the schema side by side: only those that change the same objects wait
-//! for each other, whichever gateway they are on, and whoever looks is told who waits for whom.
+//! Tests concurrent schema changes. Only transactions that change the same objects block each
+//! other, on any gateway, and the waits are visible to other sessions.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Aggregates that give a row whatever they find, and conditions above them.
+//! Generates grouping sets, correlated aggregates, and filters over aggregates that always return a
+//! row.
 
 use super::{Generator, Statement};
 

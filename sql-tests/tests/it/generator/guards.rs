@@ -1,4 +1,4 @@
-//! Expressions that fail on some rows, behind conditions that keep these rows away.
+//! Generates expressions that fail on some rows, guarded by conditions that exclude those rows.
 
 use super::{Generator, Statement};
 

@@ -1,4 +1,5 @@
-//! Set operations over two types of one family, several windows beside each other, functions that must be called once.
+//! Generates set operations over related types, queries with several windows, and calls of volatile
+//! functions.
 
 use super::{Generator, SEQUENCE, Statement};
 

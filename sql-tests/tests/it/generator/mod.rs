@@ -1,26 +1,23 @@
-//! Random statements over three small tables and views of them, typed by construction so that nearly all of them mean
-//! something.
+//! Generates random statements over three small tables and their views. Statements are well-typed
+//! by construction, so nearly all are valid.
 //!
-//! A statement is kept in parts, so that a difference can be shrunk by leaving parts out. Values stay small, so that nothing
-//! overflows; what divides by zero or reads no number stands behind a condition that keeps such rows away (`guards`).
+//! A statement is stored in parts, so that a failing case can be shrunk by omitting parts. Values
+//! are small to avoid overflow. Divisions by zero and invalid casts to numbers are guarded by
+//! conditions (`guards`).
 //!
-//! Here: values, expressions, conditions and the plain shapes. Beside it, one file for each family of shapes.
+//! This module generates values, expressions, conditions and simple queries. Each submodule adds a
+//! family of statements.
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-/// Grouping sets, aggregates that always give a row, and correlated ones.
 mod aggregates;
 
-/// What would fail on rows that its own condition excludes.
 mod guards;
 
-/// Statements by key that differ only in their literals.
 pub mod literals;
 
-/// Set operations over mixed types, several windows, volatile functions.
 mod mixtures;
 
-/// INSERT, UPDATE and DELETE.
 mod writes;
 
 /// Every table has these columns; `id` is the primary key.
@@ -65,7 +62,7 @@ pub struct Statement {
     pub tail: String,
     pub ordered: bool,
     pub limit: Option<u32>,
-    /// Numbers count by their value: 1.0 for 1.00.
+    /// If true, numbers are compared by value, so 1.0 equals 1.00.
     pub by_value: bool,
 }
 
@@ -104,7 +101,7 @@ impl Statement {
         sql
     }
 
-    /// The same statement with one part less, each way.
+    /// Returns every variant of the statement with one part removed.
     pub fn smaller(&self) -> Vec<Self> {
         let mut all = Vec::new();
         for i in 0..self.filters.len() {
@@ -128,7 +125,7 @@ impl Statement {
     }
 }
 
-/// Rows with a condition that divides them.
+/// A row source with a condition that partitions it.
 pub struct Divided {
     pub items: Vec<String>,
     pub from: String,
@@ -353,7 +350,8 @@ impl Generator {
         }
     }
 
-    /// Rows of any kind, what to show of them, and a condition that is true, false or NULL for each.
+    /// Returns a random row source, a select list, and a condition that is true, false or NULL for
+    /// each row.
     pub fn divided(&mut self) -> Divided {
         let depth = 1 + self.below(2);
         if self.one_in(3) {

@@ -1,4 +1,4 @@
-//! INSERT, UPDATE and DELETE, plain ones and those that read through everything else.
+//! Generates INSERT, UPDATE and DELETE statements, both simple and with generated subqueries.
 
 use rand::Rng;
 
