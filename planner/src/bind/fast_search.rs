@@ -1,8 +1,9 @@
 //! Recognizes nearest-neighbor SELECTs, which run on the fast path without DataFusion.
 //!
-//! The form is `SELECT scalars FROM t [WHERE filter] ORDER BY e <=> q [, more keys] LIMIT k [OFFSET
-//! o]`, where an index provides the order (`bind::search`). Other statements fall back to the
-//! analytic path, which also reports all errors. `operators::nearest` runs the search.
+//! `SELECT scalars FROM t [WHERE filter] ORDER BY e <=> q [, more keys] LIMIT k [OFFSET o]`
+//!
+//! An index provides the order (`bind::search`). Other statements fall back to the analytic path,
+//! which also reports all errors. `operators::nearest` runs the search.
 
 use std::sync::Arc;
 

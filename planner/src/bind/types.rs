@@ -382,7 +382,7 @@ impl Binder<'_> {
             expr.ty = TypeMod::plain(self.infer_parameter(index, to.ty));
         }
         if expr.ty == to || (expr.ty.ty == to.ty && to.typmod == -1) {
-            // The modifier is kept only if the target requests it.
+            // Same type, and the target requests no other modifier.
             return Ok(Ok(expr));
         }
         if matches!(expr.kind, Kind::Literal(Datum::Null)) {

@@ -191,7 +191,7 @@ fn check_index(
     };
     if create.is_unique && is_spread {
         return Err(PlanError::unsupported(
-            format!("\"{keyspace}\" is sharded by key, so a document field cannot have a unique index"),
+            format!("\"{keyspace}\" is sharded by key, so a field index cannot be unique"),
             "Create the keyspace without SHARD BY, so that it is on one shard.",
         )
         .at(place));

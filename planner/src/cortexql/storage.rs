@@ -90,7 +90,7 @@ pub(super) fn keyspace<'a>(
             format!("keyspace \"{word}\" does not exist"),
         )
         .with_hint(if word == DEFAULT_KEYSPACE {
-            "The first statement that uses it outside a read-only transaction creates it.".to_owned()
+            "It is created on first use outside a read-only transaction.".to_owned()
         } else {
             format!("Create it: CREATE KEYSPACE {}", quote(word))
         }),

@@ -39,7 +39,7 @@ use super::{InOrderExec, RowWiseExec, ShardFragmentExec, StatementContext, scatt
 /// The tables that a plan reads on each shard.
 type Tables = BTreeMap<ShardId, BTreeMap<Oid, Arc<TableDescriptor>>>;
 
-/// Opens the plan's reads. Call it only for a statement's first plan, and run the plan with the
+/// Opens the plan's reads. Only the first call for a statement has an effect. Run the plan with the
 /// same context.
 ///
 /// Returns one error for each shard that is unreachable or rejects its part.

@@ -59,8 +59,8 @@ impl Binder<'_> {
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
                 return Err(PlanError::unsupported(
                     "data-modifying statements in WITH are not supported",
-                    "Run them as separate statements in one transaction; queries in WITH may precede INSERT, \
-                     UPDATE and DELETE.",
+                    "Run them as separate statements in one transaction; queries in WITH may \
+                     precede INSERT, UPDATE and DELETE.",
                 ));
             }
         };

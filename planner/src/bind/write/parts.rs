@@ -1,5 +1,6 @@
-//! Binds assignments to parts of a column: `SET a[2] = 5`, `SET a[1:2] = '{3,4}'`, `SET j['k'] =
-//! '1'`.
+//! Binds assignments to parts of a column.
+//!
+//! Examples are `SET a[2] = 5`, `SET a[1:2] = '{3,4}'` and `SET j['k'] = '1'`.
 //!
 //! sqlparser accepts only names on the left side, so our parser returns `a = MARK(a[2], 5)`. That
 //! call binds to the column's whole new value.

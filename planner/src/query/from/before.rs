@@ -57,7 +57,8 @@ impl Before {
             return Ok(());
         }
         Err(PlanError::unsupported(
-            "RIGHT and FULL JOIN after a LATERAL item that references relations before a comma are not supported",
+            "RIGHT and FULL JOIN after a LATERAL item that references relations before a \
+             comma are not supported",
             "Swap the sides and use LEFT JOIN.",
         ))
     }

@@ -210,7 +210,7 @@ impl Binder<'_> {
                 .collect();
         }
         let name = match function.name.as_str() {
-            // These constructs are special syntax here too.
+            // These keywords are not function names, so they are bound as `now`.
             "current_date" | "current_timestamp" => "now",
             other => other,
         };
@@ -234,7 +234,7 @@ impl Binder<'_> {
             }
         };
         let single = calls.len() == 1;
-        // The source expression has another type for 0-based arrays.
+        // Use the resolved function, which differs from the written name for 0-based arrays.
         let called = match calls.first().map(|call| &call.kind) {
             Some(Kind::Call { call, .. }) => function_of(&call.signature).to_owned(),
             _ => function.name.clone(),

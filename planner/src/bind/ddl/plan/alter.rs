@@ -150,7 +150,7 @@ impl Ddl<'_> {
             }
             AlterAction::SetStorage { column } => {
                 super::table::column_position(&*self.table_by_oid(oid)?, column)?;
-                self.notice("00000", format!("column \"{column}\" keeps the default storage settings"));
+                self.notice("00000", format!("column \"{column}\" keeps default storage"));
                 Ok(())
             }
             AlterAction::AddIdentity { column, identity, options } => {

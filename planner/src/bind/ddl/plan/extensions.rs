@@ -42,7 +42,7 @@ impl Ddl<'_> {
             self.notice("42710", format!("{message}, skipping"));
             return Ok(());
         }
-        // Setup scripts for a new database contain these statements.
+        // Setup scripts for a new database contain this statement.
         if name != "plpgsql" && !is_optional {
             self.notice("00000", format!("extension \"{name}\" is part of every database"));
             return Ok(());

@@ -119,7 +119,7 @@ impl Ddl<'_> {
         if let Some(method) = &definition.instead_of {
             self.notice(
                 "00000",
-                format!("index \"{name}\" is created as a btree, which finds the same rows as {method}"),
+                format!("index \"{name}\" is a btree, which finds the same rows as {method}"),
             );
         }
         let mut index = self.new_index(name, command.unique, false, columns)?;

@@ -191,7 +191,7 @@ impl Ddl<'_> {
         if options.superuser.is_none() {
             self.notice(
                 "00000",
-                format!("role \"{name}\" has all privileges: role privileges are not restricted yet"),
+                format!("role \"{name}\" has all privileges: roles are not restricted yet"),
             );
         }
         let role = Role {

@@ -171,7 +171,7 @@ pub(super) fn check_metric(table: &Table) -> Result<(), PlanError> {
             Err(invalid(message)
                 .with_detail(format!("Its operator class is {}.", class_of(spec)))
                 .with_hint(
-                    "Create an index with the new metric's operator class first, or drop this index.",
+                    "Create an index with the new metric's operator class first, or drop this one.",
                 ))
         }
         _ => Ok(()),
