@@ -190,7 +190,7 @@ impl Catalog {
             .retain(|key, _| known.contains_key(&key.object) || key.object < Oid::FIRST_USER);
     }
 
-    /// Everything that can have a comment, but for what is built in.
+    /// Returns all objects that can have a comment, except built-in ones.
     fn known_objects(&self) -> impl Iterator<Item = Oid> + '_ {
         let relations = self.names.values().copied();
         let constraints = self.tables.values().flat_map(|table| table.constraint_oids());

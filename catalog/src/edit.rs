@@ -296,7 +296,7 @@ impl Catalog {
 }
 
 impl Table {
-    /// Sets what foreign keys with SET DEFAULT set to the defaults of their columns.
+    /// Copies the columns' current defaults into the foreign keys with SET DEFAULT.
     fn refresh_key_defaults(&mut self) {
         for position in 0..self.descriptor.foreign_keys.len() {
             let key = &self.descriptor.foreign_keys[position];

@@ -23,7 +23,7 @@ pub const FORMAT: u16 = 1;
 /// Key prefix of all catalog entries.
 pub const PREFIX: u8 = 1;
 
-/// What an entry is.
+/// The kind byte of an entry's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Kind {
@@ -150,7 +150,7 @@ pub fn ids(limit: u32) -> (Vec<u8>, Vec<u8>) {
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, PgError> {
     let mut bytes = Vec::new();
     ciborium::into_writer(value, &mut bytes)
-        .map_err(|error| PgError::internal(format!("catalog entry cannot be encoded: {error}")))?;
+        .map_err(|error| PgError::internal(format!("could not encode catalog entry: {error}")))?;
     Ok(bytes)
 }
 
@@ -159,7 +159,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PgError> {
 }
 
 fn corrupt(what: &str) -> PgError {
-    PgError::new(SqlState::DATA_CORRUPTED, format!("catalog entry cannot be read: {what}"))
+    PgError::new(SqlState::DATA_CORRUPTED, format!("could not read catalog entry: {what}"))
 }
 
 /// Returns the entries that differ between two versions. Objects are compared by pointer, because
@@ -269,7 +269,7 @@ pub fn load(entries: &[(Bytes, Bytes)]) -> Result<Option<Catalog>, PgError> {
                 let text = std::str::from_utf8(value).map_err(|_| corrupt("comment"))?;
                 catalog.comments.insert(comment, Arc::from(text));
             }
-            // Whoever changes the catalog looks for them.
+            // Only schema changes read these entries.
             Kind::Intent | Kind::Author => {}
         }
     }
@@ -407,7 +407,7 @@ mod tests {
         }
     }
 
-    /// Takes a field out of every map of the value; how many there were.
+    /// Removes a field from every map in the value, and returns the count.
     fn remove(value: &mut Value, field: &str) -> usize {
         match value {
             Value::Map(entries) => {
@@ -446,7 +446,7 @@ mod tests {
         let read: Table = decode(&encode(&value).expect("encoded")).expect("an old table");
         let index = &read.descriptor.indexes[0];
         assert!(matches!(index.method, IndexMethod::Ordered));
-        // Then every place was a column.
+        // In that format every index key was a column.
         assert_eq!(index.plain_columns(), Some(vec![3]));
         assert!(read.deferrable.is_empty() && read.included.is_empty());
         assert!(!read.triggers_disabled && read.not_valid.is_empty());

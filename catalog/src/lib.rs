@@ -139,7 +139,7 @@ pub struct Schema {
     pub database: Oid,
 }
 
-/// Before there were others.
+/// The default for entries from before multiple databases.
 fn first_database() -> Oid {
     edit::DATABASE
 }
@@ -420,13 +420,13 @@ impl std::fmt::Debug for SystemRelation {
 pub trait SystemRelations: Send + Sync + std::fmt::Debug {
     fn relation(&self, schema: &str, name: &str) -> Option<Arc<SystemRelation>>;
 
-    /// Columns of a relation that no two rows have the same values in, for each of its keys.
+    /// Returns the columns of each unique key of a relation.
     fn keys(&self, _relation: &SystemRelation) -> Vec<Vec<&'static str>> {
         Vec::new()
     }
 
-    /// Whether a function of that name changes the cluster: such calls stand alone, and the gateway takes them before they
-    /// are bound. Where one is met in another place, the error says so.
+    /// Returns true if the function changes the cluster. Such a call must be its own statement,
+    /// which the gateway handles before binding. Anywhere else it raises an error.
     fn is_administration(&self, _schema: &str, _name: &str) -> bool {
         false
     }

@@ -23,7 +23,7 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
     take(&base.types, &ours.types, &mut merged.types, encode)?;
     let (before, after) = (&base.session_defaults, &ours.session_defaults);
     take(before, after, &mut merged.session_defaults, encode)?;
-    // Who changes a comment has its object's lock.
+    // Changing a comment locks its object.
     for (key, text) in &ours.comments {
         if base.comments.get(key) != Some(text) {
             merged.comments.insert(*key, text.clone());
@@ -64,9 +64,9 @@ fn take<T>(
     Ok(())
 }
 
-/// Groups follow their tables: one may have lost its last table elsewhere while we made another in
-/// it, or the reverse. All tables of a group have one map. Rows of a new table are where an older
-/// one says: then slots have moved under it.
+/// Merges groups according to their tables. A group may have lost its last table elsewhere while
+/// this transaction added one, or the reverse. All tables of a group share one map. A new table
+/// placed by an older map is a conflict, because its slots have moved.
 fn take_groups(ours: &Catalog, merged: &mut Catalog) -> Result<(), PgError> {
     for (oid, group) in &ours.groups {
         if !merged.groups.contains_key(oid) {
@@ -102,7 +102,7 @@ fn check(
 ) -> Result<(), PgError> {
     let exists =
         |oid: Oid| merged.relation_by_oid(oid).is_some() || merged.index_tables.contains_key(&oid);
-    // What we have given another name leaves its old one free.
+    // A rename frees the old name.
     let is_renamed = |oid: &Oid| ours.names.values().any(|other| other == oid);
     for (key, oid) in ours.names.iter().filter(|(key, oid)| base.names.get(key) != Some(oid)) {
         let other = newest.names.get(key).filter(|other| *other != oid);
@@ -131,7 +131,7 @@ fn conflict() -> PgError {
         SqlState::SERIALIZATION_FAILURE,
         "could not serialize access due to a concurrent schema change",
     )
-    .with_hint("Run the transaction again.")
+    .with_hint("Retry the transaction.")
 }
 
 #[cfg(test)]

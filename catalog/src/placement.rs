@@ -60,7 +60,7 @@ pub fn split_range(catalog: &mut Catalog, table: Oid, at: Vec<u8>) -> Result<(),
         if map.splits.binary_search(&at).is_ok() {
             return Err(PlanError::new(
                 PlanErrorKind::InvalidParameterValue,
-                "there is a split point at this value already",
+                "a split point already exists at this value",
             ));
         }
         if map.owner.len() >= RANGES_MAX {
@@ -68,7 +68,7 @@ pub fn split_range(catalog: &mut Catalog, table: Oid, at: Vec<u8>) -> Result<(),
                 PlanErrorKind::InvalidParameterValue,
                 format!("a table can have at most {RANGES_MAX} ranges"),
             )
-            .with_hint("cortex.merge_ranges() makes one of two."));
+            .with_hint("Merge adjacent ranges with cortex.merge_ranges()."));
         }
         let range = range_of(map, &at);
         let owner = map.owner.get(range).copied().unwrap_or_default();

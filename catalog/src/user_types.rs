@@ -169,7 +169,8 @@ impl Catalog {
         SqlType::from_oid(oid).or_else(users)
     }
 
-    /// Computes what follows from `types`: the values that texts are read by, and the names that columns show.
+    /// Rebuilds the data derived from `types`: the enum labels, and the type names that columns
+    /// show.
     pub(super) fn know_types(&mut self) {
         let enums = self.types.values().filter_map(|ty| match &ty.definition {
             TypeDefinition::Enum(values) => {

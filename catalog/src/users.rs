@@ -13,7 +13,7 @@ use super::{
     dependencies::{Graph, Object},
 };
 
-/// Stands for the objects that a view of an earlier release uses: only binding it would tell.
+/// Placeholder for the dependencies of a view from an earlier release, which only binding can find.
 const UNKNOWN: Oid = Oid::INVALID;
 
 #[derive(Debug, Default)]

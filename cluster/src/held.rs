@@ -91,10 +91,10 @@ impl Held {
         };
         match change {
             ReplicaChange::Add(node) if !is_node(node) => {
-                return Err(refused(format!("there is no node {node}")));
+                return Err(refused(format!("node {node} does not exist")));
             }
             ReplicaChange::Add(node) if self.nodes().any(|it| it == node) => {
-                return Err(refused(format!("node {node} has a replica of shard {shard}")));
+                return Err(refused(format!("node {node} already has a replica of shard {shard}")));
             }
             ReplicaChange::Add(_) if self.followers.len() >= FOLLOWERS_MAX => {
                 let limit = format!("a shard has at most {FOLLOWERS_MAX} followers");
@@ -103,11 +103,11 @@ impl Held {
             ReplicaChange::Add(node) => self.followers.push(node),
             ReplicaChange::Remove(node) if node == self.leader => {
                 return Err(refused(format!(
-                    "node {node} leads shard {shard}: promote another one first"
+                    "node {node} leads shard {shard}: promote another replica first"
                 )));
             }
             ReplicaChange::Renew(node, _) if node != self.leader => {
-                return Err(refused(format!("shard {shard} has another leader by now")));
+                return Err(refused(format!("the leader of shard {shard} has changed")));
             }
             ReplicaChange::Promote(Promotion { node, .. })
             | ReplicaChange::AcceptOutdated(node)
@@ -129,7 +129,7 @@ impl Held {
             | ReplicaChange::Promote(Promotion { term, .. })
                 if term <= self.term =>
             {
-                return Err(refused(format!("shard {shard} has another leader by now")));
+                return Err(refused(format!("the leader of shard {shard} has changed")));
             }
             ReplicaChange::Elect(false) => self.voters.clear(),
             ReplicaChange::Elect(true) if self.voters.is_empty() => {
@@ -141,7 +141,7 @@ impl Held {
             ReplicaChange::Elect(true) => {}
             ReplicaChange::Admit(node) => admit(&mut self.voters, node),
             ReplicaChange::While(voters, _) if voters != self.voters => {
-                return Err(refused(format!("others elect the leader of shard {shard} by now")));
+                return Err(refused(format!("the voters of shard {shard} have changed")));
             }
             ReplicaChange::While(_, change) => return self.change(shard, *change, records),
             ReplicaChange::Lead(node, term) | ReplicaChange::Renew(node, term) => {

@@ -192,7 +192,7 @@ impl Cluster {
                 .await
         {
             if !matches!(caught_up, Ok(Ok(()))) {
-                tracing::debug!("a follower may not know the newest tables yet");
+                tracing::debug!("a follower may not have the newest tables yet");
             }
         }
     }
@@ -233,7 +233,7 @@ impl Cluster {
                         cluster.members.store(Arc::new(members));
                     }
                     Err(error) => {
-                        tracing::debug!(%error, "the members are not known anew");
+                        tracing::debug!(%error, "could not refresh the cluster members");
                         cluster.contact.note_failure();
                         drop(cluster);
                         tokio::time::sleep(PAUSE).await;
@@ -263,7 +263,7 @@ impl Cluster {
     pub fn lost_quorum(&self, shard: ShardId) -> Option<String> {
         let away: Vec<String> =
             self.missing_voters(shard)?.iter().map(ToString::to_string).collect();
-        Some(format!("shard {shard} has lost its quorum: nodes {} are away", away.join(", ")))
+        Some(format!("shard {shard} has lost its quorum: nodes {} are unreachable", away.join(", ")))
     }
 
     /// Returns the unreachable voters of a shard that has lost its quorum.

@@ -89,7 +89,7 @@ impl MetaProcesses {
         match Records::open(meta).await {
             Ok(records) => MetaProcesses::of(records),
             Err(error) => {
-                tracing::warn!(%error, "it is not known where other meta processes are");
+                tracing::warn!(%error, "could not read the addresses of the other meta processes");
                 MetaProcesses::default()
             }
         }
@@ -117,9 +117,9 @@ impl MetaProcesses {
 /// Fails if a process does not support the cluster's protocol version.
 pub(super) fn check_release(version: u32, speaks: Versions) -> Result<(), ClusterError> {
     let advice = if speaks.newest < version {
-        "the others may have stored what came with it; start a release that speaks it"
+        "the cluster may store data of that version; start a release that supports it"
     } else if speaks.oldest > version {
-        "upgrade all processes to the release between first; cortex.nodes shows which lack it"
+        "upgrade all processes to the intermediate release first; see cortex.nodes"
     } else {
         return Ok(());
     };

@@ -165,8 +165,8 @@ pub async fn promote(
     };
     let chosen = answering(&pledged, node)?;
     if is_led && leader.status.is_none() && !is_forced {
-        return Err(not_now(format!("node {} leads on, perhaps", leader.replica.node))
-            .with_hint("It has ceased to answer. Call cortex.promote again."));
+        return Err(not_now(format!("node {} may still be the leader", leader.replica.node))
+            .with_hint("The node stopped responding. Call cortex.promote again."));
     }
     // The pause of a leader that hands over may have expired before its pledge.
     let is_handed_over = is_led && leader.rank().is_some_and(|rank| Some(rank) <= chosen.rank());
@@ -269,11 +269,11 @@ fn choose(
     match wanted {
         Some(node) if node == leader.replica.node && is_forced => Ok(node),
         Some(node) if node == leader.replica.node => {
-            Err(not_now(format!("node {node} leads shard {shard}")))
+            Err(not_now(format!("node {node} already leads shard {shard}")))
         }
         Some(node) if followers.iter().all(|it| it.replica.node != node) => {
             Err(not_now(format!("node {node} does not follow shard {shard}"))
-                .with_hint("SELECT * FROM cortex.replicas shows who does."))
+                .with_hint("Query cortex.replicas to list the followers."))
         }
         Some(node) => Ok(node),
         None => most_advanced(if leads { followers } else { asked })
@@ -305,8 +305,8 @@ async fn await_lead(chosen: &Asked, term: Term) -> Result<(), PgError> {
         }
         if begun.elapsed() > LEAD_MAX {
             let node = chosen.replica.node;
-            return Err(not_now(format!("node {node} does not lead yet"))
-                .with_hint("The cluster wants it to, and it will once it can."));
+            return Err(not_now(format!("node {node} is not the leader yet"))
+                .with_hint("The promotion is recorded. Wait for the node to become leader."));
         }
         tokio::time::sleep(POLL).await;
     }
@@ -337,7 +337,7 @@ fn most_advanced(followers: &[Asked]) -> Option<NodeId> {
 /// Returns the follower to promote. Fails if it is unreachable.
 fn answering(followers: &[Asked], node: NodeId) -> Result<&Asked, PgError> {
     let chosen = followers.iter().find(|it| it.replica.node == node && it.status.is_some());
-    chosen.ok_or_else(|| not_now(format!("node {node} does not answer")))
+    chosen.ok_or_else(|| not_now(format!("node {node} is unreachable")))
 }
 
 /// Pauses writers until `chosen` has caught up with the leader.
@@ -353,8 +353,8 @@ async fn hand_over(leader: &Asked, chosen: &Asked) -> Result<(), PgError> {
         tokio::time::sleep(POLL).await;
     }
     leader.client.pause_writes(Duration::ZERO).await?;
-    Err(not_now(format!("node {} is too far behind to lead", chosen.replica.node))
-        .with_hint("SELECT * FROM cortex.replicas shows how far it is."))
+    Err(not_now(format!("node {} lags too far behind to be promoted", chosen.replica.node))
+        .with_hint("Query cortex.replicas to see its lag."))
 }
 
 /// Fails if another replica has a newer log, or, with `needs_all`, if a follower is unreachable.
@@ -363,17 +363,17 @@ fn check_has_all(chosen: &Asked, all: &[Asked], needs_all: bool) -> Result<(), P
     for other in all.iter().filter(|it| it.replica.node != node) {
         let why = match other.rank() {
             None if other.replica.leads || !needs_all => continue,
-            None => format!("node {} does not answer, and may have more", other.replica.node),
+            None => format!("node {} is unreachable and may have newer commits", other.replica.node),
             Some(rank) if Some(rank) > chosen.rank() => {
-                format!("node {} has more", other.replica.node)
+                format!("node {} has a newer log", other.replica.node)
             }
             Some(_) => continue,
         };
         return Err(not_now(format!("node {node} may lack commits that were confirmed"))
             .with_detail(why)
             .with_hint(
-                "Promote the one with the most, or give up what is missing: cortex.promote(shard, \
-                 node, force => true).",
+                "Promote the replica with the newest log, or discard the missing commits with \
+                 cortex.promote(shard, node, force => true).",
             ));
     }
     Ok(())

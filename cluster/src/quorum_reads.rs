@@ -60,7 +60,7 @@ impl Certain {
             }
             match self.leader.confirm_lead(CONFIRM_WAIT).await? {
                 true => Ok(()),
-                false => unavailable("more than half of its replicas do not answer".to_owned()),
+                false => unavailable("a majority of its replicas is unreachable".to_owned()),
             }
         });
         confirmed.await.copied()

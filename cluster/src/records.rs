@@ -169,7 +169,7 @@ impl Records {
                 Some(_) | None => return Err(corrupt("an entry of an unknown kind")),
             }
         }
-        let (head, stored) = head.ok_or_else(|| corrupt("shards without a cluster"))?;
+        let (head, stored) = head.ok_or_else(|| corrupt("the cluster record is missing"))?;
         if head.format != FORMAT {
             return Err(corrupt(&format!(
                 "format {} of the cluster's entries; this program reads format {FORMAT}",
@@ -236,7 +236,7 @@ fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, ShardError> {
     let mut bytes = Vec::new();
     ciborium::into_writer(value, &mut bytes).map_err(|error| ShardError::Internal {
         shard: ShardId::META,
-        what: format!("an entry of the cluster cannot be encoded: {error}"),
+        what: format!("could not encode a membership record: {error}"),
     })?;
     Ok(bytes)
 }
@@ -246,6 +246,6 @@ fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, ShardError> {
 }
 
 fn corrupt(what: &str) -> ShardError {
-    let what = format!("entries of the cluster cannot be read: {what}");
+    let what = format!("could not read the membership records: {what}");
     ShardError::Corrupt { shard: ShardId::META, what }
 }

@@ -130,7 +130,7 @@ pub fn serve_seat(seat: Seat) -> Service {
         let sessions = sessions.clone();
         move |number: u64| -> Result<Arc<MetaSession>, ClusterError> {
             let found = sessions.lock().get(&number).cloned();
-            found.ok_or_else(|| unavailable("the connection is not known there"))
+            found.ok_or_else(|| unavailable("it does not know this session"))
         }
     };
     // Every method checks the lease, unless it is marked `without_lease`.
@@ -159,10 +159,10 @@ pub fn serve_seat(seat: Seat) -> Service {
         let (seat, sessions) = (seat.clone(), sessions.clone());
         let opened = async move {
             let Some(service) = seat.service() else {
-                return (Err(unavailable("the process there does not lead the others")), None);
+                return (Err(unavailable("the process is not the meta leader")), None);
             };
             if service.is_deposed(&join).await {
-                return (Err(unavailable("another one leads by now")), None);
+                return (Err(unavailable("the meta leader has changed")), None);
             }
             if let Err(error) = service.check_lease().await {
                 return (Err(error), None);
@@ -185,7 +185,7 @@ pub fn serve_seat(seat: Seat) -> Service {
                 Some((place, seat, service)) => stream::once(async move {
                     let _place = place;
                     seat.left(service).await;
-                    Err(unavailable("another one leads by now"))
+                    Err(unavailable("the meta leader has changed"))
                 })
                 .boxed(),
                 None => stream::empty().boxed(),
@@ -339,7 +339,7 @@ impl RemoteMeta {
                 tokio::time::sleep(*pause).await;
                 let unlocked = open.ask::<_, ()>("unlock", lock, Duration::ZERO).await;
                 if let Err(error) = unlocked {
-                    tracing::debug!(%error, "a lock ends with the connection");
+                    tracing::debug!(%error, "could not release a lock; it ends with the connection");
                 }
             }
         });

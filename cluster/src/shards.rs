@@ -73,16 +73,16 @@ impl Shards {
         let Some(open) = slot.open.get() else {
             return Err(PgError::new(
                 SqlState::FEATURE_NOT_SUPPORTED,
-                "this process has no place for temporary tables",
+                "this process has no storage for temporary tables",
             ));
         };
         let opened = slot.shard.get_or_try_init(|| async {
             open().await.map_err(|error| {
                 PgError::new(
                     SqlState::IO_ERROR,
-                    format!("the place for temporary tables cannot be opened: {error:#}"),
+                    format!("could not open the storage for temporary tables: {error:#}"),
                 )
-                .with_hint("Is there room in the folder for temporary files (TMPDIR)?")
+                .with_hint("Check the free space in the temporary directory (TMPDIR).")
             })
         });
         opened.await.map(drop)

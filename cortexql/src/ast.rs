@@ -102,7 +102,7 @@ pub enum KeyValue {
     },
     Incr {
         key: Spanned<Key>,
-        /// One, if absent.
+        /// The increment; 1 if absent.
         by: Option<Spanned<Input<i64>>>,
     },
 }

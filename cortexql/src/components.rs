@@ -7,7 +7,7 @@ use crate::{
     token::Span,
 };
 
-/// Reads the list that starts at `start`, behind blanks, and says where it ends.
+/// Reads the list at `start`, after whitespace, and returns it with its end position.
 pub(crate) fn scan(text: &str, start: usize) -> Result<(Vec<f32>, usize), SyntaxError> {
     let mut components = Vec::new();
     let mut position = skip_blanks(text, start);

@@ -34,7 +34,7 @@ pub(crate) fn parse(text: &str, span: Span) -> Result<Duration, SyntaxError> {
     let (Some((_, factor)), false) = (factor, number.is_empty()) else {
         let problem = Problem::InvalidDuration { found: text.to_owned() };
         return Err(SyntaxError::new(problem, span)
-            .hint("a whole number and its unit, without a blank: 500ms, 30s, 5m, 1h, 1d"));
+            .hint("a whole number and its unit, without a space: 500ms, 30s, 5m, 1h, 1d"));
     };
     let ms = number.parse::<u64>().ok().and_then(|number| number.checked_mul(*factor));
     match ms {

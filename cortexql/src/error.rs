@@ -38,7 +38,7 @@ pub enum Problem {
     OutOfRange { what: &'static str, min: i64, max: i64 },
     #[error("\"{found}\" is not a duration")]
     InvalidDuration { found: String },
-    #[error("a duration must be longer than nothing and at most 36500d")]
+    #[error("a duration must be greater than zero and at most 36500d")]
     DurationOutOfRange,
     #[error("bytes are written as pairs of hexadecimal digits")]
     InvalidBytes,
@@ -50,11 +50,11 @@ pub enum Problem {
     InvalidPath(PathProblem),
     #[error("\"{found}\" does not fit a 32-bit floating point number")]
     ComponentOutOfRange { found: String },
-    #[error("a vector of {found} components beside one of {first}")]
+    #[error("a vector has {found} components, but the first has {first}")]
     DimMismatch { first: usize, found: usize },
     #[error("{0} is given twice")]
     Duplicate(&'static str),
-    #[error("{0} cannot be combined with CURSOR, which points into the order of keys")]
+    #[error("{0} cannot be combined with CURSOR, which requires key order")]
     CursorConflict(&'static str),
     #[error("{what}: at most {max}")]
     LimitExceeded { what: &'static str, max: usize },
@@ -79,13 +79,13 @@ pub enum JsonProblem {
     Trailing,
     #[error("the closing \" is missing")]
     UnterminatedString,
-    #[error("an escape that JSON does not have")]
+    #[error("invalid JSON escape")]
     Escape,
     #[error("a control character in a string; write it as an escape")]
     ControlCharacter,
-    #[error("an escape that is no character: \\u0000 or half of a surrogate pair")]
+    #[error("invalid Unicode escape: \\u0000 or half of a surrogate pair")]
     NoCharacter,
-    #[error("not a number as JSON writes them")]
+    #[error("invalid JSON number")]
     Number,
 }
 
@@ -165,7 +165,7 @@ impl SyntaxError {
         self
     }
 
-    /// The same error elsewhere: for literals inside literals.
+    /// Maps the error's positions, for a literal inside another literal.
     pub(crate) fn moved(mut self, place: impl Fn(usize) -> usize) -> SyntaxError {
         self.span = Span::new(place(self.span.start), place(self.span.end));
         self

@@ -15,7 +15,7 @@ enum Container {
     Array,
 }
 
-/// What may come next.
+/// The next expected token.
 #[derive(Clone, Copy)]
 enum State {
     Value,
@@ -28,7 +28,7 @@ enum State {
     AfterValue,
 }
 
-/// The end of the JSON value that starts at `start`, behind blanks.
+/// Returns the end of the JSON value at `start`, after whitespace.
 pub(crate) fn scan(text: &str, start: usize) -> Result<usize, SyntaxError> {
     let mut scanner = Scanner { text, position: start };
     let mut containers: Vec<Container> = Vec::new();
@@ -52,7 +52,7 @@ pub(crate) fn scan(text: &str, start: usize) -> Result<usize, SyntaxError> {
             (State::Name, _) => return Err(scanner.error(JsonProblem::Name)),
             (State::Value | State::FirstValue, Some(open @ (b'{' | b'['))) => {
                 if containers.len() == JSON_DEPTH_MAX {
-                    let (what, max) = ("objects and arrays inside each other", JSON_DEPTH_MAX);
+                    let (what, max) = ("nested objects and arrays", JSON_DEPTH_MAX);
                     return Err(SyntaxError::new(
                         Problem::LimitExceeded { what, max },
                         Span::new(scanner.position, scanner.position + 1),

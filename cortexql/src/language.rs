@@ -26,8 +26,8 @@ pub enum Language {
     CortexQl,
 }
 
-/// Bytes of a statement that are looked at: a text of many statements, each of which opens a comment to the end of the
-/// same long line, must not be read once for each.
+/// Limit on the bytes inspected per statement. Otherwise many statements that each open a comment
+/// on the same long line would take quadratic time.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// First words that SQL does not have.
@@ -108,8 +108,8 @@ const SQL_WORDS: &[&str] = &[
     "WITH",
 ];
 
-/// What a session takes from SQL even if it is pinned to CortexQL: settings, transactions, prepared statements and cursors, and the
-/// queries with which drivers look up types.
+/// SQL that a session accepts even if it is pinned to CortexQL: settings, transactions, prepared
+/// statements, cursors, and the queries with which drivers look up types.
 const SESSION_WORDS: &[&str] = &[
     "ABORT",
     "BEGIN",
@@ -146,7 +146,7 @@ pub(crate) fn language_when_pinned(text: &str) -> Language {
     if SESSION_WORDS.iter().any(|word| is(first, word)) {
         return Language::Sql;
     }
-    // What they show and explain decides.
+    // The rest of the statement decides.
     if is(first, "SHOW") || is(first, "EXPLAIN") { language_of(text) } else { Language::CortexQl }
 }
 
@@ -182,12 +182,13 @@ fn is(word: &str, keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword)
 }
 
-/// Whether a word is a keyword but for one slip.
+/// Returns true if a word differs from a keyword by one typo.
 fn is_nearly(word: &str, keyword: Keyword) -> bool {
     distance(&word.to_ascii_uppercase(), keyword.as_str()) <= 1
 }
 
-/// A first word that neither language has, one slip away from CortexQL's and not from SQL's.
+/// Returns true for an unknown first word that is one typo away from a CortexQL word, but not from
+/// an SQL word.
 fn is_near_miss(word: &str) -> bool {
     const LETTERS_MIN: usize = 3;
     // Every SQL statement comes by here, and most begin with a word as it should be.
@@ -268,7 +269,7 @@ impl<'a> Head<'a> {
         }
     }
 
-    /// Behind INDEX: `[CONCURRENTLY] [IF NOT EXISTS] [name] ON name JSON`.
+    /// Matches `[CONCURRENTLY] [IF NOT EXISTS] [name] ON name JSON` after INDEX.
     fn is_cortexql_index(&mut self) -> bool {
         let mut lexeme = self.next();
         if matches!(lexeme, Lexeme::Word(word) if is(word, "CONCURRENTLY")) {
@@ -291,7 +292,7 @@ impl<'a> Head<'a> {
         matches!(self.behind_name(), Lexeme::Word(word) if is_nearly(word, Keyword::Json))
     }
 
-    /// What stands behind a name whose first part was read.
+    /// Returns the lexeme after a name whose first part has been read.
     fn behind_name(&mut self) -> Lexeme<'a> {
         loop {
             match self.next() {

@@ -10,7 +10,7 @@ use crate::{
     token::{Span, Symbol, Token, TokenKind},
 };
 
-/// The token at or after `position`, behind blanks and comments.
+/// Returns the token at or after `position`, skipping whitespace and comments.
 pub(crate) fn token_at(source: &str, position: usize) -> Result<Token, SyntaxError> {
     let start = skip_blanks(source, position)?;
     let Some(first) = char_at(source, start) else {
@@ -57,7 +57,7 @@ pub(crate) fn word_end(source: &str, start: usize) -> usize {
     rest.find(|character| !is_word_part(character)).map_or(source.len(), |length| start + length)
 }
 
-/// Behind whitespace, `--` and `#` comments to the end of the line, and `/* nested */` ones.
+/// Skips whitespace, `--` and `#` line comments, and `/* nested */` comments.
 pub(crate) fn skip_blanks(source: &str, mut position: usize) -> Result<usize, SyntaxError> {
     loop {
         let rest = source.get(position..).unwrap_or_default();
@@ -133,7 +133,7 @@ fn parameter(source: &str, start: usize) -> Result<Token, SyntaxError> {
     }
 }
 
-/// A number as JSON has it, or digits with a unit behind them.
+/// Reads a JSON number, or digits followed by a unit.
 fn number(source: &str, start: usize) -> Result<Token, SyntaxError> {
     let Some(end) = json::scan_number(source, start) else {
         let digits = usize::from(source.get(start..).is_some_and(|rest| rest.starts_with('-')));
@@ -147,7 +147,7 @@ fn number(source: &str, start: usize) -> Result<Token, SyntaxError> {
         Some(next) if is_word_part(next) => {
             let end = word_end(source, end);
             let text = source.get(start..end).unwrap_or_default();
-            // Digits behind a whole number mean a leading zero; letters behind it, a unit.
+            // Further digits after an integer mean a leading zero; letters mean a unit.
             if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') || text.contains('.')
             {
                 return Err(invalid_number(source, start, end));
@@ -185,7 +185,7 @@ fn scan_text(source: &str, start: usize, quote: char) -> Result<usize, SyntaxErr
     }
 }
 
-/// What stands at a place inside quotes.
+/// An element of a quoted token.
 pub(crate) enum Quoted {
     /// A character, and where the next one starts.
     Char(char, usize),
@@ -247,7 +247,7 @@ fn unicode_escape(source: &str, position: usize) -> Result<Quoted, SyntaxError> 
     let character = char::decode_utf16(pair).next().and_then(Result::ok);
     match character {
         Some('\0') => Err(SyntaxError::new(Problem::NulInText, Span::new(position, position + 6))
-            .hint("bytes can hold it: X'00'")),
+            .hint("use a bytes literal: X'00'")),
         Some(character) => Ok(Quoted::Char(character, position + 6 * character.len_utf16())),
         None => {
             let end = word_end(source, position + 1).min(position + 6);
@@ -260,7 +260,7 @@ fn invalid_escape(source: &str, position: usize, end: usize) -> SyntaxError {
     let end = if source.is_char_boundary(end) { end } else { position + 1 };
     let found = source.get(position..end).unwrap_or_default().to_owned();
     SyntaxError::new(Problem::InvalidEscape { found }, Span::new(position, end)).hint(
-        "double quotes have JSON's escapes: \\\" \\\\ \\/ \\b \\f \\n \\r \\t \\u0041; in single quotes a backslash is itself",
+        "double quotes have JSON's escapes: \\\" \\\\ \\/ \\b \\f \\n \\r \\t \\u0041; in single quotes a backslash is literal",
     )
 }
 
@@ -274,7 +274,7 @@ pub(crate) fn unquote(source: &str, span: Span) -> String {
     text
 }
 
-/// The place in the source of a byte of a quoted token's text.
+/// Maps a byte offset in a quoted token's text to its source position.
 pub(crate) fn place_in_quotes(source: &str, span: Span, offset: usize) -> usize {
     let (mut read, mut place) = (0, span.end.saturating_sub(1));
     each_char(source, span, |character, position| {
@@ -288,7 +288,7 @@ pub(crate) fn place_in_quotes(source: &str, span: Span, offset: usize) -> usize 
     place
 }
 
-/// Calls `visit` with each character of a quoted token and its place, until it says `false`.
+/// Calls `visit` with each character of a quoted token and its position, until it returns false.
 fn each_char(source: &str, span: Span, mut visit: impl FnMut(char, usize) -> bool) {
     let Some(quote) = char_at(source, span.start) else { return };
     let mut position = span.start + 1;

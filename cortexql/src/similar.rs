@@ -3,7 +3,7 @@
 /// Longer words are not compared.
 const WORD_BYTES_MAX: usize = 24;
 
-/// Words of SQL and of other stores, and what they are called here.
+/// Words from SQL and other stores, with their CortexQL equivalents.
 const SYNONYMS: &[(&str, &str)] = &[
     ("ORDER", "SORT"),
     ("SELECT", "PROJECT"),

@@ -65,7 +65,8 @@ pub fn split(text: &str, preference: Preference) -> Result<Vec<Piece>, SyntaxErr
     }
 }
 
-/// Behind semicolons, whitespace and comments; an open comment is the start of a statement that will not parse.
+/// Skips semicolons, whitespace and comments. An unclosed comment starts a statement that will not
+/// parse.
 fn statement_start(text: &str, mut position: usize, with_hash: bool) -> usize {
     loop {
         let rest = text.get(position..).unwrap_or_default();
@@ -92,7 +93,7 @@ fn line_end(text: &str, position: usize) -> usize {
     position + rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len())
 }
 
-/// The place of the semicolon that ends a CortexQL statement, or the end of the text.
+/// Returns the position of the semicolon that ends a CortexQL statement, or the end of the text.
 fn cortexql_end(text: &str, start: usize) -> usize {
     let bytes = text.as_bytes();
     let mut position = start;
@@ -111,7 +112,7 @@ fn cortexql_end(text: &str, start: usize) -> usize {
     text.len()
 }
 
-/// The place of the semicolon that ends an SQL statement, or the end of the text.
+/// Returns the position of the semicolon that ends an SQL statement, or the end of the text.
 fn sql_end(text: &str, start: usize) -> usize {
     let bytes = text.as_bytes();
     let mut position = start;
@@ -130,7 +131,7 @@ fn sql_end(text: &str, start: usize) -> usize {
     text.len()
 }
 
-/// Behind a whole word, since an `e` or a `$` inside one quotes nothing; else behind one byte.
+/// Skips a whole word, because an `e` or `$` inside it opens no quote. Otherwise skips one byte.
 fn word_end(text: &str, position: usize) -> usize {
     let rest = text.get(position..).unwrap_or_default();
     if !rest.chars().next().is_some_and(is_word_part) {
@@ -140,7 +141,8 @@ fn word_end(text: &str, position: usize) -> usize {
     end.map_or(text.len(), |length| position + length)
 }
 
-/// Behind the quote that closes the one at `start`: a doubled one does not, nor one behind a backslash if those escape.
+/// Returns the position after the closing quote. Doubled quotes do not close, nor do escaped ones
+/// if backslashes escape.
 fn quoted_end(bytes: &[u8], start: usize, with_backslashes: bool) -> usize {
     let quote = bytes.get(start).copied();
     let mut position = start + 1;
@@ -158,7 +160,7 @@ fn quoted_end(bytes: &[u8], start: usize, with_backslashes: bool) -> usize {
     bytes.len()
 }
 
-/// Behind `$tag$ ... $tag$`; a `$` that opens none is a character.
+/// Returns the position after `$tag$ ... $tag$`. Any other `$` is an ordinary character.
 fn dollar_end(text: &str, start: usize) -> usize {
     let rest = text.get(start + 1..).unwrap_or_default();
     let Some(length) = rest.find('$') else { return start + 1 };
@@ -253,7 +255,7 @@ mod tests {
         );
     }
 
-    /// Whoever pins the language can change that again, and drivers find what they need.
+    /// A pinned session can still change the language, and drivers can still look up types.
     #[test]
     fn a_session_that_is_pinned_to_cortexql_can_be_managed() {
         for text in [

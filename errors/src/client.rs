@@ -155,13 +155,15 @@ const META_DOWN_HINT: &str = "Rows can still be read and written. Restart the me
     if Raft has lost its quorum, run \"cortexdb recover\" on a survivor.";
 
 /// Hint for a shard that has lost the majority of its voters.
-pub const LOST_QUORUM_HINT: &str = "Bring one of them back. If they are gone for good, \
-    cortex.promote(shard, force => true) has another one lead without what only those had, and \
-    cortex.remove_replica takes them out. For shard 0, run \"cortexdb recover\" on a survivor.";
+pub const LOST_QUORUM_HINT: &str = "Restart one of these nodes. If they are permanently lost, \
+    run cortex.promote(shard, force => true), which discards commits that only they had, and \
+    remove them with cortex.remove_replica. \
+    For shard 0, run \"cortexdb recover\" on a survivor.";
 
 /// Hint for a shard that is down.
-pub const SHARD_DOWN_HINT: &str = "Statements that do not need this shard go on, and it is asked again by the next one that \
-     does: bring it back and repeat. SET cortex.partial_reads = 'allow' lets a SELECT over several shards answer without it.";
+pub const SHARD_DOWN_HINT: &str = "Restart the shard and retry. Statements that do not need this \
+    shard still work. SET cortex.partial_reads = 'allow' lets a SELECT over several shards \
+    answer without it.";
 
 /// The effect of an error on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -273,7 +275,7 @@ impl PgError {
             "could not serialize access due to a change of the schema or of the shard map",
         )
         .with_detail(detail)
-        .with_hint("Run the transaction again.")
+        .with_hint("Retry the transaction.")
     }
 
     /// An error after which the connection ends.
@@ -551,12 +553,12 @@ impl From<ShardError> for PgError {
             ShardError::Value(error) => error.into(),
             ShardError::Deadlock { detail } => with(SqlState::DEADLOCK_DETECTED)
                 .with_detail(detail)
-                .with_hint("The transaction was chosen as the victim; run it again."),
+                .with_hint("The transaction was chosen as the victim. Retry it."),
             ShardError::LockNotAvailable { message: _ } => with(SqlState::LOCK_NOT_AVAILABLE),
             ShardError::Conflict { reason: _ } => with(SqlState::SERIALIZATION_FAILURE)
                 .with_hint("The transaction might succeed if retried."),
             ShardError::StaleEpoch { shard, current: _ } => {
-                let detail = format!("Shard {shard} has another version of a table or of its map.");
+                let detail = format!("Shard {shard} has a different version of a table or shard map.");
                 PgError::schema_changed(detail).stale()
             }
             ShardError::TransactionLost { shard: _ } => with(SqlState::SERIALIZATION_FAILURE)
@@ -580,12 +582,12 @@ impl From<ShardError> for PgError {
             }
             ShardError::NotLeader { shard } => {
                 let mut out = with(SqlState::SERIALIZATION_FAILURE)
-                    .with_hint("Another replica takes over: run the transaction again.");
+                    .with_hint("A failover is in progress. Retry the transaction.");
                 out.leaderless = Some(shard);
                 out
             }
             ShardError::Poisoned { shard: _, reason: _ } => with(SqlState::SYSTEM_ERROR).with_hint(
-                "Check the disk, then restart this shard; what was acknowledged is safe.",
+                "Check the disk, then restart this shard. Acknowledged commits are safe.",
             ),
             ShardError::Corrupt { shard: _, what: _ } => with(SqlState::DATA_CORRUPTED),
             ShardError::Io { shard: _, context: _, error: _ } => with(SqlState::IO_ERROR),
@@ -593,8 +595,8 @@ impl From<ShardError> for PgError {
             ShardError::Internal { shard: _, what: _ } => with(SqlState::INTERNAL_ERROR),
             ShardError::Canceled => with(SqlState::QUERY_CANCELED),
             ShardError::DiskFull { shard: _ } => with(SqlState::DISK_FULL).with_hint(
-                "Delete or drop what is not needed, or make room on the volume: writes go on by \
-                 themselves.",
+                "Delete rows, drop tables or free space on the volume. Writes then resume \
+                 automatically.",
             ),
         }
     }
@@ -606,7 +608,7 @@ impl From<ClusterError> for PgError {
             ClusterError::Shard(error) => error.into(),
             ClusterError::Unavailable { .. } => {
                 PgError::new(SqlState::SYSTEM_ERROR, error.to_string()).with_hint(
-                    "Reads and writes of rows go on; schema changes, moves and new members wait for it.",
+                    "Reads and writes still work. Schema changes, moves and new members must wait.",
                 )
             }
             ClusterError::Refused { message } => {
@@ -614,7 +616,7 @@ impl From<ClusterError> for PgError {
             }
             ClusterError::Locked { holder } => PgError::new(
                 SqlState::LOCK_NOT_AVAILABLE,
-                format!("{holder} holds the lock of the cluster"),
+                format!("{holder} holds the cluster lock"),
             ),
         }
     }

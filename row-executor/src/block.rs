@@ -307,7 +307,7 @@ pub fn identity(values: &[Datum]) -> Result<(Key, LogIndex), ValueError> {
         [Datum::Bytea(key), Datum::Int8(version), ..] => {
             Ok((Key::copy_from_slice(key), LogIndex(version.cast_unsigned())))
         }
-        _ => Err(ValueError::new(ValueErrorKind::Internal, "a row has lost its identity")),
+        _ => Err(ValueError::new(ValueErrorKind::Internal, "a row lacks its key or version")),
     }
 }
 

@@ -21,12 +21,12 @@ pub mod network;
 
 pub mod tls;
 
-/// A process that says nothing for so long is given up: much longer than a busy machine leaves one
-/// without CPU time. Its transactions end with that.
+/// Silence after which a peer is disconnected and its transactions end. It is much longer than a
+/// busy machine starves a process of CPU time.
 const KEEP_ALIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
-/// A host that acknowledges nothing for so long has vanished, or the way to it. Its kernel
-/// acknowledges also for a process that gets no CPU time.
+/// A host that acknowledges no packet for this long is considered lost or unreachable. Its kernel
+/// acknowledges even for a process without CPU time.
 #[cfg(target_os = "linux")]
 const HOST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(6);
 

@@ -59,7 +59,7 @@ pub enum CallError {
     #[error("{address} does not understand the call: {reason}")]
     Mismatch { address: String, reason: String },
     /// The two releases have no protocol version in common.
-    #[error("{address} is of another release: {reason}")]
+    #[error("{address} runs another release: {reason}")]
     Release { address: String, reason: String },
 }
 
@@ -96,7 +96,7 @@ fn write<T: Serialize>(version: u32, value: &T) -> Result<Bytes, Status> {
     Ok(bytes.map_err(|error| Status::internal(error.to_string()))?.freeze())
 }
 
-/// The version that a question, an answer or a refusal says; `None`: it says nonsense.
+/// Returns the protocol version in the metadata; `None` if it is invalid.
 fn version_of(metadata: &MetadataMap) -> Option<u32> {
     match metadata.get(VERSION_HEADER) {
         Some(version) => version.to_str().ok()?.parse().ok(),
@@ -208,7 +208,7 @@ impl Method {
     }
 }
 
-/// Is ready when the server stops, or nobody is left to stop it.
+/// Completes when the server stops or is dropped.
 async fn stopped(mut stopping: watch::Receiver<bool>) {
     let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
 }
@@ -260,7 +260,7 @@ pub struct ServiceClient {
     config: Arc<ClientConfig>,
     channel: Arc<Renewable<Channel>>,
     versions: Versions,
-    /// In which the node has answered last; the newest of this process before it has.
+    /// The version of the node's last answer, or this process's newest before the first.
     version: Arc<AtomicU32>,
 }
 
@@ -357,7 +357,7 @@ impl ServiceClient {
         }
     }
 
-    /// The version that the node says, if this process speaks it, too.
+    /// Returns the node's version, if this process supports it.
     fn common(&self, metadata: &MetadataMap) -> Result<u32, CallError> {
         let theirs = version_of(metadata).unwrap_or_default();
         if self.versions.has(theirs) {
@@ -381,7 +381,7 @@ impl ServiceClient {
             async move { grpc.unary(question, path, BytesCodec).await }
         });
         let answer = tokio::time::timeout(timeout, asked).await;
-        let answer = answer.map_err(|_| self.unavailable("it does not answer in time"))?;
+        let answer = answer.map_err(|_| self.unavailable("the request timed out"))?;
         let (version, answer): (_, Bytes) = answer?;
         read(version, &answer).map_err(|status| self.mismatch(reason_of(&status)))
     }
@@ -397,14 +397,14 @@ impl ServiceClient {
     ) -> Result<impl Stream<Item = Result<A, CallError>> + Send + Unpin + use<Q, A>, CallError>
     {
         let path = self.path(service, method)?;
-        // Streams are begun anew when a process is there again, perhaps of a newer release.
+        // A stream is reopened after a restart, possibly of a newer release.
         self.version.store(self.versions.newest, Ordering::Relaxed);
         let asked = self.ask(question, |mut grpc, question| {
             let path = path.clone();
             async move { grpc.server_streaming(question, path, BytesCodec).await }
         });
         let answers = tokio::time::timeout(timeout, asked).await;
-        let answers = answers.map_err(|_| self.unavailable("it does not answer in time"))?;
+        let answers = answers.map_err(|_| self.unavailable("the request timed out"))?;
         let (version, answers): (_, tonic::Streaming<Bytes>) = answers?;
         let this = self.clone();
         Ok(answers.map(move |answer| match answer {

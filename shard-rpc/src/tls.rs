@@ -101,7 +101,7 @@ impl TlsConfig {
         let certificates = |pem: &str, what| -> Result<Vec<CertificateDer<'static>>, String> {
             let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
             let read = read.map_err(|error| format!("{what}: {error}"))?;
-            if read.is_empty() { Err(format!("{what}: there is none")) } else { Ok(read) }
+            if read.is_empty() { Err(format!("{what}: no certificate found")) } else { Ok(read) }
         };
         let mut roots = RootCertStore::empty();
         for authority in certificates(&self.ca, "the cluster's authority")? {
@@ -133,7 +133,7 @@ impl TlsConfig {
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
 
-    /// The same as `client`, for a look at a node without HTTP/2.
+    /// Like `client`, for probing a node without HTTP/2.
     pub(crate) fn connector(&self) -> Result<TlsConnector, String> {
         let (roots, own, key) = self.current().read()?;
         let config = ClientConfig::builder_with_provider(provider())
@@ -151,31 +151,33 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// What a failed handshake says of the certificates of both sides; `None` if the connection broke for another reason.
+/// Describes the certificate problem of a failed handshake; `None` if the connection broke for
+/// another reason.
 pub(crate) fn refusal(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     Some(match error {
-        rustls::Error::NoCertificatesPresented => "it shows no certificate of the cluster".into(),
+        rustls::Error::NoCertificatesPresented => "it presented no cluster certificate".into(),
         rustls::Error::InvalidCertificate(doubt) => match doubt {
             Doubt::Expired | Doubt::ExpiredContext { .. } => "its certificate has expired".into(),
             Doubt::NotValidYet | Doubt::NotValidYetContext { .. } => {
-                "its certificate is not valid yet: look at the clocks of both hosts".into()
+                "its certificate is not valid yet: check the clocks of both hosts".into()
             }
             Doubt::UnknownIssuer | Doubt::BadSignature => {
-                "its certificate is not of this process's cluster authority".into()
+                "its certificate is not signed by this process's cluster authority".into()
             }
-            doubt => format!("its certificate is not good: {doubt}"),
+            doubt => format!("its certificate is invalid: {doubt}"),
         },
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateExpired => {
                 "it refuses this process's certificate, which has expired".into()
             }
             AlertDescription::CertificateRequired => {
-                "it wants a certificate of the cluster, and this process has none".into()
+                "it requires a cluster certificate, and this process has none".into()
             }
-            // What is said of a signature that is not the authority's.
+            // These alerts report a signature that is not the authority's.
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                "it refuses this process's certificate, which is not of its cluster authority"
+                "it refuses this process's certificate, which is not signed by its \
+                 cluster authority"
                     .into()
             }
             alert => format!("it ended the TLS handshake ({alert:?})"),
@@ -199,7 +201,7 @@ impl std::fmt::Debug for CertificatePair {
 
 /// A certificate could not be created.
 #[derive(Debug, thiserror::Error)]
-#[error("making a certificate failed: {0}")]
+#[error("could not create a certificate: {0}")]
 pub struct CertificateError(#[from] rcgen::Error);
 
 /// Days for which certificates are valid by default.

@@ -15,7 +15,7 @@ pub fn named(name: &ObjectName) -> Result<Collation, ParseError> {
     match parts.as_slice() {
         [name] => find(None, name),
         [.., schema, name] => find(Some(schema), name),
-        [] => Err(ParseError::new(ParseErrorKind::Syntax, "COLLATE wants a name")),
+        [] => Err(ParseError::new(ParseErrorKind::Syntax, "COLLATE requires a name")),
     }
 }
 
@@ -36,7 +36,7 @@ pub fn find(schema: Option<&str>, name: &str) -> Result<Collation, ParseError> {
         };
     }
     let language = name.split(['_', '-']).next().unwrap_or_default();
-    // Those of ICU are all here.
+    // All ICU collations are listed here.
     let is_locale = name == "unicode"
         || !name.ends_with("-icu")
             && matches!(language.len(), 2 | 3)

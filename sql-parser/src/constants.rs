@@ -13,7 +13,8 @@ const TEMPLATE_MAX: usize = 8_192;
 /// Constants of a text.
 const CONSTANTS_MAX: usize = 64;
 
-/// Behind these a number may be a place or a count, and no value: `ORDER BY 1 LIMIT 10`.
+/// After these words a number may be a position or a count instead of a value: `ORDER BY 1 LIMIT
+/// 10`.
 const ENDS_NUMBERS: [&[u8]; 6] = [b"order", b"group", b"limit", b"offset", b"fetch", b"over"];
 const VERBS: [&[u8]; 4] = [b"select", b"insert", b"update", b"delete"];
 
@@ -103,9 +104,9 @@ impl Reader<'_> {
     fn read(&mut self) -> Option<()> {
         let bytes = self.text.as_bytes();
         let mut at = 0;
-        // Whether what stands before is a value, so that a sign behind it is an operator.
+        // True if the previous token is a value, so that a following sign is an operator.
         let mut behind_value = false;
-        // Parentheses that are open, and how many of them a word of `ENDS_NUMBERS` stands in.
+        // The current parenthesis depth, and the depth at which a word of `ENDS_NUMBERS` occurred.
         let (mut depth, mut places_in) = (0_usize, None::<usize>);
         while let Some(&byte) = bytes.get(at) {
             let has_numbers = places_in.is_none();
@@ -171,15 +172,16 @@ impl Reader<'_> {
         self.copy(at)
     }
 
-    /// Copies the text up to a place.
+    /// Copies the text up to `end`.
     fn copy(&mut self, end: usize) -> Option<()> {
         self.template.push_str(self.text.get(self.copied..end)?);
         self.copied = end;
         (self.template.len() <= TEMPLATE_MAX).then_some(())
     }
 
-    /// A vector is searched near and compared with, so it stands in a text twice and must be known as one: an index answers
-    /// `WHERE e <-> $1 < 0.5 ORDER BY e <-> $1`. Other constants are equal by chance.
+    /// Finds an earlier occurrence of the same vector. Both must become one parameter, so that an
+    /// index can answer `WHERE e <-> $1 < 0.5 ORDER BY e <-> $1`. Other constants are equal only by
+    /// chance.
     fn same_vector(&self, place: &Range<usize>) -> Option<usize> {
         let written = self.text.get(place.clone())?;
         let is_same = |earlier: &Constant| self.text.get(earlier.place.clone()) == Some(written);
@@ -206,7 +208,8 @@ fn is_vector(written: &str) -> bool {
     written.starts_with("'[")
 }
 
-/// Behind the closing quote of a string. Backslashes mean something only in some sessions.
+/// Returns the position after a string's closing quote. The meaning of backslashes depends on the
+/// session.
 fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
     let mut at = start + 1;
     loop {

@@ -13,8 +13,9 @@ pub(super) fn parse(text: &str) -> Result<Ast, ParseError> {
     cortexql::parse(text).map(ast).map_err(|error| syntax_error(text, &error))
 }
 
-/// The CortexQL statement that a part of a statement of SQL holds, as PREPARE, DECLARE and COPY do; none if that is SQL, too. Places
-/// count from the start of `sql`. The part was cut out by SQL's rules; where those of CortexQL would cut elsewhere, it does not parse.
+/// Parses a CortexQL statement nested in PREPARE, DECLARE or COPY; `None` if the part is SQL.
+/// Positions count from the start of `sql`. The part was delimited by SQL's rules, and does not
+/// parse if CortexQL's rules would end it elsewhere.
 pub(super) fn parse_part(sql: &str, part: Span) -> Result<Option<Ast>, ParseError> {
     if language_of(part.of(sql)) == Language::Sql {
         return Ok(None);

@@ -5,7 +5,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::sql::{byte_offset, end_of_input, near};
 use crate::error::ParseError;
 
-/// Walks over significant tokens; blanks and comments are skipped.
+/// Iterates over tokens, skipping whitespace and comments.
 pub(super) struct Cursor<'a> {
     pub sql: &'a str,
     tokens: Vec<&'a TokenWithSpan>,

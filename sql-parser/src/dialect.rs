@@ -170,7 +170,7 @@ impl Dialect for CortexDialect {
         cortex_limits::poll();
         let token = parser.peek_token_ref();
         let precedence = match &token.token {
-            // No expression goes on with a string; sqlparser would take it for an alias.
+            // A string cannot continue an expression; sqlparser would read it as an alias.
             Token::SingleQuotedString(_)
             | Token::EscapedStringLiteral(_)
             | Token::DollarQuotedString(_)
@@ -243,7 +243,8 @@ impl Dialect for CortexDialect {
                 };
                 return special.or_else(|| operand::word(parser));
             }
-            // Of hstore. There is no node for such an operator, but for the function behind it.
+            // An hstore operator. sqlparser has no node for it, so it becomes a call of its
+            // function.
             Token::CustomBinaryOperator(name) if matches!(name.as_str(), "%%" | "%#") => {
                 let function = if name == "%%" { "hstore_to_array" } else { "hstore_to_matrix" };
                 parser.advance_token();
@@ -307,8 +308,9 @@ impl Dialect for CortexDialect {
     }
 }
 
-/// The level of an operator that does not chain, if the expression ends with its right side: no second one may follow. What
-/// ends with a parenthesis, as `x IN (...)`, or with a keyword, as `x IS NULL`, may go on.
+/// Returns the precedence of a non-associative operator whose right operand ends the expression. No
+/// second such operator may follow. An expression that ends with a parenthesis (`x IN (...)`) or a
+/// keyword (`x IS NULL`) may continue.
 fn open_level(expr: &Expr) -> u8 {
     match expr {
         Expr::BinaryOp {
@@ -528,7 +530,7 @@ fn parse_quantified_operator(
     parser: &mut Parser,
     left: &Expr,
 ) -> Option<Result<Expr, ParserError>> {
-    // The word, the parentheses, and between them the operator behind its schema.
+    // Matches the word, the parentheses, and the schema-qualified operator between them.
     let is_end = |place: &usize| parser.peek_nth_token_ref(*place).token == Token::RParen;
     let end = [3, 5].into_iter().find(is_end)?;
     if !is_quantifier(parser, end + 1) {

@@ -27,7 +27,7 @@ pub(super) fn pieces(text: &str, preference: Preference) -> Result<Option<Vec<Pi
     Ok(if is_sql && !has_hash_between(text, &pieces) { None } else { Some(pieces) })
 }
 
-/// Whether comments of CortexQL stand between the statements: SQL knows no `#`.
+/// Returns true if there are `#` comments between the statements, which SQL does not have.
 fn has_hash_between(text: &str, pieces: &[Piece]) -> bool {
     let starts = pieces.iter().map(|piece| piece.span.start).chain([text.len()]);
     let ends = [0].into_iter().chain(pieces.iter().map(|piece| piece.span.end));

@@ -86,7 +86,8 @@ fn operator_token(text: &str) -> Token {
     }
 }
 
-/// The string literal that a next one goes on with: nothing but blanks and line ends follow it, at least one line end.
+/// Finds the string literal that the next one continues: only whitespace with at least one line
+/// break follows it.
 fn continued(tokens: &[TokenWithSpan]) -> Option<usize> {
     let mut line_ends = 0;
     for (index, token) in tokens.iter().enumerate().rev() {

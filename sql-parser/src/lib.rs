@@ -109,7 +109,7 @@ pub fn parse(text: &str, preference: Preference) -> Result<Vec<Parsed>, ParseErr
         parsed.map_err(|error| match preference {
             Preference::CortexQl if piece.language == Language::CortexQl && is_sql() => error
                 .with_hint(
-                    "This session takes CortexQL: SET cortex.language = 'auto' lets SQL in.",
+                    "This session accepts only CortexQL. SET cortex.language = 'auto' to allow SQL.",
                 ),
             _ => error,
         })
@@ -117,7 +117,7 @@ pub fn parse(text: &str, preference: Preference) -> Result<Vec<Parsed>, ParseErr
     parsed.collect()
 }
 
-/// One statement, with places that count from its own start.
+/// Parses one statement, with positions relative to its own start.
 fn statement(piece: &Piece, characters: &mut Characters<'_>) -> Result<Parsed, ParseError> {
     let sql: Arc<str> = piece.span.of(characters.text).into();
     let offset = characters.before(piece.span.start);

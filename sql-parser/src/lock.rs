@@ -18,7 +18,7 @@ pub(super) fn parse(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.take_word("table");
     let mut tables = Vec::new();
     loop {
-        // Nothing inherits from a table, so one alone is all there is of it.
+        // ONLY has no effect, because tables have no children.
         let in_parentheses = cursor.take_word("only") && cursor.take(&Token::LParen);
         tables.push(cursor.qualified_name()?);
         if in_parentheses {

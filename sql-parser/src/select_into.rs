@@ -4,7 +4,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::dialect::is_word;
 
-/// Places of the tokens that stand in no parentheses or brackets.
+/// Returns the positions of the tokens outside of parentheses and brackets.
 fn outermost(tokens: &[TokenWithSpan]) -> impl Iterator<Item = usize> {
     let mut depth = 0_usize;
     (0..tokens.len()).filter(move |at| {
@@ -17,7 +17,7 @@ fn outermost(tokens: &[TokenWithSpan]) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Whether a word stands at a place, and not as the name of a column.
+/// Returns true if the word is at this position and is not a column name.
 fn is_keyword(tokens: &[TokenWithSpan], at: usize, word: &str) -> bool {
     let names = |before: &TokenWithSpan| before.token == Token::Period || is_word(before, "as");
     is_word(&tokens[at], word) && !tokens[..at].last().is_some_and(names)

@@ -101,7 +101,7 @@ fn lenient_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
     })
 }
 
-/// Postgres's words for what the lexer found.
+/// Translates a lexer error into PostgreSQL's wording.
 fn lexer_message(message: &str) -> String {
     let unterminated = [
         ("Unterminated string literal", "unterminated quoted string"),
@@ -251,7 +251,8 @@ pub fn parse_fragment<T>(
     Ok(value)
 }
 
-/// sqlparser says where in its text: `... found: FOO at Line: 1, Column: 8`.
+/// Converts an error of sqlparser, whose text has the position: `... found: FOO at Line: 1, Column:
+/// 8`.
 pub(crate) fn syntax_error(sql: &str, error: &ParserError) -> ParseError {
     let message = match error {
         ParserError::TokenizerError(message) | ParserError::ParserError(message) => message,

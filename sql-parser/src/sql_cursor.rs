@@ -30,7 +30,7 @@ pub enum FetchDirection {
 pub const ALL_ROWS: u64 = i64::MAX as u64;
 
 impl FetchDirection {
-    /// Fewer than no rows are so many the other way.
+    /// A negative count moves in the opposite direction.
     fn ahead(rows: i64) -> FetchDirection {
         match rows {
             0.. => FetchDirection::Forward(rows.unsigned_abs()),

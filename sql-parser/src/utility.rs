@@ -113,7 +113,7 @@ pub enum ExplainFormat {
     Json,
 }
 
-/// The statement if it is one of ours.
+/// Parses the statement if this module handles it.
 pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, ParseError> {
     let mut cursor = Cursor::new(sql, tokens);
     let Some(Token::Word(first)) = cursor.peek() else { return Ok(None) };
@@ -163,12 +163,12 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
 fn refused(word: &str) -> Option<ParseError> {
     let hint = match word {
         "listen" | "notify" => "CortexDB has no notification channels; poll a table instead.",
-        "do" => "Run the statements themselves; procedural code is not supported.",
+        "do" => "Run the statements directly; procedural code is not supported.",
         "call" => "Procedures are not supported.",
         "merge" => "Use INSERT ... ON CONFLICT DO UPDATE.",
         "cluster" => "Rows are always stored in primary key order.",
         "load" => "Extensions in shared libraries cannot be loaded.",
-        "security" => "COMMENT ON keeps a text with an object.",
+        "security" => "Use COMMENT ON to attach text to an object.",
         "import" => "Create the tables, and COPY their rows.",
         "reassign" => "Use ALTER ... OWNER TO for each object.",
         _ => return None,
@@ -412,7 +412,7 @@ fn setting_name(cursor: &mut Cursor<'_>) -> Result<Option<String>, ParseError> {
     Ok(name)
 }
 
-/// What SHOW knows besides settings.
+/// The targets of SHOW other than settings.
 const SHOWN: [(&str, &str); 2] = [
     ("shards", "SELECT * FROM cortex.shards ORDER BY shard_id"),
     ("gateways", "SELECT * FROM cortex.gateways ORDER BY gateway_id"),
@@ -558,7 +558,7 @@ pub(super) fn parse_rest(cursor: &Cursor<'_>) -> Result<ParsedText, ParseError> 
     if tokens.is_empty() {
         return Err(cursor.unexpected());
     }
-    // The tokens keep their places in the whole text, so errors point there.
+    // The tokens keep their positions in the whole text, so errors point there.
     let part = Span::new(cursor.byte_position(), cursor.sql.len());
     let ast = match super::cortexql::parse_part(cursor.sql, part)? {
         Some(ast) => ast,

@@ -87,7 +87,7 @@ impl State {
         let over = self.leases.iter().filter(|(_, lease)| is_over(lease));
         let over: Vec<u32> = over.map(|(gateway, _)| *gateway).collect();
         for gateway in over {
-            tracing::warn!(gateway, "a gateway's lease is over: its advisory locks are free");
+            tracing::warn!(gateway, "gateway lease expired; released its advisory locks");
             self.end_lease(gateway);
         }
     }

@@ -84,13 +84,13 @@ impl From<NotTaken> for ValueError {
             NotTaken::Full(limit) => {
                 ValueError::new(ValueErrorKind::OutOfMemory, "out of shared memory").with_hint(
                     format!(
-                        "A cluster has at most {limit} advisory locks, those waited for included."
+                        "A cluster has at most {limit} advisory locks, including lock waits."
                     ),
                 )
             }
             NotTaken::Unavailable(error) => {
                 ValueError::new(ValueErrorKind::ShardUnavailable, error.to_string())
-                    .with_hint("Advisory locks need it; reads and writes of rows go on.")
+                    .with_hint("Advisory locks need the meta process. Reads and writes still work.")
             }
         }
     }
@@ -268,8 +268,8 @@ impl AdvisoryLocks {
         };
         match tokio::time::timeout(RELEASE_WAIT, told).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "advisory locks are given back later"),
-            Err(_) => tracing::debug!("advisory locks are given back later"),
+            Ok(Err(error)) => tracing::debug!(%error, "could not release advisory locks; retrying"),
+            Err(_) => tracing::debug!("could not release advisory locks; retrying"),
         }
         self.keep();
     }
@@ -311,7 +311,7 @@ impl AdvisoryLocks {
                 LeaseAnswer::Lost => self.lose(),
             }
         }
-        Err(ClusterError::Unavailable { reason: "it gives no lease".to_owned() })
+        Err(ClusterError::Unavailable { reason: "it did not grant a lease".to_owned() })
     }
 
     /// Invalidates the held locks if the lease has expired.
@@ -333,7 +333,7 @@ impl AdvisoryLocks {
             return;
         }
         let n = sessions.len();
-        tracing::error!(n, "sessions end: the lease of their advisory locks could not be renewed");
+        tracing::error!(n, "could not renew the advisory lock lease; terminating sessions");
         for session in sessions {
             let shield = state.sessions.remove(&session).and_then(|shield| shield.upgrade());
             if let Some(shield) = shield {
@@ -363,7 +363,7 @@ impl AdvisoryLocks {
 }
 
 fn no_answer() -> ClusterError {
-    ClusterError::Unavailable { reason: "it does not answer in time".to_owned() }
+    ClusterError::Unavailable { reason: "the request timed out".to_owned() }
 }
 
 /// Renews the lease until no lock is held. Gives up the lease in time if renewal fails.

@@ -38,7 +38,7 @@ impl SessionLocks {
             Err(NotTaken::InTime) if timeout.is_none() => {
                 Err(PgError::new(SqlState::DEADLOCK_DETECTED, "deadlock detected").with_detail(
                     format!(
-                        "An object of the catalog was not free within {} seconds.",
+                        "A lock on a catalog object was not granted within {} seconds.",
                         HOLDING_WAIT_MAX.as_secs()
                     ),
                 ))

@@ -30,8 +30,8 @@ pub fn lost() -> PgError {
         SqlState::ADMIN_SHUTDOWN,
         "terminating connection because its advisory locks can no longer be guaranteed",
     )
-    .with_detail("The gateway has lost the meta process, which gives them to others soon.")
-    .with_hint("Connect again, and take the locks again.")
+    .with_detail("The gateway cannot reach the meta process, which will release the locks.")
+    .with_hint("Reconnect and acquire the locks again.")
 }
 
 /// Identifies the current transaction to a background task.

@@ -63,7 +63,7 @@ impl CatalogStore {
         }
         let whole = self.current();
         if whole.version != base.version {
-            return Err(PgError::schema_changed("Another transaction was faster."));
+            return Err(PgError::schema_changed("Another transaction changed the schema first."));
         }
         // Both have the same version, so a change of relations cannot conflict with anything.
         let merged = match whole.with_relation_changes(base, next) {
@@ -119,7 +119,7 @@ impl CatalogStore {
                 if oid == current {
                     return Err(PgError::unsupported(
                         "current database cannot be renamed",
-                        "Connect to another one.",
+                        "Connect to another database.",
                     ));
                 }
                 refuse_first(oid)?;
@@ -170,7 +170,7 @@ fn refuse_first(oid: Oid) -> Result<(), PgError> {
     }
     Err(PgError::unsupported(
         "the first database cannot be changed or dropped",
-        "It is the one that new clients connect to. Its schemas can be dropped.",
+        "New clients connect to this database. Drop its schemas instead.",
     ))
 }
 

@@ -177,7 +177,7 @@ impl TableLocks {
                     if state.awaited(txn).contains(&txn) {
                         return Err(PgError::new(SqlState::DEADLOCK_DETECTED, "deadlock detected")
                             .with_detail("Transactions wait for each other's table locks.")
-                            .with_hint("The transaction was chosen as the victim; run it again."));
+                            .with_hint("The transaction was chosen as the victim. Retry it."));
                     }
                 }
                 released.await;

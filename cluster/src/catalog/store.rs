@@ -132,7 +132,7 @@ impl CatalogStore {
                     Err(ShardError::MetaConflict) => {}
                     Err(error) => return Err(error.into()),
                 }
-                let missing = || PgError::internal("the catalog is not there after it was made");
+                let missing = || PgError::internal("the catalog is missing after bootstrap");
                 load(&*meta).await?.ok_or_else(missing)?
             }
         };
@@ -165,7 +165,7 @@ impl CatalogStore {
             tokio::spawn(async move {
                 let Some(store) = store.upgrade() else { return };
                 if let Err(error) = store.tidy(TIDY_WAIT).await {
-                    tracing::warn!(%error, "unreferenced storage is looked for at the next start");
+                    tracing::warn!(%error, "postponed storage clean-up to the next start");
                 }
             });
         }
@@ -345,7 +345,7 @@ impl CatalogStore {
                 && first.saturating_add(IDS_RESERVED) > Oid::EXTENSIONS.start;
             let first = if meets_extensions { Oid::EXTENSIONS.end } else { first };
             let limit = first.checked_add(IDS_RESERVED).ok_or_else(|| {
-                PgError::internal("object identifiers are used up")
+                PgError::internal("object identifiers are exhausted")
                     .with_hint("Dump the database and load it into a new data directory.")
             })?;
             let (_, value) = format::ids(limit);
@@ -439,7 +439,7 @@ impl CatalogStore {
         };
         // A leftover intent only costs the next schema change an extra version.
         if let Err(error) = guard.await {
-            tracing::debug!(%error, "an intent stays until the next schema change");
+            tracing::debug!(%error, "could not delete the intent; the next schema change will");
         }
     }
 
@@ -448,7 +448,7 @@ impl CatalogStore {
         match self.cluster.meta().await_catalog(version, GATEWAYS_WAIT).await {
             Ok(slow) if slow.is_empty() => {}
             Ok(slow) => tracing::warn!(?slow, version, "gateways have not loaded the catalog yet"),
-            Err(error) => tracing::debug!(%error, "other gateways were not waited for"),
+            Err(error) => tracing::debug!(%error, "could not wait for the other gateways"),
         }
     }
 
@@ -499,7 +499,7 @@ impl CatalogStore {
                 match store.lock_ddl(Some(DDL_WAIT_MAX)).await {
                     Ok(_) => return,
                     Err(error) => {
-                        tracing::warn!(%error, "a failed schema change is not undone yet")
+                        tracing::warn!(%error, "could not undo a failed schema change yet")
                     }
                 }
                 drop(store);
@@ -551,7 +551,7 @@ impl CatalogStore {
             let found = match self.shard(id)?.storages().await {
                 Ok(found) => found,
                 Err(ShardError::Unavailable { reason, .. }) => {
-                    tracing::info!(shard = %id, reason, "unreferenced storage is looked for at the next start");
+                    tracing::info!(shard = %id, reason, "postponed storage clean-up to the next start");
                     continue;
                 }
                 Err(error) => return Err(error.into()),
@@ -598,13 +598,13 @@ fn drop_later(cluster: &Arc<Cluster>, storages: Vec<StorageId>, tables: Vec<Oid>
         tokio::time::sleep(delay).await;
         for (id, shard) in shards.all().iter().filter(|(id, _)| **id != ShardId::META) {
             if let Err(error) = shard.drop_storage(storages.clone()).await {
-                tracing::warn!(shard = %id, %error, "dropped storage is deleted at the next start");
+                tracing::warn!(shard = %id, %error, "could not delete dropped storage until the next start");
                 continue;
             }
             for tables in tables.chunks(FENCES_PER_REQUEST) {
                 let gone = tables.iter().map(|table| Fence::Shape { table: *table, version: 0 });
                 if let Err(error) = shard.fence(&RequestContext::default(), gone.collect()).await {
-                    tracing::debug!(shard = %id, %error, "fences of dropped tables stay");
+                    tracing::debug!(shard = %id, %error, "could not remove the fences of dropped tables");
                 }
             }
         }
@@ -625,7 +625,7 @@ fn follow(store: &Arc<CatalogStore>) {
                 Err(error) => Err(error.into()),
             };
             if let Err(error) = loaded {
-                tracing::debug!(%error, "the catalog stays as it is");
+                tracing::debug!(%error, "could not refresh the catalog");
                 // After a recovery the meta shard's log may be shorter than before.
                 seen = LogIndex(0);
                 drop(store);
@@ -643,7 +643,7 @@ fn report(store: &Arc<CatalogStore>) {
             let version = *versions.borrow_and_update();
             // After a lost connection, the report is repeated when the gateway rejoins.
             if let Err(error) = cluster.report(Report::Catalog(version)).await {
-                tracing::debug!(%error, "the version of the catalog is not reported");
+                tracing::debug!(%error, "could not report the catalog version");
             }
         }
     });

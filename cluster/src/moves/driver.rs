@@ -210,7 +210,7 @@ impl Driver {
             if machine.takes_wishes()
                 && let Ok(Some(wish)) = self.records.take_wish(self.stored.id).await
             {
-                tracing::info!(id = %self.stored.id, ?wish, "a user asks something of a move");
+                tracing::info!(id = %self.stored.id, ?wish, "received a user request for a shard move");
                 command = machine.next(Event::Wished(wish));
                 continue;
             }
@@ -224,7 +224,7 @@ impl Driver {
             let has_waited = command == Command::Wait && machine.record.fenced.is_empty();
             let event = self.carry_out(&command, &mut machine.record).await;
             let event = event.unwrap_or_else(|failure| {
-                tracing::debug!(id = %self.stored.id, ?command, message = failure.message, "a step of a move failed");
+                tracing::debug!(id = %self.stored.id, ?command, message = failure.message, "a shard move step failed");
                 self.known = Known::default();
                 Event::Failed(failure)
             });
@@ -381,7 +381,7 @@ impl Driver {
         if record.trouble != self.stored.trouble && record.fenced == self.stored.fenced {
             let told = Record { trouble: record.trouble.clone(), ..self.stored.clone() };
             if self.save(&told).await.is_err() {
-                tracing::debug!(id = %record.id, "a move's trouble is not written down");
+                tracing::debug!(id = %record.id, "could not save the error of the shard move");
             }
         }
     }
@@ -412,7 +412,7 @@ impl Driver {
     /// The version of the catalog that is locked.
     fn locked(&self) -> Result<Arc<Catalog>> {
         let missing = || Failure {
-            message: "the right to change the catalog was lost".to_owned(),
+            message: "the catalog lock was lost".to_owned(),
             is_transient: true,
         };
         self.catalog.as_ref().map(|(_, catalog)| catalog.clone()).ok_or_else(missing)
@@ -714,7 +714,7 @@ impl Driver {
         loop {
             let tables = (read.clone(), stored.clone());
             let Some((next, _)) = self.read_log(record, tables, DRAIN_WAIT).await? else {
-                let message = "the log does not reach back to what the target has".to_owned();
+                let message = "the source has purged log entries that the target needs".to_owned();
                 return Err(Failure { message, is_transient: true });
             };
             if next.after >= to && next.part.is_none() {
@@ -731,7 +731,7 @@ impl Driver {
         self.known = Known::default();
         let catalog = self.store.refresh().await?;
         if record.subject.owners(&catalog).contains(&shard) {
-            let message = format!("shard {shard} owns a part of what is to be deleted there");
+            let message = format!("shard {shard} owns some of the rows to be deleted from it");
             return Err(Failure { message, is_transient: false });
         }
         let mut tables = subject::parts(&catalog, record, side, false);
@@ -751,7 +751,7 @@ impl Driver {
             }
             tokio::time::sleep(self.timing.clean_poll).await;
         }
-        let message = format!("shard {shard} still deletes what moved");
+        let message = format!("shard {shard} is still deleting the moved rows");
         Err(Failure { message, is_transient: true })
     }
 
@@ -809,7 +809,7 @@ async fn end_sequence(shard: &dyn ShardClient, spec: &SequenceSpec) -> Result<Se
     shard.sequence_set(spec, gone).await?;
     let state = shard.sequence_get(spec).await?.ok_or_else(unexpected)?;
     if state.turn != turn {
-        let message = "somebody else moves a sequence meanwhile".to_owned();
+        let message = "another coordinator is moving the sequence".to_owned();
         return Err(Failure { message, is_transient: true });
     }
     Ok(state)
@@ -822,6 +822,6 @@ fn count(record: &mut Record, rows: &[MovedRow]) {
 }
 
 fn unexpected() -> Failure {
-    let message = "moving rows came in another shape than asked for".to_owned();
+    let message = "the moved rows do not have the requested format".to_owned();
     Failure { message, is_transient: false }
 }

@@ -404,7 +404,7 @@ impl Machine {
                 }
                 Owner::Gone => self.end_as_gone(),
                 Owner::Target | Owner::Other => {
-                    let message = "the source does not own all of it any more".to_owned();
+                    let message = "the source no longer owns all rows of the move".to_owned();
                     self.give_up(message)
                 }
             },
@@ -420,7 +420,7 @@ impl Machine {
                     Owner::Source => self.begin_anew(),
                     Owner::Gone => self.end_as_gone(),
                     Owner::Target | Owner::Other => {
-                        let message = "the source does not own all of it any more".to_owned();
+                        let message = "the source no longer owns all rows of the move".to_owned();
                         self.give_up(message)
                     }
                 }
@@ -437,7 +437,7 @@ impl Machine {
 
     /// Ends a move whose objects were dropped, by deleting its rows from the target.
     fn end_as_gone(&mut self) -> Command {
-        self.record.trouble = Some("what was to move was dropped".to_owned());
+        self.record.trouble = Some("the objects to move were dropped".to_owned());
         self.record.phase = Phase::Aborting;
         self.go(Step::Saving, Command::Save)
     }

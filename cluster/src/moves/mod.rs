@@ -132,7 +132,7 @@ async fn coordinate(moves: Weak<Moves>) {
             Ok(Some(guard)) => Arc::new(guard),
             Ok(None) => continue,
             Err(error) => {
-                tracing::debug!(%error, "the lock of moves is not to be had");
+                tracing::debug!(%error, "could not acquire the shard move lock");
                 tokio::time::sleep(pause).await;
                 continue;
             }
@@ -148,7 +148,7 @@ async fn coordinate(moves: Weak<Moves>) {
                     let _ = idle.await;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "moves are not known");
+                    tracing::debug!(%error, "could not read the shard moves");
                     tokio::time::sleep(pause).await;
                 }
             }

@@ -351,7 +351,7 @@ fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, ShardError> {
     let mut bytes = Vec::new();
     ciborium::into_writer(value, &mut bytes).map_err(|error| ShardError::Internal {
         shard: ShardId::META,
-        what: format!("an entry of a move cannot be encoded: {error}"),
+        what: format!("could not encode a shard move record: {error}"),
     })?;
     Ok(bytes)
 }
@@ -361,6 +361,6 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ShardError> {
 }
 
 fn corrupt(what: &str) -> ShardError {
-    let what = format!("entries of moves cannot be read: {what}");
+    let what = format!("could not read the shard move records: {what}");
     ShardError::Corrupt { shard: ShardId::META, what }
 }

@@ -79,7 +79,7 @@ impl Shared {
         for calls in places {
             attempts.push(attempt(calls, false));
         }
-        let mut error = unavailable("no address of it is known");
+        let mut error = unavailable("its address is unknown");
         let mut refused_until = None;
         loop {
             let next = match refused_until {
@@ -172,7 +172,7 @@ async fn open_session(calls: &ServiceClient, join: &Join) -> Result<Session, Clu
         let open = Open { calls: calls.clone(), session };
         Ok(Session { open, joined, stream: Box::pin(stream) })
     };
-    timeout(JOIN_WAIT, opening).await.map_err(|_| unavailable("it does not answer in time"))?
+    timeout(JOIN_WAIT, opening).await.map_err(|_| unavailable("the request timed out"))?
 }
 
 /// Replaces the session whenever it ends or its leader is replaced. Runs until it is aborted.

@@ -42,12 +42,12 @@ impl MetaSession {
             }
             ReplicaChange::While(counted, change) => {
                 let ReplicaChange::Admit(node) = *change else {
-                    return Err(refused("meta processes are no replicas like others".to_owned()));
+                    return Err(refused("this change does not apply to meta processes".to_owned()));
                 };
                 return self
                     .change_meta_voters(|voters, _| {
                         if *voters != counted {
-                            return Err(refused("others elect the leader by now".to_owned()));
+                            return Err(refused("the voters of the meta shard have changed".to_owned()));
                         }
                         admit(voters, node);
                         Ok(())
@@ -61,7 +61,7 @@ impl MetaSession {
             | ReplicaChange::Promote(_)
             | ReplicaChange::AcceptOutdated(_) => {
                 return Err(refused(
-                    "meta processes follow by themselves: cortexdb meta --join META".to_owned(),
+                    "to add a meta process, run: cortexdb meta --join META".to_owned(),
                 ));
             }
         };
@@ -71,7 +71,7 @@ impl MetaSession {
             state.members.get(&(Role::Meta, node.0)).map(Known::is_live)
         };
         match known {
-            None => return Err(refused(format!("node {node} follows no meta process"))),
+            None => return Err(refused(format!("node {node} is not a meta follower"))),
             Some(true) => {
                 return Err(refused(format!("node {node} is up: stop its process first")));
             }

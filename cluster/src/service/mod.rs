@@ -288,7 +288,7 @@ impl MetaService {
         }
         drop(records);
         self.changed();
-        tracing::info!(version, "every process speaks a newer version of the protocol");
+        tracing::info!(version, "raised the cluster's protocol version");
         Ok(())
     }
 
@@ -335,7 +335,7 @@ impl MetaSession {
             Some(((Role::Gateway, gateway), _)) => {
                 Ok(Caller { gateway: *gateway, session: self.id, is_remote: self.is_remote })
             }
-            _ => Err(refused("only a gateway has advisory locks".to_owned())),
+            _ => Err(refused("only a gateway can take advisory locks".to_owned())),
         }
     }
 
@@ -521,7 +521,7 @@ impl MetaClient for MetaSession {
     async fn members(&self, known: u64, wait: Duration) -> Result<Members, ClusterError> {
         // Members poll this method continuously, so no separate task is needed.
         if let Err(error) = self.service.raise_version().await {
-            tracing::debug!(%error, "the cluster's version stays");
+            tracing::debug!(%error, "could not raise the cluster's protocol version");
         }
         let until = Instant::now() + wait;
         let mut changes = self.service.changes.subscribe();
@@ -656,12 +656,12 @@ impl MetaClient for MetaSession {
             };
             if let Some((other, _)) = records.shards.iter().find(holds) {
                 return Err(refused(format!(
-                    "node {node} holds a replica of shard {other}: take that away first"
+                    "node {node} holds a replica of shard {other}: remove that replica first"
                 )));
             }
             if !record.followers.is_empty() {
                 return Err(refused(format!(
-                    "shard {shard} has followers: cortex.remove_replica({shard}, node) takes them away"
+                    "shard {shard} has followers: run cortex.remove_replica({shard}, node) first"
                 )));
             }
             record.is_removed = true;

@@ -40,7 +40,7 @@ impl MetaSession {
             }
             if left.is_zero() {
                 return Err(refused(format!(
-                    "{} {id} is running already, at {address}: two processes cannot have one data \
+                    "{} {id} is already running at {address}: two processes cannot share a data \
                      directory (or a copy of it)",
                     join.role
                 )));
@@ -62,7 +62,7 @@ impl MetaSession {
             }
             Some((id, _)) if join.member.is_some_and(|member| member != id.0) => {
                 return Err(refused(format!(
-                    "the data directory says shard {}, but the cluster knows it as shard {id}",
+                    "the data directory is for shard {}, but the cluster knows it as shard {id}",
                     join.member.unwrap_or_default()
                 )));
             }
@@ -70,7 +70,7 @@ impl MetaSession {
             Some((id, record)) => (id, ShardRecord { address: join.address.clone(), ..record }),
             None if join.member.is_some() => {
                 return Err(refused(format!(
-                    "the data directory says shard {}, which the cluster does not know: was the \
+                    "the data directory is for shard {}, which the cluster does not know: was the \
                      meta data directory replaced?",
                     join.member.unwrap_or_default()
                 )));
@@ -107,7 +107,7 @@ impl MetaSession {
             Some((id, _)) => *id,
             None if join.member.is_some_and(|id| !is_free(&id)) => {
                 return Err(refused(format!(
-                    "the data directory says node {}, which the cluster does not know: was the \
+                    "the data directory is for node {}, which the cluster does not know: was the \
                      meta data directory replaced?",
                     join.member.unwrap_or_default()
                 )));

@@ -12,7 +12,7 @@ use crate::{
 
 const KEYSPACE: &str = "the name of a keyspace";
 
-/// What a statement begins with.
+/// The first words of statements.
 pub(crate) const FIRST_WORDS: &[Keyword] = &[
     Keyword::Put,
     Keyword::Get,
@@ -42,7 +42,7 @@ pub(crate) const FIRST_WORDS: &[Keyword] = &[
     Keyword::Rollback,
 ];
 
-/// What stands behind SHOW.
+/// The words that may follow SHOW.
 pub(crate) const SHOWN: &[(Keyword, Show)] = &[
     (Keyword::Keyspaces, Show::Keyspaces),
     (Keyword::Collections, Show::Collections),
@@ -50,7 +50,7 @@ pub(crate) const SHOWN: &[(Keyword, Show)] = &[
     (Keyword::Indexes, Show::Indexes),
 ];
 
-/// What stands behind `IN keyspace`.
+/// The words that may follow `IN keyspace`.
 const KEYSPACE_WORDS: &[Keyword] = &[
     Keyword::Scan,
     Keyword::Put,
@@ -63,7 +63,7 @@ const KEYSPACE_WORDS: &[Keyword] = &[
     Keyword::Incr,
 ];
 
-/// What EXPLAIN explains: what reads or writes rows.
+/// The statements that EXPLAIN accepts: those that read or write rows.
 const EXPLAINED_WORDS: &[Keyword] = &[
     Keyword::Scan,
     Keyword::Vsearch,
@@ -122,7 +122,7 @@ impl Parser<'_> {
         Err(self.missing(thing).hint(hint))
     }
 
-    /// Behind a first word of `EXPLAINED_WORDS`.
+    /// Parses the rest of a statement that begins with one of `EXPLAINED_WORDS`.
     fn row_statement(&mut self, keyword: Keyword) -> Result<Statement, SyntaxError> {
         match keyword {
             Keyword::In => {
@@ -158,7 +158,7 @@ impl Parser<'_> {
         Ok(Statement::KeyValue { keyspace, command })
     }
 
-    /// Behind EXPLAIN.
+    /// Parses the rest of EXPLAIN.
     fn explain(&mut self) -> Result<Statement, SyntaxError> {
         let analyze = self.eat(Keyword::Analyze)?;
         if !analyze && self.token.kind == TokenKind::Symbol(Symbol::LeftParen) {
@@ -172,13 +172,13 @@ impl Parser<'_> {
         Ok(Statement::Explain { analyze, statement: Box::new(statement) })
     }
 
-    /// Behind BEGIN, COMMIT or ROLLBACK.
+    /// Parses the rest of BEGIN, COMMIT or ROLLBACK.
     fn transaction(&mut self, statement: Statement) -> Result<Statement, SyntaxError> {
         let _ = self.eat(Keyword::Transaction)? || self.eat(Keyword::Work)?;
         Ok(statement)
     }
 
-    /// Behind CREATE.
+    /// Parses the rest of CREATE.
     fn create(&mut self) -> Result<Statement, SyntaxError> {
         if self.eat(Keyword::Keyspace)? {
             return Ok(Statement::CreateKeyspace(self.create_keyspace()?));
@@ -228,7 +228,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Behind DROP.
+    /// Parses the rest of DROP.
     fn drop_keyspace(&mut self) -> Result<Statement, SyntaxError> {
         self.expect(Keyword::Keyspace)?;
         let if_exists = self.eat(Keyword::If)?;
@@ -238,7 +238,7 @@ impl Parser<'_> {
         Ok(Statement::DropKeyspace { name: self.name(KEYSPACE)?, if_exists })
     }
 
-    /// Behind INDEX; UNIQUE may stand in front, as in SQL, or at the end.
+    /// Parses the rest of CREATE INDEX. UNIQUE may precede INDEX, as in SQL, or come last.
     fn create_index(&mut self, is_unique: bool) -> Result<CreateIndex, SyntaxError> {
         let if_not_exists = self.if_not_exists()?;
         let name = match self.at(Keyword::On) {

@@ -22,7 +22,7 @@ const COMPARISONS: &[(Symbol, Comparison)] = &[
 ];
 
 impl Parser<'_> {
-    /// A whole condition, behind WHERE or FILTER.
+    /// Parses a whole condition, after WHERE or FILTER.
     pub(super) fn condition(&mut self) -> Result<Spanned<Condition>, SyntaxError> {
         self.comparisons = 0;
         self.or_condition()
@@ -70,7 +70,7 @@ impl Parser<'_> {
         &mut self,
         read: impl FnOnce(&mut Self) -> Result<T, SyntaxError>,
     ) -> Result<T, SyntaxError> {
-        self.limit("parentheses and NOTs inside each other", self.depth + 1, CONDITION_DEPTH_MAX)?;
+        self.limit("nested parentheses and NOTs", self.depth + 1, CONDITION_DEPTH_MAX)?;
         self.depth += 1;
         let result = read(self);
         self.depth -= 1;
@@ -102,7 +102,7 @@ impl Parser<'_> {
         })
     }
 
-    /// What stands behind the left operand.
+    /// Parses a comparison after its left operand.
     fn comparison(&mut self, left: Spanned<Operand>) -> Result<Condition, SyntaxError> {
         for (symbol, operator) in COMPARISONS {
             if self.token.kind == TokenKind::Symbol(*symbol) {

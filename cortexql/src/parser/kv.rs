@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Parser<'_> {
-    /// Behind PUT.
+    /// Parses the rest of PUT.
     pub(super) fn put(&mut self) -> Result<KeyValue, SyntaxError> {
         let key = self.key()?;
         let value = self.value()?;
@@ -34,7 +34,7 @@ impl Parser<'_> {
         Ok(PutCondition::Value(self.value()?))
     }
 
-    /// Behind MGET: keys with or without commas between them.
+    /// Parses the keys of MGET. Commas are optional.
     pub(super) fn mget(&mut self) -> Result<KeyValue, SyntaxError> {
         let mut keys = vec![self.key()?];
         loop {
@@ -55,7 +55,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Behind DELETE: a key, or a range and a filter.
+    /// Parses the rest of DELETE: a key, or a range and a filter.
     pub(super) fn delete(&mut self) -> Result<KeyValue, SyntaxError> {
         let range = match self.key_range()? {
             Some(range) => range,
@@ -82,7 +82,7 @@ impl Parser<'_> {
         Ok(KeyValue::DeleteRange { range, filter })
     }
 
-    /// ALL, PREFIX or RANGE, if one of them stands here.
+    /// Parses ALL, PREFIX or RANGE, if one comes next.
     pub(super) fn key_range(&mut self) -> Result<Option<KeyRange>, SyntaxError> {
         if self.eat(Keyword::Prefix)? {
             return Ok(Some(KeyRange::Prefix(self.key()?)));
@@ -95,7 +95,7 @@ impl Parser<'_> {
         Ok(self.eat(Keyword::All)?.then_some(KeyRange::All))
     }
 
-    /// Behind INCR.
+    /// Parses the rest of INCR.
     pub(super) fn incr(&mut self) -> Result<KeyValue, SyntaxError> {
         let key = self.key()?;
         if !self.eat(Keyword::By)? {

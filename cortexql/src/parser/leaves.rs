@@ -23,7 +23,7 @@ impl Parser<'_> {
         Ok(Some(index))
     }
 
-    /// The text of the quoted token that stands here.
+    /// Returns the text of the current token, if it is quoted.
     pub(super) fn quoted_text(&mut self) -> Result<Option<String>, SyntaxError> {
         match self.token.kind {
             TokenKind::DoubleQuoted | TokenKind::SingleQuoted => {
@@ -35,7 +35,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The bytes of the token that stands here.
+    /// Returns the value of the current token, if it is a bytes literal.
     pub(super) fn bytes(&mut self) -> Result<Option<Vec<u8>>, SyntaxError> {
         if self.token.kind != TokenKind::Bytes {
             return Ok(None);
@@ -127,7 +127,7 @@ impl Parser<'_> {
         Err(self.missing("a value"))
     }
 
-    /// Behind a parameter: `::int8`.
+    /// Parses an optional cast such as `::int8` after a parameter.
     pub(super) fn cast_if_any(
         &mut self,
         index: ParameterIndex,
@@ -168,7 +168,7 @@ impl Parser<'_> {
         }
     }
 
-    /// JSON whose text is inside the quoted token that stands here.
+    /// Parses the JSON inside the current quoted token.
     fn quoted_json(&mut self, text: &str) -> Result<Json, SyntaxError> {
         let (source, span) = (self.source, self.token.span);
         json::check(text)
@@ -196,7 +196,7 @@ impl Parser<'_> {
         Ok(Some(Spanned::new(json, Span::new(start.start, self.end))))
     }
 
-    /// The same, or a parameter.
+    /// Parses a JSON literal or a parameter.
     pub(super) fn json_input(
         &mut self,
         what: &'static str,
@@ -279,7 +279,7 @@ impl Parser<'_> {
         })
     }
 
-    /// `("$.a.b[0]")` behind JSON.
+    /// Parses `("$.a.b[0]")` after JSON.
     pub(super) fn json_path(&mut self) -> Result<JsonPath, SyntaxError> {
         self.expect_symbol(Symbol::LeftParen)?;
         let (source, span) = (self.source, self.token.span);

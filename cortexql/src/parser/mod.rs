@@ -105,9 +105,9 @@ pub fn parse_piece(text: &str, piece: &Piece) -> Result<Parsed, SyntaxError> {
 pub(crate) struct Parser<'a> {
     source: &'a str,
     token: Token,
-    /// Where the token before ended: the end of what was read.
+    /// The end of the previous token.
     end: usize,
-    /// What was asked for at `token` and is not there.
+    /// The alternatives that were tried at `token` and did not match.
     expected: Vec<Expected>,
     /// Open parentheses and NOTs of a condition.
     depth: usize,
@@ -151,12 +151,12 @@ impl<'a> Parser<'a> {
         self.token.span.of(self.source)
     }
 
-    /// Takes the token and goes on to the next.
+    /// Consumes the current token.
     fn advance(&mut self) -> Result<Token, SyntaxError> {
         self.continue_at(self.token.span.end)
     }
 
-    /// Goes on at a place that a scanner of literals has reached.
+    /// Resumes at the position that a literal scanner has reached.
     fn continue_at(&mut self, position: usize) -> Result<Token, SyntaxError> {
         let taken = self.token;
         self.end = position;
@@ -165,7 +165,7 @@ impl<'a> Parser<'a> {
         Ok(taken)
     }
 
-    /// The keyword that stands here, without asking for one.
+    /// Returns the current keyword, without recording an expectation.
     fn keyword(&self) -> Option<Keyword> {
         if self.token.kind == TokenKind::Word { Keyword::find(self.text()) } else { None }
     }
@@ -201,7 +201,7 @@ impl<'a> Parser<'a> {
         if self.eat(keyword)? { Ok(()) } else { Err(self.unexpected()) }
     }
 
-    /// Takes the keyword if it is one of these, and says what it stands for.
+    /// Consumes one of these keywords and returns its value.
     fn choice<T: Copy>(&mut self, choices: &[(Keyword, T)]) -> Result<T, SyntaxError> {
         for (keyword, meaning) in choices {
             if self.eat(*keyword)? {
@@ -243,7 +243,7 @@ impl<'a> Parser<'a> {
         self.unexpected()
     }
 
-    /// The error that none of what was asked for is here.
+    /// Returns the error that lists the expected alternatives.
     fn unexpected(&self) -> SyntaxError {
         let span = self.token.span;
         let found = match self.token.kind {
@@ -258,7 +258,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// What was probably meant by the bare word that stands here.
+    /// Returns a hint for the current unquoted word.
     fn meant(&self) -> Option<String> {
         let word = self.text();
         let is_text_expected = self
@@ -266,12 +266,12 @@ impl<'a> Parser<'a> {
             .iter()
             .any(|one| matches!(one, Expected::Thing(thing) if QUOTED_THINGS.contains(thing)));
         let in_quotes = (is_text_expected && word.len() <= NAME_BYTES_MAX)
-            .then(|| format!("text stands in quotes: \"{word}\""));
+            .then(|| format!("text must be quoted: \"{word}\""));
         match self.token.kind {
             TokenKind::Word => {}
             TokenKind::Number | TokenKind::Measure => return in_quotes,
             TokenKind::Symbol(Symbol::ColonColon) => {
-                return Some("what stands here has its type already".to_owned());
+                return Some("this value already has a type".to_owned());
             }
             _ => return None,
         }
@@ -288,7 +288,7 @@ impl<'a> Parser<'a> {
         similar::suggest(word, words).map(|meant| format!("did you mean {meant}?")).or(in_quotes)
     }
 
-    /// A problem with the token that stands here.
+    /// Returns an error at the current token.
     fn problem(&self, problem: Problem) -> SyntaxError {
         SyntaxError::new(problem, self.token.span)
     }
@@ -352,7 +352,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// What is written in quotes, and often is not.
+/// Constructs that need quotes, which users often omit.
 const QUOTED_THINGS: &[&str] = &["a key", "a value", "a pattern", "a token", "text"];
 
 /// A found token in quotes, cut when it is long.

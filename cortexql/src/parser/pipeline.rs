@@ -23,14 +23,14 @@ pub(super) const STAGES: &[(Keyword, bool)] = &[
 ];
 
 impl Parser<'_> {
-    /// Behind SCAN.
+    /// Parses the rest of SCAN.
     pub(super) fn scan(&mut self, keyspace: Option<Name>) -> Result<Pipeline, SyntaxError> {
         let Some(range) = self.key_range()? else { return Err(self.unexpected()) };
         let reverse = self.eat(Keyword::Reverse)?;
         self.stages(Source::Scan { keyspace, range, reverse })
     }
 
-    /// Everything behind a source.
+    /// Parses the stages after a source.
     pub(super) fn stages(&mut self, source: Source) -> Result<Pipeline, SyntaxError> {
         let is_search = matches!(source, Source::VectorSearch { .. });
         let mut stages: Vec<Spanned<Stage>> = Vec::new();
@@ -67,7 +67,7 @@ impl Parser<'_> {
         problem.map_or(Ok(()), |problem| Err(SyntaxError::new(problem, stage.span)))
     }
 
-    /// Behind a `|`.
+    /// Parses one stage after `|`.
     fn stage(&mut self, is_search: bool) -> Result<Stage, SyntaxError> {
         let mut found = None;
         for (keyword, is_for_search) in STAGES {
@@ -81,7 +81,7 @@ impl Parser<'_> {
             let error = self.unexpected();
             return Err(if is_group {
                 error
-                    .hint("GROUP BY stands behind the aggregates: | AGGREGATE COUNT() GROUP BY ...")
+                    .hint("GROUP BY follows the aggregates: | AGGREGATE COUNT() GROUP BY ...")
             } else {
                 error
             });
@@ -172,7 +172,7 @@ impl Parser<'_> {
         let is_text = matches!(self.token.kind, TokenKind::DoubleQuoted | TokenKind::SingleQuoted);
         Err(match is_text {
             true => error.hint(
-                "a column stands without quotes, a field of the document as JSON(\"$.name\")",
+                "write a column without quotes, and a document field as JSON(\"$.name\")",
             ),
             false => error,
         })
@@ -206,12 +206,13 @@ impl Parser<'_> {
         .map(Some)
     }
 
-    /// `.name` and `[0]` behind a column.
+    /// Parses `.name` and `[0]` after a column.
     fn steps(&mut self) -> Result<Vec<Step>, SyntaxError> {
         let mut steps = Vec::new();
         loop {
             self.limit("steps of a path", steps.len(), PATH_STEPS_MAX)?;
-            // Not asked for by name: they could stand behind every column, and would be in every list.
+            // Not recorded as expected: they can follow every column, and would clutter every
+            // error.
             if self.token.kind == TokenKind::Symbol(Symbol::Dot) {
                 self.advance()?;
                 let step = match self.token.kind {

@@ -16,7 +16,7 @@ use crate::{
 const COLLECTION: &str = "the name of a collection";
 
 impl Parser<'_> {
-    /// Behind VCREATE; options in any order, DIM and METRIC needed.
+    /// Parses the rest of VCREATE. Options may come in any order; DIM and METRIC are required.
     pub(super) fn create_collection(&mut self) -> Result<CreateCollection, SyntaxError> {
         let if_not_exists = self.if_not_exists()?;
         let name = self.name(COLLECTION)?;
@@ -56,7 +56,7 @@ impl Parser<'_> {
         Ok(dim.map(|dim| u32::try_from(dim).unwrap_or_default()))
     }
 
-    /// Behind VPUT.
+    /// Parses the rest of VPUT.
     pub(super) fn put_vector(&mut self) -> Result<Statement, SyntaxError> {
         let collection = self.name(COLLECTION)?;
         let id = self.key()?;
@@ -66,23 +66,23 @@ impl Parser<'_> {
         Ok(Statement::PutVector { collection, id, vector, meta })
     }
 
-    /// Behind VGET.
+    /// Parses the rest of VGET.
     pub(super) fn get_vector(&mut self) -> Result<Statement, SyntaxError> {
         Ok(Statement::GetVector { collection: self.name(COLLECTION)?, id: self.key()? })
     }
 
-    /// Behind VDELETE.
+    /// Parses the rest of VDELETE.
     pub(super) fn delete_vector(&mut self) -> Result<Statement, SyntaxError> {
         Ok(Statement::DeleteVector { collection: self.name(COLLECTION)?, id: self.key()? })
     }
 
-    /// Behind VSEARCH.
+    /// Parses the rest of VSEARCH.
     pub(super) fn vsearch(&mut self) -> Result<Pipeline, SyntaxError> {
         let collection = self.name(COLLECTION)?;
         self.search(collection)
     }
 
-    /// Behind VECTOR: `SEARCH name WITH ...`
+    /// Parses `SEARCH name WITH ...` after VECTOR.
     pub(super) fn vector_search(&mut self) -> Result<Pipeline, SyntaxError> {
         self.expect(Keyword::Search)?;
         let collection = self.name(COLLECTION)?;
@@ -99,7 +99,7 @@ impl Parser<'_> {
         self.stages(Source::VectorSearch { collection, vectors, k, filter })
     }
 
-    /// One or more, with or without commas, all of one dimension.
+    /// Parses one or more vectors of the same dimension. Commas are optional.
     fn vectors(&mut self) -> Result<Vec<Spanned<Input<Vec<f32>>>>, SyntaxError> {
         let mut vectors: Vec<Spanned<Input<Vec<f32>>>> = vec![self.vector()?];
         while self.eat_symbol(Symbol::Comma)? || self.at(Keyword::Vector) {

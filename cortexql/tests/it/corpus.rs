@@ -1,6 +1,6 @@
-//! Real statements of both languages: none is taken for the other's, alone or in one text with the other's.
+//! Checks that real statements are assigned to the right language, alone and in mixed texts.
 //!
-//! SQL comes from the suite that the whole database runs (`sql-tests/slt`), CortexQL from the golden files.
+//! SQL comes from the database's test suite (`sql-tests/slt`), and CortexQL from the golden files.
 
 use std::{
     fs,

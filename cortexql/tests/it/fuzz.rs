@@ -1,7 +1,8 @@
-//! Texts that are no statements: never a panic, never an error whose place is outside the text.
+//! Checks that invalid input never panics and never reports a position outside the text.
 //!
-//! Random bytes, random tokens, and the statements of the golden files with pieces cut out, doubled, swapped and
-//! replaced. The seed is fixed, so a failure repeats; the time is bounded.
+//! The inputs are random bytes, random tokens, and the statements of the golden files with pieces
+//! removed, doubled, swapped and replaced. The seed is fixed, so failures are reproducible, and the
+//! run time is limited.
 
 use std::{
     fs,

@@ -1,7 +1,8 @@
-//! Golden files: `tests/parse/*.txt`.
+//! Runs the golden files `tests/parse/*.txt`.
 //!
-//! A case is a statement, `----`, and what comes of it: the canonical text, the AST with places and the parameters, or
-//! the error with its caret. `CORTEX_GOLDEN=1 cargo test -p cortexql` rewrites the files.
+//! A case is a statement, `----`, and the result: the canonical text, the AST with spans and the
+//! parameters, or the error with its caret. `CORTEX_GOLDEN=1 cargo test -p cortexql` rewrites the
+//! files.
 
 use std::{fmt::Write, fs, path::Path};
 

@@ -1,5 +1,5 @@
-//! `GRAMMAR.md` against the parser, both ways: what the grammar makes parses, the examples parse, and the keywords of
-//! one are the keywords of the other.
+//! Checks `GRAMMAR.md` against the parser: generated statements and the examples parse, and both
+//! have the same keywords.
 
 use std::collections::{BTreeMap, BTreeSet};
 

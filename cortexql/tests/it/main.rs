@@ -1,4 +1,4 @@
-//! The language through its facade: golden files, the grammar, print and parse, and texts that are no statements.
+//! Tests of the public API: golden files, the grammar, round trips and invalid input.
 
 mod corpus;
 mod fuzz;

@@ -1,4 +1,4 @@
-//! Random numbers that repeat.
+//! A deterministic random number generator.
 
 /// xorshift64*, so that a test needs no crate for it.
 pub(crate) struct Random(pub(crate) u64);

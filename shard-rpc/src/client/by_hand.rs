@@ -31,7 +31,7 @@ use crate::protocol::{
 };
 
 impl Shared {
-    /// Sends a request. `None`: there is nothing to ask.
+    /// Sends a request. Returns `None` if nothing needs to be sent.
     pub(super) async fn send(
         &self,
         build: impl FnOnce(&mut Tables<'_>) -> Result<Call, ShardError>,
@@ -52,7 +52,7 @@ impl Shared {
     }
 
     fn nobody_asked(&self) -> ShardError {
-        let what = "a request without a shard to ask".to_owned();
+        let what = "the request has no target shard".to_owned();
         ShardError::Internal { shard: self.endpoint.shard, what }
     }
 
@@ -61,8 +61,7 @@ impl Shared {
         self.call(|_| Ok(call)).await
     }
 
-    /// A transaction whose connection is gone cannot go on: that is what its requests are told, for
-    /// the shard rolls it back.
+    /// Reports a transaction whose connection was lost as aborted, because the shard rolls it back.
     fn explain(&self, txn: TxnId, error: ShardError) -> ShardError {
         match error {
             ShardError::Unavailable { shard, .. } if self.has_begun(txn) => {
@@ -88,7 +87,7 @@ pub async fn open_snapshot(
     let mut epoch = 0;
     let build = |numbers: &mut Tables<'_>| {
         epoch = numbers.epoch;
-        // A snapshot of a snapshot is not what is meant: see the trait.
+        // A new snapshot is not taken from an existing one; see the trait.
         let context = RequestContext { snapshot: None, ..context.clone() };
         let context = shared.reading(&context, epoch)?;
         let tables = tables.iter().map(|table| numbers.number(table));
@@ -272,7 +271,7 @@ pub async fn rollback(shared: &Arc<Shared>, txn: TxnId) -> Result<(), ShardError
         Err(error) => Err(error),
     };
     match rolled_back {
-        // The shard rolls back by itself what was begun on a connection that is lost.
+        // The shard automatically rolls back the transactions of a lost connection.
         Err(ShardError::Unavailable { .. }) => {
             shared.forget(txn);
             Ok(())

@@ -67,7 +67,7 @@ macro_rules! remote_shard {
             fn connection(&self) -> u64 {
                 match &*self.shared.state.borrow() {
                     State::Up(connection) => connection.epoch,
-                    // The next one.
+                    // The epoch that the next connection will have.
                     State::Connecting | State::Down(_) => {
                         self.shared.last_epoch.load(Ordering::Acquire) + 1
                     }

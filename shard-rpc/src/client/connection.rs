@@ -36,11 +36,12 @@ use crate::protocol::{
 /// Bytes that wait to be sent before new requests wait, too: the peer or the network does not keep up.
 const OUT_BYTES_MAX: usize = 64 << 20;
 
-/// Tables that one request names at the most, before the connection would have to forget some of them meanwhile.
+/// Limit on the tables of one request, so that the connection need not evict any of them while
+/// encoding it.
 const TABLES_PER_REQUEST: usize = TABLES_MAX / 2;
 
-/// Said of a request that came with a later version than the server speaks.
-const TOO_NEW: &str = "its process is of the release before, which does not know this request";
+/// The reason given for a request that the server's protocol version lacks.
+const TOO_NEW: &str = "it runs the previous release, which does not support this request";
 
 /// Bits of a snapshot's number that are the server's; above them is the connection's.
 const SNAPSHOT_BITS: u32 = 40;
@@ -56,7 +57,7 @@ pub(super) fn local_snapshot(snapshot: SnapshotId, epoch: u64) -> Option<Snapsho
     (snapshot.0 >> SNAPSHOT_BITS == 0).then_some(SnapshotId(epoch << SNAPSHOT_BITS | snapshot.0))
 }
 
-/// See the module.
+/// One gRPC stream with its pending requests.
 pub(super) struct Connection {
     pub shard: ShardId,
     /// The sequence number of this connection within its `RemoteShard`, from 1.
@@ -84,12 +85,12 @@ impl std::fmt::Debug for Connection {
 #[derive(Default)]
 struct Out {
     frames: FrameBuffer,
-    /// Who sends, while it has nothing to send.
+    /// Wakes the sender when it is idle.
     waker: Option<Waker>,
     tables: HashMap<usize, KnownTable>,
     last_id: u64,
     last_sent: Option<Instant>,
-    /// Requests up to this one are out of our hands.
+    /// Requests up to this ID have been passed to gRPC.
     taken_id: u64,
     closed: Option<Arc<str>>,
 }
@@ -100,14 +101,14 @@ struct KnownTable {
     _descriptor: Arc<TableDescriptor>,
 }
 
-/// Who waits for an answer.
+/// The recipient of an answer.
 enum Waiter {
     Caller(oneshot::Sender<Bytes>),
     /// The caller is gone, but the answer names a snapshot that must be closed.
     AbandonedSnapshot,
 }
 
-/// What a request needs to know of its connection while it is made.
+/// The connection's table numbers, used while a request is encoded.
 pub(super) struct Tables<'a> {
     out: &'a mut Out,
     shard: ShardId,
@@ -134,7 +135,7 @@ impl Numbers for Tables<'_> {
     }
 }
 
-/// What becomes of a request that cannot be encoded.
+/// Returns the error for a request that cannot be encoded.
 fn too_large(shard: ShardId, error: FrameError) -> ShardError {
     match error {
         FrameError::TooLarge => ShardError::LimitExceeded {
@@ -249,7 +250,7 @@ impl Connection {
         }))
     }
 
-    /// Sends a frame that has no answer, if there still is a connection.
+    /// Sends a frame that has no answer, unless the connection is closed.
     fn tell(&self, id: u64, kind: Kind, snapshot: Option<SnapshotId>) {
         let mut out = self.out.lock();
         if out.closed.is_some() {
@@ -300,7 +301,7 @@ impl Connection {
                 match next_frame(&mut message) {
                     Ok(Some((id, body))) => self.deliver(id, body),
                     Ok(None) => break,
-                    Err(error) => return format!("the shard sent what cannot be read: {error}"),
+                    Err(error) => return format!("could not decode a message from the shard: {error}"),
                 }
             }
         }
@@ -309,7 +310,7 @@ impl Connection {
     fn deliver(&self, id: u64, body: Bytes) {
         let waiter = self.pending.lock().remove(&id);
         match waiter {
-            // A caller that is gone has sent its cancellation.
+            // A dropped caller has already sent its cancellation.
             Some(Waiter::Caller(reply)) => drop(reply.send(body)),
             Some(Waiter::AbandonedSnapshot) => {
                 self.close_opened(&body);
@@ -344,7 +345,7 @@ impl Connection {
         drop(pending);
     }
 
-    /// What it means that no answer came.
+    /// Returns the error for a request whose answer was lost.
     fn lost(&self, id: u64, commits: bool) -> ShardError {
         let out = self.out.lock();
         let was_sent = id <= out.taken_id;
@@ -356,7 +357,7 @@ impl Connection {
     }
 }
 
-/// What a status of gRPC says, with its causes.
+/// Formats a gRPC status with its causes.
 pub(crate) fn reason_of(status: &tonic::Status) -> String {
     let mut reason = status.message().to_owned();
     let mut source = std::error::Error::source(status);
@@ -411,7 +412,7 @@ impl InFlight {
                     Err(if self.commits {
                         ShardError::OutcomeUnknown { shard }
                     } else {
-                        let what = format!("an answer that cannot be read: {error}");
+                        let what = format!("could not decode the response: {error}");
                         ShardError::Internal { shard, what }
                     })
                 })
@@ -427,7 +428,7 @@ impl Drop for InFlight {
             return;
         }
         let mut pending = self.connection.pending.lock();
-        // Not there: the answer is under way to us, or the connection is closed.
+        // No entry: the answer is being delivered, or the connection is closed.
         let Some(waiter) = pending.get_mut(&self.id) else {
             drop(pending);
             self.drop_answer();
@@ -444,7 +445,7 @@ impl Drop for InFlight {
 }
 
 impl InFlight {
-    /// Nobody reads the answer that came.
+    /// Discards an answer that arrived but will not be read.
     fn drop_answer(&mut self) {
         self.answer.close();
         let Ok(body) = self.answer.try_recv() else { return };
@@ -458,7 +459,7 @@ impl InFlight {
 /// The requests of a connection, as gRPC sends them.
 pub(super) struct Outgoing {
     connection: Arc<Connection>,
-    /// Others who have something to send were let go first.
+    /// True after yielding once to other tasks that may have requests.
     has_gathered: bool,
 }
 
@@ -478,7 +479,8 @@ impl Stream for Outgoing {
             return Poll::Ready(None);
         }
         if out.frames.len() > 0 && !this.has_gathered {
-            // Tasks that can run now may have requests, too: one message of all costs both sides little more than one of one.
+            // Yield to runnable tasks, which may have requests too. A batched message costs little
+            // more than a single request.
             this.has_gathered = true;
             drop(out);
             context.waker().wake_by_ref();

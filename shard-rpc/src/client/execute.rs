@@ -136,7 +136,7 @@ enum Source {
     Over,
 }
 
-/// Tells the shard when the batches are not wanted any more: it may not have been asked for them yet.
+/// Cancels the fragment when dropped, because `DoGet` may not have reached the shard yet.
 struct Guard {
     connection: Arc<Connection>,
     id: u64,

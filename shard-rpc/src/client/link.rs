@@ -24,17 +24,17 @@ use crate::{
     },
 };
 
-/// Bytes of one stream under way: as much as a second's worth of batches on a slow link, or a large answer.
+/// Flow control window of one stream: a second of batches on a slow link, or a large answer.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 /// Bytes of all streams of a connection under way.
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
-/// A connection that lived for so long was a good one: the next attempt follows at once.
+/// After a connection that lasted this long, the next attempt has no backoff.
 const GOOD_AFTER: Duration = Duration::from_secs(1);
 
-/// How long the old address of a shard may take to answer, counted from the newest request. A
-/// leader that has handed over refuses at once, and a frozen one has used up this time already.
+/// How long the old address of a shard may take to answer, counted from the newest request. After a
+/// switchover the old leader rejects immediately, and a frozen one has already used up this time.
 const LAST_ANSWERS_WAIT: Duration = Duration::from_secs(1);
 /// Least wait after the change of address: answers to older requests may be on their way.
 const LAST_ANSWERS_MIN: Duration = Duration::from_millis(200);
@@ -70,7 +70,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 };
                 tracing::info!(shard = %shared.endpoint.shard, address = %current, reason, "connection lost");
                 let is_next_at_once = since.elapsed() >= GOOD_AFTER;
-                // Before it is closed: who learns that from the connection, and asks again, finds no trace of it.
+                // Update the state before closing, so that a caller that retries does not find the
+                // old connection.
                 if is_next_at_once {
                     shared.state.send_replace(State::Connecting);
                 } else {
@@ -83,10 +84,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 }
             }
             Ok(Err(reason)) => shared.down(&current, &reason),
-            Err(_) => shared.down(&current, "connecting takes too long"),
+            Err(_) => shared.down(&current, "the connection attempt timed out"),
         }
         let pause = async {
-            // Whoever asks meanwhile shortens the pause, not the least one.
+            // A request shortens the pause, but not below the minimum.
             tokio::time::sleep(shared.config.backoff_min).await;
             let rest = backoff.saturating_sub(shared.config.backoff_min);
             let _ = tokio::time::timeout(rest, shared.asked.notified()).await;
@@ -135,7 +136,7 @@ async fn serve(
                 break;
             }
         }
-        old.close("the shard has another address");
+        old.close("the shard's address has changed");
     });
     None
 }
@@ -248,11 +249,11 @@ async fn open(
             Ok(inbound)
         }
         Ok(Welcome::Refused(refusal)) => Err(NotOpened::Refused(refusal)),
-        Err(_) => Err("its handshake cannot be read: it is of another release".to_owned().into()),
+        Err(_) => Err("could not decode its handshake: it runs another release".to_owned().into()),
     }
 }
 
-/// Says more of a failed attempt where certificates are the reason.
+/// Adds the certificate problem to the reason of a failed attempt, if there is one.
 async fn why(shared: &Shared, address: &str, reason: String) -> String {
     refused(address, shared.config.tls.as_ref()).await.unwrap_or(reason)
 }

@@ -87,8 +87,8 @@ impl Default for ClientConfig {
     }
 }
 
-/// A request to a shard that was away waits so long for a new attempt: enough to find a shard that is back, too short to hold up
-/// a client when a host does not answer at all.
+/// How long a request to an unreachable shard waits for a new attempt. It is enough to find a
+/// restarted shard, and does not stall a client if the host is silent.
 const PROBE_WAIT: Duration = Duration::from_millis(150);
 
 /// The state of the connection to a shard, for views.
@@ -99,7 +99,7 @@ pub enum LinkState {
     Down { reason: String },
 }
 
-/// What the link is at.
+/// The state of the link.
 #[derive(Clone, Debug)]
 enum State {
     /// The first attempt: after the start, a new address, or a broken connection.
@@ -119,9 +119,9 @@ struct Shared {
     config: ClientConfig,
     address: watch::Sender<String>,
     state: watch::Sender<State>,
-    /// Somebody asks for a shard that is away: the next attempt need not wait for its time.
+    /// Signalled by a request to an unreachable shard, to start the next attempt early.
     asked: Notify,
-    /// Of the last connection.
+    /// The epoch of the last connection.
     last_epoch: AtomicU64,
     /// Transactions that have begun on the shard, with the connection they belong to.
     txns: Mutex<HashMap<TxnId, u64>>,
@@ -140,7 +140,7 @@ impl Drop for RemoteShard {
     fn drop(&mut self) {
         self.link.abort();
         if let State::Up(connection) = &*self.shared.state.borrow() {
-            connection.close("the client is gone");
+            connection.close("the client was dropped");
         }
     }
 }
@@ -210,7 +210,7 @@ impl Shared {
         ShardError::Unavailable { shard: self.endpoint.shard, reason: reason.into() }
     }
 
-    /// There is no connection for now; told in the log when it is news.
+    /// Marks the shard as unreachable, and logs the change.
     fn down(&self, address: &str, reason: &str) {
         let reason = format!("{address}: {reason}");
         let is_news = match &*self.state.borrow() {
@@ -223,7 +223,8 @@ impl Shared {
         self.state.send_replace(State::Down(reason.into()));
     }
 
-    /// The connection; waits for an attempt that has just begun, and a moment for another one while the shard is away.
+    /// Returns the connection. Waits for an attempt in progress, or briefly for a new one if the
+    /// shard is unreachable.
     async fn connection(&self) -> Result<Arc<Connection>, ShardError> {
         let state = self.state.borrow().clone();
         match state {
@@ -237,10 +238,10 @@ impl Shared {
             Ok(Ok(state)) => match &*state {
                 State::Up(connection) => Ok(connection.clone()),
                 State::Down(reason) => Err(self.unavailable(&**reason)),
-                State::Connecting => Err(self.unavailable("it is being connected to")),
+                State::Connecting => Err(self.unavailable("the connection is not established yet")),
             },
             Ok(Err(_)) => Err(self.unavailable("the client is shut down")),
-            Err(_) => Err(self.unavailable("connecting takes too long")),
+            Err(_) => Err(self.unavailable("the connection attempt timed out")),
         }
     }
 
@@ -256,8 +257,9 @@ impl Shared {
         }
     }
 
-    /// What a request means for its transaction on this connection: whether it begins here. Called while nothing else can be
-    /// sent, so that requests go out in the order in which they were entered.
+    /// Registers a request with its transaction, and determines whether it begins the transaction
+    /// on this connection. It runs under the send lock, so requests are sent in the order of
+    /// registration.
     fn enter(&self, txn: TxnUse, epoch: u64) -> Result<Entered, ShardError> {
         let lost = || Err(ShardError::TransactionLost { shard: self.endpoint.shard });
         let mut txns = self.txns.lock();
@@ -308,9 +310,8 @@ impl Shared {
         Ok(context)
     }
 
-    /// The same for a request that only reads. Where its transaction has not begun there is nothing
-    /// of it to be seen, and it must not begin: its end is told only to shards on which it wrote or
-    /// locked.
+    /// Like `enter`, for a read. A read must not begin its transaction, whose end is sent only to
+    /// shards on which it wrote or locked. Elsewhere it has no changes to see.
     fn reading(&self, context: &RequestContext, epoch: u64) -> Result<RequestContext, ShardError> {
         let mut context = self.context(context, epoch)?;
         context.txn = context.txn.filter(|txn| self.has_begun(*txn));

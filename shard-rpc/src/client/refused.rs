@@ -14,13 +14,13 @@ use tokio_rustls::rustls;
 
 use crate::tls::{NODE_NAME, TlsConfig, refusal};
 
-/// A node that is there answers a handshake at once.
+/// Timeout of the probe. A running node answers a handshake immediately.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How HTTP/2 begins; a server without TLS answers it.
+/// The HTTP/2 preface, which a server without TLS answers.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// How TLS says that it did not understand.
+/// The record type of a TLS alert.
 const TLS_ALERT: u8 = 0x15;
 
 /// Returns the certificate problem between the two nodes; `None` if the cause is different or has
@@ -40,7 +40,7 @@ async fn look(address: &str, tls: Option<&TlsConfig>) -> Option<String> {
         stream.write_all(PREFACE).await.ok()?;
         stream.read_exact(&mut first).await.ok()?;
         return (first[0] == TLS_ALERT).then(|| {
-            "it talks only to processes with a certificate of its cluster: start this one with \
+            "it requires a cluster certificate: start this process with \
              --cluster-ca, --cluster-cert and --cluster-key"
                 .to_owned()
         });
@@ -55,7 +55,7 @@ async fn look(address: &str, tls: Option<&TlsConfig>) -> Option<String> {
         if speaks_tls { refusal(&error) } else { Some("it has no cluster certificate".to_owned()) }
     };
     match connector.connect(name, stream).await {
-        // Whether it takes ours shows with what it says first.
+        // The server's first byte shows whether it accepts our certificate.
         Ok(mut stream) => stream.read_exact(&mut first).await.err().and_then(explained),
         Err(error) => explained(error),
     }

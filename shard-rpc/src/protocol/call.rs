@@ -170,7 +170,7 @@ pub(crate) enum Call {
     },
 }
 
-/// What a request does to the transaction that it names.
+/// The effect of a request on its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TxnUse {
     /// Begins or continues the transaction.
@@ -261,9 +261,9 @@ impl Call {
                 WriteOp::UpdateByKey { .. } | WriteOp::DeleteByKey { .. } => false,
             },
             Call::LockRows { rows, .. } => rows.len() > INLINE_KEYS_MAX,
-            // Some are over in 50 microseconds, but nobody knows beforehand.
+            // Some searches take 50 microseconds, but that cannot be predicted.
             Call::Nearest { .. } => true,
-            // It yields by itself if it takes long.
+            // A long program yields on its own.
             Call::RunProgram { .. } => false,
             Call::OpenSnapshot { .. }
             | Call::LockTable { .. }

@@ -11,7 +11,7 @@ use cortex_shard_api::{
 /// Bytes with which every row key begins: the storage id.
 const KEY_BYTES_MIN: usize = 4;
 
-/// What is wrong with a request.
+/// The description of a request's defect.
 pub(crate) type Wrong = &'static str;
 
 fn all_below(positions: &[usize], n: usize, wrong: Wrong) -> Result<(), Wrong> {
@@ -34,7 +34,7 @@ pub(crate) fn table(table: &TableDescriptor) -> Result<(), Wrong> {
     all_below(
         table.ttl.as_slice(),
         n,
-        "rows that expire by a column that the table does not have",
+        "a TTL column that the table does not have",
     )?;
     for key in &table.foreign_keys {
         all_below(&key.columns, n, "a foreign key column that the table does not have")?;
@@ -104,7 +104,7 @@ pub(crate) fn nearest(table: &TableDescriptor, search: &NearestSearch) -> Result
 
 fn rows<'a>(rows: impl IntoIterator<Item = &'a Row>, n: usize) -> Result<(), Wrong> {
     let is_whole = rows.into_iter().all(|row| row.len() == n);
-    if is_whole { Ok(()) } else { Err("a row with another number of columns than its table") }
+    if is_whole { Ok(()) } else { Err("a row with the wrong number of columns") }
 }
 
 pub(crate) fn write(request: &WriteRequest) -> Result<(), Wrong> {

@@ -6,7 +6,7 @@ use tonic::{
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-/// See the module.
+/// The pass-through codec.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BytesCodec;
 

@@ -19,7 +19,7 @@ const ID_BYTES: usize = 8;
 /// Room that a fresh message has: many point requests.
 const MESSAGE_BYTES_MIN: usize = 4 << 10;
 
-/// What a client's frame is.
+/// The type of a client's frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Kind {
@@ -52,14 +52,14 @@ impl Kind {
     }
 }
 
-/// Why bytes are not what they should be.
+/// An error in encoding or decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("a value is larger than {FRAME_BYTES_MAX} bytes")]
     TooLarge,
     #[error("a value cannot be encoded")]
     Encode,
-    #[error("bytes do not decode")]
+    #[error("a value cannot be decoded")]
     Decode,
     #[error("a message ends inside a frame")]
     Torn,

@@ -17,8 +17,7 @@ pub(crate) mod codec;
 
 pub(crate) mod frame;
 
-/// In which version messages are that come before both sides agree on one. They are the same in
-/// all.
+/// The version for messages that precede negotiation. They are the same in all versions.
 pub(crate) const BEFORE_VERSIONS: u32 = 0;
 
 /// The gRPC method of the stream.
@@ -27,18 +26,18 @@ pub(crate) const CONNECT_PATH: &str = "/cortexdb.Shard/Connect";
 /// Maximum frame size: the largest statement that a gateway accepts, with its rows in stored form.
 pub const FRAME_BYTES_MAX: usize = 256 << 20;
 
-/// Frames are gathered into one message until it is so large; a larger frame has a message of its own.
+/// Frames are batched into one message up to this size. A larger frame is sent alone.
 pub(crate) const MESSAGE_BYTES_TARGET: usize = 256 << 10;
 
-/// What either side accepts as one message.
+/// The largest message that either side accepts.
 pub(crate) const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_MAX + MESSAGE_BYTES_TARGET + 1024;
 
 /// Table descriptors that a connection remembers; then it forgets all and begins again. More than a working set, a few
 /// megabytes.
 pub(crate) const TABLES_MAX: usize = 2048;
 
-/// The first message of a client. It begins with the newest version that it speaks, and comes back
-/// with an older one where the server does not take that.
+/// The first message of a client. The client offers its newest version, and retries with an older
+/// one if the server rejects it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub protocol: u32,
@@ -74,12 +73,12 @@ pub enum Refusal {
     Malformed,
 }
 
-/// Why a process that speaks these versions cannot talk to one whose newest is `theirs`.
+/// Explains why a process with these versions cannot connect to one whose newest is `theirs`.
 pub(crate) fn no_common_version(ours: Versions, theirs: u32) -> String {
     let older = if theirs < ours.oldest { "it" } else { "this process" };
     format!(
         "it speaks version {theirs} of the shard protocol, and this process speaks {ours}. Only \
-         releases that follow each other run in one cluster: upgrade {older}, one after the other"
+         consecutive releases can run in one cluster: upgrade {older}, one release at a time"
     )
 }
 
@@ -90,7 +89,7 @@ pub(crate) struct Ticket {
     pub request: u64,
 }
 
-/// What may come behind the batches of an `execute`, in `app_metadata` of a piece of Flight data without a header.
+/// The optional end of an `execute` stream, in `app_metadata` of a Flight message without a header.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Trailer {
     /// The fragment failed. This is the last message.

@@ -28,7 +28,7 @@ pub(crate) trait Descriptors {
     fn descriptor(&self, number: TableNumber) -> Result<Arc<TableDescriptor>, Wrong>;
 }
 
-/// What of an argument travels: itself, but for tables, which are numbers.
+/// The wire form of an argument. Tables are sent as numbers, and other arguments unchanged.
 pub(crate) trait Argument: Sized {
     type Sent: Serialize + DeserializeOwned + fmt::Debug + Send;
 
@@ -117,8 +117,8 @@ impl Argument for HoldRanges {
     }
 }
 
-/// How many requests earlier versions of the protocol have. The newest has all of them: new ones
-/// stand at the end.
+/// The number of requests in each earlier protocol version. New requests are appended, and the
+/// newest version has all.
 const REQUESTS: [(u32, usize); 3] = [(9, 23), (10, 25), (11, 25)];
 
 /// Whether a version has the request with this number, counted from 0.

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Shared, session::Batches};
 use crate::protocol::{BEFORE_VERSIONS, Ticket, Trailer, frame};
 
-/// Bytes that one piece of Flight data should have: larger batches are cut by rows.
+/// Target size of a Flight message. Larger batches are split by rows.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// The service.
@@ -45,13 +45,13 @@ impl FlightService for Flight {
     ) -> Result<Response<Self::DoGetStream>, Status> {
         let ticket: Ticket = frame::decode(BEFORE_VERSIONS, &request.into_inner().ticket)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let gone = || Status::not_found("the connection of this request is gone");
+        let gone = || Status::not_found("the connection of this request is closed");
         let session = self.0.session(ticket.session).ok_or_else(gone)?;
         let batches = tokio::select! {
             batches = session.batches(ticket.request) => batches,
             () = session.ended.cancelled() => None,
         };
-        let batches = batches.ok_or_else(|| Status::cancelled("the fragment does not run"))?;
+        let batches = batches.ok_or_else(|| Status::cancelled("the fragment is not running"))?;
         let ended = session.ended.clone().cancelled_owned();
         let cut = ended.map(|()| Err(Status::aborted("the connection of this request was lost")));
         // A session that ends must not look like the end of the rows.
@@ -147,7 +147,7 @@ fn pieces(
     batches: Batches,
 ) -> impl Stream<Item = Result<FlightData, Status>> + Send {
     let Batches { stream, report } = batches;
-    // Read when the batches are over: it is there then, or never will be.
+    // Read after the last batch, when the report is either present or will never be.
     let report = report.map(|report| {
         futures::stream::once(async move {
             let operators = report.operators()?.to_vec();

@@ -19,23 +19,23 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use crate::tls::Renewable;
 use crate::tls::{TlsConfig, refusal};
 
-/// A TLS handshake takes at most so long.
+/// Timeout of a TLS handshake.
 const TLS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Handshakes at the same time of one thread; more connections wait.
+/// Concurrent handshakes per thread. Further connections wait.
 const HANDSHAKES_MAX: usize = 256;
 
-/// What is refused is said again after so long: a process that is refused tries again each second.
+/// Interval at which the same rejection is logged again. A rejected process retries every second.
 const SAID_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
-/// Peers and reasons that are remembered as said.
+/// Number of peers and reasons that are remembered as logged.
 const SAID_MAX: usize = 64;
 
 /// A first byte of TLS's handshake, and of HTTP/2 without it.
 const TLS_HANDSHAKE: u8 = 0x16;
 const HTTP: u8 = b'P';
 
-/// How connections become TLS's, for all threads.
+/// The TLS acceptor that all threads share.
 #[derive(Clone)]
 pub(super) struct Handshakes {
     tls: TlsConfig,
@@ -68,7 +68,7 @@ impl Handshakes {
         let peer = stream.peer_addr().ok()?;
         let acceptor = self.acceptor.get(|| self.tls.acceptor()).ok()?;
         let shaken = tokio::time::timeout(TLS_TIMEOUT, shake_hands(acceptor, stream)).await;
-        let late = || Err(Some("its TLS handshake takes too long".to_owned()));
+        let late = || Err(Some("its TLS handshake timed out".to_owned()));
         shaken.unwrap_or_else(|_| late()).map_err(|reason| self.complaints.say(peer, reason)).ok()
     }
 }

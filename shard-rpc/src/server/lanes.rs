@@ -30,7 +30,7 @@ const WAITING_MAX: usize = 128;
 /// Pause after a connection could not be accepted, mostly for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The threads that serve connections.
 pub(super) struct Lanes {
     lanes: Vec<Lane>,
     is_stopping: watch::Sender<bool>,
@@ -38,7 +38,7 @@ pub(super) struct Lanes {
 
 struct Lane {
     connections: mpsc::Sender<TcpStream>,
-    /// Says how serving ended.
+    /// Receives the result of serving.
     served: oneshot::Receiver<Result<(), transport::Error>>,
     /// The thread goes on, for what connections left behind, until this is dropped,
     _hold: oneshot::Sender<()>,
@@ -46,7 +46,7 @@ struct Lane {
     ended: oneshot::Receiver<()>,
 }
 
-/// What a thread needs.
+/// The arguments of a lane's thread.
 struct Start {
     builder: transport::Server,
     dispatch: Dispatch,
@@ -124,7 +124,7 @@ impl Lanes {
                         }
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "a connection cannot be accepted");
+                        tracing::warn!(%error, "could not accept a connection");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 }
@@ -145,7 +145,7 @@ impl Lanes {
 
     /// Closes all open connections and waits until they are closed.
     pub async fn end(self) {
-        // What else a lane is made of, its hold among it, is dropped here.
+        // This drops the other fields of each lane, including its hold.
         join_all(self.lanes.into_iter().map(|lane| lane.ended)).await;
     }
 }
@@ -166,7 +166,7 @@ async fn run(start: Start) {
     let Start { builder, dispatch, handshakes, connections, mut is_stopping, served, hold } = start;
     let incoming = ReceiverStream::new(connections).map(tokio::net::TcpStream::from_std);
     let signal = async move {
-        // An error is a stop, too: nobody is left who could say so.
+        // An error means that the sender was dropped, which also stops the lane.
         let _ = is_stopping.wait_for(|is_stopping| *is_stopping).await;
     };
     let result = match handshakes {

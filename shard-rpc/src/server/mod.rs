@@ -47,17 +47,17 @@ use session::Session;
 /// Connections of clients at a time: gateways, other shards, tools. Each costs a few kilobytes while idle.
 const SESSIONS_MAX: usize = 4096;
 
-/// Streams of one TCP connection at a time: as many fragments of one gateway run on a shard at once.
+/// Concurrent streams per TCP connection. It limits the fragments of one gateway on a shard.
 const STREAMS_MAX: u32 = 4096;
 
 /// Reset streams after which a connection counts as hostile and is closed.
 const RESETS_MAX: usize = 1 << 20;
 
-/// Bytes of one stream, and of all streams of a connection, that may be under way to us.
+/// Inbound flow control windows of one stream and of a whole connection.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
-/// How long `serve` waits for connections to end by themselves once it is told to stop.
+/// How long `serve` waits for a graceful shutdown of the connections.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
 /// Settings of a server.
@@ -119,21 +119,21 @@ impl std::fmt::Debug for Server {
     }
 }
 
-/// What sessions share.
+/// State shared by all sessions.
 pub(crate) struct Shared {
     cluster: String,
     versions: Versions,
     shards: RwLock<HashMap<ShardId, Arc<dyn ShardClient>>>,
     sessions: Mutex<HashMap<u64, Weak<Session>>>,
-    /// Makes the numbers of sessions, which nobody else may guess by counting.
+    /// Generates session IDs that other clients cannot guess.
     random: RandomState,
     counter: AtomicU64,
     is_stopping: watch::Sender<bool>,
-    /// Where what may outlive its connection runs: commits that have begun, and rollbacks.
+    /// Runtime for work that may outlive its connection: started commits, and rollbacks.
     background: Handle,
-    /// Where what takes long runs, so that answers and keep-alives are not held up.
+    /// Runtime for long requests, so that they do not delay answers and keep-alives.
     queries: Handle,
-    /// Held by what sessions leave behind: rollbacks and commits under way.
+    /// Held by the rollbacks and commits that outlive their session.
     leftovers: watch::Sender<()>,
 }
 
@@ -298,7 +298,7 @@ impl Server {
     }
 }
 
-/// Finds who answers a request, by its path.
+/// Routes a request to its handler by path.
 #[derive(Clone)]
 struct Dispatch {
     shared: Arc<Shared>,
@@ -336,7 +336,7 @@ impl TowerService<Request<Body>> for Dispatch {
                 method.answer(request, self.shared.versions, stopping)
             }
             None => {
-                let status = Status::unimplemented(format!("there is no {path} here"));
+                let status = Status::unimplemented(format!("unknown method {path}"));
                 Box::pin(async move { Ok(status.into_http()) })
             }
         }

@@ -46,7 +46,8 @@ use crate::protocol::{
 /// A request under way; its result is the body of the answer.
 pub(super) type Work = BoxFuture<'static, BytesMut>;
 
-/// How much longer a request may take than it says: the caller ends it by itself, with a better error, if it still can.
+/// Extra time beyond a request's timeout. The caller normally ends the request first, with a better
+/// error.
 const TIMEOUT_GRACE: Duration = Duration::from_millis(250);
 
 /// Table descriptors by the client's numbers.
@@ -105,7 +106,7 @@ pub(super) fn too_large() -> ShardError {
 }
 
 pub(super) fn unreadable(shard: ShardId) -> ShardError {
-    ShardError::Internal { shard, what: "a request cannot be read".to_owned() }
+    ShardError::Internal { shard, what: "could not decode the request".to_owned() }
 }
 
 /// Whose answer it is, and the version in which its reader takes it.
@@ -226,15 +227,15 @@ fn lost_snapshot(shard: ShardId) -> ShardError {
     ShardError::Unavailable { shard, reason }
 }
 
-/// How long a request may take.
+/// The time limit of a request.
 struct Limit {
     timeout: Duration,
-    /// How it is told that its time is over, if its outcome matters.
+    /// Signals the timeout to a request whose outcome matters.
     cancel: Option<CancellationToken>,
 }
 
 impl Limit {
-    /// What a request comes to; `Err`: nothing in time.
+    /// Runs a request under the limit. Returns `Err` on timeout.
     async fn keep<T>(self, work: impl Future<Output = T>) -> Result<T, Elapsed> {
         let mut work = pin!(work);
         let timeout = self.timeout.saturating_add(TIMEOUT_GRACE);
@@ -262,7 +263,7 @@ async fn run(
         None => None,
     };
     if has_own_task {
-        // It has its place in the order; now let a task of its own go on.
+        // The request has its turn; continue on a separate task.
         Later::default().await;
     }
     let work = AssertUnwindSafe(work).catch_unwind();
@@ -276,11 +277,11 @@ async fn run(
         Ok(Err(_panic)) if commits => ShardError::OutcomeUnknown { shard },
         Ok(Err(_panic)) => ShardError::Internal {
             shard,
-            what: "a request failed in a way it should not".to_owned(),
+            what: "a request failed unexpectedly".to_owned(),
         },
         Err(_) if commits => ShardError::OutcomeUnknown { shard },
         Err(_) => {
-            let reason = "the request took longer than its statement may".to_owned();
+            let reason = "the request exceeded its statement's timeout".to_owned();
             ShardError::Unavailable { shard, reason }
         }
     };
@@ -530,7 +531,7 @@ fn work(session: &Arc<Session>, tables: &Tables, id: u64, call: Call) -> Result<
     })
 }
 
-/// A fragment that fails, or is dropped before it runs, has no batches: who waits for them is told.
+/// Notifies a waiting `DoGet` if the fragment fails or is dropped before it runs.
 struct Unfetched {
     session: Arc<Session>,
     id: u64,
@@ -551,10 +552,10 @@ impl Drop for Unfetched {
     }
 }
 
-/// Batches that a fragment may be ahead of who fetches them.
+/// Batches that a fragment may produce ahead of its reader.
 const BATCHES_AHEAD: usize = 2;
 
-/// What a fragment has made.
+/// An item that a fragment produces.
 enum Made {
     Batch(Result<RecordBatch, ShardError>),
     /// Marks a complete stream. Without it, the fragment was interrupted.
@@ -573,7 +574,7 @@ fn ahead(shard: ShardId, batches: BatchStream) -> BatchStream {
         let send_all = async move {
             while let Some(batch) = batches.next().await {
                 let batch = batch.unwrap_or_else(|_panic| {
-                    let what = "a fragment failed in a way it should not".to_owned();
+                    let what = "a fragment failed unexpectedly".to_owned();
                     Err(ShardError::Internal { shard, what })
                 })?;
                 // The connection's thread frees the batch.

@@ -45,13 +45,13 @@ use crate::protocol::{
     frame::{self, FrameBuffer, FrameError, Kind, next_frame},
 };
 
-/// A client says who it is within so long.
+/// Timeout for the client's first message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests of a session under way; more are refused. Far more than a gateway has sessions.
 const RUNNING_MAX: usize = 1 << 15;
 
-/// Frames that are started before what is answered is sent: some 100 microseconds of point reads.
+/// Frames started before the answers are flushed: about 100 microseconds of point reads.
 const FRAMES_PER_TURN: usize = 32;
 
 /// Transactions of a session: as many as a shard keeps for all.
@@ -60,13 +60,13 @@ const TRANSACTIONS_MAX: usize = 1 << 16;
 /// Snapshots of a session: as many as a shard leases to all.
 const SNAPSHOTS_MAX: usize = 1 << 16;
 
-/// Fragments whose batches nobody fetches yet.
+/// Limit on fragments whose batches are not being fetched yet.
 const FRAGMENTS_MAX: usize = 1 << 16;
 
 /// The order of a transaction's requests: each holds it until it is answered or dropped. Fair.
 pub(super) type Turn = Arc<tokio::sync::Mutex<()>>;
 
-/// What its requests share. See the module.
+/// State shared by the requests of one stream.
 pub(crate) struct Session {
     pub shard: Arc<dyn ShardClient>,
     /// The protocol version that the client requested.
@@ -88,7 +88,7 @@ pub(crate) struct Session {
 #[derive(Default)]
 struct Out {
     frames: FrameBuffer,
-    /// Who sends, while it has nothing to send.
+    /// Wakes the sender when it is idle.
     waker: Option<Waker>,
 }
 
@@ -118,7 +118,7 @@ impl Running {
     }
 }
 
-/// What it takes to cancel a request.
+/// How a request is cancelled.
 #[derive(Debug)]
 pub(super) enum CancelledBy {
     /// The request is dropped.
@@ -129,7 +129,7 @@ pub(super) enum CancelledBy {
     Nothing,
 }
 
-/// What a fragment makes.
+/// The output of a fragment.
 pub(super) struct Batches {
     pub stream: BatchStream,
     /// Filled before the end of the stream, if the client asked for it.
@@ -222,7 +222,7 @@ impl Session {
         match state.fragments.remove(&id) {
             Some(Fragment::Awaited(reply)) => {
                 drop(state);
-                // Nobody there any more: the batches are dropped, which ends the fragment.
+                // If the reader is gone, the batches are dropped, which ends the fragment.
                 drop(reply.send(batches));
                 Ok(())
             }
@@ -252,7 +252,7 @@ impl Session {
             }
             match state.fragments.remove(&id) {
                 Some(Fragment::Ready(batches)) => return Some(batches),
-                // Asked for twice: the newer one gets them.
+                // The newer of two `DoGet` calls gets the batches.
                 Some(Fragment::Awaited(_)) | None => {}
             }
             if state.fragments.len() >= FRAGMENTS_MAX {
@@ -315,7 +315,7 @@ impl Session {
             self.background.spawn(async move {
                 let _turn = turn.lock_owned().await;
                 if let Err(error) = shard.rollback(txn).await {
-                    tracing::warn!(shard = %shard.id(), %txn, %error, "rolling back a lost transaction failed");
+                    tracing::warn!(shard = %shard.id(), %txn, %error, "could not roll back an abandoned transaction");
                 }
                 drop(leftover);
             });
@@ -358,10 +358,10 @@ impl StreamingService<Bytes> for Connect {
                     Answers::Session(Box::new(SessionStream::new(shared, session, inbound)))
                 }
                 Err(refusal) => {
-                    // One of a newer release comes back with another version, and says so if it
-                    // cannot.
+                    // A client of a newer release retries with another version, and reports the
+                    // error if it cannot.
                     if !matches!(refusal, Refusal::Protocol { .. }) {
-                        tracing::warn!(%refusal, "a client is refused");
+                        tracing::warn!(%refusal, "refused a client");
                     }
                     let welcome = frame::encode(BEFORE_VERSIONS, &Welcome::Refused(refusal));
                     let welcome = welcome.map_err(|error| Status::internal(error.to_string()))?;
@@ -411,7 +411,7 @@ fn accept(shared: &Shared, hello: &[u8]) -> Result<Arc<Session>, Refusal> {
     Ok(session)
 }
 
-/// What a client gets.
+/// The stream of answers to a client.
 pub(super) enum Answers {
     Refused(Option<Bytes>),
     Session(Box<SessionStream>),
@@ -432,13 +432,13 @@ impl Stream for Answers {
 pub(super) struct SessionStream {
     session: Arc<Session>,
     inbound: Streaming<Bytes>,
-    /// What is left of a message.
+    /// The unread rest of a message.
     message: Bytes,
     tables: Tables,
     is_over: bool,
-    /// There is more to read, but what was answered is to go out first: gRPC gathers until we have nothing.
+    /// True if answers must be sent before more is read. gRPC buffers until the stream is pending.
     must_flush: bool,
-    /// Said at the end.
+    /// The error to send at the end of the stream.
     failure: Option<Status>,
     ended: Pin<Box<WaitForCancellationFutureOwned>>,
 }
@@ -511,11 +511,11 @@ impl SessionStream {
         Poll::Pending
     }
 
-    /// What cannot be read is the end: nobody knows what would follow.
+    /// Ends the stream after a decoding error, because later frames cannot be trusted.
     fn broken(&mut self, error: &FrameError) {
         self.is_over = true;
         self.failure = Some(Status::invalid_argument(error.to_string()));
-        tracing::warn!(caller = %self.session.caller, %error, "a client sent what cannot be read");
+        tracing::warn!(caller = %self.session.caller, %error, "could not decode a client message");
     }
 
     fn frame(&mut self, id: u64, mut body: Bytes) -> Result<(), FrameError> {
@@ -551,7 +551,7 @@ impl SessionStream {
         let is_full = self.session.state.lock().running.len() >= RUNNING_MAX;
         if is_full && !is_uncancellable {
             let error = ShardError::LimitExceeded {
-                what: "number of requests under way on a connection".to_owned(),
+                what: "number of requests in flight on a connection".to_owned(),
                 limit: RUNNING_MAX.to_string(),
             };
             self.refuse(id, &error);
@@ -566,7 +566,8 @@ impl SessionStream {
                 return Ok(());
             }
         };
-        // Most are answered at once. One that is not is polled again by its task, which then is who is woken.
+        // Most requests complete on the first poll. Any other is polled again by its task, which
+        // registers the real waker.
         let waker = noop_waker();
         if let Poll::Ready(body) = work.poll_unpin(&mut Context::from_waker(&waker)) {
             self.session.answer(id, &body, false);

@@ -1,4 +1,4 @@
-//! A shard that writes down what it is asked, and waits or fails where a test says.
+//! A mock shard that records its requests, and waits or fails as a test directs.
 
 use std::{
     collections::HashSet,

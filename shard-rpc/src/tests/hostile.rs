@@ -1,4 +1,4 @@
-//! Bytes that no client of ours would send.
+//! Tests the server with malformed input.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Client and server over loopback, around a shard that does as a test says.
+//! Tests of the client and server over loopback, with a mock shard.
 
 mod double;
 mod hostile;

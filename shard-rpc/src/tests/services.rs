@@ -1,4 +1,4 @@
-//! Calls between nodes beside the shards.
+//! Tests service calls between nodes.
 
 use std::{
     sync::{

@@ -1,10 +1,9 @@
-//! The shape of everything that travels, as text: `shapes/9.txt` for version 9 of the protocol, and
-//! so on.
+//! Compares the serialized shape of all wire types with a text file per protocol version, such as
+//! `shapes/9.txt`.
 //!
-//! A type that changes without a version of its own cannot be read by the release before. serde
-//! asks for the parts of a type in the order of their bytes; a reader that has none writes down
-//! what it is asked for. What a shape does not show: the meaning of numbers and strings, also of
-//! type OIDs.
+//! The previous release cannot read a type that changes without a new version. serde requests the
+//! parts of a type in byte order, and a deserializer without input records these requests. A shape
+//! does not show the meaning of numbers and strings, including type OIDs.
 
 use std::{collections::BTreeMap, fmt::Write, path::Path, sync::Arc};
 

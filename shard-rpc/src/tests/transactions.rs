@@ -1,4 +1,4 @@
-//! Cancelling, the order inside a transaction, and what a lost connection means for it.
+//! Tests cancellation, request order within a transaction, and lost connections.
 
 use std::{
     sync::{Arc, atomic::Ordering},

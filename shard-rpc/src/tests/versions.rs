@@ -1,4 +1,5 @@
-//! Releases that follow each other: which version both sides speak, and how values look in it.
+//! Tests version negotiation between consecutive releases, and the encoding of values in each
+//! version.
 
 use std::{sync::Arc, time::Duration};
 

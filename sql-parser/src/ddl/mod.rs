@@ -341,7 +341,7 @@ pub enum TypeChange {
     AddValue {
         label: String,
         if_not_exists: bool,
-        /// Without one it comes last.
+        /// `None` appends the value.
         neighbour: Option<Neighbour>,
     },
     RenameValue {

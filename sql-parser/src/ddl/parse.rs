@@ -281,7 +281,7 @@ impl Cursor<'_, '_> {
         if if_not_exists && self.at("create") {
             return Err(ParseError::unsupported(
                 "CREATE SCHEMA IF NOT EXISTS cannot include schema elements",
-                "Create the objects with statements of their own.",
+                "Create the objects with separate statements.",
             )
             .at(self.position()));
         }
@@ -404,23 +404,23 @@ impl Cursor<'_, '_> {
     }
 }
 
-/// What to do without a kind of object, by its first word.
+/// Returns the hint for an unsupported kind of object, by its first word.
 fn instead_of(word: &str) -> &'static str {
     match word {
         "function" | "procedure" | "routine" | "aggregate" | "operator" | "cast" => {
-            "Write the expression in its place, or compute it in the application."
+            "Write the expression inline, or compute it in the application."
         }
         "trigger" | "constraint" | "rule" | "event" => {
             "Use a default or a generated column, or send the statements from the application."
         }
         "policy" => "Put the condition into the statements, or into a view.",
-        "collation" => "SELECT collname FROM pg_collation lists those that there are.",
+        "collation" => "SELECT collname FROM pg_collation lists the available collations.",
         "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
         "publication" | "subscription" => "cortex.add_replica() gives a shard a follower.",
         "tablespace" => "Each process keeps its data in its --data-dir.",
-        "default" => "Leave it out: every role has all rights.",
+        "default" => "Omit the statement: every role has all privileges.",
         "owned" => "Drop the objects by their names, or their schema with CASCADE.",
-        _ => "Leave it out: there are tables, indexes, views, sequences, enum types and domains.",
+        _ => "CortexDB supports tables, indexes, views, sequences, enum types and domains.",
     }
 }
 

@@ -66,7 +66,7 @@ impl Cursor<'_, '_> {
         Ok(OrderedIndexDefinition { instead_of, columns, included, nulls_not_distinct, predicate })
     }
 
-    /// A column's name. What orders keys has no meaning here.
+    /// Reads the name of an INCLUDE column, which takes no ordering options.
     fn included_column(&mut self) -> Parsed<String> {
         let position = self.position();
         if self.at_token(&Token::LParen)
@@ -121,7 +121,7 @@ impl Cursor<'_, '_> {
     fn index_tail(&mut self) -> Parsed<()> {
         let position = self.position();
         if self.eat("with") {
-            // They tell how pages are filled; we have no pages.
+            // These parameters tune page layout, and CortexDB has no such pages.
             let known = ["fillfactor", "deduplicate_items", "pages_per_range", "autosummarize"];
             if let Some((name, _)) =
                 self.options()?.iter().find(|(name, _)| !known.contains(&name.as_str()))
@@ -195,7 +195,7 @@ fn is_order(word: &str) -> bool {
     matches!(word, "asc" | "desc" | "nulls")
 }
 
-/// What pgvector's access methods have not got either.
+/// Returns the error for a feature that pgvector's access methods lack too.
 fn lacks(method: VectorMethod, what: &str) -> ParseError {
     ParseError::new(
         ParseErrorKind::Unsupported,

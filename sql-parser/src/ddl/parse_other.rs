@@ -156,8 +156,8 @@ impl Cursor<'_, '_> {
                 }
                 "in" | "role" | "admin" | "user" => {
                     return Err(ParseError::unsupported(
-                        "memberships of roles are not supported",
-                        "Every role has the rights of a superuser.",
+                        "role memberships are not supported",
+                        "Every role has the privileges of a superuser.",
                     )
                     .at(position));
                 }

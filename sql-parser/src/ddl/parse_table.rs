@@ -352,7 +352,8 @@ impl Cursor<'_, '_> {
         }
     }
 
-    /// `ALWAYS AS (expr) STORED` behind GENERATED; `None`, and nothing read, if it is an identity.
+    /// Reads `ALWAYS AS (expr) STORED` after GENERATED. Returns `None` and consumes nothing for an
+    /// identity.
     fn generation(&mut self) -> Parsed<Option<SourceExpr>> {
         let is_expression =
             self.at("always") && self.at_nth(1, "as") && matches!(self.peek_nth(2), Token::LParen);
@@ -468,7 +469,7 @@ impl Cursor<'_, '_> {
         !self.eat("nulls distinct") && self.eat("nulls not distinct")
     }
 
-    /// Behind CHECK.
+    /// Parses a constraint after CHECK.
     fn check(&mut self) -> Parsed<ConstraintKind> {
         self.expect_token(&Token::LParen)?;
         let expr = self.expr()?;
@@ -476,12 +477,12 @@ impl Cursor<'_, '_> {
         let no_inherit = self.eat("no inherit");
         self.not_deferrable(
             "CHECK constraints cannot be marked DEFERRABLE",
-            "Leave DEFERRABLE out: only UNIQUE and foreign keys can wait.",
+            "Leave DEFERRABLE out: only UNIQUE and foreign keys can be deferred.",
         )?;
         Ok(ConstraintKind::Check { expr, no_inherit })
     }
 
-    /// Behind REFERENCES.
+    /// Parses a foreign key after REFERENCES.
     fn references(&mut self, columns: Vec<String>) -> Parsed<ConstraintKind> {
         let parent = self.qualified_name()?;
         let parent_columns =
@@ -594,7 +595,8 @@ impl Cursor<'_, '_> {
                 note(&mut deferred, false, position)?;
             } else if self.at("with") && matches!(self.peek_nth(1), Token::LParen) {
                 self.skip();
-                // fillfactor and its like tell how pages are filled; we have no pages.
+                // Storage parameters such as fillfactor tune page layout, and CortexDB has no such
+                // pages.
                 self.options()?;
             } else if self.eat("using index tablespace") {
                 if self.name()? != "pg_default" {

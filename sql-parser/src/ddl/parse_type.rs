@@ -17,7 +17,7 @@ impl Cursor<'_, '_> {
         if !self.eat("as enum") {
             return Err(ParseError::unsupported(
                 "only enum types can be created",
-                "Use CREATE TYPE ... AS ENUM (...), CREATE DOMAIN, or columns in the place of a composite type.",
+                "Use CREATE TYPE ... AS ENUM (...), CREATE DOMAIN, or columns instead of a composite type.",
             )
             .at(position));
         }
@@ -52,7 +52,7 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::AlterType(AlterType { name, change }))
     }
 
-    /// What any type can do: RENAME TO, OWNER TO, SET SCHEMA.
+    /// Parses the actions common to all types: RENAME TO, OWNER TO and SET SCHEMA.
     fn change_of_name(&mut self) -> Parsed<TypeChange> {
         if self.eat("rename to") {
             Ok(TypeChange::RenameTo(self.name()?))

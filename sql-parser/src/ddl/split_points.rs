@@ -27,7 +27,7 @@ pub fn read(text: &str) -> Option<Vec<String>> {
                 (rest[..end].trim_end().to_owned(), &rest[end..])
             }
         };
-        // Nothing between two commas is no value; `""` is the empty one.
+        // An empty item between commas is skipped; `""` is the empty value.
         if !value.is_empty() || rest.starts_with('"') {
             values.push(value);
         }
@@ -41,7 +41,7 @@ pub fn read(text: &str) -> Option<Vec<String>> {
     Some(values)
 }
 
-/// A value behind its first quote, and what follows its last.
+/// Reads a value after its opening quote. Returns it with the text after its closing quote.
 fn quoted_value(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut rest = text;

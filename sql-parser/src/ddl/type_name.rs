@@ -314,7 +314,7 @@ impl Cursor<'_, '_> {
             }),
             None => Err(ParseError::new(
                 ParseErrorKind::Syntax,
-                "these are no fields and precision of an interval",
+                "invalid interval fields or precision",
             )
             .at(position)),
         }
