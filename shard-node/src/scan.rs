@@ -30,21 +30,22 @@ use crate::{
     txn::snapshot::{MergedEntry, ReadView},
 };
 
-/// Rows per batch when the plan does not say.
+/// Rows per batch if the plan does not specify it.
 const BATCH_ROWS_DEFAULT: usize = 8192;
 
-/// Ranges of keys with fewer rows than this on average are read as rows: from columns each would be
-/// a batch of its own.
+/// Key ranges with fewer rows than this on average are read from rows. In the column cache, each
+/// range would be a separate batch.
 const RANGE_ROWS_MIN: u64 = 32;
 
 /// Rows of a scan in the order it promises.
 pub(crate) type Rows = Box<dyn Iterator<Item = Result<StoredRow, ShardError>> + Send>;
 
-/// Dropped storages that are remembered at least. Who still asks for an older one finds it empty.
+/// Minimum number of dropped storages that are remembered. A request for an older one finds it
+/// empty.
 const DROPPED_KEPT: usize = 100_000;
 
-/// Storages dropped since the shard was opened, the newest, with the entry that dropped them. Their
-/// keys disappear piece by piece, so only a view from before that entry shows them whole.
+/// The most recently dropped storages since the shard was opened, each with the entry that dropped
+/// it. Their keys are deleted gradually, so only a view from before that entry shows them complete.
 #[derive(Clone, Default)]
 pub(crate) struct DroppedStorages(Arc<RwLock<HashMap<StorageId, LogIndex>>>);
 
@@ -185,8 +186,9 @@ fn by_key(
     Box::new(rows.map(move |row| row.map_err(|error| storage_error(shard, error))))
 }
 
-/// Rows of one value of the skipped columns that are read before the rest of them is skipped. Fewer are not worth a search:
-/// so a table in which each value is on its own is read about as fast as without skipping.
+/// Rows read for one value of the skipped columns before its remaining rows are skipped. Fewer rows
+/// do not justify a seek. So a table with all-distinct values is read about as fast as without
+/// skipping.
 const GROUP_ROWS: usize = 16;
 
 /// See `Access::KeySkips`.
@@ -196,7 +198,7 @@ struct Skips {
     shard: ShardId,
     columns: usize,
     ranges: Vec<(Bytes, Bytes)>,
-    /// Where the search goes on; `None` at its end.
+    /// The key at which the search continues, or `None` at its end.
     next: Option<Bytes>,
     end: Option<Bytes>,
     /// Rows found with the last step.
@@ -204,7 +206,7 @@ struct Skips {
 }
 
 impl Skips {
-    /// Finds what the next value of the skipped columns has; `false` at the end.
+    /// Finds the rows for the next value of the skipped columns. Returns `false` at the end.
     fn step(&mut self) -> Result<bool, ShardError> {
         let Some(start) = self.next.take() else { return Ok(false) };
         let rest = KeyRange { start: start.clone(), end: self.end.clone() };
@@ -339,7 +341,7 @@ fn entry_as_row(
     }))
 }
 
-/// The row behind an index entry; `None` if it has expired.
+/// Returns the row of an index entry, or `None` if it has expired.
 pub(crate) fn row_of_entry(
     view: &ReadView,
     table: &TableDescriptor,
@@ -382,13 +384,15 @@ pub(crate) struct ShardScan {
 }
 
 impl ShardScan {
-    /// Whether the view serves what a scan was planned with; if so, it does as long as it lives.
+    /// Checks that the view serves the versions that a scan was planned with. The result holds for
+    /// the view's lifetime.
     pub(crate) fn check(&self, spec: &ScanSpec) -> Result<(), ShardError> {
         check(&self.view, spec, self.shard, &self.fences, &self.dropped)
     }
 
-    /// The rest of a scan by way of columns, if that pays. It has given `n_rows`, all below `from`.
-    /// Nobody knows how long ranges of keys are before their first rows are read.
+    /// Continues a scan through the column cache, if that is cheaper. The scan has returned
+    /// `n_rows`, all below `from`. The length of key ranges is unknown until their first rows are
+    /// read.
     fn columns(
         &self,
         spec: &ScanSpec,
@@ -471,9 +475,9 @@ struct Batches {
     rows: Rows,
     builder: RowBatchBuilder,
     batch_rows: usize,
-    /// Rows given so far.
+    /// Rows returned so far.
     n_rows: u64,
-    /// The least key above the last of them; `None` at the end, and behind an error.
+    /// The least key above the last returned row. `None` at the end and after an error.
     next: Option<Bytes>,
 }
 

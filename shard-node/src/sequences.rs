@@ -41,7 +41,7 @@ const ROW_ID_KEY: &[u8] = b"row_id";
 struct Counter {
     /// `None`: never used.
     state: Option<SequenceState>,
-    /// What the log has.
+    /// The logged state.
     logged: Option<SequenceState>,
 }
 
@@ -58,7 +58,7 @@ struct Counters {
     by_storage: HashMap<StorageId, Arc<AsyncMutex<Counter>>>,
 }
 
-/// Where the state keeps a sequence.
+/// Returns the key under which a sequence is stored.
 pub(crate) fn sequence_key(storage: StorageId) -> Bytes {
     let mut key = SEQUENCE_PREFIX.to_vec();
     key.put_u32(storage.0);
@@ -116,7 +116,8 @@ impl Sequences {
         self.counters.lock().by_storage.remove(&storage);
     }
 
-    /// Reserves up to `count` values, at least one: fewer where the sequence ends or turns around in between.
+    /// Reserves between one and `count` values. Returns fewer if the sequence ends or wraps around
+    /// first.
     pub(crate) async fn next(
         &self,
         shard: &Shard,
@@ -195,8 +196,8 @@ impl Sequences {
             }
             state
         };
-        // In a task of its own: a caller that goes away meanwhile would leave the log with the new
-        // value and the counter with the old one, and after a crash numbers would be given again.
+        // Run in a separate task. Otherwise a cancelled caller could leave the new value in the log
+        // and the old value in the counter, and values would be reissued after a crash.
         let set = tokio::spawn(async move {
             log(shard, tenure, &requests, vec![sequence_op(storage, state)]).await?;
             *counter = Counter { state: Some(state), logged: Some(state) };

@@ -16,7 +16,7 @@ pub(crate) struct Delta {
     pub bytes: i64,
 }
 
-/// What an entry does to the counts.
+/// An entry's effect on the counts.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     Add(Vec<Delta>),
@@ -28,7 +28,7 @@ pub(crate) enum Change {
 pub(crate) struct DeltaSum(BTreeMap<StorageId, (i64, i64)>);
 
 impl DeltaSum {
-    /// Counts one key: what was committed of it before (its stored size), and what is now.
+    /// Counts one key, given its committed stored size before and after.
     pub(crate) fn add(&mut self, key: &[u8], before: Option<u64>, after: Option<u64>) {
         let rows = i64::from(after.is_some()) - i64::from(before.is_some());
         let bytes = after.unwrap_or(0) as i64 - before.unwrap_or(0) as i64;

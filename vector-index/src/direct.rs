@@ -18,7 +18,7 @@ pub(crate) fn n_words(dim: usize) -> usize {
     dim.div_ceil(WORD_BITS)
 }
 
-/// The values other than zero and their places, ascending.
+/// The non-zero values and their indices, ascending.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Sparse {
     pub(crate) places: Vec<u32>,
@@ -51,8 +51,8 @@ pub(crate) enum Direct<'a> {
 }
 
 impl Direct<'_> {
-    /// What orders by the distance to another vector of the same index. `factor` is for cosine: 1
-    /// by the product of their lengths.
+    /// Returns the rank of the distance to another vector of the same index. For cosine, `factor`
+    /// is the reciprocal of the product of their lengths.
     pub(crate) fn rank(self, other: Self, metric: Metric, factor: f32) -> f32 {
         match (self, other) {
             (Self::Values(a), Self::Values(b)) => kernels::l1_f32(a, b),

@@ -17,10 +17,11 @@ use crate::{
     },
 };
 
-/// How far ahead records are asked for: far enough to hide memory, near enough to stay in the first cache.
+/// Prefetch distance for records: far enough to hide memory latency, near enough to stay in the L1
+/// cache.
 const PREFETCH_AHEAD: u32 = 4;
 
-/// The same for headers alone, which are gone through faster.
+/// Prefetch distance for headers alone, which are scanned faster.
 const HEADERS_AHEAD: u32 = 16;
 
 /// A number that orders as the float does, NaN last.
@@ -30,12 +31,12 @@ pub(crate) fn ordered(rank: f32) -> u32 {
     if bits >> 31 == 1 { !bits } else { bits | 1 << 31 }
 }
 
-/// The float again.
+/// The inverse of `ordered`.
 pub(crate) fn unordered(bits: u32) -> f32 {
     f32::from_bits(if bits >> 31 == 1 { bits & !(1 << 31) } else { !bits })
 }
 
-/// Which entries the answer is made of. Asked once for each entry.
+/// Decides which entries may be in the answer. Evaluated once per entry.
 pub(crate) struct Matcher<'a> {
     pub(crate) at: u64,
     filter: Filter<'a>,

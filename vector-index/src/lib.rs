@@ -5,53 +5,38 @@
 //! snapshots. The shard handles rows, SQL and the log, and decides when to collect and save. The
 //! rows are authoritative, and an index can always be rebuilt from them.
 
-/// What can go wrong.
 mod error;
 
-/// What an index is made with.
 mod options;
 
-/// Vectors as callers have them.
 mod vector;
 
-/// The trait, requests and answers.
 mod index;
 
-/// Sets of keys.
 mod key_set;
 
-/// Distances, by the fastest instructions there are.
 mod kernels;
 
-/// Codes and how far they may be off.
 mod quantize;
 
-/// Vectors that are compared without codes.
 mod direct;
 
-/// Slots, keys and versions.
 mod store;
 
-/// Exact search.
 mod flat;
 
-/// Which way a search goes.
 mod plan;
 
-/// Our engine.
 mod graph;
 
-/// The library's engine.
+/// The engine `hnsw_rs`.
 #[cfg(feature = "hnsw_rs")]
 mod library;
 
-/// Bytes.
 mod snapshot;
 
-/// Work on all cores.
 mod parallel;
 
-/// Making and opening indexes.
 mod make;
 
 pub use error::{Error, Result};

@@ -113,7 +113,7 @@ pub(crate) fn copy_entries(
         for &(key, from, id) in keys[i] {
             let (probe, end) = {
                 let slots = store.slots.read();
-                // The slot may have got another life since; then the entry had ended.
+                // The slot may have been reused since. In that case the entry had ended.
                 if (slots.key(id), slots.from(id)) != (key, from) {
                     continue;
                 }

@@ -40,7 +40,7 @@ pub(crate) fn in_parallel(
     failed.into_inner().map_or(Ok(()), Err)
 }
 
-/// Threads of a build, if nobody says.
+/// Returns the default number of threads for a build.
 pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

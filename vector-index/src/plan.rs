@@ -2,22 +2,22 @@
 
 use crate::index::{Cost, EF_MAX, Filter, Request, Strategy};
 
-/// Among this share of matching entries the graph of what matches holds together over two links; measured recall at ef = 40 is 0.98
-/// there, and 0.82 at a hundredth.
+/// From this matching share on, the matching nodes stay connected over two links. Measured recall
+/// at ef = 40 is 0.98 at this share, and 0.82 at a share of 0.01.
 const IN_FILTER_SHARE_MIN: f64 = 0.1;
 
-/// From this share on most of what a plain walk meets counts.
+/// From this share on, most nodes that a plain traversal visits match.
 const POST_FILTER_SHARE: f64 = 0.4;
 
 /// Distances that a traversal computes for each of its `ef` candidates, and to get there; measured on 384 dimensions, m = 16.
 const DISTANCES_PER_EF: f64 = 16.0;
 const DISTANCES_TO_START: f64 = 270.0;
 
-/// The same for many candidates, whose neighbours are more and more among those already seen.
+/// Distances per candidate for a large `ef`, where ever more neighbours are already visited.
 const DISTANCES_PER_EF_OF_MANY: f64 = 11.0;
 
-/// Costs in cache lines fetched by chance. A distance takes the lines of a record and some time; a scan reads in order, which costs a
-/// third.
+/// Costs are in randomly accessed cache lines. A distance costs the lines of a record and some CPU
+/// time. A scan reads sequentially, which costs a third.
 const DISTANCE_BASE: f64 = 2.0;
 const SCAN_SHARE: f64 = 1.0 / 3.0;
 const LOOKUP_OF_KEY: f64 = 4.0;
@@ -52,14 +52,14 @@ fn distances(ef: usize, share: f64) -> f64 {
     DISTANCES_TO_START + (DISTANCES_PER_EF * ef).max(DISTANCES_PER_EF_OF_MANY * ef / share)
 }
 
-/// What asking a filter once costs.
+/// The cost of one filter evaluation.
 #[derive(Clone, Copy)]
 struct TestCost {
     in_walk: f64,
     in_scan: f64,
 }
 
-/// What is known of a filter among `n` entries.
+/// The known properties of a filter over `n` entries.
 struct Known {
     n_matching: f64,
     /// Nothing for no filter.
@@ -90,7 +90,7 @@ fn scan(known: &Known, n: usize, record_lines: usize) -> Scan {
     let distance = DISTANCE_BASE + record_lines as f64;
     let through = match known.test {
         None => n * distance * SCAN_SHARE,
-        // What matches lies apart, so that it is fetched by chance.
+        // Matching entries are scattered, so they are accessed randomly.
         Some(test) => known.n_matching * distance + n * test.in_scan,
     };
     let by_key = known.n_matching * (distance + LOOKUP_OF_KEY);
@@ -112,9 +112,9 @@ pub(crate) fn may_scan(request: &Request<'_>, n: usize, record_lines: usize) -> 
     scan(&known(request.filter, n), n, record_lines).n_visits <= most as f64
 }
 
-/// What a search does among `n` entries whose records take so many cache lines.
+/// Chooses the strategy for `n` entries whose records take `record_lines` cache lines.
 ///
-/// Whatever is cheapest, except that few entries are always compared, which is exact.
+/// The cheapest strategy wins, except that a small index is always scanned, which is exact.
 pub(crate) fn choose(request: &Request<'_>, n: usize, record_lines: usize) -> Cost {
     let ef = ef(request);
     let known = known(request.filter, n);
@@ -153,7 +153,8 @@ pub(crate) fn choose(request: &Request<'_>, n: usize, record_lines: usize) -> Co
     if is_filtered && is_middle && 2.0 * inside_cost < walk_cost { inside } else { walk }
 }
 
-/// How many nodes a walk may meet before it ends: where a scan may follow, before that is the better way.
+/// Returns how many nodes a traversal may visit. If a scan may follow, the traversal stops before
+/// the scan becomes cheaper.
 pub(crate) fn visits_max(planned: &Cost, request: &Request<'_>, may_scan: bool) -> usize {
     match (request.filter, request.visits_max) {
         (Filter::All, _) => usize::MAX,

@@ -20,23 +20,23 @@ use crate::{
     vector::Vector,
 };
 
-/// Codes reach from −127 to 127, so that a sign can be turned.
+/// Codes range from −127 to 127, so that they can be negated.
 pub(crate) const CODE_MAX: i8 = 127;
 
-/// A rest counts in this part of a code.
+/// The unit of a remainder, as a fraction of a code.
 pub(crate) const REST: f32 = 1.0 / 65536.0;
 
 /// Squared norms above this could overflow in a sum of two.
 const NORM2_MAX: f32 = 1e37;
 
-/// A vector made ready: padded, with its codes, norms and factors.
+/// A prepared vector: padded, with its codes, norms and factors.
 #[derive(Default)]
 pub(crate) struct Probe {
     /// The values as stored (rounded to halves for `F16`, see the module for `F32` with codes), padded with zeros.
     pub(crate) values: Vec<f32>,
     /// Empty without quantization.
     pub(crate) codes: Vec<i8>,
-    /// What the codes leave out of the values; empty where these are stored themselves.
+    /// The remainders that the codes omit. Empty if the values themselves are stored.
     pub(crate) rests: Vec<i16>,
     /// Instead of values for `Sparse`, and the words of `Bit`.
     pub(crate) sparse: Sparse,
@@ -49,8 +49,8 @@ pub(crate) struct Probe {
     pub(crate) residual: f32,
     /// Σ codes.
     pub(crate) code_sum: i32,
-    /// The vector has no place in a graph: its norm overflows, or it is of zeros where these have
-    /// no distances.
+    /// True if the vector cannot be in a graph: its norm overflows, or it is zero and the metric is
+    /// undefined for zero vectors.
     pub(crate) loose: bool,
 }
 
@@ -130,7 +130,8 @@ impl Probe {
         if metric == Metric::Cosine && !self.loose { self.norm2.sqrt() } else { 1.0 }
     }
 
-    /// Makes codes, and rests where these stand for the values; what a code counts.
+    /// Computes the codes, and the remainders if they replace the values. Returns the scale of a
+    /// code.
     fn quantize(&mut self, options: &Options) -> f32 {
         let largest = self.values.iter().fold(0f32, |most, x| most.max(x.abs()));
         let scale = largest / f32::from(CODE_MAX);
@@ -154,14 +155,15 @@ impl Probe {
         scale
     }
 
-    /// Makes the values what codes and rests say, bit for bit as the kernels compute them.
+    /// Rounds the values to what codes and remainders represent, bit for bit as the kernels compute
+    /// them.
     fn round_values(&mut self, unit: f32) {
         for ((x, &code), &rest) in self.values.iter_mut().zip(&self.codes).zip(&self.rests) {
             *x = fixed(code, rest) as f32 * unit;
         }
     }
 
-    /// What is known of the codes beside themselves.
+    /// Computes the metadata of the codes.
     fn measure_codes(&mut self, scale: f32) {
         if self.codes.is_empty() {
             return;
@@ -216,8 +218,8 @@ pub(crate) fn length(metric: Metric, norm2: f32) -> f32 {
     }
 }
 
-/// What orders answers, from full vectors, for metrics that are not `direct`. NaN where the metric
-/// has no value, which sorts last.
+/// Returns the rank that orders answers, from full vectors, for metrics that are not `direct`. It
+/// is NaN where the metric is undefined, which sorts last.
 pub(crate) fn rank_of(
     metric: Metric,
     probe: &Probe,
@@ -236,12 +238,12 @@ pub(crate) fn rank_of(
     nan_last(rank)
 }
 
-/// A rank whose NaN sorts behind all numbers.
+/// Returns a rank whose NaN sorts after all numbers.
 pub(crate) fn nan_last(rank: f64) -> f64 {
     if rank.is_nan() { f64::NAN.abs() } else { rank }
 }
 
-/// The same for a vector of codes and rests, with its factor and norm.
+/// Like `rank_of`, for a vector of codes and remainders with its factor and norm.
 pub(crate) fn fixed_rank(
     metric: Metric,
     probe: &Probe,

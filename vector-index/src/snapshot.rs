@@ -35,18 +35,19 @@ pub(crate) struct Links<'a> {
     pub(crate) entry: Option<(u32, usize)>,
     pub(crate) root: u32,
     pub(crate) level: &'a dyn Fn(u32) -> usize,
-    /// Holds a node's list of links still: one that is being rewritten may be read with a link missing.
+    /// Locks a node's list of links. A list that is being rewritten could be read with a link
+    /// missing.
     pub(crate) lock: &'a dyn Fn(u32) -> MutexGuard<'a, ()>,
 }
 
-/// What an opened snapshot says beside its entries.
+/// The metadata of an opened snapshot.
 pub(crate) struct Opened {
     pub(crate) applied: u64,
     pub(crate) entry: Option<u32>,
     pub(crate) root: u32,
 }
 
-/// Writes slots below `n_slots`. None of these may change its life meanwhile, or be half linked.
+/// Writes the slots below `n_slots`. None of them may be reused meanwhile, or be partly linked.
 pub(crate) fn write(
     store: &Store,
     n_slots: u32,
@@ -214,7 +215,7 @@ fn decode_vector(block: &mut Reader<'_>, options: &Options) -> Result<Probe> {
     probe.map_err(|_| bad)
 }
 
-/// Bytes that may end too soon.
+/// A reader of bytes that may be truncated.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {

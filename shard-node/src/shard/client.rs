@@ -48,10 +48,10 @@ use crate::{
     },
 };
 
-/// How long a change of the meta shard waits for a follower that has asked lately.
+/// How long a change of the meta shard waits for a recently active follower.
 const META_CONFIRM_WAIT: Duration = Duration::from_secs(5);
 
-/// A leader that is not replaced within it goes on.
+/// A paused leader resumes if it is not replaced within this time.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl Admitted<'_> {
@@ -168,7 +168,7 @@ impl Admitted<'_> {
         let newer = changed.wait_for(|index| *index > after);
         match tokio::time::timeout(wait, newer).await {
             Ok(Ok(index)) => Ok(*index),
-            // Time is up, or the shard is going away.
+            // The wait timed out, or the shard is shutting down.
             Ok(Err(_)) | Err(_) => Ok(*self.core.meta_changed.borrow()),
         }
     }
@@ -309,7 +309,7 @@ impl Admitted<'_> {
             column_memory: request.column_memory.and_then(|bytes| usize::try_from(bytes).ok()),
         });
         let plan = exec::plan_of(&request.fragment)?;
-        // All of them now: a plan may come to a scan only after it has given rows.
+        // Check all scans now: a plan may reach a scan only after it has returned rows.
         exec::each_scan(&plan, &mut |spec| source.check(spec))?;
         self.fragments.run(plan, source, request.report)
     }
@@ -431,7 +431,7 @@ impl Admitted<'_> {
             TableLock::Shared => LockMode::WRITER,
             TableLock::Exclusive => LockMode::Schema,
             TableLock::Mode(mode) => {
-                // On a shard that the table is about to leave the lock would keep nobody out.
+                // On a shard that the table is about to leave, the lock would block no writer.
                 let (holds, all) = (&self.core.moves.holds, Wanted::All);
                 while mode.outlives_moves() && !holds.enter(id, table, all) {
                     holds.wait(id, table, all).await;
@@ -648,11 +648,11 @@ impl Admitted<'_> {
         let tenure = self.tenure;
         let write = |reply| Request::Write { tenure, guard, ops, reply };
         let index = self.ask(write).await?;
-        // What the next leader did not have would be given or decided a second time. A follower
-        // that is away holds nobody up.
+        // A change that the next leader lacks would be allocated or decided a second time. An
+        // unreachable follower does not delay the request.
         if let Some(request) = self.core.followers.any_near(META_CONFIRM_WAIT) {
             let confirmed = source::confirm(&self.core, request).await;
-            // Another one leads by now, and may not have it.
+            // Another replica leads now, and may lack the change.
             confirmed.map_err(|_| ShardError::OutcomeUnknown { shard: self.core.id })?;
         }
         Ok(index)

@@ -68,13 +68,15 @@ use crate::{
     },
 };
 
-/// Transactions open in a shard at a time; each belongs to a session, which the gateway bounds far below.
+/// Maximum open transactions in a shard. Each belongs to a session, and the gateway's session limit
+/// is far lower.
 const TRANSACTIONS_MAX: usize = 1 << 16;
 
 /// Snapshots leased at a time.
 const SNAPSHOTS_MAX: usize = 1 << 16;
 
-/// Fences of one request or transaction: more tables than a schema change or a move is made for.
+/// Maximum fences of one request or transaction: more tables than a schema change or move is
+/// designed for.
 const FENCES_MAX: usize = 1 << 17;
 
 /// Set in the ids of transactions that live for one request; those of sessions never have it.
@@ -195,7 +197,7 @@ impl Shard {
             purged_link: AtomicU64::new(recovered.linked.0),
             meta_changed: watch::Sender::new(applied),
             poison: OnceLock::new(),
-            // A process that is killed again and again must come to a checkpoint, too.
+            // A process that is killed repeatedly must still reach a checkpoint.
             log_bytes: AtomicU64::new(recovered.replayed_bytes),
             is_stopping: AtomicBool::new(false),
         });
@@ -227,7 +229,7 @@ impl Shard {
             threads.push(spawn("maintenance", Box::new(move || maintenance.run()))?);
             threads.push(spawn("sequencer", Box::new(move || sequencer.run_on_thread()))?);
         }
-        // Before anything is cleaned, which ends those that are dropped.
+        // Open them before any cleanup, which removes the dropped ones.
         core.vectors.open(&core);
         for storage in &recovered.dropping {
             // The queue is as long as the list may be; what does not fit waits for the next open.
@@ -338,7 +340,7 @@ impl Shard {
         self.core.is_stopping.store(true, Ordering::Release);
         let _ = self.tasks.send(Task::Stop);
         let mut stop = Request::Stop;
-        // Called where blocking is not allowed, too; the queue empties by itself.
+        // This may run where blocking is not allowed. The queue drains on its own.
         while let Err(mpsc::error::TrySendError::Full(request)) = self.requests.try_send(stop) {
             stop = request;
             std::thread::sleep(Duration::from_millis(1));
@@ -417,7 +419,7 @@ impl Shard {
         self.transactions.lock().remove(&id)
     }
 
-    /// What the request reads.
+    /// Returns the view that the request reads.
     pub(crate) fn view(&self, context: &RequestContext) -> Result<ReadView, ShardError> {
         self.check_open()?;
         if context.any_replica {
@@ -436,7 +438,7 @@ impl Shard {
                 what: format!("snapshot {id} is not open"),
             });
         }
-        // One that only reads here is unknown, and stays so: nobody would end it.
+        // Do not register a transaction that only reads here, because nothing would end it.
         let txn = match context.txn {
             Some(id) => {
                 self.core.locks.check_doomed(id)?;
@@ -458,7 +460,7 @@ impl Shard {
         self.core.dropped.check(view, table, table.storage, self.core.id)
     }
 
-    /// What a writer sees: the newest state with its own writes.
+    /// Returns a writer's view: the newest state with its own writes.
     pub(crate) fn live_view(&self, txn: &Txn, context: &RequestContext) -> ReadView {
         ReadView::live(self.core.published.load_full(), txn, context.statement_micros)
     }
@@ -478,7 +480,7 @@ impl Shard {
         let (mark, timeout) = (context.mark, context.lock_timeout);
         let request = LockRequest { txn: txn.id, mark, mode, wait, timeout };
         let granted = self.core.locks.acquire(LockKey::Table(table), request).await?;
-        // Behind LOCK TABLE a writer takes its own lock besides: not every mode of that covers it.
+        // After LOCK TABLE a writer still takes its own lock, because not every mode covers it.
         if granted.is_some() && matches!(mode, LockMode::WRITER | LockMode::Schema) {
             let mut state = txn.state.lock();
             state.tables.insert(table);
@@ -510,7 +512,8 @@ impl Shard {
         let mut state = txn.state.lock();
         state.note_used(table);
         if state.exclusive.contains(&table.oid) {
-            // It may be changing the schema: others are bound by this version once it has committed.
+            // The transaction may be changing the schema. After it commits, this version applies to
+            // other transactions.
             let key = FenceKey::Shape(table.oid);
             state.versions.entry((key, u64::from(table.version))).or_insert(context.mark);
         }
@@ -529,9 +532,8 @@ impl Shard {
         Ok(())
     }
 
-    /// Commits a transaction that is out of the map (or never was in it). When its request is
-    /// cancelled, it is taken back as long as it stands in line: a large commit may be in front of
-    /// it.
+    /// Commits a transaction that is not in the map. If its request is cancelled while the commit
+    /// is still queued, the commit is withdrawn: a large commit may be ahead of it.
     pub(crate) async fn commit_txn(
         &self,
         txn: Arc<Txn>,
@@ -554,10 +556,10 @@ impl Shard {
                 return Err(ShardError::Internal { shard: self.core.id, what: what.to_owned() });
             }
         }
-        // The log takes them, and the state: at first in its own log, then in tables.
+        // The data is written to the log, to the state's journal, and to SSTables.
         let need = Need::Bytes(3 * txn.writes.read().log_bytes());
         let checked = txn.check_tenure(&self.core).and(self.core.locks.check_doomed(txn.id));
-        // What changes nothing says what it has read, and must know that it still leads.
+        // A commit without changes confirms its reads, so the replica must still be the leader.
         let may_end = || match is_writing {
             true => self.core.check_room(need),
             false => self.core.check_readable(),
@@ -576,7 +578,8 @@ impl Shard {
             return Ok(applied);
         }
         let (reply, answer) = oneshot::channel();
-        // Nobody else knows the transaction any more: its locks must go if we are dropped while the queue is full.
+        // This is the last reference to the transaction. Release its locks if this future is
+        // dropped while the queue is full.
         let mut abandon = AbandonOnDrop { shard: self, txn: Some(txn.clone()) };
         let place = context.until_canceled(self.requests.reserve()).await?;
         let place = place.map_err(|_closed| self.stopped())?;

@@ -34,10 +34,10 @@ use super::{
     sources::{Layout, PageCache, Sources, Tracker},
 };
 
-/// Background threads for flushes and compactions of one shard. The first only flushes, and puts
-/// each request for a compaction back without a pause until another one takes it. With one for each
-/// of the two large keyspaces, and one more, none is left to it: with two threads in all, a bulk
-/// load took a quarter more CPU time.
+/// Background threads for flushes and compactions of one shard. The first thread only flushes, and
+/// requeues each compaction request in a busy loop until another thread takes it. One thread for
+/// each of the two large keyspaces, plus one more, prevents that. With two threads in total, a bulk
+/// load took 25% more CPU time.
 const WORKER_THREADS: usize = 4;
 
 /// Memory that rows may fill before they go to an SSTable.
@@ -52,12 +52,12 @@ const CACHE_PARTS: u64 = 16;
 /// A snapshot is taken again if a flush or a compaction ends at the same moment.
 const SNAPSHOT_ATTEMPTS: usize = 3;
 
-/// Where fjall's commits begin to wait for its workers: at 4 and 30.
+/// fjall's commits begin to wait for its workers at 4 and 30.
 const SEALED_MEMTABLES_MAX: usize = 3;
 const L0_RUNS_MAX: usize = 25;
 
-/// What a compaction writes before it removes anything, about: some tables of 64 MB with what they
-/// overlap.
+/// Approximate bytes that a compaction writes before it removes anything: a few 64 MB tables and
+/// the tables that they overlap.
 const COMPACTION_BYTES_MAX: u64 = 512 << 20;
 
 impl From<fjall::Error> for StorageError {
@@ -77,18 +77,18 @@ impl From<fjall::Error> for StorageError {
     }
 }
 
-/// See the module's documentation.
+/// The storage on disk.
 pub(crate) struct DiskStorage {
     path: PathBuf,
     keyspaces: [fjall::Keyspace; 4],
     database: Database,
-    /// By `compact`, which fjall does not count.
+    /// Set by `compact`, whose work fjall does not count.
     is_compacting: AtomicBool,
     writer: Mutex<Writer>,
     gaps: Arc<Gaps>,
 }
 
-/// What changes with each write.
+/// The state that changes with each write.
 struct Writer {
     hot_keys: [HotKeys; 4],
     /// For all keyspaces but `Meta`, which is rarely read.
@@ -97,12 +97,12 @@ struct Writer {
     layouts: Option<[Layout; 3]>,
 }
 
-/// What there must be of a state.
+/// The parts of a state that must already exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expect {
-    /// What is not there is made, empty.
+    /// Missing parts are created empty.
     Anything,
-    /// All of it: a part that is missing was lost.
+    /// All parts must exist. A missing part was lost.
     Whole,
 }
 
@@ -192,8 +192,8 @@ impl DiskStorage {
 
     fn compact_all(&self) -> Result<(), fjall::Error> {
         for keyspace in &self.keyspaces {
-            // A compaction writes anew what is left before it removes anything. A larger state is
-            // left to fjall's own, which go piece by piece.
+            // A compaction rewrites the live data before it removes anything. A larger state is
+            // left to fjall's incremental compactions.
             if keyspace.disk_space() <= COMPACTION_BYTES_MAX {
                 keyspace.major_compact()?;
             }
@@ -201,8 +201,8 @@ impl DiskStorage {
         Ok(())
     }
 
-    /// Waits until fjall's workers have caught up. A commit of fjall does so too, but for ever if
-    /// they have failed: it must find nothing to wait for.
+    /// Waits until fjall's workers have caught up. A fjall commit also waits for them, but forever
+    /// if they have failed, so it must find nothing to wait for.
     fn wait_for_workers(&self) -> Result<(), StorageError> {
         let is_behind = |keyspace: &fjall::Keyspace| {
             keyspace.tree.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
@@ -216,15 +216,15 @@ impl DiskStorage {
     }
 }
 
-/// Whether a file is not there or too short, and not just out of reach for now.
+/// Returns true if a file is missing or too short, as opposed to temporarily inaccessible.
 fn is_loss(error: &std::io::Error) -> bool {
     let kind = error.kind();
     matches!(kind, ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
         || matches!(kind, ErrorKind::InvalidInput | ErrorKind::NotADirectory)
 }
 
-/// The first file or folder that a whole state has and this one has not. fjall would make it anew,
-/// and delete what it cannot place any more.
+/// Returns the first file or directory that is missing from the state. fjall would recreate it, and
+/// delete the files that it can no longer assign.
 fn find_missing(path: &Path) -> std::io::Result<Option<PathBuf>> {
     let keyspaces = path.join("keyspaces");
     // fjall's own keyspace, with the names of the others.
@@ -414,7 +414,7 @@ impl Storage for DiskStorage {
     }
 
     fn check(&self) -> Result<(), StorageError> {
-        // Nothing is synced; it is how fjall tells that a worker has failed.
+        // Nothing is synced. This call is how fjall reports a failed worker.
         Ok(self.database.persist(PersistMode::Buffer)?)
     }
 

@@ -4,15 +4,15 @@
 //! with ten rows can be as slow as a table with a million. Such a memtable is flushed early.
 //! Updates never trigger this: scans seek past old versions, and each flush leads to compactions.
 
-/// Recent keys that are deleted before a flush: some hundred microseconds for a scan, and a few
-/// small flushes each second under the fastest writers.
+/// Number of recent keys deleted before a flush is due. That costs a scan a few hundred
+/// microseconds, and causes a few small flushes per second under the fastest writers.
 const REWRITES_MAX: u32 = 4_000;
 
-/// Keys remembered, each at the place that its checksum says. A queue that is longer than this is
-/// a table that takes its time anyway.
+/// Number of remembered keys, each in the slot given by its checksum. A longer queue is a table
+/// that is slow to scan anyway.
 const PLACES: usize = 1 << 12;
 
-/// What was written to one keyspace since its last flush.
+/// The writes to one keyspace since its last flush.
 pub(super) struct HotKeys {
     last: Box<[u32; PLACES]>,
     n_rewrites: u32,

@@ -36,12 +36,13 @@ struct Shared {
     flushed: Mutex<Option<[Map; 4]>>,
 }
 
-/// See the module's documentation. Clones share the state.
+/// The in-memory storage. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct MemoryStorage(Arc<Shared>);
 
 impl MemoryStorage {
-    /// What a crash may leave: of each keyspace the last flush, or something newer up to now.
+    /// Returns a possible state after a crash: for each keyspace, the last flush or any newer
+    /// state.
     #[cfg(test)]
     pub(crate) fn crash(&self, seed: u64) -> MemoryStorage {
         let storage = MemoryStorage::default();
@@ -53,7 +54,7 @@ impl MemoryStorage {
                 *map = newest.clone();
             }
         }
-        // What it left is on disk: a second crash leaves that, too.
+        // The result is on disk, so a second crash preserves it.
         *storage.0.flushed.lock() = flushed.map(|_| maps.clone());
         *storage.0.maps.write() = maps;
         storage.0.sequence.store(self.0.sequence.load(Ordering::Acquire), Ordering::Release);

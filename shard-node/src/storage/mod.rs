@@ -79,7 +79,7 @@ pub(crate) struct Op {
     pub value: Option<Bytes>,
 }
 
-/// What a storage cannot do, in words for the operator.
+/// A storage failure, described for the operator.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum StorageError {
     /// Bytes on disk are not what was written.
@@ -106,10 +106,10 @@ impl StorageError {
 /// Keys with values, in key order (or reverse).
 pub(crate) type Entries = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StorageError>> + Send>;
 
-/// Is shown keys with their values.
+/// A callback for keys with their values.
 pub(crate) type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// Bytes of a key. Longer ones may be asked for, and are not there.
+/// Maximum key length. Longer keys may be looked up, and are never found.
 pub(crate) const KEY_BYTES_MAX: usize = 65_535;
 
 /// A half-open range of keys. An end of `None` has no upper bound.
@@ -138,7 +138,7 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
     Bytes::from([key, &[0]].concat())
 }
 
-/// Bytes that work behind the scenes may still write.
+/// Bytes that background work may still write.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ahead {
     /// Bytes needed to flush the data that is only in memory, including the resulting compaction.
@@ -149,7 +149,7 @@ pub(crate) struct Ahead {
     pub is_compacting: bool,
 }
 
-/// Names a moment; everything applied before it is on disk once `is_flushed` says so.
+/// Identifies a flush. Everything applied before it is on disk once `is_flushed` returns true.
 pub(crate) struct FlushToken(pub(crate) Vec<Option<u64>>);
 
 /// Ordered keyspaces with snapshots. One thread writes.
@@ -189,12 +189,12 @@ pub(crate) trait Storage: Send + Sync {
     /// Whether the state survives a restart up to what was flushed.
     fn is_persistent(&self) -> bool;
 
-    /// What work behind the scenes may still write without being asked.
+    /// Returns the bytes that background work may still write on its own.
     fn ahead(&self) -> Ahead {
         Ahead::default()
     }
 
-    /// How new each part of the state is on disk. Called when a flush has ended.
+    /// Returns the on-disk version of each part of the state. Called after a flush.
     fn versions(&self) -> io::Result<Versions> {
         Ok(Versions::default())
     }
@@ -204,12 +204,12 @@ pub(crate) trait Storage: Send + Sync {
         0
     }
 
-    /// An error once work behind the scenes has failed: nothing is flushed any more.
+    /// Fails once background work has failed, because nothing is flushed any more.
     fn check(&self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Gives back the room of what was deleted, as far as there is room to do that.
+    /// Reclaims the space of deleted data, as far as free space allows.
     fn compact(&self) -> Result<(), StorageError> {
         Ok(())
     }
@@ -221,8 +221,8 @@ pub(crate) trait StorageSnapshot: Send + Sync {
 
     fn range(&self, keyspace: Keyspace, range: KeyRange, reverse: bool) -> Entries;
 
-    /// Shows the entries of a range in their order, until the visitor has enough. For long scans:
-    /// handing each entry up through iterators takes a quarter of their time.
+    /// Passes the entries of a range to the visitor in order, until it stops. Meant for long scans,
+    /// where passing entries through iterators takes a quarter of the time.
     fn visit(
         &self,
         keyspace: Keyspace,
@@ -239,7 +239,7 @@ pub(crate) trait StorageSnapshot: Send + Sync {
     }
 }
 
-/// A storage's error as a shard tells it.
+/// Converts a storage error to a shard error.
 pub(crate) fn storage_error(shard: ShardId, error: StorageError) -> ShardError {
     match error {
         StorageError::Corrupt(what) => ShardError::Corrupt { shard, what },
@@ -248,7 +248,7 @@ pub(crate) fn storage_error(shard: ShardId, error: StorageError) -> ShardError {
     }
 }
 
-/// What a key and its value take in the state.
+/// Returns the size of a key and its value in the state.
 pub(crate) fn stored_size(keyspace: Keyspace, key: &[u8], value: &[u8]) -> u64 {
     let prefix = if keyspace == Keyspace::Rows { 8 } else { 0 };
     (key.len() + value.len() + prefix) as u64

@@ -12,13 +12,13 @@ use std::{
     path::Path,
 };
 
-/// By the names of the folders.
+/// Versions by directory name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Versions(BTreeMap<String, u64>);
 
 impl Versions {
-    /// What is on disk. Folders without a version are left out: who opens the state finds what is
-    /// missing.
+    /// Reads the versions from disk. Directories without a version are skipped; opening the state
+    /// detects missing parts.
     pub(crate) fn of(state: &Path) -> io::Result<Versions> {
         let mut versions = BTreeMap::new();
         for entry in fs::read_dir(state.join("keyspaces"))? {
@@ -37,7 +37,7 @@ impl Versions {
         Ok(Versions(versions))
     }
 
-    /// Reads what `Display` wrote. Lines that say something else are nothing to compare.
+    /// Parses the output of `Display`. Other lines are ignored.
     pub(crate) fn parse(text: &str) -> Versions {
         let versions = text.lines().filter_map(|line| {
             let (name, version) = line.split_once(' ')?;

@@ -16,7 +16,7 @@ use crate::{
     storage::{Op, stored_size},
 };
 
-/// What a transaction leaves besides its rows.
+/// The metadata that a transaction logs besides its rows.
 pub(super) struct Left {
     /// The table and map versions that the transaction wrote with.
     pub used: SmallVec<[Used; 2]>,

@@ -34,7 +34,7 @@ pub(crate) enum LockKey {
 }
 
 impl LockKey {
-    /// Without what its bytes are a part of: a block of the storage, or a whole request.
+    /// Returns a copy that does not keep a storage block or a whole request alive.
     fn alone(&self) -> LockKey {
         match self {
             LockKey::Table(table) => LockKey::Table(*table),
@@ -43,15 +43,15 @@ impl LockKey {
     }
 }
 
-/// How it is locked. Each mode conflicts with all that the ones before it (of its kind) conflict
-/// with, as far as `with` does not say otherwise.
+/// The mode of a lock. Each mode conflicts with everything that the earlier modes of its kind
+/// conflict with, except where `with` specifies otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LockMode {
     KeyShare,
     Share,
     NoKeyUpdate,
     Update,
-    /// Writers, and whoever said LOCK TABLE; the schema stays.
+    /// Held by writers and by LOCK TABLE. It prevents schema changes.
     Table(TableMode),
     /// A schema change.
     Schema,
@@ -91,7 +91,7 @@ impl LockMode {
         }
     }
 
-    /// What a transaction holds that took both.
+    /// Returns the mode of a transaction that has taken both modes.
     fn with(self, other: LockMode) -> LockMode {
         match (self, other) {
             (LockMode::Table(one), LockMode::Table(other)) => LockMode::Table(one.with(other)),
@@ -100,7 +100,7 @@ impl LockMode {
     }
 }
 
-/// How a lock was got.
+/// Details of how a lock was acquired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Granted {
     /// True if another transaction held the lock first, so earlier reads may be stale.
@@ -109,7 +109,7 @@ pub(crate) struct Granted {
     pub schema_changed: bool,
 }
 
-/// Whose lock, and how long it may be waited for.
+/// The transaction that requests a lock, and how long it may wait.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockRequest {
     pub txn: TxnId,
@@ -159,7 +159,7 @@ impl LockState {
         }
     }
 
-    /// Hands the lock to waiters that fit; returns who got it.
+    /// Grants the lock to compatible waiters, and returns them.
     fn grant_waiters(&mut self, key: &LockKey) -> SmallVec<[(TxnId, Grant); 2]> {
         let mut granted = SmallVec::new();
         let mut blocked: SmallVec<[LockMode; 4]> = SmallVec::new();
@@ -200,7 +200,7 @@ struct Inner {
 #[derive(Default)]
 pub(crate) struct LockManager {
     inner: Mutex<Inner>,
-    /// Whether anyone is doomed: without, nobody takes the lock to find out.
+    /// True if any transaction is doomed. Otherwise the check skips the lock.
     has_doomed: AtomicBool,
 }
 
@@ -252,7 +252,7 @@ impl LockManager {
         })
     }
 
-    /// Takes row locks as far as nobody else has them; returns the positions of the others.
+    /// Takes the row locks that are free, and returns the positions of the others.
     pub(crate) fn acquire_free(
         &self,
         txn: TxnId,
@@ -278,7 +278,7 @@ impl LockManager {
         inner.locks.get(&LockKey::Row(key.clone())).is_none_or(|it| it.fits_holders(txn, mode))
     }
 
-    /// Takes a table lock if nobody has to be waited for.
+    /// Takes a table lock if that needs no wait.
     pub(crate) fn try_table(
         &self,
         txn: TxnId,
@@ -291,7 +291,8 @@ impl LockManager {
         Ok(matches!(attempt, Attempt::Granted))
     }
 
-    /// Who has locked something in the ranges of these tables, or a whole table; of a table marked `true`, every writer.
+    /// Returns the transactions that hold a lock in these tables' ranges or on a whole table. For a
+    /// table marked `true`, returns every writer.
     pub(crate) fn holders_inside(
         &self,
         tables: &HashMap<Oid, bool>,
@@ -329,7 +330,7 @@ impl LockManager {
         }
     }
 
-    /// Refuses whatever a doomed transaction asks for.
+    /// Rejects any request of a doomed transaction.
     pub(crate) fn check_doomed(&self, txn: TxnId) -> Result<(), ShardError> {
         if self.has_doomed.load(Ordering::SeqCst) && self.inner.lock().doomed.contains(&txn) {
             let reason = "rows that the transaction wrote or locked moving to another shard";
@@ -338,7 +339,8 @@ impl LockManager {
         Ok(())
     }
 
-    /// Lets go of everything. `committed` tells those who wait for a table that its schema may have changed.
+    /// Releases all locks. With `committed`, transactions waiting for a table learn that its schema
+    /// may have changed.
     pub(crate) fn release_all(&self, txn: TxnId, committed: bool) {
         let mut inner = self.inner.lock();
         let Some(grants) = inner.held.remove(&txn) else { return };
@@ -407,7 +409,8 @@ impl Inner {
                 return Ok(Attempt::Granted);
             }
         }
-        // Who holds the lock already goes in front: those who wait for it wait for him anyway.
+        // A transaction that already holds the lock goes first, because the other waiters wait for
+        // it anyway.
         let passes =
             held.is_some() || !state.queue.iter().any(|waiter| mode.conflicts_with(waiter.mode));
         if passes && state.fits_holders(txn, mode) {
@@ -449,7 +452,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Serves the queue of a lock that became freer, and forgets the lock if nobody is left.
+    /// Serves the queue of a released or weakened lock, and removes the lock if it has no holders
+    /// or waiters.
     fn serve(&mut self, key: &LockKey) {
         let Some(state) = self.locks.get_mut(key) else { return };
         let granted = state.grant_waiters(key);
@@ -473,7 +477,7 @@ impl Inner {
         self.waiting.remove(&txn);
     }
 
-    /// Whom a waiting transaction waits for.
+    /// Returns the transactions that block a waiting transaction.
     fn blockers(&self, txn: TxnId) -> Vec<TxnId> {
         let Some(state) = self.waiting.get(&txn).and_then(|key| self.locks.get(key)) else {
             return Vec::new();

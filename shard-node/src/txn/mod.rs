@@ -13,7 +13,6 @@ mod commit_entry;
 
 pub(crate) mod locks;
 
-/// What can be asked of the sequencer.
 pub(crate) mod request;
 
 pub(crate) mod sequencer;
@@ -44,7 +43,7 @@ use crate::{
 };
 use write_set::WriteSet;
 
-/// A transaction as one shard knows it.
+/// A transaction's state in one shard.
 pub(crate) struct Txn {
     pub id: TxnId,
     /// The tenure in which the transaction began. Its locks are invalid in any other tenure.
@@ -88,8 +87,7 @@ pub(crate) struct TxnState {
     pub commit: CommitStep,
 }
 
-/// How far a commit is that stands in line for the sequencer: either that takes it, or who asked
-/// for it takes it back.
+/// The state of a queued commit: either the sequencer takes it, or the requester withdraws it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum CommitStep {
     #[default]
@@ -98,7 +96,7 @@ pub(crate) enum CommitStep {
     Withdrawn,
 }
 
-/// Which copies a transaction brings from where to where, as indexes of the source's log.
+/// The copies that a transaction advances, with the old and new index in the source's log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Follows {
     pub source: ShardId,
@@ -141,17 +139,17 @@ impl Txn {
         core.check_tenure(self.tenure).map_err(|_| ShardError::TransactionLost { shard: core.id })
     }
 
-    /// The sequencer comes to its commit; `false`: it was taken back.
+    /// Claims the commit for the sequencer. Returns `false` if it was withdrawn.
     pub(crate) fn take_commit(&self) -> bool {
         self.decide(CommitStep::Taken)
     }
 
-    /// Takes a commit back that stands in line; `false`: it is too late.
+    /// Withdraws a queued commit. Returns `false` if it is too late.
     pub(crate) fn withdraw_commit(&self) -> bool {
         self.decide(CommitStep::Withdrawn)
     }
 
-    /// Who comes first decides.
+    /// The first caller decides.
     fn decide(&self, step: CommitStep) -> bool {
         let mut state = self.state.lock();
         let is_first = state.commit == CommitStep::Open;

@@ -41,7 +41,7 @@ pub(crate) enum Request {
         fences: BTreeMap<FenceKey, u64>,
         reply: Reply<LogIndex>,
     },
-    /// Nothing: answered when everything before it is durable and visible.
+    /// Writes nothing. Answered when all earlier requests are durable and visible.
     Barrier {
         reply: Reply<LogIndex>,
     },
@@ -81,13 +81,14 @@ pub(crate) enum Request {
     BeginCheckpoint {
         reply: Reply<CheckpointStart>,
     },
-    /// Everything up to here is in a checkpoint; the newest link before it is there.
+    /// Purges the log up to an index that a checkpoint covers, and records the newest link before
+    /// it.
     Purge {
         index: LogIndex,
         linked: LogIndex,
         reply: Reply<()>,
     },
-    /// Leader: says in the log that it writes from here on, if it has not.
+    /// Leader: logs the start of its incarnation, unless it already has.
     Open {
         reply: Reply<LogIndex>,
     },
@@ -105,13 +106,13 @@ pub(crate) enum Request {
     Stop,
 }
 
-/// A key of `Keyspace::Kv` and what it must be.
+/// A key of `Keyspace::Kv` and its expected value.
 pub(crate) struct Guard {
     pub key: Vec<u8>,
     pub value: Option<Vec<u8>>,
 }
 
-/// What a checkpoint will say once the flush is done.
+/// The contents of a checkpoint, valid once the flush is done.
 pub(crate) struct CheckpointStart {
     pub checkpoint: Checkpoint,
     pub token: FlushToken,

@@ -44,7 +44,7 @@ impl Published {
     }
 }
 
-/// States that are read: the newest, and older ones as long as somebody has them.
+/// The states in use: the newest, and older ones that readers still hold.
 pub(crate) struct Readers {
     newest: ArcSwap<Published>,
     states: Mutex<States>,
@@ -58,9 +58,9 @@ struct State {
 
 #[derive(Default)]
 struct States {
-    /// Oldest first, perhaps with some that nobody reads any more.
+    /// Oldest first. May include states that are no longer read.
     all: VecDeque<State>,
-    /// How many there may be before those are looked for.
+    /// The length at which unread states are pruned.
     n_max: usize,
 }
 
@@ -80,19 +80,19 @@ impl Readers {
         self.newest.load_full()
     }
 
-    /// What everybody reads from now on who has nothing yet.
+    /// Publishes the state that new snapshots read.
     pub(crate) fn store(&self, published: Arc<Published>) {
         self.states.lock().note(&published);
         self.newest.store(published);
     }
 
-    /// Nobody reads, or will read, a state from before this entry.
+    /// Returns an index such that no current or future reader uses an earlier state.
     pub(crate) fn oldest(&self) -> LogIndex {
         self.states.lock().forget_unread().front().map_or(LogIndex(0), |state| state.applied)
     }
 
-    /// Until when the oldest state that is read was the newest, in microseconds since 1970. `None`:
-    /// nobody reads an earlier one.
+    /// Returns the time at which the oldest state in use was superseded, in microseconds since
+    /// 1970. Returns `None` if only the newest state is in use.
     pub(crate) fn read_since(&self) -> Option<i64> {
         self.states.lock().forget_unread().get(1).map(|state| state.published_micros)
     }
@@ -108,7 +108,7 @@ impl States {
         self.all.push_back(State { applied, published_micros: now_micros(), state });
     }
 
-    /// Without those from before the oldest that is read.
+    /// Removes the states before the oldest one in use.
     fn forget_unread(&mut self) -> &VecDeque<State> {
         while self.all.front().is_some_and(|state| state.state.strong_count() == 0) {
             self.all.pop_front();
@@ -117,32 +117,33 @@ impl States {
     }
 }
 
-/// One consistent view. Immutable, also while the transaction whose writes it shows goes on writing.
+/// One consistent view. It is immutable, even while the transaction whose writes it shows continues
+/// writing.
 ///
-/// Reads that take a table leave out its expired rows. Who looks after what is stored, whether anybody sees it or not, uses those
-/// with `stored` or `committed` in their names.
+/// Reads that take a table omit its expired rows. Maintenance code that needs all stored rows uses
+/// the methods with `stored` or `committed` in their names.
 #[derive(Clone)]
 pub(crate) struct ReadView {
     published: Arc<Published>,
     own: Option<(Arc<RwLock<WriteSet>>, u64)>,
-    /// Rows that have expired by then are not there. Microseconds since 1970.
+    /// Rows that have expired by this time are invisible. Microseconds since 1970.
     at_micros: i64,
 }
 
 impl ReadView {
-    /// What is committed, and what the transaction wrote so far.
+    /// Creates a view of the committed state and the transaction's writes so far.
     pub(crate) fn pin(published: Arc<Published>, txn: Option<&Txn>, at_micros: i64) -> ReadView {
         let own = txn.filter(|txn| txn.has_written());
         let own = own.map(|txn| (txn.writes.clone(), txn.writes.write().pin()));
         ReadView { published, own, at_micros }
     }
 
-    /// What is committed, for who looks after it: nothing has expired.
+    /// Creates a view of the committed state in which no row has expired, for maintenance.
     pub(crate) fn of_state(published: Arc<Published>) -> ReadView {
         ReadView { published, own: None, at_micros: i64::MIN }
     }
 
-    /// What is committed, and whatever the transaction has written by the time of each read: for writers.
+    /// Creates a writer's view: the committed state, and the transaction's writes as of each read.
     pub(crate) fn live(published: Arc<Published>, txn: &Txn, at_micros: i64) -> ReadView {
         ReadView { published, own: Some((txn.writes.clone(), NEWEST)), at_micros }
     }
@@ -152,12 +153,12 @@ impl ReadView {
         self.published.applied
     }
 
-    /// By when rows have expired for it, in microseconds since 1970.
+    /// Returns the time that decides expiry in this view, in microseconds since 1970.
     pub(crate) fn at_micros(&self) -> i64 {
         self.at_micros
     }
 
-    /// What is committed, whatever the transaction wrote.
+    /// Returns the committed state, without the transaction's writes.
     pub(crate) fn committed(&self) -> &dyn StorageSnapshot {
         &*self.published.snapshot
     }
@@ -174,7 +175,7 @@ impl ReadView {
         }
     }
 
-    /// Whether a row that is stored is not there any more for who reads.
+    /// Returns true if a stored row has expired for this reader.
     pub(crate) fn has_expired(
         &self,
         table: &TableDescriptor,
@@ -206,12 +207,13 @@ impl ReadView {
         Ok(set.read().get(Keyspace::Rows, key, *epoch)?.map(|value| value.is_some()))
     }
 
-    /// What the transaction itself wrote in a range of row keys, in key order; `None` for a row that it deleted.
+    /// Returns the transaction's own writes in a range of row keys, in key order. A deleted row is
+    /// `None`.
     pub(crate) fn own_rows(&self, range: KeyRange) -> Written {
         self.written(Keyspace::Rows, range)
     }
 
-    /// The same of index entries.
+    /// Like `own_rows`, for index entries.
     pub(crate) fn own_entries(&self, range: KeyRange) -> Written {
         self.written(Keyspace::Index, range)
     }
@@ -433,7 +435,7 @@ impl Iterator for Merged {
 /// Rows in key order.
 pub(crate) struct RowIterator {
     stored: Merged,
-    /// What is left out; `None`: nothing.
+    /// The filter for expired rows, if any.
     expiry: Option<Expiry>,
 }
 

@@ -82,7 +82,7 @@ impl Bloom {
     }
 }
 
-/// The file goes away with its last user.
+/// A run's file, deleted when its last user is dropped.
 struct RunFile {
     file: File,
     path: PathBuf,
@@ -105,7 +105,7 @@ struct BlockStart {
 /// A block as it was read.
 struct Block {
     entries: Bytes,
-    /// Where they begin.
+    /// The offsets of the entries.
     starts: Bytes,
 }
 
@@ -129,7 +129,7 @@ impl Block {
         Some((*keyspace, entry.get(..u32::from_be_bytes(*length) as usize)?))
     }
 
-    /// The entries from the first one at or behind the key on. Only keys are looked at on the way.
+    /// Returns the entries from the first one at or after the key. The search decodes only keys.
     fn entries_from(&self, keyspace: Keyspace, key: &[u8]) -> Option<Bytes> {
         let n_entries = self.starts.len() / 2 - 1;
         let (mut low, mut high) = (0, n_entries);
@@ -191,7 +191,8 @@ impl RunWriter {
         let number = NEXT_RUN.fetch_add(1, Ordering::Relaxed);
         let path = directory.join(format!("{}-{number}.run", std::process::id()));
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
-        // From here on it goes away, also if the disk is full before the run is whole.
+        // From here on the file is deleted on drop, even if the disk fills before the run is
+        // complete.
         let file = RunFile { file: file.map_err(io_error)?, path };
         Ok(RunWriter {
             writer: BufWriter::with_capacity(1 << 20, file.file.try_clone().map_err(io_error)?),
@@ -314,7 +315,8 @@ impl Run {
         Run { content: self.content.clone(), cancelled_from: mark.min(self.cancelled_from) }
     }
 
-    /// Whether it has no key from `first` to `last` (or the end), by the ends of what it has.
+    /// Returns true if the run's key bounds show that it has no key from `first` to `last` (or the
+    /// end).
     pub(crate) fn is_outside(&self, keyspace: Keyspace, first: &[u8], last: Option<&[u8]>) -> bool {
         let mut spans = self.content.spans.iter().filter(|span| span.keyspace == keyspace);
         spans.all(|span| span.last[..] < *first || last.is_some_and(|last| span.first[..] > *last))
@@ -340,14 +342,14 @@ impl Run {
         if (at, &found[..]) != (keyspace, key) || written.versions.is_empty() {
             return Ok(None);
         }
-        // Who keeps a value must not keep its block.
+        // Copy the values, so that they do not keep their block alive.
         for value in written.versions.iter_mut().filter_map(|version| version.value.as_mut()) {
             *value = Bytes::copy_from_slice(value);
         }
         Ok(Some(written))
     }
 
-    /// Entries from the first one at or behind the key on.
+    /// Reads entries from the first one at or after the key.
     pub(crate) fn read_from(
         &self,
         keyspace: Keyspace,
@@ -371,7 +373,7 @@ impl Run {
 }
 
 impl Content {
-    /// The one block that can have a key, or begins behind it.
+    /// Returns the only block that can contain a key, or that begins after it.
     fn block_of(&self, keyspace: Keyspace, key: &[u8]) -> usize {
         let is_before =
             |block: &BlockStart| (block.keyspace, &block.first_key[..]) <= (keyspace, key);
@@ -396,7 +398,7 @@ fn damaged() -> StorageError {
     StorageError::Corrupt("a spilled run is damaged".to_owned())
 }
 
-/// Takes an entry off.
+/// Parses and consumes one entry.
 fn parse(bytes: &mut Bytes, cancelled_from: u32) -> Result<Item, StorageError> {
     let keyspace = bytes.try_get_u8().ok().and_then(Keyspace::from_byte).ok_or_else(damaged)?;
     let length = bytes.try_get_u32().map_err(|_| damaged())? as usize;
@@ -425,9 +427,9 @@ pub(crate) struct RunReader {
     cancelled_from: u32,
     next_block: usize,
     n_ahead: usize,
-    /// Blocks that were read and not begun: the next one and those behind it.
+    /// Blocks that were read ahead and not yet started.
     read: Bytes,
-    /// What is left of the block that was begun.
+    /// The remainder of the current block.
     entries: Bytes,
     /// An entry that was given back.
     head: Option<Item>,
@@ -450,7 +452,7 @@ impl RunReader {
         }
     }
 
-    /// The last entry was not wanted yet.
+    /// Pushes back the last entry.
     pub(super) fn give_back(&mut self, item: Item) {
         self.head = Some(item);
     }

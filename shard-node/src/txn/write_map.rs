@@ -62,7 +62,7 @@ impl WriteMap {
         self.n_keys -= usize::from(is_removed);
     }
 
-    /// In key order. The bounds must not be upside down.
+    /// Iterates in key order. The bounds must not be reversed.
     pub(super) fn range<'a>(
         &'a self,
         start: Bound<&Bytes>,
@@ -122,7 +122,7 @@ impl Part {
         if self.is_below_tail(key) {
             return self.tree.remove(key).is_some();
         }
-        // Undone is what came last, and that is at the end.
+        // An undo removes the newest key, which is at the end.
         self.position(key).map(|position| self.tail.remove(position)).is_some()
     }
 

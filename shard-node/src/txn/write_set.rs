@@ -72,18 +72,18 @@ pub(crate) struct FinalWrite {
     pub base: Option<u64>,
 }
 
-/// See the module's documentation. Shared between its transaction and pinned readers behind a lock.
+/// A transaction's write set. Shared between the transaction and pinned readers behind a lock.
 pub(crate) struct WriteSet {
     maps: [WriteMap; 2],
     /// Versions in the order they were written, for `rollback_to`; those in runs are not in it.
     undo: Vec<(u32, Keyspace, Bytes)>,
-    /// Room for the next keys.
+    /// Buffer for the next keys.
     keys: BytesMut,
     epoch: u64,
     bytes: usize,
     budget: usize,
     runs: Vec<Arc<Run>>,
-    /// Changes when `runs` do: cursors then look for their place in them again.
+    /// Changes whenever `runs` changes, so that cursors seek again.
     generation: u64,
     /// Where runs go.
     directory: PathBuf,
@@ -119,18 +119,18 @@ impl WriteSet {
         self.maps.iter().all(WriteMap::is_empty) && self.runs.is_empty()
     }
 
-    /// Bytes in memory and on disk: what the commit will log, about.
+    /// Returns the bytes in memory and on disk: approximately what the commit will log.
     pub(crate) fn total_bytes(&self) -> u64 {
         self.bytes as u64 + self.runs.iter().map(|run| run.bytes()).sum::<u64>()
     }
 
-    /// What the commit will log, without what the set needs for itself.
+    /// Returns the bytes that the commit will log, without the set's own overhead.
     pub(crate) fn log_bytes(&self) -> u64 {
         let n_keys: usize = self.maps.iter().map(WriteMap::len).sum();
         self.total_bytes().saturating_sub((n_keys * ENTRY_OVERHEAD_BYTES) as u64)
     }
 
-    /// What a reader that starts now may see, also while the transaction goes on.
+    /// Pins the writes that a new reader may see, even while the transaction continues.
     pub(crate) fn pin(&mut self) -> u64 {
         // Always a new epoch for later writes: a statement that writes while it reads must never meet its own rows.
         let epoch = self.epoch;
@@ -259,7 +259,8 @@ impl WriteSet {
         Ok(())
     }
 
-    /// What the transaction wrote under a key: `None` if nothing, `Some(None)` if it deleted it.
+    /// Returns the transaction's write of a key: `None` if there is none, `Some(None)` for a
+    /// delete.
     pub(crate) fn get(
         &self,
         keyspace: Keyspace,
@@ -280,8 +281,8 @@ impl WriteSet {
         Ok(None)
     }
 
-    /// Whether nothing was written under the keys from `first` to `last`. Runs answer by their ends: a load in key order
-    /// leaves them behind.
+    /// Returns true if no key from `first` to `last` was written. Runs are checked only by their
+    /// key bounds, which a load in key order has already passed.
     pub(crate) fn is_free(&self, keyspace: Keyspace, first: &Bytes, last: &Bytes) -> bool {
         let map = &self.maps[slot(keyspace)];
         map.range(Bound::Included(first), Bound::Included(last)).next().is_none()
@@ -387,7 +388,7 @@ impl<'a> Merge<'a> {
         Ok(merge)
     }
 
-    /// What was read of each source and not taken.
+    /// Returns the item of each source that was read but not consumed.
     fn into_heads(self) -> Vec<Option<SourceItem>> {
         self.sources.into_iter().map(|(head, _)| head).collect()
     }
@@ -595,7 +596,7 @@ impl WriteCursor {
     }
 }
 
-/// What `RunReader` yields fits `Merge`.
+/// Lets a `RunReader` be a source of `Merge`.
 impl Iterator for RunReader {
     type Item = Result<SourceItem, StorageError>;
 

@@ -170,7 +170,7 @@ pub(crate) async fn rewrite_table(
     let view = ReadView::pin(published, Some(&txn), context.statement_micros);
     let live = statement.view();
     let mut n_rows = 0;
-    // The storage is new: above its greatest key nothing can be taken.
+    // The storage is new, so no key above its greatest key exists.
     let mut greatest = Bytes::new();
     let rows = view.rows(from, KeyRange::prefix(&key::storage_prefix(from.storage)), false);
     for (n, stored) in rows.enumerate() {
@@ -222,7 +222,7 @@ pub(crate) async fn rewrite_table(
     Ok(n_rows)
 }
 
-/// Two rows of the table have the same key in a unique index that is made.
+/// Returns the error for two rows with the same key in a unique index that is being built.
 fn duplicated(
     table: &TableDescriptor,
     index: &IndexDescriptor,

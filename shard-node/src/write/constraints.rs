@@ -17,7 +17,7 @@ use cortex_shard_api::{
 /// Longer values are cut in "Failing row contains", as Postgres does.
 const FAILING_VALUE_BYTES_MAX: usize = 64;
 
-/// Computes what is generated from the row's other columns.
+/// Computes the generated columns.
 pub(super) fn generate(
     table: &TableDescriptor,
     row: &mut Row,
@@ -237,9 +237,9 @@ impl IndexEntry {
     }
 }
 
-/// All entries of a row. Those of an index that is only deleted from are left out of new rows (`is_new`).
+/// Returns all index entries of a row. For new rows (`is_new`), delete-only indexes are skipped.
 ///
-/// Errors: what an expression or a predicate of an index refuses. A row that is stored has none.
+/// Fails if an index's expression or predicate fails, which cannot happen for a stored row.
 pub(crate) fn entries(
     table: &TableDescriptor,
     row: &[Datum],

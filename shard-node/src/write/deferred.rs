@@ -32,14 +32,14 @@ use crate::{shard::Shard, storage::KeyRange};
 /// Parents that are locked and looked for together: some megabytes.
 const KEYS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 16 };
 
-/// Whose rows a foreign key waits for.
+/// The rows that a deferred check covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Side {
-    /// Rows that refer.
+    /// Referencing rows.
     Child,
-    /// Rows that were referred to.
+    /// Rows that were referenced.
     Parent,
-    /// Rows of a UNIQUE constraint, which may be alike.
+    /// Rows of a UNIQUE constraint, which may be duplicates.
     Alike,
 }
 
@@ -49,9 +49,10 @@ pub(crate) struct PutOff(BTreeMap<(Oid, Side), Waiting>);
 
 #[derive(Debug)]
 struct Waiting {
-    /// Whose rows were changed.
+    /// The table whose rows were changed.
     table: Oid,
-    /// The marks with which it began to wait (`true`) and was checked (`false`), in turns: a check that is undone was none.
+    /// The alternating marks at which the check became pending (`true`) and was run (`false`). A
+    /// check that is rolled back does not count.
     turns: Vec<(u32, bool)>,
 }
 
@@ -98,7 +99,7 @@ impl PutOff {
         waiting.map(|(key, waiting)| (*key, waiting.table))
     }
 
-    /// Tables with changes that wait, ascending.
+    /// Returns the tables with pending checks, ascending.
     pub(crate) fn tables(&self) -> Vec<Oid> {
         let mut tables: Vec<Oid> = self.waiting().map(|(_, table)| table).collect();
         tables.sort_unstable();
@@ -149,7 +150,8 @@ pub(crate) async fn check_deferred(
                 }
             }
             None => {
-                // It was dropped: by us, or nobody could while we had changed the table.
+                // This transaction dropped it. No other could, because this one had changed the
+                // table.
                 let state = txn.state.lock();
                 let mut changed = sides.iter().filter(|(side, _)| *side != Side::Parent);
                 if changed.any(|(_, table)| !state.exclusive.contains(table)) {
@@ -167,7 +169,7 @@ impl Statement<'_> {
         self.deferred.binary_search(&constraint).is_ok()
     }
 
-    /// Notes what waits for a check, with the tables whose rows were changed.
+    /// Records the pending checks, with the tables whose rows were changed.
     pub(super) async fn put_off(
         &self,
         put_off: BTreeMap<(Oid, Side), Arc<TableDescriptor>>,
@@ -217,7 +219,8 @@ impl Statement<'_> {
         self.require_parents_of(&needing).await
     }
 
-    /// Looks for children of all keys that the transaction took from parents. The table is the children's.
+    /// Looks for children of all keys that the transaction removed from parents. The statement's
+    /// table is the child table.
     async fn check_parents(&self, position: usize) -> Result<(), ShardError> {
         let child = self.table;
         let Some(foreign_key) = child.foreign_keys.get(position) else { return Ok(()) };

@@ -27,8 +27,7 @@ impl Statement<'_> {
         self.claims.lock().push(Claim { table, index: entry.index, columns });
     }
 
-    /// Ends a request: looks whether its rows are alone with their values, but for constraints that
-    /// wait.
+    /// Ends a request: checks its rows for duplicates, except for deferred constraints.
     pub(super) async fn check_distinct(&self) -> Result<(), ShardError> {
         let claims = std::mem::take(&mut *self.claims.lock());
         let mark = self.context.mark;
@@ -60,7 +59,7 @@ impl Statement<'_> {
         Ok(())
     }
 
-    /// 23505 if a row that the transaction wrote has the same values as another one.
+    /// Fails with 23505 if a row that the transaction wrote has the same values as another row.
     pub(super) async fn refuse_all_alike(
         &self,
         table: &TableDescriptor,
@@ -84,7 +83,7 @@ impl Statement<'_> {
         Ok(())
     }
 
-    /// 23505 if more than one row has these values.
+    /// Fails with 23505 if more than one row has these values.
     fn refuse_alike(
         &self,
         table: &TableDescriptor,

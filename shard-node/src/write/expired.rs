@@ -33,12 +33,13 @@ const PART_ROWS: usize = 1024;
 /// Bytes of rows that the sweeper holds in memory to delete them.
 const SWEEP_BYTES: usize = 4 << 20;
 
-/// The sweeper waits so long for a table that a schema change has; then it looks after others.
+/// How long the sweeper waits for a table that a schema change has locked, before it moves on.
 const TABLE_WAIT: Duration = Duration::from_millis(100);
 
 impl Statement<'_> {
-    /// Makes room for new rows: deletes expired ones that have a row's key (unless that is known to be free), or its key in a unique
-    /// index. The transaction has locked all these keys, so that nobody else can take them.
+    /// Deletes the expired rows that conflict with new rows: by row key (unless that is known to be
+    /// free), or by a unique index key. The transaction has locked all these keys, so no other
+    /// transaction can take them.
     pub(super) async fn clear_expired(
         &self,
         table: &Arc<TableDescriptor>,
@@ -71,7 +72,7 @@ impl Statement<'_> {
         self.delete_expired(table, &keys).await.map(drop)
     }
 
-    /// What is stored under a key, if it has expired.
+    /// Returns the row stored under a key, if it has expired.
     fn expired_row(
         &self,
         table: &TableDescriptor,
@@ -99,8 +100,8 @@ impl Statement<'_> {
         Ok(n_rows)
     }
 
-    /// Before an index of the table is filled with all that is stored: expired rows would have entries that make others look like
-    /// duplicates. The transaction holds the whole table.
+    /// Deletes expired rows before an index is built from all stored rows. Their entries would make
+    /// other rows look like duplicates. The transaction has locked the whole table.
     pub(super) async fn delete_expired_before_build(
         &self,
         table: &Arc<TableDescriptor>,
@@ -130,7 +131,7 @@ impl Statement<'_> {
         }
     }
 
-    /// Locks an expired row with its keys in unique indexes, if nobody has to be waited for.
+    /// Locks an expired row and its unique index keys, if that needs no wait.
     fn try_lock_expired(
         &self,
         table: &TableDescriptor,
@@ -145,7 +146,7 @@ impl Statement<'_> {
         if !is_free(keys)? || !core.moves.holds.enter(self.txn.id, table.oid, Wanted::Keys(keys)) {
             return Ok(Attempt::Taken);
         }
-        // Who had it before us may have given it more time.
+        // The previous lock holder may have extended the row's expiry time.
         let Some(row) = self.expired_row(table, key)? else { return Ok(Attempt::Gone) };
         let entries = entries(table, &self.decode(table, &row)?, key, false, &self.eval)?;
         let claims: Vec<Bytes> = entries.into_iter().filter_map(|entry| entry.claim).collect();
@@ -153,16 +154,16 @@ impl Statement<'_> {
     }
 }
 
-/// What became of an expired row that was to be locked.
+/// The result of trying to lock an expired row.
 enum Attempt {
     Locked(StoredRow),
-    /// Somebody else has it, or a key that goes with it.
+    /// Another transaction has locked the row or one of its keys.
     Taken,
-    /// It is not there any more, or there for longer.
+    /// The row was deleted, or its expiry time was extended.
     Gone,
 }
 
-/// What became of rows that the sweeper had found.
+/// The result of sweeping the rows that the sweeper found.
 pub(crate) struct Swept {
     /// The number of rows examined, counted from the first.
     pub n_seen: usize,
@@ -172,8 +173,9 @@ pub(crate) struct Swept {
     pub left_micros: Option<i64>,
 }
 
-/// Deletes rows that have expired by a moment, in a transaction of its own. It waits for no row: who has one may want a key that we would
-/// hold by then, or give it more time.
+/// Deletes rows that have expired at a given time, in a separate transaction. It never waits for a
+/// row: the holder may need a key that the sweeper holds by then, or may extend the row's expiry
+/// time.
 pub(crate) async fn sweep(
     shard: &Shard,
     table: &Arc<TableDescriptor>,

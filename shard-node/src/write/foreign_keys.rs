@@ -57,14 +57,14 @@ pub(super) struct NeedsNoChildren {
     pub old: Row,
 }
 
-/// Keys that are gone and have not come back, to whose children nothing leads, by foreign key.
+/// Removed parent keys whose children no index can find, by foreign key.
 #[derive(Default)]
 pub(super) struct Unindexed(BTreeMap<(Oid, usize), GoneKeys>);
 
 struct GoneKeys {
     parent: Arc<TableDescriptor>,
     child: Arc<TableDescriptor>,
-    /// Of what their children have in their columns: however many go, they fit into memory.
+    /// Hashes of the children's column values, so that any number of removed keys fits in memory.
     hashes: HashSet<u64>,
 }
 
@@ -133,14 +133,14 @@ fn narrow(
     Some(KeyRange::prefix(&prefix))
 }
 
-/// The columns by which an index finds rows of any kind; a partial one finds none for sure.
+/// Returns the columns by which an index finds all rows. A partial index has none.
 fn leading_of(index: &IndexDescriptor) -> Vec<(usize, KeyOrder)> {
     let columns = index.columns.iter().take_while(|_| index.predicate.is_none());
     columns.map_while(|column| Some((column.column?, column.order()))).collect()
 }
 
 impl Statement<'_> {
-    /// Does and checks everything that follows from the statement's changes.
+    /// Applies the referential actions and checks that follow from the statement's changes.
     pub(super) async fn follow_foreign_keys(&self, effects: Vec<Effect>) -> Result<(), ShardError> {
         let mut pending: VecDeque<Effect> = effects.into();
         let mut orphans = Vec::new();
@@ -148,7 +148,7 @@ impl Statement<'_> {
         let mut put_off = BTreeMap::new();
         while let Some(effect) = pending.pop_front() {
             if let Some(new) = &effect.new {
-                // While the row seemed to end, its parent could go.
+                // While the row was about to expire, its parent could be deleted.
                 let is_renewed =
                     effect.table.ttl.is_some_and(|ttl| self.is_changed(&effect, &[ttl]));
                 for (position, foreign_key) in effect.table.foreign_keys.iter().enumerate() {
@@ -217,7 +217,7 @@ impl Statement<'_> {
         self.refuse_all_children(abandoned).await
     }
 
-    /// Refuses children of keys that are gone and have not come back.
+    /// Fails if a removed key that was not reinserted still has children.
     pub(super) async fn refuse_all_children(
         &self,
         abandoned: Vec<NeedsNoChildren>,
@@ -232,8 +232,8 @@ impl Statement<'_> {
         self.refuse_unindexed_children(unindexed).await
     }
 
-    /// Refuses children of a key that is gone and has not come back. Where nothing leads to them,
-    /// the key is noted: one pass over the table looks for the children of many.
+    /// Fails if a removed key that was not reinserted still has children. If no index finds them,
+    /// the key is recorded, and one table scan later checks many keys.
     pub(super) async fn refuse_children_left(
         &self,
         gone: &NeedsNoChildren,
@@ -263,7 +263,7 @@ impl Statement<'_> {
         Ok(())
     }
 
-    /// Looks through the tables of children whose keys are noted.
+    /// Scans the child tables for the recorded keys.
     pub(super) async fn refuse_unindexed_children(
         &self,
         unindexed: Unindexed,
@@ -469,7 +469,7 @@ impl Statement<'_> {
             if n % STEP_ROWS == STEP_ROWS - 1 {
                 tokio::task::yield_now().await;
             }
-            // Whoever had the row before us may have deleted it, or given its key to another.
+            // The previous lock holder may have deleted the row, or given its key to another row.
             let found = self.find_parent(&view, parent, columns, &values)?;
             let is_there =
                 found.as_ref() == Some(&row_key) && self.read(&view, parent, &row_key)?.is_some();
@@ -502,7 +502,7 @@ impl Statement<'_> {
         }
     }
 
-    /// What children of the old key have in their columns; `None` if there can be none.
+    /// Returns the column values of the old key's children, or `None` if there can be no children.
     fn values_of_children(
         &self,
         gone: &NeedsNoChildren,
@@ -563,7 +563,7 @@ impl Statement<'_> {
         Ok(found)
     }
 
-    /// Deletes or changes the children of a key that is gone; returns what that did.
+    /// Deletes or updates the children of a removed key, and returns the effects.
     async fn change_children(
         &self,
         gone: &NeedsNoChildren,
@@ -582,7 +582,8 @@ impl Statement<'_> {
         }
         let keys = found.iter().map(|(stored, _)| stored.key.clone()).collect();
         self.lock_keys(child.oid, keys, LockMode::Update).await?;
-        // What was waited for may have changed them; no new ones can have come, we hold the parent.
+        // The transaction that we waited for may have changed them. No new children can exist,
+        // because we hold the parent's lock.
         let found = self.find_children(gone, foreign_key, usize::MAX)?;
         let mut effects = Vec::new();
         if action == ReferentialAction::Cascade && new_parent.is_none() {
@@ -634,14 +635,14 @@ impl Statement<'_> {
     }
 }
 
-/// What leads to the rows with given values in some columns.
+/// The access path to rows with given values in some columns.
 enum Lookup<'t> {
     Index(&'t IndexDescriptor, KeyRange),
     /// The primary key begins with the columns.
     Rows(KeyRange),
 }
 
-/// `None`: only the whole table does, as in Postgres.
+/// Returns `None` if only a full table scan finds them, as in Postgres.
 fn lookup<'t>(
     table: &'t TableDescriptor,
     columns: &[usize],

@@ -26,20 +26,21 @@ use crate::{
     txn::{locks::LockMode, snapshot::ReadView},
 };
 
-/// A conflicting row can vanish while its lock is waited for; so often, something else is wrong.
+/// A conflicting row can vanish during the wait for its lock. More rounds than this indicate
+/// another problem.
 const CONFLICT_ROUNDS_MAX: usize = 100;
 
-/// A row on its way in.
+/// A row to insert.
 struct NewRow {
     row: Row,
     key: Bytes,
     entries: Vec<IndexEntry>,
 }
 
-/// Rows of a request from which on it pays to look over the span of their keys first.
+/// From this many rows in a request on, it pays to check the span of their keys first.
 const FREE_GROUND_ROWS: usize = 16;
 
-/// What is certainly not in the span of a request's primary keys.
+/// Which kinds of keys are known to be absent from the span of a request's primary keys.
 #[derive(Clone, Copy, Default)]
 struct FreeGround {
     of_committed: bool,
@@ -47,7 +48,7 @@ struct FreeGround {
     of_own: bool,
 }
 
-/// What a new row collides with.
+/// The row that a new row conflicts with.
 struct Conflict {
     arbiter: Arbiter,
     existing: Bytes,
@@ -64,7 +65,8 @@ impl Statement<'_> {
     ) -> Result<WriteOutcome, ShardError> {
         let mut new_rows = self.prepare(table, rows).await?;
         if table.primary_key.is_empty() {
-            // Nobody else can have these keys, so they are not locked; but a move may be waiting for them.
+            // No other transaction can have these keys, so they are not locked. But a move may be
+            // waiting for them.
             let keys: Vec<Bytes> = new_rows.iter().map(|new| new.key.clone()).collect();
             self.wait_outside(table.oid, &keys).await?;
             self.enter(table.oid, &keys).await?;
@@ -79,7 +81,7 @@ impl Statement<'_> {
         self.lock_keys(table.oid, keys, LockMode::Update).await?;
         if table.ttl.is_some() {
             let free = self.free_ground(table, &self.view(), &new_rows)?;
-            // Nobody else has the hidden key of a row without a primary key.
+            // No other row has the hidden key of a row without a primary key.
             let is_free = table.primary_key.is_empty() || free.of_committed && free.of_own;
             let wanted =
                 new_rows.iter().map(|new| ((!is_free).then_some(&new.key), &new.entries[..]));
@@ -187,7 +189,7 @@ impl Statement<'_> {
             if let Some(existing) = self.read(&view, table, &conflict.existing)? {
                 return self.update_instead(table, existing, new, on_conflict).await;
             }
-            // Not gone, but expired from the start: this statement has put it there.
+            // The row was not deleted: this statement inserted it already expired.
             if self.storage(view.stored_row(&conflict.existing))?.is_some()
                 && self.is_written_by_this_statement(&conflict.existing)?
             {
@@ -239,8 +241,8 @@ impl Statement<'_> {
         Ok(!free.of_committed && self.storage(view.committed_row(key))?.is_some())
     }
 
-    /// Looks once over the keys that a request's rows span: a load usually goes where nothing is yet, and then a seek
-    /// per request replaces lookups per row.
+    /// Checks the span of a request's keys once. A load usually writes to an empty range, and then
+    /// one seek per request replaces a lookup per row.
     fn free_ground(
         &self,
         table: &TableDescriptor,
@@ -312,7 +314,7 @@ impl Statement<'_> {
     }
 }
 
-/// What became of a row to insert.
+/// The outcome for a row to insert.
 enum Placed {
     Inserted,
     Skipped,

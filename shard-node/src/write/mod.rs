@@ -49,7 +49,8 @@ pub(crate) use self::{
 };
 use crate::{shard::Shard, space::Need, txn::Txn};
 
-/// Rows that a request sends back, about: the answer goes out as a whole, and it must once the request has committed.
+/// Approximate limit on the rows that a request returns. The answer is sent whole, and must be sent
+/// once the request has committed.
 const RETURNED_BYTES_MAX: usize = 192 << 20;
 
 /// Runs a request. One that is cancelled is dropped while it makes its changes, and undoes them;
@@ -67,8 +68,8 @@ pub(crate) async fn run(
     if let Some(Commit { txn, is_all }) = commit {
         let committed = shard.commit_txn(txn, &context).await;
         committed.map_err(|error| match error {
-            // The request is all that there was of the transaction: it can be made again with what
-            // is valid now.
+            // The request was the whole transaction, so it can be retried with the current
+            // versions.
             ShardError::Conflict { .. } if is_all => {
                 ShardError::StaleEpoch { shard: shard.core.id, current }
             }
@@ -78,7 +79,7 @@ pub(crate) async fn run(
     Ok(outcome)
 }
 
-/// What a request has done.
+/// The result of a request's changes.
 struct Changed {
     outcome: WriteOutcome,
     commit: Option<Commit>,
@@ -87,7 +88,7 @@ struct Changed {
 /// A transaction that ends with the request, and is out of the shard's map.
 struct Commit {
     txn: Arc<Txn>,
-    /// It has nothing of other requests.
+    /// True if the transaction consists of this request alone.
     is_all: bool,
 }
 
@@ -98,7 +99,7 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
         return Err(internal(shard, "a write that commits cannot defer checks"));
     }
     shard.core.expiring.hear(context.statement_micros);
-    // A delete gives room back: it may take what is kept for it.
+    // A delete frees space, so it may use the reserve for deletes.
     if !matches!(op, WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. }) {
         shard.core.check_room(Need::Rows)?;
     }

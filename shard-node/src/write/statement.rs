@@ -40,7 +40,7 @@ const ROW_LOCKS_MAX: usize = 100_000;
 /// refer to one of a later piece.
 const DEFERRED_ROWS_MAX: usize = 1 << 20;
 
-/// A value that a row got.
+/// A value that was written to a row.
 pub(super) struct Claim {
     pub table: Arc<TableDescriptor>,
     /// Position in `TableDescriptor::indexes`.
@@ -143,7 +143,7 @@ pub(super) struct Statement<'a> {
     pub claims: Mutex<Vec<Claim>>,
 }
 
-/// What expressions of a request may see besides their row.
+/// Returns the context, besides the row, in which a request's expressions are evaluated.
 pub(crate) fn eval_context(context: &RequestContext) -> EvalContext {
     let now_micros = context.now_micros;
     let settings = ValueSettings { now_micros, ..ValueSettings::default() };
@@ -181,9 +181,9 @@ impl<'a> Statement<'a> {
         Statement { shard, txn, context, table, related, deferred, eval, claims }
     }
 
-    /// What foreign keys are to follow now: with the last request of a statement also what its
-    /// others left. `None` while more are to come, for a table that refers to itself: its rows may
-    /// refer to rows of later requests.
+    /// Returns the effects that foreign keys must process now. A statement's last request includes
+    /// those of its earlier requests. For a self-referencing table, returns `None` until the last
+    /// request, because rows may reference rows of later requests.
     pub(super) fn effects_to_follow(
         &self,
         mut effects: Vec<Effect>,
@@ -290,8 +290,7 @@ impl<'a> Statement<'a> {
         Ok(())
     }
 
-    /// Goes on with rows that are locked, unless a move has begun to keep writers from them
-    /// meanwhile.
+    /// Continues with locked rows, unless a move has meanwhile begun to block their writers.
     pub(super) async fn enter(&self, table: Oid, keys: &[Bytes]) -> Result<(), ShardError> {
         let holds = &self.shard.core.moves.holds;
         while !holds.enter(self.txn.id, table, Wanted::Keys(keys)) {
@@ -311,7 +310,8 @@ impl<'a> Statement<'a> {
         Ok(())
     }
 
-    /// Past many row locks, the whole table is cheaper; if others write it too, row locks go on.
+    /// Escalates to a table lock after many row locks. If other transactions write the table too,
+    /// row locking continues.
     fn maybe_escalate(&self, table: Oid, n_new: usize) -> Result<(), ShardError> {
         let mut state = self.txn.state.lock();
         let count = state.row_locks.entry(table).or_insert(0);

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{storage::Keyspace, txn::locks::LockMode};
 
-/// A row with what it becomes; its lock is held and `old` is the newest state.
+/// A row and its new values. Its lock is held, and `old` is its newest state.
 pub(super) struct PlannedUpdate {
     pub old: StoredRow,
     pub old_row: Row,
@@ -39,7 +39,7 @@ pub(super) struct KeyedUpdate<'a> {
 /// A row's key with the version that the statement saw.
 type SeenKey = (Bytes, LogIndex);
 
-/// Rows as they are now, or the news that they are not what the statement saw.
+/// The current rows, or an indication that they differ from what the statement saw.
 enum Seen {
     Rows(Vec<StoredRow>),
     Changed,
@@ -246,7 +246,8 @@ impl Statement<'_> {
         for change in changes {
             let PlannedUpdate { old, new_row, .. } = &change.update;
             let is_moved = change.new_key != old.key;
-            // What has expired of others is gone by now; what is left may be of this statement, expired from the start.
+            // Expired rows of other statements are deleted by now. A remaining row may have been
+            // inserted by this statement, already expired.
             if is_moved && self.storage(view.stored_row(&change.new_key))?.is_some() {
                 return Err(primary_key_violation(table, new_row));
             }
@@ -302,7 +303,7 @@ impl Statement<'_> {
             keys.extend(entries.iter().filter_map(|entry| entry.claim.clone()));
             removed.push((old, row, entries));
         }
-        // Who wants to insert one of these keys waits for us.
+        // A transaction that inserts one of these keys must wait for this one.
         self.lock_keys(table.oid, keys, LockMode::Update).await?;
         let mut gone = Vec::new();
         for (old, row, entries) in removed {

@@ -16,17 +16,19 @@ use crate::{
     store::slots::{NONE, Slots},
 };
 
-/// Candidates of the search for a node: fewer than the 64 with which every node shall be found, to leave room for what changes.
+/// Candidates in the search for a node. This is fewer than the 64 with which every node should be
+/// found, to leave a margin for later changes.
 const SELF_EF: usize = 40;
 
 /// Nodes looked for in one collection: about a second of one core.
 const ANCHORS_MAX: u32 = 20_000;
 
-/// Times those that were not found, and those that lost a link to them, are looked for again.
+/// Rounds in which the nodes that were not found, and those that lost a link to them, are searched
+/// for again.
 const ROUNDS: usize = 6;
 
 impl Graph {
-    /// Looks for every node. Called when many were linked at once. Whether it came to the end.
+    /// Searches for every node, after a bulk insert. Returns true if it finished.
     pub(super) fn anchor_all(&self, is_stopping: &(dyn Fn() -> bool + Sync)) -> bool {
         let _maintenance = self.maintenance.lock();
         self.anchor((0..self.store.n_slots()).collect(), cores(), is_stopping);
@@ -46,7 +48,7 @@ impl Graph {
 
     fn anchor(&self, mut ids: Vec<u32>, n_threads: usize, is_stopping: &(dyn Fn() -> bool + Sync)) {
         if self.store.options.metric == Metric::InnerProduct {
-            // The nearest of a vector is not itself there, but a longer one.
+            // With this metric, a vector's nearest neighbour is a longer vector, not itself.
             return;
         }
         for _ in 0..ROUNDS {
@@ -62,7 +64,7 @@ impl Graph {
             if looked.is_err() || ids.is_empty() {
                 return;
             }
-            // One after the other, because the tree is turned.
+            // Sequentially, because the tree is re-rooted.
             ids.sort_unstable();
             for id in ids.clone() {
                 if is_stopping() {
@@ -78,7 +80,7 @@ impl Graph {
         !is_linkable(slots, id) || self.near(slots, id).iter().any(|&(_, node)| node == id)
     }
 
-    /// What a search for a node meets, nearest first.
+    /// Returns the nodes that a search for a node visits, nearest first.
     fn near(&self, slots: &Slots, id: u32) -> Vec<(f32, u32)> {
         let options = &self.store.options;
         let (Ok(probe), Some(entry)) = (slots.stored(id, options.dim).probe(options), self.entry())
@@ -89,7 +91,7 @@ impl Graph {
         self.nearest_nodes(slots, &probe, &starts, 0, SELF_EF, &mut Vec::new())
     }
 
-    /// Gives a node another parent; nodes that lost a link by it.
+    /// Gives a node another parent. Returns the nodes that lost a link as a result.
     fn move_below_nearest(&self, slots: &Slots, id: u32) -> Vec<u32> {
         let near = self.near(slots, id);
         if near.iter().any(|&(_, node)| node == id) || slots.parent(id) == NONE {

@@ -19,7 +19,8 @@ use crate::{
     store::slots::{Kind, NONE, Slots},
 };
 
-/// Past this share of nodes taken out at once a rebuild costs less than what mending loses.
+/// If more than this share of nodes is removed at once, a rebuild costs less than the quality lost
+/// by repairing.
 const REBUILD_SHARE: f64 = 0.3;
 
 /// Candidates to mend one list with: enough to choose from, few enough to compare.
@@ -54,7 +55,8 @@ impl Graph {
         collected
     }
 
-    /// Ended entries that are no nodes and are out of all chains; nodes that were marked; number of nodes before.
+    /// Marks ended entries. Returns the ended entries that are not nodes and are out of all chains,
+    /// the marked nodes, and the previous number of nodes.
     fn doom(&self, oldest: u64) -> (Vec<u32>, Vec<u32>, usize) {
         let slots = self.store.slots.read();
         let ids = 0..self.store.n_slots();
@@ -86,8 +88,8 @@ impl Graph {
         (gone, doomed, n_nodes)
     }
 
-    /// Takes ended twins out of the chain of a node, which may be as long as there are equal vectors. They still name the next one, for
-    /// whoever is on them.
+    /// Removes ended twins from a node's chain, which may be as long as the number of equal
+    /// vectors. They keep their link to the next twin, for concurrent readers.
     fn unchain(
         &self,
         slots: &Slots,
@@ -109,7 +111,7 @@ impl Graph {
         }
     }
 
-    /// Turns the tree so that its root stays in the graph.
+    /// Re-roots the tree so that its root stays in the graph.
     fn move_root(&self, slots: &Slots) {
         let _lock = self.entry_lock.lock();
         if is_linkable(slots, self.root.load(Acquire)) {
@@ -182,7 +184,7 @@ impl Graph {
         near
     }
 
-    /// Mends every list that names a node on its way out; how many nodes had one.
+    /// Repairs every list that contains a doomed node. Returns the number of nodes repaired.
     fn mend(&self, slots: &Slots) -> usize {
         let mut n_mended = 0;
         for id in (0..self.store.n_slots()).filter(|&id| is_linkable(slots, id)) {
@@ -228,13 +230,13 @@ impl Graph {
             let is_gone: HashSet<u32> = out.iter().copied().collect();
             self.store.forget(&slots, &out, &|id| is_gone.contains(&id));
             for &id in &out {
-                // Whoever is on a chain of twins still finds the rest of it.
+                // A search that is on a chain of twins still finds the rest of it.
                 slots.set_kind(id, Kind::Empty, slots.twin(id));
             }
         }
         limbo.extend(out);
         let mut slots = self.store.slots.write();
-        // Whoever searches has ended; a cursor may come back and knows ids.
+        // All searches have ended, but a cursor may resume and still holds IDs.
         if self.n_cursors.load(Acquire) == 0 {
             for &id in limbo.iter() {
                 self.clear_links(&slots, id);

@@ -20,9 +20,9 @@ pub(super) struct GraphCursor<'a> {
     probe: Probe,
     matcher: Matcher<'a>,
     ef: usize,
-    /// Nodes met and not gone through.
+    /// Nodes visited but not expanded.
     nearest: BinaryHeap<Reverse<u64>>,
-    /// Entries met and not given out, by exact rank.
+    /// Entries visited but not returned, by exact rank.
     found: BinaryHeap<Reverse<Ranked>>,
     visited: Visited,
     /// Slots there were at the beginning; a reader's snapshot knows no later ones.
@@ -94,7 +94,8 @@ impl<'a> GraphCursor<'a> {
             }
         }
         let mut n_fresh = 0;
-        // As many steps as a search with this ef takes: each step gives out no more than a search would be sure of.
+        // Take as many steps as a search with this ef, so that each step returns only results that
+        // such a search would be sure of.
         while self.found.len() < n || n_fresh < self.ef {
             // The first candidates are always looked at.
             if self.spent.n_candidates >= self.visits_max && self.n_gone_through >= self.ef {

@@ -14,7 +14,7 @@ use crate::{
     store::slots::{Kind, NONE, Slots},
 };
 
-/// Times a node without a parent asks again: far longer than another one takes to be linked.
+/// Retries of a node that found no parent. They take far longer than linking another node.
 const ADOPTIONS_MAX: usize = 1_000;
 
 /// How much nearer (in squared distance) two of the nearest candidates may be to one another than to the node, and both be linked:
@@ -22,11 +22,13 @@ const ADOPTIONS_MAX: usize = 1_000;
 /// a recall of 0.95, a quarter less for 0.99.
 const APART_SLACK: f32 = 1.2;
 
-/// Of the nodes that were met but are not among the nearest, one in so many is a candidate, too. Where vectors have near copies the
-/// nearest are all of one kind, and without others whole regions are left without a way in.
+/// One in this many of the visited nodes outside the nearest is a candidate too. With
+/// near-duplicates, the nearest nodes all belong to one cluster, and whole regions would otherwise
+/// be unreachable.
 const FAR_STEP: usize = 2;
 
-/// A full list is cut by one link in so many more than it must, so that it need not be cut for each new one.
+/// Pruning a full list removes an extra one in this many links, so that not every new link causes
+/// pruning.
 const SPARE_SHARE: usize = 8;
 
 impl Graph {
@@ -152,12 +154,12 @@ impl Graph {
             ids.push(parent);
         }
         slots.set_links(id, 0, &ids);
-        // Before it is a node, so that whoever prunes its list knows what to keep.
+        // Set before it becomes a node, so that pruning its list keeps the parent link.
         slots.set_parent(id, parent.unwrap_or(NONE));
         slots.set_kind(id, Kind::Linked, NONE);
         let Some(parent) = parent else {
-            // Every node is on its way out: a new graph begins beside the old one. Should there be one left after all, the next
-            // collection joins the two.
+            // Every node is doomed, so a new graph begins beside the old one. If a node survives
+            // after all, the next collection joins the two.
             let _lock = self.entry_lock.lock();
             self.root.store(id, Release);
             self.set_entry(Some((id, self.level(id))));
@@ -179,8 +181,9 @@ impl Graph {
     ) -> Option<u32> {
         let m = self.store.options.m as u32;
         for _ in 0..ADOPTIONS_MAX {
-            // Half of the links are left to what is near: the tree must not crowd it out. Only where nothing else has room it
-            // may take all but the one to a node's own parent.
+            // Half of the links are reserved for near neighbours, so that the tree does not crowd
+            // them out. Only if no other node has capacity may children take all links except the
+            // parent link.
             for children_max in [m, 2 * m - 1] {
                 let near = chosen.iter().chain(nearest).map(|&(_, node)| node);
                 let anywhere = (0..self.store.n_slots()).filter(|&node| node != id);
@@ -207,7 +210,8 @@ impl Graph {
         has_room
     }
 
-    /// Makes `node` name `id`, pruning again if its list is full; what is no longer named.
+    /// Adds a link from `node` to `id`, pruning the list if it is full. Returns the nodes that were
+    /// dropped from it.
     pub(super) fn link_back(&self, slots: &Slots, node: u32, id: u32, layer: usize) -> Vec<u32> {
         let _lock = self.stripe(node).lock();
         let links = slots.links(node, layer);
@@ -230,7 +234,7 @@ impl Graph {
     pub(super) fn prune(&self, slots: &Slots, node: u32, layer: usize, ids: &[u32]) -> Vec<u32> {
         let is_tree =
             |id: u32| layer == 0 && (slots.parent(node) == id || slots.parent(id) == node);
-        // What is on its way out has lost its place in the tree, too.
+        // A doomed node has lost its position in the tree, too.
         let (kept, rest): (Vec<u32>, Vec<u32>) =
             ids.iter().filter(|&&id| is_linkable(slots, id)).partition(|&&id| is_tree(id));
         let mut candidates: Vec<Candidate> =
@@ -246,10 +250,12 @@ impl Graph {
     }
 }
 
-/// Of candidates, nearest first, at most `limit` that lie in different directions from the node.
+/// Selects at most `limit` of the candidates (nearest first) that lie in different directions from
+/// the node.
 ///
-/// First what is nearer to the node than to all others selected, wherever it is: so each direction has its link, however
-/// many candidates the nearest one has (Malkov and Yashunin, algorithm 4). Then, while there is room, what is nearly so.
+/// It first takes every candidate that is nearer to the node than to all selected ones. So each
+/// direction gets a link, however many candidates the nearest direction has (Malkov and Yashunin,
+/// algorithm 4). It then fills the remaining capacity with candidates that almost qualify.
 fn select(
     slots: &Slots,
     near: &[Candidate],

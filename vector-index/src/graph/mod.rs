@@ -76,9 +76,10 @@ pub(crate) struct Graph {
     root: AtomicU32,
     stripes: Box<[Mutex<()>]>,
     pool: Pool,
-    /// The shared side is held by whoever inserts; the other one waits for them.
+    /// Inserts hold this lock shared. Taking it exclusively waits for them.
     writes: RwLock<()>,
-    /// One collection or snapshot at a time. Holds slots that were taken out while a cursor might know them.
+    /// Serializes collections and snapshots. Holds the removed slots that a cursor may still refer
+    /// to.
     maintenance: Mutex<Vec<u32>>,
     n_cursors: AtomicUsize,
     /// Where the next collection begins to look whether nodes find themselves.
@@ -133,7 +134,8 @@ impl Graph {
         self.entry.store(bits, Release);
     }
 
-    /// The top layer of a slot: exponentially distributed, and the same in every life.
+    /// Returns the top layer of a slot: exponentially distributed, and unchanged when the slot is
+    /// reused.
     fn level(&self, id: u32) -> usize {
         level(id, self.store.options.m)
     }
@@ -169,7 +171,8 @@ impl Graph {
         Answer { hits, statistics: *spent }
     }
 
-    /// An answer from the graph, or nothing if it found fewer than `k` or would cost more than a scan, and there may be one.
+    /// Searches the graph. Returns nothing if a scan is allowed and the traversal found fewer than
+    /// `k` or would cost more.
     fn traverse(
         &self,
         slots: &Slots,
@@ -187,8 +190,8 @@ impl Graph {
         let mut nearest = Scan::new(&self.store, slots, probe, request.k);
         found.into_iter().for_each(|id| nearest.compare(id));
         if !self.metric().has_no_zeros() {
-            // Norms that overflow. Where zeros have no distances they come last, which only a scan
-            // needs to know.
+            // Entries whose norms overflow. Zero vectors without a defined distance sort last, so
+            // only a scan needs them.
             for &id in self.loose.read().iter() {
                 if matcher.passes(slots, id, spent) {
                     nearest.compare(id);
@@ -201,7 +204,7 @@ impl Graph {
         (!is_short || !may_scan).then_some(hits)
     }
 
-    /// Entries of the graph that count and are near.
+    /// Finds the near entries of the graph that match.
     #[expect(clippy::too_many_arguments, reason = "one search's state, taken apart by its callers")]
     fn find(
         &self,
@@ -234,7 +237,7 @@ impl Graph {
         if !spent.is_cut_short || !may_scan {
             return found;
         }
-        // That was a trial: now something is known of how many match, at least near the query.
+        // The first pass was a trial, which gives an estimate of the matching share near the query.
         let share = spent.n_passed as f64 / spent.n_tested.max(1) as f64;
         let n_estimated = Some((share * n_open as f64) as usize);
         let again = self.cost(&request.filtered(Filter::Test { test, n_estimated }));

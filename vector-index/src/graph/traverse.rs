@@ -23,7 +23,7 @@ pub(super) fn packed(rank: f32, id: u32) -> u64 {
     u64::from(ordered(rank)) << 32 | u64::from(id)
 }
 
-/// An entry that counts; ordered by (rank, key).
+/// A matching entry, ordered by (rank, key).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Found {
     pub(super) rank: u32,
@@ -31,8 +31,9 @@ pub(super) struct Found {
     pub(super) id: u32,
 }
 
-/// The nearest entries that count: of each of the `ef` nearest nodes one, and `ef` of their twins. Were twins counted among the
-/// others, many equal vectors would end a search before it has seen anything else.
+/// The nearest matching entries: one for each of the `ef` nearest nodes, and `ef` of their twins.
+/// Twins are counted separately, because many equal vectors would otherwise end a search before it
+/// has seen anything else.
 pub(super) struct Results {
     ef: usize,
     found: BinaryHeap<Found>,
@@ -75,10 +76,12 @@ fn unpacked(node: u64) -> Candidate {
 }
 
 impl Graph {
-    /// Where to begin in layer `to`: the nearest nodes of the layer above, reached by greedy steps from the top.
+    /// Returns the start nodes for layer `to`: the nearest nodes of the layer above, reached
+    /// greedily from the top.
     ///
-    /// Several, because a search that begins in a wrong place may stay there: among near copies of vectors its candidates are
-    /// soon all of one kind. The layer above has few of the copies, so that a few candidates see farther.
+    /// There are several, because a search can get stuck near a bad start: among near-duplicates,
+    /// its candidates soon all belong to one cluster. The layer above has few of the duplicates, so
+    /// a few candidates reach farther.
     pub(super) fn approach(
         &self,
         slots: &Slots,
@@ -97,7 +100,8 @@ impl Graph {
         near
     }
 
-    /// The `ef` nearest nodes of a layer, nearest first, whoever sees them. All that were met are added to `met`.
+    /// Returns the `ef` nearest nodes of a layer, nearest first, regardless of visibility. All
+    /// visited nodes are added to `met`.
     pub(super) fn nearest_nodes(
         &self,
         slots: &Slots,
@@ -169,7 +173,7 @@ pub(super) struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Puts a node's entry and its twins among the results if they count.
+    /// Adds a node's entry and its twins to the results if they match.
     #[inline]
     fn admit(&mut self, node: u32, rank: u32, results: &mut Results) {
         let (mut id, mut is_twin) = (node, false);
@@ -182,7 +186,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Computes the rank of a node, and keeps it as a way on if it may lead to results.
+    /// Computes the rank of a node, and queues it if it may lead to results.
     #[inline]
     fn meet(&mut self, id: u32, nearest: &mut BinaryHeap<Reverse<u64>>, results: &mut Results) {
         let node = packed(self.slots.rank(self.probe, id), id);
@@ -195,7 +199,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Best first over all nodes, keeping entries that count. Cut short after `limit` nodes.
+    /// Best-first search over all nodes, keeping the matching entries. Stops after `limit` nodes.
     pub(super) fn over_all(&mut self, starts: &[Candidate], limit: usize) -> Vec<u32> {
         self.best_first(starts, limit, |walk, node, n_left, batch| {
             for id in walk.slots.neighbours(node, 0) {
@@ -220,8 +224,8 @@ impl Walk<'_> {
         })
     }
 
-    /// Goes on from the nearest node not gone on from yet, until it is farther than all results. `near` adds what is met from
-    /// a node to the empty batch, and takes from what is left of the limit.
+    /// Expands the nearest unexpanded node until that node is farther than all results. `near` adds
+    /// a node's neighbours to the empty batch, and deducts from the remaining limit.
     #[inline]
     fn best_first(
         &mut self,
@@ -283,7 +287,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether a node or one of its twins counts.
+    /// Returns true if a node or one of its twins matches.
     fn is_match(&mut self, node: u32, n_left: &mut usize) -> bool {
         *n_left = n_left.saturating_sub(1);
         self.spent.n_candidates += 1;

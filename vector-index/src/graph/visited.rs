@@ -3,7 +3,8 @@
 
 use parking_lot::Mutex;
 
-/// Tables kept for later searches; more at once are made and dropped.
+/// Maximum tables kept for later searches. Additional concurrent searches allocate and drop their
+/// own.
 const POOL_MAX: usize = 64;
 
 /// Marks of one search.
@@ -25,7 +26,7 @@ impl Visited {
         }
     }
 
-    /// Marks a node as seen; whether it was not before.
+    /// Marks a node as visited. Returns true if it was not visited before.
     #[inline]
     pub(crate) fn insert(&mut self, id: u32) -> bool {
         let mark = &mut self.marks[id as usize];
@@ -39,7 +40,7 @@ impl Visited {
         self.marks[id as usize] == self.epoch
     }
 
-    /// Marks a node that does not match, so that it is not asked again; whether that was new.
+    /// Marks a node that does not match, so that it is not tested again.
     #[inline]
     pub(crate) fn refuse(&mut self, id: u32) {
         self.marks[id as usize] = self.epoch - 1;

@@ -24,7 +24,7 @@ pub(crate) const F16_LANES: usize = 16;
 
 type Pair<A, B, R> = unsafe fn(&[A], &[B]) -> R;
 
-/// Codes, rests, what one unit of both counts, and the other side.
+/// Takes codes, remainders, the value of one unit, and the other vector.
 type Fixed = unsafe fn(&[i8], &[i16], f32, &[f32]) -> f32;
 
 /// One set of kernels. Built by [`best`] and [`portable`] alone, which check that the machine can run them.
@@ -136,7 +136,7 @@ impl Kernels {
     }
 }
 
-/// Asks for the cache line that holds `at`, ahead of its use.
+/// Prefetches the cache line that holds `at`.
 #[inline]
 pub(crate) fn prefetch<T>(at: &T) {
     #[cfg(target_arch = "x86_64")]

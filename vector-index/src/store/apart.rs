@@ -11,13 +11,13 @@ use std::sync::{
 use super::slots::CHUNK_SLOTS;
 use crate::direct::Sparse;
 
-/// Of a slot between two lives.
+/// The vector of a free slot.
 static NOTHING: Sparse = Sparse { places: Vec::new(), values: Vec::new() };
 
 #[derive(Default)]
 pub(crate) struct Apart {
     chunks: Vec<Box<[OnceLock<Sparse>]>>,
-    /// What the vectors themselves take.
+    /// Memory of the vectors themselves.
     bytes: AtomicUsize,
 }
 
@@ -37,7 +37,7 @@ impl Apart {
         assert!(slot.set(vector).is_ok(), "a slot has one vector in each life");
     }
 
-    /// Ends the life of slots that nobody knows any more.
+    /// Frees the vectors of slots that are no longer referenced.
     pub(crate) fn forget(&mut self, ids: &[u32]) {
         for &id in ids {
             let Some(chunk) = self.chunks.get_mut(id as usize / CHUNK_SLOTS) else { return };

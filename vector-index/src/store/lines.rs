@@ -32,7 +32,7 @@ pub(crate) fn word(lines: &[Line], at: usize) -> &AtomicU64 {
     &lines[at / Line::WORDS].0[at % Line::WORDS]
 }
 
-/// Writes bytes from the first line on. Only for a slot that nobody else can name.
+/// Writes bytes from the first line on. Only for a slot that no other thread can refer to.
 pub(crate) fn write_bytes(lines: &[Line], bytes: impl Iterator<Item = u8>) {
     let mut chunk = [0; 8];
     let mut n = 0;

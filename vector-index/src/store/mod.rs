@@ -32,7 +32,7 @@ use crate::{
 /// Ids are u32, and the last is [`NONE`].
 const SLOTS_MAX: usize = NONE as usize - CHUNK_SLOTS;
 
-/// What one place of the map takes: key, id and a byte of the map's own, with the eighth that is always free.
+/// Memory of one map entry: key, ID and one control byte, plus the eighth that is always free.
 const KEY_BYTES: usize = 19;
 
 #[derive(Default)]
@@ -42,7 +42,7 @@ struct Allocator {
     free: Vec<u32>,
 }
 
-/// See the module comment.
+/// The entries of an index.
 pub(crate) struct Store {
     pub(crate) options: Options,
     pub(crate) slots: RwLock<Slots>,
@@ -53,7 +53,7 @@ pub(crate) struct Store {
     n_open: AtomicUsize,
     n_ended: AtomicUsize,
     n_next: AtomicUsize,
-    /// While a snapshot is being written no slot is given a second life.
+    /// While a snapshot is being written, no slot is reused.
     pub(crate) keep_freed: AtomicBool,
 }
 
@@ -142,9 +142,10 @@ impl Store {
         }
     }
 
-    /// Makes an entry of `key` from log index `at` on and ends the one before it. `None` if that was done before.
+    /// Creates an entry of `key` from log index `at` on and ends the previous entry. Returns `None`
+    /// for a repeated event.
     ///
-    /// One key's events come one after the other; different keys may come side by side.
+    /// Events of one key must be sequential; different keys may be concurrent.
     pub(crate) fn place(
         &self,
         key: u64,
@@ -232,7 +233,7 @@ impl Store {
         }
     }
 
-    /// Gives slots a second life. Nobody may know their ids any more.
+    /// Makes slots available for reuse. No thread may still hold their IDs.
     pub(crate) fn release(&self, ids: &[u32]) {
         self.n_ended.fetch_sub(ids.len(), Relaxed);
         self.allocator.lock().free.extend_from_slice(ids);

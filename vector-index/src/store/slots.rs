@@ -82,7 +82,7 @@ enum Payload {
     Apart,
 }
 
-/// What is known of a slot beside its record; not read on the way of a search.
+/// Slot data outside the record, which searches do not read.
 struct Cold {
     parent: AtomicU32,
     n_children: AtomicU32,
@@ -186,7 +186,7 @@ impl Layout {
     }
 }
 
-/// All slots. Behind a lock whose shared side every operation holds while it knows ids (`Store::slots`).
+/// All slots. Every operation holds `Store::slots` shared while it uses IDs.
 pub(crate) struct Slots {
     layout: Layout,
     kernels: &'static Kernels,
@@ -278,7 +278,7 @@ impl Slots {
         &self.cold[id as usize / CHUNK_SLOTS][id as usize % CHUNK_SLOTS]
     }
 
-    /// Asks for a whole record ahead of its use.
+    /// Prefetches a whole record.
     #[inline]
     pub(crate) fn prefetch(&self, id: u32) {
         for line in self.record(id) {
@@ -286,21 +286,21 @@ impl Slots {
         }
     }
 
-    /// The same for what tells who sees an entry.
+    /// Prefetches an entry's visibility fields.
     #[inline]
     pub(crate) fn prefetch_header(&self, id: u32) {
         kernels::prefetch(self.header(id, 0));
         kernels::prefetch(self.header(id, HEADER_WORDS - 1));
     }
 
-    /// The same for its links in a layer.
+    /// Prefetches a node's links in a layer.
     #[inline]
     pub(crate) fn prefetch_links(&self, id: u32, layer: usize) {
         let in_line = size_of::<Line>() / size_of::<AtomicU32>();
         self.links(id, layer).iter().step_by(in_line).for_each(kernels::prefetch);
     }
 
-    /// The same for what codes leave out.
+    /// Prefetches the part of the vector that codes omit.
     #[inline]
     pub(crate) fn prefetch_exact(&self, id: u32) {
         for line in self.exact_lines(id) {
@@ -394,7 +394,7 @@ impl Slots {
         self.cold(id).upper.store(upper, Release);
     }
 
-    /// Ids a node names in a layer, ended by [`NONE`].
+    /// Returns a node's links in a layer, terminated by [`NONE`].
     #[inline]
     pub(crate) fn links(&self, id: u32, layer: usize) -> &[AtomicU32] {
         if layer == 0 {
@@ -408,7 +408,7 @@ impl Slots {
         &self.upper[chunk][slot * n..(slot + 1) * n]
     }
 
-    /// The same, read one by one up to the end.
+    /// Iterates over a node's links in a layer.
     #[inline]
     pub(crate) fn neighbours(&self, id: u32, layer: usize) -> impl Iterator<Item = u32> + '_ {
         self.links(id, layer).iter().map(|link| link.load(Acquire)).take_while(|&id| id != NONE)
@@ -422,7 +422,7 @@ impl Slots {
         }
     }
 
-    /// Writes an entry into a slot that nobody else can name.
+    /// Writes an entry into a slot that no other thread can refer to.
     pub(crate) fn write(&self, id: u32, key: u64, from: u64, to: u64, probe: &Probe) {
         let record = self.record(id);
         let halves = |x: &f32| half::f16::from_f32(*x).to_bits().to_ne_bytes();
@@ -461,7 +461,7 @@ impl Slots {
         self.set_kind(id, Kind::Placed, NONE);
     }
 
-    /// Ends the life of slots that nobody knows any more.
+    /// Frees the vectors of slots that are no longer referenced.
     pub(crate) fn forget_vectors(&mut self, ids: &[u32]) {
         self.apart.forget(ids);
     }

@@ -46,7 +46,7 @@ pub(super) struct Tracker {
     files: Arc<Files>,
     /// The memtables that may not be flushed yet, the newest first.
     memtables: Arc<[Arc<Recent>]>,
-    /// What `Recent::note` has to hear of the write that is in progress.
+    /// The hashes of the write in progress, for `Recent::note`.
     hashes: Vec<u64>,
     last_prefix: Option<Prefix>,
 }

@@ -68,14 +68,14 @@ pub(crate) struct Sequencer {
     end: Lsn,
     /// The last entry that was passed to the state.
     replayed: Place,
-    /// A transaction there whose commit record has not come.
+    /// A replayed transaction whose commit record has not arrived.
     begun: Option<Begun>,
     /// The term and tenure in which this replica last began to lead.
     term: Term,
     tenure: u64,
-    /// Whether it has said so in the log.
+    /// True once this leader has logged the start of its incarnation.
     has_opened: bool,
-    /// The next transaction of many entries gets it.
+    /// The ID for the next transaction with several entries.
     next_chunks: ChunksId,
     linked: Linked,
 }
@@ -95,7 +95,7 @@ struct Group {
     /// Fences that it raises, in the order of the log, and versions that bind others without being
     /// logged.
     fences: Vec<Raised>,
-    /// What it changes of what is known about moves, for later requests in it.
+    /// The group's changes to the move state, for later requests in the group.
     moves: Vec<MoveChange>,
 }
 
@@ -117,7 +117,8 @@ impl Sequencer {
             term: core.standing.term(),
             tenure: core.standing.tenure(),
             has_opened: false,
-            // Two openings draw other numbers, whatever one of them has left in the log.
+            // Each incarnation draws a random ID, so it does not collide with chunks left in the
+            // log.
             next_chunks: LogId::random().0 as ChunksId,
             linked,
             core,
@@ -184,7 +185,7 @@ impl Sequencer {
                     }
                     self.open(&mut group);
                     if group.to_apply.is_empty() {
-                        // An entry of its own: who has it has everything before it.
+                        // A separate entry: a replica that has it has all earlier entries.
                         self.push(&mut group, OpWriter::batch(&[]).finish());
                     }
                     self.take_barrier(&mut group, reply);
@@ -278,8 +279,8 @@ impl Sequencer {
         }
     }
 
-    /// A small write set is one entry. Its sums stand in front of its rows, so all are looked at
-    /// first.
+    /// Logs a small write set as one entry. The count deltas precede the rows, so all rows are
+    /// examined first.
     fn log_batch(
         &mut self,
         group: &mut Group,
@@ -299,8 +300,8 @@ impl Sequencer {
         Ok(self.push(group, writer.finish()))
     }
 
-    /// A large one is read once: its chunks go straight to the log, and the commit record behind
-    /// them has the sums.
+    /// Logs a large write set in one pass: the chunks go straight to the log, and the commit record
+    /// after them has the count deltas.
     fn log_chunks(
         &mut self,
         group: &mut Group,
@@ -311,7 +312,7 @@ impl Sequencer {
         self.write_out(group)?;
         let id = self.next_chunks;
         self.next_chunks = id.wrapping_add(1);
-        // Stands for all of them: what is in them is read from the log.
+        // Represents all chunks. Their contents are read from the log.
         let first = Place { index: self.next, lsn: self.end };
         group.to_apply.push((first, OpWriter::chunk(id).finish()));
         let mut n_chunks = 0;
@@ -335,7 +336,8 @@ impl Sequencer {
         Ok(self.push(group, entry::commit(id, n_chunks, &entry.sums())))
     }
 
-    /// A step of a move goes on from where the move is, or somebody else has taken it; returns what sets its position.
+    /// Checks that a move step starts at the move's current position, which fails if it was already
+    /// applied. Returns the operation that sets the new position.
     fn check_step(&self, group: &Group, step: &Step) -> Result<Op, ShardError> {
         let of_move = |change: &&MoveChange| match change {
             MoveChange::Reached(id, _) | MoveChange::Ended(id, _) | MoveChange::Cleaned(id) => {
@@ -428,7 +430,7 @@ impl Sequencer {
         };
         fences.retain(|key, version| !stands(*key, *version));
         if fences.is_empty() {
-            // They stand already, or will with this group.
+            // The fences are already raised, or will be with this group.
             if group.to_apply.is_empty() {
                 let _ = reply.send(Ok(self.core.published.load().applied));
             } else {
@@ -441,7 +443,7 @@ impl Sequencer {
         fences::ops(&fences).for_each(|op| writer.put(&op));
         let index = self.push(group, writer.finish());
         for (key, version) in fences {
-            // Until the fence stands, the hold does.
+            // The hold lasts until the fence is raised.
             let excused = match key {
                 FenceKey::Placement(id) => self.core.moves.holds.seal(id, version),
                 FenceKey::Shape(_) => None,
@@ -451,7 +453,8 @@ impl Sequencer {
         group.answers.push(Answer::Write { index, reply });
     }
 
-    /// A copy goes on from where it is, or somebody else has moved it.
+    /// Checks that a copy continues from its current position, which fails if another task has
+    /// advanced it.
     fn check_position(&self, follows: &Follows) -> Result<(), ShardError> {
         let position = self.core.copies.borrow().get(&follows.source).copied().unwrap_or_default();
         if position == follows.from {
@@ -515,7 +518,7 @@ impl Sequencer {
         group.answers.push(Answer::Write { index, reply });
     }
 
-    /// Says in the log that another opening writes from here on, once.
+    /// Logs the start of a new leader incarnation, once.
     fn open(&mut self, group: &mut Group) {
         if !self.has_opened {
             self.has_opened = true;
@@ -535,7 +538,7 @@ impl Sequencer {
         index
     }
 
-    /// What a checkpoint would say now.
+    /// Returns the checkpoint for the current state.
     fn checkpoint(&self) -> Checkpoint {
         let core = &self.core;
         let published = core.published.load();
@@ -570,7 +573,7 @@ impl Sequencer {
             }
             Request::Purge { index, linked, reply } => {
                 core.purged_link.store(linked.0, Ordering::Release);
-                // Not what a move or a follower still reads.
+                // Keep the entries that a move or a follower still reads.
                 let has_room = core.space.has_room(&*core.storage, Need::Rows);
                 let end = core.published.load().lsn;
                 let leads = core.standing.role() != ReplicaRole::Follower;

@@ -44,7 +44,8 @@ impl Sequencer {
             }
         }
         self.tenure = core.standing.lead(term).ok_or(not_leader)?;
-        // What it knows of an earlier leader would be reported as current once it follows again.
+        // The status of an earlier leader would be reported as current once this replica follows
+        // again.
         *core.leader.lock() = None;
         Ok(())
     }

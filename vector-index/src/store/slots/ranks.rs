@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl Slots {
-    /// What orders the answer, from the full vectors.
+    /// Returns the rank that orders the answer, from the full vectors.
     pub(crate) fn exact_rank(&self, probe: &Probe, id: u32) -> f64 {
         if self.layout.is_direct {
             return nan_last(self.rank(probe, id).into());
@@ -29,7 +29,7 @@ impl Slots {
         quantize::rank_of(self.layout.metric, probe, norm2, dot, l2)
     }
 
-    /// What orders the traversal: from codes where there are some.
+    /// Returns the rank that orders the traversal, from codes if there are any.
     #[inline]
     pub(crate) fn rank(&self, probe: &Probe, id: u32) -> f32 {
         let (factor, norm2) = self.factor_and_norm2(id);
