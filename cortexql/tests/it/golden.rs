@@ -71,7 +71,7 @@ fn statements_are_what_the_files_say() {
     assert!(n_files >= 6, "the golden files are missing");
 }
 
-/// A problem that no case shows would be one that nobody has read.
+/// Every kind of problem must appear in a golden case, so that its message is checked.
 #[test]
 fn every_problem_has_a_case() {
     let errors = include_str!("../parse/errors.txt");

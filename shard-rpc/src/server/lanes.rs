@@ -40,9 +40,9 @@ struct Lane {
     connections: mpsc::Sender<TcpStream>,
     /// Receives the result of serving.
     served: oneshot::Receiver<Result<(), transport::Error>>,
-    /// The thread goes on, for what connections left behind, until this is dropped,
+    /// Keeps the thread running for the leftover work of connections, until this is dropped.
     _hold: oneshot::Sender<()>,
-    /// and has closed them all when this is.
+    /// Completes when the thread has closed all connections.
     ended: oneshot::Receiver<()>,
 }
 

@@ -76,11 +76,11 @@ pub(crate) struct Session {
     state: Mutex<State>,
     /// Cancelled when the session ends.
     pub ended: CancellationToken,
-    /// What may outlive the connection runs there,
+    /// Runtime for work that may outlive the connection.
     background: Handle,
-    /// what takes long there,
+    /// Runtime for long requests.
     queries: Handle,
-    /// and all else on the connection's own thread.
+    /// The connection's own thread, for all other work.
     lane: Handle,
     leftovers: watch::Sender<()>,
 }
@@ -428,7 +428,7 @@ impl Stream for Answers {
     }
 }
 
-/// Reads, starts, sends. See the module.
+/// Reads and starts requests, and sends their answers.
 pub(super) struct SessionStream {
     session: Arc<Session>,
     inbound: Streaming<Bytes>,

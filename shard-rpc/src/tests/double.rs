@@ -39,7 +39,7 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// See the module.
+/// The mock shard.
 pub struct Double {
     id: ShardId,
     /// What was asked, in order.
@@ -243,7 +243,7 @@ impl ShardClient for Double {
         let (what, n) = text.split_once(' ').expect("two words");
         let n: u64 = n.parse().expect("a number");
         let some = batches(n, self.batches_polled.clone());
-        // Behind the batches, as a shard does it.
+        // Sent after the batches, as by a real shard.
         let report = request.report.clone();
         let told = futures::stream::poll_fn(move |_| {
             if let Some(report) = &report {

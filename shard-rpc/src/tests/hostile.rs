@@ -173,7 +173,7 @@ async fn requests_that_cannot_be_right_are_refused() {
         let error = error_of(&mut answers, 3).await;
         assert!(matches!(error, ShardError::Internal { .. }), "{call:?}: {error:?}");
     }
-    // A transaction that has not begun, and a snapshot of somebody else.
+    // A transaction that has not begun, and another client's snapshot.
     let message = frames(&[
         (1, Kind::Call, encoded(&Call::Get { context: in_txn(), table: t, keys: vec![] })),
         (2, Kind::Call, encoded(&Call::Commit(TxnId(1)))),

@@ -106,7 +106,7 @@ async fn a_shard_that_is_back_answers_the_first_request() {
     let shard = RemoteShard::connect_lazy(endpoint.clone(), config);
     shard.status().await.expect("an answer");
     let double = served.stop().await;
-    // So long that no attempt of its own would find the shard within this test.
+    // Long enough that no automatic reconnect happens during this test.
     for _ in 0..16 {
         unavailable(&shard.status().await.expect_err("nobody there"));
     }

@@ -336,7 +336,7 @@ async fn snapshots_are_named_and_closed() {
     let request = GetRequest { context, table: table(5, 1), keys: vec![] };
     let error = shard.get(request).await.expect_err("no such snapshot");
     assert!(matches!(error, ShardError::Unavailable { .. }), "{error:?}");
-    // One that nobody waits for any more is closed, too.
+    // A snapshot whose request was abandoned is closed, too.
     served.shard.held.lock().insert("open_snapshot");
     let plain = self::context();
     let opening = tokio::time::timeout(Duration::from_millis(50), shard.open_snapshot(&plain, &[]));

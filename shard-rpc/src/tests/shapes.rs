@@ -92,7 +92,7 @@ struct Reader<'a> {
     text: &'a mut String,
 }
 
-/// Reads some values, one behind the other.
+/// Reads a sequence of values.
 struct Parts<'a> {
     shapes: &'a mut Shapes,
     texts: &'a mut Vec<String>,
@@ -407,7 +407,7 @@ fn shapes() -> String {
     format!("answers\n{}{}", answers.collect::<String>(), shapes.to_text())
 }
 
-/// What a file says now, and what travels. `CORTEX_GOLDEN=1` writes the file anew.
+/// Returns the stored shapes and the current ones. `CORTEX_GOLDEN=1` rewrites the file.
 fn check(name: &str, found: &str, may_grow: bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/shapes").join(name);
     if !may_grow && std::env::var_os("CORTEX_GOLDEN").is_some() {
