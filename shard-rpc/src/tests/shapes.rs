@@ -407,7 +407,7 @@ fn shapes() -> String {
     format!("answers\n{}{}", answers.collect::<String>(), shapes.to_text())
 }
 
-/// Returns the stored shapes and the current ones. `CORTEX_GOLDEN=1` rewrites the file.
+/// Compares the current shapes with a stored file. `CORTEX_GOLDEN=1` rewrites the file.
 fn check(name: &str, found: &str, may_grow: bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/shapes").join(name);
     if !may_grow && std::env::var_os("CORTEX_GOLDEN").is_some() {
@@ -444,8 +444,8 @@ fn types(text: &str) -> BTreeMap<&str, Vec<&str>> {
     types
 }
 
-/// Earlier versions must stay as they are. Variants and requests that came later stand behind those
-/// that they have, and are not sent in them.
+/// Earlier versions must not change. Later variants and requests are appended, and are never sent
+/// in an earlier version.
 #[test]
 fn a_version_stays_as_it_is() {
     for version in VERSION_MIN..=VERSION {
