@@ -93,7 +93,8 @@ impl Checkpoint {
 
 /// Rejects a state with a part that is older than at the last checkpoint.
 pub(crate) fn check_versions(files: &dyn LogFiles, state: &Path) -> Result<(), StorageError> {
-    let io_error = |error: io::Error| StorageError::io("could not read the state's versions", &error);
+    let io_error =
+        |error: io::Error| StorageError::io("could not read the state's versions", &error);
     let Some(bytes) = read_file(files, VERSIONS_FILE).map_err(io_error)? else { return Ok(()) };
     let kept = Versions::parse(&String::from_utf8_lossy(&bytes));
     // A later check detects parts that are missing entirely.

@@ -111,12 +111,24 @@ impl Maintenance {
         match task {
             Task::Clean(storage) => {
                 if let Err(error) = self.clean(storage).await {
-                    tracing::warn!(shard = %self.core.id, %storage, %error, "could not delete the keys of a dropped storage; deletion resumes at the next start");
+                    tracing::warn!(
+                        shard = %self.core.id,
+                        %storage,
+                        %error,
+                        "could not delete the keys of a dropped storage; deletion resumes at the \
+                         next start"
+                    );
                 }
             }
             Task::CleanRanges(id) => {
                 if let Err(error) = self.clean_ranges(id).await {
-                    tracing::error!(shard = %self.core.id, %id, %error, "could not delete the rows left by a move; deletion resumes at the next start");
+                    tracing::error!(
+                        shard = %self.core.id,
+                        %id,
+                        %error,
+                        "could not delete the rows left by a move; deletion resumes at the next \
+                         start"
+                    );
                 }
             }
             Task::Checkpoint(reply) => {
@@ -151,7 +163,13 @@ impl Maintenance {
         let bytes = core.storage.bytes_kept();
         if bytes > KEPT_BYTES_WARN && last.is_none_or(|last| last.elapsed() > WARN_PAUSE) {
             let (megabytes, oldest) = (bytes >> 20, core.published.oldest());
-            tracing::warn!(shard = %core.id, megabytes, %oldest, "long-running reads keep later writes in memory; find them in cortex.snapshots and pg_stat_activity");
+            tracing::warn!(
+                shard = %core.id,
+                megabytes,
+                %oldest,
+                "long-running reads keep later writes in memory; find them in cortex.snapshots \
+                 and pg_stat_activity"
+            );
             *last = Some(Instant::now());
         }
     }
@@ -172,7 +190,11 @@ impl Maintenance {
             return;
         }
         if let Err(error) = self.compact().await {
-            tracing::warn!(shard = %core.id, %error, "could not reclaim space on the nearly full disk");
+            tracing::warn!(
+                shard = %core.id,
+                %error,
+                "could not reclaim space on the nearly full disk"
+            );
         }
         *tried = Tried { last: Some(Instant::now()), n_in_vain: tried.n_in_vain + 1 };
     }

@@ -133,7 +133,13 @@ impl ColumnCopies {
             let saved =
                 refreshed.and_then(|()| saved::save(&copies.directory, core.id, copy, applied));
             if let Err(error) = saved {
-                tracing::warn!(shard = %core.id, storage = %copy.storage, %error, "could not save the column cache of a table; the first query after the restart reads its rows");
+                tracing::warn!(
+                    shard = %core.id,
+                    storage = %copy.storage,
+                    %error,
+                    "could not save the column cache of a table; the first query after the \
+                     restart reads its rows"
+                );
             }
         }
     }

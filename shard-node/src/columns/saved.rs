@@ -108,7 +108,12 @@ pub(super) fn take(directory: &Path, shard: ShardId, applied: LogIndex) -> Vec<(
         let opened = open(&path, shard, applied);
         // An open file stays readable after it is removed.
         if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(%shard, file = %path.display(), %error, "could not delete a saved column cache file; ignoring it");
+            tracing::warn!(
+                %shard,
+                file = %path.display(),
+                %error,
+                "could not delete a saved column cache file; ignoring it"
+            );
             return None;
         }
         opened

@@ -63,7 +63,7 @@ fn row(id: i32, rng: &mut StdRng) -> Vec<Datum> {
     vec![Datum::Int4(id), v, name, until]
 }
 
-/// What the rows themselves say.
+/// Returns the expected result, read from the rows.
 fn by_rows(shard: &Shard, view: &ReadView, spec: &ScanSpec) -> RecordBatch {
     let core = &shard.core;
     let rows = scan::rows(view, spec, false, core.id, &core.fences, &core.dropped).expect("a scan");
@@ -218,7 +218,7 @@ async fn run(seed: u64, memory_bytes: usize, steps: usize) {
                     t = next;
                     continue;
                 }
-                // Who altered the table looks at it, and rolls back.
+                // The transaction that altered the table scans it, and rolls back.
                 let view = shard.view(&context(0, None)).expect("a view");
                 let spec = scan_spec(&next, Access::Full);
                 Running::begin(&shard, &view, &spec).map(Running::finish);
@@ -486,7 +486,7 @@ async fn a_start_goes_on_with_the_columns_of_the_last_stop() {
     let shard = reopen(directory.path());
     fill(&shard, &t, 0..1000).await;
     assert_eq!(scan(&shard), 0);
-    // What changes before the stop is in the file, and what changes behind the start is not.
+    // Changes before the stop are in the file, and changes after the start are not.
     let delete = |id| {
         let key = key_of(&t, id);
         WriteOp::DeleteByKey { key, predicate: None, parameters: Arc::from([]) }
@@ -499,13 +499,13 @@ async fn a_start_goes_on_with_the_columns_of_the_last_stop() {
     let shard = reopen(directory.path());
     write(&shard, RequestContext::default(), &t, delete(900)).await.expect("a row less");
     assert!((990..998).contains(&scan(&shard)));
-    // They take what they took, but for the room between arrays in a file.
+    // They use the same memory as before, except for the padding between arrays in a file.
     assert!(bytes(&shard) < 2 * bytes_before, "{} of {bytes_before}", bytes(&shard));
     assert_eq!(scan(&shard), 998);
     shard.shutdown().await.expect("it stops");
     drop(shard);
 
-    // A damaged file is worth what is before the damage.
+    // A damaged file is used up to the damage.
     let files = std::fs::read_dir(directory.path().join("columns")).expect("a folder");
     let file = files.map(|file| file.expect("a file").path()).next().expect("the table's");
     let mut bytes = std::fs::read(&file).expect("its bytes");
@@ -516,7 +516,7 @@ async fn a_start_goes_on_with_the_columns_of_the_last_stop() {
     assert!(!file.exists(), "the next start could take it for the newest");
     assert!((100..900).contains(&scan(&shard)));
     assert_eq!(scan(&shard), 998);
-    // Who is killed leaves no file.
+    // A killed shard leaves no file.
     drop(shard);
     let shard = reopen(directory.path());
     assert_eq!(scan(&shard), 0);

@@ -56,7 +56,12 @@ impl Upkeep {
             if let Err(error) = refresh(core, &copy, wanted, view, &goes_on) {
                 // The table was altered, or the next scan hits the same error and reports it to its
                 // client.
-                tracing::debug!(shard = %core.id, %storage, %error, "could not refresh the column cache; the next scan refreshes it");
+                tracing::debug!(
+                    shard = %core.id,
+                    %storage,
+                    %error,
+                    "could not refresh the column cache; the next scan refreshes it"
+                );
             }
         }
         if !is_pausing {

@@ -75,7 +75,12 @@ impl Shard {
                 Err(ShardError::LockNotAvailable { .. } | ShardError::NotLeader { .. }) => {}
                 Err(error) => self.core.expiring.note(&table, |known| {
                     if !known.is_failing {
-                        tracing::warn!(shard = %self.core.id, table = %table.qualified_name(), %error, "could not delete expired rows; will retry");
+                        tracing::warn!(
+                            shard = %self.core.id,
+                            table = %table.qualified_name(),
+                            %error,
+                            "could not delete expired rows; will retry"
+                        );
                     }
                     known.is_failing = true;
                 }),

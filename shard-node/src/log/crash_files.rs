@@ -22,7 +22,7 @@ const SECTOR_BYTES: u64 = 512;
 #[derive(Clone, Default)]
 pub struct CrashDisk {
     disk: Arc<Mutex<Disk>>,
-    /// It answers again.
+    /// Signals that a stall has ended.
     answers: Arc<Condvar>,
 }
 
@@ -128,13 +128,12 @@ impl CrashDisk {
         disk.fault = Some(Fault { at: disk.n_operations + n, is_final: false });
     }
 
-    /// Takes back what was ordered of `crash_after` and `fail_once_after`.
+    /// Cancels `crash_after` and `fail_once_after`.
     pub fn heal(&self) {
         self.disk.lock().fault = None;
     }
 
-    /// From now on whatever changes something waits until `go_on`, and reads do not: as a disk that
-    /// hangs behind a page cache.
+    /// Blocks all changes until `go_on`, but not reads, like a hung disk below a page cache.
     pub fn stall(&self) {
         self.disk.lock().is_stalled = true;
     }
@@ -145,7 +144,7 @@ impl CrashDisk {
         self.answers.notify_all();
     }
 
-    /// The disk, once it answers.
+    /// Returns the disk once it is not stalled.
     fn answering(&self) -> MutexGuard<'_, Disk> {
         let mut disk = self.disk.lock();
         while disk.is_stalled {
@@ -162,7 +161,7 @@ impl CrashDisk {
             .map_or_else(Vec::new, |d| d.current.keys().cloned().collect())
     }
 
-    /// Damages a file behind everybody's back, durably. False if there is no such file.
+    /// Damages a file durably, bypassing the file layer. Returns false if there is no such file.
     pub fn damage(&self, directory: &str, name: &str, change: impl FnOnce(&mut Vec<u8>)) -> bool {
         let mut disk = self.disk.lock();
         let found = disk.directories.get(directory).and_then(|d| d.current.get(name)).copied();
@@ -181,7 +180,7 @@ impl From<Disk> for CrashDisk {
 }
 
 impl Disk {
-    /// Counts a changing operation and fails it if that was ordered.
+    /// Counts a changing operation, and fails it if a failure was scheduled.
     fn operate(&mut self) -> io::Result<()> {
         let now = self.n_operations;
         self.n_operations += 1;
@@ -216,13 +215,13 @@ impl Inode {
         let mut bytes = self.durable.clone();
         let n = self.pending.len() as u64;
         match random.below(6) {
-            // Everything made it that was still to be written.
+            // All pending writes survive.
             0 => {
                 for (offset, written) in &self.pending {
                     write_into(&mut bytes, *offset, written);
                 }
             }
-            // Nothing did.
+            // No pending write survives.
             1 => {}
             // The disk kept the order; the last write is torn at a byte.
             2 => {
@@ -290,7 +289,7 @@ impl Directory {
         };
         let mut names = self.durable.clone();
         for (i, change) in self.pending.iter().enumerate() {
-            // Journaling file systems keep the order; nobody promised it.
+            // Journaling file systems preserve the order, but that is not guaranteed.
             let is_kept = if mode == 3 { random.below(2) == 0 } else { (i as u64) < n_kept };
             if is_kept {
                 change.apply(&mut names);
@@ -491,8 +490,8 @@ impl LogFile for CrashFile {
         let outcome = disk.operate();
         let inode = disk.inode(self.inode)?;
         let pending = std::mem::take(&mut inode.pending);
-        // As Linux does it: the pages of a failed sync are taken for clean. They still read well,
-        // but nobody writes them any more.
+        // As on Linux, the pages of a failed sync are marked clean. They are still readable, but
+        // are never written.
         outcome?;
         for (offset, written) in pending {
             write_into(&mut inode.durable, offset, &written);

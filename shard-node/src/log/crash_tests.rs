@@ -77,15 +77,15 @@ impl Change {
     }
 }
 
-/// A history: what was acknowledged, and what happened since.
+/// A history: the acknowledged content, and the changes since.
 struct Model {
     acknowledged: Content,
-    /// What happened since then, oldest first; a crash may leave any beginning of it.
+    /// The changes since then, oldest first. A crash may leave any prefix of them.
     since: Vec<Change>,
     newest: Content,
-    /// A vote is durable by itself, whether earlier entries are or not.
+    /// A vote is durable independently of earlier entries.
     vote: Option<Vote>,
-    /// The one that was not answered.
+    /// The vote that was not acknowledged.
     next_vote: Option<Vote>,
 }
 
@@ -288,8 +288,8 @@ fn no_crash_loses_or_invents_an_entry() {
     assert!(n_torn > 100, "the crashes tear tails: {n_torn}");
 }
 
-/// Killed in the middle of a purge, then a power failure while the log opens: the metadata that
-/// allows to remove segments may be gone, and they must not be.
+/// The process is killed during a purge, and power then fails while the log opens. The metadata
+/// that permits removing segments may be lost, so the segments must still exist.
 #[test]
 fn segments_outlive_the_metadata_that_does_without_them() {
     let options =
@@ -323,7 +323,7 @@ fn segments_outlive_the_metadata_that_does_without_them() {
     }
 }
 
-/// The seeds of a night.
+/// The seeds of the long run.
 pub(super) fn many_seeds() -> std::ops::Range<u64> {
     crate::tests::seeds_of("CORTEX_LOG_SEEDS", 1000..11_000)
 }
@@ -383,8 +383,8 @@ fn a_crash_under_concurrent_writers_keeps_what_was_acknowledged() {
     }
 }
 
-/// The restart that the error asks for read the batch from the page cache, took it for durable and
-/// built on it. After a loss of power the log was without it, and did not open.
+/// Regression test: after a failed sync, the restart read the batch from the page cache, treated it
+/// as durable and appended to it. A power loss then lost the batch, and the log did not open.
 #[test]
 fn what_a_failed_fsync_left_in_memory_is_written_again() {
     for seed in 0..50 {

@@ -246,7 +246,7 @@ fn the_mark_behind_the_last_batch_and_the_mark_page_each_prove_it() {
         assert!(image.damage("log", name, change));
         open(&image)
     };
-    // The page with the batch and the mark behind it.
+    // The page with the batch and the mark after it.
     let refused = damaged(&|bytes| bytes[8192..12288].fill(0));
     assert!(matches!(refused, Err(LogError::Corrupt { .. })), "{refused:?}");
     // The mark page, and a bit of the batch.
@@ -271,7 +271,7 @@ fn a_torn_tail_is_zeroed_and_reported() {
     log.wait(log.append(vec![entry(1, 1)]).expect("append")).expect("wait");
     log.append(vec![entry(2, 2)]).expect("append");
     log.append(vec![entry(3, 3)]).expect("append");
-    // Batch 2 lost its middle; batch 3 is whole, but nobody was told so.
+    // Batch 2 lost its middle. Batch 3 is intact, but was never acknowledged.
     let disk = disk.image_after_kill();
     disk.damage("log", "0000000000000001.seg", |bytes| {
         let at = bytes.windows(9).position(|w| w == [2; 9]).expect("the payload is there");
@@ -281,7 +281,7 @@ fn a_torn_tail_is_zeroed_and_reported() {
         SegmentedLog::open(disk.directory("log"), LogOptions::default()).expect("open");
     assert_eq!(report.last_index, LogIndex(1));
     assert!(report.torn_bytes > 6000, "{report:?}");
-    // The new batch 2 has the old one's length: the old batch 3 must not come back behind it.
+    // The new batch 2 has the old one's length. The old batch 3 must not reappear after it.
     log.wait(log.append(vec![entry(2, 9)]).expect("append")).expect("wait");
     drop(log);
     let (log, report) =

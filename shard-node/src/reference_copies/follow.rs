@@ -64,7 +64,12 @@ impl Shard {
                 // Log once per outage of the source.
                 if pause == PAUSE_MAX && !is_told {
                     is_told = true;
-                    tracing::warn!(shard = %copy.core.id, source = %source.id(), %error, "could not update copies of reference tables; retrying");
+                    tracing::warn!(
+                        shard = %copy.core.id,
+                        source = %source.id(),
+                        %error,
+                        "could not update copies of reference tables; retrying"
+                    );
                 }
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
@@ -145,7 +150,12 @@ impl<'a> Following<'a> {
     /// Rebuilds the copies from a snapshot of the source. Pages that are already equal are only
     /// read.
     async fn rebuild(&mut self) -> Result<(), ShardError> {
-        tracing::info!(shard = %self.copy.core.id, source = %self.source.id(), position = %self.position, "rebuilding copies of reference tables");
+        tracing::info!(
+            shard = %self.copy.core.id,
+            source = %self.source.id(),
+            position = %self.position,
+            "rebuilding copies of reference tables"
+        );
         if let Some(txn) = self.open.take() {
             self.copy.abandon(&txn);
         }

@@ -61,7 +61,8 @@ pub(crate) struct Link {
 impl Link {
     /// `key` selects the format.
     fn decode(key: &[u8], mut bytes: Bytes) -> Result<Link, StorageError> {
-        let cut_off = |_| StorageError::Corrupt("a link of reference tables is truncated".to_owned());
+        let cut_off =
+            |_| StorageError::Corrupt("a link of reference tables is truncated".to_owned());
         let index = LogIndex(bytes.try_get_u64().map_err(cut_off)?);
         if key == LINK_KEY_1 {
             bytes.try_get_u64().map_err(cut_off)?;

@@ -130,7 +130,11 @@ async fn follow(replica: &Shard, node: NodeId, leader: &dyn ShardClient) -> bool
         // Log once per outage of the leader.
         if pause == PAUSE_MAX && !is_told {
             is_told = true;
-            tracing::warn!(shard = %replica.core.id, %error, "could not replicate from the leader; retrying");
+            tracing::warn!(
+                shard = %replica.core.id,
+                %error,
+                "could not replicate from the leader; retrying"
+            );
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
@@ -268,7 +272,11 @@ async fn copy_indexes(replica: &Shard, leader: &dyn ShardClient) {
     for (table, position) in indexes {
         // An index whose table has not arrived yet is retried later.
         if let Err(error) = replica.vector_index(table, position).await {
-            tracing::debug!(shard = %replica.core.id, %error, "could not start building a vector index");
+            tracing::debug!(
+                shard = %replica.core.id,
+                %error,
+                "could not start building a vector index"
+            );
         }
     }
 }

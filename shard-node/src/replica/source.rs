@@ -36,7 +36,11 @@ const COMMIT_DELAY: Duration = Duration::from_millis(2);
 pub(crate) async fn read_log(shard: &Shard, request: LogRequest) -> Result<LogAnswer, ShardError> {
     let core = &shard.core;
     if request.term > core.standing.term() {
-        tracing::warn!(shard = %core.id, term = %request.term, "another replica has become the shard's leader");
+        tracing::warn!(
+            shard = %core.id,
+            term = %request.term,
+            "another replica has become the shard's leader"
+        );
         core.standing.follow(request.term);
     }
     // The log can be truncated between two tenures, so all that is read from it is checked again.

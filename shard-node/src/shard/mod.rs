@@ -524,7 +524,8 @@ impl Shard {
     pub(crate) fn note_copied(&self, txn: &Txn, table: &TableDescriptor) -> Result<(), ShardError> {
         let Some(primary) = table.primary_copy() else { return Ok(()) };
         if primary != self.core.id {
-            let what = format!("table {} is written outside its primary copy", table.qualified_name());
+            let what =
+                format!("table {} is written outside its primary copy", table.qualified_name());
             return Err(ShardError::Internal { shard: self.core.id, what });
         }
         let storages = table.indexes.iter().map(|index| index.storage);

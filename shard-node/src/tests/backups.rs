@@ -28,7 +28,7 @@ async fn read(shard: &Shard, start: &CopyStart) -> Pages {
     pages
 }
 
-/// What a follower would ask that has all of a shard's log up to now.
+/// Returns the request of a follower that has all of a shard's log.
 fn question(follower: &Shard, term: Term) -> LogRequest {
     let (request, _) = crate::replica::follow::request(&follower.core, NodeId(9), Duration::ZERO);
     // Unrelated shards share term numbers, so the term of the last entry is left out.

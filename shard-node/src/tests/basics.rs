@@ -117,7 +117,8 @@ async fn a_failed_statement_leaves_no_trace() {
     assert!(shard.core.locks.is_idle());
 }
 
-/// Who wrote on one shard and reads on others ends its transaction on the one alone.
+/// A transaction that wrote on one shard and reads on others is ended only on the shard that it
+/// wrote.
 #[tokio::test]
 async fn a_transaction_that_only_reads_is_not_remembered() {
     let directory = tempfile::tempdir().expect("a directory");

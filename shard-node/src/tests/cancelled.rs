@@ -61,7 +61,7 @@ async fn a_commit_is_taken_back_or_its_outcome_is_awaited() {
     while shard.core.log.last_index() == before {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    // It stands behind the first one, which is in the log.
+    // It is queued after the first one, which is in the log.
     let (cancel_second, second) = begin(2);
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!second.is_finished());

@@ -61,9 +61,10 @@ impl Node {
         self.shard = open_shard(self.id, &self.disk, scratch, storage).expect("opens again");
     }
 
-    /// Power is gone and comes back.
+    /// Simulates a power loss and a restart.
     pub(super) fn crash(&mut self, rng: &mut StdRng) {
-        // In this order: work behind the scenes may go on meanwhile, and a state is never ahead of its log.
+        // In this order: background work may continue meanwhile, and a state is never ahead of its
+        // log.
         self.storage = self.storage.crash(rng.random());
         self.disk = self.disk.image(rng.random());
         let (scratch, storage) = (self.scratch.path(), self.storage.clone());
@@ -126,7 +127,7 @@ async fn a_copy_gets_rows_versions_and_index_entries_and_nothing_else() {
     assert_eq!(dump(&copy.shard, &all).await, dump(&source.shard, &all).await);
     assert_eq!(rows(&copy.shard, own(), &t).await.len(), 9);
     assert!(rows(&copy.shard, own(), &home).await.is_empty());
-    // A copy is never written past its primary copy.
+    // A copy is never written directly, only through its primary copy.
     let error = write(&copy.shard, own(), &t, insert(vec![int_row(50, 1)])).await;
     assert!(matches!(error, Err(ShardError::Internal { .. })), "{error:?}");
 }

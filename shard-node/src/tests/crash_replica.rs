@@ -30,7 +30,7 @@ pub(super) struct Disks {
 }
 
 impl Disks {
-    /// Has all that the leader has now.
+    /// Creates a full copy of the leader's current state.
     pub async fn copy(node: NodeId, leader: &dyn ShardClient) -> Result<Disks, ShardError> {
         let disks = Disks::default();
         transfer(SHARD, parts(&disks.log, disks.storage.clone()), node, leader).await?;
@@ -66,27 +66,26 @@ impl CrashReplica {
         self.end(Disks { log, storage: self.disks.storage.crash(0) });
     }
 
-    /// Power is gone. The seed says what is left of that which was not synced.
+    /// Simulates a power loss. The seed decides which unsynced data survives.
     pub fn lose_power(&mut self, seed: u64) {
         let log = self.disks.log.image(seed);
         self.end(Disks { log, storage: self.disks.storage.crash(seed) });
     }
 
-    /// The threads of the process before go on over disks that are nobody's any more, until they
-    /// end.
+    /// The previous process's threads continue on detached disks until they end.
     fn end(&mut self, left: Disks) {
         self.release();
         self.disks = left;
     }
 
-    /// Whoever waits in the process need not wait any more.
+    /// Releases all waiters in the process.
     fn release(&self) {
         self.disks.log.go_on();
         // In a term that it can never lead in.
         self.shard.core.standing.follow(Term(u64::MAX / 2));
     }
 
-    /// Begins anew with a copy, bound by what it has promised before.
+    /// Rebuilds the replica from a copy, keeping its earlier promises.
     pub async fn replace(&mut self, disks: Disks) {
         self.release();
         self.shard.shutdown().await.expect("shuts down");
@@ -125,7 +124,7 @@ pub(super) fn dump(shard: &Shard) -> (BTreeMap<(u8, Bytes), Bytes>, Counters) {
     (stored, shard.core.counters.lock().clone())
 }
 
-/// The seeds of a night: `CORTEX_REPLICA_SEEDS=from..to`, or these.
+/// The seeds of the long run: `CORTEX_REPLICA_SEEDS=from..to`, or these.
 pub(super) fn nightly_seeds(otherwise: Range<u64>) -> Range<u64> {
     super::seeds_of("CORTEX_REPLICA_SEEDS", otherwise)
 }

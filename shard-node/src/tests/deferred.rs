@@ -157,7 +157,7 @@ async fn what_was_put_off_holds_before_the_commit_or_nothing_is_committed() {
     assert_eq!(family.waiting(txn).await, [CHILD]);
     let missing = family.check(txn, 2).await;
     assert!(is_violation(&missing, "insert or update"), "{missing:?}");
-    // A check that another one undoes was none.
+    // A check that is rolled back does not count.
     family.write(in_txn(txn, 3), parent, insert(vec![int_row(5, 0)]), true).await.expect("parent");
     assert!(family.check(txn, 4).await.expect("all are there").is_empty());
     family.shard.rollback_to(TxnId(txn), 3).await.expect("undone");
@@ -172,7 +172,7 @@ async fn what_was_put_off_holds_before_the_commit_or_nothing_is_committed() {
     assert!(matches!(forgotten, Err(ShardError::Internal { .. })), "{forgotten:?}");
     assert!(rows(&family.shard, RequestContext::default(), child).await.is_empty());
 
-    // What is undone waits for nothing.
+    // A rolled-back change has no pending check.
     let txn = family.begin();
     family.write(in_txn(txn, 1), child, insert(vec![int_row(10, 5)]), true).await.expect("waits");
     family.shard.rollback_to(TxnId(txn), 1).await.expect("undone");

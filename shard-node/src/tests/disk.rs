@@ -95,7 +95,7 @@ async fn dropped_storages_disappear_also_after_a_restart() {
     assert_eq!(shard.storages().await.expect("storages"), [other.storage]);
     let late = write(&shard, auto.clone(), &t, many(5000)).await;
     assert!(matches!(late, Err(ShardError::StaleEpoch { .. })), "{late:?}");
-    // A reader that was planned before the drop is told so, and not shown half of the rows.
+    // A read that was planned before the drop fails instead of returning half of the rows.
     let stale = RequestContext::default();
     let request =
         ScanRowsRequest { context: stale, spec: scan_spec(&t, Access::Full), reverse: false };
@@ -120,8 +120,7 @@ async fn dropped_storages_disappear_also_after_a_restart() {
     assert_eq!(shard.storages().await.expect("storages"), [other.storage]);
 }
 
-/// A shard that opened without its state, or with a part of it, would answer as if the rest had
-/// never been.
+/// A shard that opened with a missing or partial state would silently lose data.
 #[tokio::test]
 async fn a_state_that_lacks_a_part_or_is_old_is_refused() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -22,7 +22,8 @@ use super::{
 };
 use crate::Shard;
 
-/// Table 100: `id`, `v` with a unique index (101), `w` with another (102), and until when a row is there (103).
+/// Table 100: `id`, `v` with a unique index (101), `w` with another (102), and the expiry time
+/// (103).
 fn expiring() -> TableDescriptor {
     let expires = ScalarExpr::Column { position: 3, ty: TypeMod::plain(SqlType::Timestamptz) };
     let has_end = ScalarExpr::Not(Box::new(ScalarExpr::IsNull(Box::new(expires))));
@@ -90,13 +91,13 @@ async fn the_statement_s_time_decides_and_space_comes_back() {
     let (shard, t) = (&node.shard, Arc::new(expiring()));
     let many = (0..2000).map(|id| row(id, (id % 4 != 0).then_some(i64::from(id))));
     write(shard, at(0), &t, insert(many.collect())).await.expect("rows");
-    // Rows without an end have no entry in the index over it.
+    // Rows without an expiry time have no entry in the expiry index.
     assert_eq!(stored(shard, &t).await, [2000, 2000, 1500, 2000]);
     assert_eq!(ids(shard, &t, 9).await[..6], [0, 4, 8, 10, 11, 12]);
     assert!(
         get(shard, at(9), &t, 10).await.is_some() && get(shard, at(10), &t, 10).await.is_none()
     );
-    // Nobody has told the shard of the table.
+    // The table has not been reported to the shard.
     shard.sweep_once(1000).await;
     assert_eq!(stored(shard, &t).await, [2000, 2000, 1500, 2000]);
     assert_eq!(status(shard, &t).await, ExpiryStatus { rows_expiring: 1500, ..Default::default() });

@@ -108,7 +108,8 @@ async fn a_child_needs_its_parent() {
     assert!(family.shard.core.locks.is_idle());
 }
 
-/// While a row seems to end, its parent may go. Who then gives the row more time, having seen it before, must not bring it back alone.
+/// While a row appears expired, its parent may be deleted. A transaction that saw the row earlier
+/// and extends its expiry time must not revive it as an orphan.
 #[tokio::test]
 async fn a_row_that_gets_more_time_needs_its_parent_again() {
     let family = family(ReferentialAction::NoAction, false).await;
@@ -244,7 +245,7 @@ async fn a_statement_in_several_requests_is_checked_with_its_last() {
     assert!(matches!(missing, Err(ShardError::ForeignKeyViolation { .. })), "{missing:?}");
     // The gateway undoes the statement's other requests.
     shard.rollback_to(TxnId(1), 2).await.expect("undone");
-    // What another statement owes does not come up in the next one.
+    // Another statement's pending checks do not affect the next statement.
     send(insert(vec![int_row(4, 9)]), 3, true).await.expect("not checked yet");
     shard.rollback_to(TxnId(1), 3).await.expect("undone");
     let key = |id| WriteOp::DeleteByKey {

@@ -21,7 +21,7 @@ use crate::{Shard, ShardConfig};
 const BATCH_ROWS: i32 = 100;
 const ROW_BYTES: usize = 8_000;
 
-/// How long a shard may take to give room back by itself.
+/// How long a shard may take to reclaim space automatically.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Volume(PathBuf);

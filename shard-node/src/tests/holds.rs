@@ -121,7 +121,7 @@ async fn a_transaction_inside_may_end_in_its_grace() {
     let held = holding.await.expect("a hold");
     assert!(held >= index);
     drop(outside);
-    // Who wrote what does not move commits behind the fence.
+    // A transaction that wrote rows that do not move commits after the fence.
     fence(&shard).await;
     shard.commit(TxnId(3)).await.expect("nothing of it moved");
     assert!(shard.core.locks.is_idle());

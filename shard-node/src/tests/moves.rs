@@ -54,10 +54,10 @@ const LIMIT: Duration = Duration::from_millis(200);
 /// (tenant, id) → u
 type Model = BTreeMap<(i32, i32), i32>;
 
-/// Rows with what becomes of them.
+/// Rows with their new values.
 type Changes = Vec<((i32, i32), Option<i32>)>;
 
-/// Who owns the slots that move, and the version of that.
+/// The owner of the moving slots, and the map's version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Map {
     pub epoch: u64,
@@ -125,7 +125,8 @@ enum Phase {
     Idle,
     Moving,
     Cutover,
-    /// The map is published; the source is to be cleaned. Or it is given up, and the target is.
+    /// The map is published and the source must be cleaned, or the move is aborted and the target
+    /// must be cleaned.
     Cleaning(ShardId),
 }
 
@@ -135,7 +136,7 @@ struct World {
     map: Map,
     older: Vec<Map>,
     committed: Model,
-    /// Rows of the table without a key, as often as they are there.
+    /// Rows of the table without a key, including duplicates.
     bag: BTreeMap<(i32, i32), u32>,
     open: Vec<Open>,
     next_txn: u64,
@@ -187,7 +188,7 @@ impl World {
         }
     }
 
-    /// Power is gone and comes back.
+    /// Simulates a power loss and a restart.
     fn crash(&mut self, id: ShardId) {
         let node = &mut self.nodes[id.0 as usize - 1];
         node.disk.heal();
@@ -405,7 +406,7 @@ impl World {
         }
     }
 
-    /// After a crash: whether the writes are there. Nothing but its writes tells of a transaction.
+    /// Returns whether the writes survived a crash. They are the only evidence of the transaction.
     fn has_committed(
         &self,
         id: ShardId,
@@ -442,7 +443,7 @@ impl World {
                     return;
                 }
                 Err(ShardError::StaleEpoch { .. })
-                    // Between the fences and the new map nobody reads.
+                    // Between the fences and the new map, no read succeeds.
                     if map != self.map || self.phase == Phase::Cutover => {}
                 Err(error) => panic!("reading on {owner} under {map:?}: {error}"),
             }
@@ -587,7 +588,7 @@ impl World {
         let hold = HoldRanges { id, tables: ranges(map), grace: GRACE, limit };
         let asked = Instant::now();
         let held = source.hold_ranges(hold).await?;
-        // Nothing changes in the ranges behind this, as long as the hold lasts.
+        // Nothing changes in the ranges after this, as long as the hold lasts.
         let before = moving_rows(&source);
         self.lose()?;
         self.drain(raised, held).await?;
@@ -612,7 +613,7 @@ impl World {
         if self.chance(3) {
             self.serve().await;
         }
-        // Should the hold have ended before: behind the fence nothing can have changed either.
+        // Even if the hold ended earlier, nothing can have changed after the fence.
         self.drain(raised, fenced).await?;
         drop(target);
         self.publish(next);
@@ -697,14 +698,14 @@ impl World {
         for id in SHARDS {
             let poison = self.shard(id).core.poison.get().cloned();
             match poison {
-                // Work behind the scenes met a fault just before it was healed, and says so only now.
+                // Background work hit a fault just before it was healed, and reports it only now.
                 Some(reason) if reason.contains("no power") => self.crash(id),
                 other => assert_eq!(other, None, "shard {id}"),
             }
         }
     }
 
-    /// Lets the move and the transactions come to their end, and looks at everything.
+    /// Lets the move and the transactions finish, and verifies everything.
     async fn finish(&mut self, seed: u64) {
         for txn in std::mem::take(&mut self.open) {
             self.roll_back(&txn).await;

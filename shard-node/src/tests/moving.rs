@@ -137,7 +137,7 @@ async fn a_home_table_moves_as_a_whole_and_old_snapshots_still_see_it() {
     let sums = checksum(source.shard.clone()).await;
     assert_eq!(sums, checksum(target.shard.clone()).await);
     assert_eq!(sums[0].rows, 500);
-    // What the map says is the shard's own is not deleted.
+    // Rows that the map assigns to the shard are not deleted.
     let refused = source.shard.drop_ranges(ID, whole(&before)).await;
     assert!(matches!(refused, Err(ShardError::Internal { .. })), "{refused:?}");
     let old = source.shard.open_snapshot(&own(), &[]).await.expect("a snapshot");
@@ -172,7 +172,7 @@ async fn a_range_leaves_its_neighbours_and_their_index_entries() {
         }
         node.shard.checksum_ranges(&own(), whole(&after)).await.expect("agrees");
     }
-    // An ended move takes nothing any more.
+    // An ended move accepts no more steps.
     let to = MovePosition::Following { log: CopyCursor::default() };
     let tables = upper(&after);
     let late = ApplyMoving { id: ID, tables, page: None, rows: vec![], from: None, to };
@@ -224,7 +224,7 @@ async fn the_log_is_kept_for_a_reader_and_one_that_comes_late_is_told() {
         cursor = next;
     }
     assert_eq!(n_rows, 390 + 600);
-    // The reader has all of it: now it goes.
+    // The reader has caught up, so the log is purged.
     shard.checkpoint().await.expect("a checkpoint");
     let answer = shard.read_moving(read(2)).await.expect("an answer");
     assert!(matches!(answer, MovingRows::Behind), "{answer:?}");
@@ -308,7 +308,7 @@ async fn a_sequence_that_moves_gives_no_value_twice() {
     let state = SequenceState { is_gone: false, turn: 1, ..state };
     target.shard.sequence_set(&spec, state).await.expect("moved");
     assert_eq!(target.shard.sequence_next(&spec, 1).await.expect("a value").first, 7);
-    // Nobody has used it: the first value is still to come.
+    // It is unused: the first value is still to come.
     let fresh = SequenceSpec { storage: StorageId(901), start: 5, ..spec };
     source.shard.sequence_set(&fresh, gone(1)).await.expect("gone");
     let state = source.shard.sequence_get(&fresh).await.expect("an answer").expect("a state");
@@ -327,11 +327,11 @@ async fn what_comes_late_changes_no_sequence() {
     let setval = SequenceState { last_value: 70, is_called: true, ..SequenceState::default() };
     let stale = |answer| matches!(answer, Err(ShardError::StaleEpoch { .. }));
     node.shard.sequence_next(&spec, 3).await.expect("values");
-    // The same request twice is one.
+    // A repeated request is idempotent.
     for _ in 0..2 {
         node.shard.sequence_set(&spec, gone).await.expect("gone");
     }
-    // Whoever sets a value has to find the shard where the sequence is.
+    // Setting a value must go to the shard that has the sequence.
     assert!(stale(node.shard.sequence_set(&spec, setval).await));
     for _ in 0..2 {
         node.shard.sequence_set(&spec, back).await.expect("back");

@@ -25,11 +25,11 @@ use crate::{
     storage::Keyspace,
 };
 
-/// Replicas; two of them are more than half.
+/// Number of replicas. Two are a majority.
 const REPLICAS: usize = 3;
 const MAJORITY: usize = 2;
 
-/// Seeds of the check, of a night, and events of each.
+/// Seeds of the normal and the long run, and events per seed.
 const SEEDS: Range<u64> = 0..40;
 const NIGHTLY_SEEDS: Range<u64> = 0..5000;
 const EVENTS: usize = 120;
@@ -50,14 +50,14 @@ impl Replica {
         &self.process.shard
     }
 
-    /// Power is gone and comes back.
+    /// Simulates a power loss and a restart.
     fn crash(&mut self, rng: &mut StdRng) {
         self.process.lose_power(rng.random());
         self.process.open();
         self.late.lock().take();
     }
 
-    /// Begins anew with all that the leader has.
+    /// Rebuilds the replica from a full copy of the leader.
     async fn copy(&mut self, leader: &dyn ShardClient) -> Result<(), ShardError> {
         let disks = Disks::copy(self.process.node, leader).await?;
         self.process.replace(disks).await;
@@ -70,10 +70,10 @@ impl Replica {
     }
 }
 
-/// An answer that is still on its way, and the place that it was asked for.
+/// An answer in flight, and the log position that it was requested for.
 type Late = Mutex<Option<(LogIndex, LogAnswer)>>;
 
-/// A leader as it is reached over a network that loses questions or answers, or holds them up.
+/// A leader reached over a network that loses or delays requests and answers.
 #[derive(Debug)]
 struct Link {
     leader: Arc<Shard>,
@@ -125,7 +125,7 @@ struct Change {
 struct World {
     rng: StdRng,
     replicas: Vec<Replica>,
-    /// What the meta shard says.
+    /// The meta shard's record.
     leader: usize,
     term: Term,
     table: Arc<TableDescriptor>,
@@ -158,7 +158,7 @@ impl World {
         leaders[self.rng.random_range(0..leaders.len())]
     }
 
-    /// Whoever believes to lead takes a write.
+    /// A replica that believes it is the leader accepts a write.
     async fn write(&mut self) {
         let by = self.any_leader();
         let shard = self.replicas[by].shard().clone();
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// A follower asks whom it takes for the leader.
+    /// A follower fetches from the replica that it believes is the leader.
     async fn follow(&mut self) {
         let follower = self.rng.random_range(0..REPLICAS);
         // It may not have heard of the newest one.
@@ -212,7 +212,7 @@ impl World {
         self.confirm(leader).await;
     }
 
-    /// What one follower has on its disk besides the leader is confirmed to clients.
+    /// A write is acknowledged to clients once the leader and one follower have it on disk.
     async fn confirm(&mut self, leader: usize) {
         let status = self.replicas[leader].process.status().await;
         if status.role != ReplicaRole::Leader {
@@ -228,14 +228,14 @@ impl World {
 
     async fn crash(&mut self) {
         let at = self.rng.random_range(0..REPLICAS);
-        // What it has not confirmed may be gone, and is nobody's any more.
+        // Its unacknowledged writes may be lost.
         self.replicas[at].crash(&mut self.rng);
         if at == self.leader {
             self.replicas[at].lead(self.term).await;
         }
     }
 
-    /// More than half pledge themselves; the one of them that has most leads.
+    /// A majority promises the new term, and the replica with the newest log among them leads.
     async fn promote(&mut self) {
         let term = Term(self.term.0 + 1);
         let away = self.rng.random_range(0..REPLICAS);
@@ -255,14 +255,14 @@ impl World {
         self.replicas[at].lead(term).await;
     }
 
-    /// The log is given up as if followers had been away for long.
+    /// Purges the log as if followers had been unreachable for long.
     async fn purge(&mut self) {
         let shard = self.replicas[self.leader].shard();
         shard.keep_followers(&[]);
         shard.checkpoint().await.expect("a checkpoint");
     }
 
-    /// The network is whole, and everybody knows who leads.
+    /// Heals the network, and informs all replicas of the leader.
     async fn heal(&mut self) {
         let leader = self.replicas[self.leader].shard().clone();
         for at in (0..REPLICAS).filter(|at| *at != self.leader) {
@@ -333,7 +333,8 @@ fn confirmed_writes_outlive_cuts_crashes_and_promotions_over_many_seeds() {
     run(nightly_seeds(NIGHTLY_SEEDS));
 }
 
-/// Two lives of a shard never share a directory: the first would write into files of the second.
+/// Two instances of a shard never share a directory: the first would write into files of the
+/// second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_is_replaced_when_nobody_has_it_any_more() {
     let (one, other) = (tempfile::tempdir(), tempfile::tempdir());

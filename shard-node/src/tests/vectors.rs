@@ -113,7 +113,7 @@ fn found(table: &TableDescriptor, rows: &NearestRows) -> Vec<(i32, u64)> {
     rows.rows.iter().map(|it| (decode(table, &it.row).0, it.distance.to_bits())).collect()
 }
 
-/// What is right.
+/// Returns the expected result.
 fn expected(
     model: &Model,
     distance: Distance,
@@ -337,7 +337,7 @@ async fn an_index_answers_as_brute_force_through_all_changes() {
     }
     assert!(n_indexed > 500, "the index was used {n_indexed} times");
     let with_vectors = model.values().filter(|(_, vector)| vector.is_some()).count();
-    // What ended was collected, or left behind when the index was made anew.
+    // Ended entries were collected, or dropped when the index was rebuilt.
     let status = ready(&shard, &t).await;
     assert!(status.rows_dead < 200, "{status:?}");
     assert_eq!(status.rows_total, model.len() as u64);
@@ -442,7 +442,7 @@ async fn equal_vectors_and_rows_that_are_gone_hide_nothing() {
     write(&shard, RequestContext::default(), &t, insert(rows.clone())).await.expect("rows");
     ready(&shard, &t).await;
     check_distances(&shard, &t, &mut rng).await;
-    // Somebody still reads what was, so nothing can be collected.
+    // A reader still uses the old state, so nothing can be collected.
     let old = shard.open_snapshot(&RequestContext::default(), &[]).await.expect("opens");
     for round in 0..5 {
         for row in rows.iter().filter(|row| decode_id(row) % 50 != round + 1) {
@@ -542,7 +542,7 @@ async fn a_dropped_index_leaves_nothing() {
     shard.drop_storage(vec![StorageId(101)]).await.expect("a drop");
     exists(false).await;
     assert!(!shard.storages().await.expect("storages").contains(&StorageId(101)));
-    // Who still has the old descriptor gets the right answer, and no new index.
+    // A request with the old descriptor gets the right answer, and creates no index.
     assert!(!check(&shard, RequestContext::default(), &t, &model, &mut rng).await);
     shard.vector_index(t.clone(), 0).await.expect_err("no index");
     change(&shard, RequestContext::default(), &t, &mut model, &mut rng).await;

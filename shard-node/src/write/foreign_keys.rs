@@ -148,7 +148,7 @@ impl Statement<'_> {
         let mut put_off = BTreeMap::new();
         while let Some(effect) = pending.pop_front() {
             if let Some(new) = &effect.new {
-                // While the row was about to expire, its parent could be deleted.
+                // While the row appeared expired, its parent may have been deleted.
                 let is_renewed =
                     effect.table.ttl.is_some_and(|ttl| self.is_changed(&effect, &[ttl]));
                 for (position, foreign_key) in effect.table.foreign_keys.iter().enumerate() {

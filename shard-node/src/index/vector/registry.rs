@@ -135,7 +135,11 @@ impl VectorIndexes {
             match workers::start(core, self.jobs.1.clone(), n) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
-                    tracing::error!(shard = %self.shard, %error, "could not start a vector index thread; searches scan all rows");
+                    tracing::error!(
+                        shard = %self.shard,
+                        %error,
+                        "could not start a vector index thread; searches scan all rows"
+                    );
                 }
             }
         }

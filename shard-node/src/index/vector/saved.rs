@@ -104,7 +104,13 @@ pub(super) fn save(core: &Core, index: &Index, built: &Built) {
     *index.saved_at.lock() = Some(Instant::now());
     index.unsaved.store(0, Ordering::Relaxed);
     if let Err(error) = write(core, index, &table, built) {
-        tracing::warn!(shard = %index.shard, table = table.qualified_name(), index = %index.id.index, %error, "could not save a vector index; the next start must index more rows again");
+        tracing::warn!(
+            shard = %index.shard,
+            table = table.qualified_name(),
+            index = %index.id.index,
+            %error,
+            "could not save a vector index; the next start must index more rows again"
+        );
     }
     // The index may have been dropped, and its files deleted, before this file was written.
     if index.is_gone() {
@@ -179,7 +185,13 @@ pub(super) fn open(core: &Core, index: &Index) -> Option<(Arc<dyn VectorIndex>, 
         Err(Unusable::Io(error)) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
             let table = index.table.load();
-            tracing::warn!(shard = %index.shard, table = table.qualified_name(), file = %path.display(), %error, "could not load a vector index snapshot; rebuilding the index from its rows");
+            tracing::warn!(
+                shard = %index.shard,
+                table = table.qualified_name(),
+                file = %path.display(),
+                %error,
+                "could not load a vector index snapshot; rebuilding the index from its rows"
+            );
             None
         }
     }
@@ -249,6 +261,11 @@ pub(super) fn remove(shard: ShardId, directory: &Path, is_gone: impl Fn(&IndexId
         of_gone.into_iter().try_for_each(fs::remove_file)
     });
     if let Err(error) = removed {
-        tracing::warn!(%shard, directory = %directory.display(), %error, "could not delete the snapshots of dropped vector indexes");
+        tracing::warn!(
+            %shard,
+            directory = %directory.display(),
+            %error,
+            "could not delete the snapshots of dropped vector indexes"
+        );
     }
 }

@@ -68,10 +68,21 @@ impl Index {
             let name = table.qualified_name();
             match refused {
                 Some(error) => {
-                    tracing::warn!(shard = %self.shard, table = name, index = %self.id.index, %error, "paused updating a vector index; searches scan the unindexed rows");
+                    tracing::warn!(
+                        shard = %self.shard,
+                        table = name,
+                        index = %self.id.index,
+                        %error,
+                        "paused updating a vector index; searches scan the unindexed rows"
+                    );
                 }
                 None => {
-                    tracing::info!(shard = %self.shard, table = name, index = %self.id.index, "resumed updating a vector index");
+                    tracing::info!(
+                        shard = %self.shard,
+                        table = name,
+                        index = %self.id.index,
+                        "resumed updating a vector index"
+                    );
                 }
             }
         }
@@ -102,7 +113,14 @@ impl Index {
     pub(super) fn fail(self: &Arc<Index>, core: &Core, error: ShardError) {
         let table = self.table.load();
         let name = table.qualified_name();
-        tracing::error!(shard = %self.shard, table = name, index = %self.id.index, %error, "vector index is unusable until the shard restarts or the missing memory is available; searches scan all rows");
+        tracing::error!(
+            shard = %self.shard,
+            table = name,
+            index = %self.id.index,
+            %error,
+            "vector index is unusable until the shard restarts or the missing memory is \
+             available; searches scan all rows"
+        );
         self.built.store(None);
         core.vectors.unfollow(self);
         self.delta.clear();

@@ -49,11 +49,11 @@ pub(super) fn place(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
-/// See the module.
+/// A simulated process with a replica.
 pub(super) struct Host {
     pub replica: CrashReplica,
     network: Arc<Network>,
-    /// Of a millisecond so many microseconds pass on its clock.
+    /// Microseconds that pass on its clock per simulated millisecond.
     speed: u64,
     starts_at: Option<u64>,
     disk_answers_at: Option<u64>,
@@ -173,8 +173,8 @@ impl Host {
         self.replica.shard.core.followers.wake();
     }
 
-    /// Whether it waits for more than its threads can do by themselves: for its disk, or for
-    /// followers.
+    /// Returns true if the process waits for its disk or for followers, which its own threads
+    /// cannot resolve.
     pub fn is_held_up(&self) -> bool {
         let core = &self.replica.shard.core;
         let progress = core.progress();
@@ -184,15 +184,15 @@ impl Host {
                 && core.quorum.request().is_some_and(|request| !is_confirmed(request))
     }
 
-    /// How many things it does that go on by themselves.
+    /// Returns the number of its background activities.
     pub fn n_doing(&self) -> usize {
         let own = [is_busy(&self.follows), is_busy(&self.takes_office), is_busy(&self.campaigns)];
         let n_own = own.into_iter().filter(|is_busy| *is_busy).count();
         usize::from(is_busy(&self.copies)) + if self.is_held_up() { 0 } else { n_own }
     }
 
-    /// What the process does in a round. `patience`: for how many milliseconds longer than it must
-    /// it waits before it stands for election.
+    /// Runs one round of the process. `patience` is the extra milliseconds that it waits before it
+    /// campaigns.
     pub async fn live(&mut self, meta: &mut Meta, patience: u64) {
         let now = self.network.now();
         if self.is_down() || self.network.pause_of(self.at()) > 0 {
@@ -240,7 +240,7 @@ impl Host {
         shard.set_voters(Some(&self.known.voters_besides(self.replica.node)));
         let is_new = term > self.led;
         let is_deposed = match is_new {
-            // It has promised to follow somebody who was not elected.
+            // It has promised to follow a candidate that was not elected.
             true => shard.term() > term,
             false => shard.role() == ReplicaRole::Follower,
         };
@@ -275,7 +275,7 @@ impl Host {
         match done(&mut self.copies) {
             Some(Ok(disks)) => {
                 self.stop();
-                // Where the disk does not answer it begins anew.
+                // It restarts if the disk does not respond.
                 if self.disk_answers_at.is_none() {
                     self.replica.replace(disks).await;
                     self.is_new = false;

@@ -51,7 +51,7 @@ impl Held {
     }
 }
 
-/// The meta shard, and what has happened: for whoever looks into a seed that failed.
+/// The meta shard, and an event history for debugging a failed seed.
 pub(super) struct Meta {
     pub held: Held,
     network: Arc<Network>,
@@ -79,7 +79,7 @@ impl Meta {
         self.note(format_args!("meta {} {told}", if is_done { "does" } else { "refuses" }));
     }
 
-    /// A process wants a change, which may arrive late, twice or never.
+    /// Submits a change, which may arrive late, twice or never.
     pub fn ask(&mut self, from: usize, change: ReplicaChange) {
         let (now, meta) = (self.network.now(), self.network.meta());
         let fate = self.network.fate(from, meta);
@@ -95,7 +95,7 @@ impl Meta {
         }
     }
 
-    /// What is late arrives.
+    /// Delivers the delayed changes.
     pub fn hear(&mut self) {
         let now = self.network.now();
         let (due, later): (Vec<_>, _) =

@@ -52,24 +52,23 @@ use super::{
 };
 use crate::{Shard, replica::clock::Clock};
 
-/// Seeds of the check and of a night, and rounds of each.
+/// Seeds of the normal and the long run, and rounds per seed.
 const SEEDS: Range<u64> = 0..60;
 const NIGHTLY_SEEDS: Range<u64> = 0..20_000;
 const ROUNDS: usize = 120;
 
-/// Seeds that found something: a disk that hung, and with it whoever asked how the log is (5), two
-/// replicas that deposed each other for ever (16), and one that voted for what it had before it was
-/// deleted (55).
+/// Seeds that found bugs: a hung disk that also blocked status requests for the log (5), two
+/// replicas that deposed each other forever (16), and a replica that voted based on data it had
+/// before it was deleted (55).
 const FOUND: [u64; 3] = [5, 16, 55];
 
-/// Rounds without faults after which the replicas must have a leader, and all the same.
+/// Fault-free rounds after which the replicas must have a leader and be equal.
 const HEALING_ROUNDS: usize = 600;
 
 /// After so many of those rounds, threads get another millisecond at each step.
 const HEALING_ROUNDS_PER_MS: u64 = 40;
 
-/// How long threads may take for what they do by themselves, before the world moves on without
-/// them.
+/// How long threads may take for their own work before the simulation continues without them.
 const CALM_MAX: Duration = Duration::from_millis(2);
 
 /// Rows with notes of so many bytes make several entries of a transaction.
@@ -81,7 +80,7 @@ struct Write {
     life: u64,
     rows: Vec<i32>,
     is_heard: bool,
-    /// With the term of the leader, if it was the same before and behind it.
+    /// Includes the leader's term, if it was the same before and after the write.
     answer: AbortOnDropHandle<(Result<u64, ShardError>, Option<Term>)>,
 }
 
@@ -93,11 +92,11 @@ struct World {
     table: Arc<TableDescriptor>,
     next_row: i32,
     writes: Vec<Write>,
-    /// Rows of writes that were answered, or read: they stay.
+    /// Rows of writes that were acknowledged or read. They must persist.
     certain: BTreeSet<i32>,
-    /// Rows of writes that were refused: they never come.
+    /// Rows of writes that were rejected. They must never appear.
     refused: BTreeSet<i32>,
-    /// Who answered in each term.
+    /// The replica that answered in each term.
     answered: BTreeMap<Term, usize>,
     /// Real time that threads get at each step, also those that seem to wait for others.
     slack: Duration,
@@ -169,7 +168,7 @@ impl World {
     async fn run(seed: u64) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut world = World::new(seed, &mut rng);
-        // Of 64 messages so many have bad luck.
+        // The number of faulty messages per 64.
         let weather = [0, 1, 4, 12][rng.random_range(0..4)];
         for _ in 0..ROUNDS {
             let round = Round::draw(&mut rng, world.hosts.len());
@@ -215,7 +214,7 @@ impl World {
     }
 
     fn end(&mut self, at: usize, power_loss: Option<u64>, time: u64) {
-        // What clients have heard until now is so.
+        // All results that clients have received so far must hold.
         self.hear_writers();
         self.hosts[at].end(power_loss, time);
     }
@@ -242,7 +241,7 @@ impl World {
         self.meta.change(change);
     }
 
-    /// Time goes on, and everybody does what there is to do.
+    /// Advances time, and lets every process do its pending work.
     async fn pass(&mut self, round: &Round) {
         self.network.advance(round.time);
         self.hosts.iter_mut().for_each(|host| host.advance(round.time));
@@ -261,7 +260,7 @@ impl World {
         self.read().await;
     }
 
-    /// Waits for what threads do by themselves.
+    /// Waits for the threads' own work.
     async fn calm(&self) {
         let end = Instant::now() + self.slack;
         while Instant::now() < end {
@@ -308,7 +307,7 @@ impl World {
         self.writes.push(Write { at, life: process.life, rows, is_heard, answer });
     }
 
-    /// Clients hear what has become of their writes.
+    /// Delivers the outcomes of writes to the clients.
     fn hear_writers(&mut self) {
         for write in std::mem::take(&mut self.writes) {
             let is_connected = write.life == self.network.process(write.at).life;
@@ -368,7 +367,7 @@ impl World {
         self.certain = rows;
     }
 
-    /// Faults end: soon there is a leader, and all have the same.
+    /// Ends the faults. Soon there must be a leader, and all replicas must be equal.
     async fn heal(&mut self) {
         self.meta.note("faults end");
         self.network.heal();

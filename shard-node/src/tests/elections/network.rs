@@ -22,23 +22,23 @@ use tokio::sync::watch;
 
 use crate::{Shard, tests::crash_replica::SHARD};
 
-/// After so many milliseconds nobody waits for a vote any more, or for any other answer.
+/// Timeouts in milliseconds for a vote, and for any other answer.
 const VOTE_MAX: u64 = 500;
 const ANSWER_MAX: u64 = 5000;
 
-/// What becomes of a question and of its answer, in milliseconds.
+/// The delays of a request and its answer, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Fate {
     pub question_is_lost: bool,
     answer_is_lost: bool,
     pub question_takes: u64,
     answer_takes: u64,
-    /// The question arrives once more then.
+    /// The time at which the request is delivered again.
     pub again_after: Option<u64>,
 }
 
 impl Fate {
-    /// `weather`: of 64 messages so many have bad luck.
+    /// `weather` is the number of faulty messages per 64.
     pub fn draw(rng: &mut StdRng, weather: u32) -> Fate {
         let (luck, kind) = (rng.random_range(0..64), rng.random_range(0..6));
         let takes = rng.random_range(1..2000);
@@ -75,10 +75,10 @@ struct Links {
 }
 
 pub(super) struct Network {
-    /// Milliseconds that have passed; no replica knows them.
+    /// Elapsed milliseconds, which no replica can read.
     now: watch::Sender<u64>,
     links: Mutex<Links>,
-    /// Messages on their way for which somebody waits.
+    /// Messages in flight that a caller waits for.
     n_travelling: AtomicUsize,
 }
 
@@ -240,7 +240,7 @@ impl Wire {
                 wire.deliver(question).await
             });
         }
-        // It goes on its way also when nobody waits for the answer any more.
+        // The message is delivered even if the caller no longer waits for the answer.
         let wire = self.clone();
         let answer = tokio::spawn(async move {
             wire.network.travel(fate.question_takes).await;

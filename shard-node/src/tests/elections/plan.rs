@@ -3,7 +3,7 @@
 
 use rand::{Rng, rngs::StdRng, seq::SliceRandom};
 
-/// Whom something hits.
+/// The target of a fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Who {
     Leader,
@@ -44,7 +44,7 @@ pub(super) enum Event {
         who: Who,
         time: u64,
     },
-    /// The leader gives its log up.
+    /// The leader purges its log.
     Purge,
     Remove(usize),
     Add(usize),
@@ -79,14 +79,14 @@ impl Event {
 /// What a client writes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientWrite {
-    /// Whom it takes for the leader.
+    /// The replica that the client believes is the leader.
     pub to: Who,
     pub n_rows: i32,
     /// Whether the answer reaches it.
     pub is_heard: bool,
 }
 
-/// A round: time passes, then everybody does what there is to do, in this order.
+/// A round: time passes, then the processes do their work in this order.
 #[derive(Debug)]
 pub(super) struct Round {
     pub time: u64,
@@ -116,7 +116,7 @@ impl Round {
         Round { time, order, patience, event, write }
     }
 
-    /// One in which nothing bad happens.
+    /// A round without faults.
     pub fn quiet(n: usize, turn: usize) -> Round {
         let patience = (0..n).map(|at| (at + turn) as u64 * 97 % 400).collect();
         Round { time: 100, order: (0..n).collect(), patience, event: Event::Nothing, write: None }
