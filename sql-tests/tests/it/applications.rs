@@ -20,7 +20,7 @@ use crate::{
     kits::{Kit, script},
 };
 
-/// The database of an application in a PostgreSQL that others may use.
+/// Name of the application's database, because the PostgreSQL server may be shared.
 const DATABASE: &str = "cortex_application";
 
 /// Runs a program on a database. It must succeed.
@@ -136,7 +136,7 @@ fn django() -> Result<()> {
         run(command)
     };
     if is_installed("pg_dump") {
-        // What pg_dump takes from the shop is the same shop elsewhere.
+        // A pg_dump of the shop must restore to an identical database.
         let copy = CortexServer::start(2)?;
         restore(&copy.target, &dump(&server.target, &[])?)?;
         manage(&copy.target, &["migrate", "--check"])?;

@@ -20,7 +20,7 @@ pub(crate) const SHARDS: usize = 3;
 /// A command that should be refused and keeps running is killed after this time.
 const REFUSAL_MAX: Duration = Duration::from_secs(60);
 
-/// How long writers go on before a backup begins, and behind it.
+/// How long writers run before and after a backup.
 const WRITING: Duration = Duration::from_millis(300);
 
 /// One object of each kind: home, sharded and reference tables, sequences, views, roles, documents
@@ -103,7 +103,7 @@ pub(crate) fn back_up(target: &Target, folder: &Path) -> Result<()> {
     done(program("backup")?.arg(folder).args(["--connect", &address(target)]))
 }
 
-/// Two rows at a time on one shard, and a table whose rows get another storage again and again.
+/// Writes two rows at a time on one shard, and repeatedly replaces the storage of a table.
 fn write(target: &Target, stop: &AtomicBool, n_written: &AtomicI64) -> Result<()> {
     let mut client = Client::connect(target)?;
     for n in 1.. {
@@ -163,7 +163,7 @@ fn a_backup_under_load_fits_together() -> Result<()> {
 
     let restored = tempfile::tempdir()?;
     done(program("restore")?.arg(&folder).arg(restored.path().join("data")))?;
-    // Beside the one that was copied.
+    // The restored database runs alongside the original.
     let mut copy = CortexServer::open(restored, SHARDS)?;
     let mut other = copy.connect()?;
     ensure!(answers(&mut other)? == expected, "{}", copy.log());
@@ -180,7 +180,7 @@ fn a_backup_under_load_fits_together() -> Result<()> {
         let n = number(&mut other, &format!("SELECT count(*) FROM {table}"))?;
         ensure!(n == 50, "{table} has {n} rows");
     }
-    // Both go on, each by itself.
+    // The two databases continue independently.
     let add = "INSERT INTO home (name) VALUES ('new') RETURNING id";
     ensure!(number(&mut client, add)? == 41 && number(&mut other, add)? > 40);
     other.simple("INSERT INTO refs VALUES ('FR', 'France'); CREATE TABLE more (id int)")?;
@@ -222,7 +222,7 @@ fn a_backup_that_is_not_whole_is_refused() -> Result<()> {
     let text = fs::read_to_string(&manifest)?;
     fs::write(&manifest, text.replace("shard = 2", "shard = 3"))?;
     restore(&["cortexdb.backup", "checksum does not fit"])?;
-    // What an interrupted one leaves.
+    // Simulate an interrupted backup.
     fs::remove_file(&manifest)?;
     restore(&["holds no whole backup", "Was it interrupted?"])?;
     fs::write(&manifest, text)?;
@@ -232,7 +232,7 @@ fn a_backup_that_is_not_whole_is_refused() -> Result<()> {
     refused(program("restore")?.arg(&folder).arg(&target), &["is not empty", "thesis.tex"])?;
     fs::remove_file(target.join("thesis.tex"))?;
     done(program("restore")?.arg(&folder).arg(&target))?;
-    // What an interrupted restore leaves.
+    // Simulate an interrupted restore.
     fs::write(target.join("cortexdb.restoring"), "")?;
     let listen = format!("127.0.0.1:{}", free_port()?);
     let mut start = program("start")?;

@@ -19,19 +19,19 @@ use cortex_sql_tests::{
 /// Its commit keeps the shard busy for a second or more.
 const LARGE_ROWS: u32 = 400_000;
 
-/// What a client waits for its row: far less than the large commit takes.
+/// Client timeout of an insert, far shorter than the large commit.
 const PATIENCE: Duration = Duration::from_millis(30);
 
-/// How a client's patience ends.
+/// How a client abandons its statement.
 #[derive(Clone, Copy, Debug)]
 enum End {
     Timeout,
     Cancel,
-    /// Its socket closes; it cannot be told anything.
+    /// The client closes its socket and receives no response.
     Vanish,
 }
 
-/// Inserts a row; what became of it, by SQLSTATE.
+/// Inserts a row and returns the outcome as a SQLSTATE.
 fn insert(client: &mut Client, id: i64, end: End) -> Result<String> {
     let key = client.cancel_key.clone();
     let sql = format!("INSERT INTO small VALUES ({id}) RETURNING id");
@@ -59,8 +59,8 @@ fn cancel(key: &CancelKey) -> Result<()> {
     Ok(key.cancel()?)
 }
 
-/// Clients insert rows, one by one, while a large transaction commits; then each row must be where
-/// its client thinks it is.
+/// Clients insert single rows while a large transaction commits. Each row's presence must match the
+/// reported outcome.
 fn what_was_cancelled_is_not_there(connect: &(dyn Fn() -> Result<Client> + Sync)) -> Result<()> {
     let mut large = connect()?;
     large.simple("CREATE TABLE large (id int PRIMARY KEY, v text)")?;
@@ -122,7 +122,7 @@ fn what_was_cancelled_is_not_there(connect: &(dyn Fn() -> Result<Client> + Sync)
     ensure!(!counts.contains_key(&("57014", true)), "cancelled, and there: {counts:?}");
     ensure!(!counts.contains_key(&("00000", false)), "acknowledged, and lost: {counts:?}");
     ensure!(counts.keys().all(|(code, _)| ["00000", "57014"].contains(code)), "{counts:?}");
-    // Nobody has left a lock behind.
+    // No lock has leaked.
     large.simple("SET lock_timeout = '5s'")?;
     large.simple("DELETE FROM small")?;
     for id in outcomes.keys() {

@@ -13,7 +13,7 @@ const COLUMNS: &str = "
     WHERE n.nspname IN ('pg_catalog', 'information_schema') AND a.attnum > 0 AND c.relkind IN ('r', 'v')
     ORDER BY 1, a.attnum";
 
-/// Types that are not here, and what stands for them.
+/// Unsupported types and their substitutes.
 const STAND_INS: &[(&str, &str)] = &[
     ("sql_identifier", "name"),
     ("character_data", "varchar"),

@@ -54,7 +54,7 @@ fn readers_go_on_and_see_the_table_whole() -> Result<()> {
     thread::scope(|scope| {
         let _end = SetAtEnd(&ended);
         let mut others = Vec::new();
-        // Every row has v = 1 and every tenant as many rows as the others: any part of the table would show.
+        // Every row has v = 1 and all tenants have equal row counts, so a partial read is detected.
         for sql in [
             "SELECT count(*) - sum(v), count(*) % 20 FROM t WHERE id <= 24000",
             "SELECT count(*) % 1200, count(*) / 24000 - 1 FROM t WHERE v = 1 AND id <= 24000",
@@ -112,7 +112,7 @@ fn readers_go_on_and_see_the_table_whole() -> Result<()> {
     Ok(())
 }
 
-/// Changes the table's kind in a statement or transaction that ends so.
+/// Changes the table's kind in a statement or transaction that is aborted as `end` specifies.
 fn change_in_vain(client: &mut Client, end: &str) -> Result<()> {
     match end {
         "timeout" => {
@@ -135,7 +135,7 @@ fn a_change_shows_how_far_it_is_and_can_be_ended() -> Result<()> {
     let (server, mut client) = start()?;
     let mut other = server.connect()?;
     let watch = "SELECT to_kind, phase, rows_done > 0, rows_total FROM cortex.table_changes";
-    // A statement that is ended in the middle leaves the table as it was, for readers and for writers.
+    // An interrupted statement leaves the table unchanged for readers and writers.
     for end in ["timeout", "cancel", "rollback"] {
         let key = client.cancel_key.clone();
         let is_over = AtomicBool::new(false);
@@ -159,7 +159,7 @@ fn a_change_shows_how_far_it_is_and_can_be_ended() -> Result<()> {
             let seen = watching.join().map_err(|_| anyhow!("the watcher panicked"))?;
             ended.and(seen)
         })?;
-        // On a busy machine the time is over before the first row.
+        // On a busy machine the timeout can expire before the first row.
         ensure!(seen || end == "timeout", "{end}: the change was not seen");
         ensure!(value(&mut other, watch)?.is_empty(), "{end}: it is still shown");
         let placement = "SELECT placement FROM cortex.tables WHERE table_name = 't'";
@@ -167,7 +167,7 @@ fn a_change_shows_how_far_it_is_and_can_be_ended() -> Result<()> {
         other.simple("SET lock_timeout = '30s'")?;
         ensure!(other.simple("UPDATE t SET v = 1")?.tag == format!("UPDATE {ROWS}"), "{end}");
     }
-    // A writer waits for the change, no longer than it wants to; a reader does not.
+    // A writer waits for the change up to its timeout. A reader does not wait.
     client.simple("BEGIN")?;
     client.simple(TO_HASH)?;
     other.simple("SET lock_timeout = '100ms'")?;
@@ -194,7 +194,7 @@ fn kill_9_leaves_the_table_as_before_or_as_after() -> Result<()> {
     for delay in [50, 200, 400] {
         let process = &mut server;
         thread::scope(|scope| -> Result<()> {
-            // It ends with the server, somehow.
+            // The statement's outcome is irrelevant, because the server is killed.
             let changing = scope.spawn(|| drop(client.simple(TO_HASH)));
             thread::sleep(Duration::from_millis(delay));
             process.kill()?;
@@ -212,7 +212,7 @@ fn kill_9_leaves_the_table_as_before_or_as_after() -> Result<()> {
         client.simple("SELECT undistribute_table('t')")?;
     }
     ensure!(kinds.iter().any(|kind| kind == "home"), "no kill came in time: {kinds:?}");
-    // What the interrupted ones had copied is gone, or going.
+    // The rows copied by interrupted changes are eventually deleted.
     let begun = Instant::now();
     loop {
         let bytes = "SELECT pg_total_relation_size('t') * 3 > sum(bytes) FROM cortex.shards";

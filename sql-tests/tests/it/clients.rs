@@ -117,7 +117,7 @@ fn psql(target: &Target, command: &str) -> Result<String> {
     Ok(said.into_owned())
 }
 
-/// The login of psql over TLS, with and without a certificate to which it can be bound.
+/// Tests psql's login over TLS, with and without a certificate that supports channel binding.
 #[test]
 fn psql_binds_its_login_to_the_certificate() -> Result<()> {
     if !is_installed("psql") {
@@ -126,7 +126,7 @@ fn psql_binds_its_login_to_the_certificate() -> Result<()> {
     for (algorithm, can_bind) in [
         (&rcgen::PKCS_ECDSA_P256_SHA256, true),
         (&rcgen::PKCS_ECDSA_P384_SHA384, true),
-        // Its signature has no hash of its own, and libpq gives up where a server offers to bind.
+        // Ed25519 signatures name no hash, so libpq fails if the server offers channel binding.
         (&rcgen::PKCS_ED25519, false),
     ] {
         let directory = tempfile::tempdir()?;
@@ -287,7 +287,7 @@ async fn tokio_postgres_in_text_and_binary() -> Result<()> {
         )
         .await?;
     ensure!(found.get::<_, i64>(0) == 2);
-    // A document, which drivers take apart.
+    // The result is a JSON document, which drivers parse.
     let explain = client.prepare("EXPLAIN (FORMAT JSON) SELECT 1").await?;
     ensure!(explain.columns()[0].type_() == &Type::JSON);
     let transaction = client.transaction().await?;

@@ -35,7 +35,7 @@ fn make_tables(client: &mut Client) -> Result<()> {
 fn rows(from: i64, n: i64) -> Vec<u8> {
     let mut data = Vec::new();
     for id in from..from + n {
-        // A Vec takes every byte.
+        // Writing to a Vec cannot fail.
         let _ = writeln!(data, "{id}\t{}\tnew row {id}", id % 100);
     }
     data
@@ -58,7 +58,7 @@ fn nothing_stayed(server: &CortexServer, table: &str) -> Result<()> {
     Ok(())
 }
 
-/// Begins a COPY and sends rows until they are on their way through the shards.
+/// Starts a COPY and sends enough rows to reach the shards.
 fn half_way(server: &CortexServer, table: &str) -> Result<Client> {
     let mut client = server.connect()?;
     client.copy_begin(&format!("COPY {table} FROM STDIN"))?;
@@ -79,7 +79,7 @@ fn a_copy_that_ends_half_way_leaves_nothing() -> Result<()> {
     let server = CortexServer::start(4)?;
     make_tables(&mut server.connect()?)?;
     for (table, _) in TABLES {
-        // The client goes away.
+        // The client disconnects.
         drop(half_way(&server, table)?);
         thread::sleep(Duration::from_millis(100));
         nothing_stayed(&server, table).with_context(|| format!("{table}: dropped"))?;
@@ -94,7 +94,8 @@ fn a_copy_that_ends_half_way_leaves_nothing() -> Result<()> {
         client.simple("SELECT 1").context("the session after a cancel")?;
         nothing_stayed(&server, table).with_context(|| format!("{table}: cancelled"))?;
 
-        // Bad rows behind good ones: text, NOT NULL, CHECK, a key twice, a key that is there, a missing column.
+        // Invalid rows after valid ones: bad syntax, NOT NULL, CHECK, a repeated key, an existing
+        // key, a missing column.
         for (bad, expected) in [
             ("x\t1\tbad\n", "22P02"),
             ("900000\t\\N\tbad\n", "23502"),
@@ -112,7 +113,7 @@ fn a_copy_that_ends_half_way_leaves_nothing() -> Result<()> {
             nothing_stayed(&server, table).with_context(|| format!("{table}: {bad:?}"))?;
         }
 
-        // In a block everything of the block goes.
+        // In a transaction block, the whole block rolls back.
         let mut client = server.connect()?;
         client.simple(&format!("BEGIN; UPDATE {table} SET v = 7"))?;
         client.copy_begin(&format!("COPY {table} FROM STDIN"))?;
@@ -167,7 +168,7 @@ fn kill_9_takes_an_unfinished_copy_and_keeps_an_acknowledged_one() -> Result<()>
     Ok(())
 }
 
-/// What COPY brings in, COPY takes out: the same rows in every format.
+/// Rows survive a COPY round trip in every format.
 #[test]
 fn every_format_comes_back_as_it_went_in() -> Result<()> {
     let server = CortexServer::start(4)?;
@@ -217,7 +218,7 @@ fn resident_bytes(process_id: u32) -> Result<u64> {
     Ok(line.trim().trim_end_matches("kB").trim().parse::<u64>()? << 10)
 }
 
-/// Rows are not held until the end: once buffers are full, memory no longer follows what comes in.
+/// COPY does not buffer all rows: once the buffers are full, memory use stops growing.
 #[test]
 fn a_big_copy_needs_bounded_memory() -> Result<()> {
     if !std::path::Path::new("/proc/self/status").exists() {

@@ -7,7 +7,7 @@ use cortex_sql_tests::{Client, CortexServer};
 
 const ROWS: u32 = 200;
 
-/// Rows that are there all the time, each third number; what lies between comes and goes.
+/// Returns true for permanent rows (every third). The others are inserted and deleted concurrently.
 fn stays(number: u32) -> bool {
     number.is_multiple_of(3)
 }
@@ -28,7 +28,8 @@ fn page(
     Ok((keys.collect::<Result<_>>()?, last))
 }
 
-/// Every row that stays is met once, in order, and none that was gone before the walk came by.
+/// Checks that the scan returns each permanent row once, in order, and no row deleted before the
+/// scan reached it.
 fn walk(server: &CortexServer, pipeline: &str, is_reverse: bool) -> Result<()> {
     let (mut reader, mut writer) =
         (Client::connect(&server.target)?, Client::connect(&server.target)?);

@@ -33,7 +33,7 @@ fn databases_see_nothing_of_each_other() -> Result<()> {
     assert_eq!(value(&mut first, sessions)?, "other postgres");
     let sessions = "SELECT numbackends FROM pg_stat_database WHERE datname = 'other'";
     assert_eq!(value(&mut first, sessions)?, "1");
-    // The gateway hears a moment later that the client is gone.
+    // The gateway notices the disconnect with a short delay.
     drop(other);
     first.simple("ALTER DATABASE other RENAME TO last")?;
     let mut last = in_database(&server, "last")?;

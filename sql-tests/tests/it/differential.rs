@@ -15,7 +15,7 @@ use crate::{
 const STATEMENTS: usize = 2_000;
 /// Rows a table starts with.
 const ROWS: i32 = 40;
-/// After this many differences, more of them say nothing new.
+/// The run stops after this many differences.
 const DIFFERENCES_MAX: usize = 10;
 
 #[test]
@@ -28,7 +28,7 @@ fn generated_statements_answer_as_postgresql_does() -> Result<()> {
     answer_alike(server.connect()?, &postgres, seed, n_statements)
 }
 
-/// The same over shards that fragments reach as bytes, with other statements and fewer of them.
+/// Runs fewer, different statements with serialized fragments.
 #[test]
 fn generated_statements_answer_alike_as_bytes_too() -> Result<()> {
     let Some(postgres) = Postgres::find()? else { return Ok(()) };
@@ -84,7 +84,7 @@ fn answer_alike(cortex: Client, postgres: &Postgres, seed: u64, n_statements: us
         if let Some(difference) = outcome.difference {
             let (statement, difference) = pair.shrink(statement, difference, how)?;
             differences.push(format!("statement {n} ({how:?}): {}\n{difference}", statement.sql()));
-            // What differed may have left different rows behind.
+            // After a difference, the two databases may contain different rows.
             pair.level()?;
         }
         if differences.len() >= DIFFERENCES_MAX {
@@ -106,7 +106,7 @@ pub fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// How a statement travels.
+/// How a statement is sent.
 #[derive(Clone, Copy, Debug)]
 enum How {
     Simple,
@@ -233,7 +233,7 @@ fn difference(
                 .then(|| format!("  expected {expected}\n  got      {found}"));
         }
         (Ok(_), Err(found)) => return Some(format!("  expected an answer\n  got      {found}")),
-        // PostgreSQL asks the terms of ON in the order that its plan has (COMPAT.md, "Queries").
+        // PostgreSQL evaluates the terms of ON in plan order (COMPAT.md, "Queries").
         (Err(expected), Ok(_))
             if expected.code() == Some("22012") && statement.from.contains("x.a <> 0 AND") =>
         {

@@ -58,7 +58,7 @@ const SCHEMA: &str = "
     REFRESH MATERIALIZED VIEW other.names;
     REFRESH MATERIALIZED VIEW name_count;";
 
-/// What is asked of the original and of what was restored.
+/// Queries that compare the original and the restored database.
 const QUESTIONS: [&str; 14] = [
     "SELECT * FROM by_key ORDER BY id",
     "SELECT * FROM counted",
@@ -76,20 +76,20 @@ const QUESTIONS: [&str; 14] = [
     "SELECT obj_description('parents'::regclass), col_description('parents'::regclass, 2)",
 ];
 
-/// What follows in the sequences and constraints that were restored.
+/// Writes that exercise the restored sequences and constraints.
 const WRITES: [&str; 3] = [
     "INSERT INTO parents DEFAULT VALUES RETURNING id, name",
     "INSERT INTO other.notes (note) VALUES ('next') RETURNING n",
     "INSERT INTO \"Kid s\" (parent) VALUES (3) RETURNING id",
 ];
 
-/// The program that fits the PostgreSQL that is found, or else the one on the path.
+/// Returns the program of the installed PostgreSQL, or else the one in `PATH`.
 fn program(name: &str) -> PathBuf {
     let program = postgres::bin_dir().map(|dir| dir.join(name)).filter(|path| path.exists());
     program.unwrap_or_else(|| name.into())
 }
 
-/// Runs a program that reads a text. It must have nothing to complain of.
+/// Runs a program with the given input. It must report no errors.
 fn run(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -107,7 +107,7 @@ pub fn dump(target: &Target, options: &[&str]) -> Result<Vec<u8>> {
     run(client(program("pg_dump"), target).args(options), b"")
 }
 
-/// Without the keys that pg_dump makes up anew each time.
+/// Returns the dump without the random keys that pg_dump generates.
 fn shown(dump: &[u8]) -> String {
     let text = String::from_utf8_lossy(dump);
     let lines = text.lines().filter(|line| !line.contains("restrict "));
@@ -145,7 +145,7 @@ fn dumps_are_restored_whole() -> Result<()> {
         shown(&again)
     );
 
-    // Parts, and the archive that pg_restore reads.
+    // Partial dumps, and the archive format of pg_restore.
     let schema = shown(&dump(&server.target, &["-s"])?);
     ensure!(schema.contains("CREATE TABLE public.parents") && !schema.contains("COPY"), "{schema}");
     let table = shown(&dump(&server.target, &["-t", "other.notes"])?);

@@ -53,11 +53,11 @@ fn psql_reads_and_writes_its_own_encoding() -> Result<()> {
     for (encoding, input, output) in [
         ("WIN1252", b"SELECT '5 \x80', length('\xfc');".to_vec(), &b"5 \x80|1\n"[..]),
         ("SQL_ASCII", "SELECT 'ü', length('ü');".into(), "ü|1\n".as_bytes()),
-        // COPY speaks the client's encoding, or the one that it is told.
+        // COPY uses the client encoding, unless the statement specifies one.
         ("LATIN1", copy("FORMAT csv", b"1,Gr\xfc\xdfe\r\n"), b"1|Gr\xfc\xdfe\n"),
         ("UTF8", copy("FORMAT csv, ENCODING 'latin1'", b"1,\xfc\n"), "1|ü\n".as_bytes()),
         ("UTF8", b"COPY t TO STDOUT WITH (ENCODING 'latin1');".to_vec(), b"1\t\xfc\n"),
-        // The mark that Windows puts before UTF-8 is no data.
+        // The UTF-8 byte order mark that Windows writes is not data.
         ("UTF8", copy("FORMAT csv", "\u{feff}1,ü\r\n".as_bytes()), "1|ü\n".as_bytes()),
         ("UTF8", copy("FORMAT csv, HEADER match", "\u{feff}a,b\n1,2\n".as_bytes()), b"1|2\n"),
         ("UTF8", copy("FORMAT text", "\u{feff}1\t2\r\n".as_bytes()), b"1|2\n"),

@@ -14,7 +14,7 @@ use cortex_sql_tests::{
     server,
 };
 
-/// A process that is refused says so and ends; a twin is waited for a while.
+/// Maximum time for a rejected process to exit. A duplicate is only rejected after a wait.
 const REFUSED_WITHIN: Duration = Duration::from_secs(30);
 
 fn cortexdb(arguments: &[&str]) -> Result<Command> {
@@ -29,7 +29,7 @@ fn cortexdb(arguments: &[&str]) -> Result<Command> {
     Ok(command)
 }
 
-/// The lines of a process that must end by itself, without success.
+/// Returns the output of a process that must exit on its own with an error.
 fn refused(arguments: &[&str]) -> Result<String> {
     let mut child = cortexdb(arguments)?.spawn()?;
     let begun = Instant::now();

@@ -80,7 +80,7 @@ fn done(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(out.stdout)?)
 }
 
-/// Whether a command works here; says so if not.
+/// Returns true if a command works here, and reports a skip otherwise.
 fn is_there(command: &mut Command, what: &str) -> bool {
     let is_there = command.output().is_ok_and(|out| out.status.success());
     if !is_there {
@@ -89,7 +89,7 @@ fn is_there(command: &mut Command, what: &str) -> bool {
     is_there
 }
 
-/// It names the commit, starts, answers and ends.
+/// Checks that the program prints its commit, starts, answers a query and stops.
 fn runs(program: &Path) -> Result<()> {
     let version = done(Command::new(program).arg("--version"))?;
     if let Ok(commit) = done(Command::new("git").args(["rev-parse", "--short=9", "HEAD"])) {
@@ -111,7 +111,7 @@ fn the_archive_runs() -> Result<()> {
     let program = folder.join("cortexdb");
     runs(&program)?;
 
-    // The unit with the program where it is here.
+    // The systemd unit, with the program's local path.
     let path = folder.join("cortexdb.service");
     let unit = std::fs::read_to_string(&path)?;
     let here = unit.replace("=/usr/local/bin/cortexdb ", &format!("={} ", program.display()));
@@ -153,7 +153,7 @@ fn the_wheel_gives_a_command_and_throw_away_servers() -> Result<()> {
     ensure!(python.0.wait()?.success(), "Python failed");
     ensure!(Client::connect(&target).is_err(), "the server goes on");
 
-    // What the manual shows, in a Python that has a driver.
+    // Run the documented example in a Python that has a driver.
     let Some(python) = python_with(&["psycopg"])? else { return Ok(()) };
     let mut places = Command::new(program("python"));
     let places =
@@ -167,7 +167,7 @@ fn the_wheel_gives_a_command_and_throw_away_servers() -> Result<()> {
     Ok(())
 }
 
-/// By its folder, and by the address of a repository, of which cargo makes a clone of its own.
+/// Installs from a path and from a repository URL, which cargo clones.
 #[test]
 #[ignore = "as slow as a release build: part of .ci/nightly"]
 fn cargo_installs_the_program() -> Result<()> {
@@ -178,7 +178,7 @@ fn cargo_installs_the_program() -> Result<()> {
         let empty = tempfile::tempdir()?;
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.current_dir(empty.path()).args(["install", "--locked", "--profile", &profile()]);
-        // What others have compiled there is not compiled again.
+        // Reuse the artifacts already compiled in this directory.
         let target = std::env::var_os("CARGO_TARGET_DIR");
         cargo.env("CARGO_TARGET_DIR", target.unwrap_or_else(|| root.join("target").into()));
         done(cargo.arg("--root").arg(empty.path()).args(from))?;
@@ -187,7 +187,7 @@ fn cargo_installs_the_program() -> Result<()> {
     Ok(())
 }
 
-/// Ends and removes it.
+/// A container that is stopped and removed on drop.
 struct Container(String);
 
 impl Drop for Container {
@@ -219,13 +219,13 @@ fn the_image_runs() -> Result<()> {
     Ok(())
 }
 
-/// What a container answers at a port of this machine.
+/// Queries a container through a local port.
 fn ask(port: u16, sql: &str) -> Result<String> {
     let mut psql = client(psql_program(), &Target::local(port));
     done(psql.env("PGPASSWORD", "secret").args(["-X", "-A", "-t", "-c", sql]))
 }
 
-/// The same, once it answers.
+/// Like `ask`, but retries until the container responds.
 fn await_answer(port: u16, sql: &str) -> Result<String> {
     let since = Instant::now();
     loop {
@@ -237,7 +237,7 @@ fn await_answer(port: u16, sql: &str) -> Result<String> {
     }
 }
 
-/// Containers and volumes under a name of their own, which go with it.
+/// Containers and volumes with a unique project name, removed on drop.
 struct Composed(String);
 
 impl Composed {
@@ -255,7 +255,7 @@ impl Drop for Composed {
     }
 }
 
-/// As docker/README.md has it.
+/// Follows docker/README.md.
 #[test]
 #[ignore = "as slow as a release build: part of .ci/nightly"]
 fn containers_are_a_cluster() -> Result<()> {
@@ -274,7 +274,7 @@ fn containers_are_a_cluster() -> Result<()> {
     let [first, second] = GATEWAYS;
     await_answer(first, "SELECT 1")?;
     ask(first, SHARDED)?;
-    // The other one has its catalog a moment later.
+    // The other gateway sees the catalog change with a short delay.
     let rows = await_answer(second, QUESTION)?;
     ensure!(rows == "0|100\n1|100\n2|100\n", "{rows}");
     Ok(())

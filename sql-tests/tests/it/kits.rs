@@ -37,7 +37,7 @@ impl Kit {
         }
     }
 
-    /// What installs the packages into the current folder, which has the list.
+    /// Returns the command that installs the listed packages into the current directory.
     fn installation(self) -> &'static str {
         match self {
             Self::Python | Self::Dbt => {
@@ -48,7 +48,7 @@ impl Kit {
         }
     }
 
-    /// What of the folder its clients use.
+    /// Returns the path that clients use within the directory.
     fn used(self) -> &'static str {
         match self {
             Self::Python | Self::Dbt => "bin/python",
@@ -57,7 +57,7 @@ impl Kit {
         }
     }
 
-    /// The folder for this list of packages: another list has another one.
+    /// Returns the cache directory, which depends on the package list.
     fn folder(self) -> Result<PathBuf> {
         let variable = |name| std::env::var_os(name).map(PathBuf::from);
         let cache = variable("CORTEX_CLIENTS_CACHE")
@@ -94,7 +94,7 @@ impl Kit {
         }
         let cache = folder.parent().context("a folder of the cache")?;
         std::fs::create_dir_all(cache)?;
-        // It gets its name when it is whole.
+        // Install into a temporary directory and rename it when complete.
         let new = tempfile::Builder::new().prefix("new-").tempdir_in(cache)?;
         if let Some(list) = self.list().map(script) {
             std::fs::copy(&list, new.path().join(list.file_name().context("a list's name")?))?;

@@ -49,7 +49,7 @@ fn an_advisory_lock_has_one_holder_and_waits_end() -> Result<()> {
     ensure!(value(&mut b, "SELECT pg_try_advisory_lock_shared(7)")? == "f");
     ensure!(value(&mut b, "SELECT pg_try_advisory_xact_lock(0, 7)")? == "t", "another key");
 
-    // In line, and over several statements of others.
+    // Waiters queue, and keep waiting across several statements of other sessions.
     let waiting = thread::scope(|scope| -> Result<()> {
         let waiting = scope.spawn(|| {
             b.simple("SELECT pg_advisory_lock(7)")?;
@@ -85,7 +85,7 @@ fn an_advisory_lock_has_one_holder_and_waits_end() -> Result<()> {
     ensure!(value(&mut a, "SELECT pg_advisory_unlock(7)")? == "t");
     await_locks(&mut a, 0)?;
 
-    // A client that goes gives back what it had, and what it waited for.
+    // A disconnect releases the client's locks and its queued requests.
     b.simple("SELECT pg_advisory_lock(8), pg_advisory_lock_shared(9)")?;
     drop(b);
     a.simple("SELECT pg_advisory_lock(8), pg_advisory_lock(9)")?;
@@ -119,8 +119,7 @@ fn a_circle_of_advisory_locks_is_a_deadlock() -> Result<()> {
     })
 }
 
-/// PostgreSQL's table of conflicts, by what a second session gets at once; and which modes hold
-/// writers back.
+/// Checks PostgreSQL's lock conflict table, and which modes block writers.
 #[test]
 fn lock_table_keeps_out_whom_postgres_keeps_out() -> Result<()> {
     const MODES: [(&str, &str); 8] = [
@@ -170,8 +169,7 @@ fn lock_table_keeps_out_whom_postgres_keeps_out() -> Result<()> {
     Ok(())
 }
 
-/// Whoever shares a table and then writes it is alone with it: two of them are a deadlock, not two
-/// writers.
+/// Two sessions that hold SHARE and then write must deadlock instead of both writing.
 #[test]
 fn two_sessions_that_share_a_table_do_not_both_write_it() -> Result<()> {
     let server = CortexServer::start(1)?;

@@ -222,8 +222,8 @@ fn run_job(job: Job, owner: &Target, target: &Target, tables: &Arc<TableCount>) 
     Ok(Run { file: file.clone(), labels: labels.to_vec(), outcome })
 }
 
-/// Whether a wrong answer is a plan: these name shards and count them, and the files hold those of
-/// four. What was analyzed is alike everywhere.
+/// Returns true if a failure is in a plan. Plans name and count shards, and the files expect four.
+/// Analyzed statistics are the same in every configuration.
 pub(crate) fn is_plan(error: &str) -> bool {
     error.contains("[SQL] EXPLAIN") && !error.contains("[SQL] EXPLAIN (ANALYZE")
 }
@@ -268,7 +268,7 @@ pub(crate) fn in_schema<T>(
     answer
 }
 
-/// Prints failures and what became right; the number of failures.
+/// Prints failures and newly passing records. Returns the number of failures.
 fn report(runs: &[Run], compat: &[Run]) -> usize {
     let mut n_failures = 0;
     for run in runs.iter().chain(compat) {
@@ -338,7 +338,7 @@ fn unmark(runs: &[Run]) -> Result<()> {
     Ok(())
 }
 
-/// The line of a failure that says what came instead.
+/// Returns the line of a failure that shows the actual result.
 fn summary(error: &str) -> String {
     let lines = error.lines();
     let mut got: Vec<&str> = lines

@@ -39,7 +39,7 @@ async fn sql_knows_what_the_protocol_has_named() -> Result<()> {
     let transaction = client.transaction().await?;
     let portal = transaction.bind(&statement, &[&2]).await?;
     ensure!(transaction.query_portal(&portal, 2).await?.len() == 2);
-    // The same place for both: 3 and 4 are gone.
+    // SQL and the protocol share the cursor position: rows 3 and 4 are consumed.
     let cursor = transaction.query_one("SELECT name FROM pg_cursors WHERE name <> ''", &[]).await?;
     let fetch = format!("FETCH 2 FROM \"{}\"", cursor.get::<_, &str>(0));
     let fetched = transaction.query(&fetch, &[]).await?;

@@ -77,7 +77,7 @@ fn prepare(client: &mut Client, generator: &mut Generator) -> Result<()> {
     Ok(())
 }
 
-/// A failure that no statement should meet, whatever it asks.
+/// Returns true for an error that no statement should cause.
 fn is_ours(error: &ClientError) -> bool {
     !matches!(error, ClientError::Db(error) if !error.code.starts_with("XX"))
 }

@@ -16,19 +16,20 @@ use cortex_sql_tests::{Client, ClientError, CortexServer, client::Target};
 /// Sessions that delete, and as many that insert.
 const PAIRS: usize = 4;
 const PARENTS_OF_A_PAIR: usize = 10_000;
-/// Between two blows.
+/// Interval between two kills.
 const RUN: Duration = Duration::from_millis(1200);
 
 /// Two sessions that come to the same parent at about the same time.
 #[derive(Default)]
 struct Pair {
-    /// How far each of them is.
+    /// Progress of each session.
     at: [AtomicUsize; 2],
     is_over: AtomicBool,
 }
 
 impl Pair {
-    /// Runs one side until the server is gone; returns where it was and what it was told is committed.
+    /// Runs one session until the server is killed. Returns its position and its acknowledged
+    /// commits.
     fn run(&self, client: &mut Client, first: usize, side: usize) -> Result<(usize, Vec<usize>)> {
         let mut committed = Vec::new();
         for step in 0.. {

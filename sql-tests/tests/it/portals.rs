@@ -25,7 +25,7 @@ fn messages_know_a_cursor_that_declare_made() -> Result<()> {
     let reply = client.run_portal("c", 2)?;
     ensure!(reply.columns.len() == 1 && reply.columns[0].name == "n", "{reply:?}");
     ensure!(first_column(&reply) == numbers(4..=5), "{reply:?}");
-    // The place is the same for both.
+    // SQL and the protocol share the cursor position.
     ensure!(first_column(&client.simple("FETCH 2 FROM c")?) == numbers(6..=7));
     let reply = client.run_portal("c", 0)?;
     ensure!((first_column(&reply), &*reply.tag) == (numbers(8..=9), "SELECT 2"), "{reply:?}");
@@ -77,7 +77,7 @@ fn a_query_message_is_a_transaction_for_its_cursors() -> Result<()> {
     Ok(())
 }
 
-/// Some 40 MB of rows: they go to disk and come back from there.
+/// About 40 MB of rows spill to disk and are read back.
 #[test]
 fn rows_that_no_memory_is_for_are_read_from_disk() -> Result<()> {
     const ROWS: u32 = 100_000;
@@ -98,7 +98,7 @@ fn rows_that_no_memory_is_for_are_read_from_disk() -> Result<()> {
         }
         client.simple("CLOSE c")?;
     }
-    // A cursor that nobody asked to go back does so as long as that is cheap.
+    // A cursor without SCROLL can move backward as long as that is cheap.
     client.simple("BEGIN")?;
     client.simple(&format!("DECLARE c CURSOR FOR {query}"))?;
     client.simple("MOVE 100 FROM c")?;
@@ -109,7 +109,8 @@ fn rows_that_no_memory_is_for_are_read_from_disk() -> Result<()> {
     Ok(())
 }
 
-/// Answers wait for Sync in a buffer. A query by key that met a full one had no rows.
+/// Responses are buffered until Sync. A query by key must return its rows even if the buffer is
+/// full.
 #[test]
 fn rows_come_behind_a_long_pipeline() -> Result<()> {
     let server = CortexServer::start(1)?;

@@ -25,7 +25,7 @@ use crate::docs::COMMANDS;
 /// A mistake on the command line shows at once.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A terminal, as it opens, or a little wider.
+/// Help must fit in a default terminal, or a slightly wider one.
 const HELP_LINES_MAX: usize = 24;
 const HELP_WIDTH_MAX: usize = 100;
 
@@ -33,7 +33,8 @@ fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// The program in a directory without a configuration file and an environment without settings of ours.
+/// Returns a command that runs the program without a configuration file or CortexDB environment
+/// variables.
 fn program(directory: &Path) -> Result<Command> {
     let mut command = Command::new(server::binary()?);
     for name in ["CORTEX_LISTEN", "CORTEX_DATA_DIR", "CORTEX_SHARDS", "PGPORT", "POSTGRES_PASSWORD"]
@@ -48,7 +49,7 @@ fn program(directory: &Path) -> Result<Command> {
     Ok(command)
 }
 
-/// Runs it to its end, which must come by itself.
+/// Runs a command, which must exit on its own.
 fn output(command: &mut Command) -> Result<Output> {
     let mut child = command.spawn()?;
     let since = Instant::now();
@@ -62,7 +63,7 @@ fn output(command: &mut Command) -> Result<Output> {
     Ok(child.wait_with_output()?)
 }
 
-/// One line that says `what`, and a non-zero exit.
+/// Checks that the command exits with an error and prints one line that contains `what`.
 fn refuses(command: &mut Command, what: &str) -> Result<()> {
     let out = output(command)?;
     let said = String::from_utf8_lossy(&out.stderr);
@@ -162,7 +163,7 @@ fn a_directory_that_it_may_not_read_is_refused() -> Result<()> {
     let is_root = Command::new("id").arg("-u").output()?.stdout == b"0\n";
     let mut command = program(directory.path())?;
     if is_root {
-        // Root may read everything, so it is somebody else who starts the program.
+        // Root can read everything, so the program runs as another user.
         let binary = server::binary()?;
         let mut other = Command::new("setpriv");
         other.args(["--reuid", "65534", "--regid", "65534", "--clear-groups"]).arg(&binary);

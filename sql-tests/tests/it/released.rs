@@ -43,7 +43,7 @@ const KILLED_AFTER: [Duration; 5] = [
     Duration::from_millis(400),
     Duration::from_millis(800),
 ];
-/// Rows of every table of theirs, for a look after the next start.
+/// Row counts of every table, checked after the next start.
 const COUNTS: &str = "SELECT (SELECT count(*) FROM home_t), (SELECT count(*) FROM hashed), (SELECT count(*) FROM ranged),
     (SELECT count(*) FROM refs), (SELECT count(*) FROM items), (SELECT count(*) FROM child), (SELECT count(*) FROM kv)";
 
@@ -67,7 +67,7 @@ fn unpack(archive: &Path, to: &Path) -> Result<()> {
         .with_context(|| archive.display().to_string())
 }
 
-/// Asks everything that the release answered, as one session.
+/// Runs all of the release's recorded queries in one session.
 fn ask(format: &Path, target: &Target, label: &'static str) -> Result<()> {
     let answers = format.join("answers.slt");
     let case = Case {
@@ -115,7 +115,7 @@ fn counts(client: &mut Client) -> Result<Vec<Vec<Option<String>>>> {
     Ok(client.simple(COUNTS)?.text())
 }
 
-/// Starts a database and kills it, wherever its migration is then.
+/// Starts a database and kills it at an arbitrary point of its migration.
 fn open_and_kill(data: &Path, after: Duration) -> Result<()> {
     let mut command = Command::new(server::binary()?);
     command.args(["start", "--listen", &format!("127.0.0.1:{}", free_port()?)]);

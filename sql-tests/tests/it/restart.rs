@@ -60,7 +60,8 @@ const OBJECTS: &[&str] = &[
     "INSERT INTO ranged SELECT date '2026-01-01' + g, g FROM generate_series(1, 20) g",
 ];
 
-/// Relations whose rows are of the moment, not of the catalog; a crash leaves numbers of sequences out, as in PostgreSQL.
+/// Relations that show runtime state instead of the catalog. As in PostgreSQL, a crash skips
+/// sequence values.
 const OF_THE_MOMENT: &[&str] = &[
     "pg_stat_activity",
     "pg_stat_bgwriter",
@@ -137,7 +138,7 @@ fn the_catalog_after_kill_9_is_the_catalog_before() -> Result<()> {
     }
     let before = dump(&mut client)?;
     println!("{} relations, {} rows", before.len(), before.values().map(Vec::len).sum::<usize>());
-    // What a transaction did not commit is not part of it.
+    // Uncommitted changes must not survive.
     client.simple(
         "BEGIN; CREATE TABLE never (a int PRIMARY KEY); ALTER TABLE hashed ADD COLUMN never int",
     )?;
@@ -149,7 +150,8 @@ fn the_catalog_after_kill_9_is_the_catalog_before() -> Result<()> {
     server.restart()?;
     let mut client = server.connect()?;
     compare(&before, &dump(&mut client)?).context("after SIGTERM")?;
-    // And it works: defaults, keys, checks, cascades, sequences, which may leave numbers out but never give one twice.
+    // Defaults, keys, checks and cascades still work. Sequences may skip values but never repeat
+    // one.
     for (sql, expected) in [
         ("INSERT INTO sales.customers (name) VALUES ('Ann')", "23505"),
         ("INSERT INTO sales.customers (name, balance) VALUES ('Cat', -100)", "23514"),

@@ -50,7 +50,7 @@ fn a_write_that_waited_for_a_schema_change_runs_again() -> Result<()> {
     for placement in ["", " WITH (shard_by = 'hash(id)')"] {
         changer.simple(&format!("CREATE TABLE t (id int PRIMARY KEY, a int){placement}"))?;
         changer.simple("INSERT INTO t VALUES (1, 1), (2, 2)")?;
-        // In a statement of its own; one request commits with the write.
+        // In autocommit mode, one request writes and commits.
         let reply = while_changing(
             &mut changer,
             &mut writer,
@@ -103,7 +103,7 @@ fn a_write_that_waited_for_a_schema_change_runs_again() -> Result<()> {
             rows(&mut changer, "SELECT * FROM t ORDER BY id")?
                 == ["2 1 new 4", "3 0 new 4", "9 9 new 4"]
         );
-        // What the new schema does not allow is said in its words.
+        // A write that violates the new schema gets the corresponding error.
         let reply =
             while_changing(&mut changer, &mut writer, "ALTER TABLE t DROP COLUMN a", |writer| {
                 Ok(writer.simple("UPDATE t SET a = 5 WHERE id = 2")?)

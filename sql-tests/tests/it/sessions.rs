@@ -12,7 +12,7 @@ use cortex_sql_tests::{
     client::{ClientError, DbError},
 };
 
-/// The error behind a statement.
+/// Returns the error of a statement.
 fn refusal<T>(result: std::result::Result<T, ClientError>) -> Result<DbError> {
     match result {
         Err(ClientError::Db(error)) => Ok(error),
@@ -21,7 +21,8 @@ fn refusal<T>(result: std::result::Result<T, ClientError>) -> Result<DbError> {
     }
 }
 
-/// The server has ended the session. Who comes late finds the connection closed and no longer why.
+/// Checks that the server has ended the session. A late client may see a closed connection without
+/// the error.
 fn check_ended(client: &mut Client, code: &str) -> Result<()> {
     match client.simple("SELECT 1") {
         Err(ClientError::Db(error)) => ensure!(error.code == code, "{error:?}"),
@@ -39,7 +40,7 @@ fn a_silent_transaction_ends_and_its_locks_go() -> Result<()> {
     silent.simple("CREATE TABLE t (id int PRIMARY KEY, n int)")?;
     silent.simple("INSERT INTO t VALUES (1, 1)")?;
     silent.simple("SET idle_in_transaction_session_timeout = 300")?;
-    // Outside of a transaction it may be silent, and a statement may take longer.
+    // Outside a transaction the session may be idle, and a statement may take longer.
     thread::sleep(Duration::from_millis(500));
     silent.simple("BEGIN; UPDATE t SET n = 2; SELECT pg_sleep(0.5)")?;
     other.simple("UPDATE t SET n = n + 10")?;
@@ -57,7 +58,7 @@ fn reads_that_keep_memory_are_shown() -> Result<()> {
     let (mut reader, mut other) =
         (Client::connect(&server.target)?, Client::connect(&server.target)?);
     reader.simple("CREATE TABLE t (id int PRIMARY KEY) WITH (shard_by = 'hash(id)')")?;
-    // More than is on its way before anybody asks for it.
+    // More rows than the shard sends ahead of demand.
     reader.simple("INSERT INTO t SELECT generate_series(1, 200000)")?;
     let mut n_shown = |since: &str| -> Result<Option<String>> {
         let held = format!(
@@ -65,7 +66,7 @@ fn reads_that_keep_memory_are_shown() -> Result<()> {
         );
         Ok(other.simple(&held)?.text().remove(0).remove(0))
     };
-    // What was written last may be looked at behind the scenes.
+    // Background work may still be reading the last writes.
     thread::sleep(Duration::from_secs(1));
     ensure!(n_shown("'-infinity'")?.as_deref() == Some("0"), "nobody reads");
     reader.simple("BEGIN; DECLARE c CURSOR FOR SELECT * FROM t; FETCH 1 FROM c")?;
@@ -141,8 +142,8 @@ fn sample(oid: &str) -> Option<&'static str> {
     })
 }
 
-/// A function that the registry leaves to the session must be answered there, be it by an error
-/// about its arguments.
+/// Every function that the registry delegates to the session must be implemented there. An error
+/// about its arguments is acceptable.
 #[test]
 fn functions_about_the_session_are_answered() -> Result<()> {
     let server = CortexServer::start(1)?;

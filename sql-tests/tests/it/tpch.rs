@@ -45,7 +45,8 @@ fn placement(table: &str) -> Option<&'static str> {
         "part" => Some("shard_by = 'hash(p_partkey)'"),
         "partsupp" => Some("shard_by = 'hash(ps_partkey)', colocate_with = 'part'"),
         "supplier" => Some("shard_by = 'hash(s_suppkey)', colocate_with = 'none'"),
-        // In one group with parts, although no join of theirs is by the shard key: the planner has to see that.
+        // Co-located with `part`, although they never join by the shard key. The planner must
+        // detect that.
         "customer" => Some("shard_by = 'hash(c_custkey)'"),
         "orders" => Some("shard_by = 'hash(o_orderkey)', colocate_with = 'none'"),
         "lineitem" => Some("shard_by = 'hash(l_orderkey)', colocate_with = 'orders'"),

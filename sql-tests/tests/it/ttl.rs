@@ -9,13 +9,13 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use cortex_sql_tests::{ClusterServer, CortexServer, client::Client, cluster::Node};
 
-/// A shard that was restarted is told of its tables within some seconds.
+/// A restarted shard learns its TTL tables within a few seconds.
 const WAIT: Duration = Duration::from_secs(60);
 
 const TABLES: &[(&str, &str)] =
     &[("hashed", "hash(id)"), ("ranged", "range(id)"), ("copied", "reference"), ("home", "none")];
 
-/// Half of the rows expired long ago, the others will not for long or never.
+/// Half of the rows expired long ago. The others expire far in the future or never.
 const ROWS: i64 = 4000;
 
 fn value(client: &mut Client, sql: &str) -> Result<String> {
@@ -61,7 +61,7 @@ fn fill(client: &mut Client, first: i64) -> Result<()> {
     Ok(())
 }
 
-/// Waits until nothing is stored but what is there.
+/// Waits until only live rows are stored.
 fn wait_for_space(client: &mut Client, rows: i64) -> Result<()> {
     for (table, _) in TABLES {
         ensure!(value(client, &format!("SELECT count(*) FROM {table}"))? == rows.to_string());
@@ -92,7 +92,7 @@ fn space_comes_back_also_after_a_crash() -> Result<()> {
     server.restart()?;
     let mut client = server.connect()?;
     wait_for_space(&mut client, ROWS)?;
-    // Rows with little time left go when it is over.
+    // Rows with a short TTL are deleted when it expires.
     client.simple("UPDATE hashed SET until = now() + interval '1 s' WHERE v % 4 = 1")?;
     wait_for(&mut client, "SELECT count(*) FROM hashed", &(ROWS / 2).to_string())?;
     wait_for(
@@ -102,7 +102,8 @@ fn space_comes_back_also_after_a_crash() -> Result<()> {
     )
 }
 
-/// A schema change that waited for the table sees it as of then: what ended meanwhile was seen by nobody any more.
+/// A schema change that waited for the table uses the time after the wait, so rows that expired
+/// meanwhile are invisible.
 #[test]
 fn rows_that_end_while_a_schema_change_waits_stay_away() -> Result<()> {
     let server = CortexServer::start(1)?;

@@ -27,14 +27,15 @@ const WRITERS: usize = 2;
 const READERS: usize = 2;
 /// Rows that each writer has at the most.
 const OWN: usize = 40;
-/// Distances as this test computes them are right to so much.
+/// Tolerance of the distances that this test computes.
 const EPSILON: f64 = 1e-4;
 
-/// What clients are told while processes die, moves end and columns come.
+/// Transient errors during crashes, cutovers and schema changes.
 const PASSING: [&str; 9] =
     ["58000", "40001", "40003", "40P01", "55P03", "57P01", "57P03", "08006", "CX001"];
 
-/// The nearest rows by the index beside those by a power, whose order no index is known to have.
+/// Compares the nearest rows by index with those by a power of the distance, which no index can
+/// serve.
 const BOTH_WAYS: &str = "SELECT a.id, b.id \
     FROM (SELECT id FROM items ORDER BY e <-> $1::vector LIMIT 10) a \
     FULL JOIN (SELECT id FROM items ORDER BY (e <-> $1::vector) ^ 2 LIMIT 10) b ON a.id = b.id";
@@ -73,7 +74,7 @@ impl Session<'_> {
         Ok(self.client.as_mut().expect("it was just made"))
     }
 
-    /// Repeats what was refused for a reason that passes.
+    /// Retries after transient errors.
     fn insist<T>(&mut self, what: impl Fn(&mut Client) -> Result<T, ClientError>) -> Result<T> {
         loop {
             match self.client().and_then(&what) {
@@ -175,7 +176,7 @@ impl Items {
         thread::scope(|scope| {
             let _end = SetAtEnd(&self.stop);
             let until_failure = |run: Result<()>| {
-                // Nobody waits for the end of what has failed.
+                // Stop the other threads after a failure.
                 self.stop.fetch_or(run.is_err(), Ordering::Relaxed);
                 run
             };
@@ -204,7 +205,7 @@ impl Items {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Whatever else there is, rows that stay are found.
+    /// Checks that searches always find the stable rows.
     fn search(&self, n: usize) -> Result<()> {
         let mut random = StdRng::seed_from_u64(100 + n as u64);
         let mut session = self.session(n);
@@ -229,7 +230,7 @@ impl Items {
         Ok(())
     }
 
-    /// A statement sees one moment, in which the index finds what sorting all rows does.
+    /// Checks that, within one snapshot, the index finds the same rows as a full sort.
     fn compare(&self, n: usize) -> Result<()> {
         let mut random = StdRng::seed_from_u64(300 + n as u64);
         let mut session = self.session(n);
@@ -247,7 +248,7 @@ impl Items {
         Ok(())
     }
 
-    /// Rows that stay where they are get new versions, many at a time: an index has each of them twice for a while.
+    /// Updates many stable rows at once, so that the index temporarily has two versions of each.
     fn touch(&self, n: usize) -> Result<()> {
         let mut session = self.session(n);
         for part in (0..5).cycle().take_while(|_| !self.is_over()) {
@@ -257,7 +258,7 @@ impl Items {
         Ok(())
     }
 
-    /// What a client has written it finds where it is, and only there.
+    /// Checks that a client finds its own rows at their current vectors, and only there.
     fn write(&self, n: usize) -> Result<()> {
         let mut random = StdRng::seed_from_u64(200 + n as u64);
         let mut session = self.session(n);

@@ -12,7 +12,7 @@ use cortex_sql_tests::{
     embeddings::{self, Data},
 };
 
-/// More than is compared one by one by default, so that the graph is asked.
+/// Above the default threshold for exact search, so that the graph is used.
 const ROWS: usize = 8_000;
 const QUERIES: usize = 25;
 const K: usize = 10;
@@ -22,8 +22,8 @@ const RECALL_MIN: f64 = 0.95;
 /// A filter as SQL, and the same over (id, tenant).
 type Filter = (&'static str, fn(usize, usize) -> bool);
 
-/// Uncorrelated with the vectors: `tenant` is spread over them. `near` holds of those that look alike, because ids follow the
-/// order of the data's first dimension.
+/// `tenant` is uncorrelated with the vectors. `near` selects similar vectors, because IDs follow
+/// the order of the data's first dimension.
 const FILTERS: &[Filter] = &[
     ("true", |_, _| true),
     ("tenant < 500", |_, tenant| tenant < 500),
@@ -78,7 +78,8 @@ impl Items {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Every query under every filter: as many rows as there are, up to k, each of them matching, and enough of the right ones.
+    /// Checks every query with every filter: up to k rows, all matching the filter, with sufficient
+    /// recall.
     fn check(&self, client: &mut Client, when: &str) -> Result<()> {
         let ranked: Vec<Vec<usize>> = self.queries.iter().map(|query| self.ranked(query)).collect();
         for (sql, matches) in FILTERS {
@@ -126,7 +127,7 @@ impl Items {
         Ok(())
     }
 
-    /// Some rows go, some come back with another row's vector, some are new.
+    /// Deletes some rows, reinserts some with another row's vector, and adds new ones.
     fn change(&mut self, client: &mut Client) -> Result<()> {
         client.simple("BEGIN")?;
         client.simple("DELETE FROM items WHERE id % 10 = 3")?;
@@ -168,7 +169,7 @@ fn run(n_shards: usize) -> Result<()> {
     }
     client.copy_done()?;
     client.simple("CREATE INDEX ON items USING hnsw (embedding vector_cosine_ops)")?;
-    // So that the graph is what answers, however few rows a shard has.
+    // Force graph search even on shards with few rows.
     let setting = "SET cortex.vector_exact_below = 0";
     client.simple(setting)?;
     let plan = client.simple(&format!(

@@ -17,7 +17,7 @@ use cortex_sql_tests::{
 /// Longer than a lease.
 const OUTAGE: Duration = Duration::from_secs(14);
 
-/// Until somebody gets the lock, on a busy machine.
+/// Maximum wait for a session to get the lock, on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// How long a session uses its lock.
@@ -28,21 +28,20 @@ fn one(client: &mut Client, sql: &str) -> Result<String> {
     answer.into_iter().flatten().flatten().next().context("no value")
 }
 
-/// Sessions of all gateways that take one lock again and again, while something happens to the
-/// cluster.
+/// Sessions on all gateways that repeatedly take one lock during faults.
 #[derive(Default)]
 struct Contest {
     holders: AtomicI32,
     taken: AtomicU32,
     lost: AtomicU32,
     doubled: AtomicBool,
-    /// Nobody gives the lock back before this is over.
+    /// While set, the holder does not release the lock.
     outage: AtomicBool,
     stop: AtomicBool,
 }
 
 impl Contest {
-    /// Takes the lock, makes sure to be alone with it for a while, and gives it back.
+    /// Takes the lock, checks for a while that there is no other holder, and releases it.
     fn hold(&self, client: &mut Client) -> Result<()> {
         client.simple("SELECT pg_advisory_lock(42)")?;
         if self.holders.fetch_add(1, Ordering::SeqCst) != 0 {
@@ -51,7 +50,7 @@ impl Contest {
         self.taken.fetch_add(1, Ordering::SeqCst);
         let begun = Instant::now();
         let used = loop {
-            // As soon as this fails the session knows that it does not hold the lock any more.
+            // A failure here means that the session has lost the lock.
             if let Err(error) = client.simple("SELECT 1") {
                 self.lost.fetch_add(1, Ordering::SeqCst);
                 break Err(error);
@@ -81,7 +80,7 @@ impl Contest {
         }
     }
 
-    /// Has the next session that takes the lock keep it.
+    /// Makes the next holder keep the lock.
     fn await_holder(&self) -> Result<()> {
         self.outage.store(true, Ordering::SeqCst);
         let begun = Instant::now();
@@ -92,7 +91,7 @@ impl Contest {
         Ok(())
     }
 
-    /// Waits until the lock was taken so many times more.
+    /// Waits until the lock has been taken `n` more times.
     fn await_taken(&self, n: u32) -> Result<()> {
         let (begun, wanted) = (Instant::now(), self.taken.load(Ordering::SeqCst) + n);
         while self.taken.load(Ordering::SeqCst) < wanted {
@@ -116,11 +115,11 @@ fn a_lock_has_one_holder_whatever_happens_to_the_meta_process() -> Result<()> {
         }
         let disturbed = (|| {
             contest.await_taken(6)?;
-            // Restarted at once: whoever holds the lock keeps it.
+            // After an immediate restart, the holder keeps the lock.
             cluster.kill(Node::Meta)?;
             cluster.restart(Node::Meta)?;
             contest.await_taken(4)?;
-            // Away for longer than a lease, while somebody holds the lock.
+            // The meta process is down for longer than a lease while the lock is held.
             contest.await_holder()?;
             cluster.kill(Node::Meta)?;
             thread::sleep(OUTAGE);
@@ -128,7 +127,7 @@ fn a_lock_has_one_holder_whatever_happens_to_the_meta_process() -> Result<()> {
             contest.outage.store(false, Ordering::SeqCst);
             cluster.restart(Node::Meta)?;
             contest.await_taken(4)?;
-            // It does not know that time has passed.
+            // A paused process does not notice that time has passed.
             contest.await_holder()?;
             cluster.signal(Node::Meta, "STOP")?;
             thread::sleep(OUTAGE);
@@ -192,8 +191,8 @@ fn what_a_dead_or_stopped_gateway_held_is_free_after_a_while() -> Result<()> {
     Ok(())
 }
 
-/// Ecto and EF Core take the table of their migrations; the locks are the shards', so every gateway
-/// meets them.
+/// Ecto and EF Core lock their migrations table. Table locks are held on the shards, so they apply
+/// to every gateway.
 #[test]
 fn lock_table_holds_over_gateways() -> Result<()> {
     let _alone = super::alone();
@@ -222,7 +221,7 @@ fn lock_table_holds_over_gateways() -> Result<()> {
         }
         first.simple("DROP TABLE t")?;
     }
-    // A gateway that dies holds no table: its transaction ends with its connection to the shard.
+    // A crashed gateway's table locks are released when its shard connection closes.
     first.simple("CREATE TABLE t (id int PRIMARY KEY)")?;
     first.simple("BEGIN")?;
     first.simple("LOCK TABLE t")?;

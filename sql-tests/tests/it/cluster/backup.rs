@@ -23,7 +23,7 @@ fn a_cluster_is_restored_beside_the_one_that_was_copied() -> Result<()> {
     let mut old = ClusterServer::start_with(options()?)?;
     let mut client = old.connect(1)?;
     client.simple(SCHEMA)?;
-    // One shard is led by another process than the one that made it.
+    // One shard is led by a process other than its creator.
     client.simple("SELECT cortex.add_replica(3, 1)")?;
     client.simple("SELECT cortex.transfer(3, 1)")?;
     let expected = answers(&mut client)?;
@@ -36,7 +36,7 @@ fn a_cluster_is_restored_beside_the_one_that_was_copied() -> Result<()> {
     done(program("backup")?.arg(&by_certificate).args(join).args(flags))?;
     refused(program("backup")?.arg(directory.path().join("x")).args(join), &["certificate"])?;
 
-    // What was a cluster can be a database in one process.
+    // A cluster's backup also restores to a single process.
     let single = tempfile::tempdir()?;
     done(program("restore")?.arg(&by_gateway).arg(single.path().join("data")))?;
     let single = CortexServer::open(single, SHARDS)?;
@@ -53,7 +53,7 @@ fn a_cluster_is_restored_beside_the_one_that_was_copied() -> Result<()> {
     other.simple("SELECT cortex.add_replica(1, 2)")?;
     ensure!(answers(&mut client)? == expected, "the old cluster has changed");
 
-    // Processes of either refuse the other, whatever their certificates say.
+    // The two clusters reject each other's processes, even with valid certificates.
     old.stop(Node::Shard(2))?;
     new.stop(Node::Shard(2))?;
     let new_meta = new.address(Node::Meta)?;

@@ -19,10 +19,10 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 const BANK: Bank = Bank { branches: 40 };
 const MOVES_DEFAULT: u64 = 6;
-/// A move may take so long with everything that is done to it.
+/// Maximum duration of a move, including faults.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
-/// How long a process stays away.
+/// Downtime of a killed process.
 const AWAY: Duration = Duration::from_millis(300);
 
 fn number(name: &str, default: u64) -> Result<u64> {
@@ -54,9 +54,9 @@ fn balances_are_exact_while_slots_move_and_processes_die() -> Result<()> {
     Ok(())
 }
 
-/// Columns and indexes come and go, over both gateways; how many.
+/// Adds and drops columns and indexes through both gateways. Returns the number of changes.
 fn change_schema(gateways: &[Target], stop: &AtomicBool) -> Result<u64> {
-    // What clients must expect while processes die, and what is left of a change whose outcome was lost.
+    // Errors expected during crashes, or after a schema change with an unknown outcome.
     const EXPECTED: [&str; 13] = [
         "58000", "40001", "40003", "40P01", "55P03", "57014", "57P01", "57P03", "42701", "42703",
         "42P07", "42704", "CX001",
@@ -91,7 +91,7 @@ fn change_schema(gateways: &[Target], stop: &AtomicBool) -> Result<u64> {
 fn moves(cluster: &mut ClusterServer, n_moves: u64, random: &mut StdRng) -> Result<()> {
     let (mut from, mut to, mut slots) = (0, 0, String::new());
     for n in 0..n_moves {
-        // Back and forth: what went to another shard comes home with the following move.
+        // Every second move returns the slots to their original shard.
         if n % 2 == 0 {
             from = random.random_range(1..=3);
             to = from % 3 + 1;
@@ -99,7 +99,7 @@ fn moves(cluster: &mut ClusterServer, n_moves: u64, random: &mut StdRng) -> Resu
         } else {
             (from, to) = (to, from);
         }
-        // Half of the moves are left in peace.
+        // Half of the moves run without faults.
         let victim = match random.random_range(0..10) {
             0..5 => None,
             5 => Some(Node::Shard(from as usize)),

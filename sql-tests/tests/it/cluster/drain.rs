@@ -11,12 +11,12 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, ClusterServer, SetAtEnd, client::Target, cluster::Node};
 
-/// With everything that is done to it.
+/// Maximum duration of the drain, including faults.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Between blows, and how long a process stays away.
+/// Interval between kills, and downtime of a killed process.
 const PAUSE: Duration = Duration::from_millis(600);
 
-/// Numbers in the reference table: those that were acknowledged, and those of which nobody knows.
+/// Values written to the reference table: acknowledged, or with an unknown outcome.
 #[derive(Default)]
 struct Written {
     known: BTreeSet<i64>,
@@ -34,13 +34,13 @@ fn write(target: &Target, stop: &AtomicBool, worker: i64) -> Result<Written> {
             continue;
         };
         n += 1;
-        // With a home table: one shard's transaction, wherever both are.
+        // Together with a home table this is a single-shard transaction, before and after the move.
         let sql =
             format!("BEGIN; INSERT INTO r VALUES ({n}); INSERT INTO home VALUES ({n}); COMMIT");
         match session.simple(&sql) {
             Ok(_) => drop(written.known.insert(n)),
             Err(error) => match error.code() {
-                // Nothing of it was done.
+                // The transaction had no effect.
                 Some("40001") => drop(session.simple("ROLLBACK")),
                 Some("58000" | "40003" | "57P01" | "55P03") => {
                     written.maybe.insert(n);
@@ -104,7 +104,7 @@ fn the_home_shard_is_drained_under_load_and_taken_out() -> Result<()> {
     cluster.kill(Node::Shard(1))?;
     for gateway in 1..=2 {
         let mut client = cluster.connect(gateway)?;
-        // By way of the copies on both shards, and from the primary copy.
+        // Read through the copies on both shards, and from the primary copy.
         let by_copies = "SELECT count(*) FROM h JOIN r ON r.id = h.r";
         ensure!(number(&mut client, by_copies)? == 3000);
         let found = client.simple("SELECT r.id FROM r JOIN home USING (id)")?.text();
@@ -137,7 +137,7 @@ fn the_home_shard_is_drained_under_load_and_taken_out() -> Result<()> {
     Ok(())
 }
 
-/// Empties shard 1 while one process after the other dies.
+/// Drains shard 1 while the processes are killed in turn.
 fn drain(cluster: &mut ClusterServer) -> Result<()> {
     thread::sleep(PAUSE);
     let moves = number(&mut cluster.connect(1)?, "SELECT cortex.drain_shard(1)")?;

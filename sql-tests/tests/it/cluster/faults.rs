@@ -35,10 +35,10 @@ const ELECTION_MAX: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Kill,
-    /// It gets no processor time, and goes on as if nothing had been.
+    /// The process is paused and later resumes unaware.
     Stop,
     Cut(Cut),
-    /// None: the leader hands over.
+    /// No fault: a switchover.
     HandOver,
 }
 
@@ -61,19 +61,19 @@ pub(super) fn leader(client: &mut Client, shard: u32) -> Result<Node> {
     Ok(Node::Shard(node.parse()?))
 }
 
-/// Who finds the next leader.
+/// How the next leader is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// An operator.
+    /// An operator promotes it.
     Async,
-    /// The replicas.
+    /// The replicas elect it.
     Raft,
 }
 
 /// Waits until a shard has another leader.
 fn await_leader(client: &mut Client, shard: u32, before: Node) -> Result<()> {
     let since = Instant::now();
-    // Between two leaders nobody says that it is one.
+    // During the change, no replica reports itself as leader.
     while leader(client, shard).map_or(true, |now| now == before) {
         ensure!(since.elapsed() < ELECTION_MAX, "shard {shard} has no other leader");
         thread::sleep(Duration::from_millis(20));
@@ -82,7 +82,7 @@ fn await_leader(client: &mut Client, shard: u32, before: Node) -> Result<()> {
     Ok(())
 }
 
-/// One fault with its promotion, and the return of whoever it was about.
+/// Injects one fault, waits for the promotion, and restores the affected process.
 fn disturb(
     cluster: &mut ClusterServer,
     network: &Network,

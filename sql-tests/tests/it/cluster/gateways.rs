@@ -26,7 +26,7 @@ fn a_change_in_one_gateway_is_there_in_the_other() -> Result<()> {
         two.simple("CREATE UNIQUE INDEX t_a ON t (id, a)")?;
         let plan = one.simple("INSERT INTO t VALUES (7, 7, 'twice')");
         ensure!(plan.err().is_some_and(|error| error.code() == Some("23505")));
-        // A plan that was prepared before the change is made again.
+        // A statement prepared before the change is replanned.
         let counted = two.extended("SELECT count(*) FROM t WHERE a > 50", &[], false)?.text();
         ensure!(counted == [[Some("50".to_owned())]]);
         one.simple("ALTER TABLE t DROP COLUMN a CASCADE")?;

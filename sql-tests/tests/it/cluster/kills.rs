@@ -10,11 +10,11 @@ use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClientError, ClusterServer, cluster::Node, transfers::Bank};
 
 const BANK: Bank = Bank { branches: 30 };
-/// Load between two blows.
+/// Duration of the load between two kills.
 const RUN: Duration = Duration::from_millis(1500);
-/// How long a process stays away.
+/// Downtime of a killed process.
 const AWAY: Duration = Duration::from_millis(700);
-/// A gateway has found a shard that is back by then, also on a busy machine.
+/// Maximum time for a gateway to reconnect to a restarted shard, on a busy machine.
 const BACK: Duration = Duration::from_secs(60);
 
 #[test]
@@ -33,7 +33,7 @@ fn every_process_can_be_killed_under_load() -> Result<()> {
         thread::sleep(RUN);
         Ok(())
     })?;
-    // Nobody was restarted for it: both gateways know each process again.
+    // Both gateways reconnect to every process without a restart.
     for gateway in 1..=2 {
         let mut client = cluster.connect(gateway)?;
         let create = "CREATE TABLE after_all (id int PRIMARY KEY) WITH (shard_by = 'hash(id)')";
@@ -64,7 +64,7 @@ fn statements_fail_on_a_dead_shard_alone_and_never_partly() -> Result<()> {
             other => anyhow::bail!("{sql}: {other:?}"),
         }
     }
-    // Rows of the other shards are read and written as ever.
+    // Rows of the other shards remain readable and writable.
     let (mut n_there, mut n_away) = (0, 0);
     for id in 1..=60 {
         let reads = client.simple(&format!("SELECT v FROM t WHERE id = {id}"));
@@ -83,7 +83,7 @@ fn statements_fail_on_a_dead_shard_alone_and_never_partly() -> Result<()> {
     }
     ensure!(n_there > 20 && n_away > 5, "{n_there} rows there, {n_away} away");
     cluster.restart(Node::Shard(3))?;
-    // Sessions that were open before go on, once their gateway has tried again.
+    // Existing sessions continue once their gateway has reconnected.
     for client in [&mut client, &mut idle] {
         let sums = eventually(client, "SELECT count(*), sum(abs(v)) FROM t")?;
         ensure!(sums == [[Some("300".to_owned()), Some("45150".to_owned())]], "{sums:?}");
@@ -118,7 +118,7 @@ fn a_transaction_does_not_survive_its_shard() -> Result<()> {
         cluster.kill(shard)?;
         cluster.restart(shard)?;
     }
-    // It may not begin anew in its middle.
+    // The transaction must not silently restart halfway.
     let next = client.simple("UPDATE t SET v = v + 10 WHERE id = 1");
     ensure!(next.is_err(), "the transaction went on over a restart: {next:?}");
     let end = client.simple("COMMIT")?;

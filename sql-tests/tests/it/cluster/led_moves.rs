@@ -41,7 +41,7 @@ fn a_shard_is_emptied_while_leaders_change() -> Result<()> {
     super::under_load(&mut cluster, BANK, |cluster| {
         let mut client = cluster.connect(2)?;
         client.simple("SELECT cortex.drain_shard(3)")?;
-        // Of where rows go, where they come from, and where a leader dies.
+        // The target shard, the source shard, and the shard whose leader is killed.
         for shard in [1, 3, 2] {
             thread::sleep(PAUSE);
             client.simple(&format!("SELECT cortex.promote({shard})"))?;
@@ -49,7 +49,7 @@ fn a_shard_is_emptied_while_leaders_change() -> Result<()> {
         cluster.kill(Node::Shard(1))?;
         client.simple("SELECT cortex.promote(2)")?;
         thread::sleep(PAUSE);
-        // Commits of shards whose only follower it is wait for it.
+        // Shards with this process as their only follower need it to commit.
         cluster.restart(Node::Shard(1))?;
         client.simple("CREATE INDEX h_r ON h (r)")?;
         let begun = Instant::now();

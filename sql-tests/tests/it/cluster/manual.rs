@@ -15,7 +15,7 @@ fn replicas_do_as_the_operations_say() -> Result<()> {
     answered.with_context(|| cluster.logs())
 }
 
-/// It gets copies of reference tables, and rows with the next plan.
+/// The new shard gets copies of reference tables, and rows at the next rebalancing.
 #[test]
 fn a_shard_joins_while_others_serve() -> Result<()> {
     let _alone = super::alone();

@@ -47,7 +47,8 @@ use cortex_sql_tests::{
 
 const WRITERS: usize = 3;
 
-/// One cluster at a time: what these tests wait for is counted in seconds, and each starts half a dozen processes.
+/// Runs one cluster at a time: the tests have timeouts of seconds, and each starts about six
+/// processes.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -92,7 +93,7 @@ fn under_load(
                 failures.push(error.context("writing"));
             }
         }
-        // What clients saw tells more than what it led to.
+        // A client's error is more informative than the failures that it caused.
         match failures.into_iter().next() {
             Some(failure) => Err(failure),
             None => disturbed.map(|()| n_seen),

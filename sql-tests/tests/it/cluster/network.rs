@@ -21,15 +21,15 @@ use cortex_sql_tests::{
 };
 
 const BANK: Bank = Bank { branches: 30 };
-/// How long a cut lasts: longer than statements may take, so that all of them meet it.
+/// Duration of a partition. It exceeds the statement timeout, so all statements encounter it.
 const CUT: Duration = Duration::from_secs(8);
 /// Load between two cuts.
 const RUN: Duration = Duration::from_secs(2);
-/// A dead link is found and made again within so long.
+/// Maximum time to detect a dead connection and reconnect.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL: Duration = Duration::from_millis(100);
-/// Addresses for tests of networks (RFC 2544): no route of the host leads there, but for those to other tests, and to what is
-/// left of a test that was killed.
+/// Address range for network tests (RFC 2544). The host's only routes there belong to other tests,
+/// running or killed.
 const NETS: &str = "198.18";
 /// The gateways' end, in the namespace of the tests themselves.
 const HOST: u8 = 254;
@@ -45,16 +45,16 @@ pub(super) enum Cut {
 /// Network namespaces of one test, deleted on drop.
 pub(super) struct Network {
     name: String,
-    /// The first three numbers of its addresses.
+    /// The first three octets of the addresses.
     net: String,
     nodes: Vec<Node>,
 }
 
-/// One of `NETS` that nobody has.
+/// Returns an unused subnet of `NETS`.
 fn free_net() -> Result<String> {
     let out = Command::new("ip").args(["-4", "-oneline", "address"]).output()?;
     let taken = String::from_utf8_lossy(&out.stdout);
-    // Two processes that look at the same time begin at different ones.
+    // Concurrent test processes start their search at different subnets.
     let first = process::id() as usize;
     let mut nets = (0..=u8::MAX as usize).map(|n| format!("{NETS}.{}", (first + n) % 256));
     nets.find(|net| !taken.contains(&format!(" {net}.")))
@@ -67,7 +67,7 @@ fn ip(words: &str) -> Result<()> {
     Ok(())
 }
 
-/// The last number of a node's address.
+/// Returns the last octet of a node's address.
 fn number(node: Node) -> u8 {
     match node {
         Node::Meta => 100,
@@ -172,7 +172,7 @@ impl Network {
         Ok(())
     }
 
-    /// Lets so much through in each direction of a node's link; `None`: everything.
+    /// Limits the bandwidth of a node's link in both directions. `None` removes the limit.
     fn limit(&self, node: Node, rate: Option<&str>) -> Result<()> {
         let n = number(node);
         for (space, device) in
@@ -196,7 +196,7 @@ fn mac(n: u8) -> String {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Links go with their namespaces.
+        // Deleting a namespace deletes its links.
         for node in &self.nodes {
             let _ = ip(&format!("netns del {}", self.namespace(*node)));
         }
@@ -269,7 +269,7 @@ fn a_slow_link_ends_statements_by_their_timeout() -> Result<()> {
         Err(ClientError::Db(error)) => ensure!(error.code == "57014", "{error:?}"),
         other => bail!("8 MB over 2 Mbit/s in {took:?}: {:?}", other.map(|reply| reply.tag)),
     }
-    // What is small goes on over the same link, behind what was cancelled.
+    // Small statements still succeed on the same link after the cancelled one.
     let since = Instant::now();
     loop {
         let counted = client.simple("SELECT count(*) FROM t");

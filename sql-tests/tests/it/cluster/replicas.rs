@@ -19,9 +19,9 @@ use super::kills::eventually;
 use crate::limits::http_status as status;
 
 const BANK: Bank = Bank { branches: 30 };
-/// Load between two blows.
+/// Duration of the load between two kills.
 const RUN: Duration = Duration::from_millis(1500);
-/// Until the next write is taken, also on a busy machine; two seconds are promised on a quiet one.
+/// Maximum time to the next successful write on a busy machine. On an idle one it is two seconds.
 const PROMOTION_MAX: Duration = Duration::from_secs(4);
 
 /// Commits wait for a follower, so a promotion after kill -9 loses none.
@@ -37,7 +37,7 @@ fn confirmed_transfers_outlive_their_leaders() -> Result<()> {
     let ledgers = super::under_load(&mut cluster, BANK, |cluster| {
         let mut client = cluster.connect(2)?;
         thread::sleep(RUN);
-        // One hands over, two are gone.
+        // One switchover and two failovers.
         client.simple("SELECT cortex.promote(1)")?;
         thread::sleep(RUN);
         for (shard, node) in [(3, Node::Shard(3)), (1, Node::Shard(2))] {
@@ -65,7 +65,7 @@ fn confirmed_transfers_outlive_their_leaders() -> Result<()> {
     Ok(())
 }
 
-/// Everything that a leader has besides rows goes on: sequences, indexes, deletions, expired rows.
+/// Sequences, indexes, deletions and TTL keep working on a promoted replica.
 #[test]
 fn a_replica_of_its_own_takes_over() -> Result<()> {
     let _alone = super::alone();
@@ -100,10 +100,10 @@ fn a_replica_of_its_own_takes_over() -> Result<()> {
     let nearest = "SELECT city FROM people ORDER BY e <-> '[4999,1]' LIMIT 1";
     ensure!(client.simple(nearest)?.text() == [[Some("last".to_owned())]]);
     ensure!(client.simple("SELECT id FROM people WHERE city = 'c4'")?.rows.is_empty());
-    // A number is given once, whoever leads.
+    // No sequence value is returned twice, even across leaders.
     let sql = "INSERT INTO people (city) VALUES ('new') RETURNING id > 3001";
     ensure!(client.simple(sql)?.text() == [[Some("t".to_owned())]]);
-    // Who led comes back as a follower, and may lead again.
+    // The old leader rejoins as a follower and can lead again.
     cluster.restart(Node::Shard(1))?;
     let back = "SELECT lag_bytes FROM cortex.replicas WHERE shard_id = 1 AND node_id = 1";
     await_value(&mut client, back, "0").with_context(|| cluster.logs())?;
@@ -113,7 +113,7 @@ fn a_replica_of_its_own_takes_over() -> Result<()> {
     await_value(&mut client, "SELECT followers FROM cortex.shards WHERE shard_id = 1", "0")
 }
 
-/// A commit that nobody confirms can be given up: it is committed here and not there.
+/// The wait for followers can be cancelled. The commit then exists only on the leader.
 #[test]
 fn a_commit_waits_for_followers_until_it_is_cancelled() -> Result<()> {
     let _alone = super::alone();
@@ -136,7 +136,7 @@ fn a_commit_waits_for_followers_until_it_is_cancelled() -> Result<()> {
     Ok(())
 }
 
-/// Statements wait for the next leader while one hands over: none of them fails.
+/// During a switchover, statements wait for the new leader and none fails.
 #[test]
 fn a_hand_over_fails_no_statement() -> Result<()> {
     const CLIENTS: usize = 4;
@@ -161,8 +161,8 @@ fn a_hand_over_fails_no_statement() -> Result<()> {
                             n += 1;
                             continue;
                         }
-                        // One transaction. Its commit may be refused, but not a part of it lost:
-                        // what came first stands when the rest runs again.
+                        // One transaction. Its commit may be rejected, but a retry of a later
+                        // statement must not lose the earlier ones.
                         match client.simple(&format!("SET application_name = 'n{n}'; {insert}")) {
                             Ok(_) => {
                                 let name = client.simple("SHOW application_name")?.text();
@@ -190,7 +190,7 @@ fn a_hand_over_fails_no_statement() -> Result<()> {
     Ok(())
 }
 
-/// Processes end and come back one after the other, and no client notices.
+/// Clients do not notice a rolling restart.
 #[test]
 fn a_rolling_restart_fails_no_statement() -> Result<()> {
     let _alone = super::alone();
@@ -237,8 +237,8 @@ fn a_rolling_restart_fails_no_statement() -> Result<()> {
     Ok(())
 }
 
-/// Nobody's death stops schema changes for good: the meta process has a follower that takes over,
-/// and is one itself when it comes back.
+/// Schema changes survive the loss of the meta leader: its follower is promoted, and the old leader
+/// rejoins as a follower.
 #[test]
 fn a_meta_process_is_replaced() -> Result<()> {
     let _alone = super::alone();
@@ -257,12 +257,12 @@ fn a_meta_process_is_replaced() -> Result<()> {
         client.simple("SELECT cortex.promote(0)").with_context(|| cluster.logs())?;
         let create = format!("CREATE TABLE {name} (id serial PRIMARY KEY)");
         client.simple(&create).with_context(|| cluster.logs())?;
-        // The other gateway finds the new one by itself, and sees what is written there.
+        // The other gateway finds the new meta leader automatically and sees its changes.
         eventually(&mut other, &format!("INSERT INTO {name} DEFAULT VALUES RETURNING id"))?;
         cluster.restart(gone)?;
         await_value(&mut client, follows, "1").with_context(|| cluster.logs())?;
     }
-    // One that ends hands over, and so does one that lives.
+    // A switchover works both at shutdown and on request.
     let leads = "SELECT node_id FROM cortex.replicas WHERE shard_id = 0 AND role = 'leader'";
     let leader = client.simple(leads)?.text();
     let node = if leader == [[Some("0".to_owned())]] { Node::Meta } else { Node::MetaFollower(1) };
@@ -275,7 +275,7 @@ fn a_meta_process_is_replaced() -> Result<()> {
     await_value(&mut other, "SELECT count(*) FROM one, two", "1")
 }
 
-/// Any process may die: what it led is led by another one, and clients wait for a moment.
+/// Any process may crash: its shards fail over, and clients only wait briefly.
 #[test]
 fn nobody_is_missed() -> Result<()> {
     let _alone = super::alone();
@@ -312,7 +312,7 @@ fn nobody_is_missed() -> Result<()> {
     ensure!(client.simple("SELECT count(*) FROM t")?.text() == [[Some("80".to_owned())]]);
     let led_anew = "SELECT count(*) FROM cortex.shards WHERE term > 1 AND leader IS NOT NULL";
     ensure!(client.simple(led_anew)?.text() == [[Some("3".to_owned())]]);
-    // Whoever trusts no clock has the replicas asked.
+    // Quorum reads do not depend on clocks.
     client.simple("SET cortex.read_consistency = 'quorum'")?;
     for sql in ["SELECT count(*) FROM t", "SELECT 80 FROM t WHERE id = 1"] {
         let since = Instant::now();
@@ -321,7 +321,7 @@ fn nobody_is_missed() -> Result<()> {
         println!("{sql} takes {:?} with the replicas' word", since.elapsed());
     }
     client.simple("RESET cortex.read_consistency")?;
-    // Without two of three nobody can say what is committed.
+    // With two of three replicas down, there is no quorum.
     cluster.kill(Node::Shard(1))?;
     cluster.kill(Node::Shard(2))?;
     let since = Instant::now();
@@ -337,7 +337,7 @@ fn nobody_is_missed() -> Result<()> {
         if error.code == "58000" && error.message.contains(told));
     ensure!(is_refused, "{refused:?}");
     println!("and the next one after {:?}", since.elapsed());
-    // They do not come back: the third one goes on alone.
+    // The two are permanently lost, so the third continues alone.
     for shard in 1..=3 {
         let led = format!("SELECT leader FROM cortex.shards WHERE shard_id = {shard}");
         if client.simple(&led)?.text() != [[Some("3".to_owned())]] {
@@ -362,7 +362,7 @@ fn nobody_is_missed() -> Result<()> {
     Ok(())
 }
 
-/// A session may read from followers, and finds there what it has written.
+/// A session that reads from followers sees its own writes.
 #[test]
 fn sessions_read_from_followers() -> Result<()> {
     let _alone = super::alone();
@@ -381,7 +381,7 @@ fn sessions_read_from_followers() -> Result<()> {
     }
     let mut reader = cluster.connect(1)?;
     reader.simple("SET cortex.read_from = 'replica'")?;
-    // From leaders, where there is nobody else.
+    // Without followers, reads go to the leaders.
     ensure!(reader.simple("SELECT count(*) FROM t")?.text() == [[Some("100".to_owned())]]);
     for (shard, node) in [(1, 2), (2, 1)] {
         client.simple(&format!("SELECT cortex.add_replica({shard}, {node})"))?;
@@ -400,7 +400,7 @@ fn sessions_read_from_followers() -> Result<()> {
             ensure!(value(&mut reader, sql)? == n.to_string(), "{sql} lacks {n}");
         }
     }
-    // A table that has just been made is not missing, nor one that has just been rewritten empty.
+    // A newly created table must not appear missing, nor a newly rewritten table empty.
     for n in 0..10 {
         client.simple(&format!("ALTER TABLE t ALTER v TYPE {}", ["bigint", "int"][n % 2]))?;
         ensure!(value(&mut reader, "SELECT count(*) FROM t")? == "100");
@@ -411,7 +411,7 @@ fn sessions_read_from_followers() -> Result<()> {
     reader.simple("BEGIN; UPDATE t SET v = -1 WHERE id = 1")?;
     ensure!(value(&mut reader, "SELECT v FROM t WHERE id = 1")? == "-1");
     reader.simple("ROLLBACK")?;
-    // Without its leader a shard is still read, unless what it may lack has a bound.
+    // A shard without a leader is still readable, unless the lag is limited.
     cluster.kill(Node::Shard(2))?;
     await_value(&mut reader, "SELECT min(v) FROM t", "50")?;
     reader.simple("SET cortex.max_lag = '1ms'")?;
@@ -421,7 +421,7 @@ fn sessions_read_from_followers() -> Result<()> {
     Ok(())
 }
 
-/// A standby takes over: replicas lead where no leader answers, and its sessions write.
+/// Promoting a standby promotes the replicas of unreachable leaders and lets its sessions write.
 #[test]
 fn a_standby_is_promoted() -> Result<()> {
     let _alone = super::alone();
@@ -444,7 +444,7 @@ fn a_standby_is_promoted() -> Result<()> {
     await_value(&mut client, "SELECT count(*) FROM t", "200")
 }
 
-/// What a driver or a balancer sees of a gateway that reads from followers.
+/// Drivers and load balancers see a gateway that reads from followers as a standby.
 #[test]
 fn a_read_only_gateway_is_a_standby() -> Result<()> {
     let _alone = super::alone();
@@ -472,7 +472,7 @@ fn a_read_only_gateway_is_a_standby() -> Result<()> {
         ensure!(is_refused, "{write}: {refused:?}");
         standby.simple("ROLLBACK")?;
     }
-    // It follows what is written and changed elsewhere, a new shape of the table included.
+    // The standby sees writes and schema changes made through other gateways.
     client.simple("ALTER TABLE t ADD COLUMN w int DEFAULT 2")?;
     client.simple("DELETE FROM t WHERE id > 100")?;
     await_value(&mut standby, "SELECT sum(w) FROM t", "200")?;

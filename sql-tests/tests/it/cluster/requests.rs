@@ -8,7 +8,7 @@ fn one(client: &mut Client, sql: &str) -> Result<String> {
     answer.into_iter().flatten().flatten().next().context("no value")
 }
 
-/// 300 MB are more than a message between two processes may carry, in either direction.
+/// 300 MB exceed the message size limit between processes, in both directions.
 #[test]
 fn rows_of_any_size_are_written_and_come_back_or_stay() -> Result<()> {
     let _alone = super::alone();
@@ -20,7 +20,7 @@ fn rows_of_any_size_are_written_and_come_back_or_stay() -> Result<()> {
     let lengths = "SELECT count(*) || ' ' || sum(length(v)) FROM t";
     ensure!(one(&mut client, lengths)? == "10 300000011");
 
-    // The shard answers once it has committed: what it could not send back must not be gone.
+    // The shard responds after committing, so it must not delete rows that it cannot return.
     let refused = client.simple("DELETE FROM t RETURNING length(v)");
     let refused = refused.err().context("300 MB came back in one message")?;
     ensure!(refused.code() == Some("53200"), "{refused}");

@@ -19,9 +19,9 @@ use super::chaos::last_move;
 
 const BANK: Bank = Bank { branches: 30 };
 const ROUNDS: u64 = 3;
-/// A move that was interrupted has ended by then, also on a busy machine.
+/// Maximum time for an interrupted move to finish, on a busy machine.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than anybody tries to hand over.
+/// Longer than a process attempts a switchover at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -63,8 +63,8 @@ fn a_cluster_that_lost_its_power_comes_back_by_itself() -> Result<()> {
     cluster.stop_all()
 }
 
-/// As when a host is shut down, or all of them by one command: each process tries to hand over to
-/// others that end as well.
+/// Simulates a shutdown of all hosts: each process attempts a switchover to processes that are also
+/// stopping.
 #[test]
 #[ignore = "slow: part of .ci/nightly"]
 fn a_cluster_that_is_stopped_at_once_comes_back() -> Result<()> {
@@ -107,7 +107,7 @@ fn a_cluster_that_is_stopped_at_once_comes_back() -> Result<()> {
     Ok(())
 }
 
-/// The last move comes to its end without a word from anybody.
+/// Checks that the last move finishes without operator action.
 fn ends(cluster: &ClusterServer) -> Result<()> {
     let since = Instant::now();
     loop {

@@ -25,13 +25,13 @@ use crate::matrix::{cortex_case, files, in_schema, is_plan};
 
 const SHARDS: u32 = 3;
 
-/// Between the return of one leader and the death of the next.
+/// Interval between one leader's restart and the next kill.
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// After so many runs of a file that were interrupted it gets one without.
+/// After this many interrupted runs, a file runs without faults.
 const DISTURBED_MAX: u32 = 3;
 
-/// What says that a statement was interrupted, and what comes of it later in a file.
+/// Errors that indicate an interrupted statement, or its consequences later in the file.
 const INTERRUPTIONS: [&str; 4] = ["40001", "40003", "58000", "57P01"];
 
 #[test]
@@ -52,7 +52,7 @@ fn files_answer_alike_while_leaders_die() -> Result<()> {
         let _end = SetAtEnd(&is_over);
         let killing = scope.spawn(|| {
             let killed = kill(&mut cluster, &is_over, &n_killed, &calm);
-            // Nobody waits for the end of what has failed.
+            // Stop the other threads after a failure too.
             is_over.store(true, Ordering::Relaxed);
             killed
         });
@@ -68,7 +68,7 @@ fn files_answer_alike_while_leaders_die() -> Result<()> {
     Ok(())
 }
 
-/// Kills one leader after the other; each comes back.
+/// Kills and restarts the leaders in turn.
 fn kill(
     cluster: &mut ClusterServer,
     is_over: &AtomicBool,
@@ -120,7 +120,7 @@ fn answer(file: &Path, target: &Target, calm: &RwLock<()>) -> Result<()> {
     Ok(())
 }
 
-/// All that a file answered wrongly, but for plans, which name shards.
+/// Returns a file's failures, ignoring plans, which name shards.
 fn wrong(outcome: Outcome) -> Option<String> {
     let failures = outcome.failures.into_iter().filter(|(_, error)| !is_plan(error));
     let failures: Vec<String> =

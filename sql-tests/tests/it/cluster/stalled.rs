@@ -19,7 +19,7 @@ use cortex_sql_tests::{
     patience::{await_value, insist},
 };
 
-/// Sparse: so much is there, little is used.
+/// Size of the sparse disk image.
 const DISK_BYTES: u64 = 4 << 30;
 
 /// Until another replica leads, on a busy machine. An idle one takes two seconds.
@@ -33,13 +33,13 @@ fn run(command: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// A file system that can be frozen. It goes with this.
+/// A file system that can be frozen, removed on drop.
 struct Disk {
     place: PathBuf,
 }
 
 impl Disk {
-    /// `None`, with a message, where it may not be made.
+    /// Creates the file system. Reports a skip and returns `None` if that is not permitted.
     fn make(image: &Path, place: &Path) -> Result<Option<Disk>> {
         std::fs::File::create(image)?.set_len(DISK_BYTES)?;
         std::fs::create_dir_all(place)?;
@@ -55,7 +55,7 @@ impl Disk {
         Ok(Some(Disk { place: place.to_owned() }))
     }
 
-    /// Whoever writes waits until it is thawed.
+    /// Freezes or thaws the file system. Writes block while it is frozen.
     fn freeze(&self, is_frozen: bool) -> Result<()> {
         let flag = if is_frozen { "--freeze" } else { "--unfreeze" };
         run(&["fsfreeze", flag, &self.place.display().to_string()])
@@ -81,7 +81,7 @@ fn a_leader_whose_disk_stalls_is_replaced() -> Result<()> {
     let options = ClusterOptions { directory: Some(place), ..ClusterOptions::new(3, 1)? };
     let cluster = ClusterServer::start_with(options)?;
     let stalled = stall(&cluster, &disk);
-    // Before the cluster ends: not even kill -9 ends a process that waits for it.
+    // Thaw before stopping the cluster: even kill -9 cannot end a process blocked on the disk.
     disk.freeze(false).or_else(|error| if stalled.is_err() { Ok(()) } else { Err(error) })?;
     stalled.with_context(|| cluster.logs())?;
     let mut client = cluster.connect(1)?;

@@ -6,7 +6,7 @@ use std::{thread, time::Duration};
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{ClusterServer, cluster::Node};
 
-/// Longer than it takes to give up a host that has vanished.
+/// Longer than the timeout for an unreachable host.
 const PAUSE: Duration = Duration::from_secs(9);
 
 #[test]

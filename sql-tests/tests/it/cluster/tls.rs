@@ -30,7 +30,7 @@ fn make(directory: &Path, names: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// What the authority has signed, and no longer holds.
+/// Creates an expired certificate signed by the CA.
 fn make_expired(authority: &Path, name: &Path) -> Result<()> {
     let mut signer = CertificateParams::default();
     signer.distinguished_name = DistinguishedName::new();
@@ -49,7 +49,7 @@ fn make_expired(authority: &Path, name: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Runs the program to its end, which must come by itself.
+/// Runs the program, which must exit on its own.
 fn run(arguments: &[&str], flags: &[String]) -> Result<Output> {
     let directory = tempfile::tempdir()?;
     let mut command = Command::new(server::binary()?);
@@ -128,7 +128,7 @@ fn processes_talk_with_certificates_of_their_cluster_alone() -> Result<()> {
     cluster.stop_all()
 }
 
-/// Statements of every kind, a move, and a shard that dies.
+/// Runs statements of every kind, a move, and a shard crash.
 fn works(cluster: &mut ClusterServer) -> Result<()> {
     let mut client = cluster.connect(1)?;
     client.simple("CREATE TABLE t (id int PRIMARY KEY, v int) WITH (shard_by = 'hash(id)')")?;

@@ -30,7 +30,7 @@ use super::{
 const BANK: Bank = Bank { branches: 20 };
 const N_SHARDS: usize = 3;
 
-/// As docs/operations.md says.
+/// The upgrade order of docs/operations.md.
 const ORDER: [Node; 8] = [
     Node::MetaFollower(1),
     Node::MetaFollower(2),
@@ -45,7 +45,7 @@ const ORDER: [Node; 8] = [
 /// Followers of each shard. Shard 3 is always asynchronous.
 const FOLLOWERS: [&[u32]; N_SHARDS] = [&[2, 3], &[1, 3], &[1]];
 
-/// Whoever restarts the next process waits for that.
+/// Counts lagging replicas. The next restart waits until there are none.
 const LAGGING: &str = "SELECT count(*) FROM cortex.replicas WHERE state <> 'up' OR \
                        role = 'follower' AND lag_bytes IS DISTINCT FROM 0";
 
@@ -60,7 +60,7 @@ fn a_cluster_is_upgraded_while_it_serves() -> Result<()> {
     let before = release_before()?;
     let _alone = super::alone();
     let mut cluster = upgrade(&before, &ORDER, "raft")?;
-    // What only this release knows may be stored by now, so the one before is told to stay away.
+    // Data in the new format may exist by now, so the previous release is rejected.
     let refused = cluster.replace(Node::Shard(1), &before);
     let reason = format!("{:#}", refused.err().context("the release before has joined")?);
     ensure!(
@@ -71,7 +71,7 @@ fn a_cluster_is_upgraded_while_it_serves() -> Result<()> {
     await_value(&mut cluster.connect(1)?, LAGGING, "0").with_context(|| cluster.logs())
 }
 
-/// Any order works, and until the last process is replaced each can go back.
+/// Any order works, and each process can be downgraded until the last one is upgraded.
 #[test]
 #[ignore = "needs the previous release: part of .ci/nightly"]
 fn a_cluster_is_upgraded_in_the_reverse_order() -> Result<()> {
@@ -130,7 +130,7 @@ fn rejoin(cluster: &mut ClusterServer, old_leader: Node, shard: u32, write: &str
     Ok(())
 }
 
-/// Replaces each process of a cluster of the release before. Statements go on meanwhile.
+/// Upgrades each process of a cluster of the previous release under load.
 fn upgrade(before: &Path, order: &[Node], mode: &str) -> Result<ClusterServer> {
     let binary = before.to_owned();
     let options = ClusterOptions { binary, n_metas: 3, ..ClusterOptions::new(N_SHARDS, 2)? };
@@ -149,7 +149,7 @@ fn upgrade(before: &Path, order: &[Node], mode: &str) -> Result<ClusterServer> {
             written += replace(cluster, *node, &server::binary()?)
                 .with_context(|| format!("replacing {node}"))?;
             if n == 3 {
-                // The release before once more: nothing is there yet that it does not know.
+                // Downgrade again: no data in the new format exists yet.
                 written += replace(cluster, *node, before).context("going back")?;
                 written += replace(cluster, *node, &server::binary()?)?;
                 let slots = BANK.slots(&mut cluster.connect(1)?, 1)?;
@@ -175,8 +175,8 @@ fn upgrade(before: &Path, order: &[Node], mode: &str) -> Result<ClusterServer> {
     Ok(cluster)
 }
 
-/// Replaces one process. No statement of a client fails meanwhile whose own gateway stays; returns
-/// how many rows they wrote.
+/// Replaces one process. No statement may fail on the other gateways. Returns the number of rows
+/// written meanwhile.
 fn replace(cluster: &mut ClusterServer, node: Node, binary: &Path) -> Result<usize> {
     println!("{node} becomes {}", binary.display());
     let gateway = if node == Node::Gateway(1) { 2 } else { 1 };

@@ -8,7 +8,7 @@ use cortex_sql_tests::{ClusterServer, cluster::Node};
 use super::chaos::move_slots;
 use crate::vector_moves::Items;
 
-/// Into the copying of rows, as far as that can be told.
+/// Delay that should end while the move is copying rows.
 const AFTER: Duration = Duration::from_millis(50);
 
 #[test]

@@ -7,12 +7,12 @@ use cortex_sql_tests::{ClientError, CortexServer};
 
 const CASES: &str = include_str!("../../../../cortexql/tests/parse/errors.txt");
 
-/// What the golden file says of a case.
+/// A case's expected error from the golden file.
 struct Expected<'a> {
     code: &'static str,
     message: &'a str,
     hint: Option<&'a str>,
-    /// Characters from 1; none where the file shows a part of a long line.
+    /// Character position, starting at 1. `None` if the file shows only part of a long line.
     position: Option<usize>,
 }
 
@@ -43,17 +43,17 @@ fn expected<'a>(text: &str, answer: &'a str) -> Result<Expected<'a>> {
 fn syntax_errors_reach_the_client_as_the_parser_says_them() -> Result<()> {
     let server = CortexServer::start(1)?;
     let mut client = server.connect()?;
-    // Some begin with no word of CortexQL.
+    // Some cases do not start with a CortexQL keyword.
     client.simple("SET cortex.language = 'cortexql'")?;
     let cases = CASES.split("\n\n").filter_map(|block| block.split_once("\n----\n"));
     let (mut n_cases, mut n_places) = (0, 0);
     for (text, answer) in cases {
         let expected = expected(text, answer).with_context(|| text.to_owned())?;
         if expected.hint == Some("one statement is expected here") {
-            // A message may hold several; only the parser alone refuses them.
+            // A message may contain several statements. Only the standalone parser rejects that.
             continue;
         }
-        // A session takes some statements from SQL even if it is pinned, and an empty text from everybody.
+        // A session pinned to CortexQL still accepts some SQL statements and the empty string.
         let is_ours = |piece: &Piece| piece.language == Language::CortexQl;
         let pieces = split(text, Preference::CortexQl);
         if pieces.is_ok_and(|pieces| pieces.is_empty() || !pieces.iter().all(is_ours)) {

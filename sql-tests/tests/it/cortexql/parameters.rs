@@ -12,7 +12,7 @@ use tokio_postgres::{
     types::{IsNull, ToSql, Type, to_sql_checked},
 };
 
-/// A statement with the types of its parameters and of what it answers.
+/// A statement with its parameter and result types.
 type Typed = (&'static str, &'static [Type], &'static [(&'static str, Type)]);
 
 const TYPES: &[Typed] = &[
@@ -114,7 +114,7 @@ async fn a_driver_writes_and_reads_by_parameters() -> Result<()> {
     let named = "SCAN ALL | WHERE JSON(\"$.name\") IN ($1, $2) | AGGREGATE COUNT()";
     let row = client.query_one(named, &[&"name 3", &"15"]).await?;
     ensure!(row.get::<_, i64>(0) == 1);
-    // Types that the client declares by itself are as good.
+    // Types declared by the client work too.
     let typed: &[(&(dyn ToSql + Sync), Type)] = &[(&15_i32, Type::INT4)];
     let rows = client.query_typed("SCAN ALL | WHERE JSON(\"$.age\") > $1", typed).await?;
     ensure!(rows.len() == 5, "{} rows", rows.len());
@@ -129,7 +129,7 @@ async fn a_driver_writes_and_reads_by_parameters() -> Result<()> {
     Ok(())
 }
 
-/// What a driver that sends text alone does: node-postgres and PHP's PDO declare no types.
+/// Covers text-only drivers: node-postgres and PHP's PDO declare no types.
 #[test]
 fn parameters_without_a_type_are_text() -> Result<()> {
     let server = CortexServer::start(4)?;

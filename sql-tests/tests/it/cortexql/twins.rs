@@ -11,7 +11,7 @@ use cortex_sql_tests::{Client, CortexServer, Reply, embeddings::Data, packages};
 
 /// Documents made of packages, and vectors.
 const ROWS: usize = 4_000;
-/// Enough of a vector to search by, and few enough to write a query down.
+/// Vector dimension: enough to search by, and few enough to write as a literal.
 const DIM: usize = 4;
 
 const SETUP: &[&str] = &[
@@ -27,7 +27,8 @@ const SETUP: &[&str] = &[
     "INSERT INTO sessions (key, value) SELECT 's' || g, to_jsonb(g) FROM generate_series(1, 100) AS g",
 ];
 
-/// What a write may have changed; times to live in half minutes, since the twins run one after the other.
+/// Queries for the state after a write. TTLs are rounded to half minutes, because the two
+/// statements run at different times.
 const STATE: &[&str] = &[
     "SELECT key, value, raw, round(extract(epoch FROM expires_at - now()) / 30) FROM kv ORDER BY key",
     "SELECT key, value, raw, round(extract(epoch FROM expires_at - now()) / 30) FROM sessions ORDER BY key",
@@ -72,7 +73,7 @@ fn state(client: &mut Client) -> Result<Vec<Reply>> {
     STATE.iter().map(|query| Ok(client.simple(query)?)).collect()
 }
 
-/// Answers, and for writes what is there then; nothing of it stays.
+/// Returns a statement's result and, for a write, the state afterwards. Rolls the write back.
 fn outcome(client: &mut Client, statement: &str) -> Result<(Reply, Vec<Reply>)> {
     client.simple("SAVEPOINT before")?;
     let reply = client.extended(statement, &[], false).with_context(|| statement.to_owned())?;
@@ -123,7 +124,7 @@ fn statements_answer_like_their_twins_in_sql() -> Result<()> {
             replies.push(reply);
         }
         ensure!(n_empty * 10 < pairs.len(), "{n_empty} of {} answer nothing", pairs.len());
-        // How long something still lives is another answer each time.
+        // The remaining TTL differs between runs.
         let same = replies.iter().zip(before.iter().zip(&pairs));
         for (reply, (before, (cortexql, _))) in same.filter(|(_, (_, it))| !it.0.contains("TTL")) {
             ensure_equal(&format!("1 and {n_shards} shards: {cortexql}"), reply, before)?;

@@ -39,7 +39,7 @@ fn queries_say_what_they_took_from_columns() -> Result<()> {
         "{rows:?}"
     );
 
-    // What changes is there at once, and alone is read again.
+    // Changes are visible immediately, and only changed data is read again.
     client.simple("UPDATE t SET v = 100 WHERE id = 5")?;
     let before = client.simple(sum)?.text();
     client.simple("SET cortex.column_memory = 0")?;

@@ -79,7 +79,7 @@ impl Case {
         Ok(found)
     }
 
-    /// The shards of a DETAIL, and what it says of each.
+    /// Parses the outcome of each shard from the error's DETAIL.
     fn told(error: &DbError) -> Result<BTreeMap<u32, String>> {
         let detail = error.detail.as_deref().context("no DETAIL")?;
         detail
@@ -92,7 +92,7 @@ impl Case {
             .collect()
     }
 
-    /// A shard's rows have the new value exactly if it was told to have committed.
+    /// Checks that a shard has the new value if and only if it was reported as committed.
     fn rows_agree(&mut self, error: &DbError, old: i64, new: i64) -> Result<()> {
         let told = Case::told(error)?;
         ensure!(told.len() == SHARDS as usize, "every shard has its line: {told:?}");
@@ -104,7 +104,7 @@ impl Case {
         Ok(())
     }
 
-    /// No lock and no transaction stays behind: every row can be written at once.
+    /// Checks that no lock or transaction remains: every row can be written immediately.
     fn goes_on(&mut self, v: i64) -> Result<()> {
         self.database.faults.plan([]);
         let mut other = self.database.connect()?;
@@ -123,7 +123,7 @@ fn a_commit_that_one_shard_refuses_is_reported_shard_by_shard() -> Result<()> {
     for n in 1..=u64::from(SHARDS) {
         let new = old + 1;
         let update = format!("UPDATE t SET v = {new}");
-        // By itself, and as a block: the first answers for the statement, the second for COMMIT.
+        // In autocommit mode the statement fails. In a block, COMMIT fails.
         let statements: &[&str] =
             if n % 2 == 0 { &[&update] } else { &["BEGIN", &update, "COMMIT"] };
         let error = case.fails(statements, [(n, Refuse)])?;
@@ -137,11 +137,11 @@ fn a_commit_that_one_shard_refuses_is_reported_shard_by_shard() -> Result<()> {
         case.goes_on(new)?;
         old = new;
     }
-    // All of them refuse: nothing was committed, which is one shard's error.
+    // If all shards reject the commit, nothing is committed and the client gets one shard's error.
     let error = case.fails(&["UPDATE t SET v = 99"], (1..=4).map(|n| (n, Refuse)))?;
     ensure!(error.code == "58000", "{error:?}");
     ensure!(case.values()?.values().all(|v| *v == old), "a shard committed");
-    // Refused before anyone commits: nothing is committed at all.
+    // If validation fails, nothing is committed.
     case.database.faults.refuse_next_validation();
     let error = case.fails(&["UPDATE t SET v = 98"], [])?;
     ensure!(error.code == "58000", "{error:?}");
@@ -163,11 +163,11 @@ fn a_commit_whose_answer_is_lost_is_an_unknown_outcome() -> Result<()> {
         let told = Case::told(&error)?;
         ensure!(told.values().filter(|what| *what == "outcome not known.").count() == 1);
         case.rows_agree(&error, old, new)?;
-        // Which it was shows only in the rows.
+        // Only the rows reveal the outcome.
         let n_old = case.values()?.values().filter(|v| **v == old).count();
         ensure!((n_old > 0) == (fault == LoseRequest), "{n_old} rows are as before");
     }
-    // A lost answer and a refusal: the unknown is what the client must know of.
+    // With a lost response and a rejection, the error must report the unknown outcome.
     case.goes_on(50)?;
     let error = case.fails(&["UPDATE t SET v = 60"], [(2, LoseAnswer), (3, Refuse)])?;
     ensure!(error.code == "40003", "{error:?}");
@@ -180,7 +180,7 @@ fn a_commit_whose_answer_is_lost_is_an_unknown_outcome() -> Result<()> {
 #[test]
 fn one_shard_needs_no_word_about_others() -> Result<()> {
     let mut case = Case::start()?;
-    // By key it commits with its write; in a block with COMMIT.
+    // A write by key commits in the same request. A block commits at COMMIT.
     for statements in [
         &["UPDATE t SET v = 1 WHERE id = 1"][..],
         &["BEGIN", "UPDATE t SET v = 1 WHERE id = 1", "COMMIT"],
@@ -250,7 +250,7 @@ fn strict_refuses_before_anything_is_written() -> Result<()> {
         ensure!(case.database.faults.writes() == 0, "{sql}: a write reached a shard");
         ensure!(case.values()? == before, "{sql} changed rows");
     }
-    // Of a reference table the primary copy is written, on one shard; the others follow.
+    // A write to a reference table goes to the primary copy on one shard, and is then replicated.
     case.client.simple("INSERT INTO r VALUES (1, 1)")?;
     case.database.faults.plan([]);
     // A block may write on one shard, and not on a second one.

@@ -13,7 +13,7 @@ use super::{Database, faulty::Health};
 
 const SHARDS: u32 = 4;
 const ROWS: i64 = 80;
-/// The one that is lost; shard 1 is home.
+/// The shard that fails. Shard 1 is the home shard.
 const LOST: u32 = 3;
 
 struct Case {
@@ -89,7 +89,7 @@ impl Case {
         }
     }
 
-    /// 58000 that names the shard and says what to do.
+    /// Checks that a statement fails with 58000, naming the shard and giving a hint.
     fn needs(&mut self, sql: &str, shard: u32) -> Result<DbError> {
         let error = self.fails(sql, "58000")?;
         ensure!(error.message.contains(&format!("shard {shard} ")), "{sql}: {error:?}");
@@ -163,14 +163,14 @@ fn what_needs_a_lost_shard_says_so_and_all_else_works() -> Result<()> {
     ] {
         case.ok(&sql)?;
     }
-    // The home shard: its sequences cannot be asked, what is elsewhere can.
+    // Without the home shard, its sequences are unavailable but other data is readable.
     case.health(LOST, Health::Up);
     case.health(1, Health::Down);
     case.needs("INSERT INTO h (v) VALUES (1)", 1)?;
     ensure!(case.fails("SELECT nextval('h_id_seq')", "58000")?.message.contains("shard 1 "));
     case.ok(&format!("SELECT v FROM t WHERE id = {there}"))?;
     case.ok("SELECT last_value FROM pg_sequences")?;
-    // It comes back, and the same connections go on.
+    // The shard recovers, and the existing connections continue.
     case.is_untouched()
 }
 
@@ -198,7 +198,8 @@ fn a_shard_that_hangs_holds_up_nobody_longer_than_the_statement_may_take() -> Re
     for sql in ["SELECT * FROM pg_sequences", "SELECT pg_total_relation_size('t')", "SHOW ALL"] {
         case.ok(sql)?;
     }
-    // A block that wrote there ends: by ROLLBACK at once, by COMMIT with an error while nothing is committed.
+    // For a block that wrote on that shard, ROLLBACK returns immediately, and COMMIT fails without
+    // committing anything.
     case.health(LOST, Health::Up);
     case.ok("BEGIN")?;
     case.ok(&format!("UPDATE t SET v = 1 WHERE id = {gone}"))?;
@@ -250,7 +251,7 @@ fn a_transaction_that_a_shard_has_forgotten_commits_nowhere() -> Result<()> {
     let (there, gone) = (case.id_on(2)?, case.id_on(LOST)?);
     let update = |id: i64| format!("UPDATE t SET v = 1 WHERE id = {id}");
     let both = format!("UPDATE t SET v = 1 WHERE id IN ({there}, {gone})");
-    // Found by COMMIT, with one shard and with two; by a write, by a read, by a savepoint.
+    // The restart is detected by COMMIT (with one or two shards), a write, a read, or a savepoint.
     for (before, after) in [
         (vec![update(gone)], "COMMIT".to_owned()),
         (vec![both.clone()], "COMMIT".to_owned()),
@@ -276,7 +277,7 @@ fn a_transaction_that_a_shard_has_forgotten_commits_nowhere() -> Result<()> {
     }
     let columns = "SELECT count(*) FROM information_schema.columns WHERE table_name = 't'";
     ensure!(case.value(columns)? == 2, "the column is there");
-    // What comes before the loss and what comes after it are never one transaction.
+    // A transaction never continues after its state was lost.
     case.ok("BEGIN")?;
     case.ok(&update(gone))?;
     case.database.faults.restart(LOST);
@@ -348,13 +349,14 @@ fn a_partial_answer_is_given_only_when_asked_for_and_named() -> Result<()> {
     ensure!(case.client.notices.iter().any(|it| it.contains("shard 3")));
     ensure!(case.ok("FETCH ALL FROM c")?.n_rows() as i64 == rest);
     case.ok("COMMIT")?;
-    // What does not need the shard is whole, without a word.
+    // A query that does not need the shard returns a complete result without a warning.
     for sql in [format!("SELECT v FROM t WHERE id = {there}"), "SELECT count(*) FROM h".to_owned()]
     {
         case.ok(&sql)?;
         ensure!(case.client.notices.is_empty(), "{sql}: {:?}", case.client.notices);
     }
-    // Nothing would be left, or more than the whole answer, or something is written.
+    // No partial read if no shard remains, if the result could have extra rows, or if the statement
+    // writes.
     for sql in [
         format!("SELECT v FROM t WHERE id = {gone}"),
         format!("SELECT count(*) FROM t WHERE id = {gone}"),
@@ -387,7 +389,7 @@ fn a_partial_answer_is_given_only_when_asked_for_and_named() -> Result<()> {
     let left = case.shard_of.values().filter(|it| **it < 3).count() as i64;
     partial(&mut case, "SELECT count(*) FROM t", left)?;
     ensure!(case.client.notices.iter().any(|it| it.contains("shard 4")));
-    // The setting is the only way to it.
+    // Partial reads require the setting.
     case.ok("RESET cortex.partial_reads")?;
     case.fails("SELECT count(*) FROM t", "58000")?;
     case.is_untouched()
@@ -421,7 +423,8 @@ fn a_shard_that_is_lost_while_it_answers_is_left_out_only_if_nothing_was_sent() 
 fn copies_of_reference_tables_answer_for_their_primary_copy_when_asked_to() -> Result<()> {
     let mut case = Case::start()?;
     case.health(1, Health::Down);
-    // By way of a join this gateway knows that nothing is missing; alone it needs the primary copy.
+    // After a join this gateway knows that the copies are current. Otherwise it needs the primary
+    // copy.
     let alone = ["SELECT count(*) FROM r", "SELECT id FROM r WHERE id = 7"];
     for sql in alone {
         case.needs(sql, 1)?;
@@ -436,7 +439,7 @@ fn copies_of_reference_tables_answer_for_their_primary_copy_when_asked_to() -> R
         ensure!(case.value(sql)? == wanted, "{sql}");
         ensure!(case.client.notices.is_empty(), "{sql}: {:?}", case.client.notices);
     }
-    // A gateway that cannot know what was committed says so.
+    // A gateway that cannot determine what was committed returns an error.
     case.health(1, Health::Up);
     case.ok("UPDATE r SET v = 5 WHERE id = 7")?;
     case.health(1, Health::Down);
@@ -451,7 +454,7 @@ fn copies_of_reference_tables_answer_for_their_primary_copy_when_asked_to() -> R
         ensure!(notices.iter().any(|it| it.contains("latest changes of shard 1")), "{notices:?}");
         ensure!(notices.iter().any(|it| it.contains("partial")) == is_partial, "{notices:?}");
     }
-    // Never what is locked or written, nor behind a transaction's own changes.
+    // Copies are never used for locks or writes, or after the transaction's own changes.
     for sql in [
         "SELECT * FROM r FOR UPDATE",
         "UPDATE r SET v = 1",

@@ -181,8 +181,8 @@ impl<'a> Pair<'a> {
         let plan = explained.map(|plan| plan.text()).ok();
         let says = |word| plan.iter().flatten().flatten().flatten().any(|line| line.contains(word));
         let (by_key, by_rows) = (says("FastPath"), says("RowExecutor"));
-        // A statement that fails while it is bound takes no road at all, and the row executor
-        // leaves errors to DataFusion.
+        // A statement that fails during binding takes neither path, and the row executor leaves
+        // errors to DataFusion.
         let is_decided = answer.is_ok() || n_fast + n_plans > 0 && !by_rows;
         let agrees = (by_key || by_rows) == (n_fast == 1);
         ensure!(plan.is_none() || !is_decided || agrees, "EXPLAIN: {plan:?}; {n_fast} fast");
@@ -231,7 +231,7 @@ fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\'', "''"))
 }
 
-/// Everything that a key type has to go through in one placement and one mode.
+/// Runs all checks for one key type, placement and mode.
 fn key_type(pair: &mut Pair<'_>, key: &KeyType, placement: &str, mode: Mode) -> Result<()> {
     let with = match placement {
         "" => String::new(),
@@ -250,7 +250,7 @@ fn key_type(pair: &mut Pair<'_>, key: &KeyType, placement: &str, mode: Mode) -> 
         run_form(pair, *form, key.name, &values, mode).with_context(|| {
             format!("{} {placement:?} {mode:?} {values:?}: {}", key.name, form.0)
         })?;
-        // A difference stays, so not every statement has to be followed by a look at all rows.
+        // A difference persists, so the full comparison need not follow every statement.
         if n % 4 == 3 || n + 1 == FORMS.len() {
             pair.same_rows("k").with_context(|| format!("up to {} {values:?}", form.0))?;
         }
@@ -319,7 +319,8 @@ fn each_key_type_answers_alike_on_both_roads() -> Result<()> {
     let modes = [Mode::Simple, Mode::Text, Mode::Binary];
     for (n, key) in KEY_TYPES.iter().enumerate() {
         for (m, mode) in modes.into_iter().enumerate() {
-            // Every placement for the first type, for the others those that their turn brings.
+            // The first type runs in every placement. The other types rotate through the
+            // placements.
             for (p, placement) in PLACEMENTS.iter().enumerate() {
                 if n == 0 || (n + m) % PLACEMENTS.len() == p {
                     key_type(&mut pair, key, placement, mode)?;

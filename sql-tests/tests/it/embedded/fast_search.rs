@@ -83,7 +83,7 @@ fn searches_answer_alike_on_both_roads() -> Result<()> {
     fast.simple("CREATE EXTENSION IF NOT EXISTS vector")?;
     let mut pair = Pair { database: &database, fast, slow };
     for (n, placement) in PLACEMENTS.iter().enumerate() {
-        // Every vector for the first placement, for the others the one that their turn brings.
+        // The first placement uses every vector. The other placements use one each, in rotation.
         let vectors = if n == 0 { VECTORS } else { &VECTORS[n - 1..n] };
         for sql in [
             "DROP TABLE IF EXISTS items",
@@ -100,7 +100,7 @@ fn searches_answer_alike_on_both_roads() -> Result<()> {
             for vector in vectors {
                 let context = || format!("{placement}: {form} with {vector}");
                 let was_fast = pair.compare(form, vector).with_context(context)?;
-                // A vector of other dimensions is an error that only a comparison makes.
+                // A dimension mismatch is only detected when vectors are compared.
                 let expected = *is_fast && *vector != "[1,2]";
                 ensure!(was_fast == expected, "{}: fast: {was_fast}", context());
             }
@@ -109,7 +109,7 @@ fn searches_answer_alike_on_both_roads() -> Result<()> {
     Ok(())
 }
 
-/// What a transaction has written is searched by it alone.
+/// Uncommitted rows are visible only to searches of their own transaction.
 #[test]
 fn a_search_sees_the_rows_of_its_own_transaction() -> Result<()> {
     let database = Database::start(4)?;
@@ -138,7 +138,8 @@ fn a_search_sees_the_rows_of_its_own_transaction() -> Result<()> {
     nearest(&mut own, &["1", "2"])
 }
 
-/// Without a shard a search is an error that names it, unless it needs no row of that shard or may leave it out.
+/// A search fails and names an unreachable shard, unless it does not need that shard or partial
+/// reads are allowed.
 #[test]
 fn a_search_does_without_a_shard_only_if_it_may() -> Result<()> {
     const LOST: u32 = 3;
@@ -176,7 +177,7 @@ fn a_search_does_without_a_shard_only_if_it_may() -> Result<()> {
     Ok(())
 }
 
-/// A search that the user has bounded says what it did not find.
+/// A search with a user-defined scan limit reports an incomplete result.
 #[test]
 fn a_search_that_ends_early_says_so() -> Result<()> {
     let database = Database::start(1)?;

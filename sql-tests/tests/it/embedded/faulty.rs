@@ -54,15 +54,15 @@ pub enum Health {
     BreaksStreams,
 }
 
-/// What `Faults` knows of one shard.
+/// State of one shard in `Faults`.
 #[derive(Debug, Default)]
 struct Seen {
     health: Health,
     /// Transactions that requests have named.
     begun: BTreeSet<TxnId>,
-    /// Those of them that a restart has ended.
+    /// Transactions aborted by a restart.
     lost: BTreeSet<TxnId>,
-    /// It goes down with the next `validate`, which is still answered.
+    /// If true, the shard goes down after responding to the next `validate`.
     down_after_validation: bool,
 }
 
@@ -73,7 +73,7 @@ pub struct Faults {
     planned: Mutex<BTreeMap<u64, Fault>>,
     /// The next `validate` is refused.
     refuse_validation: Mutex<bool>,
-    /// No copy of a reference table learns of a change.
+    /// If true, reference table copies receive no changes.
     hold_changes: AtomicBool,
     /// No vector index is ever ready.
     hold_builds: AtomicBool,
@@ -82,17 +82,17 @@ pub struct Faults {
     commits: AtomicU64,
     writes: AtomicU64,
     samples: AtomicU64,
-    /// So many fragments are refused as if the schema had just changed, after the first `fresh` ones.
+    /// Counts for `make_stale`: fragments to accept first, and fragments to reject as stale.
     stale: Mutex<(u64, u64)>,
-    /// Reading requests by name, since they were read last.
+    /// Counts of read requests by name since the last `asked`.
     asked: Mutex<BTreeMap<&'static str, u64>>,
-    /// Requests that open something wait for each other until so many are there.
+    /// Number of snapshot or fragment requests that must arrive before any proceeds.
     together: AtomicU64,
     shards: Mutex<BTreeMap<ShardId, Seen>>,
     clients: Mutex<BTreeMap<ShardId, Arc<dyn ShardClient>>>,
 }
 
-/// Between two looks at the health of a shard that hangs.
+/// Interval for polling the health of a hung shard.
 const LOOK: Duration = Duration::from_millis(5);
 
 impl Faults {
@@ -167,7 +167,7 @@ impl Faults {
 
     async fn come_together(&self) {
         let left = |left: u64| left.checked_sub(1);
-        // Nobody is awaited.
+        // No barrier is set.
         if self.together.fetch_update(Ordering::SeqCst, Ordering::SeqCst, left).is_err() {
             return;
         }
@@ -236,7 +236,7 @@ impl Faulty {
         ShardError::Unavailable { shard: self.id(), reason: "the test says so".to_owned() }
     }
 
-    /// What every request meets first.
+    /// Applies the shard's health to an incoming request.
     async fn arrive(&self) -> Result<(), ShardError> {
         loop {
             match self.faults.health(self.id()) {
@@ -247,7 +247,7 @@ impl Faulty {
         }
     }
 
-    /// The same for a request of a transaction, which must not begin anew where it was lost.
+    /// Like `arrive`, but also rejects a transaction that a restart has aborted.
     async fn arrive_in(&self, txn: Option<TxnId>) -> Result<(), ShardError> {
         self.arrive().await?;
         let Some(txn) = txn else { return Ok(()) };
@@ -258,7 +258,7 @@ impl Faulty {
         if lost { Err(ShardError::TransactionLost { shard: self.id() }) } else { Ok(()) }
     }
 
-    /// What every answer meets.
+    /// Applies the shard's health to a response.
     fn answer<T>(&self, answer: Result<T, ShardError>) -> Result<T, ShardError> {
         match self.faults.health(self.id()) {
             Health::LosesAnswers => Err(self.unavailable()),
@@ -266,7 +266,7 @@ impl Faulty {
         }
     }
 
-    /// Carries a commit out as the plan says.
+    /// Executes a commit with its planned fault.
     async fn committing<T>(
         &self,
         commit: impl Future<Output = Result<T, ShardError>>,
@@ -359,7 +359,7 @@ impl ShardClient for Faulty {
         self.answer(self.shard.scan_rows(request).await)
     }
 
-    /// As bytes, the way to another process: whatever runs over this client shows that plans survive it.
+    /// Serializes the fragment as for a remote shard, so that every test also covers plan encoding.
     async fn execute(&self, mut request: FragmentRequest) -> Result<BatchStream, ShardError> {
         if let Fragment::Plan(plan) = &request.fragment {
             let (version, bytes) = plan.encode()?;
@@ -498,7 +498,7 @@ impl ShardClient for Faulty {
     async fn read_changes(&self, request: ChangesRequest) -> Result<Changes, ShardError> {
         self.arrive().await?;
         let changes = self.shard.read_changes(request).await?;
-        // What was under way when it was held is held, too.
+        // Also hold back changes that were already in flight.
         if self.faults.hold_changes.load(Ordering::SeqCst) {
             return Err(self.unavailable());
         }

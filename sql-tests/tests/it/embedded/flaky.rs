@@ -29,10 +29,10 @@ use cortex_shard_api::{
 };
 use tokio::sync::Notify;
 
-/// One in so many requests has trouble.
+/// One in this many requests gets a fault.
 const TROUBLE_EVERY: u64 = 6;
 
-/// Requests with trouble of one seed at the most; then everything works, so that every run ends.
+/// Maximum faults per seed, so that every run terminates.
 const TROUBLES_MAX: u64 = 25;
 
 /// Fault injection state shared by all shards of a simulation.
@@ -151,7 +151,8 @@ impl Flaky {
         if is_down { Err(self.unavailable()) } else { Ok(()) }
     }
 
-    /// Carries a request out as the weather has it. It goes on when whoever asked is gone: it is on its way.
+    /// Executes a request with its fault. Like a request in flight, it continues if the caller is
+    /// dropped.
     async fn send<T, F, R>(
         &self,
         name: &'static str,

@@ -14,7 +14,7 @@ use super::{Database, faulty::Health};
 const SHARDS: u32 = 3;
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a statement of another thread came to, with its notices.
+/// Result and notices of a statement run in another thread.
 type Ended = (Result<(), ClientError>, Vec<String>);
 
 fn start() -> Result<(Database, Client)> {
@@ -47,7 +47,7 @@ fn value(client: &mut Client, sql: &str) -> Result<Option<String>> {
     Ok(rows.first().and_then(|row| row.first().cloned()).flatten())
 }
 
-/// Until somebody waits for a build; what its statement is.
+/// Waits until a session is waiting for an index build, and returns its statement.
 fn await_waiting(client: &mut Client) -> Result<String> {
     let began = Instant::now();
     loop {
@@ -92,11 +92,11 @@ fn who_stops_waiting_has_the_index_all_the_same() -> Result<()> {
     await_waiting(&mut client)?;
     key.cancel()?;
     let (ended, notices) = end(statement)?;
-    // 57014 would say that it is not there.
+    // 57014 would imply that the index was not created.
     ended?;
     ensure!(notices == ["index \"i\" was created and is being built further"], "{notices:?}");
 
-    // A shard that goes away holds nobody up for ever.
+    // An unreachable shard does not block the statement forever.
     let create = "CREATE INDEX j ON t USING hnsw (e vector_ip_ops)";
     let statement = in_background(database.connect()?, create);
     await_waiting(&mut client)?;
@@ -106,7 +106,7 @@ fn who_stops_waiting_has_the_index_all_the_same() -> Result<()> {
     ensure!(notices == ["index \"j\" was created and is being built further"], "{notices:?}");
     database.faults.set_health(SHARDS, Health::Up);
 
-    // In a block there is nothing to wait for before COMMIT, and nobody waits after it.
+    // In a block, the build starts at COMMIT and nothing waits for it.
     client.simple("BEGIN")?;
     client.simple("CREATE INDEX k ON t USING hnsw (e vector_cosine_ops)")?;
     client.simple("COMMIT")?;

@@ -7,7 +7,7 @@ use cortex_sql_tests::client::Client;
 use super::{Database, faulty::Health};
 
 const SHARDS: u32 = 4;
-/// Of shards 1 to 4.
+/// Row counts of shards 1 to 4.
 const ROWS: [usize; SHARDS as usize] = [1, 2, 3, 4];
 
 fn start() -> Result<(Database, Client)> {
@@ -23,7 +23,7 @@ fn start() -> Result<(Database, Client)> {
     Ok((database, client))
 }
 
-/// Kind, shard, rows and what is said of it, of the lines about rows.
+/// Returns the kind, shard, row count and remark of the STATS lines about rows.
 fn stats(client: &mut Client) -> Result<Vec<[String; 4]>> {
     let lines = client.simple("STATS letters")?.text();
     let lines = lines.into_iter().map(|line| {

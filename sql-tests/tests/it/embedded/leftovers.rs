@@ -21,7 +21,7 @@ const SHARDS: u32 = 3;
 const CLIENTS: u32 = 4;
 const TRANSACTIONS: u32 = 280;
 
-/// What is ended behind the back of who left it is ended by then.
+/// Maximum time for the background cleanup of abandoned transactions.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Rows that are there from the start; each client adds and deletes others.
@@ -32,7 +32,7 @@ const ROWS: u32 = 60;
 const KINDS: u32 = 14;
 const SLOW: [u32; 7] = [2, 4, 7, 9, 11, 12, 13];
 
-/// One transaction, by its number; errors are part of it.
+/// Runs transaction number `n`. Some errors are expected.
 fn transact(client: &mut Client, n: u32, own: u32) -> Result<()> {
     let (one, other) = (n % ROWS + 1, (n * 7 + own) % ROWS + 1);
     let new = ROWS + 1 + own * 1000 + n % 1000;
@@ -71,7 +71,7 @@ fn transact(client: &mut Client, n: u32, own: u32) -> Result<()> {
     }
     match client.simple(&sql) {
         Ok(_) => ensure!(!fails, "{sql} did not fail"),
-        // Others are in the way now and then.
+        // Conflicts with other sessions are expected.
         Err(ClientError::Db(error)) => {
             let is_expected = fails || ["40P01", "40001", "23505"].contains(&error.code.as_str());
             ensure!(is_expected, "{sql}: {error:?}");
@@ -106,7 +106,7 @@ fn nothing_is_left(way: Way) -> Result<()> {
                     for n in 0..transactions / CLIENTS {
                         transact(&mut client, n, own)?;
                         if n % 100 == 99 {
-                            // Its client vanishes in the middle.
+                            // The client disconnects in the middle of a transaction.
                             client.send_query("BEGIN; UPDATE t SET v = 0; SELECT pg_sleep(9)")?;
                             client = database.connect()?;
                         }

@@ -49,13 +49,14 @@ use tokio_util::sync::CancellationToken;
 
 use self::faulty::{Faults, Faulty};
 
-/// As the program has it: binding recurses over a statement.
+/// Same stack size as the server, because binding recurses over a statement.
 const STACK_BYTES: usize = 32 << 20;
 const CONNECTIONS: usize = 20;
 const GRACE: Duration = Duration::from_millis(100);
 
-/// A cutover that holds writers for longer waits for something that does not come. By itself it takes a few milliseconds, and
-/// up to half a second for open transactions; on a busy machine a multiple. It is given up after 10 s.
+/// A cutover that blocks writers for longer is considered stuck. It normally takes a few
+/// milliseconds, plus up to half a second for open transactions, and several times that on a busy
+/// machine. The cutover itself times out after 10 s.
 const STALL_MS_MAX: i64 = 5000;
 
 /// A gateway over embedded shards, on a port of its own.
@@ -102,7 +103,7 @@ impl Database {
                         .map(|id| -> Result<Arc<Shard>> {
                             let mut config =
                                 ShardConfig::new(ShardId(id), path.join(id.to_string()));
-                            // Small tables have copies, too.
+                            // Use the column cache for small tables too.
                             config.columns.rows_min = 0;
                             Ok(Shard::open(config)?.0)
                         })
@@ -173,7 +174,7 @@ impl Drop for Database {
     }
 }
 
-/// Puts a shard behind a port, and connects to it.
+/// Serves a shard on a port and connects to it.
 async fn serve(shard: Arc<Shard>) -> Result<Arc<RemoteShard>> {
     const CLUSTER: &str = "a test";
     let id = shard.id();

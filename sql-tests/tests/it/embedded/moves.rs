@@ -124,7 +124,7 @@ fn slots_ranges_and_schemas_move_with_all_that_is_in_them() -> Result<()> {
     ensure!(shards_of(&mut client, "later2")? == "{2}");
     let apart = code(client.simple("ALTER TABLE a.t SET SCHEMA empty"));
     ensure!(apart.as_deref() == Some("0A000"), "{apart:?}");
-    // What cannot be.
+    // Invalid moves.
     for (sql, wanted) in [
         ("SELECT cortex.move_slots('h', 1, 1)", "22023"),
         ("SELECT cortex.move_slots('h', 1, 9)", "22023"),
@@ -142,7 +142,7 @@ fn slots_ranges_and_schemas_move_with_all_that_is_in_them() -> Result<()> {
         ensure!(found.as_deref() == Some(wanted), "{sql}: {found:?}");
     }
     client.simple("ROLLBACK")?;
-    // A shard is emptied, and gets nothing new.
+    // A drained shard receives no new data.
     client.simple("SELECT cortex.drain_shard(4)")?;
     await_moves(&mut client)?;
     ensure!(shards_of(&mut client, "h")? == "{1,2,3}", "{:?}", status(&mut client)?);
@@ -176,7 +176,7 @@ fn slots_ranges_and_schemas_move_with_all_that_is_in_them() -> Result<()> {
     Ok(())
 }
 
-/// Copies of reference tables are given up in the background.
+/// Waits for a table's shards, because reference table copies are dropped in the background.
 fn await_shards(client: &mut Client, table: &str, wanted: &str) -> Result<()> {
     let begun = Instant::now();
     loop {
@@ -206,12 +206,12 @@ fn a_plan_shows_what_it_would_do_and_does_it() -> Result<()> {
         client.simple(&format!("SELECT cortex.move_slots('accounts', {from}, 1)"))?;
     }
     ensure!(shards_of(&mut client, "accounts")? == "{1}");
-    // Bytes are too few to be worth a move; slots are not even.
+    // The size imbalance is too small for a move, but the slots are uneven.
     ensure!(number(&mut client, "SELECT count(*) FROM cortex.rebalance_plan()")? == 0);
     let plan = "SELECT count(*), sum(from_shard), sum(to_shard), count(reason) FROM cortex.rebalance_plan('by_slots')";
     ensure!(numbers(&mut client, plan)? == [3, 3, 9, 3]);
     ensure!(shards_of(&mut client, "accounts")? == "{1}");
-    // With an open transaction in the way the first one cannot be through at once; the others are taken back.
+    // An open transaction delays the first move. The other moves are cancelled.
     let mut writer = database.connect()?;
     writer.simple("BEGIN")?;
     writer.simple("UPDATE accounts SET balance = balance WHERE id < 100")?;
@@ -221,7 +221,7 @@ fn a_plan_shows_what_it_would_do_and_does_it() -> Result<()> {
     let stopped = number(&mut client, "SELECT cortex.rebalance_stop()")?;
     ensure!((2..=3).contains(&stopped), "{stopped}");
     await_moves(&mut client)?;
-    // The transaction had its time, and half of its rows are elsewhere now.
+    // The transaction's grace period has expired, and half of its rows have moved.
     if stopped == 2 {
         ensure!(code(writer.simple("COMMIT")).as_deref() == Some("40001"));
     }
@@ -233,7 +233,7 @@ fn a_plan_shows_what_it_would_do_and_does_it() -> Result<()> {
     ensure!(numbers(&mut client, even)? == [4, 256, 256]);
     let all = [TENANTS * ACCOUNTS, TENANTS * ACCOUNTS * BALANCE];
     ensure!(numbers(&mut client, "SELECT count(*), sum(balance) FROM accounts")? == all);
-    // What is given up is as before.
+    // An aborted move changes nothing.
     let sql = "SELECT cortex.move_slots('accounts', 1, 2, wait => false)";
     let id = number(&mut client, sql)?;
     match code(client.simple(&format!("SELECT cortex.abort({id})"))).as_deref() {
@@ -252,7 +252,7 @@ fn status(client: &mut Client) -> Result<Vec<Vec<Option<String>>>> {
     Ok(client.simple("SELECT * FROM cortex.rebalance_status()")?.text())
 }
 
-/// What clients do while slots move, and what they may find.
+/// Workload that runs while slots move, and its checks.
 struct Load {
     target: Target,
     stop: AtomicBool,
@@ -267,7 +267,7 @@ impl Load {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    /// Runs a write until it is through; 40001 and its like ask for another try.
+    /// Retries a write until it succeeds, on retryable errors such as 40001.
     fn insist(&self, client: &mut Client, statements: &[String]) -> Result<()> {
         let begun = Instant::now();
         loop {
@@ -285,7 +285,7 @@ impl Load {
         Ok(())
     }
 
-    /// Money goes from account to account; the sum stays. Counters tell how often.
+    /// Transfers money between accounts, keeping the sum constant. Counters record the transfers.
     fn transfer(&self, worker: i64) -> Result<i64> {
         let mut client = Client::connect(&self.target)?;
         let mut n = 0;
@@ -351,7 +351,7 @@ impl Load {
         Ok(())
     }
 
-    /// A cursor sees one moment, however often rows move while it is open; or it is told that it cannot.
+    /// A cursor keeps its snapshot while rows move, or fails with an error.
     fn read_slowly(&self) -> Result<()> {
         let mut client = Client::connect(&self.target)?;
         while self.runs() {

@@ -56,7 +56,7 @@ fn a_copy_that_is_behind_is_waited_for_within_bounds() -> Result<()> {
     ensure!(joined(&mut client)? == (30, 0));
     database.faults.hold_changes(true);
     client.simple("INSERT INTO r VALUES (2, 5)")?;
-    // The primary copy has it; a copy is waited for, in this session and in others.
+    // The primary copy has the change. Reads of other copies wait for it, in every session.
     ensure!(first_row(&mut client, "SELECT count(*) FROM r")? == [Some("2".to_owned())]);
     for session in [&mut client, &mut other] {
         session.simple("SET lock_timeout = '200ms'")?;
@@ -97,7 +97,7 @@ fn a_write_commits_with_home_tables_on_one_shard_or_not_at_all() -> Result<()> {
         database.faults.plan(fault.map(|fault| (1, fault)));
         ensure!(code(client.simple("COMMIT")).as_deref() == Some(expected));
         ensure!(database.faults.commits() == 1, "one shard is asked to commit");
-        // By way of copies on all shards, also when nobody was told that it was committed.
+        // The copies on all shards show the change, even though its commit was not acknowledged.
         let seen = joined(&mut client)?;
         ensure!(seen == after, "{fault:?}: {seen:?}");
         let rows = first_row(&mut client, "SELECT count(*) FROM h")?;
@@ -152,7 +152,8 @@ fn readers_beside_writers_see_whole_transactions_in_order() -> Result<()> {
                     let mut reader = database.connect()?;
                     let mut last = 0;
                     while !done.load(Ordering::SeqCst) {
-                        // On each shard's own snapshot both rows are of one moment: 3 up and 2 down, k times.
+                        // In each shard's snapshot both rows are consistent: 3 up and 2 down, k
+                        // times.
                         let sql = "SELECT f.id, sum(r.v) FILTER (WHERE r.id = 1) * 2 + sum(r.v) FILTER (WHERE r.id = 2) * 3, \
                                    max(r.v) FROM f CROSS JOIN r WHERE f.id = 7 GROUP BY f.id";
                         let row = first_row(&mut reader, sql)?;
@@ -180,8 +181,8 @@ fn readers_beside_writers_see_whole_transactions_in_order() -> Result<()> {
     Ok(())
 }
 
-/// The primary copy goes from shard to shard while it is written, and copies are read: none shows less than what was
-/// acknowledged, and foreign keys hold on all sides.
+/// The primary copy moves between shards during writes and reads. No copy lacks an acknowledged
+/// write, and foreign keys hold on every shard.
 #[test]
 fn a_primary_copy_moves_while_it_is_written_and_its_copies_are_read() -> Result<()> {
     const MOVES: i64 = 8;
@@ -299,7 +300,7 @@ fn a_primary_copy_moves_while_it_is_written_and_its_copies_are_read() -> Result<
 fn a_move_of_a_primary_copy_that_is_given_up_leaves_all_as_it_was() -> Result<()> {
     let (database, mut client) = start()?;
     client.simple("INSERT INTO r SELECT g, 0 FROM generate_series(2, 2000) g")?;
-    // It cannot be cut over while this one is in its way again and again; a copy that does not follow keeps it from trying.
+    // This session repeatedly blocks the cutover. A lagging copy keeps the move from attempting it.
     database.faults.hold_changes(true);
     let id = first_row(&mut client, "SELECT cortex.move_schema('public', 2, false)")?;
     let id = id[0].clone().context("NULL")?;

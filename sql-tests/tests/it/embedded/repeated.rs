@@ -63,7 +63,7 @@ fn what_has_changed_is_seen() -> Result<()> {
     ensure!(first(&mut client, sql, 0, "1")? == "1|one|2026-01-01 21:00:00+09");
     client.simple("ALTER TABLE t DROP COLUMN at")?;
     ensure!(first(&mut client, sql, 0, "1")? == "1|one");
-    // Within a transaction that changes the schema, and after it went back.
+    // Within a transaction that changes the schema, and after its rollback.
     client.simple("BEGIN; ALTER TABLE t ADD COLUMN n int DEFAULT 7")?;
     ensure!(first(&mut client, sql, 0, "1")? == "1|one|7");
     client.simple("ROLLBACK")?;
@@ -95,7 +95,7 @@ fn types_and_moments_are_part_of_a_statement() -> Result<()> {
     let now = "SELECT 'now'::timestamptz FROM t WHERE id = $1";
     let earlier = first(&mut client, now, 0, "1")?;
     ensure!(first(&mut client, now, 0, "1")? != earlier, "time stands still");
-    // The word is SQL's or CortexQL's by a setting.
+    // A setting decides whether the statement is SQL or CortexQL.
     client.simple("CREATE KEYSPACE kv; PUT 'a' 'b'")?;
     ensure!(first(&mut client, "GET $1", 0, "a")? == "b");
     client.simple("SET cortex.language = 'sql'")?;
@@ -128,7 +128,7 @@ fn catalogs_are_read_with_the_constants_of_each_text() -> Result<()> {
     ensure!(ask("u", 1, "r")? == "w,x|of u|table");
     ensure!(database.counters.reused_plans() == before + 1, "it was planned again");
 
-    // Of a name that comes to an object, and of the time, each text has its own.
+    // Object names and the current time are resolved separately for each SQL string.
     for (name, found) in [("t", "t"), ("u", "u"), ("t", "t")] {
         let sql = format!("SELECT relname FROM pg_class WHERE oid = '{name}'::regclass");
         ensure!(client.simple(&sql)?.text() == [[Some(found.to_owned())]]);
@@ -142,7 +142,7 @@ fn catalogs_are_read_with_the_constants_of_each_text() -> Result<()> {
     let earlier = client.simple(clock)?.text();
     ensure!(client.simple(clock)?.text() != earlier && client.simple(clock)?.text() != earlier);
 
-    // A table that is new is there at once.
+    // A new table is visible immediately.
     client.simple("CREATE TABLE later (id int)")?;
     let sql = "SELECT count(*) FROM pg_class WHERE relname = 'later'";
     ensure!(client.simple(sql)?.text() == [[Some("1".to_owned())]]);

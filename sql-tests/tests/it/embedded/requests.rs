@@ -72,7 +72,7 @@ fn a_statement_asks_each_shard_as_little_as_it_can() -> Result<()> {
             "{sql}: {asked:?}"
         );
     }
-    // Inside of a transaction that has written it is the same, and sees what was written.
+    // A transaction that has written makes the same requests and sees its own writes.
     client.simple("BEGIN")?;
     client.simple("UPDATE t SET v = 100 WHERE k = 3")?;
     database.faults.asked();

@@ -49,25 +49,25 @@ use super::flaky::{Flaky, Weather};
 /// `.ci/nightly` runs many more.
 const SEEDS: Range<u64> = 0..100;
 
-/// Seeds beyond those that found a fault once: they run always.
+/// Regression seeds, which always run.
 const FOUND: [u64; 1] = [2915];
 
-/// Simulations beside each other: one for each core of a small machine.
+/// Number of concurrent simulations: one per core of a small machine.
 const LANES: u64 = 2;
 
 const SHARDS: u32 = 3;
 const ROWS: i64 = 40;
 
-/// Lives of the coordinator; after so many the weather clears up.
+/// Maximum coordinator incarnations before fault injection stops.
 const LIVES_MAX: u32 = 15;
 
-/// What the first lives begin with is part of a seed's story.
+/// Number of coordinator incarnations whose initial state goes into the fault log.
 const LIVES_TOLD: u32 = 60;
 
 /// A move that takes longer hangs; on a busy machine one takes seconds.
 const END_WAIT: Duration = Duration::from_secs(120);
 
-/// Copies are milliseconds behind, on a busy machine more.
+/// Maximum wait for copies, which lag by milliseconds, or more on a busy machine.
 const COPIES_WAIT: Duration = Duration::from_secs(20);
 
 /// Everything happens a hundred times as fast as in production.
@@ -82,7 +82,7 @@ const TIMING: Timing = Timing {
     progress: Duration::from_secs(3600),
 };
 
-/// A gateway whose moves nobody drives but the test.
+/// A gateway whose moves only the test drives.
 struct Simulation {
     runtime: Runtime,
     target: Target,
@@ -132,7 +132,7 @@ impl Simulation {
         let (queries, stopped) = (runtime.handle().clone(), stop.clone());
         let (target, store, guard) = runtime.block_on(async move {
             let cluster = Cluster::embedded(clients).await.map_err(|error| anyhow!("{error}"))?;
-            // The gateway's own coordinator waits for it for ever.
+            // Holding this lock keeps the gateway's own coordinator idle.
             let guard = cluster.lock(ClusterLock::Moves, Duration::ZERO).await;
             let guard = guard.map_err(|error| anyhow!("{error}"))?.context("the lock")?;
             let store = CatalogStore::open(cluster).await.map_err(|error| anyhow!("{error}"))?;
@@ -160,7 +160,7 @@ impl Simulation {
         })
     }
 
-    /// Drives the move, again and again from its record, until it has ended.
+    /// Drives the move, resuming it from its stored record, until it has ended.
     fn drive(&self, id: MoveId, abort_in: Option<u32>) -> Result<Phase> {
         let drive = async {
             let mut lives = 0;
@@ -236,12 +236,12 @@ impl Simulation {
     }
 }
 
-/// What the writers of one seed know.
+/// Outcomes recorded by the writers of one seed.
 #[derive(Default)]
 struct Written {
     stop: AtomicBool,
     added: AtomicI64,
-    /// Nobody can say whether these were done.
+    /// Writes with an unknown outcome.
     maybe_added: AtomicI64,
     inserted: AtomicI64,
     maybe_inserted: AtomicI64,
@@ -269,7 +269,8 @@ impl Written {
                 let sql = format!("SELECT nextval('{table}_n_seq')");
                 if let Ok(reply) = client.simple(&sql) {
                     let value = reply.text()[0][0].clone().context("NULL")?.parse()?;
-                    // Of all sessions' values none comes again: the largest is kept, and one session's ascend.
+                    // No sequence value repeats: the maximum is recorded, and each session's values
+                    // ascend.
                     self.drawn.fetch_max(value, Ordering::SeqCst);
                 }
             }
@@ -329,7 +330,7 @@ fn between(what: &str, found: i64, least: i64, maybe: i64) -> Result<()> {
 
 fn run_seed(simulation: &Simulation, client: &mut Client, seed: u64) -> Result<Phase> {
     let is_schema = seed % 4 == 3;
-    // With it goes the primary copy of a reference table, to which rows on all shards refer.
+    // The move includes the primary copy of a reference table that rows on all shards reference.
     let child = (seed % 8 == 7).then(|| format!("c{seed}"));
     let (schema, table) = (format!("z{seed}"), format!("s{seed}"));
     let (from, to) = (1 + seed % 3, 1 + (seed + 1 + seed / 3 % 2) % 3);
@@ -389,7 +390,7 @@ fn run_seed(simulation: &Simulation, client: &mut Client, seed: u64) -> Result<P
         }
         ended
     })?;
-    // What is still on its way arrives.
+    // Let requests in flight arrive.
     thread::sleep(Duration::from_millis(30));
     let load = |value: &AtomicI64| value.load(Ordering::SeqCst);
     let count = number(client, &format!("SELECT count(*) FROM {name}"))?;
@@ -444,7 +445,7 @@ fn run_seeds(seeds: impl Iterator<Item = u64>) -> Result<(u64, u64)> {
                 let status = client.simple("SELECT * FROM cortex.rebalance_status()");
                 let last = status.ok().and_then(|reply| reply.text().into_iter().next_back());
                 let story = story.join("\n");
-                // At once: the other lanes still run.
+                // Print immediately, because the other simulations are still running.
                 println!("CORTEX_SIM_SEED={seed}: {error:#}\n{story}\n{last:?}");
                 bail!("CORTEX_SIM_SEED={seed}: {error:#}");
             }
@@ -490,7 +491,8 @@ fn whatever_happens_a_move_ends_and_no_row_is_lost() -> Result<()> {
     Ok(())
 }
 
-/// A meta process that dies in a cutover takes the locks with it: another gateway takes the move over while the first publishes.
+/// A meta process crash during a cutover releases the locks, so another gateway resumes the move
+/// while the first is still publishing.
 #[test]
 fn who_takes_over_a_cutover_that_is_through_undoes_nothing() -> Result<()> {
     let simulation = Simulation::start()?;

@@ -14,7 +14,7 @@ fn start() -> Result<(Database, Client)> {
     Ok((database, client))
 }
 
-/// Of the first row.
+/// Returns the values of the first row.
 fn numbers(client: &mut Client, sql: &str) -> Result<Vec<i64>> {
     let rows = client.simple(sql)?.text();
     let row = rows.into_iter().next().unwrap_or_default();
@@ -24,7 +24,8 @@ fn numbers(client: &mut Client, sql: &str) -> Result<Vec<i64>> {
 #[test]
 fn a_query_runs_again_before_its_first_row() -> Result<()> {
     let (database, mut client) = start()?;
-    // One shard, all of them, one after another has been taken; over two fragments.
+    // The stale fragment is on one shard, on all shards, or follows an accepted one. Also covers
+    // two fragments.
     for (fresh, stale) in [(0, 1), (0, 4), (0, 9)] {
         for sql in [
             "SELECT count(*), sum(v) FROM t",

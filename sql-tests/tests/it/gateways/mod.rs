@@ -43,7 +43,7 @@ const GRACE: Duration = Duration::from_millis(200);
 /// Rows of each test's table.
 const ROWS: i64 = 40;
 
-/// A step after which a schema change must have ended; it takes about twenty.
+/// Upper limit on the steps of a schema change, which takes about twenty.
 const STEPS_MAX: usize = 200;
 
 fn runtime() -> Result<Runtime> {
@@ -162,7 +162,7 @@ fn what_one_gateway_changes_the_others_see_at_once() -> Result<()> {
         for i in 1..=20 {
             run(&b, &format!("INSERT INTO r VALUES ({i})")).await?;
             let join = "SELECT count(*) FROM t JOIN r ON r.id = t.id";
-            // Once waited for, it is known to be there, and read at once.
+            // After the first wait, the result is cached and the read is immediate.
             for _ in 0..2 {
                 ensure!(value(&a, join).await? == i.to_string(), "a copy was behind");
             }
@@ -270,14 +270,15 @@ async fn change_without_end(gateway: &Running, table: &str, stop: &AtomicBool) -
     Ok(())
 }
 
-/// An INSERT that is slow between its planning and its table: several changes pass it meanwhile.
+/// Returns an INSERT that is slow between planning and execution, so that schema changes overtake
+/// it.
 fn slow_insert(id: i32) -> String {
     let value = "CASE WHEN pg_sleep(0.1) IS NOT NULL THEN 'w' ELSE 'v' END";
     format!("INSERT INTO t (id, v) SELECT {id}, {value}")
 }
 
-/// As in Postgres, where it stands in the queue for the table's lock. The writer starved: every change passed it, and after a
-/// hundred the client got 40001 for a single INSERT.
+/// A statement must not starve among schema changes and fail with 40001. In PostgreSQL it would
+/// queue for the table lock.
 #[test]
 fn a_statement_gets_its_turn_among_schema_changes_without_end() -> Result<()> {
     let queries = runtime()?;
@@ -304,7 +305,7 @@ fn a_statement_gets_its_turn_among_schema_changes_without_end() -> Result<()> {
     })
 }
 
-/// A statement may hold a lock that the schema change under way waits for: neither waits for the other for good.
+/// A statement may hold a lock that a running schema change waits for. The two must not deadlock.
 #[test]
 fn changes_of_a_table_are_held_off_once_the_one_under_way_has_ended() -> Result<()> {
     let queries = runtime()?;
@@ -334,8 +335,8 @@ fn changes_of_a_table_are_held_off_once_the_one_under_way_has_ended() -> Result<
     })
 }
 
-/// A data directory and a copy of it, started at the same moment: neither was a member when the
-/// other one was looked for.
+/// A data directory and its copy start simultaneously, so neither is a member yet when the other is
+/// checked.
 #[test]
 fn two_processes_with_one_identity_do_not_both_join() -> Result<()> {
     runtime()?.block_on(async {
@@ -360,14 +361,15 @@ fn two_processes_with_one_identity_do_not_both_join() -> Result<()> {
         let (first, second) = if one.is_finished() { (one, other) } else { (other, one) };
         let (joined, session) = first.await?;
         joined?;
-        // It takes the place of one that has gone.
+        // A process can replace one that has exited.
         drop(session);
         second.await?.0?;
         Ok(())
     })
 }
 
-/// A schema change whose gateway dies, at each of its requests, leaves the table as it was or as it was to be.
+/// Crashes the gateway at each request of a schema change. The table must be in its old or its new
+/// state.
 fn dies_at_each_step(sql: &'static str, before: &'static str, after: &'static str) -> Result<()> {
     let queries = runtime()?;
     let runtime = runtime()?;
@@ -408,7 +410,7 @@ async fn step(
         result?;
     }
     doomed.life.bury().await;
-    // The other one goes on by itself, whatever was left.
+    // The other gateway continues without intervention.
     let write = run(&b, "INSERT INTO t (id, v, n) VALUES (100, 'new', 3)").await;
     let found = value(&b, "SELECT count(*) FROM pg_class WHERE relname = 't'").await?;
     if found == "0" {
@@ -425,7 +427,7 @@ async fn step(
     ensure!(value(&b, "SELECT count(*) FROM t").await? == expected.to_string());
     let by_index = if truncated { 1 } else { ROWS / 5 + 1 };
     ensure!(value(&b, "SELECT count(*) FROM t WHERE n = 3").await? == by_index.to_string());
-    // So does a third, which cleans up; and nothing that it deletes is missed.
+    // So does a third gateway, whose cleanup must delete nothing that is still needed.
     let third = Running::start(&ground, queries).await?;
     let c = third.client().await?;
     run(&c, "ALTER TABLE t ADD COLUMN late int DEFAULT 1").await?;

@@ -226,7 +226,7 @@ impl MetaClient for MortalMeta {
     }
 
     async fn members(&self, known: u64, wait: Duration) -> Result<Members, ClusterError> {
-        // A question under way would keep the session alive.
+        // A request in flight would keep the session alive.
         self.alive()?.members(known, wait.min(Duration::from_millis(10))).await
     }
 

@@ -21,7 +21,7 @@ const BEFORE: Versions = Versions { oldest: 9, newest: 9 };
 const NEXT: Versions = Versions { oldest: 9, newest: 10 };
 const LATER: Versions = Versions { oldest: 13, newest: 14 };
 
-/// The head of the members' records.
+/// Key of the membership header record.
 const HEAD: [u8; 2] = [2, 0];
 
 async fn serve(meta: &Arc<dyn ShardClient>) -> Result<Arc<MetaService>> {
@@ -29,7 +29,7 @@ async fn serve(meta: &Arc<dyn ShardClient>) -> Result<Arc<MetaService>> {
     MetaService::open_at(meta.clone(), here, false).await.map_err(|error| anyhow!("{error}"))
 }
 
-/// Makes a cluster that the release before has made.
+/// Creates a cluster as the previous release would.
 async fn make_before(meta: &Arc<dyn ShardClient>) -> Result<()> {
     let field = [b"version".as_slice(), &[u8::try_from(VERSION)?]].concat();
     MetaService::open(meta.clone()).await.map_err(|error| anyhow!("{error}"))?;
@@ -43,7 +43,7 @@ async fn make_before(meta: &Arc<dyn ShardClient>) -> Result<()> {
     Ok(())
 }
 
-/// A process that joins, and is a member for as long as the answer is held.
+/// Joins a process, which stays a member until the result is dropped.
 async fn join(
     service: &Arc<MetaService>,
     role: Role,
@@ -96,7 +96,7 @@ fn the_version_of_a_cluster_rises_when_all_speak_it_and_never_falls() -> Result<
         tokio::time::sleep(RETURN_WAIT).await;
         ensure!(version(&gateway).await? == 9);
         is_refused(&service, Role::Shard, LATER, "the release between").await?;
-        // A shard that is away may come back as it was.
+        // An unreachable shard may return with its old release.
         drop(shard);
         ensure!(version(&gateway).await? == 9);
         let _shard = join(&service, Role::Shard, 2, NEXT).await?;
@@ -105,7 +105,7 @@ fn the_version_of_a_cluster_rises_when_all_speak_it_and_never_falls() -> Result<
         drop(leaving);
         ensure!(version(&gateway).await? == 10);
         is_refused(&service, Role::Gateway, BEFORE, "at version 10").await?;
-        // The next meta process knows it, too, before anybody has joined there.
+        // The next meta process also has the version, before any process has joined it.
         let service = serve(&meta).await?;
         is_refused(&service, Role::Shard, BEFORE, "at version 10").await?;
         let gateway = join(&service, Role::Gateway, 4, NEXT).await?;

@@ -109,7 +109,7 @@ fn changes_of_the_same_object_wait_and_say_so() -> Result<()> {
     })
 }
 
-/// Readers wait for nobody: a change that has begun to wait does not hold them up.
+/// Readers never wait, even when a schema change is queued.
 #[test]
 fn a_table_is_not_dropped_under_a_transaction_that_reads_it() -> Result<()> {
     let queries = runtime()?;

@@ -30,7 +30,7 @@ impl Generator {
         let from = format!("({}) AS q", arms.join(&format!(" {op} ")));
         let above = self.pick(&["q.k IS NOT NULL", "q.k IS NULL", "true"]);
         let mut select = self.select(vec!["q.k".into()], from, vec![above.into()]);
-        // Equal numbers may print with more or less zeros, and which of them stays is open.
+        // Equal numbers may differ in trailing zeros, and either may be the one that is kept.
         select.by_value = true;
         select
     }
@@ -72,7 +72,7 @@ impl Generator {
         self.select(items, table.into(), filters)
     }
 
-    /// How often a function with effects is called shows in the numbers that it gave.
+    /// Returns a statement whose result reveals how often a volatile function was called.
     pub(super) fn volatile(&mut self) -> Statement {
         let (table, condition) = (self.source(), self.condition("", 1));
         let next = format!("nextval('{SEQUENCE}')");

@@ -76,7 +76,7 @@ impl Generator {
         Statement::whole(format!("DELETE FROM {table} WHERE {filter}{returning}"))
     }
 
-    /// A DELETE that takes rows by what another statement of the generator answers.
+    /// Returns a DELETE that selects its rows with another generated query.
     fn delete_through_a_query(&mut self, table: &str) -> Statement {
         let few = format!("id % 7 = {}", self.below(7));
         let (source, condition) = (self.source(), self.condition("", 1));
