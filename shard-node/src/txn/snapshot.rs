@@ -91,8 +91,8 @@ impl Readers {
         self.states.lock().forget_unread().front().map_or(LogIndex(0), |state| state.applied)
     }
 
-    /// Returns the time at which the oldest state in use was superseded, in microseconds since
-    /// 1970. Returns `None` if only the newest state is in use.
+    /// Returns the time at which the oldest state in use was superseded, in microseconds
+    /// since 1970. Returns `None` if only the newest state is in use.
     pub(crate) fn read_since(&self) -> Option<i64> {
         self.states.lock().forget_unread().get(1).map(|state| state.published_micros)
     }
