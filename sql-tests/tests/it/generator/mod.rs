@@ -199,7 +199,7 @@ impl Generator {
         format!("({})", values.join(", "))
     }
 
-    /// A negative literal behind an operator would read as a comment or as another operator.
+    /// A negative literal after an operator would parse as a comment or as another operator.
     fn operand(&mut self, ty: Type) -> String {
         let text = self.literal(ty);
         if text.starts_with('-') { format!("({text})") } else { text }
