@@ -84,6 +84,7 @@ impl<'s> Scope<'s> {
             return Err(several_shards());
         }
         transaction.touch(shard);
+        transaction.has_row_writes |= shard != ShardId::TEMPORARY;
         let (txn, mark) = (transaction.id, transaction.mark);
         let lock_timeout = self.settings.lock_limit(crosses);
         Ok(RequestContext { txn: Some(txn), mark, lock_timeout, ..self.request_base() })

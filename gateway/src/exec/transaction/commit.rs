@@ -6,7 +6,7 @@
 use cortex_shard_api::{ShardId, client::RequestContext};
 
 use super::{Block, Transaction};
-use crate::{catalog::CatalogTransaction, error::PgError, exec::session::Session};
+use crate::{catalog::CatalogTransaction, error::{PgError, SqlState}, exec::session::Session};
 
 impl Session {
     pub(crate) fn begin(&mut self, block: Block) {
@@ -101,7 +101,7 @@ impl Session {
         transaction: Transaction,
         ddl: Option<CatalogTransaction>,
     ) -> Result<(), PgError> {
-        let txn = transaction.id;
+        let (txn, has_row_writes) = (transaction.id, transaction.has_row_writes);
         // A schema change may have filled reference table storage on any shard that it touched.
         let changed = if ddl.is_some() { transaction.touched() } else { transaction.references() };
         let changed = changed.clone();
@@ -110,7 +110,10 @@ impl Session {
         // Record this for any outcome: a reader of a copy must see the changes if they committed.
         changed.into_iter().for_each(|shard| self.gateway.copies.changed(shard));
         let result = match (committed, ddl) {
-            (Ok(()), Some(ddl)) => Box::pin(ddl.commit()).await.map(drop),
+            (Ok(()), Some(ddl)) => match Box::pin(ddl.commit()).await {
+                Err(error) if has_row_writes => Err(only_rows_committed(error)),
+                published => published.map(drop),
+            },
             (Err(error), Some(ddl)) => {
                 ddl.failed();
                 Err(error)
@@ -170,4 +173,16 @@ impl Session {
             transaction.touch(ShardId::TEMPORARY);
         }
     }
+}
+
+/// Reports a catalog failure that follows the commit of rows. A client would retry after the
+/// original error, and write the rows twice.
+fn only_rows_committed(cause: PgError) -> PgError {
+    if cause.code == SqlState::STATEMENT_COMPLETION_UNKNOWN {
+        return cause;
+    }
+    let message = "the transaction's rows were committed, but its schema changes were not";
+    PgError::new(SqlState::PARTIAL_COMMIT, message)
+        .with_detail(format!("Catalog: not committed: {}.", cause.message))
+        .with_hint("Repeat the schema changes, and the writes to tables that they create or rewrite.")
 }

@@ -65,6 +65,8 @@ pub(super) struct Transaction {
     pub mark: u32,
     /// Shards that know the transaction, because it wrote or locked there.
     touched: BTreeSet<ShardId>,
+    /// True if a statement other than DDL wrote or locked rows outside of temporary tables.
+    pub has_row_writes: bool,
     /// Shards on which the transaction wrote primary copies of reference tables.
     references: BTreeSet<ShardId>,
     savepoints: Vec<Savepoint>,
@@ -134,6 +136,7 @@ impl Transaction {
             started_micros,
             mark: 0,
             touched: BTreeSet::new(),
+            has_row_writes: false,
             references: BTreeSet::new(),
             savepoints: Vec::new(),
             undoing: None,

@@ -3,6 +3,7 @@
 
 mod joins;
 mod mortal;
+mod partial_commit;
 mod releases;
 mod side_by_side;
 

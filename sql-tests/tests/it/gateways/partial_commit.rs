@@ -1,0 +1,37 @@
+//! The outcome of a transaction with rows and DDL whose commit is interrupted.
+
+use anyhow::{Result, bail, ensure};
+
+use super::{Death, Ground, Running, STEPS_MAX, run, runtime, value};
+
+#[test]
+fn catalog_failure_after_the_rows_commit_gives_cx001() -> Result<()> {
+    let queries = runtime()?;
+    let checked = runtime()?.block_on(async {
+        let ground = Ground::new(1).await?;
+        let survivor = Running::start(&ground, &queries).await?;
+        let observer = survivor.client().await?;
+        run(&observer, "CREATE TABLE t (id int PRIMARY KEY)").await?;
+        let mut n_partial = 0;
+        for at in 1..STEPS_MAX {
+            let victim = Running::start(&ground, &queries).await?;
+            let client = victim.client().await?;
+            run(&client, &format!("BEGIN; INSERT INTO t VALUES ({at}); CREATE TABLE u{at} ()")).await?;
+            victim.life.arm(Death { at, after_request: false });
+            let outcome = run(&client, "COMMIT").await;
+            victim.life.bury().await;
+            let Err(error) = outcome else {
+                ensure!(n_partial > 0, "no request failed between the rows and the catalog");
+                return Ok(());
+            };
+            let code = error.downcast_ref().and_then(tokio_postgres::Error::code);
+            let is_partial = code.is_some_and(|code| code.code() == "CX001");
+            let n_rows = value(&observer, &format!("SELECT count(*) FROM t WHERE id = {at}")).await?;
+            ensure!(is_partial == (n_rows == "1"), "request {at}: {n_rows} rows after {error:#}");
+            n_partial += usize::from(is_partial);
+        }
+        bail!("the commit never succeeded")
+    });
+    queries.shutdown_background();
+    checked
+}
