@@ -35,7 +35,7 @@ impl Volume {
         if mounted.is_ok_and(|mounted| mounted.status.success()) {
             return Some(Volume(path));
         }
-        eprintln!("skipped: only root can mount a file system");
+        super::skips::note_skip("only root can mount a file system");
         None
     }
 }

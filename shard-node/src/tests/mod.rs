@@ -50,6 +50,8 @@ mod moving;
 
 mod replicas;
 
+#[path = "../../../sql-tests/src/skips.rs"]
+mod skips;
 mod speed;
 
 mod tenures;

@@ -1,5 +1,5 @@
-//! Test vectors: the real data set beside the repository if it exists, otherwise clustered vectors
-//! of the same shape.
+//! Test vectors: the real data set in `CORTEX_TEST_DATA` if that is set, otherwise clustered
+//! vectors of the same shape.
 
 #![allow(dead_code, reason = "each of the two users needs its part")]
 
@@ -106,9 +106,10 @@ impl Data {
 }
 
 pub fn folder() -> Option<PathBuf> {
-    let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    let names = ["../../shared/data", "../../../shared/data"];
-    names.iter().map(|name| here.join(name)).find(|path| path.join("queries.f16.npy").exists())
+    let folder = PathBuf::from(std::env::var_os("CORTEX_TEST_DATA")?);
+    let queries = folder.join("queries.f16.npy");
+    assert!(queries.exists(), "CORTEX_TEST_DATA has no {}", queries.display());
+    Some(folder)
 }
 
 /// A two-dimensional array of halves in C order.
