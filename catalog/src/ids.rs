@@ -74,8 +74,7 @@ impl IdSource {
         let mut range = self.range();
         if range.next >= range.limit {
             let error = PlanError::new(PlanErrorKind::Internal, "object identifiers are exhausted");
-            return Err(error
-                .with_hint("Split the statement: it creates too many objects."));
+            return Err(error.with_hint("Split the statement: it creates too many objects."));
         }
         range.next += 1;
         Ok(range.next - 1)

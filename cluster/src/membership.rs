@@ -263,7 +263,10 @@ impl Cluster {
     pub fn lost_quorum(&self, shard: ShardId) -> Option<String> {
         let away: Vec<String> =
             self.missing_voters(shard)?.iter().map(ToString::to_string).collect();
-        Some(format!("shard {shard} has lost its quorum: nodes {} are unreachable", away.join(", ")))
+        Some(format!(
+            "shard {shard} has lost its quorum: nodes {} are unreachable",
+            away.join(", ")
+        ))
     }
 
     /// Returns the unreachable voters of a shard that has lost its quorum.

@@ -363,7 +363,9 @@ fn check_has_all(chosen: &Asked, all: &[Asked], needs_all: bool) -> Result<(), P
     for other in all.iter().filter(|it| it.replica.node != node) {
         let why = match other.rank() {
             None if other.replica.leads || !needs_all => continue,
-            None => format!("node {} is unreachable and may have newer commits", other.replica.node),
+            None => {
+                format!("node {} is unreachable and may have newer commits", other.replica.node)
+            }
             Some(rank) if Some(rank) > chosen.rank() => {
                 format!("node {} has a newer log", other.replica.node)
             }

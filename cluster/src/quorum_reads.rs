@@ -25,7 +25,7 @@ const CONFIRM_WAIT: Duration = Duration::from_secs(2);
 
 /// The leader of a shard, for one statement.
 #[derive(Debug)]
-struct Certain {
+struct ConfirmedLeader {
     leader: Arc<dyn ShardClient>,
     /// True if the shard has replicas that do not vote, and so cannot confirm.
     has_silent_replicas: bool,
@@ -41,12 +41,12 @@ pub fn certain(leaders: &Shards, members: &Members) -> Shards {
         }
         let has_silent_replicas = members.voters_of(*shard).is_empty();
         let (leader, confirmed) = (leader.clone(), OnceCell::new());
-        Arc::new(Certain { leader, has_silent_replicas, confirmed })
+        Arc::new(ConfirmedLeader { leader, has_silent_replicas, confirmed })
     };
     Shards::new(leaders.all().iter().map(certain))
 }
 
-impl Certain {
+impl ConfirmedLeader {
     async fn make_sure(&self) -> Result<(), ShardError> {
         let confirmed = self.confirmed.get_or_try_init(async || {
             let unavailable =
@@ -68,7 +68,7 @@ impl Certain {
 }
 
 #[async_trait]
-impl ShardClient for Certain {
+impl ShardClient for ConfirmedLeader {
     fn id(&self) -> ShardId {
         self.leader.id()
     }

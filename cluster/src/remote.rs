@@ -61,12 +61,12 @@ type Opened = Result<(u64, Joined), ClusterError>;
 type Sessions = Arc<Mutex<HashMap<u64, Arc<MetaSession>>>>;
 
 /// Keeps a session registered while its stream is open.
-struct Place {
+struct SessionRegistration {
     sessions: Sessions,
     number: u64,
 }
 
-impl Drop for Place {
+impl Drop for SessionRegistration {
     fn drop(&mut self) {
         let session = self.sessions.lock().remove(&self.number);
         drop(session);
@@ -75,7 +75,7 @@ impl Drop for Place {
 
 /// A request within a session.
 #[derive(Serialize, Deserialize)]
-struct Of<T> {
+struct SessionRequest<T> {
     session: u64,
     ask: T,
 }
@@ -140,7 +140,7 @@ pub fn serve_seat(seat: Seat) -> Service {
             |$session:ident, $question:ident| $answer:expr
         ) => {{
             let find = find.clone();
-            $service.unary($name, move |of: Of<$ask>| {
+            $service.unary($name, move |of: SessionRequest<$ask>| {
                 let found = find(of.session);
                 async move {
                     let $session = found?;
@@ -178,7 +178,7 @@ pub fn serve_seat(seat: Seat) -> Service {
             // Random, so that other members cannot guess it.
             let number: u64 = rand::random();
             sessions.lock().insert(number, session);
-            (Ok((number, joined)), Some((Place { sessions, number }, seat, service)))
+            (Ok((number, joined)), Some((SessionRegistration { sessions, number }, seat, service)))
         };
         stream::once(opened).flat_map(|(opened, place): (Opened, _)| {
             let lasting = match place {
@@ -292,11 +292,11 @@ struct Shared {
     /// The session, while there is one.
     session: watch::Sender<Option<Open>>,
     /// Reports that are repeated on a new connection.
-    said: Mutex<Said>,
+    said: Mutex<LastReports>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Said {
+struct LastReports {
     state: Option<Report>,
     catalog: u64,
 }
@@ -384,7 +384,7 @@ impl Open {
         ask: Q,
         wait: Duration,
     ) -> Result<A, ClusterError> {
-        let question = Of { session: self.session, ask };
+        let question = SessionRequest { session: self.session, ask };
         let answer = self.calls.unary::<_, Result<A, ClusterError>>(
             SERVICE,
             method,

@@ -25,12 +25,12 @@ const TABLES_MAX: usize = 1000;
 
 /// A shard with the transaction's snapshot, which is closed when the last reader is dropped.
 #[derive(Debug)]
-struct Held {
+struct SnapshotShard {
     shard: Arc<dyn ShardClient>,
     snapshot: SnapshotId,
 }
 
-impl Drop for Held {
+impl Drop for SnapshotShard {
     fn drop(&mut self) {
         self.shard.close_snapshot(self.snapshot);
     }
@@ -52,20 +52,20 @@ pub async fn held(
         let tables = tables.iter().filter(|table| table.shards().contains(id));
         let tables: Vec<_> = tables.take(TABLES_MAX).cloned().collect();
         let snapshot = shard.open_snapshot(context, &tables).await?;
-        let held: Arc<dyn ShardClient> = Arc::new(Held { shard: shard.clone(), snapshot });
+        let held: Arc<dyn ShardClient> = Arc::new(SnapshotShard { shard: shard.clone(), snapshot });
         Ok(held)
     }));
     Ok(Shards::new(opened.await.into_iter().collect::<Result<Vec<_>, _>>()?))
 }
 
-impl Held {
+impl SnapshotShard {
     fn at_snapshot(&self, context: RequestContext) -> RequestContext {
         RequestContext { snapshot: Some(self.snapshot), ..context }
     }
 }
 
 #[async_trait]
-impl ShardClient for Held {
+impl ShardClient for SnapshotShard {
     fn id(&self) -> ShardId {
         self.shard.id()
     }

@@ -558,7 +558,8 @@ impl From<ShardError> for PgError {
             ShardError::Conflict { reason: _ } => with(SqlState::SERIALIZATION_FAILURE)
                 .with_hint("The transaction might succeed if retried."),
             ShardError::StaleEpoch { shard, current: _ } => {
-                let detail = format!("Shard {shard} has a different version of a table or shard map.");
+                let detail =
+                    format!("Shard {shard} has a different version of a table or shard map.");
                 PgError::schema_changed(detail).stale()
             }
             ShardError::TransactionLost { shard: _ } => with(SqlState::SERIALIZATION_FAILURE)

@@ -375,7 +375,8 @@ fn read_format(text: &str, path: &Path) -> Result<Format> {
 
 /// Rejects a directory with unrelated files, which usually means a mistyped path.
 fn refuse_foreign(path: &Path) -> Result<()> {
-    let entries = fs::read_dir(path).with_context(|| format!("could not read {}", path.display()))?;
+    let entries =
+        fs::read_dir(path).with_context(|| format!("could not read {}", path.display()))?;
     for entry in entries {
         let name = entry?.file_name();
         let is_ours = name.to_str().is_some_and(|name| name.starts_with("cortexdb."));

@@ -106,7 +106,8 @@ fn open_shards(directory: &Path, n_shards: u32, tables_max: usize) -> Result<Vec
             open_tables_max: tables_max,
             ..ShardConfig::new(ShardId(id), directory.join(&name))
         };
-        let (shard, report) = Shard::open(config).with_context(|| format!("could not open {name}"))?;
+        let (shard, report) =
+            Shard::open(config).with_context(|| format!("could not open {name}"))?;
         if report.n_replayed >= REPLAY_WORTH_SAYING {
             say(format_args!(
                 "  {name}: {} log entries replayed in {:.1} s",

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes};
 use cortex_shard_api::{LogIndex, StorageId};
 
 use crate::{
-    entry::{Begun, Entry, StoredOps},
+    entry::{Entry, OpenChunks, StoredOps},
     log::{LogError, ShardLog},
     reference_copies::storage_key,
     sequences::sequence_key,
@@ -38,7 +38,7 @@ pub(crate) struct Applier<'a> {
     log: &'a dyn ShardLog,
     ops: Vec<Op>,
     changes: Vec<Change>,
-    begun: Option<Begun>,
+    begun: Option<OpenChunks>,
     on_change: OnChange<'a>,
 }
 
@@ -46,14 +46,14 @@ impl<'a> Applier<'a> {
     pub(crate) fn new(
         storage: &'a dyn Storage,
         log: &'a dyn ShardLog,
-        begun: Option<Begun>,
+        begun: Option<OpenChunks>,
         on_change: OnChange<'a>,
     ) -> Applier<'a> {
         Applier { storage, log, ops: Vec::new(), changes: Vec::new(), begun, on_change }
     }
 
     /// Returns the chunked transaction whose commit record has not arrived yet.
-    pub(crate) fn begun(&self) -> Option<Begun> {
+    pub(crate) fn begun(&self) -> Option<OpenChunks> {
         self.begun
     }
 
@@ -68,7 +68,7 @@ impl<'a> Applier<'a> {
             }
             // Waits for its commit record, which may never come.
             Entry::Chunk { id, .. } => {
-                self.begun = Some(Begun::with(begun, id, index));
+                self.begun = Some(OpenChunks::with(begun, id, index));
             }
             Entry::Commit { chunks, n_chunks, deltas } => {
                 let first = chunks.begin_at(begun)?;

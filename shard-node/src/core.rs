@@ -23,7 +23,7 @@ use crate::{
     openings::Openings,
     reference_copies::Positions,
     replica::{
-        Standing, barrier::Barrier, election::Election, followers::Followers, quorum::Quorum,
+        ReplicaState, barrier::Barrier, election::Election, followers::Followers, quorum::Quorum,
         tail::Tail,
     },
     scan::DroppedStorages,
@@ -46,7 +46,7 @@ pub(crate) struct Core {
     pub fences: Fences,
     pub dropped: DroppedStorages,
     pub openings: Openings,
-    pub standing: Standing,
+    pub standing: ReplicaState,
     pub quorum: Quorum,
     pub election: Election,
     pub barrier: Barrier,

@@ -67,7 +67,7 @@ pub(crate) enum Chunks {
 
 impl Chunks {
     /// Returns the index of the first chunk, if the chunks directly precede their commit record.
-    pub(crate) fn begin_at(self, before: Option<Begun>) -> Result<LogIndex, StorageError> {
+    pub(crate) fn begin_at(self, before: Option<OpenChunks>) -> Result<LogIndex, StorageError> {
         let first = match self {
             Chunks::From(first) => Some(first),
             Chunks::Of(id) => before.filter(|begun| begun.id == id).map(|begun| begun.first),
@@ -80,15 +80,15 @@ impl Chunks {
 /// Chunks whose commit record has not arrived. A transaction's chunks are contiguous, so any other
 /// entry that changes the state invalidates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Begun {
+pub(crate) struct OpenChunks {
     id: ChunksId,
     pub first: LogIndex,
 }
 
-impl Begun {
+impl OpenChunks {
     /// Returns the state after one more chunk.
-    pub(crate) fn with(before: Option<Begun>, id: ChunksId, index: LogIndex) -> Begun {
-        before.filter(|begun| begun.id == id).unwrap_or(Begun { id, first: index })
+    pub(crate) fn with(before: Option<OpenChunks>, id: ChunksId, index: LogIndex) -> OpenChunks {
+        before.filter(|begun| begun.id == id).unwrap_or(OpenChunks { id, first: index })
     }
 }
 

@@ -35,7 +35,7 @@ use crate::{
     apply::{APPLIED_KEY, Applier, dropping},
     checkpoint::{Checkpoint, check_versions, read_file, write_file},
     columns::ColumnConfig,
-    entry::{Begun, Entry, EntryError},
+    entry::{Entry, EntryError, OpenChunks},
     log::{DiskFiles, LogError, LogFiles, LogOptions, SegmentedLog, ShardLog},
     openings,
     replica::{clock::Clock, commit_file::CommitFile},
@@ -258,7 +258,7 @@ pub(crate) struct End {
     /// The last entry that was replayed.
     pub replayed: Place,
     /// The transaction whose commit record is missing, if any.
-    pub begun: Option<Begun>,
+    pub begun: Option<OpenChunks>,
 }
 
 /// The part of the log that is not known to be committed.

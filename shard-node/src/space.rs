@@ -16,7 +16,7 @@ use std::{
 
 use cortex_shard_api::{ShardError, ShardId};
 
-use crate::storage::{Ahead, Storage};
+use crate::storage::{PendingWrites, Storage};
 
 /// Space that new rows must leave for deletes and for small catalog writes.
 const FOR_DELETES: u64 = 64 << 20;
@@ -115,7 +115,7 @@ impl Volume {
         let found = rustix::fs::statvfs(&self.path).ok().filter(|found| found.f_blocks > 0)?;
         let (free, size) = (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize);
         let log = if self.has_log { FOR_LOG.min(size / PART_MAX) } else { 0 };
-        let ahead = if self.has_state { storage.ahead() } else { Ahead::default() };
+        let ahead = if self.has_state { storage.ahead() } else { PendingWrites::default() };
         let left = free as i64 - (log + ahead.flush) as i64;
         // Deletes are still accepted while a compaction uses its reserve.
         let for_all = if ahead.is_compacting { left } else { left - ahead.compaction as i64 };

@@ -248,7 +248,7 @@ impl VectorIndex for Library {
         request: &Request<'a>,
     ) -> Result<Box<dyn Cursor + Send + 'a>> {
         request.validate()?;
-        Ok(Box::new(Again {
+        Ok(Box::new(RepeatingCursor {
             index: self,
             probe: Probe::new(self.options(), query)?,
             request: *request,
@@ -306,7 +306,7 @@ impl VectorIndex for Library {
 }
 
 /// A cursor that searches again for more.
-struct Again<'a> {
+struct RepeatingCursor<'a> {
     index: &'a Library,
     probe: Probe,
     request: Request<'a>,
@@ -314,7 +314,7 @@ struct Again<'a> {
     spent: Statistics,
 }
 
-impl Cursor for Again<'_> {
+impl Cursor for RepeatingCursor<'_> {
     fn next(&mut self, n: usize) -> Result<Vec<Hit>> {
         let mut k = self.given.len() + n;
         loop {

@@ -23,7 +23,7 @@ use cortex_shard_api::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use self::table::{LOCKS_MAX, Met, Table};
+use self::table::{LOCKS_MAX, RequestOutcome, Table};
 use super::catalog::objects::is_guarded;
 
 /// How long a gateway's locks outlive its last renewal. Waiters are delayed this long when a
@@ -100,7 +100,8 @@ impl State {
     /// gateway holds one of them.
     fn reclaim(&mut self, gateway: u32, held: &[AdvisoryRequest]) -> bool {
         held.iter().all(|request| {
-            self.table.ask(gateway, *request, false) == Met::Granted || is_guarded(&request.lock)
+            self.table.ask(gateway, *request, false) == RequestOutcome::Granted
+                || is_guarded(&request.lock)
         })
     }
 }
@@ -187,11 +188,11 @@ impl Advisory {
                 return AdvisoryAnswer::NoLease;
             }
             match state.table.ask(caller.gateway, request, wait.is_some()) {
-                Met::Granted => return AdvisoryAnswer::Granted,
-                Met::Taken => return AdvisoryAnswer::Taken,
-                Met::Deadlock(detail) => return AdvisoryAnswer::Deadlock { detail },
-                Met::Full => return AdvisoryAnswer::Full { limit: LOCKS_MAX },
-                Met::Queued => state.grants.insert(request.id, sender),
+                RequestOutcome::Granted => return AdvisoryAnswer::Granted,
+                RequestOutcome::Taken => return AdvisoryAnswer::Taken,
+                RequestOutcome::Deadlock(detail) => return AdvisoryAnswer::Deadlock { detail },
+                RequestOutcome::Full => return AdvisoryAnswer::Full { limit: LOCKS_MAX },
+                RequestOutcome::Queued => state.grants.insert(request.id, sender),
             };
             Waiting { advisory: self, id: request.id }
         };

@@ -19,7 +19,7 @@ type Owner = (u32, u64);
 
 /// Outcome of a lock request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Met {
+pub(super) enum RequestOutcome {
     Granted,
     /// The lock is held, and the request does not wait.
     Taken,
@@ -96,9 +96,9 @@ impl Table {
         self.places.is_empty()
     }
 
-    pub fn ask(&mut self, gateway: u32, request: AdvisoryRequest, waits: bool) -> Met {
+    pub fn ask(&mut self, gateway: u32, request: AdvisoryRequest, waits: bool) -> RequestOutcome {
         if self.places.len() >= LOCKS_MAX {
-            return Met::Full;
+            return RequestOutcome::Full;
         }
         let place = Place { owner: (gateway, request.session), request };
         let key = request.lock.key;
@@ -108,10 +108,10 @@ impl Table {
         if is_next && lock.is_free_for(&place) {
             lock.holders.push(place);
             self.places.insert(request.id, key);
-            return Met::Granted;
+            return RequestOutcome::Granted;
         }
         if !waits {
-            return Met::Taken;
+            return RequestOutcome::Taken;
         }
         if has_it {
             lock.queue.push_front(place);
@@ -124,9 +124,9 @@ impl Table {
             Some(detail) => {
                 // The request was just added, so removing it grants nothing.
                 self.leave(request.id);
-                Met::Deadlock(detail)
+                RequestOutcome::Deadlock(detail)
             }
-            None => Met::Queued,
+            None => RequestOutcome::Queued,
         }
     }
 
@@ -241,12 +241,12 @@ mod tests {
     #[test]
     fn waiters_are_served_in_order_and_sharers_together() {
         let mut table = Table::default();
-        assert_eq!(table.ask(1, request(1, 1, 7, EXCLUSIVE), true), Met::Granted);
-        assert_eq!(table.ask(2, request(2, 1, 7, SHARED), true), Met::Queued);
-        assert_eq!(table.ask(2, request(3, 2, 7, SHARED), true), Met::Queued);
-        assert_eq!(table.ask(2, request(4, 3, 7, EXCLUSIVE), true), Met::Queued);
-        assert_eq!(table.ask(2, request(5, 4, 7, SHARED), true), Met::Queued);
-        assert_eq!(table.ask(1, request(6, 9, 7, SHARED), false), Met::Taken);
+        assert_eq!(table.ask(1, request(1, 1, 7, EXCLUSIVE), true), RequestOutcome::Granted);
+        assert_eq!(table.ask(2, request(2, 1, 7, SHARED), true), RequestOutcome::Queued);
+        assert_eq!(table.ask(2, request(3, 2, 7, SHARED), true), RequestOutcome::Queued);
+        assert_eq!(table.ask(2, request(4, 3, 7, EXCLUSIVE), true), RequestOutcome::Queued);
+        assert_eq!(table.ask(2, request(5, 4, 7, SHARED), true), RequestOutcome::Queued);
+        assert_eq!(table.ask(1, request(6, 9, 7, SHARED), false), RequestOutcome::Taken);
         assert_eq!(table.leave(LockId(1)), [LockId(2), LockId(3)]);
         assert_eq!(table.leave(LockId(2)), []);
         assert_eq!(table.leave(LockId(3)), [LockId(4)]);
@@ -258,9 +258,9 @@ mod tests {
     #[test]
     fn a_session_does_not_stand_in_its_own_way_and_goes_in_front() {
         let mut table = Table::default();
-        assert_eq!(table.ask(1, request(1, 1, 7, SHARED), true), Met::Granted);
-        assert_eq!(table.ask(1, request(2, 2, 7, EXCLUSIVE), true), Met::Queued);
-        assert_eq!(table.ask(1, request(3, 1, 7, EXCLUSIVE), true), Met::Granted);
+        assert_eq!(table.ask(1, request(1, 1, 7, SHARED), true), RequestOutcome::Granted);
+        assert_eq!(table.ask(1, request(2, 2, 7, EXCLUSIVE), true), RequestOutcome::Queued);
+        assert_eq!(table.ask(1, request(3, 1, 7, EXCLUSIVE), true), RequestOutcome::Granted);
         assert_eq!(table.leave(LockId(1)), []);
         assert_eq!(table.leave(LockId(3)), [LockId(2)]);
     }
@@ -270,11 +270,12 @@ mod tests {
         let mut table = Table::default();
         for session in 1..=3 {
             let own = request(session, session, session as i64, EXCLUSIVE);
-            assert_eq!(table.ask(session as u32, own, true), Met::Granted);
+            assert_eq!(table.ask(session as u32, own, true), RequestOutcome::Granted);
         }
-        assert_eq!(table.ask(1, request(4, 1, 2, SHARED), true), Met::Queued);
-        assert_eq!(table.ask(2, request(5, 2, 3, EXCLUSIVE), true), Met::Queued);
-        let Met::Deadlock(detail) = table.ask(3, request(6, 3, 1, EXCLUSIVE), true) else {
+        assert_eq!(table.ask(1, request(4, 1, 2, SHARED), true), RequestOutcome::Queued);
+        assert_eq!(table.ask(2, request(5, 2, 3, EXCLUSIVE), true), RequestOutcome::Queued);
+        let RequestOutcome::Deadlock(detail) = table.ask(3, request(6, 3, 1, EXCLUSIVE), true)
+        else {
             panic!("no deadlock");
         };
         assert_eq!(

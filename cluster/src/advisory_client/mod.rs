@@ -83,9 +83,7 @@ impl From<NotTaken> for ValueError {
             },
             NotTaken::Full(limit) => {
                 ValueError::new(ValueErrorKind::OutOfMemory, "out of shared memory").with_hint(
-                    format!(
-                        "A cluster has at most {limit} advisory locks, including lock waits."
-                    ),
+                    format!("A cluster has at most {limit} advisory locks, including lock waits."),
                 )
             }
             NotTaken::Unavailable(error) => {
@@ -239,7 +237,7 @@ impl AdvisoryLocks {
     ) -> Result<(LockId, AdvisoryAnswer), ClusterError> {
         let (lease, generation) = self.lease().await?;
         let id = LockId(rand::random());
-        let mut asked = Asked::new(self, id);
+        let mut asked = PendingRequest::new(self, id);
         let (session, process_id) = (holder.number, holder.process_id);
         let request = AdvisoryRequest { id, session, process_id, lock };
         let answer = self.cluster.meta().lock_advisory(lease, request, wait).await?;
@@ -392,21 +390,21 @@ async fn keep(locks: Weak<AdvisoryLocks>) {
 }
 
 /// A request in flight. The lock may still be granted after the caller has been dropped.
-struct Asked<'a> {
+struct PendingRequest<'a> {
     locks: &'a Arc<AdvisoryLocks>,
     id: LockId,
     is_unwanted: bool,
 }
 
-impl Asked<'_> {
-    fn new(locks: &Arc<AdvisoryLocks>, id: LockId) -> Asked<'_> {
+impl PendingRequest<'_> {
+    fn new(locks: &Arc<AdvisoryLocks>, id: LockId) -> PendingRequest<'_> {
         locks.state.lock().lease.n_asked += 1;
         locks.keep();
-        Asked { locks, id, is_unwanted: true }
+        PendingRequest { locks, id, is_unwanted: true }
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         self.locks.state.lock().lease.n_asked -= 1;
         if self.is_unwanted {

@@ -49,7 +49,7 @@ pub enum Scope {
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct HeldLock {
     /// Usually one ID; several if a statement acquired the lock concurrently.
     ids: Vec<LockId>,
     /// Number of acquisitions in session scope.
@@ -58,7 +58,7 @@ struct Held {
     transaction: Option<u32>,
 }
 
-impl Held {
+impl HeldLock {
     fn is_held(&self) -> bool {
         self.n_session > 0 || self.transaction.is_some()
     }
@@ -80,7 +80,7 @@ impl Drop for Granted<'_> {
 
 #[derive(Debug, Default)]
 struct Locks {
-    held: BTreeMap<AdvisoryLock, Held>,
+    held: BTreeMap<AdvisoryLock, HeldLock>,
     is_closed: bool,
 }
 
@@ -258,7 +258,7 @@ impl SessionLocks {
     }
 
     /// Applies `change` to each lock, and releases the locks that are no longer held.
-    async fn change(&self, change: impl Fn(&mut Held)) {
+    async fn change(&self, change: impl Fn(&mut HeldLock)) {
         if !self.is_used.load(Ordering::SeqCst) {
             return;
         }

@@ -101,7 +101,7 @@ pub struct Driver {
     catalog: Option<(CatalogGuard, Arc<Catalog>)>,
     /// Until then the catalog stays locked while rows are copied.
     calm_until: Option<Instant>,
-    known: Known,
+    known: CachedState,
     held: Option<Instant>,
     /// When the record was last written.
     saved: Instant,
@@ -110,7 +110,7 @@ pub struct Driver {
 
 /// State cached between commands, and acquired again after a failure.
 #[derive(Default)]
-struct Known {
+struct CachedState {
     copying: Option<Snapshot>,
     /// Cached per catalog version, so that an unchanged descriptor is sent only once.
     sides: Option<(u64, Sides)>,
@@ -195,7 +195,7 @@ impl Driver {
             stored: record,
             catalog: None,
             calm_until: None,
-            known: Known::default(),
+            known: CachedState::default(),
             held: None,
             saved: Instant::now(),
             log_touched: Instant::now(),
@@ -225,7 +225,7 @@ impl Driver {
             let event = self.carry_out(&command, &mut machine.record).await;
             let event = event.unwrap_or_else(|failure| {
                 tracing::debug!(id = %self.stored.id, ?command, message = failure.message, "a shard move step failed");
-                self.known = Known::default();
+                self.known = CachedState::default();
                 Event::Failed(failure)
             });
             command = machine.next(event);
@@ -411,10 +411,8 @@ impl Driver {
 
     /// The version of the catalog that is locked.
     fn locked(&self) -> Result<Arc<Catalog>> {
-        let missing = || Failure {
-            message: "the catalog lock was lost".to_owned(),
-            is_transient: true,
-        };
+        let missing =
+            || Failure { message: "the catalog lock was lost".to_owned(), is_transient: true };
         self.catalog.as_ref().map(|(_, catalog)| catalog.clone()).ok_or_else(missing)
     }
 
@@ -728,7 +726,7 @@ impl Driver {
             Side::Source => record.from,
             Side::Target => record.to,
         };
-        self.known = Known::default();
+        self.known = CachedState::default();
         let catalog = self.store.refresh().await?;
         if record.subject.owners(&catalog).contains(&shard) {
             let message = format!("shard {shard} owns some of the rows to be deleted from it");

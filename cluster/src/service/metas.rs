@@ -47,7 +47,9 @@ impl MetaSession {
                 return self
                     .change_meta_voters(|voters, _| {
                         if *voters != counted {
-                            return Err(refused("the voters of the meta shard have changed".to_owned()));
+                            return Err(refused(
+                                "the voters of the meta shard have changed".to_owned(),
+                            ));
                         }
                         admit(voters, node);
                         Ok(())

@@ -80,8 +80,7 @@ impl Parser<'_> {
             let is_group = self.keyword() == Some(Keyword::Group);
             let error = self.unexpected();
             return Err(if is_group {
-                error
-                    .hint("GROUP BY follows the aggregates: | AGGREGATE COUNT() GROUP BY ...")
+                error.hint("GROUP BY follows the aggregates: | AGGREGATE COUNT() GROUP BY ...")
             } else {
                 error
             });
@@ -171,9 +170,8 @@ impl Parser<'_> {
         };
         let is_text = matches!(self.token.kind, TokenKind::DoubleQuoted | TokenKind::SingleQuoted);
         Err(match is_text {
-            true => error.hint(
-                "write a column without quotes, and a document field as JSON(\"$.name\")",
-            ),
+            true => error
+                .hint("write a column without quotes, and a document field as JSON(\"$.name\")"),
             false => error,
         })
     }

@@ -57,8 +57,7 @@ impl Header {
     /// Returns the context without a session. Functions that need a session are never sent to
     /// shards.
     pub fn context(&self) -> Result<EvalContext, CodecError> {
-        let time_zone =
-            self.time_zone.parse().map_err(|_| malformed("unknown time zone"))?;
+        let time_zone = self.time_zone.parse().map_err(|_| malformed("unknown time zone"))?;
         let settings = ValueSettings {
             time_zone,
             zone_rules: self.zone_rules,

@@ -159,8 +159,7 @@ pub fn decode(version: u16, bytes: &[u8]) -> Result<Decoded, CodecError> {
         let decode = || in_version(TYPES_AS_OF, || decode::decode(&nodes, &context));
         stacker::maybe_grow(STACK_WHOLE, STACK_BYTES, decode)
     }));
-    let plan = plan.unwrap_or_else(|_| {
-        Err(CodecError::Malformed("plan nodes are inconsistent".to_owned()))
-    })?;
+    let plan = plan
+        .unwrap_or_else(|_| Err(CodecError::Malformed("plan nodes are inconsistent".to_owned())))?;
     Ok(Decoded { plan, context })
 }

@@ -15,7 +15,10 @@ pub(super) fn find(name: &str) -> Option<Kernel> {
 fn field(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let (object, is_json) = (json::decodable(&args[0])?, boolean(&args[2])?);
     if json::kind(object) != "object" {
-        return invalid_parameter(format!("cannot convert JSON {} to a record", json::kind(object)));
+        return invalid_parameter(format!(
+            "cannot convert JSON {} to a record",
+            json::kind(object)
+        ));
     }
     let Some(value) = json::member(object, text(&args[1])?) else { return Ok(Datum::Null) };
     match (boolean(&args[3])?, json::kind(value)) {

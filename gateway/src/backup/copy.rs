@@ -36,7 +36,7 @@ const LOCK_WAIT: Duration = Duration::from_secs(60);
 const TRIES_MAX: usize = 5;
 
 /// A shard whose state is pinned for reading.
-pub struct Begun {
+pub struct PinnedState {
     pub shard: ShardId,
     /// ID of the pinned state, to pass to `read`.
     pub copy: u64,
@@ -52,7 +52,7 @@ pub struct Piece {
 }
 
 /// Pins the state of every shard, the meta shard's last.
-pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<Begun>, PgError> {
+pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<PinnedState>, PgError> {
     for _ in 0..TRIES_MAX {
         let Some(guard) = cluster.lock(ClusterLock::Ddl, LOCK_WAIT).await? else {
             return Err(PgError::new(
@@ -85,9 +85,9 @@ pub async fn begin(cluster: &Arc<Cluster>) -> Result<Vec<Begun>, PgError> {
     ))
 }
 
-async fn begin_shard(cluster: &Cluster, shard: ShardId) -> Result<Begun, PgError> {
+async fn begin_shard(cluster: &Cluster, shard: ShardId) -> Result<PinnedState, PgError> {
     let start = cluster.led_shard(shard).await?.begin_copy(BACKUP).await?;
-    Ok(Begun { shard, copy: start.copy, start: Start::of(&start) })
+    Ok(PinnedState { shard, copy: start.copy, start: Start::of(&start) })
 }
 
 /// Records the current values of a shard's sequences. Rows in the later states of other shards may
@@ -95,7 +95,7 @@ async fn begin_shard(cluster: &Cluster, shard: ShardId) -> Result<Begun, PgError
 async fn add_sequences(
     cluster: &Cluster,
     catalog: &Catalog,
-    begun: &mut Begun,
+    begun: &mut PinnedState,
 ) -> Result<(), PgError> {
     let (id, shard) = (begun.shard, cluster.shards.get(begun.shard)?);
     for sequence in catalog.sequences.values() {

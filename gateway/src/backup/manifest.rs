@@ -142,7 +142,10 @@ impl ShardFile {
             }
         }
         if n_bytes != self.bytes {
-            bail!("the file is damaged: it has {n_bytes} bytes, but was written with {}", self.bytes);
+            bail!(
+                "the file is damaged: it has {n_bytes} bytes, but was written with {}",
+                self.bytes
+            );
         }
         if shown(&checksum) != self.xxh3 {
             bail!("the file is damaged: checksum mismatch");

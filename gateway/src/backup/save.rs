@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::{
     manifest::{Manifest, ShardFile, shown},
     pages,
-    source::{Begun, Source},
+    source::{PinnedState, Source},
 };
 use crate::{
     config::BackupConfig,
@@ -45,7 +45,7 @@ pub async fn run(config: BackupConfig) -> Result<()> {
     Ok(())
 }
 
-async fn save(source: &Source, begun: &Begun, folder: &Path) -> Result<ShardFile> {
+async fn save(source: &Source, begun: &PinnedState, folder: &Path) -> Result<ShardFile> {
     let shard = begun.shard;
     let name = match shard {
         ShardId::META => "meta.pages".to_owned(),
@@ -53,7 +53,7 @@ async fn save(source: &Source, begun: &Begun, folder: &Path) -> Result<ShardFile
     };
     let path = folder.join(&name);
     let describe = || format!("could not write {}", path.display());
-    let mut file = Summed::create(&path).with_context(describe)?;
+    let mut file = ChecksumWriter::create(&path).with_context(describe)?;
     file.write(pages::MAGIC).with_context(describe)?;
     file.write(&(begun.start.len() as u32).to_be_bytes()).with_context(describe)?;
     file.write(&begun.start).with_context(describe)?;
@@ -71,15 +71,15 @@ async fn save(source: &Source, begun: &Begun, folder: &Path) -> Result<ShardFile
 }
 
 /// A file writer that computes the checksum of the file.
-struct Summed {
+struct ChecksumWriter {
     file: File,
     checksum: Xxh3,
     n_bytes: u64,
 }
 
-impl Summed {
-    fn create(path: &Path) -> std::io::Result<Summed> {
-        Ok(Summed { file: File::create_new(path)?, checksum: Xxh3::new(), n_bytes: 0 })
+impl ChecksumWriter {
+    fn create(path: &Path) -> std::io::Result<ChecksumWriter> {
+        Ok(ChecksumWriter { file: File::create_new(path)?, checksum: Xxh3::new(), n_bytes: 0 })
     }
 
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {

@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
 /// A shard state that is pinned for reading.
-pub struct Begun {
+pub struct PinnedState {
     pub shard: ShardId,
     pub copy: u64,
     pub log_index: u64,
@@ -72,7 +72,7 @@ impl Source {
     }
 
     /// Asks the cluster to pin the state of every shard.
-    pub async fn begin(&self) -> Result<Vec<Begun>> {
+    pub async fn begin(&self) -> Result<Vec<PinnedState>> {
         match self {
             Source::Gateway { client, .. } => {
                 let sql = "SELECT shard, copy, log_index, start FROM cortex.backup_begin()";
@@ -81,7 +81,7 @@ impl Source {
                     let (shard, copy): (i32, i64) = (row.try_get(0)?, row.try_get(1)?);
                     let (log_index, start): (i64, _) = (row.try_get(2)?, row.try_get(3)?);
                     let shard = ShardId(shard as u32);
-                    Ok(Begun { shard, copy: copy as u64, log_index: log_index as u64, start })
+                    Ok(PinnedState { shard, copy: copy as u64, log_index: log_index as u64, start })
                 };
                 rows.iter().map(begun).collect()
             }
@@ -90,7 +90,7 @@ impl Source {
                 let begun = begun.map_err(|error| anyhow!("{error}"))?.into_iter().map(|it| {
                     let (shard, copy, log_index) = (it.shard, it.copy, it.start.index.0);
                     let start = it.start.encode().map_err(|error| anyhow!(error))?;
-                    Ok(Begun { shard, copy, log_index, start })
+                    Ok(PinnedState { shard, copy, log_index, start })
                 });
                 begun.collect()
             }
@@ -98,7 +98,7 @@ impl Source {
     }
 
     /// Returns a chunk of pages of a state, and the start of the next chunk.
-    pub async fn read(&self, of: &Begun, from: &[u8]) -> Result<(Vec<u8>, Option<Vec<u8>>)> {
+    pub async fn read(&self, of: &PinnedState, from: &[u8]) -> Result<(Vec<u8>, Option<Vec<u8>>)> {
         match self {
             Source::Gateway { client, read } => {
                 let (shard, copy) = (of.shard.0 as i32, of.copy as i64);

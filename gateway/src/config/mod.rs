@@ -138,7 +138,9 @@ pub fn with_short_help(command: clap::Command) -> clap::Command {
     let command =
         command.help_template("{about}\n{usage-heading} {usage}\n\n{all-args}{after-help}");
     match example {
-        Some(example) => command.after_help(format!("Environment variables can replace flags: {example}, ...")),
+        Some(example) => {
+            command.after_help(format!("Environment variables can replace flags: {example}, ..."))
+        }
         None => command,
     }
 }
@@ -249,7 +251,9 @@ fn read_file(named: Option<&Path>) -> Result<File> {
         Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
             return Ok(File::default());
         }
-        Err(error) => return Err(error).with_context(|| format!("could not read {}", path.display())),
+        Err(error) => {
+            return Err(error).with_context(|| format!("could not read {}", path.display()));
+        }
     };
     // The parser's own message is a multi-line diagram.
     toml::from_str(&text).map_err(|error| {

@@ -198,9 +198,7 @@ pub(super) fn certificates(flags: &CertificateFlags, file: &File) -> Result<Opti
         (Some(ca), Some(certificate), Some(key)) => {
             Ok(Some(TlsConfig { ca: read(ca)?, certificate: read(certificate)?, key: read(key)? }))
         }
-        _ => bail!(
-            "--cluster-ca, --cluster-cert and --cluster-key must be given together"
-        ),
+        _ => bail!("--cluster-ca, --cluster-cert and --cluster-key must be given together"),
     }
 }
 

@@ -115,7 +115,7 @@ pub(crate) fn ready_for_query(out: &mut Vec<u8>, status: TransactionStatus) {
 
 /// The messages that have no body.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Bare {
+pub(crate) enum EmptyMessage {
     ParseComplete,
     BindComplete,
     CloseComplete,
@@ -125,15 +125,15 @@ pub(crate) enum Bare {
     CopyDone,
 }
 
-pub(crate) fn bare(out: &mut Vec<u8>, message: Bare) {
+pub(crate) fn bare(out: &mut Vec<u8>, message: EmptyMessage) {
     let kind = match message {
-        Bare::ParseComplete => b'1',
-        Bare::BindComplete => b'2',
-        Bare::CloseComplete => b'3',
-        Bare::NoData => b'n',
-        Bare::PortalSuspended => b's',
-        Bare::EmptyQueryResponse => b'I',
-        Bare::CopyDone => b'c',
+        EmptyMessage::ParseComplete => b'1',
+        EmptyMessage::BindComplete => b'2',
+        EmptyMessage::CloseComplete => b'3',
+        EmptyMessage::NoData => b'n',
+        EmptyMessage::PortalSuspended => b's',
+        EmptyMessage::EmptyQueryResponse => b'I',
+        EmptyMessage::CopyDone => b'c',
     };
     out.extend_from_slice(&[kind, 0, 0, 0, 4]);
 }

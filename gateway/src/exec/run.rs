@@ -29,7 +29,7 @@ use futures::future::BoxFuture;
 use super::{
     plans::{
         plan::{Plan, PreparedPlan},
-        statement_cache::Ground,
+        statement_cache::PlanCacheKey,
     },
     read::cursor::{missing, opened, startable},
     retry::{
@@ -268,8 +268,8 @@ fn parameter_types(oids: &[u32], catalog: &Catalog) -> Result<Vec<Option<SqlType
 
 impl Session {
     /// Returns the current settings and catalog versions, which key the statement cache.
-    pub(super) fn ground(&self) -> Ground {
-        Ground {
+    pub(super) fn ground(&self) -> PlanCacheKey {
+        PlanCacheKey {
             settings_version: self.settings.version(),
             catalog_version: self.shared_catalog().version,
         }

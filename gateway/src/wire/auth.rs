@@ -32,7 +32,7 @@ const NONCE_BYTES: usize = 18;
 const KEY_BYTES: usize = digest::SHA256_OUTPUT_LEN;
 
 /// The authentication that a connection requires.
-pub(crate) enum Demand {
+pub(crate) enum AuthRequirement {
     /// Loopback, and the role has no password.
     Trust,
     /// A SCRAM exchange with this verifier.
@@ -42,18 +42,18 @@ pub(crate) enum Demand {
 }
 
 /// Chooses the authentication from the role and the client's address.
-pub(crate) fn demand(role: Option<LoginRole>, user: &str, peer: IpAddr) -> Demand {
+pub(crate) fn demand(role: Option<LoginRole>, user: &str, peer: IpAddr) -> AuthRequirement {
     let loopback = peer.to_canonical().is_loopback();
     match role {
         Some(LoginRole { password: Some(verifier) }) => match Verifier::parse(&verifier) {
-            Some(verifier) => Demand::Scram(verifier),
+            Some(verifier) => AuthRequirement::Scram(verifier),
             None => {
                 tracing::error!(user, "the role's stored password is not a SCRAM verifier");
-                Demand::Scram(Verifier::fake(user))
+                AuthRequirement::Scram(Verifier::fake(user))
             }
         },
-        Some(LoginRole { password: None }) if loopback => Demand::Trust,
-        Some(LoginRole { password: None }) => Demand::Refuse(
+        Some(LoginRole { password: None }) if loopback => AuthRequirement::Trust,
+        Some(LoginRole { password: None }) => AuthRequirement::Refuse(
             PgError::fatal(
                 SqlState::INVALID_AUTHORIZATION,
                 format!("role \"{user}\" has no password and may log in only from this machine"),
@@ -64,11 +64,11 @@ pub(crate) fn demand(role: Option<LoginRole>, user: &str, peer: IpAddr) -> Deman
             ),
         ),
         // Local clients may connect without a password, so there is nothing to hide from them.
-        None if loopback => Demand::Refuse(PgError::fatal(
+        None if loopback => AuthRequirement::Refuse(PgError::fatal(
             SqlState::INVALID_AUTHORIZATION,
             format!("role \"{user}\" does not exist"),
         )),
-        None => Demand::Scram(Verifier::fake(user)),
+        None => AuthRequirement::Scram(Verifier::fake(user)),
     }
 }
 
@@ -393,10 +393,10 @@ mod tests {
         let remote: IpAddr = "10.0.0.1".parse().expect("address");
         let open = || Some(LoginRole { password: None });
         let closed = || Some(LoginRole { password: Some(scram_verifier("x")) });
-        assert!(matches!(demand(open(), "u", local), Demand::Trust));
-        assert!(matches!(demand(open(), "u", remote), Demand::Refuse(_)));
-        assert!(matches!(demand(closed(), "u", local), Demand::Scram(_)));
-        assert!(matches!(demand(None, "u", remote), Demand::Scram(_)));
-        assert!(matches!(demand(None, "u", local), Demand::Refuse(_)));
+        assert!(matches!(demand(open(), "u", local), AuthRequirement::Trust));
+        assert!(matches!(demand(open(), "u", remote), AuthRequirement::Refuse(_)));
+        assert!(matches!(demand(closed(), "u", local), AuthRequirement::Scram(_)));
+        assert!(matches!(demand(None, "u", remote), AuthRequirement::Scram(_)));
+        assert!(matches!(demand(None, "u", local), AuthRequirement::Refuse(_)));
     }
 }

@@ -12,7 +12,7 @@ use super::{
     message::decode_text,
 };
 use crate::{
-    encode::{self, Bare},
+    encode::{self, EmptyMessage},
     error::{PgError, SqlState},
     statement::{CopyShape, CopySink, CopyStream},
 };
@@ -135,7 +135,7 @@ impl Session {
         if !header.is_empty() {
             encode::copy_data(&mut self.wire.out, &[&header]);
         }
-        encode::bare(&mut self.wire.out, Bare::CopyDone);
+        encode::bare(&mut self.wire.out, EmptyMessage::CopyDone);
         Ok(n_rows)
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct Columns<'a> {
 
 /// Handling of a character that the client encoding cannot represent.
 #[derive(Clone, Copy)]
-pub(crate) enum Unfit<'a> {
+pub(crate) enum Unconvertible<'a> {
     /// An error in rows and row descriptions. Other messages get a question mark, so that error
     /// messages are always delivered.
     Refuse(Option<Columns<'a>>),
@@ -32,7 +32,7 @@ pub(crate) fn translate(
     out: &mut Vec<u8>,
     from: usize,
     encoding: Encoding,
-    unfit: Unfit<'_>,
+    unfit: Unconvertible<'_>,
 ) -> Result<(), PgError> {
     if out[from..].is_ascii() {
         return Ok(());
@@ -47,8 +47,10 @@ pub(crate) fn translate(
         let start = out.len();
         out.extend_from_slice(&head);
         let done = match (kind, unfit) {
-            (b'D', Unfit::Refuse(Some(columns))) => row(body, columns, encoding, out),
-            (b'T', _) => description(body, encoding, matches!(unfit, Unfit::Refuse(_)), out),
+            (b'D', Unconvertible::Refuse(Some(columns))) => row(body, columns, encoding, out),
+            (b'T', _) => {
+                description(body, encoding, matches!(unfit, Unconvertible::Refuse(_)), out)
+            }
             // These hold only NUL-terminated strings and ASCII bytes.
             (b'E' | b'N' | b'S' | b'C', _) => {
                 encoding.encode_lossy(&String::from_utf8_lossy(body), out);

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     cursor::Cursor,
-    encode::{self, Bare},
+    encode::{self, EmptyMessage},
     error::{PgError, SqlState},
     names::{Portal, PortalState, Statement},
     statement::{Execution, TransactionStatus},
@@ -56,7 +56,7 @@ impl Session {
         self.guard.end();
         self.names.keep_statement(&name, statement)?;
         self.tell();
-        encode::bare(&mut self.wire.out, Bare::ParseComplete);
+        encode::bare(&mut self.wire.out, EmptyMessage::ParseComplete);
         Ok(())
     }
 
@@ -91,7 +91,7 @@ impl Session {
         let state = PortalState::Bound(parameters);
         let portal = Portal::new(statement.prepared, statement.sql, message.result_formats, state);
         self.names.open_portal(&name, portal)?;
-        encode::bare(&mut self.wire.out, Bare::BindComplete);
+        encode::bare(&mut self.wire.out, EmptyMessage::BindComplete);
         Ok(())
     }
 
@@ -116,7 +116,7 @@ impl Session {
                 encode::parameter_description(out, parameters);
                 match prepared.as_ref().and_then(|prepared| prepared.columns.as_deref()) {
                     Some(columns) => encode::row_description(out, columns, &Default::default()),
-                    None => encode::bare(out, Bare::NoData),
+                    None => encode::bare(out, EmptyMessage::NoData),
                 }
             }
             Target::Portal(name) => {
@@ -131,7 +131,7 @@ impl Session {
                 let out = &mut self.wire.out;
                 match columns {
                     Some(columns) => encode::row_description(out, &columns, &formats),
-                    None => encode::bare(out, Bare::NoData),
+                    None => encode::bare(out, EmptyMessage::NoData),
                 }
             }
         }
@@ -212,7 +212,7 @@ impl Session {
             Progress::Suspended => {
                 portal.state = PortalState::Open(cursor);
                 self.tell();
-                encode::bare(&mut self.wire.out, Bare::PortalSuspended);
+                encode::bare(&mut self.wire.out, EmptyMessage::PortalSuspended);
             }
         }
         Ok(())
@@ -230,7 +230,7 @@ impl Session {
             Target::Statement(name) => drop(self.names.drop_statement(&name.read(encoding)?)),
             Target::Portal(name) => drop(self.names.take_portal(&name.read(encoding)?)),
         }
-        encode::bare(&mut self.wire.out, Bare::CloseComplete);
+        encode::bare(&mut self.wire.out, EmptyMessage::CloseComplete);
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 
-use super::encoding::{self, Columns, Unfit};
+use super::encoding::{self, Columns, Unconvertible};
 use crate::error::{PgError, SqlState};
 
 /// Message size limit before authentication, as in PostgreSQL (`MAX_STARTUP_PACKET_LENGTH`).
@@ -156,7 +156,7 @@ impl Wire {
         if !self.encoding.is_foreign() {
             return Ok(());
         }
-        let unfit = Unfit::Refuse(columns);
+        let unfit = Unconvertible::Refuse(columns);
         let done = encoding::translate(&mut self.out, self.translated, self.encoding, unfit);
         self.translated = self.out.len();
         done
@@ -166,8 +166,12 @@ impl Wire {
     fn translate_rest(&mut self) {
         if self.encoding.is_foreign() {
             // This cannot fail.
-            let _ =
-                encoding::translate(&mut self.out, self.translated, self.encoding, Unfit::Replace);
+            let _ = encoding::translate(
+                &mut self.out,
+                self.translated,
+                self.encoding,
+                Unconvertible::Replace,
+            );
             self.translated = self.out.len();
         }
     }

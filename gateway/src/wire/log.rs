@@ -25,11 +25,11 @@ pub(super) struct SessionLog {
     database: String,
     client: SocketAddr,
     process_id: i32,
-    said: Said,
+    said: RawStatement,
 }
 
 /// The running statement in raw form. It is decoded only when it is logged.
-enum Said {
+enum RawStatement {
     Nothing,
     /// Body of a Query message.
     Query(Bytes),
@@ -41,7 +41,7 @@ enum Said {
 impl SessionLog {
     pub fn new(user: &str, database: &str, client: SocketAddr, process_id: i32) -> SessionLog {
         let (user, database) = (user.to_owned(), database.to_owned());
-        SessionLog { user, database, client, process_id, said: Said::Nothing }
+        SessionLog { user, database, client, process_id, said: RawStatement::Nothing }
     }
 
     pub fn connected(&self, settings: LogSettings) {
@@ -65,19 +65,19 @@ impl SessionLog {
     /// Records a message that contains a statement.
     pub fn hear(&mut self, kind: u8, body: &Bytes) {
         self.said = match kind {
-            b'Q' => Said::Query(body.clone()),
-            _ => Said::Parse(body.clone()),
+            b'Q' => RawStatement::Query(body.clone()),
+            _ => RawStatement::Parse(body.clone()),
         };
     }
 
     /// Records the execution of a prepared statement.
     pub fn run(&mut self, sql: &Arc<str>) {
-        self.said = Said::Portal(sql.clone());
+        self.said = RawStatement::Portal(sql.clone());
     }
 
     /// Releases the statement after the response, so that an idle session keeps no large string.
     pub fn forget(&mut self) {
-        self.said = Said::Nothing;
+        self.said = RawStatement::Nothing;
     }
 
     pub fn failed(&self, settings: LogSettings, error: &PgError) {
@@ -114,10 +114,10 @@ impl SessionLog {
 
     fn statement(&self) -> String {
         let message = match &self.said {
-            Said::Nothing => return String::new(),
-            Said::Portal(sql) => return logged(sql),
-            Said::Query(body) => &body[..],
-            Said::Parse(body) => {
+            RawStatement::Nothing => return String::new(),
+            RawStatement::Portal(sql) => return logged(sql),
+            RawStatement::Query(body) => &body[..],
+            RawStatement::Parse(body) => {
                 let name = body.iter().position(|byte| *byte == 0).map_or(0, |end| end + 1);
                 &body[name..]
             }

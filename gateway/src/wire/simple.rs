@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     cursor::Cursor,
-    encode::{self, Bare},
+    encode::{self, EmptyMessage},
     error::PgError,
     statement::{Execution, ParsedStatement, Prepared, RowsTag},
 };
@@ -42,7 +42,7 @@ impl Completion {
             }
             Completion::Tag(tag) => encode::command_complete(out, tag),
             Completion::Copied(n) => encode::command_complete_counted(out, "COPY", *n),
-            Completion::Empty => encode::bare(out, Bare::EmptyQueryResponse),
+            Completion::Empty => encode::bare(out, EmptyMessage::EmptyQueryResponse),
         }
     }
 }

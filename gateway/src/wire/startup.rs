@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    auth::{self, Binding, Demand, Exchange, Verifier},
+    auth::{self, AuthRequirement, Binding, Exchange, Verifier},
     framing::{Phase, Stream, Wire},
     message::{Body, Text},
 };
@@ -227,9 +227,9 @@ pub(crate) async fn authenticate(
     }
     let user = parameters.user.as_str();
     match auth::demand(service.login(user), user, peer) {
-        Demand::Trust => {}
-        Demand::Refuse(error) => return Err(error),
-        Demand::Scram(verifier) => {
+        AuthRequirement::Trust => {}
+        AuthRequirement::Refuse(error) => return Err(error),
+        AuthRequirement::Scram(verifier) => {
             let end_point = end_point.filter(|_| wire.is_tls());
             scram(wire, verifier, user, end_point).await?;
         }

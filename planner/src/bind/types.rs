@@ -314,7 +314,10 @@ impl Binder<'_> {
     /// Binds interval literals such as `INTERVAL '1' DAY`.
     pub(crate) fn bind_interval(&mut self, interval: &Interval) -> Result<TypedExpr, PlanError> {
         let Expr::Value(value) = &*interval.value else {
-            return Err(PlanError::new(PlanErrorKind::Syntax, "INTERVAL requires a string literal"));
+            return Err(PlanError::new(
+                PlanErrorKind::Syntax,
+                "INTERVAL requires a string literal",
+            ));
         };
         let position = self.position(value.span);
         let text = match self.bind_value(&value.value, position)?.kind {

@@ -193,7 +193,9 @@ impl Columns {
                 format!("column \"{name}\" does not exist"),
                 match self.document {
                     Some(_) => {
-                        format!("Available columns: {names}. A document field is JSON(\"$.{name}\").")
+                        format!(
+                            "Available columns: {names}. A document field is JSON(\"$.{name}\")."
+                        )
                     }
                     None => format!("Available columns: {names}."),
                 },

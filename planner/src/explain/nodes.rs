@@ -59,12 +59,12 @@ const COMMON_PREFIX: &str = "__common_expr";
 pub fn tree(plan: &Arc<dyn ExecutionPlan>, analyze: bool) -> Node {
     let mut names = Names::new();
     collect_names(plan, &mut names);
-    build(plan, if analyze { Counted::Here } else { Counted::Not }, &names)
+    build(plan, if analyze { MetricsSource::Here } else { MetricsSource::Not }, &names)
 }
 
 /// Where the counts of an operator are.
 #[derive(Clone, Copy)]
-enum Counted<'a> {
+enum MetricsSource<'a> {
     Not,
     /// The operator ran in the gateway and holds its own metrics.
     Here,
@@ -123,17 +123,17 @@ fn collect_names(plan: &Arc<dyn ExecutionPlan>, names: &mut Names) {
 }
 
 /// The node of an operator.
-fn build(plan: &Arc<dyn ExecutionPlan>, counted: Counted<'_>, names: &Names) -> Node {
+fn build(plan: &Arc<dyn ExecutionPlan>, counted: MetricsSource<'_>, names: &Names) -> Node {
     if let Some(fragment) = plan.downcast_ref::<ShardFragmentExec>() {
-        return shard_fragment(fragment, !matches!(counted, Counted::Not), names);
+        return shard_fragment(fragment, !matches!(counted, MetricsSource::Not), names);
     }
     if let Some(search) = plan.downcast_ref::<VectorTopKExec>() {
         return vector_search(search, counted, names);
     }
     let (actual, parts, copied) = match counted {
-        Counted::Not => (None, vec![], None),
-        Counted::Here => (Some(actual(plan.as_ref())), vec![], None),
-        Counted::InShards(reports) => {
+        MetricsSource::Not => (None, vec![], None),
+        MetricsSource::Here => (Some(actual(plan.as_ref())), vec![], None),
+        MetricsSource::InShards(reports) => {
             let counts = reports.next();
             let copied = columns_used(&counts);
             let parts: Vec<(ShardId, Actual)> =
@@ -183,7 +183,7 @@ fn actual(plan: &dyn ExecutionPlan) -> Actual {
 }
 
 /// Returns the node of a search, with its queries if there are several, and its fallback sort.
-fn vector_search(vectors: &VectorTopKExec, counted: Counted<'_>, names: &Names) -> Node {
+fn vector_search(vectors: &VectorTopKExec, counted: MetricsSource<'_>, names: &Names) -> Node {
     let mut children = Vec::new();
     if !search::is_plain(vectors) {
         children.push(build(vectors.queries(), counted, names));
@@ -198,7 +198,7 @@ fn vector_search(vectors: &VectorTopKExec, counted: Counted<'_>, names: &Names) 
             ..Node::default()
         });
     }
-    search::operator(vectors, !matches!(counted, Counted::Not), names, children)
+    search::operator(vectors, !matches!(counted, MetricsSource::Not), names, children)
 }
 
 fn shard_fragment(fragment: &ShardFragmentExec, analyze: bool, names: &Names) -> Node {
@@ -220,8 +220,8 @@ fn shard_fragment(fragment: &ShardFragmentExec, analyze: bool, names: &Names) ->
         // The reader stopped early, so these shards reported no statistics.
         details.push(("stopped", list(untold)));
     }
-    let here = if analyze { Counted::Here } else { Counted::Not };
-    let inside = if analyze { Counted::InShards(&reports) } else { Counted::Not };
+    let here = if analyze { MetricsSource::Here } else { MetricsSource::Not };
+    let inside = if analyze { MetricsSource::InShards(&reports) } else { MetricsSource::Not };
     Node {
         name: "ShardFragment".to_owned(),
         node_type: "Custom Scan",

@@ -37,7 +37,7 @@ pub(super) struct Searched {
 }
 
 /// The details that EXPLAIN shows for a search.
-struct Told<'a> {
+struct SearchDetails<'a> {
     table: &'a TableDescriptor,
     index: usize,
     k: String,
@@ -63,7 +63,8 @@ pub fn explain_fast_search(
     let texts: Vec<String> = parameters.iter().zip(types).map(|(it, ty)| value(it, ty)).collect();
     let filter = fast.filter.as_ref().map(|filter| condition(table, filter, &texts));
     let index = fast.index;
-    let told = Told { table, index, k: k.to_string(), effort, route: Some(route), filter, asked };
+    let told =
+        SearchDetails { table, index, k: k.to_string(), effort, route: Some(route), filter, asked };
     let root = Node {
         name: "FastPath".to_owned(),
         node_type: "Result",
@@ -95,7 +96,7 @@ pub(super) fn operator(
         offset => format!("{limit} + {offset}"),
     };
     let happened = search_exec.happened();
-    let told = Told {
+    let told = SearchDetails {
         table,
         index: shape.index,
         k,
@@ -112,7 +113,7 @@ pub(super) fn is_plain(search: &VectorTopKExec) -> bool {
     search.queries().is::<PlaceholderRowExec>()
 }
 
-fn search(told: Told<'_>, children: Vec<Node>) -> Node {
+fn search(told: SearchDetails<'_>, children: Vec<Node>) -> Node {
     let mut details = vec![("", told.table.name.clone())];
     if let Some(index) = told.table.indexes.get(told.index) {
         details.push(("index", index.name.clone()));

@@ -179,7 +179,7 @@ where
 }
 
 /// A shard's results so far for one query vector.
-struct Told {
+struct ShardResults {
     shard: ShardId,
     /// How many rows it was asked for.
     k: usize,
@@ -191,7 +191,7 @@ struct Told {
     is_complete: bool,
 }
 
-impl Told {
+impl ShardResults {
     /// Returns the shard's last row if more rows may follow it.
     fn bound(&self) -> Option<&Neighbor> {
         self.rows.last().filter(|_| self.rows.len() >= self.k)
@@ -201,7 +201,7 @@ impl Told {
 /// A query vector whose rows are not known yet.
 struct Open {
     query: usize,
-    told: Vec<Told>,
+    told: Vec<ShardResults>,
 }
 
 /// Returns the rows to request per shard for `wanted` in total. That suffices for most shards if
@@ -219,7 +219,7 @@ fn share(wanted: usize, shards: usize, with_ties: bool) -> usize {
 impl Open {
     fn new(query: usize, wanted: &Wanted, with_ties: bool) -> Open {
         let k = share(wanted.rows, wanted.shards.len(), with_ties);
-        let told = wanted.shards.iter().map(|shard| Told {
+        let told = wanted.shards.iter().map(|shard| ShardResults {
             shard: *shard,
             k,
             is_asked: false,
@@ -235,10 +235,11 @@ impl Open {
     fn judge(&mut self, nearest: Nearest<'_>, wanted: usize) -> Option<Found> {
         let order = |one: &Neighbor, other: &Neighbor| one.order(other, nearest.key_header);
         // The rows of all shards are complete up to this row.
-        let bound = self.told.iter().filter_map(Told::bound).min_by(|one, other| order(one, other));
+        let bound =
+            self.told.iter().filter_map(ShardResults::bound).min_by(|one, other| order(one, other));
         let bound = bound.cloned();
         let is_known = |row: &Neighbor| bound.as_ref().is_none_or(|it| order(row, it).is_le());
-        let n_known = |told: &Told| told.rows.partition_point(is_known);
+        let n_known = |told: &ShardResults| told.rows.partition_point(is_known);
         let n_known: usize = self.told.iter().map(n_known).sum();
         let is_cut_short = self.told.iter().any(|told| told.is_cut_short);
         let has_all = self.told.iter().all(|told| told.is_complete);

@@ -79,7 +79,7 @@ struct KeyShape {
 
 /// The part of a key that a constraint restricts: all combinations of listed values of the leading
 /// columns, and a range on the next.
-struct Reach {
+struct KeyPrefix {
     prefixes: Vec<Vec<Datum>>,
     /// Leading columns with listed values.
     n_listed: usize,
@@ -95,7 +95,7 @@ pub fn choose(
     shards: &BTreeMap<ShardId, Option<ShardSlots>>,
     has_all: &dyn Fn(&IndexDescriptor) -> bool,
 ) -> (Path, Vec<(ShardId, Access)>) {
-    let mut best: Option<(usize, KeyShape, Reach)> = None;
+    let mut best: Option<(usize, KeyShape, KeyPrefix)> = None;
     for shape in shapes(table, has_all) {
         let reach = reach(&shape, constraint);
         let worth = worth(&shape, &reach);
@@ -189,8 +189,8 @@ fn typed(
         .collect()
 }
 
-fn reach(shape: &KeyShape, constraint: &Constraint) -> Reach {
-    let mut reach = Reach { prefixes: vec![vec![]], n_listed: 0, range: None };
+fn reach(shape: &KeyShape, constraint: &Constraint) -> KeyPrefix {
+    let mut reach = KeyPrefix { prefixes: vec![vec![]], n_listed: 0, range: None };
     for (position, ..) in &shape.columns {
         let Some(domain) = constraint.domain(*position) else { break };
         let points = domain
@@ -220,7 +220,7 @@ fn reach(shape: &KeyShape, constraint: &Constraint) -> Reach {
 /// Scores how much a key narrows the search; 0 is not at all. Without statistics, a whole unique
 /// key ranks first, then more listed columns, then a closed range. An open range is worthwhile on
 /// the row key, but not on an index with its row lookups.
-fn worth(shape: &KeyShape, reach: &Reach) -> usize {
+fn worth(shape: &KeyShape, reach: &KeyPrefix) -> usize {
     let is_row_key = usize::from(shape.index.is_none());
     // Prefer a partial index, which has fewer rows.
     let is_small = usize::from(shape.is_partial);
@@ -234,7 +234,7 @@ fn worth(shape: &KeyShape, reach: &Reach) -> usize {
     if narrowing == 0 { 0 } else { narrowing + is_row_key + is_small }
 }
 
-fn path(table: &TableDescriptor, shape: &KeyShape, reach: &Reach) -> Path {
+fn path(table: &TableDescriptor, shape: &KeyShape, reach: &KeyPrefix) -> Path {
     match shape.index {
         Some(index) => {
             let name = table.indexes.get(index).map_or(String::new(), |index| index.name.clone());
@@ -277,7 +277,7 @@ fn everything(
 fn encode(
     table: &TableDescriptor,
     shape: &KeyShape,
-    reach: &Reach,
+    reach: &KeyPrefix,
     shards: &BTreeMap<ShardId, Option<ShardSlots>>,
 ) -> Option<Vec<(ShardId, Access)>> {
     let mut scans = Vec::new();
@@ -336,7 +336,7 @@ fn add_ranges(
     ranges: &mut Vec<(Bytes, Bytes)>,
     start: &[u8],
     shape: &KeyShape,
-    reach: &Reach,
+    reach: &KeyPrefix,
     prefix: &[Datum],
 ) -> Option<()> {
     let mut bytes = start.to_vec();

@@ -46,7 +46,7 @@ impl Shape {
 }
 
 /// A segment with its range, which begins where the previous segment's range ends.
-struct Held {
+struct CachedSegment {
     segment: Arc<Segment>,
     /// The range's end, exclusive.
     end: Bytes,
@@ -54,9 +54,9 @@ struct Held {
     memory: Reserved,
 }
 
-impl Held {
-    fn new(segment: Arc<Segment>, end: Bytes, memory: Reserved) -> Held {
-        Held { segment, end, delta: Delta::default(), memory }
+impl CachedSegment {
+    fn new(segment: Arc<Segment>, end: Bytes, memory: Reserved) -> CachedSegment {
+        CachedSegment { segment, end, delta: Delta::default(), memory }
     }
 
     fn note(&mut self, key: Bytes, span: Span) {
@@ -79,7 +79,7 @@ struct State {
     saved: Option<Saved>,
     /// Positions of the columns that scans have asked for, ascending.
     columns: Arc<[usize]>,
-    held: Vec<Held>,
+    held: Vec<CachedSegment>,
     /// Changes after the cache's end.
     behind: BTreeSet<Change>,
     scanned: Option<Instant>,
@@ -208,20 +208,20 @@ impl ColumnCopy {
     ) {
         let mut state = self.state.lock();
         self.hear(&mut state);
-        let is_old = |held: &Held| Arc::ptr_eq(&held.segment, old);
+        let is_old = |held: &CachedSegment| Arc::ptr_eq(&held.segment, old);
         let Some(place) = state.held.iter().position(is_old) else { return };
         // Release its memory for the replacements. Otherwise a full cache could never be refreshed.
         state.held[place].memory.resize(0);
         let reserve = |(segment, end): &(Arc<Segment>, Bytes)| {
             let memory = budget.reserve(segment.bytes(), self)?;
-            Some(Held::new(segment.clone(), end.clone(), memory))
+            Some(CachedSegment::new(segment.clone(), end.clone(), memory))
         };
-        let Some(held) = new.iter().map(reserve).collect::<Option<Vec<Held>>>() else {
+        let Some(held) = new.iter().map(reserve).collect::<Option<Vec<CachedSegment>>>() else {
             self.cut(&mut state, place);
             return;
         };
         let n_new = held.len();
-        let old: Vec<Held> = state.held.splice(place..=place, held).collect();
+        let old: Vec<CachedSegment> = state.held.splice(place..=place, held).collect();
         for old in old {
             inherit(&mut state.held[place..place + n_new], old.delta);
         }
@@ -274,7 +274,7 @@ impl ColumnCopy {
         drop(changes);
         let later = state.behind.split_off(&(end.clone(), LogIndex(0)));
         let changed = mem::replace(&mut state.behind, later);
-        let mut held = Held::new(segment, end, memory);
+        let mut held = CachedSegment::new(segment, end, memory);
         changed.into_iter().for_each(|(key, at)| held.note(key, Span::at(at)));
         state.held.push(held);
         state.join_last();
@@ -316,8 +316,9 @@ impl ColumnCopy {
         if state.shape.is_some() {
             self.hear(&mut state);
         }
-        let changed =
-            |held: &Held| held.delta.n_keys().unwrap_or(usize::MAX).min(held.segment.len());
+        let changed = |held: &CachedSegment| {
+            held.delta.n_keys().unwrap_or(usize::MAX).min(held.segment.len())
+        };
         let micros = |since: Duration| i64::try_from(since.as_micros()).unwrap_or(i64::MAX);
         ColumnCopyStatus {
             storage: self.storage,
@@ -428,7 +429,7 @@ impl State {
 }
 
 /// Notes a change in its segment.
-fn note(held: &mut [Held], key: Bytes, span: Span) {
+fn note(held: &mut [CachedSegment], key: Bytes, span: Span) {
     let place = held.partition_point(|held| held.end <= key);
     if let Some(held) = held.get_mut(place) {
         held.note(key, span);
@@ -436,7 +437,7 @@ fn note(held: &mut [Held], key: Bytes, span: Span) {
 }
 
 /// Passes a replaced segment's changes to the replacements that lack them.
-fn inherit(heirs: &mut [Held], delta: Delta) {
+fn inherit(heirs: &mut [CachedSegment], delta: Delta) {
     let (noted, unnoted) = delta.into_parts();
     noted.into_iter().for_each(|(key, span)| note(heirs, key, span));
     for heir in heirs {

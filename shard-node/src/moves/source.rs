@@ -14,7 +14,7 @@ use cortex_shard_api::{
 use super::{Ranges, is_cleaning};
 use crate::{
     core::Core,
-    entry::{Begun, Entry, StoredOps},
+    entry::{Entry, OpenChunks, StoredOps},
     log::LogError,
     openings::Openings,
     shard::Shard,
@@ -198,7 +198,7 @@ impl LogReader<'_> {
                 }
                 // Its commit record tells whether it counts.
                 Entry::Chunk { id, .. } => {
-                    begun = Some(Begun::with(before, id, entry.index));
+                    begun = Some(OpenChunks::with(before, id, entry.index));
                     continue;
                 }
                 Entry::Drop { .. } | Entry::Dropped { .. } => {}

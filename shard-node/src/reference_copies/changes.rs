@@ -17,7 +17,7 @@ use super::{Link, keyspace, storages};
 use crate::{
     apply::dropping,
     core::Core,
-    entry::{Begun, Entry, StoredOps},
+    entry::{Entry, OpenChunks, StoredOps},
     log::LogError,
     openings::Openings,
     stats::storage_of,
@@ -112,7 +112,7 @@ fn read_log(core: &Core, after: LogIndex) -> Result<(Vec<CopyEntry>, CopyCursor)
             }
             // Its commit record tells what it is.
             Entry::Chunk { id, .. } => {
-                begun = Some(Begun::with(before, id, entry.index));
+                begun = Some(OpenChunks::with(before, id, entry.index));
                 continue;
             }
             Entry::Drop { .. } | Entry::Dropped { .. } => {}
@@ -224,7 +224,8 @@ pub(crate) fn page(
     };
     let storage = storage_of(&from);
     let all = KeyRange::prefix(&storage_prefix(storage));
-    let end = all.end.ok_or_else(|| StorageError::Corrupt("storage IDs are exhausted".to_owned()))?;
+    let end =
+        all.end.ok_or_else(|| StorageError::Corrupt("storage IDs are exhausted".to_owned()))?;
     let range = KeyRange { start: from.clone(), end: Some(end.clone()) };
     let (mut entries, mut n_bytes) = (Vec::new(), 0);
     for entry in snapshot.range(keyspace(of), range, false) {

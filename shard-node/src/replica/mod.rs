@@ -1,6 +1,6 @@
 //! Replicas of a shard, of which one leads.
 //!
-//! This file has the replica's role and term (`Standing`). The leader's side is in `followers`
+//! This file has the replica's role and term (`ReplicaState`). The leader's side is in `followers`
 //! (progress, log retention), `source` (answers to followers) and `pacing`. The follower's side is
 //! in `follow`, `diverged` and `install`. Both write the log through `tail`. Raft is in `election`,
 //! `quorum` and `barrier`. The meta shard records which replica leads.
@@ -55,7 +55,7 @@ pub(crate) const FIRST_TERM: Term = Term(1);
 
 /// This replica's role, and the newest term that it has seen.
 #[derive(Debug)]
-pub(crate) struct Standing {
+pub(crate) struct ReplicaState {
     is_following: AtomicBool,
     is_paused: AtomicBool,
     /// The time at which a paused leader resumes, unless it was replaced.
@@ -67,9 +67,9 @@ pub(crate) struct Standing {
     changing: Mutex<()>,
 }
 
-impl Standing {
-    pub(crate) fn new(is_following: bool, term: Term) -> Standing {
-        Standing {
+impl ReplicaState {
+    pub(crate) fn new(is_following: bool, term: Term) -> ReplicaState {
+        ReplicaState {
             is_following: AtomicBool::new(is_following),
             is_paused: AtomicBool::new(false),
             paused_until: Mutex::default(),

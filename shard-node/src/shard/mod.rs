@@ -48,7 +48,7 @@ use crate::{
     recovery::{self, OpenError, OpenReport, Parts, ShardConfig, recover},
     reference_copies::{self, Linked},
     replica::{
-        Standing,
+        ReplicaState,
         barrier::Barrier,
         election::Election,
         followers::Followers,
@@ -171,7 +171,7 @@ impl Shard {
         };
         let core = Arc::new(Core {
             id,
-            standing: Standing::new(role == ReplicaRole::Follower, term),
+            standing: ReplicaState::new(role == ReplicaRole::Follower, term),
             quorum: Quorum::new(clock.clone(), role == ReplicaRole::Leader),
             election: Election::default(),
             barrier: Barrier::new(clock.clone()),

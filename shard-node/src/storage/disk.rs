@@ -27,8 +27,8 @@ use fjall::{
 use parking_lot::Mutex;
 
 use super::{
-    Ahead, Entries, FlushToken, KEY_BYTES_MAX, KeyRange, Keyspace, Op, Storage, StorageError,
-    StorageSnapshot, Versions, Visitor,
+    Entries, FlushToken, KEY_BYTES_MAX, KeyRange, Keyspace, Op, PendingWrites, Storage,
+    StorageError, StorageSnapshot, Versions, Visitor,
     gaps::{Batches, Gaps, Skipping, Span},
     hot_keys::HotKeys,
     sources::{Layout, PageCache, Sources, Tracker},
@@ -403,9 +403,9 @@ impl Storage for DiskStorage {
         trees.sum::<u64>().saturating_sub(self.database.write_buffer_size())
     }
 
-    fn ahead(&self) -> Ahead {
+    fn ahead(&self) -> PendingWrites {
         let largest = self.keyspaces.iter().map(fjall::Keyspace::disk_space).max();
-        Ahead {
+        PendingWrites {
             flush: 2 * self.database.write_buffer_size(),
             compaction: largest.unwrap_or(0).min(COMPACTION_BYTES_MAX),
             is_compacting: self.database.active_compactions() > 0

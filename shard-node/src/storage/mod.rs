@@ -140,7 +140,7 @@ pub(crate) fn after(key: &[u8]) -> Bytes {
 
 /// Bytes that background work may still write.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Ahead {
+pub(crate) struct PendingWrites {
     /// Bytes needed to flush the data that is only in memory, including the resulting compaction.
     pub flush: u64,
     /// Bytes needed for the largest compaction of the data on disk.
@@ -190,8 +190,8 @@ pub(crate) trait Storage: Send + Sync {
     fn is_persistent(&self) -> bool;
 
     /// Returns the bytes that background work may still write on its own.
-    fn ahead(&self) -> Ahead {
-        Ahead::default()
+    fn ahead(&self) -> PendingWrites {
+        PendingWrites::default()
     }
 
     /// Returns the on-disk version of each part of the state. Called after a flush.

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The metadata that a transaction logs besides its rows.
-pub(super) struct Left {
+pub(super) struct CommitMetadata {
     /// The table and map versions that the transaction wrote with.
     pub used: SmallVec<[Used; 2]>,
     /// Fences that it raises, each with the highest version of all its statements.
@@ -29,16 +29,16 @@ pub(super) struct Left {
     pub moving: Option<Step>,
 }
 
-impl Left {
+impl CommitMetadata {
     /// Extracts the metadata from a committing transaction.
-    pub fn by(txn: &Txn) -> Left {
+    pub fn by(txn: &Txn) -> CommitMetadata {
         let mut state = txn.state.lock();
         let mut fences = BTreeMap::new();
         for (_, key, version) in state.fences.drain(..) {
             let raised = fences.entry(key).or_insert(version);
             *raised = version.max(*raised);
         }
-        Left {
+        CommitMetadata {
             used: state.used.clone(),
             fences,
             versions: state.take_versions(),
@@ -52,14 +52,18 @@ impl Left {
 /// Writes the entries of a commit, whether they are one or many.
 pub(super) struct CommitEntry<'l> {
     linked: &'l Linked,
-    left: &'l Left,
+    left: &'l CommitMetadata,
     /// The position of a move after this step.
     reached: Option<Op>,
     sums: DeltaSum,
 }
 
 impl CommitEntry<'_> {
-    pub fn new<'l>(linked: &'l Linked, left: &'l Left, reached: Option<Op>) -> CommitEntry<'l> {
+    pub fn new<'l>(
+        linked: &'l Linked,
+        left: &'l CommitMetadata,
+        reached: Option<Op>,
+    ) -> CommitEntry<'l> {
         CommitEntry { linked, left, reached, sums: DeltaSum::default() }
     }
 

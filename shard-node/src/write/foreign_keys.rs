@@ -434,9 +434,9 @@ impl Statement<'_> {
         let Some(first) = orphans.first() else { return Ok(()) };
         let child = &first.child;
         let Some(foreign_key) = child.foreign_keys.get(first.foreign_key) else { return Ok(()) };
-        let parent = self.table_by_oid(foreign_key.parent).ok_or_else(|| {
-            internal(self.shard, "a write request lacks the referenced tables")
-        })?;
+        let parent = self
+            .table_by_oid(foreign_key.parent)
+            .ok_or_else(|| internal(self.shard, "a write request lacks the referenced tables"))?;
         self.shard.hold_for_writing(self.txn, parent, self.context).await?;
         let columns = &foreign_key.parent_columns[..];
         let mut wanted = Vec::with_capacity(orphans.len());

@@ -42,7 +42,7 @@ const FREE_GROUND_ROWS: usize = 16;
 
 /// Which kinds of keys are known to be absent from the span of a request's primary keys.
 #[derive(Clone, Copy, Default)]
-struct FreeGround {
+struct AbsentKeys {
     of_committed: bool,
     /// Nor do two of the request's rows have the same key.
     of_own: bool,
@@ -93,7 +93,7 @@ impl Statement<'_> {
                 self.free_ground(table, &view, &new_rows)?
             }
             // A row that is updated instead may get the very key of a later one.
-            OnConflict::DoUpdate { .. } => FreeGround::default(),
+            OnConflict::DoUpdate { .. } => AbsentKeys::default(),
         };
         let has_free_keys = free.of_committed && free.of_own;
         let is_batch = has_free_keys && !table.indexes.iter().any(IndexDescriptor::is_distinct);
@@ -161,7 +161,7 @@ impl Statement<'_> {
         &self,
         table: &Arc<TableDescriptor>,
         view: &ReadView,
-        free: FreeGround,
+        free: AbsentKeys,
         new: &NewRow,
         on_conflict: &OnConflict,
     ) -> Result<Placed, ShardError> {
@@ -205,7 +205,7 @@ impl Statement<'_> {
         &self,
         table: &TableDescriptor,
         view: &ReadView,
-        free: FreeGround,
+        free: AbsentKeys,
         new: &NewRow,
         first: Option<Arbiter>,
     ) -> Result<Option<Conflict>, ShardError> {
@@ -230,7 +230,7 @@ impl Statement<'_> {
     fn is_key_taken(
         &self,
         view: &ReadView,
-        free: FreeGround,
+        free: AbsentKeys,
         key: &Bytes,
     ) -> Result<bool, ShardError> {
         if !free.of_own
@@ -248,9 +248,9 @@ impl Statement<'_> {
         table: &TableDescriptor,
         view: &ReadView,
         rows: &[NewRow],
-    ) -> Result<FreeGround, ShardError> {
+    ) -> Result<AbsentKeys, ShardError> {
         if rows.len() < FREE_GROUND_ROWS || table.primary_key.is_empty() {
-            return Ok(FreeGround::default());
+            return Ok(AbsentKeys::default());
         }
         // The row keys of a hash table span all slots, but its primary keys often ascend.
         let ordered = table.key_order_index().map(|(position, _)| position);
@@ -263,8 +263,8 @@ impl Statement<'_> {
             None => rows.iter().map(|row| &row.key).collect(),
         };
         keys.sort_unstable();
-        let [first, .., last] = keys[..] else { return Ok(FreeGround::default()) };
-        Ok(FreeGround {
+        let [first, .., last] = keys[..] else { return Ok(AbsentKeys::default()) };
+        Ok(AbsentKeys {
             of_committed: self.storage(view.is_free_of_committed(keyspace, first, last))?,
             // Equal keys inside the request meet only among the transaction's own rows.
             of_own: keys.is_sorted_by(|left, right| left < right)

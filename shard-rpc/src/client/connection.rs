@@ -301,7 +301,9 @@ impl Connection {
                 match next_frame(&mut message) {
                     Ok(Some((id, body))) => self.deliver(id, body),
                     Ok(None) => break,
-                    Err(error) => return format!("could not decode a message from the shard: {error}"),
+                    Err(error) => {
+                        return format!("could not decode a message from the shard: {error}");
+                    }
                 }
             }
         }

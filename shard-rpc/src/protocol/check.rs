@@ -31,11 +31,7 @@ pub(crate) fn table(table: &TableDescriptor) -> Result<(), Wrong> {
             return Err("an index without one of its expressions");
         }
     }
-    all_below(
-        table.ttl.as_slice(),
-        n,
-        "a TTL column that the table does not have",
-    )?;
+    all_below(table.ttl.as_slice(), n, "a TTL column that the table does not have")?;
     for key in &table.foreign_keys {
         all_below(&key.columns, n, "a foreign key column that the table does not have")?;
         if key.columns.len() != key.parent_columns.len() {

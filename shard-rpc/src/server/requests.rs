@@ -275,10 +275,9 @@ async fn run(
     let error = match answer {
         Ok(Ok(body)) => return body,
         Ok(Err(_panic)) if commits => ShardError::OutcomeUnknown { shard },
-        Ok(Err(_panic)) => ShardError::Internal {
-            shard,
-            what: "a request failed unexpectedly".to_owned(),
-        },
+        Ok(Err(_panic)) => {
+            ShardError::Internal { shard, what: "a request failed unexpectedly".to_owned() }
+        }
         Err(_) if commits => ShardError::OutcomeUnknown { shard },
         Err(_) => {
             let reason = "the request exceeded its statement's timeout".to_owned();
@@ -556,7 +555,7 @@ impl Drop for Unfetched {
 const BATCHES_AHEAD: usize = 2;
 
 /// An item that a fragment produces.
-enum Made {
+enum FragmentOutput {
     Batch(Result<RecordBatch, ShardError>),
     /// Marks a complete stream. Without it, the fragment was interrupted.
     End,
@@ -569,34 +568,40 @@ fn ahead(shard: ShardId, batches: BatchStream) -> BatchStream {
     let mut batches = AssertUnwindSafe(batches).catch_unwind();
     let monitor = Monitor::current().unwrap_or_else(|| Monitor::new(Monitor::DEFAULT_BUDGET));
     let stop = StopOnDrop(monitor.clone());
-    let task = tokio::spawn(async move {
-        let sender = &made;
-        let send_all = async move {
-            while let Some(batch) = batches.next().await {
-                let batch = batch.unwrap_or_else(|_panic| {
-                    let what = "a fragment failed unexpectedly".to_owned();
-                    Err(ShardError::Internal { shard, what })
-                })?;
-                // The connection's thread frees the batch.
-                cortex_limits::count_bytes(-batch.get_array_memory_size().cast_signed());
-                if sender.send(Made::Batch(Ok(batch))).await.is_err() {
-                    break;
+    let task =
+        tokio::spawn(async move {
+            let sender = &made;
+            let send_all = async move {
+                while let Some(batch) = batches.next().await {
+                    let batch = batch.unwrap_or_else(|_panic| {
+                        let what = "a fragment failed unexpectedly".to_owned();
+                        Err(ShardError::Internal { shard, what })
+                    })?;
+                    // The connection's thread frees the batch.
+                    cortex_limits::count_bytes(-batch.get_array_memory_size().cast_signed());
+                    if sender.send(FragmentOutput::Batch(Ok(batch))).await.is_err() {
+                        break;
+                    }
                 }
-            }
-            Ok(())
-        };
-        let sent = monitor.until_stopped(send_all).await;
-        let sent = sent.unwrap_or_else(|reason| Err(ShardError::Value(reason.into())));
-        // The receiver may be gone.
-        let _ = made.send(sent.map_or_else(|error| Made::Batch(Err(error)), |()| Made::End)).await;
-    });
+                Ok(())
+            };
+            let sent = monitor.until_stopped(send_all).await;
+            let sent = sent.unwrap_or_else(|reason| Err(ShardError::Value(reason.into())));
+            // The receiver may be gone.
+            let _ = made
+                .send(sent.map_or_else(
+                    |error| FragmentOutput::Batch(Err(error)),
+                    |()| FragmentOutput::End,
+                ))
+                .await;
+        });
     let running = (stop, AbortOnDropHandle::new(task));
     let stream = futures::stream::unfold(Some((receiver, running)), move |state| async move {
         let (mut receiver, running) = state?;
         match receiver.recv().await {
-            Some(Made::Batch(Ok(batch))) => Some((Ok(batch), Some((receiver, running)))),
-            Some(Made::Batch(Err(error))) => Some((Err(error), None)),
-            Some(Made::End) => None,
+            Some(FragmentOutput::Batch(Ok(batch))) => Some((Ok(batch), Some((receiver, running)))),
+            Some(FragmentOutput::Batch(Err(error))) => Some((Err(error), None)),
+            Some(FragmentOutput::End) => None,
             None => {
                 let reason = "the fragment was cut off".to_owned();
                 Some((Err(ShardError::Unavailable { shard, reason }), None))

@@ -312,11 +312,10 @@ impl Cursor<'_, '_> {
                 serial: false,
                 named: None,
             }),
-            None => Err(ParseError::new(
-                ParseErrorKind::Syntax,
-                "invalid interval fields or precision",
-            )
-            .at(position)),
+            None => {
+                Err(ParseError::new(ParseErrorKind::Syntax, "invalid interval fields or precision")
+                    .at(position))
+            }
         }
     }
 }

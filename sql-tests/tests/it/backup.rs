@@ -212,7 +212,7 @@ fn a_backup_that_is_not_whole_is_refused() -> Result<()> {
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
     fs::write(&file, &damaged)?;
-    restore(&["shard-2.pages", "checksum does not fit"])?;
+    restore(&["shard-2.pages", "checksum mismatch"])?;
     fs::write(&file, &good[..middle])?;
     restore(&["shard-2.pages", "is damaged", "was written with"])?;
     fs::remove_file(&file)?;
@@ -221,10 +221,10 @@ fn a_backup_that_is_not_whole_is_refused() -> Result<()> {
     let manifest = folder.join("cortexdb.backup");
     let text = fs::read_to_string(&manifest)?;
     fs::write(&manifest, text.replace("shard = 2", "shard = 3"))?;
-    restore(&["cortexdb.backup", "checksum does not fit"])?;
+    restore(&["cortexdb.backup", "checksum mismatch"])?;
     // Simulate an interrupted backup.
     fs::remove_file(&manifest)?;
-    restore(&["holds no whole backup", "Was it interrupted?"])?;
+    restore(&["holds no complete backup", "Was the backup interrupted?"])?;
     fs::write(&manifest, text)?;
 
     fs::create_dir(&target)?;
@@ -237,7 +237,7 @@ fn a_backup_that_is_not_whole_is_refused() -> Result<()> {
     let listen = format!("127.0.0.1:{}", free_port()?);
     let mut start = program("start")?;
     start.args(["--listen", &listen, "--data-dir"]).arg(&target);
-    refused(&mut start, &["holds a part of a backup", "restore again"])?;
+    refused(&mut start, &["holds an incomplete restore", "restore again"])?;
     Ok(())
 }
 
@@ -252,7 +252,7 @@ fn who_copies_a_database_needs_a_password() -> Result<()> {
         command.arg(&folder).args(["--connect", &address(&server.target)]);
         Ok(command)
     };
-    refused(&mut backup()?, &["asks for a password", "PGPASSWORD"])?;
+    refused(&mut backup()?, &["requires a password", "PGPASSWORD"])?;
     refused(backup()?.env("PGPASSWORD", "wrong"), &["password authentication failed"])?;
     ensure!(!folder.exists(), "a refused backup made a folder");
     done(backup()?.env("PGPASSWORD", "it's secret"))

@@ -375,7 +375,7 @@ fn settings_of_postgresql_are_taken_as_the_page_says() -> Result<()> {
                 let value = value.into_iter().flatten().flatten().next().context("a value")?;
                 client.notices.clear();
                 client.simple(&format!("SET {name} = '{value}'"))?;
-                let is_said = client.notices.iter().any(|it| it.contains("changes nothing"));
+                let is_said = client.notices.iter().any(|it| it.contains("has no effect"));
                 ensure!(is_said, "{name}: {:?}", client.notices);
                 n_idle += 1;
             }

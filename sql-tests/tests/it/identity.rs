@@ -80,18 +80,18 @@ fn a_directory_has_one_role_one_cluster_and_one_process() -> Result<()> {
     copy_directory(Path::new(shard), &copy)?;
     let copy = text(&copy)?;
     let said = refused(&["shard", "--listen", &listen, "--data-dir", copy, "--join", &meta])?;
-    ensure!(said.contains("shard 1 is running already"), "{said}");
+    ensure!(said.contains("shard 1 is already running"), "{said}");
     let foreign = other.address(Node::Meta)?;
     let said = refused(&["shard", "--listen", &listen, "--data-dir", copy, "--join", &foreign])?;
     ensure!(said.contains("belongs to cluster"), "{said}");
     let said = refused(&["start", "--listen", &listen, "--data-dir", copy])?;
-    ensure!(said.contains("was made by `cortexdb shard`"), "{said}");
+    ensure!(said.contains("was created by `cortexdb shard`"), "{said}");
     let metas = cluster.directory().join(metas);
     copy_directory(&metas, &cluster.directory().join("meta-copy"))?;
     let metas = cluster.directory().join("meta-copy");
     let said =
         refused(&["shard", "--listen", &listen, "--data-dir", text(&metas)?, "--join", &meta])?;
-    ensure!(said.contains("was made by `cortexdb meta`"), "{said}");
+    ensure!(said.contains("was created by `cortexdb meta`"), "{said}");
     Ok(())
 }
 

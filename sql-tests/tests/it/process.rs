@@ -107,7 +107,7 @@ fn what_cannot_start_says_why_in_one_line() -> Result<()> {
 
     let file = here.join("file");
     std::fs::write(&file, "x")?;
-    refuses(&mut start(&file)?, "cannot make data directory")?;
+    refuses(&mut start(&file)?, "could not create data directory")?;
     let foreign = here.join("foreign");
     std::fs::create_dir(&foreign)?;
     std::fs::write(foreign.join("thesis.tex"), "x")?;
@@ -115,10 +115,13 @@ fn what_cannot_start_says_why_in_one_line() -> Result<()> {
 
     refuses(start(&here.join("d"))?.args(["--shards", "0"]), "number of shards must be between")?;
     refuses(start(&here.join("d"))?.env("CORTEX_SHARDS", "many"), "CORTEX_SHARDS is not a number")?;
-    refuses(program(here)?.args(["start", "--listen", "nowhere.invalid:1"]), "cannot listen on")?;
+    refuses(
+        program(here)?.args(["start", "--listen", "nowhere.invalid:1"]),
+        "could not listen on",
+    )?;
     std::fs::write(here.join("cortexdb.toml"), "shard = 2")?;
-    refuses(&mut start(&here.join("d"))?, "cortexdb.toml is not right")?;
-    refuses(start(&here.join("d"))?.args(["--config", "none.toml"]), "cannot read none.toml")?;
+    refuses(&mut start(&here.join("d"))?, "cortexdb.toml is invalid")?;
+    refuses(start(&here.join("d"))?.args(["--config", "none.toml"]), "could not read none.toml")?;
     ensure!(!here.join("d").exists(), "a refused start made a data directory");
     Ok(())
 }

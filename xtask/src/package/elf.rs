@@ -19,10 +19,7 @@ pub struct Needs {
 
 /// Reads the requirements of a 64-bit little-endian ELF file.
 pub fn needs(file: &[u8]) -> Result<Needs> {
-    ensure!(
-        file.starts_with(b"\x7fELF\x02\x01"),
-        "packaging requires a 64-bit Linux binary"
-    );
+    ensure!(file.starts_with(b"\x7fELF\x02\x01"), "packaging requires a 64-bit Linux binary");
     let machine = match u16_at(file, 18)? {
         62 => "x86_64",
         183 => "aarch64",

@@ -9,7 +9,7 @@ impl Session {
     /// Runs `cortex.backup_begin`, which returns one row for each shard.
     pub(super) async fn backup_begin(&mut self) -> Result<Vec<Row>, PgError> {
         let begun = copy::begin(self.gateway.store.cluster()).await?;
-        let row = |begun: copy::Begun| {
+        let row = |begun: copy::PinnedState| {
             let start = begun.start.encode().map_err(PgError::internal)?;
             Ok(vec![
                 Datum::Int4(begun.shard.0 as i32),

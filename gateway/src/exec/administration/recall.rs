@@ -121,13 +121,13 @@ impl Session {
         index: usize,
         k: usize,
         vectors: &[Target],
-    ) -> Result<Measured, PgError> {
+    ) -> Result<RecallTotals, PgError> {
         let shards = table.written_shards();
         let engine = VectorEngine::of(table, index);
         let effort = self.settings.search_effort(engine, shards.len());
         let effort = SearchEffort { exact: false, ..effort };
         let all = SearchEffort { exact: true, tuples_max: None, ..effort };
-        let mut measured = Measured::default();
+        let mut measured = RecallTotals::default();
         for vector in vectors {
             let wanted = Wanted {
                 vector: vector.clone(),
@@ -175,7 +175,7 @@ impl Session {
 
 /// Sums over all searches.
 #[derive(Debug, Default)]
-struct Measured {
+struct RecallTotals {
     searches: usize,
     /// Number of rows in the exact results, and how many of them the index found.
     rows: usize,
@@ -184,7 +184,7 @@ struct Measured {
     seconds_exact: f64,
 }
 
-impl Measured {
+impl RecallTotals {
     /// Compares distances instead of keys, because a row that ties with the last exact result is
     /// equally good.
     fn add(&mut self, found: &[f64], exact: &[f64]) {
@@ -220,11 +220,11 @@ mod tests {
 
     #[test]
     fn rows_at_equal_distances_are_equally_good() {
-        let mut measured = Measured::default();
+        let mut measured = RecallTotals::default();
         measured.add(&[0.0, 1.0, 1.0], &[0.0, 1.0, 1.0]);
         measured.add(&[0.0, 2.0, 3.0], &[0.0, 1.0, 1.0]);
         assert_eq!((measured.searches, measured.rows, measured.found), (2, 6, 4));
         assert!(matches!(measured.row("i")[1], Datum::Float8(recall) if recall == 4.0 / 6.0));
-        assert!(matches!(Measured::default().row("i")[1], Datum::Null));
+        assert!(matches!(RecallTotals::default().row("i")[1], Datum::Null));
     }
 }

@@ -149,9 +149,7 @@ impl Session {
                 SqlState::FEATURE_NOT_SUPPORTED,
                 "COPY query must have a RETURNING clause",
             )
-            .with_hint(
-                "Use a query, a pipeline, or a write with RETURNING.",
-            )),
+            .with_hint("Use a query, a pipeline, or a write with RETURNING.")),
         }
     }
 }

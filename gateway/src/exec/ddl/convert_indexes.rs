@@ -97,8 +97,8 @@ struct Filler<'a> {
 impl Filler<'_> {
     async fn fill_shard(&self, shard: &dyn ShardClient) -> Result<(), PgError> {
         let prefix = key::storage_prefix(self.table.storage);
-        let end =
-            key::prefix_end(&prefix).ok_or_else(|| PgError::internal("storage IDs are exhausted"))?;
+        let end = key::prefix_end(&prefix)
+            .ok_or_else(|| PgError::internal("storage IDs are exhausted"))?;
         let mut start = Bytes::copy_from_slice(&prefix);
         loop {
             let keys = self.next_keys(shard, (start, end.clone())).await?;

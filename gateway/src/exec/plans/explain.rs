@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// A plan to show, with the times that ANALYZE measured.
-struct Shown {
+struct ExplainedPlan {
     plan: Explain,
     planning: Duration,
     execution: Option<Duration>,
@@ -100,12 +100,14 @@ impl Session {
                     )
                     .await?
                 }
-                Plan::FastRow(_) => {
-                    Shown { plan: Explain::one_row(), planning: begun.elapsed(), execution: None }
-                }
+                Plan::FastRow(_) => ExplainedPlan {
+                    plan: Explain::one_row(),
+                    planning: begun.elapsed(),
+                    execution: None,
+                },
                 Plan::FastSelect(fast) => {
                     let key = (&fast.key[..], fast.predicate.is_some());
-                    Shown {
+                    ExplainedPlan {
                         plan: self.explain_key(
                             "select",
                             &fast.table.descriptor,
@@ -123,7 +125,7 @@ impl Session {
                 Plan::Write(write) => {
                     let plan =
                         self.explain_write(write, &inner.parameters, &parameters, &tables).await?;
-                    Shown { plan, planning: begun.elapsed(), execution: None }
+                    ExplainedPlan { plan, planning: begun.elapsed(), execution: None }
                 }
                 Plan::Ddl(_)
                 | Plan::Use(_)
@@ -194,15 +196,15 @@ impl Session {
         parameters: &[Datum],
         analyze: bool,
         tables: &Statistics,
-    ) -> Result<Shown, PgError> {
+    ) -> Result<ExplainedPlan, PgError> {
         let begun = Instant::now();
         if let Some(plan) = self.explain_rows(query, parameters, analyze, tables).await? {
             let execution = analyze.then(|| begun.elapsed());
-            return Ok(Shown { plan, planning: Duration::ZERO, execution });
+            return Ok(ExplainedPlan { plan, planning: Duration::ZERO, execution });
         }
         let (plan, execution) = self.planned(query, types, parameters, analyze).await?;
         let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
-        Ok(Shown { plan: explain::explain(&plan, analyze), planning, execution })
+        Ok(ExplainedPlan { plan: explain::explain(&plan, analyze), planning, execution })
     }
 
     /// Explains a search, or its fallback query if the index cannot answer it.
@@ -213,7 +215,7 @@ impl Session {
         parameters: &[Datum],
         analyze: bool,
         tables: &Statistics,
-    ) -> Result<Shown, PgError> {
+    ) -> Result<ExplainedPlan, PgError> {
         let begun = Instant::now();
         let prepared = fast_search::prepare(&search.fast, parameters, &self.eval_context())?;
         let planning = begun.elapsed();
@@ -235,7 +237,7 @@ impl Session {
         let asked_for = (prepared.wanted.rows, &prepared.wanted.parameters[..]);
         let asked = analyze.then_some(&asked[..]);
         let plan = explain::explain_fast_search(&search.fast, asked_for, route, effort, asked);
-        Ok(Shown { plan, planning, execution })
+        Ok(ExplainedPlan { plan, planning, execution })
     }
 
     /// Returns the physical plan. With `run`, executes it first so that its operators have metrics.
@@ -353,7 +355,7 @@ pub(crate) fn columns(format: ExplainFormat) -> Arc<[OutputColumn]> {
     }])
 }
 
-fn answer(shown: &Shown, options: &ExplainOptions) -> Execution {
+fn answer(shown: &ExplainedPlan, options: &ExplainOptions) -> Execution {
     let with_summary = options.summary.unwrap_or(options.analyze);
     let detail = Detail { times: options.timing != Some(false), parts: options.verbose };
     let lines = match options.format {

@@ -25,7 +25,7 @@ use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 use super::{
     equivalence::Conversion,
     plan::{Plan, PreparedPlan},
-    statement_cache::Ground,
+    statement_cache::PlanCacheKey,
 };
 use crate::{
     exec::{session::Session, settings::PlanCache},
@@ -43,8 +43,8 @@ const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 /// A session's plan cache, keyed by the SQL string without its constants.
 #[derive(Debug, Default)]
 pub(crate) struct RepeatedQueries {
-    ground: Ground,
-    texts: HashMap<Box<str>, Vec<(Types, Known)>>,
+    ground: PlanCacheKey,
+    texts: HashMap<Box<str>, Vec<(Types, CacheEntry)>>,
     n_entries: usize,
     n_large_plans: usize,
 }
@@ -54,7 +54,7 @@ pub(crate) struct RepeatedQueries {
 type Types = Vec<(Option<SqlType>, bool)>;
 
 #[derive(Clone, Debug)]
-enum Known {
+enum CacheEntry {
     /// The query was seen once, with these constants, and may never be repeated.
     Once(Written),
     Plan(Arc<CachedPlan>),
@@ -104,8 +104,8 @@ impl RepeatedQueries {
         template: &Template,
         types: &Types,
         text: &str,
-        ground: Ground,
-    ) -> Option<(&mut Known, bool)> {
+        ground: PlanCacheKey,
+    ) -> Option<(&mut CacheEntry, bool)> {
         let is_full = self.n_entries > TEXTS_MAX || self.n_large_plans > LARGE_PLANS_MAX;
         if self.ground != ground || is_full {
             *self = RepeatedQueries { ground, ..RepeatedQueries::default() };
@@ -116,7 +116,7 @@ impl RepeatedQueries {
         let known = self.texts.get_mut(&*template.text)?;
         let position = known.iter().position(|(of, _)| of == types);
         if position.is_none() {
-            known.push((types.clone(), Known::Once(written(template, text))));
+            known.push((types.clone(), CacheEntry::Once(written(template, text))));
             self.n_entries += 1;
         }
         let entry = position.unwrap_or(known.len() - 1);
@@ -158,16 +158,18 @@ impl Session {
         let ground = self.ground();
         let (known, came_before) = self.repeated.look_up(&template, &types, text, ground)?;
         let plan = match known.clone() {
-            Known::Unfit => return None,
-            Known::Once(_) if !came_before && mode == PlanCache::Auto => return None,
-            Known::Plan(plan) if self.is_kept(&plan.prepared) && plan.is_for(&template, text) => {
+            CacheEntry::Unfit => return None,
+            CacheEntry::Once(_) if !came_before && mode == PlanCache::Auto => return None,
+            CacheEntry::Plan(plan)
+                if self.is_kept(&plan.prepared) && plan.is_for(&template, text) =>
+            {
                 self.gateway.counters.count_reused_plan();
                 plan
             }
             known => {
                 let known = self.plan_again(text, &template, &known)?;
                 *self.repeated.look_up(&template, &types, text, ground)?.0 = known.clone();
-                let Known::Plan(plan) = known else { return None };
+                let CacheEntry::Plan(plan) = known else { return None };
                 let is_large = PreparedPlan::of(&plan.prepared).ok()?.plan.query().is_some();
                 self.repeated.n_large_plans += usize::from(is_large);
                 plan
@@ -184,14 +186,19 @@ impl Session {
 
     /// Plans a query that was seen before. Returns `None` if the statement is invalid with these
     /// constants, because later constants may be valid.
-    fn plan_again(&self, text: &str, template: &Template, known: &Known) -> Option<Known> {
+    fn plan_again(
+        &self,
+        text: &str,
+        template: &Template,
+        known: &CacheEntry,
+    ) -> Option<CacheEntry> {
         let exact = self.prepare_text(text, Vec::new())?;
         let plan = &*PreparedPlan::of(&exact).ok()?.plan;
         let prove = |prepared: Prepared, partial: Option<Partial>| {
             let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
             let eval = self.eval_context();
             let conversion = Conversion::prove(&prepared, &exact, &constants, text, &eval)?;
-            Some(Known::Plan(Arc::new(CachedPlan { prepared, conversion, partial })))
+            Some(CacheEntry::Plan(Arc::new(CachedPlan { prepared, conversion, partial })))
         };
         let for_all = || prove(self.plan_for_all(template)?, None);
         let for_some = || {
@@ -205,7 +212,7 @@ impl Session {
             Some(_) if plan.is_fast() => for_all().or_else(for_some),
             Some(_) => (names_catalogs && reads_only_catalogs(plan)).then(for_some).flatten(),
         };
-        Some(cached.unwrap_or(Known::Unfit))
+        Some(cached.unwrap_or(CacheEntry::Unfit))
     }
 
     /// Returns the positions of the constants that become parameters in `plan_for_some`.
@@ -213,17 +220,17 @@ impl Session {
         &self,
         text: &str,
         template: &Template,
-        known: &Known,
+        known: &CacheEntry,
     ) -> Option<BTreeSet<usize>> {
         match known {
-            Known::Once(_) if self.settings.plan_cache() == PlanCache::Always => {
+            CacheEntry::Once(_) if self.settings.plan_cache() == PlanCache::Always => {
                 Some((0..template.constants.len()).collect())
             }
-            Known::Once(before) => Some(changed(before, template, text).collect()),
-            Known::Plan(plan) => plan.partial.as_ref().map(|Partial { written, open }| {
+            CacheEntry::Once(before) => Some(changed(before, template, text).collect()),
+            CacheEntry::Plan(plan) => plan.partial.as_ref().map(|Partial { written, open }| {
                 changed(written, template, text).chain(open.iter().copied()).collect()
             }),
-            Known::Unfit => None,
+            CacheEntry::Unfit => None,
         }
     }
 

@@ -20,7 +20,7 @@ const TEXT_MAX: usize = 2_048;
 
 /// The settings and catalog versions that a session's statements were parsed and bound with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ground {
+pub(crate) struct PlanCacheKey {
     pub settings_version: u64,
     pub catalog_version: u64,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Ground {
 #[derive(Debug, Default)]
 pub(crate) struct RecentStatements {
     /// All entries share these versions, so that no old catalog is retained for long.
-    ground: Ground,
+    ground: PlanCacheKey,
     statements: VecDeque<RecentStatement>,
 }
 
@@ -43,7 +43,7 @@ struct RecentStatement {
 
 impl RecentStatements {
     /// Returns the cached parse result of a SQL string.
-    pub fn parsed(&mut self, text: &str, ground: Ground) -> Option<ParsedStatement> {
+    pub fn parsed(&mut self, text: &str, ground: PlanCacheKey) -> Option<ParsedStatement> {
         if self.ground != ground {
             self.statements.clear();
             self.ground = ground;

@@ -63,7 +63,7 @@ struct Statement<'a> {
 }
 
 /// LIMIT and OFFSET above rows of which some may be skipped.
-struct Counted {
+struct LimitAndOffset {
     /// The query without them.
     rows: Arc<LogicalPlan>,
     offset: usize,
@@ -177,7 +177,7 @@ impl Session {
         &self,
         query: &QueryPlan,
         statement: &Statement<'_>,
-    ) -> Result<Option<Counted>, PgError> {
+    ) -> Result<Option<LimitAndOffset>, PgError> {
         let skips = query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
         let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
         let values = ParamValues::from(param_values(statement.parameters, statement.types)?);
@@ -189,7 +189,7 @@ impl Session {
             && let Ok(FetchType::Literal(fetch)) = counts.get_fetch_type()
         {
             let n_wanted = fetch.unwrap_or(usize::MAX).saturating_add(offset);
-            return Ok(Some(Counted { rows: limit.input.clone(), offset, n_wanted }));
+            return Ok(Some(LimitAndOffset { rows: limit.input.clone(), offset, n_wanted }));
         }
         Err(PgError::internal("LIMIT of a locking query has no value"))
     }
@@ -281,7 +281,7 @@ impl Session {
     }
 }
 
-impl Counted {
+impl LimitAndOffset {
     fn first(&self, n_rows: usize) -> Result<LogicalPlan, PgError> {
         // One row above the limit is enough to raise the error.
         let fetch = Some(n_rows.min(LOCKED_ROWS_MAX + 1));

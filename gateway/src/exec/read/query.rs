@@ -160,7 +160,7 @@ impl QueryRun {
             }
         });
         let (stop, monitor) = (self.stop.clone(), self.monitor.clone());
-        Box::pin(Received { receiver, worker, stop, monitor, is_over: false })
+        Box::pin(BatchReceiver { receiver, worker, stop, monitor, is_over: false })
     }
 }
 
@@ -261,7 +261,7 @@ impl Session {
 }
 
 /// The gateway's end of a running query. Dropping it stops the query.
-struct Received {
+struct BatchReceiver {
     receiver: mpsc::Receiver<Result<RecordBatch, PgError>>,
     worker: JoinHandle<()>,
     stop: Stop,
@@ -269,7 +269,7 @@ struct Received {
     is_over: bool,
 }
 
-impl Stream for Received {
+impl Stream for BatchReceiver {
     type Item = Result<RecordBatch, PgError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -285,7 +285,7 @@ impl Stream for Received {
     }
 }
 
-impl Received {
+impl BatchReceiver {
     fn poll_receiver(
         &mut self,
         cx: &mut Context<'_>,
@@ -304,7 +304,7 @@ impl Received {
     }
 }
 
-impl Drop for Received {
+impl Drop for BatchReceiver {
     fn drop(&mut self) {
         if !self.worker.is_finished() {
             self.stop.set();
@@ -423,8 +423,6 @@ pub(crate) fn cut_short(found: usize, wanted: usize) -> Notice {
         code: "00000",
         message: format!("the search ended with {found} of {wanted} rows"),
         detail: Some("The search reached hnsw.max_scan_tuples.".to_owned()),
-        hint: Some(
-            "Run RESET hnsw.max_scan_tuples to remove the limit.".to_owned(),
-        ),
+        hint: Some("Run RESET hnsw.max_scan_tuples to remove the limit.".to_owned()),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `commit` implements the commit itself.
 
-use super::{Block, Saved};
+use super::{Block, SavepointState};
 use crate::{
     error::{PgError, SqlState},
     exec::{session::Session, settings::Modes},
@@ -101,7 +101,7 @@ impl Session {
         self.require_block("SAVEPOINT")?;
         let portals = self.names().opened_portals();
         if let Some(transaction) = &mut self.transaction {
-            let saved = Saved {
+            let saved = SavepointState {
                 settings: self.settings.mark(),
                 constraints: transaction.constraints.clone(),
                 ddl: self.ddl.as_ref().map(|ddl| ddl.savepoint()),

@@ -6,7 +6,11 @@
 use cortex_shard_api::{ShardId, client::RequestContext};
 
 use super::{Block, Transaction};
-use crate::{catalog::CatalogTransaction, error::{PgError, SqlState}, exec::session::Session};
+use crate::{
+    catalog::CatalogTransaction,
+    error::{PgError, SqlState},
+    exec::session::Session,
+};
 
 impl Session {
     pub(crate) fn begin(&mut self, block: Block) {
@@ -184,5 +188,7 @@ fn only_rows_committed(cause: PgError) -> PgError {
     let message = "the transaction's rows were committed, but its schema changes were not";
     PgError::new(SqlState::PARTIAL_COMMIT, message)
         .with_detail(format!("Catalog: not committed: {}.", cause.message))
-        .with_hint("Repeat the schema changes, and the writes to tables that they create or rewrite.")
+        .with_hint(
+            "Repeat the schema changes, and the writes to tables that they create or rewrite.",
+        )
 }

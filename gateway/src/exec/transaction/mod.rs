@@ -89,12 +89,12 @@ pub(super) struct Transaction {
 struct Savepoint {
     name: String,
     mark: u32,
-    saved: Saved,
+    saved: SavepointState,
 }
 
 /// What ROLLBACK TO SAVEPOINT restores besides rows.
 #[derive(Clone, Debug)]
-pub(super) struct Saved {
+pub(super) struct SavepointState {
     pub settings: Mark,
     pub constraints: ConstraintModes,
     pub ddl: Option<CatalogSavepoint>,
@@ -197,7 +197,7 @@ impl Transaction {
     }
 
     /// Runs `SAVEPOINT name`.
-    pub fn savepoint(&mut self, name: &str, saved: Saved) -> Result<(), PgError> {
+    pub fn savepoint(&mut self, name: &str, saved: SavepointState) -> Result<(), PgError> {
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(PgError::new(
                 SqlState::PROGRAM_LIMIT_EXCEEDED,
@@ -212,7 +212,7 @@ impl Transaction {
     }
 
     /// RELEASE name: forgets it and all savepoints after it. Returns the state that it saved.
-    pub fn release(&mut self, name: &str) -> Result<Saved, PgError> {
+    pub fn release(&mut self, name: &str) -> Result<SavepointState, PgError> {
         let position = self.find(name)?;
         self.savepoints.truncate(position + 1);
         Ok(self.savepoints.remove(position).saved)
@@ -228,7 +228,7 @@ impl Transaction {
         &mut self,
         name: &str,
         shards: &Shards,
-    ) -> Result<(u32, Saved), PgError> {
+    ) -> Result<(u32, SavepointState), PgError> {
         let position = self.find(name)?;
         let Savepoint { mark, saved, .. } = &self.savepoints[position];
         let (mark, saved) = (*mark, saved.clone());

@@ -181,5 +181,5 @@ pub(crate) fn schema_changed() -> PgError {
         SqlState::SERIALIZATION_FAILURE,
         "could not serialize access due to a concurrent schema change",
     )
-    .with_hint("Run the transaction again.")
+    .with_hint("Retry the transaction.")
 }

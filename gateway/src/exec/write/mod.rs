@@ -135,7 +135,7 @@ impl Session {
             SqlState::SERIALIZATION_FAILURE,
             "could not serialize access due to concurrent update",
         )
-        .with_hint("Run the transaction again."))
+        .with_hint("Retry the transaction."))
     }
 
     /// Undoes an attempt's writes on all shards, and keeps its locks.

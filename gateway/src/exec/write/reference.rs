@@ -67,7 +67,7 @@ impl Scope<'_> {
 }
 
 /// A statement's effect on the rows of a table, directly or through a cascade.
-struct Touched<'a> {
+struct TableEffect<'a> {
     table: &'a TableDescriptor,
     /// Positions of the assigned columns; `None` deletes rows.
     assigned: Option<Vec<usize>>,
@@ -86,7 +86,7 @@ fn keep_parents(run: &WriteRun, shard: ShardId, op: &WriteOp) -> Result<(), PgEr
         WriteOp::Insert { .. } => return Ok(()),
     };
     let mut seen = BTreeSet::new();
-    let mut open = vec![Touched { table: &run.table, assigned }];
+    let mut open = vec![TableEffect { table: &run.table, assigned }];
     while let Some(touched) = open.pop() {
         let keys = std::iter::once(&run.table)
             .chain(run.related.iter())
@@ -110,7 +110,7 @@ fn keep_parents(run: &WriteRun, shard: ShardId, op: &WriteOp) -> Result<(), PgEr
             };
             // Follow each foreign key once for deletes and once for updates.
             if seen.insert((key.oid, assigned.is_none())) {
-                open.push(Touched { table: child, assigned });
+                open.push(TableEffect { table: child, assigned });
             }
         }
     }

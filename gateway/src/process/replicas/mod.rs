@@ -61,7 +61,7 @@ const RECHECK: Duration = Duration::from_secs(10);
 
 /// The state that the cluster assigns to this process for one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Duty {
+enum Assignment {
     Lead {
         term: Term,
         followers: Vec<NodeId>,
@@ -81,26 +81,28 @@ enum Duty {
     Unknown,
 }
 
-impl Duty {
-    fn of(members: &Members, shard: ShardId, node: NodeId) -> Duty {
+impl Assignment {
+    fn of(members: &Members, shard: ShardId, node: NodeId) -> Assignment {
         let Some(leader) = members.replicas_of(shard).find(|it| it.leads) else {
-            return Duty::Unknown;
+            return Assignment::Unknown;
         };
         let mut others = members.replicas_of(shard).filter(|it| !it.leads);
         let voters = members.voters_of(shard);
         if leader.node == node {
             let followers = others.map(|it| it.node).collect();
-            return Duty::Lead { term: leader.term, followers, voters };
+            return Assignment::Lead { term: leader.term, followers, voters };
         }
         match others.any(|it| it.node == node) {
-            true => Duty::Follow { leader: leader.address.clone(), term: leader.term, voters },
-            false => Duty::Nothing,
+            true => {
+                Assignment::Follow { leader: leader.address.clone(), term: leader.term, voters }
+            }
+            false => Assignment::Nothing,
         }
     }
 }
 
 /// This process's view of the cluster membership.
-pub(super) type Known = watch::Receiver<Arc<Members>>;
+pub(super) type MembersWatch = watch::Receiver<Arc<Members>>;
 
 /// The replicas of one shard process.
 pub(super) struct Host {
@@ -111,7 +113,7 @@ pub(super) struct Host {
     pub cluster: Identity,
     pub tls: Option<NodeTls>,
     pub meta: Arc<dyn MetaClient>,
-    pub members: Known,
+    pub members: MembersWatch,
     pub server: Shards,
     /// Shards that are open, to be closed with the process.
     pub open: Mutex<BTreeMap<ShardId, Arc<Shard>>>,
@@ -150,17 +152,17 @@ impl Host {
     async fn hold(self: Arc<Host>, shard: ShardId) {
         let mut members = self.members.clone();
         loop {
-            let duty = Duty::of(&members.borrow_and_update(), shard, self.node);
+            let duty = Assignment::of(&members.borrow_and_update(), shard, self.node);
             let done = match duty {
-                Duty::Lead { .. } | Duty::Follow { .. } => {
+                Assignment::Lead { .. } | Assignment::Follow { .. } => {
                     self.perform(shard, duty, &mut members).await
                 }
-                Duty::Nothing => match self.give_up(shard).await {
+                Assignment::Nothing => match self.give_up(shard).await {
                     Ok(()) if self.record(shard).is_none() => return,
                     done => done,
                 },
                 // Keep the data: the membership that lacks the shard may be wrong.
-                Duty::Unknown => members.changed().await.map_err(anyhow::Error::from),
+                Assignment::Unknown => members.changed().await.map_err(anyhow::Error::from),
             };
             if let Err(error) = done {
                 let error = format!("{error:#}");
@@ -171,11 +173,16 @@ impl Host {
     }
 
     /// Opens or copies the replica, and leads or follows until its duty changes.
-    async fn perform(&self, id: ShardId, duty: Duty, members: &mut Known) -> Result<()> {
+    async fn perform(
+        &self,
+        id: ShardId,
+        duty: Assignment,
+        members: &mut MembersWatch,
+    ) -> Result<()> {
         match (self.prepare(id).await?, &duty) {
-            (Prepared::Open(shard, _), Duty::Lead { .. }) => self.lead(&shard, members).await,
+            (Prepared::Open(shard, _), Assignment::Lead { .. }) => self.lead(&shard, members).await,
             (Prepared::Open(shard, _), _) => self.follow(shard, &duty, members).await,
-            (Prepared::New, Duty::Follow { leader, .. }) => {
+            (Prepared::New, Assignment::Follow { leader, .. }) => {
                 copy_shard(&self.config(id), self.node, &*self.peers().client(id, leader)).await?;
                 say(format_args!("shard {id} is copied from {leader}"));
                 Ok(())
@@ -193,8 +200,14 @@ impl Host {
     }
 
     /// Returns when this process's duty for a shard is no longer `duty`.
-    async fn await_change(&self, id: ShardId, duty: &Duty, members: &mut Known) -> Result<()> {
-        let changed = members.wait_for(|members| Duty::of(members, id, self.node) != *duty).await;
+    async fn await_change(
+        &self,
+        id: ShardId,
+        duty: &Assignment,
+        members: &mut MembersWatch,
+    ) -> Result<()> {
+        let changed =
+            members.wait_for(|members| Assignment::of(members, id, self.node) != *duty).await;
         changed.map(drop).context("membership updates have stopped")
     }
 
@@ -204,15 +217,15 @@ impl Host {
     }
 
     /// Leads, or tries to get a new term, for as long as the meta shard names this leader.
-    async fn lead(&self, shard: &Arc<Shard>, members: &mut Known) -> Result<()> {
+    async fn lead(&self, shard: &Arc<Shard>, members: &mut MembersWatch) -> Result<()> {
         let id = shard.id();
         let others = RemoteShards::new(self.cluster, format!("shard {id}"), self.tls.as_ref());
         let mut copies: BTreeMap<ShardId, Follower> = BTreeMap::new();
         let _sweeper = shard.sweep();
         loop {
             let known = members.borrow_and_update().clone();
-            let duty = Duty::of(&known, id, self.node);
-            let Duty::Lead { term, followers, voters } = &duty else { return Ok(()) };
+            let duty = Assignment::of(&known, id, self.node);
+            let Assignment::Lead { term, followers, voters } = &duty else { return Ok(()) };
             let (term, votes) = (*term, !voters.is_empty());
             shard.keep_followers(followers);
             if self.may_lead(shard, term) {
@@ -283,8 +296,13 @@ impl Host {
     }
 
     /// Follows the leader of `duty` until the duty changes.
-    async fn follow(&self, shard: Arc<Shard>, duty: &Duty, members: &mut Known) -> Result<()> {
-        let Duty::Follow { leader: address, voters, .. } = duty else { return Ok(()) };
+    async fn follow(
+        &self,
+        shard: Arc<Shard>,
+        duty: &Assignment,
+        members: &mut MembersWatch,
+    ) -> Result<()> {
+        let Assignment::Follow { leader: address, voters, .. } = duty else { return Ok(()) };
         let id = shard.id();
         let leader = self.peers().client(id, address);
         let replication = shard.replicate(self.node, leader.clone());
@@ -348,7 +366,8 @@ impl Host {
             return Ok(());
         }
         let known = self.members.borrow().clone();
-        let leader = known.replicas_of(id).find(|it| it.leads).context("the shard has no leader")?;
+        let leader =
+            known.replicas_of(id).find(|it| it.leads).context("the shard has no leader")?;
         let shard = match open {
             Some(shard) => shard,
             None => self.open_directory(id).await?.0,

@@ -17,7 +17,7 @@ use cortex_shard_node::Shard;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::{Duty, Host, RemoteShards};
+use super::{Assignment, Host, RemoteShards};
 use crate::{
     process::elections::{self, FOLLOWER_WAIT, is_ahead},
     run::say,
@@ -47,8 +47,8 @@ impl Host {
 
     /// Leads a shard without other replicas at once, so that it serves when the process is ready.
     pub(in crate::process) async fn lead_if_alone(&self, shard: &Shard) -> Result<()> {
-        let duty = Duty::of(&self.members.borrow(), shard.id(), self.node);
-        let Duty::Lead { mut term, followers, voters } = duty else { return Ok(()) };
+        let duty = Assignment::of(&self.members.borrow(), shard.id(), self.node);
+        let Assignment::Lead { mut term, followers, voters } = duty else { return Ok(()) };
         if !followers.is_empty() || !voters.is_empty() {
             return Ok(());
         }

@@ -14,7 +14,7 @@ use arrow::{
 use cortex_planner::catalog::{Catalog, Table};
 use cortex_shard_api::client::StorageStats;
 
-use super::held::Held;
+use super::held::TableSizes;
 use crate::cluster::catalog::CatalogStore;
 
 pub(super) const COLUMNS: [&str; 2] = ["reltuples", "relpages"];
@@ -30,7 +30,7 @@ pub(super) async fn with_sizes(
     store: &CatalogStore,
 ) -> Result<RecordBatch, ArrowError> {
     let tables: Vec<_> = catalog.tables.values().collect();
-    let held = Held::by(&tables, store).await;
+    let held = TableSizes::by(&tables, store).await;
     let sizes: HashMap<_, _> =
         tables.iter().filter_map(|it| sizes_of(it, &held)).flatten().collect();
     let (schema, mut columns) = (classes.schema(), classes.columns().to_vec());
@@ -51,7 +51,7 @@ pub(super) async fn with_sizes(
 }
 
 /// Returns the sizes of a table and its secondary indexes by OID, without copies.
-fn sizes_of(table: &Table, held: &Held) -> Option<Vec<(u32, StorageStats)>> {
+fn sizes_of(table: &Table, held: &TableSizes) -> Option<Vec<(u32, StorageStats)>> {
     let descriptor = &table.descriptor;
     let size = |part: usize| held.part(descriptor.oid, &descriptor.written_shards(), part);
     let mut sizes = vec![(descriptor.oid.0, size(0).filter(|size| size.rows > 0)?)];

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::{
-    held::{Held, rows_and_bytes},
+    held::{TableSizes, rows_and_bytes},
     placement::placement_of,
     replicas::{lag_bytes, leaders},
     rows::{Rows, count, maybe_text, oid, text},
@@ -49,7 +49,7 @@ pub async fn shards(
     let tables: Vec<&Arc<Table>> = catalog.tables.values().collect();
     let ids = store.data_shards().into_iter().collect();
     let (members, held, leaders) =
-        tokio::join!(members(store), Held::on(ids, &tables, store), leaders(store));
+        tokio::join!(members(store), TableSizes::on(ids, &tables, store), leaders(store));
     let placeable = store.cluster().placeable(catalog);
     for (id, is_up) in held.shards() {
         let member = members.shards().find(|member| member.id == id.0);
@@ -117,7 +117,7 @@ pub async fn placements(
     store: &CatalogStore,
     rows: &mut Rows,
 ) -> Result<(), ValueError> {
-    let held = Held::by(tables, store).await;
+    let held = TableSizes::by(tables, store).await;
     for table in tables {
         let descriptor = &table.descriptor;
         let (placement, _) = placement_of(descriptor);

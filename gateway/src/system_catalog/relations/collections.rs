@@ -14,7 +14,7 @@ use cortex_shard_api::{
 
 use super::{
     Source,
-    held::{Held, rows_and_bytes},
+    held::{TableSizes, rows_and_bytes},
     placement::{placement_of, shards_of},
     rows::{Rows, count, maybe_text, oid, text},
 };
@@ -28,7 +28,7 @@ pub async fn keyspaces(
 ) -> Result<(), ValueError> {
     let keyspaces = tables.iter().copied().filter(|table| is_keyspace(&table.descriptor));
     let keyspaces: Vec<_> = keyspaces.collect();
-    let held = Held::by(&keyspaces, source.session.store()).await;
+    let held = TableSizes::by(&keyspaces, source.session.store()).await;
     for table in keyspaces {
         let descriptor = &table.descriptor;
         let (n_rows, bytes) = rows_and_bytes(held.in_all(table));
@@ -56,7 +56,7 @@ pub async fn collections(
 ) -> Result<(), ValueError> {
     let collections = tables.iter().copied().filter(|table| is_collection(&table.descriptor));
     let collections: Vec<_> = collections.collect();
-    let held = Held::by(&collections, source.session.store()).await;
+    let held = TableSizes::by(&collections, source.session.store()).await;
     let ef_search = source.session.setting("hnsw.ef_search").and_then(|ef| ef.parse().ok());
     for table in collections {
         let descriptor = &table.descriptor;
@@ -114,7 +114,7 @@ pub async fn indexes(
     rows: &mut Rows,
 ) -> Result<(), ValueError> {
     let store = source.session.store();
-    let held = Held::by(tables, store).await;
+    let held = TableSizes::by(tables, store).await;
     for table in tables {
         let descriptor = &table.descriptor;
         for (index_oid, name) in table.relation_names().into_iter().skip(1) {

@@ -13,7 +13,7 @@ use datafusion::{
 };
 
 use super::{
-    held::Held,
+    held::TableSizes,
     rows::{Rows, array, text},
     source::Source,
     views::schema_name,
@@ -51,7 +51,7 @@ pub(super) async fn pg_stats(source: &Source<'_>, filters: &[Expr], rows: &mut R
         }
     }
     let shards = tables.iter().flat_map(|(_, table)| table.written_shards()).collect();
-    let held = Held::on(shards, &[], store).await;
+    let held = TableSizes::on(shards, &[], store).await;
     let down: BTreeSet<_> = held.shards().filter(|(_, is_up)| !is_up).map(|(id, _)| id).collect();
     for (schema, table) in tables {
         let mut current = None;

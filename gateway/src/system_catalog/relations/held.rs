@@ -20,13 +20,13 @@ use crate::cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
 type Answer = BTreeMap<Oid, Vec<StorageStats>>;
 
 /// The statistics from each shard; `None` if the shard did not answer.
-pub struct Held(BTreeMap<ShardId, Option<Answer>>);
+pub struct TableSizes(BTreeMap<ShardId, Option<Answer>>);
 
-impl Held {
+impl TableSizes {
     /// Queries all shards of the tables concurrently.
-    pub async fn by(tables: &[&Arc<Table>], store: &CatalogStore) -> Held {
+    pub async fn by(tables: &[&Arc<Table>], store: &CatalogStore) -> TableSizes {
         let shards = tables.iter().flat_map(|table| table.descriptor.shards());
-        Held::on(shards.collect(), tables, store).await
+        TableSizes::on(shards.collect(), tables, store).await
     }
 
     /// Queries the given shards for their parts of the tables.
@@ -34,12 +34,12 @@ impl Held {
         shards: BTreeSet<ShardId>,
         tables: &[&Arc<Table>],
         store: &CatalogStore,
-    ) -> Held {
+    ) -> TableSizes {
         let asked = shards.into_iter().map(|id| async move {
             let answer = tokio::time::timeout(ANSWER_WAIT, ask(id, tables, store)).await;
             (id, answer.unwrap_or_default())
         });
-        Held(join_all(asked).await.into_iter().collect())
+        TableSizes(join_all(asked).await.into_iter().collect())
     }
 
     /// The shards that were asked, and whether they answered.

@@ -11,7 +11,7 @@ use datafusion::datasource::empty::EmptyTable;
 
 use super::{
     Fill, Source, facts,
-    held::{Held, rows_and_bytes},
+    held::{TableSizes, rows_and_bytes},
     rows::{Rows, letter, text},
 };
 
@@ -158,7 +158,7 @@ fn pg_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 /// Builds pg_stat_user_tables with the current row counts. Scans and writes are not counted.
 pub async fn pg_stat_user_tables(source: &Source<'_>, rows: &mut Rows) {
     let tables: Vec<_> = source.catalog.tables.values().collect();
-    let held = Held::by(&tables, source.session.store()).await;
+    let held = TableSizes::by(&tables, source.session.store()).await;
     for table in tables {
         rows.push([
             ("relid", Datum::Oid(table.descriptor.oid.0)),

@@ -14,16 +14,16 @@ use crate::{
 
 /// The direction in which an expression changes as its distance grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Course {
+pub(super) enum Monotonicity {
     Grows,
     Falls,
 }
 
-impl Course {
-    fn turned(self) -> Course {
+impl Monotonicity {
+    fn turned(self) -> Monotonicity {
         match self {
-            Course::Grows => Course::Falls,
-            Course::Falls => Course::Grows,
+            Monotonicity::Grows => Monotonicity::Falls,
+            Monotonicity::Falls => Monotonicity::Grows,
         }
     }
 }
@@ -32,7 +32,7 @@ impl Course {
 pub(super) fn distance_in<'e>(
     expr: &'e TypedExpr,
     operator: &str,
-) -> Option<(&'e TypedExpr, Course)> {
+) -> Option<(&'e TypedExpr, Monotonicity)> {
     following(
         expr,
         &|expr| matches!(&expr.kind, Kind::Call { call, .. } if call.signature == operator),
@@ -42,9 +42,9 @@ pub(super) fn distance_in<'e>(
 fn following<'e>(
     expr: &'e TypedExpr,
     is_distance: &dyn Fn(&TypedExpr) -> bool,
-) -> Option<(&'e TypedExpr, Course)> {
+) -> Option<(&'e TypedExpr, Monotonicity)> {
     if is_distance(expr) {
-        return Some((expr, Course::Grows));
+        return Some((expr, Monotonicity::Grows));
     }
     let Kind::Call { call, args } = &expr.kind else { return None };
     match (call.signature.as_str(), args.as_slice()) {
@@ -109,8 +109,10 @@ pub(super) fn limit_of<'e>(condition: &'e TypedExpr, distance: &TypedExpr) -> Op
     // The cosine distance of a zero vector is NaN, for which `1 - distance > x` is true. Such rows are left out, as by pgvector's
     // index.
     let is_limit = match course {
-        Course::Grows => matches!(comparison, Comparison::Less | Comparison::LessOrEqual),
-        Course::Falls => matches!(comparison, Comparison::Greater | Comparison::GreaterOrEqual),
+        Monotonicity::Grows => matches!(comparison, Comparison::Less | Comparison::LessOrEqual),
+        Monotonicity::Falls => {
+            matches!(comparison, Comparison::Greater | Comparison::GreaterOrEqual)
+        }
     };
     is_limit.then(|| Limit { distance: followed.same(distance).then_some(limit) })
 }

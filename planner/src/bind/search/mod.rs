@@ -22,7 +22,7 @@ use cortex_shard_api::{
     vector::{VectorIndexSpec, VectorMetric},
 };
 
-use self::course::{Course, distance_in, limit_of};
+use self::course::{Monotonicity, distance_in, limit_of};
 use super::{
     names::stand_in,
     typed::{Kind, SubqueryKind, TypedExpr},
@@ -167,10 +167,10 @@ impl TableRows {
             search.take(condition, spec, &mut terms)?;
         }
         let follows = match course {
-            Course::Grows => key.ascending,
+            Monotonicity::Grows => key.ascending,
             // NaN is the greatest value, so it would sort first, but an index returns it last. Only
             // cosine distances can be NaN.
-            Course::Falls => !key.ascending && spec.metric != VectorMetric::Cosine,
+            Monotonicity::Falls => !key.ascending && spec.metric != VectorMetric::Cosine,
         };
         if !follows || (key.nulls_first && search.may_lack_vector) {
             return None;

@@ -44,7 +44,7 @@ const REMEMBERED_BYTES_MAX: usize = 16 << 20;
 
 /// The parts of the operator that do not depend on its inputs.
 #[derive(Debug)]
-pub struct Each {
+pub struct ForEachRowSpec {
     /// The correlated values, over the input's rows.
     pub asked: Vec<Arc<dyn PhysicalExpr>>,
     /// The slot from which the subquery reads these values.
@@ -60,7 +60,7 @@ pub struct Each {
 /// - Cost: one run of the subquery for each combination of correlated values.
 #[derive(Debug)]
 pub struct ForEachRowExec {
-    each: Arc<Each>,
+    each: Arc<ForEachRowSpec>,
     input: Arc<dyn ExecutionPlan>,
     subquery: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
@@ -69,7 +69,7 @@ pub struct ForEachRowExec {
 
 impl ForEachRowExec {
     pub(super) fn new(
-        each: Arc<Each>,
+        each: Arc<ForEachRowSpec>,
         input: Arc<dyn ExecutionPlan>,
         subquery: Arc<dyn ExecutionPlan>,
     ) -> ForEachRowExec {
@@ -181,7 +181,7 @@ impl ExecutionPlan for ForEachRowExec {
 
 /// One execution.
 struct Running {
-    each: Arc<Each>,
+    each: Arc<ForEachRowSpec>,
     input: SendableRecordBatchStream,
     asking: Option<Asking>,
     subquery: Arc<dyn ExecutionPlan>,
@@ -288,7 +288,7 @@ struct Answers {
 }
 
 impl Answers {
-    fn new(each: &Each, input: &SchemaRef, context: &TaskContext) -> Result<Answers> {
+    fn new(each: &ForEachRowSpec, input: &SchemaRef, context: &TaskContext) -> Result<Answers> {
         let fields = each.asked.iter().map(|expr| Ok(SortField::new(expr.data_type(input)?)));
         let consumer = MemoryConsumer::new("answers of a subquery");
         Ok(Answers {

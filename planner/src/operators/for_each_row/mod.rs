@@ -273,7 +273,8 @@ impl ExtensionPlanner for ForEachRowPlanner {
             .map(|expr| planner.create_physical_expr(expr, schema, state, context))
             .collect::<Result<Vec<_>>>()?;
         let schema = Arc::new(node.schema.as_arrow().clone());
-        let each = exec::Each { asked, row, is_outer: node.join_type == JoinType::Left, schema };
+        let each =
+            exec::ForEachRowSpec { asked, row, is_outer: node.join_type == JoinType::Left, schema };
         Ok(Some(Arc::new(ForEachRowExec::new(Arc::new(each), input.clone(), subquery.clone()))))
     }
 }

@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// The state of one execution of the operator.
-pub struct Answering {
+pub struct SearchExecution {
     pub planned: Arc<Planned>,
     pub schema: SchemaRef,
     pub statement: Arc<StatementContext>,
@@ -58,7 +58,7 @@ struct Hit {
     row: Neighbor,
 }
 
-impl Answering {
+impl SearchExecution {
     pub async fn answer(
         &self,
         queries: &RecordBatch,

@@ -33,7 +33,7 @@ use datafusion::{
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-use super::{Output, SearchShape, answer::Answering};
+use super::{Output, SearchShape, answer::SearchExecution};
 use crate::{
     operators::{StatementContext, nearest},
     route::Route,
@@ -192,7 +192,7 @@ impl ExecutionPlan for VectorTopKExec {
         let statement = config
             .get_extension::<StatementContext>()
             .ok_or_else(|| internal_datafusion_err!("the statement has no shards"))?;
-        let answering = Arc::new(Answering {
+        let answering = Arc::new(SearchExecution {
             planned: self.planned.clone(),
             schema: self.schema(),
             statement,

@@ -64,7 +64,7 @@ struct Entry {
 }
 
 /// The classification of a row for the index.
-enum Sight {
+enum RowVector {
     Vector(Datum),
     /// NULL.
     NoVector,
@@ -75,39 +75,43 @@ enum Sight {
 }
 
 /// Extracts vectors from rows.
-struct Eye<'a> {
+struct VectorExtractor<'a> {
     index: &'a Index,
     table: Arc<TableDescriptor>,
     needed: Needed,
     eval: EvalContext,
 }
 
-impl Eye<'_> {
-    fn new(index: &Index) -> Eye<'_> {
+impl VectorExtractor<'_> {
+    fn new(index: &Index) -> VectorExtractor<'_> {
         let table = index.table.load_full();
         let needed = index.spec.predicate.iter().chain([&index.spec.vector]);
         let needed = Needed::by(table.clone(), needed);
-        Eye { index, table, needed, eval: EvalContext::default() }
+        VectorExtractor { index, table, needed, eval: EvalContext::default() }
     }
 
-    fn see(&self, stored: &StoredRow) -> Result<Sight, ShardError> {
+    fn see(&self, stored: &StoredRow) -> Result<RowVector, ShardError> {
         let version = row::version_of(&stored.value)?;
         if version > self.table.version {
-            return Ok(Sight::Newer(version));
+            return Ok(RowVector::Newer(version));
         }
         let row = self.needed.read(&stored.value)?;
         let value = |expr| scalar::evaluate(expr, &row, &[], &self.eval);
         if let Some(predicate) = &self.index.spec.predicate
             && !matches!(value(predicate)?, Datum::Bool(true))
         {
-            return Ok(Sight::Outside);
+            return Ok(RowVector::Outside);
         }
         let vector = value(&self.index.spec.vector)?;
-        Ok(if vector_of(&vector).is_some() { Sight::Vector(vector) } else { Sight::NoVector })
+        Ok(if vector_of(&vector).is_some() {
+            RowVector::Vector(vector)
+        } else {
+            RowVector::NoVector
+        })
     }
 }
 
-impl Eye<'_> {
+impl VectorExtractor<'_> {
     /// The newest state, if it has no rows of a newer version of the table.
     fn newer_state(&self, core: &Core) -> Option<Arc<Published>> {
         let state = core.published.load_full();
@@ -226,7 +230,7 @@ impl Index {
         state: &mut Arc<Published>,
         take: &dyn Fn(Entry) -> bool,
     ) -> Result<bool, ShardError> {
-        let eye = Eye::new(self);
+        let eye = VectorExtractor::new(self);
         let mut left = KeyRange::prefix(&storage_prefix(self.id.table));
         let stored_rows = |state: &Arc<Published>, left: KeyRange| {
             ReadView::of_state(state.clone()).stored_rows(left, false)
@@ -253,13 +257,13 @@ impl Index {
                 self.check_memory(core, graph.memory_bytes())?;
             }
             let vector = match eye.see(&stored)? {
-                Sight::Vector(vector) => vector,
-                Sight::Outside => continue,
-                Sight::NoVector => {
+                RowVector::Vector(vector) => vector,
+                RowVector::Outside => continue,
+                RowVector::NoVector => {
                     lacks_vectors.store(true, Ordering::Relaxed);
                     continue;
                 }
-                Sight::Newer(version) => {
+                RowVector::Newer(version) => {
                     self.table_needed.store(version, Ordering::Relaxed);
                     return Ok(false);
                 }
@@ -287,7 +291,7 @@ impl Index {
     pub(super) fn catch_up(&self, core: &Core, contents: &Contents) -> Result<bool, ShardError> {
         let state = core.published.load_full();
         let mut rows = self.delta.next(state.applied, BATCH_ROWS);
-        let (eye, view) = (Eye::new(self), ReadView::of_state(state));
+        let (eye, view) = (VectorExtractor::new(self), ReadView::of_state(state));
         let failed = |error| self.graph_error(error);
         let mut entries = Vec::new();
         let mut n_seen = 0;
@@ -295,19 +299,22 @@ impl Index {
             let stored = view.committed_row(key).map_err(|error| core.storage_error(error))?;
             // Rows that arrived during the full read are already indexed.
             if !stored.as_ref().is_some_and(|stored| contents.has(&eye.table, stored)) {
-                let sight = stored.as_ref().map_or(Ok(Sight::Outside), |stored| eye.see(stored))?;
-                if let Sight::Newer(version) = sight {
+                let sight =
+                    stored.as_ref().map_or(Ok(RowVector::Outside), |stored| eye.see(stored))?;
+                if let RowVector::Newer(version) = sight {
                     self.table_needed.store(version, Ordering::Relaxed);
                     break;
                 }
                 contents.end(key, *span).map_err(failed)?;
                 match (&stored, sight) {
-                    (Some(stored), Sight::Vector(vector)) => {
+                    (Some(stored), RowVector::Vector(vector)) => {
                         let from = since(&eye.table, stored, span.last);
                         let number = contents.add(&eye.table, stored, from).map_err(failed)?;
                         entries.extend(number.map(|number| Entry { number, from, vector }));
                     }
-                    (_, Sight::NoVector) => contents.lacks_vectors.store(true, Ordering::Relaxed),
+                    (_, RowVector::NoVector) => {
+                        contents.lacks_vectors.store(true, Ordering::Relaxed)
+                    }
                     _ => {}
                 }
             }

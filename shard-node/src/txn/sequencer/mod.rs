@@ -28,7 +28,7 @@ mod replicas;
 
 use super::{
     Follows, Txn,
-    commit_entry::{CommitEntry, Left},
+    commit_entry::{CommitEntry, CommitMetadata},
     request::{CheckpointStart, Guard, Reply, Request},
     snapshot::Published,
     write_set::{FinalWrite, WriteSet},
@@ -36,7 +36,7 @@ use super::{
 use crate::{
     checkpoint::Checkpoint,
     core::Core,
-    entry::{self, Begun, CHUNK_BYTES, ChunksId, OpWriter},
+    entry::{self, CHUNK_BYTES, ChunksId, OpWriter, OpenChunks},
     fences::{self, FenceKey, Raised, Used},
     log::{Entry as LogEntry, LogId},
     maintenance::Task,
@@ -69,7 +69,7 @@ pub(crate) struct Sequencer {
     /// The last entry that was passed to the state.
     replayed: Place,
     /// A replayed transaction whose commit record has not arrived.
-    begun: Option<Begun>,
+    begun: Option<OpenChunks>,
     /// The term and tenure in which this replica last began to lead.
     term: Term,
     tenure: u64,
@@ -243,7 +243,7 @@ impl Sequencer {
     fn log_commit(&mut self, group: &mut Group, txn: &Txn) -> Result<LogIndex, ShardError> {
         txn.check_tenure(&self.core)?;
         self.core.locks.check_doomed(txn.id)?;
-        let left = Left::by(txn);
+        let left = CommitMetadata::by(txn);
         self.check_used(group, &left.used)?;
         let reached = match &left.moving {
             Some(step) => Some(self.check_step(group, step)?),

@@ -332,7 +332,7 @@ fn nobody_is_missed() -> Result<()> {
     println!("without two of three a write is refused after {:?}: {refused:?}", since.elapsed());
     let since = Instant::now();
     let refused = client.simple("INSERT INTO t SELECT FROM generate_series(1, 20)");
-    let told = "has lost its quorum: nodes 1, 2 are away";
+    let told = "has lost its quorum: nodes 1, 2 are unreachable";
     let is_refused = matches!(&refused, Err(ClientError::Db(error))
         if error.code == "58000" && error.message.contains(told));
     ensure!(is_refused, "{refused:?}");
@@ -344,7 +344,8 @@ fn nobody_is_missed() -> Result<()> {
             let promote = format!("SELECT cortex.promote({shard}, force => true)");
             client.notices.clear();
             client.simple(&promote).with_context(|| cluster.logs())?;
-            let told = format!("shard {shard} goes on without what only these nodes had: 1, 2");
+            let told =
+                format!("shard {shard} continues without commits that only these nodes had: 1, 2");
             ensure!(client.notices.contains(&told), "{:?}", client.notices);
         }
         for gone in 1..=2 {

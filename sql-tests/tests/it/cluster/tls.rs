@@ -101,16 +101,20 @@ fn processes_talk_with_certificates_of_their_cluster_alone() -> Result<()> {
     let pretended = certificate_flags(&ours, &theirs.join("shard"));
     let old = certificate_flags(&ours, &expired);
     for process in [&shard[..], &gateway, &ready] {
-        refused(process, &none, "it talks only to processes with a certificate of its cluster")?;
+        refused(process, &none, "it requires a cluster certificate")?;
     }
-    refused(&shard, &foreign, "its certificate is not of this process's cluster authority")?;
-    refused(&shard, &pretended, "it refuses this process's certificate, which is not of its")?;
+    refused(&shard, &foreign, "its certificate is not signed by this process's cluster authority")?;
+    refused(
+        &shard,
+        &pretended,
+        "it refuses this process's certificate, which is not signed by its",
+    )?;
     refused(&shard, &old, "it refuses this process's certificate, which has expired")?;
     let log = cluster.log(Node::Meta);
     for reason in [
         "it was started without cluster certificates",
-        "it refuses this process's certificate, which is not of its cluster authority",
-        "its certificate is not of this process's cluster authority",
+        "it refuses this process's certificate, which is not signed by its cluster authority",
+        "its certificate is not signed by this process's cluster authority",
         "its certificate has expired",
     ] {
         let n = log.lines().filter(|line| line.contains(reason)).count();

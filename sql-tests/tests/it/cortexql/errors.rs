@@ -68,7 +68,7 @@ fn syntax_errors_reach_the_client_as_the_parser_says_them() -> Result<()> {
             // To what would be SQL another session says so instead.
             let hint = error.hint.as_deref();
             let of_session =
-                hint.is_some_and(|hint| hint.starts_with("This session takes CortexQL"));
+                hint.is_some_and(|hint| hint.starts_with("This session accepts only CortexQL"));
             let hint = if of_session { expected.hint } else { hint };
             let said = (error.code.as_str(), error.message.as_str(), hint);
             ensure!(said == (expected.code, expected.message, expected.hint), "{text}: {said:?}");

@@ -94,7 +94,7 @@ fn who_stops_waiting_has_the_index_all_the_same() -> Result<()> {
     let (ended, notices) = end(statement)?;
     // 57014 would imply that the index was not created.
     ended?;
-    ensure!(notices == ["index \"i\" was created and is being built further"], "{notices:?}");
+    ensure!(notices == ["index \"i\" was created and is still being built"], "{notices:?}");
 
     // An unreachable shard does not block the statement forever.
     let create = "CREATE INDEX j ON t USING hnsw (e vector_ip_ops)";
@@ -103,7 +103,7 @@ fn who_stops_waiting_has_the_index_all_the_same() -> Result<()> {
     database.faults.set_health(SHARDS, Health::Down);
     let (ended, notices) = end(statement)?;
     ended?;
-    ensure!(notices == ["index \"j\" was created and is being built further"], "{notices:?}");
+    ensure!(notices == ["index \"j\" was created and is still being built"], "{notices:?}");
     database.faults.set_health(SHARDS, Health::Up);
 
     // In a block, the build starts at COMMIT and nothing waits for it.

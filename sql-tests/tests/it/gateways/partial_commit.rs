@@ -16,7 +16,8 @@ fn catalog_failure_after_the_rows_commit_gives_cx001() -> Result<()> {
         for at in 1..STEPS_MAX {
             let victim = Running::start(&ground, &queries).await?;
             let client = victim.client().await?;
-            run(&client, &format!("BEGIN; INSERT INTO t VALUES ({at}); CREATE TABLE u{at} ()")).await?;
+            run(&client, &format!("BEGIN; INSERT INTO t VALUES ({at}); CREATE TABLE u{at} ()"))
+                .await?;
             victim.life.arm(Death { at, after_request: false });
             let outcome = run(&client, "COMMIT").await;
             victim.life.bury().await;
@@ -26,7 +27,8 @@ fn catalog_failure_after_the_rows_commit_gives_cx001() -> Result<()> {
             };
             let code = error.downcast_ref().and_then(tokio_postgres::Error::code);
             let is_partial = code.is_some_and(|code| code.code() == "CX001");
-            let n_rows = value(&observer, &format!("SELECT count(*) FROM t WHERE id = {at}")).await?;
+            let n_rows =
+                value(&observer, &format!("SELECT count(*) FROM t WHERE id = {at}")).await?;
             ensure!(is_partial == (n_rows == "1"), "request {at}: {n_rows} rows after {error:#}");
             n_partial += usize::from(is_partial);
         }

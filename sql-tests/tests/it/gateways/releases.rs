@@ -95,7 +95,7 @@ fn the_version_of_a_cluster_rises_when_all_speak_it_and_never_falls() -> Result<
         let gateway = join(&service, Role::Gateway, 4, NEXT).await?;
         tokio::time::sleep(RETURN_WAIT).await;
         ensure!(version(&gateway).await? == 9);
-        is_refused(&service, Role::Shard, LATER, "the release between").await?;
+        is_refused(&service, Role::Shard, LATER, "the intermediate release").await?;
         // An unreachable shard may return with its old release.
         drop(shard);
         ensure!(version(&gateway).await? == 9);

@@ -31,7 +31,7 @@ fn sighup_applies_a_good_configuration_and_keeps_the_old_one_after_an_error() ->
     fs::write(path("key"), rcgen::KeyPair::generate()?.serialize_pem())?;
     let tls = format!("tls_cert = {:?}\ntls_key = {:?}", path("crt"), path("key"));
     fs::write(path("config"), format!("max_connections = 30\nmemory = '1GB'\n{tls}"))?;
-    hang_up(&server, "do not fit")?;
+    hang_up(&server, "do not match")?;
     assert_eq!(value(&mut old, "SELECT pg_reload_conf()")?, "f");
     assert_eq!(settings()?, "20 off");
 

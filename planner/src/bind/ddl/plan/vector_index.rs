@@ -166,8 +166,7 @@ pub(super) fn check_metric(table: &Table) -> Result<(), PlanError> {
         over_it.filter(|(index, _)| columns_of_index(index).contains(&embedding)).collect();
     match over_it.first() {
         Some((index, spec)) if over_it.iter().all(|(_, spec)| spec.metric != metric) => {
-            let message =
-                format!("index \"{}\" uses a different distance metric", index.name);
+            let message = format!("index \"{}\" uses a different distance metric", index.name);
             Err(invalid(message)
                 .with_detail(format!("Its operator class is {}.", class_of(spec)))
                 .with_hint(
