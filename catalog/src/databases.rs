@@ -3,10 +3,7 @@
 //! One catalog version contains all databases. A session works with a view that omits the objects
 //! of other databases. `merge` applies its changes to the whole catalog.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_errors::PlanError;
 use cortex_shard_api::{Oid, ShardId};
@@ -174,6 +171,7 @@ impl Catalog {
 
     /// Removes a database with all its objects.
     pub fn drop_database(&mut self, oid: Oid) {
+        let mut dropped: BTreeSet<Oid> = self.known_objects().collect();
         self.databases.remove(&oid);
         self.session_defaults.remove(&oid);
         self.schemas.retain(|_, schema| schema.database != oid);
@@ -185,9 +183,8 @@ impl Catalog {
         self.types.retain(|_, it| is_left(it.schema));
         self.drop_unused_groups();
         self.rebuild_names();
-        let known: BTreeMap<Oid, ()> = self.known_objects().map(|oid| (oid, ())).collect();
-        self.comments
-            .retain(|key, _| known.contains_key(&key.object) || key.object < Oid::FIRST_USER);
+        self.known_objects().for_each(|kept| _ = dropped.remove(&kept));
+        dropped.into_iter().for_each(|object| self.remove_comments(object));
     }
 
     /// Returns all objects that can have a comment, except built-in ones.

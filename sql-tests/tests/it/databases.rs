@@ -74,6 +74,23 @@ fn idle_database_sees_swapped_names_and_no_changes_of_another_database() -> Resu
 }
 
 #[test]
+fn drop_database_keeps_the_extensions_and_comments_of_other_databases() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut first = server.connect()?;
+    first.simple("CREATE EXTENSION pgcrypto; CREATE TABLE t (); COMMENT ON TABLE t IS 'kept'")?;
+    first.simple("CREATE DATABASE other")?;
+    let mut other = in_database(&server, "other")?;
+    other.simple("CREATE TABLE t (); COMMENT ON TABLE t IS 'dropped'")?;
+    first.simple("DROP DATABASE other WITH (FORCE)")?;
+    let extensions = "SELECT count(*) FROM pg_extension WHERE extname = 'pgcrypto'";
+    assert_eq!(value(&mut first, extensions)?, "1");
+    let comments = "SELECT string_agg(description, ' ') FROM pg_description
+                    WHERE description IN ('kept', 'dropped')";
+    assert_eq!(value(&mut first, comments)?, "kept");
+    Ok(())
+}
+
+#[test]
 fn three_part_names_reach_only_the_current_database() -> Result<()> {
     let server = CortexServer::start(1)?;
     let mut first = server.connect()?;
