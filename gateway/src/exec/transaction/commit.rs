@@ -185,9 +185,12 @@ fn only_rows_committed(cause: PgError) -> PgError {
     if cause.code == SqlState::STATEMENT_COMPLETION_UNKNOWN {
         return cause;
     }
-    let message = "the transaction's rows were committed, but its schema changes were not";
+    let message = "the transaction was committed on the shards, but its schema changes were not";
     PgError::new(SqlState::PARTIAL_COMMIT, message)
-        .with_detail(format!("Catalog: not committed: {}.", cause.message))
+        .with_detail(format!(
+            "Any rows that it wrote are committed.\nCatalog: not committed: {}.",
+            cause.message
+        ))
         .with_hint(
             "Repeat the schema changes, and the writes to tables that they create or rewrite.",
         )

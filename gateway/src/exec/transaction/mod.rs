@@ -187,6 +187,7 @@ impl Transaction {
             return false;
         }
         self.touched.clear();
+        self.has_row_writes = false;
         self.references.clear();
         self.put_off.clear();
         true
