@@ -211,7 +211,9 @@ fn a_shard_that_hangs_holds_up_nobody_longer_than_the_statement_may_take() -> Re
     case.ok(&format!("UPDATE t SET v = 1 WHERE id IN ({there}, {gone})"))?;
     case.ok("SET LOCAL statement_timeout = '300ms'")?;
     case.health(LOST, Health::Hangs);
-    case.needs("COMMIT", LOST)?;
+    let error = case.fails("COMMIT", "57014")?;
+    let names_shard = |detail: &String| detail.starts_with(&format!("Shard {LOST} "));
+    ensure!(error.detail.as_ref().is_some_and(names_shard), "{error:?}");
     // A cancel gets through, too.
     let (key, mut other) = (case.client.cancel_key.clone(), case.database.connect()?);
     let cancel = std::thread::spawn(move || {
