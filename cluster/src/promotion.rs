@@ -193,7 +193,9 @@ pub async fn promote(
         };
         meta.change_replicas(shard, ReplicaChange::Promote(promotion)).await?;
     }
-    await_lead(chosen, term).await?;
+    // In a failover, another survivor with an equal log may win the election that follows.
+    let rivals = if wanted.is_none() && !is_led && is_elected { &pledged[..] } else { &[] };
+    let node = await_lead(chosen, rivals, term).await?;
     Ok(Promoted { node, given_up })
 }
 
@@ -296,12 +298,21 @@ async fn pledge_all(asked: &[Asked], begins_epoch: bool) -> (Term, Vec<Asked>) {
     (term, join_all(asked.iter().map(|it| it.pledge(term))).await)
 }
 
-async fn await_lead(chosen: &Asked, term: Term) -> Result<(), PgError> {
+/// Waits until `chosen` or one of `rivals` leads in `term` or later, and returns its node.
+async fn await_lead(chosen: &Asked, rivals: &[Asked], term: Term) -> Result<NodeId, PgError> {
     let begun = Instant::now();
+    let leads = |status: &ReplicaStatus| status.role == ReplicaRole::Leader && status.term >= term;
     loop {
         let status = chosen.client.replica_status().await?;
-        if status.role == ReplicaRole::Leader && status.term >= term {
-            return Ok(());
+        if leads(&status) {
+            return Ok(chosen.replica.node);
+        }
+        // A rival can lead only after an election in a later term.
+        for rival in rivals.iter().filter(|it| status.term > term && it.status.is_some()) {
+            let status = tokio::time::timeout(ANSWER_WAIT, rival.client.replica_status()).await;
+            if status.is_ok_and(|status| status.is_ok_and(|status| leads(&status))) {
+                return Ok(rival.replica.node);
+            }
         }
         if begun.elapsed() > LEAD_MAX {
             let node = chosen.replica.node;
