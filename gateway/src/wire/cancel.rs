@@ -155,7 +155,13 @@ impl Guard {
                 return Poll::Ready(match (done, interruption.take()) {
                     // The statement stopped on request. Report the actual reason.
                     (Err(error), why) if error.code == SqlState::QUERY_CANCELED => {
-                        Err(why.or_else(|| self.interrupted(cx)).unwrap_or(error))
+                        Err(match why.or_else(|| self.interrupted(cx)) {
+                            Some(mut reason) => {
+                                reason.detail = reason.detail.take().or(error.detail.clone());
+                                reason
+                            }
+                            None => error,
+                        })
                     }
                     (done, _) => done,
                 });
