@@ -4,10 +4,9 @@
 //! not reused. The source allocates from a range that was durably reserved for this gateway. After
 //! a crash, allocation resumes after that range.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use cortex_errors::{PlanError, PlanErrorKind};
 use cortex_shard_api::{Oid, StorageId};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Counters up to a reserved limit.
 #[derive(Debug)]
@@ -32,7 +31,7 @@ impl IdSource {
     }
 
     fn range(&self) -> MutexGuard<'_, Range> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the number of IDs left in the reservation.

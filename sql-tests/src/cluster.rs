@@ -13,12 +13,12 @@ use std::{
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
 use rand::Rng;
 use tempfile::TempDir;
 
@@ -480,7 +480,7 @@ pub fn terminate(process_id: u32) -> Result<()> {
 /// A cluster chooses all of its ports before it binds any, so a bind alone cannot detect a repeat.
 pub fn free_port() -> Result<u16> {
     static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let mut returned = RETURNED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut returned = RETURNED.lock();
     let mut random = rand::rng();
     for _ in 0..PORT_TRIES {
         let port = random.random_range(PORTS);

@@ -4,12 +4,10 @@
 //! the change fails. Entries are local to this gateway. They only affect how long other
 //! transactions wait for the table (`TableLocks`).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_shard_api::{Oid, TableDescriptor, TxnId, descriptor::Placement};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The current phase of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +62,7 @@ struct State {
 
 impl TableChanges {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change of the map is one insert, update or remove.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn list(&self) -> Vec<TableChange> {

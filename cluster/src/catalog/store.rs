@@ -10,7 +10,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex as SyncMutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -27,6 +27,7 @@ use cortex_shard_api::{
     cluster::{ClusterLock, Report},
     descriptor::Fence,
 };
+use parking_lot::{Mutex as SyncMutex, MutexGuard};
 use tokio::sync::{Mutex, watch};
 
 use super::{databases::Views, expiring, objects};
@@ -193,8 +194,7 @@ impl CatalogStore {
     }
 
     pub(super) fn views(&self) -> MutexGuard<'_, Views> {
-        // An incomplete view is rebuilt.
-        self.views.lock().unwrap_or_else(PoisonError::into_inner)
+        self.views.lock()
     }
 
     /// Returns the number of the current version, without touching its reference count.

@@ -1,7 +1,7 @@
 //! Runs the golden files `tests/parse/*.txt`.
 //!
 //! A case is a statement, `----`, and the result: the canonical text, the AST with spans and the
-//! parameters, or the error with its caret. `CORTEX_GOLDEN=1 cargo test -p cortexql` rewrites the
+//! parameters, or the error with its caret. `UPDATE_EXPECT=1 cargo test -p cortexql` rewrites the
 //! files.
 
 use std::{fmt::Write, fs, path::Path};
@@ -61,11 +61,7 @@ fn statements_are_what_the_files_say() {
         for block in replayed.split("\n\n").filter(|block| block.contains("\n----")) {
             assert_eq!(block.contains("\nERROR:  "), is_error_file, "{path:?}: {block}");
         }
-        if std::env::var_os("CORTEX_GOLDEN").is_some() {
-            fs::write(&path, &replayed).expect("the file");
-        } else {
-            assert!(text == replayed, "{path:?}: CORTEX_GOLDEN=1 rewrites it\n{replayed}");
-        }
+        expect_test::expect_file![&path].assert_eq(&replayed);
         n_files += 1;
     }
     assert!(n_files >= 6, "the golden files are missing");

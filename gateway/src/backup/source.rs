@@ -5,15 +5,16 @@
 
 use std::{error::Error as _, io::ErrorKind, path::Path, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow};
 use cortex_shard_api::{ShardId, cluster::Report};
-use rustls_pki_types::ServerName;
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::TcpStream,
+use tokio::net::TcpStream;
+use tokio_postgres::{
+    Client, NoTls, Statement,
+    config::{ChannelBinding, SslMode},
+    tls::{MakeTlsConnect, TlsConnect},
+    types::Type,
 };
-use tokio_postgres::{Client, NoTls, Statement, config::SslMode, types::Type};
-use tokio_rustls::TlsConnector;
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::copy;
 use crate::{
@@ -23,9 +24,6 @@ use crate::{
 
 /// A cluster that accepts no connection within this time is unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The SSLRequest message: a length, and a special code in place of the protocol version.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
 /// A shard state that is pinned for reading.
 pub struct PinnedState {
@@ -62,8 +60,8 @@ impl Source {
         let stream = TcpStream::connect(&login.address).await?;
         stream.set_nodelay(true)?;
         let client = match &login.tls_ca {
-            Some(ca) => begin(encrypt(stream, &login.address, ca).await?, login).await?,
-            None => begin(stream, login).await?,
+            Some(ca) => begin(stream, login, SslMode::Require, tls(&login.address, ca)?).await?,
+            None => begin(stream, login, SslMode::Disable, NoTls).await?,
         };
         let types = [Type::INT4, Type::INT8, Type::BYTEA];
         let read = "SELECT pages, next FROM cortex.backup_read($1, $2, $3)";
@@ -121,57 +119,56 @@ impl Source {
     }
 }
 
-async fn begin<S>(stream: S, login: &Login) -> Result<Client>
+async fn begin<T>(stream: TcpStream, login: &Login, mode: SslMode, tls: T) -> Result<Client>
 where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    T: TlsConnect<TcpStream, Stream: Send + 'static>,
 {
     let mut config = tokio_postgres::Config::new();
-    config.user(&login.user).dbname("postgres").application_name("cortexdb backup");
-    // The stream is already encrypted if TLS was requested.
-    config.ssl_mode(SslMode::Disable);
+    config.user(&login.user).dbname("postgres").application_name("cortexdb backup").ssl_mode(mode);
+    // Without TLS there is no channel, and with TLS the certificate is verified.
+    config.channel_binding(ChannelBinding::Disable);
     if let Some(password) = &login.password {
         config.password(password);
     }
-    let (client, connection) = config.connect_raw(stream, NoTls).await.map_err(|error| {
-        let why = error.source().map(ToString::to_string);
-        match why.as_deref() {
-            Some("password missing") => anyhow!("the server requires a password: set PGPASSWORD"),
-            _ => said(error),
-        }
-    })?;
+    let (client, connection) = config.connect_raw(stream, tls).await.map_err(not_connected)?;
     // A connection error surfaces in the next query.
     tokio::spawn(connection);
     Ok(client)
 }
 
-/// Starts TLS as a PostgreSQL client does. The certificate must be valid for the host name.
-async fn encrypt(
-    mut stream: TcpStream,
+/// Returns a TLS connector that requires a certificate for the host name of `address`.
+fn tls(
     address: &str,
     ca: &Path,
-) -> Result<tokio_rustls::client::TlsStream<TcpStream>> {
+) -> Result<impl TlsConnect<TcpStream, Stream: Send + 'static> + use<>> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = super::verifier::Verifier::read(ca, provider.clone())?;
-    stream.write_all(&SSL_REQUEST).await?;
-    if stream.read_u8().await? != b'S' {
-        bail!(
-            "the server does not offer TLS: start it with --tls-cert and --tls-key, or omit \
-             --tls-ca"
-        );
-    }
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    let name = ServerName::try_from(host)?;
-    let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-    connected.map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => anyhow!("the server's certificate was rejected: {error}"),
-        _ => error.into(),
-    })
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let mut connector = MakeRustlsConnect::new(config);
+    Ok(MakeTlsConnect::<TcpStream>::make_tls_connect(&mut connector, host)?)
+}
+
+/// Converts a login error, and names the remedy where there is one.
+fn not_connected(error: tokio_postgres::Error) -> anyhow::Error {
+    let Some(cause) = error.source() else { return said(error) };
+    let kind = cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+    match cause.to_string().as_str() {
+        "password missing" => anyhow!("the server requires a password: set PGPASSWORD"),
+        "server does not support TLS" => anyhow!(
+            "the server does not offer TLS: start it with --tls-cert and --tls-key, or omit \
+             --tls-ca"
+        ),
+        cause if kind == Some(ErrorKind::InvalidData) => {
+            anyhow!("the server's certificate was rejected: {cause}")
+        }
+        _ => said(error),
+    }
 }
 
 /// Converts an error, keeping the server's message.

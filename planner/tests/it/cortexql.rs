@@ -1,7 +1,7 @@
 //! Golden tests of the SQL that CortexQL statements are lowered to: `tests/cortexql/*.txt`.
 //!
 //! A case is a statement, `----`, and the resulting SQL or error. A preceding line `types int4,
-//! text` gives the types that a client declares for `$1` and `$2`. `CORTEX_GOLDEN=1 cargo test -p
+//! text` gives the types that a client declares for `$1` and `$2`. `UPDATE_EXPECT=1 cargo test -p
 //! cortex-planner` rewrites the expected output. Schema changes are not syntax trees, so their
 //! expected SQL is not generated, and is compared by its effect.
 
@@ -117,11 +117,7 @@ fn statements_become_the_sql_that_the_files_say() {
         let path = entry.expect("a file").path();
         let text = fs::read_to_string(&path).expect("a text");
         let replayed = replay(&text, &namespace);
-        if std::env::var_os("CORTEX_GOLDEN").is_some() {
-            fs::write(&path, &replayed).expect("a file to write");
-        } else {
-            assert!(text == replayed, "{path:?}: CORTEX_GOLDEN=1 rewrites it\n{replayed}");
-        }
+        expect_test::expect_file![&path].assert_eq(&replayed);
         n_files += 1;
     }
     assert!(n_files >= 4, "the golden files are missing");

@@ -1,7 +1,7 @@
 //! Golden plans: `tests/explain/*.txt`, one file for each rule.
 //!
 //! A case is a head line `explain shards=4 expect=Rule expect-not=Rule`, a query, `----` and the plan. `expect=` means that the
-//! plan would be another one without the rule (or the operator `VectorTopK`). `CORTEX_GOLDEN=1 cargo test -p cortex-planner` rewrites the plans.
+//! plan would be another one without the rule (or the operator `VectorTopK`). `UPDATE_EXPECT=1 cargo test -p cortex-planner` rewrites the plans.
 
 use std::{fmt::Write, fs, path::Path};
 
@@ -62,11 +62,7 @@ async fn plans_are_what_the_files_say() {
         let text = fs::read_to_string(&path).expect("a text");
         let name = path.file_name().expect("a name").to_string_lossy();
         let replayed = replay(&text, &name).await;
-        if std::env::var_os("CORTEX_GOLDEN").is_some() {
-            fs::write(&path, &replayed).expect("a file to write");
-        } else {
-            assert!(replayed == text, "{name} should be\n{replayed}");
-        }
+        expect_test::expect_file![&path].assert_eq(&replayed);
         n_files += 1;
     }
     assert!(n_files >= 3);

@@ -407,10 +407,10 @@ fn shapes() -> String {
     format!("answers\n{}{}", answers.collect::<String>(), shapes.to_text())
 }
 
-/// Compares the current shapes with a stored file. `CORTEX_GOLDEN=1` rewrites the file.
+/// Compares the current shapes with a stored file. `UPDATE_EXPECT=1` rewrites the file.
 fn check(name: &str, found: &str, may_grow: bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/shapes").join(name);
-    if !may_grow && std::env::var_os("CORTEX_GOLDEN").is_some() {
+    if !may_grow && std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::write(&path, found).expect("a file that can be written");
     }
     let known = std::fs::read_to_string(&path).expect(name);
@@ -424,11 +424,11 @@ fn check(name: &str, found: &str, may_grow: bool) {
         assert_eq!(
             parts, now,
             "{name}: {ty} is not what it was. See \"Versions\" in docs/format/wire.md. The file of a \
-             version that no release has yet is made anew with CORTEX_GOLDEN=1"
+             version that no release has yet is made anew with UPDATE_EXPECT=1"
         );
     }
     let new: Vec<&str> = found_types.into_keys().collect();
-    assert!(may_grow || new.is_empty(), "{name} lacks {new:?}: CORTEX_GOLDEN=1 adds them");
+    assert!(may_grow || new.is_empty(), "{name} lacks {new:?}: UPDATE_EXPECT=1 adds them");
 }
 
 /// Each type with its parts, a line for each.

@@ -257,3 +257,25 @@ fn who_copies_a_database_needs_a_password() -> Result<()> {
     ensure!(!folder.exists(), "a refused backup made a folder");
     done(backup()?.env("PGPASSWORD", "it's secret"))
 }
+
+#[test]
+fn backup_over_tls_requires_a_trusted_certificate() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    for name in ["own", "other"] {
+        let pair = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+        fs::write(path(&format!("{name}.crt")), pair.cert.pem())?;
+        fs::write(path(&format!("{name}.key")), pair.signing_key.serialize_pem())?;
+    }
+    let backup = |server: &CortexServer, trusted: &str| {
+        let mut command = program("backup")?;
+        command.args([&path("copy"), "--connect", &address(&server.target)]);
+        command.args(["--tls-ca", &path(trusted)]);
+        anyhow::Ok(command)
+    };
+    refused(&mut backup(&CortexServer::start(1)?, "own.crt")?, &["does not offer TLS"])?;
+    let flags = ["--tls-cert", &path("own.crt"), "--tls-key", &path("own.key")];
+    let server = CortexServer::start_with(1, &flags)?;
+    refused(&mut backup(&server, "other.crt")?, &["certificate was rejected"])?;
+    done(&mut backup(&server, "own.crt")?)
+}

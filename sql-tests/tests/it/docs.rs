@@ -2,7 +2,7 @@
 //!
 //! - Each `sql` block runs in psql. If a `text` block follows, it must equal psql's output.
 //!   Otherwise no statement may fail. All blocks of a page share one session, and
-//!   `CORTEX_GOLDEN=1` writes the output into the page.
+//!   `UPDATE_EXPECT=1` writes the output into the page.
 //! - Commands in `sh` blocks run in order (`shell`), and so does the Python tutorial (`python`).
 //! - Tables of settings and flags are compared with the program, in both directions. So are the
 //!   functions and views of docs/reference.md (`sql_reference`).
@@ -192,11 +192,11 @@ pub(crate) fn examples_run_on(name: &str, text: &str, target: &Target) -> Result
         rest = behind;
     }
     written += rest;
-    if std::env::var_os("CORTEX_GOLDEN").is_some() {
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::write(path_of(name), page(name)?.replace(text, &written))?;
     } else if let Some((old, new)) = text.lines().zip(written.lines()).find(|(old, new)| old != new)
     {
-        bail!("{name}: {old}\npsql shows: {new}\nCORTEX_GOLDEN=1 updates the page");
+        bail!("{name}: {old}\npsql shows: {new}\nUPDATE_EXPECT=1 updates the page");
     }
     Ok(())
 }

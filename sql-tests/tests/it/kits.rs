@@ -8,11 +8,11 @@ use std::{
     hash::{DefaultHasher, Hasher},
     path::{Path, PathBuf},
     process::Command,
-    sync::{Mutex, PoisonError},
 };
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::note_skip;
+use parking_lot::Mutex;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Kit {
@@ -86,7 +86,7 @@ impl Kit {
     pub fn install(self) -> Result<Option<PathBuf>> {
         /// Several tests want the same packages.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-        let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = ONE_AT_A_TIME.lock();
         let folder = self.folder()?;
         let used = folder.join(self.used());
         if used.exists() {

@@ -1,13 +1,11 @@
 //! `cargo xtask package`: builds the binary packages, a server archive and a Python wheel.
 //!
-//! This file builds the binary and chooses the contents of each package. `elf` and `zip` handle the
-//! file formats. The other packaged files are in `packaging/`.
+//! This file builds the binary and chooses the contents of each package. `elf` reads what the
+//! binary requires. The other packaged files are in `packaging/`.
 
 mod elf;
 
 mod wheel;
-
-mod zip;
 
 use std::{
     fs::{self, File},

@@ -3,14 +3,16 @@
 use std::{
     fmt::Write as _,
     fs::File,
+    io::Write as _,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
+use zip::{CompressionMethod, DateTime, ZipWriter, write::SimpleFileOptions};
 
-use super::{Program, VERSION, licence, zip::Zip};
+use super::{Program, VERSION, licence};
 
 const MODULE: &str = include_str!("../../../packaging/python/__init__.py");
 const MAIN: &str = include_str!("../../../packaging/python/__main__.py");
@@ -54,9 +56,16 @@ pub fn make(program: &Program, out: &Path) -> Result<PathBuf> {
 
     let path = out.join(format!("cortexdb-{VERSION}-{tag}.whl"));
     let file = File::create(&path).with_context(|| path.display().to_string())?;
-    let mut zip = Zip::new(file, program.compression);
+    let mut zip = ZipWriter::new(file);
+    let options = match program.compression.level() {
+        0 => SimpleFileOptions::default().compression_method(CompressionMethod::Stored),
+        _ => SimpleFileOptions::default().compression_method(CompressionMethod::Deflated),
+    };
+    // A fixed time makes the archive reproducible.
+    let options = options.last_modified_time(DateTime::default());
     for (name, mode, bytes) in &files {
-        zip.add(name, *mode, bytes)?;
+        zip.start_file(name, options.unix_permissions(*mode))?;
+        zip.write_all(bytes)?;
     }
     zip.finish()?.sync_all()?;
     Ok(path)

@@ -31,10 +31,7 @@ mod upgrade;
 mod vectors;
 
 use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     thread,
 };
 
@@ -44,6 +41,7 @@ use cortex_sql_tests::{
     client::Target,
     transfers::{Bank, Ledger},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 const WRITERS: usize = 3;
 
@@ -51,7 +49,7 @@ const WRITERS: usize = 3;
 /// processes.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+    ALONE.lock()
 }
 
 /// Runs `disturb` while clients write and watch over all gateways; then everything must be exact.

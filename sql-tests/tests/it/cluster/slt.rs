@@ -3,10 +3,7 @@
 
 use std::{
     path::Path,
-    sync::{
-        PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -19,6 +16,7 @@ use cortex_sql_tests::{
     patience::await_value,
     slt::{self, Outcome, Protocol},
 };
+use parking_lot::RwLock;
 
 use super::faults::leader;
 use crate::matrix::{cortex_case, files, in_schema, is_plan};
@@ -86,7 +84,7 @@ fn kill(
         if is_over.load(Ordering::Relaxed) {
             break;
         }
-        let _disturbing = calm.write().unwrap_or_else(PoisonError::into_inner);
+        let _disturbing = calm.write();
         let node: Node = leader(&mut client, shard)?;
         cluster.kill(node)?;
         cluster.restart(node)?;
@@ -101,7 +99,7 @@ fn answer(file: &Path, target: &Target, calm: &RwLock<()>) -> Result<()> {
     let case = cortex_case(target, Protocol::Extended, &["sharded", "extended", "processes"]);
     for n in 0.. {
         let is_calm = n >= DISTURBED_MAX;
-        let _calm = is_calm.then(|| calm.read().unwrap_or_else(PoisonError::into_inner));
+        let _calm = is_calm.then(|| calm.read());
         let outcome = in_schema(target, file, &case, |case| slt::run_file(file, case));
         let error = match outcome {
             Ok(outcome) => match wrong(outcome) {

@@ -5,7 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -27,6 +27,7 @@ use cortex_shard_api::{
     vector::{BuildPhase, NearestRequest, NearestRows, VectorIndexStatus},
 };
 use futures::StreamExt;
+use parking_lot::Mutex;
 
 /// What happens to a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +98,7 @@ const LOOK: Duration = Duration::from_millis(5);
 
 impl Faults {
     fn seen<T>(&self, shard: ShardId, look: impl FnOnce(&mut Seen) -> T) -> T {
-        let mut shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shards = self.shards.lock();
         look(shards.entry(shard).or_default())
     }
 
@@ -115,7 +116,7 @@ impl Faults {
     /// The shard forgets every open transaction, as a restarted process or a new connection does.
     pub fn restart(&self, shard: u32) {
         let begun = self.seen(ShardId(shard), |seen| std::mem::take(&mut seen.begun));
-        let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let clients = self.clients.lock();
         let client = clients.get(&ShardId(shard)).cloned();
         drop(clients);
         for txn in &begun {
@@ -132,11 +133,11 @@ impl Faults {
 
     /// Accepts `fresh` fragments, then rejects `stale` fragments as if the schema had changed.
     pub fn make_stale(&self, fresh: u64, stale: u64) {
-        *self.stale.lock().unwrap_or_else(PoisonError::into_inner) = (fresh, stale);
+        *self.stale.lock() = (fresh, stale);
     }
 
     fn is_stale(&self) -> bool {
-        let mut left = self.stale.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut left = self.stale.lock();
         match *left {
             (0, 0) => false,
             (0, stale) => {
@@ -152,11 +153,11 @@ impl Faults {
 
     /// Returns the counts of read requests by name, and resets them.
     pub fn asked(&self) -> BTreeMap<&'static str, u64> {
-        std::mem::take(&mut *self.asked.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.asked.lock())
     }
 
     fn ask(&self, name: &'static str) {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asked = self.asked.lock();
         *asked.entry(name).or_default() += 1;
     }
 
@@ -183,13 +184,13 @@ impl Faults {
 
     /// Resets the commit counter and assigns faults to commits by number.
     pub fn plan(&self, faults: impl IntoIterator<Item = (u64, Fault)>) {
-        *self.planned.lock().unwrap_or_else(PoisonError::into_inner) = faults.into_iter().collect();
+        *self.planned.lock() = faults.into_iter().collect();
         self.commits.store(0, Ordering::SeqCst);
         self.writes.store(0, Ordering::SeqCst);
     }
 
     pub fn refuse_next_validation(&self) {
-        *self.refuse_validation.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.refuse_validation.lock() = true;
     }
 
     /// Pauses or resumes the replication of changes to reference table copies.
@@ -214,7 +215,7 @@ impl Faults {
 
     fn next(&self) -> Option<Fault> {
         let n = self.commits.fetch_add(1, Ordering::SeqCst) + 1;
-        self.planned.lock().unwrap_or_else(PoisonError::into_inner).remove(&n)
+        self.planned.lock().remove(&n)
     }
 }
 
@@ -226,7 +227,7 @@ pub struct Faulty {
 
 impl Faulty {
     pub fn new(shard: Arc<dyn ShardClient>, faults: Arc<Faults>) -> Faulty {
-        let mut clients = faults.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = faults.clients.lock();
         clients.insert(shard.id(), shard.clone());
         drop(clients);
         Faulty { shard, faults }
@@ -318,9 +319,7 @@ impl ShardClient for Faulty {
 
     async fn validate(&self, txn: TxnId) -> Result<(), ShardError> {
         self.arrive_in(Some(txn)).await?;
-        let refuse = std::mem::take(
-            &mut *self.faults.refuse_validation.lock().unwrap_or_else(PoisonError::into_inner),
-        );
+        let refuse = std::mem::take(&mut *self.faults.refuse_validation.lock());
         let valid = if refuse { Err(self.unavailable()) } else { self.shard.validate(txn).await };
         if self.faults.seen(self.id(), |seen| std::mem::take(&mut seen.down_after_validation)) {
             self.faults.set_health(self.id().0, Health::Down);

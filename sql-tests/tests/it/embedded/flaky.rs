@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -27,6 +27,7 @@ use cortex_shard_api::{
     moves::{ApplyMoving, HoldRanges, MovePosition, MovingRequest, MovingRows, TableRanges},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// One in this many requests gets a fault.
@@ -128,7 +129,7 @@ impl Weather {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[derive(Debug)]

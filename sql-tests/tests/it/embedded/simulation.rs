@@ -9,7 +9,7 @@ use std::{
     ops::Range,
     path::Path,
     sync::{
-        Arc, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicI64, Ordering},
     },
     thread,
@@ -441,7 +441,7 @@ fn run_seeds(seeds: impl Iterator<Item = u64>) -> Result<(u64, u64)> {
             Ok(Phase::Aborted) => aborted += 1,
             Ok(_) => done += 1,
             Err(error) => {
-                let story = simulation.weather.story.lock().unwrap_or_else(PoisonError::into_inner);
+                let story = simulation.weather.story.lock();
                 let status = client.simple("SELECT * FROM cortex.rebalance_status()");
                 let last = status.ok().and_then(|reply| reply.text().into_iter().next_back());
                 let story = story.join("\n");

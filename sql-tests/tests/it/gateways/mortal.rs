@@ -1,11 +1,7 @@
 //! Cluster clients that simulate a gateway crash. After the crash no request is executed, as if the
 //! process had been killed.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -28,6 +24,7 @@ use cortex_shard_api::{
     },
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
+use parking_lot::Mutex;
 
 /// Crash point of a gateway: the n-th shard request after `arm`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +49,8 @@ struct Lived {
 }
 
 impl Life {
-    fn lived(&self) -> std::sync::MutexGuard<'_, Lived> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lived(&self) -> parking_lot::MutexGuard<'_, Lived> {
+        self.0.lock()
     }
 
     /// Sets the crash point and starts counting requests.
