@@ -90,7 +90,7 @@ pub enum SqlType {
 }
 
 macro_rules! types {
-    ($($variant:ident, $oid:literal, $array_oid:literal, $name:literal, $sql:literal;)*) => {
+    ($($variant:ident, $oid:literal, $array_oid:literal, $name:literal, $sql:literal, $since:expr;)*) => {
         /// Every scalar type.
         pub const SCALARS: &[SqlType] = &[$(SqlType::$variant),*];
 
@@ -101,6 +101,15 @@ macro_rules! types {
                     $(SqlType::$variant => $oid,)*
                     SqlType::Enum(ty) => ty.oid,
                     SqlType::Array(element) => element.array_oid(),
+                }
+            }
+
+            /// Returns the first shard protocol version that supports the type.
+            pub const fn since(self) -> u32 {
+                match self {
+                    $(SqlType::$variant => $since,)*
+                    SqlType::Enum(_) => 10,
+                    SqlType::Array(element) => element.since(),
                 }
             }
 
@@ -162,61 +171,63 @@ macro_rules! types {
     };
 }
 
+// A row has the OID, the OID of the array type, two names, and the first protocol version.
+//
 // Types without an array form have an unreachable array OID, above 10 million. The vector types have OIDs of
 // `Oid::EXTENSIONS`: pgvector's own differ from database to database.
 types! {
-    Bool, 16, 1000, "bool", "boolean";
-    Bytea, 17, 1001, "bytea", "bytea";
-    Char, 18, 1002, "char", "\"char\"";
-    Name, 19, 1003, "name", "name";
-    Int8, 20, 1016, "int8", "bigint";
-    Int2, 21, 1005, "int2", "smallint";
-    Int4, 23, 1007, "int4", "integer";
-    Regproc, 24, 1008, "regproc", "regproc";
-    Text, 25, 1009, "text", "text";
-    Oid, 26, 1028, "oid", "oid";
-    PgNodeTree, 194, 10_000_194, "pg_node_tree", "pg_node_tree";
-    Xid, 28, 1011, "xid", "xid";
-    Json, 114, 199, "json", "json";
-    Cidr, 650, 651, "cidr", "cidr";
-    Float4, 700, 1021, "float4", "real";
-    Float8, 701, 1022, "float8", "double precision";
-    Unknown, 705, 10_000_705, "unknown", "unknown";
-    Macaddr8, 774, 775, "macaddr8", "macaddr8";
-    Money, 790, 791, "money", "money";
-    Macaddr, 829, 1040, "macaddr", "macaddr";
-    Inet, 869, 1041, "inet", "inet";
-    Aclitem, 1033, 1034, "aclitem", "aclitem";
-    Bpchar, 1042, 1014, "bpchar", "character";
-    Varchar, 1043, 1015, "varchar", "character varying";
-    Date, 1082, 1182, "date", "date";
-    Time, 1083, 1183, "time", "time without time zone";
-    Timestamp, 1114, 1115, "timestamp", "timestamp without time zone";
-    Timestamptz, 1184, 1185, "timestamptz", "timestamp with time zone";
-    Interval, 1186, 1187, "interval", "interval";
-    Timetz, 1266, 1270, "timetz", "time with time zone";
-    Bit, 1560, 1561, "bit", "bit";
-    Varbit, 1562, 1563, "varbit", "bit varying";
-    Numeric, 1700, 1231, "numeric", "numeric";
-    Regprocedure, 2202, 2207, "regprocedure", "regprocedure";
-    Regoper, 2203, 2208, "regoper", "regoper";
-    Regoperator, 2204, 2209, "regoperator", "regoperator";
-    Regclass, 2205, 2210, "regclass", "regclass";
-    Regtype, 2206, 2211, "regtype", "regtype";
-    Record, 2249, 2287, "record", "record";
-    Void, 2278, 10_002_278, "void", "void";
-    Uuid, 2950, 2951, "uuid", "uuid";
-    Regconfig, 3734, 3735, "regconfig", "regconfig";
-    Regdictionary, 3769, 3770, "regdictionary", "regdictionary";
-    Jsonb, 3802, 3807, "jsonb", "jsonb";
-    Regnamespace, 4089, 4090, "regnamespace", "regnamespace";
-    Regrole, 4096, 4097, "regrole", "regrole";
-    Regcollation, 4191, 4192, "regcollation", "regcollation";
-    Vector, 9_000_001, 9_000_002, "vector", "vector";
-    Halfvec, 9_000_003, 9_000_004, "halfvec", "halfvec";
-    Sparsevec, 9_000_005, 9_000_006, "sparsevec", "sparsevec";
-    Citext, 9_000_007, 9_000_008, "citext", "citext";
-    Hstore, 9_000_009, 9_000_010, "hstore", "hstore";
+    Bool, 16, 1000, "bool", "boolean", VERSION_UNSAID;
+    Bytea, 17, 1001, "bytea", "bytea", VERSION_UNSAID;
+    Char, 18, 1002, "char", "\"char\"", VERSION_UNSAID;
+    Name, 19, 1003, "name", "name", VERSION_UNSAID;
+    Int8, 20, 1016, "int8", "bigint", VERSION_UNSAID;
+    Int2, 21, 1005, "int2", "smallint", VERSION_UNSAID;
+    Int4, 23, 1007, "int4", "integer", VERSION_UNSAID;
+    Regproc, 24, 1008, "regproc", "regproc", VERSION_UNSAID;
+    Text, 25, 1009, "text", "text", VERSION_UNSAID;
+    Oid, 26, 1028, "oid", "oid", VERSION_UNSAID;
+    PgNodeTree, 194, 10_000_194, "pg_node_tree", "pg_node_tree", 10;
+    Xid, 28, 1011, "xid", "xid", 10;
+    Json, 114, 199, "json", "json", VERSION_UNSAID;
+    Cidr, 650, 651, "cidr", "cidr", 10;
+    Float4, 700, 1021, "float4", "real", VERSION_UNSAID;
+    Float8, 701, 1022, "float8", "double precision", VERSION_UNSAID;
+    Unknown, 705, 10_000_705, "unknown", "unknown", VERSION_UNSAID;
+    Macaddr8, 774, 775, "macaddr8", "macaddr8", 10;
+    Money, 790, 791, "money", "money", 11;
+    Macaddr, 829, 1040, "macaddr", "macaddr", 10;
+    Inet, 869, 1041, "inet", "inet", 10;
+    Aclitem, 1033, 1034, "aclitem", "aclitem", 10;
+    Bpchar, 1042, 1014, "bpchar", "character", VERSION_UNSAID;
+    Varchar, 1043, 1015, "varchar", "character varying", VERSION_UNSAID;
+    Date, 1082, 1182, "date", "date", VERSION_UNSAID;
+    Time, 1083, 1183, "time", "time without time zone", VERSION_UNSAID;
+    Timestamp, 1114, 1115, "timestamp", "timestamp without time zone", VERSION_UNSAID;
+    Timestamptz, 1184, 1185, "timestamptz", "timestamp with time zone", VERSION_UNSAID;
+    Interval, 1186, 1187, "interval", "interval", VERSION_UNSAID;
+    Timetz, 1266, 1270, "timetz", "time with time zone", 11;
+    Bit, 1560, 1561, "bit", "bit", VERSION_UNSAID;
+    Varbit, 1562, 1563, "varbit", "bit varying", VERSION_UNSAID;
+    Numeric, 1700, 1231, "numeric", "numeric", VERSION_UNSAID;
+    Regprocedure, 2202, 2207, "regprocedure", "regprocedure", 10;
+    Regoper, 2203, 2208, "regoper", "regoper", 10;
+    Regoperator, 2204, 2209, "regoperator", "regoperator", 10;
+    Regclass, 2205, 2210, "regclass", "regclass", VERSION_UNSAID;
+    Regtype, 2206, 2211, "regtype", "regtype", VERSION_UNSAID;
+    Record, 2249, 2287, "record", "record", VERSION_UNSAID;
+    Void, 2278, 10_002_278, "void", "void", VERSION_UNSAID;
+    Uuid, 2950, 2951, "uuid", "uuid", VERSION_UNSAID;
+    Regconfig, 3734, 3735, "regconfig", "regconfig", 10;
+    Regdictionary, 3769, 3770, "regdictionary", "regdictionary", 10;
+    Jsonb, 3802, 3807, "jsonb", "jsonb", VERSION_UNSAID;
+    Regnamespace, 4089, 4090, "regnamespace", "regnamespace", VERSION_UNSAID;
+    Regrole, 4096, 4097, "regrole", "regrole", VERSION_UNSAID;
+    Regcollation, 4191, 4192, "regcollation", "regcollation", 10;
+    Vector, 9_000_001, 9_000_002, "vector", "vector", VERSION_UNSAID;
+    Halfvec, 9_000_003, 9_000_004, "halfvec", "halfvec", VERSION_UNSAID;
+    Sparsevec, 9_000_005, 9_000_006, "sparsevec", "sparsevec", VERSION_UNSAID;
+    Citext, 9_000_007, 9_000_008, "citext", "citext", 10;
+    Hstore, 9_000_009, 9_000_010, "hstore", "hstore", 10;
 }
 
 impl SqlType {
@@ -232,31 +243,6 @@ impl SqlType {
         }
         let scalar = SqlType::Enum(EnumType::unnamed(oid & !1));
         if oid.is_multiple_of(2) { Some(scalar) } else { scalar.array() }
-    }
-
-    /// Returns the first shard protocol version that supports the type.
-    pub const fn since(self) -> u32 {
-        match self {
-            SqlType::Array(element) => element.since(),
-            SqlType::Citext
-            | SqlType::Hstore
-            | SqlType::Inet
-            | SqlType::Cidr
-            | SqlType::Macaddr
-            | SqlType::Macaddr8
-            | SqlType::Xid
-            | SqlType::PgNodeTree
-            | SqlType::Aclitem
-            | SqlType::Regprocedure
-            | SqlType::Regoper
-            | SqlType::Regoperator
-            | SqlType::Regcollation
-            | SqlType::Regconfig
-            | SqlType::Regdictionary
-            | SqlType::Enum(_) => 10,
-            SqlType::Timetz | SqlType::Money => 11,
-            _ => VERSION_UNSAID,
-        }
     }
 
     /// The element type of an array.

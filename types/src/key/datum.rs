@@ -5,13 +5,19 @@
 //! sign of zero, trailing spaces of `char(n)`, and the form of an interval. The row stores the
 //! original value.
 
-use super::{KeyOrder, hstore, inet, jsonb, malformed, vector};
+use super::{
+    KeyOrder,
+    floats::{f32_of_ordered, ordered_f32},
+    jsonb, malformed,
+    strings::{bytes_len, decode_bytes, encode_bytes},
+    vector,
+};
 use crate::{
     error::ValueError,
     types::SqlType,
     value::{
         ArrayValue, Datum, Dimension, Interval, Numeric, TimeTz, array::DIMENSIONS_MAX, json,
-        macaddr, numeric, text::fold_case,
+        modules, numeric, text::fold_case,
     },
 };
 
@@ -33,10 +39,6 @@ const MORE_DIMENSIONS: [u8; 4] = [0xff; 4];
 /// higher one if inverted. This distinguishes keys from a release that let arrays start at the
 /// highest subscript.
 const N_DIMENSIONS: u8 = 0x80;
-
-/// A zero byte in a string is followed by this, the end of a string by `STRING_END`.
-const ZERO_ESCAPED: u8 = 0xff;
-const STRING_END: u8 = 0x01;
 
 const MICROS_PER_DAY: i128 = 86_400_000_000;
 const DAYS_PER_MONTH: i128 = 30;
@@ -90,12 +92,11 @@ fn encode_value(out: &mut Vec<u8>, value: &Datum, ty: SqlType) {
             encode_bytes(out, fold_case(text).as_bytes());
         }
         Datum::Text(text) if ty == SqlType::Record => crate::value::record::encode_key(text, out),
-        Datum::Text(text) if ty == SqlType::Hstore => hstore::encode(out, text),
-        Datum::Text(text) if ty.is_network() => inet::encode(out, text),
-        Datum::Text(text) if ty.is_macaddr() => out.extend(macaddr::bytes(text)),
-        Datum::Text(text) | Datum::Json(text) | Datum::Enum(text) => {
-            encode_bytes(out, text.as_bytes());
-        }
+        Datum::Text(text) => match modules::of(ty) {
+            Some(module) => module.encode_key(text, out),
+            None => encode_bytes(out, text.as_bytes()),
+        },
+        Datum::Json(text) | Datum::Enum(text) => encode_bytes(out, text.as_bytes()),
         Datum::Jsonb(text) => jsonb::encode(out, text),
         Datum::Bytea(bytes) => encode_bytes(out, bytes),
         Datum::Interval(interval) => {
@@ -162,59 +163,10 @@ fn decode_array(
     ArrayValue::known(element, &dimensions.collect::<Result<Vec<_>, ValueError>>()?, elements)
 }
 
-/// A number that orders as the value does: -0 is 0, NaN is the greatest. Never 0 for a finite value.
-pub(crate) fn ordered_f32(value: f32) -> u32 {
-    let bits = (if value.is_nan() { f32::NAN.abs() } else { value + 0.0 }).to_bits();
-    if bits >> 31 == 1 { !bits } else { bits | 1 << 31 }
-}
-
-pub(super) fn f32_of_ordered(ordered: u32) -> f32 {
-    f32::from_bits(if ordered >> 31 == 1 { ordered & !(1 << 31) } else { !ordered })
-}
-
 /// Returns the comparison value of an interval, with 30-day months and 24-hour days.
 fn interval_total(interval: &Interval) -> i128 {
     (i128::from(interval.months) * DAYS_PER_MONTH + i128::from(interval.days)) * MICROS_PER_DAY
         + i128::from(interval.micros)
-}
-
-pub(super) fn encode_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.reserve(bytes.len() + 2);
-    let mut rest = bytes;
-    while let Some(zero) = memchr::memchr(0, rest) {
-        out.extend_from_slice(&rest[..=zero]);
-        out.push(ZERO_ESCAPED);
-        rest = &rest[zero + 1..];
-    }
-    out.extend_from_slice(rest);
-    out.extend_from_slice(&[0, STRING_END]);
-}
-
-/// The length of an encoded string with its end. `flip` is 0xff in descending columns.
-pub(super) fn bytes_len(bytes: &[u8], flip: u8) -> Result<usize, ValueError> {
-    let mut at = 0;
-    loop {
-        let zero = bytes.get(at..).and_then(|rest| rest.iter().position(|byte| *byte == flip));
-        at += zero.ok_or_else(malformed)?;
-        match bytes.get(at + 1).map(|byte| byte ^ flip) {
-            Some(ZERO_ESCAPED) => at += 2,
-            Some(STRING_END) => return Ok(at + 2),
-            _ => return Err(malformed()),
-        }
-    }
-}
-
-/// Decodes an ascending string and returns how many bytes it took.
-pub(super) fn decode_bytes(bytes: &[u8]) -> Result<(Vec<u8>, usize), ValueError> {
-    let length = bytes_len(bytes, 0)?;
-    let mut decoded = Vec::with_capacity(length);
-    let mut rest = &bytes[..length - 2];
-    while let Some(zero) = rest.iter().position(|byte| *byte == 0) {
-        decoded.extend_from_slice(&rest[..=zero]);
-        rest = rest.get(zero + 2..).ok_or_else(malformed)?;
-    }
-    decoded.extend_from_slice(rest);
-    Ok((decoded, length))
 }
 
 /// Whether NULL is encoded at the start of `bytes`.
@@ -248,17 +200,13 @@ fn value_len(bytes: &[u8], ty: SqlType, descending: bool) -> Result<usize, Value
         SqlType::Interval | SqlType::Uuid => 16,
         SqlType::Void => 0,
         _ if ty.is_oid_like() => 4,
-        SqlType::Numeric | SqlType::Jsonb | SqlType::Hstore | SqlType::Array(_) if descending => {
+        SqlType::Numeric | SqlType::Jsonb | SqlType::Array(_) if descending => {
             // Rare, and their ends are not found by one byte: decode.
             let inverted: Vec<u8> = bytes.iter().map(|byte| !*byte).collect();
             value_len(&inverted, ty, false)?
         }
         SqlType::Numeric => numeric::key_len(bytes)?,
         SqlType::Jsonb => jsonb::decode(bytes)?.1,
-        SqlType::Hstore => hstore::len(bytes)?,
-        SqlType::Inet | SqlType::Cidr => inet::len(bytes, flip)?,
-        SqlType::Macaddr => 6,
-        SqlType::Macaddr8 => 8,
         SqlType::Array(element) => {
             let mut at = 0;
             while *bytes.get(at).ok_or_else(malformed)? != ARRAY_END {
@@ -273,7 +221,10 @@ fn value_len(bytes: &[u8], ty: SqlType, descending: bool) -> Result<usize, Value
         SqlType::Halfvec => vector::halfvec_len(bytes, flip)?,
         SqlType::Sparsevec => vector::sparsevec_len(bytes, flip)?,
         SqlType::Bit | SqlType::Varbit => bytes_len(bytes, flip)? + 1,
-        _ => bytes_len(bytes, flip)?,
+        _ => match modules::of(ty) {
+            Some(module) => module.key_len(ty, bytes, flip)?,
+            None => bytes_len(bytes, flip)?,
+        },
     })
 }
 
@@ -324,9 +275,6 @@ fn decode_value(bytes: &[u8], ty: SqlType) -> Result<Datum, ValueError> {
         _ if ty.is_oid_like() => Datum::Oid(u32::from_be_bytes(fixed(bytes)?)),
         SqlType::Bytea => Datum::Bytea(decode_bytes(bytes)?.0.into_boxed_slice()),
         SqlType::Jsonb => Datum::Jsonb(jsonb::decode(bytes)?.0.to_string().into_boxed_str()),
-        SqlType::Hstore => hstore::decode(bytes)?,
-        SqlType::Inet | SqlType::Cidr => inet::decode(bytes, ty)?,
-        SqlType::Macaddr | SqlType::Macaddr8 => macaddr::of_bytes(bytes),
         SqlType::Json => {
             let text = text(bytes)?;
             json::validate(&text)?;
@@ -346,7 +294,10 @@ fn decode_value(bytes: &[u8], ty: SqlType) -> Result<Datum, ValueError> {
         SqlType::Halfvec => Datum::Halfvec(vector::decode_halfvec(bytes)?),
         SqlType::Sparsevec => Datum::Sparsevec(Box::new(vector::decode_sparsevec(bytes)?)),
         SqlType::Bit | SqlType::Varbit => Datum::Bit(Box::new(vector::decode_bits(bytes)?)),
-        _ => Datum::Text(text(bytes)?),
+        _ => match modules::of(ty) {
+            Some(module) => module.decode_key(ty, bytes)?,
+            None => Datum::Text(text(bytes)?),
+        },
     })
 }
 

@@ -4,8 +4,8 @@
 //! has one exception, kept here: an empty array at the top is below every scalar.
 
 use super::{
-    datum::{decode_bytes, encode_bytes},
     malformed,
+    strings::{decode_bytes, encode_bytes},
 };
 use crate::{
     error::ValueError,

@@ -8,15 +8,13 @@ use crate::error::{ValueError, ValueErrorKind};
 
 mod datum;
 
-mod hstore;
-
-mod inet;
-
 mod jsonb;
 
+pub(crate) mod floats;
+pub(crate) mod strings;
 mod vector;
 
-pub(crate) use datum::ordered_f32;
+pub(crate) use self::floats::ordered_f32;
 pub use datum::{NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum, is_null};
 
 /// How a column of a key is ordered. The default is Postgres's: ascending, NULLs last.

@@ -6,8 +6,8 @@
 use half::f16;
 
 use super::{
-    datum::{self, f32_of_ordered, ordered_f32},
-    malformed,
+    floats::{f32_of_ordered, ordered_f32},
+    malformed, strings,
 };
 use crate::{
     error::ValueError,
@@ -48,7 +48,7 @@ pub(super) fn encode_sparsevec(out: &mut Vec<u8>, vector: &SparseVector) {
 
 /// The bytes, then how many bits of the last one count.
 pub(super) fn encode_bits(out: &mut Vec<u8>, bits: &BitString) {
-    datum::encode_bytes(out, bits.bytes());
+    strings::encode_bytes(out, bits.bytes());
     out.push(8 - bits.n_unused());
 }
 
@@ -95,7 +95,7 @@ pub(super) fn decode_sparsevec(bytes: &[u8]) -> Result<SparseVector, ValueError>
 }
 
 pub(super) fn decode_bits(bytes: &[u8]) -> Result<BitString, ValueError> {
-    let (decoded, end) = datum::decode_bytes(bytes)?;
+    let (decoded, end) = strings::decode_bytes(bytes)?;
     let n_unused = bytes
         .get(end)
         .and_then(|n_used| 8u32.checked_sub(u32::from(*n_used)))

@@ -6,8 +6,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     error::{ValueError, ValueErrorKind},
@@ -48,7 +50,7 @@ impl EnumType {
     pub fn named(oid: u32, name: &str) -> &'static EnumType {
         static KNOWN: Mutex<BTreeMap<(u32, &'static str), &'static EnumType>> =
             Mutex::new(BTreeMap::new());
-        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = KNOWN.lock();
         if let Some(ty) = known.get(&(oid, name)) {
             return ty;
         }

@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use super::{Datum, text::is_space};
+use super::{Datum, binary::reader::fixed, module::TypeModule, text::spaces::is_space};
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::SqlType,
@@ -130,5 +130,38 @@ fn of_eight(text: &[u8]) -> Option<[u8; 8]> {
     match bytes.len() {
         6 => Some(widened(bytes.try_into().ok()?)),
         _ => bytes.try_into().ok(),
+    }
+}
+
+/// The module of macaddr and macaddr8.
+pub(super) struct MacAddresses;
+
+impl TypeModule for MacAddresses {
+    fn parse(&self, ty: SqlType, text: &str) -> Result<Datum, ValueError> {
+        parse(ty, text)
+    }
+
+    fn encode_binary(&self, _ty: SqlType, value: &str, out: &mut Vec<u8>) {
+        out.extend(bytes(value));
+    }
+
+    fn decode_binary(&self, ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
+        Ok(match (ty, <[u8; 6]>::try_from(bytes)) {
+            (SqlType::Macaddr, _) => of_bytes(&fixed::<6>(bytes)?),
+            (_, Ok(bytes)) => of_bytes(&widened(bytes)),
+            (_, Err(_)) => of_bytes(&fixed::<8>(bytes)?),
+        })
+    }
+
+    fn encode_key(&self, value: &str, out: &mut Vec<u8>) {
+        out.extend(bytes(value));
+    }
+
+    fn key_len(&self, ty: SqlType, _bytes: &[u8], _flip: u8) -> Result<usize, ValueError> {
+        Ok(if ty == SqlType::Macaddr { 6 } else { 8 })
+    }
+
+    fn decode_key(&self, _ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
+        Ok(of_bytes(bytes))
     }
 }

@@ -91,6 +91,8 @@ mod timetz;
 
 pub mod vector;
 
+pub(crate) mod module;
+pub(crate) mod modules;
 pub mod zone;
 
 pub use array::{ArrayValue, Dimension};

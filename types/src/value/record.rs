@@ -12,7 +12,10 @@
 
 use std::fmt::Write;
 
-use super::{Datum, ValueSettings, binary, text};
+use super::{
+    Datum, ValueSettings, binary,
+    text::{self, spaces},
+};
 use crate::{
     error::{ValueError, ValueErrorKind},
     key::{KeyOrder, encode_datum},
@@ -202,7 +205,7 @@ pub(super) fn format_fields(
 
 fn push_quoted(field: &str, out: &mut String) {
     let is_special =
-        |byte| matches!(byte, b'"' | b'\\' | b'(' | b')' | b',') || text::is_space(byte);
+        |byte| matches!(byte, b'"' | b'\\' | b'(' | b')' | b',') || spaces::is_space(byte);
     if !field.is_empty() && !field.bytes().any(is_special) {
         return out.push_str(field);
     }

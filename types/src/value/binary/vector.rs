@@ -2,7 +2,7 @@
 
 use half::f16;
 
-use super::{Reader, invalid};
+use super::reader::{Reader, invalid};
 use crate::{
     error::ValueError,
     types::SqlType,

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use super::{ValueSettings, is_space};
+use super::{ValueSettings, spaces::is_space};
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::SqlType,

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::trim;
+use super::spaces::trim;
 use crate::error::{ValueError, ValueErrorKind};
 
 /// Scientific exponents printed without an exponent: -4 up to these, exclusive.

@@ -1,6 +1,6 @@
 //! Integers and OIDs from text.
 
-use super::trim;
+use super::spaces::trim;
 use crate::error::{ValueError, ValueErrorKind};
 
 /// Parses a signed decimal integer with optional surrounding whitespace, like `pg_strtoint32`.

@@ -6,13 +6,14 @@
 
 use std::fmt::Write;
 
-use super::{Datum, Numeric, ValueSettings, enumerated::label, hstore, inet, json, macaddr};
+use datetime::DateStyle;
+
+use self::spaces::trim;
+use super::{Datum, Numeric, ValueSettings, enumerated::label, json, modules};
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::{SqlType, TypeMod},
 };
-
-use datetime::DateStyle;
 
 pub mod acl;
 
@@ -36,19 +37,11 @@ pub use float::{format_f32, format_f64};
 pub use integer::parse_integer;
 pub use typmod::{apply_typmod, interval_typmod, type_name};
 
+pub(crate) mod spaces;
 mod vector;
 
 /// Maximum bytes of a `name`, without its terminator: `NAMEDATALEN - 1`.
 pub const NAME_LEN_MAX: usize = 63;
-
-/// Returns true for whitespace, like PostgreSQL's `isspace`.
-pub(crate) fn is_space(byte: u8) -> bool {
-    matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
-}
-
-fn trim(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_ascii() && is_space(c as u8))
-}
 
 /// Parses a type's text form, as the type's input function in Postgres does. No modifier is applied.
 pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
@@ -77,9 +70,9 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
             Datum::Json(text.into())
         }
         SqlType::Jsonb => Datum::Jsonb(json::canonical(text)?),
-        SqlType::Hstore => hstore::parse(text)?,
-        SqlType::Inet | SqlType::Cidr => inet::parse(ty, text)?,
-        SqlType::Macaddr | SqlType::Macaddr8 => macaddr::parse(ty, text)?,
+        SqlType::Hstore | SqlType::Inet | SqlType::Cidr | SqlType::Macaddr | SqlType::Macaddr8 => {
+            modules::required(ty)?.parse(ty, text)?
+        }
         SqlType::Bit | SqlType::Varbit => vector::parse_bits(text)?,
         SqlType::Vector => vector::parse_vector(text)?,
         SqlType::Halfvec => vector::parse_halfvec(text)?,

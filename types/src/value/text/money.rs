@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::is_space;
+use super::spaces::is_space;
 use crate::error::{ValueError, ValueErrorKind};
 
 /// Parses an amount. A minus before or after the digits, or parentheses, make it negative.

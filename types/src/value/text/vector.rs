@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use half::f16;
 
-use super::{format_f32, is_space};
+use super::{format_f32, spaces::is_space};
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::SqlType,

@@ -1,6 +1,7 @@
 //! Splits the text of a date, time or interval into fields.
 
-use super::{super::is_space, Failure, words::date_word};
+use super::{Failure, words::date_word};
+use crate::value::text::spaces::is_space;
 
 /// Maximum number of fields in an input.
 const FIELDS_MAX: usize = 25;

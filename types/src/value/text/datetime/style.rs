@@ -7,16 +7,13 @@ use std::fmt::Write;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    super::super::{
-        ValueSettings,
-        calendar::{
-            MICROS_PER_DAY, MICROS_PER_HOUR, MICROS_PER_MINUTE, MICROS_PER_SECOND, civil_from_days,
-            weekday,
-        },
+    super::super::calendar::{
+        MICROS_PER_DAY, MICROS_PER_HOUR, MICROS_PER_MINUTE, MICROS_PER_SECOND, civil_from_days,
+        weekday,
     },
     format::{write_fraction, write_infinite, write_time, write_two},
 };
-use crate::value::Interval;
+use crate::value::{Interval, ValueSettings};
 
 /// How dates and timestamps print: the first word of `DateStyle`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

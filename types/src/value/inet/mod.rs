@@ -3,7 +3,7 @@
 //! A value is stored as its output text, such as `10.0.0.1` or `10.0.0.0/8`. A cidr value always
 //! includes the prefix length. Equal values of one type therefore have equal text. This module
 //! converts between that text and `Inet`. User input is parsed in `inet::input`. The wire format is
-//! in `binary`, the key encoding in `crate::key`, and functions in the crate `functions`.
+//! in `binary`, the key encoding in `key`, and functions in the crate `functions`.
 
 use std::{
     cmp::Ordering,
@@ -11,13 +11,15 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use super::Datum;
+use super::{Datum, module::TypeModule};
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::SqlType,
 };
 
+mod binary;
 mod input;
+mod key;
 
 pub use input::parse;
 
@@ -128,5 +130,34 @@ impl Ord for Inet {
 impl PartialOrd for Inet {
     fn partial_cmp(&self, other: &Inet) -> Option<Ordering> {
         Some(self.cmp(other))
+    }
+}
+
+/// The module of inet and cidr.
+pub(super) struct Networks;
+
+impl TypeModule for Networks {
+    fn parse(&self, ty: SqlType, text: &str) -> Result<Datum, ValueError> {
+        parse(ty, text)
+    }
+
+    fn encode_binary(&self, ty: SqlType, value: &str, out: &mut Vec<u8>) {
+        binary::encode(value, ty, out);
+    }
+
+    fn decode_binary(&self, ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
+        binary::decode(ty, bytes)
+    }
+
+    fn encode_key(&self, value: &str, out: &mut Vec<u8>) {
+        key::encode(out, value);
+    }
+
+    fn key_len(&self, _ty: SqlType, bytes: &[u8], flip: u8) -> Result<usize, ValueError> {
+        key::len(bytes, flip)
+    }
+
+    fn decode_key(&self, ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
+        key::decode(bytes, ty)
     }
 }

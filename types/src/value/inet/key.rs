@@ -4,9 +4,9 @@
 //! The encoding is `[family][first address of the network][prefix length]`, followed by the address
 //! unless the network has only one. Equal inet and cidr values have the same bytes.
 
-use super::malformed;
 use crate::{
     error::ValueError,
+    key::malformed,
     types::SqlType,
     value::{
         Datum,

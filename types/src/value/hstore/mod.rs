@@ -2,12 +2,18 @@
 //!
 //! A value is stored as its output text, such as `"a"=>"1", "bc"=>NULL`. Keys are unique and sorted
 //! by length, then by bytes, so equal sets have equal text. The wire format is in `binary`, the key
-//! encoding in `crate::key`, and functions in the crate `functions`.
+//! encoding in `key`, and functions in the crate `functions`.
+
+mod binary;
+mod key;
 
 use std::borrow::Cow;
 
-use super::{Datum, text::is_space};
-use crate::error::{ValueError, ValueErrorKind};
+use super::{Datum, module::TypeModule, text::spaces::is_space};
+use crate::{
+    error::{ValueError, ValueErrorKind},
+    types::SqlType,
+};
 
 /// Maximum number of pairs. It derives from PostgreSQL's allocation limit.
 pub const PAIRS_MAX: usize = 26_843_545;
@@ -206,6 +212,38 @@ impl Reader<'_> {
         }
         self.at = self.text.len();
         if is_quoted { Err(end_of_text()) } else { Ok(Some((word, false))) }
+    }
+}
+
+/// The module of hstore.
+pub(super) struct Hstores;
+
+impl TypeModule for Hstores {
+    fn parse(&self, _ty: SqlType, text: &str) -> Result<Datum, ValueError> {
+        parse(text)
+    }
+
+    fn encode_binary(&self, _ty: SqlType, value: &str, out: &mut Vec<u8>) {
+        binary::encode(value, out);
+    }
+
+    fn decode_binary(&self, _ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
+        binary::decode(bytes)
+    }
+
+    fn encode_key(&self, value: &str, out: &mut Vec<u8>) {
+        key::encode(out, value);
+    }
+
+    fn key_len(&self, _ty: SqlType, bytes: &[u8], flip: u8) -> Result<usize, ValueError> {
+        match flip {
+            0 => key::len(bytes),
+            _ => key::len(&bytes.iter().map(|byte| byte ^ flip).collect::<Vec<_>>()),
+        }
+    }
+
+    fn decode_key(&self, _ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
+        key::decode(bytes)
     }
 }
 

@@ -4,11 +4,12 @@
 //! and COPY framing. The input is untrusted, so every read is checked, and malformed input fails
 //! with 22P03.
 
+use self::reader::{PREALLOCATE_MAX, Reader, fixed, insufficient, invalid, text};
 use super::{
     ArrayValue, Datum, Dimension, Interval, TimeTz, ValueSettings,
     array::{DIMENSIONS_MAX, n_elements, too_many_dimensions},
     enumerated::label,
-    json, macaddr, numeric,
+    json, modules, numeric,
 };
 use crate::{
     error::{ValueError, ValueErrorKind},
@@ -24,14 +25,8 @@ const MICROS_PER_DAY: i64 = 86_400_000_000;
 /// The version byte that precedes jsonb.
 const JSONB_VERSION: u8 = 1;
 
-mod hstore;
-
-mod inet;
-
+pub(crate) mod reader;
 mod vector;
-
-/// Maximum elements to preallocate, so that a forged count cannot exhaust memory.
-const PREALLOCATE_MAX: usize = 1024;
 
 /// Decodes one value; `bytes` is the whole field.
 pub fn decode(ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
@@ -88,13 +83,9 @@ pub fn decode_with(
             }
             [] => return Err(insufficient()),
         },
-        SqlType::Hstore => hstore::decode(bytes)?,
-        SqlType::Inet | SqlType::Cidr => inet::decode(ty, bytes)?,
-        SqlType::Macaddr => macaddr::of_bytes(&fixed::<6>(bytes)?),
-        SqlType::Macaddr8 => match <[u8; 6]>::try_from(bytes) {
-            Ok(bytes) => macaddr::of_bytes(&macaddr::widened(bytes)),
-            Err(_) => macaddr::of_bytes(&fixed::<8>(bytes)?),
-        },
+        SqlType::Hstore | SqlType::Inet | SqlType::Cidr | SqlType::Macaddr | SqlType::Macaddr8 => {
+            modules::required(ty)?.decode_binary(ty, bytes)?
+        }
         SqlType::Vector => vector::decode_vector(bytes)?,
         SqlType::Halfvec => vector::decode_halfvec(bytes)?,
         SqlType::Sparsevec => vector::decode_sparsevec(bytes)?,
@@ -154,10 +145,11 @@ pub fn encode(value: &Datum, ty: SqlType, out: &mut Vec<u8>) {
             out.push(super::text::single_byte::to_byte(text));
         }
         Datum::Text(text) if ty == SqlType::Record => super::record::encode_binary(text, out),
-        Datum::Text(text) if ty == SqlType::Hstore => hstore::encode(text, out),
-        Datum::Text(text) if ty.is_network() => inet::encode(text, ty, out),
-        Datum::Text(text) if ty.is_macaddr() => out.extend(macaddr::bytes(text)),
-        Datum::Text(text) | Datum::Json(text) => out.extend_from_slice(text.as_bytes()),
+        Datum::Text(text) => match modules::of(ty) {
+            Some(module) => module.encode_binary(ty, text, out),
+            None => out.extend_from_slice(text.as_bytes()),
+        },
+        Datum::Json(text) => out.extend_from_slice(text.as_bytes()),
         Datum::Enum(value) => out.extend_from_slice(label(value).as_bytes()),
         Datum::Jsonb(text) => {
             out.push(JSONB_VERSION);
@@ -285,75 +277,9 @@ fn encode_array(array: &ArrayValue, out: &mut Vec<u8>) {
     }
 }
 
-/// Takes bytes from the front.
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], ValueError> {
-        let (taken, rest) = self.0.split_first_chunk::<N>().ok_or_else(insufficient)?;
-        self.0 = rest;
-        Ok(*taken)
-    }
-
-    fn slice(&mut self, length: usize) -> Result<&'a [u8], ValueError> {
-        let (taken, rest) = self.0.split_at_checked(length).ok_or_else(insufficient)?;
-        self.0 = rest;
-        Ok(taken)
-    }
-
-    fn end(&self) -> Result<(), ValueError> {
-        if self.0.is_empty() { Ok(()) } else { Err(incorrect()) }
-    }
-}
-
-fn fixed<const N: usize>(bytes: &[u8]) -> Result<[u8; N], ValueError> {
-    if bytes.len() < N {
-        return Err(insufficient());
-    }
-    bytes.try_into().map_err(|_| incorrect())
-}
-
-/// Valid UTF-8 without zero bytes.
-fn text(bytes: &[u8]) -> Result<&str, ValueError> {
-    let bad = |at: usize, length: usize| {
-        let shown: Vec<String> =
-            bytes[at..bytes.len().min(at + length)].iter().map(|b| format!("0x{b:02x}")).collect();
-        ValueError::new(
-            ValueErrorKind::InvalidCharacter,
-            format!("invalid byte sequence for encoding \"UTF8\": {}", shown.join(" ")),
-        )
-    };
-    if let Some(zero) = bytes.iter().position(|byte| *byte == 0) {
-        return Err(bad(zero, 1));
-    }
-    std::str::from_utf8(bytes).map_err(|error| {
-        let at = error.valid_up_to();
-        // PostgreSQL shows as many bytes as the leading byte announces.
-        let length = match bytes[at] {
-            0xc0..0xe0 => 2,
-            0xe0..0xf0 => 3,
-            0xf0..0xf8 => 4,
-            _ => 1,
-        };
-        bad(at, length)
-    })
-}
-
 /// Validates text from any client message as UTF-8. Fails with 22021 and PostgreSQL's message.
 pub fn check_text(bytes: &[u8]) -> Result<&str, ValueError> {
     text(bytes)
-}
-
-fn invalid(message: String) -> ValueError {
-    ValueError::new(ValueErrorKind::InvalidBinary, message)
-}
-
-fn insufficient() -> ValueError {
-    invalid("insufficient data left in message".into())
-}
-
-fn incorrect() -> ValueError {
-    invalid("incorrect binary data format".into())
 }
 
 fn out_of_range(type_name: &str) -> ValueError {

@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
-use super::{PREALLOCATE_MAX, Reader, text};
 use crate::{
     error::ValueError,
     value::{
         Datum,
+        binary::reader::{PREALLOCATE_MAX, Reader, text},
         hstore::{PAIRS_MAX, null_key, of_pairs, pairs, too_many},
     },
 };

@@ -4,12 +4,12 @@
 //! pairs. For each pair, it then has the end offsets of key and value, and whether the value is
 //! NULL.
 
-use super::{
-    datum::{bytes_len, decode_bytes, encode_bytes},
-    malformed,
-};
 use crate::{
     error::ValueError,
+    key::{
+        malformed,
+        strings::{bytes_len, decode_bytes, encode_bytes},
+    },
     value::{
         Datum,
         hstore::{of_pairs, pairs},

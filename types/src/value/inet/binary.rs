@@ -1,11 +1,11 @@
 //! The wire form of inet and cidr: `[family][length of the network][is cidr][bytes of the address][address]`.
 
-use super::invalid;
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::SqlType,
     value::{
         Datum,
+        binary::reader::invalid,
         inet::{Family, Inet},
     },
 };
@@ -18,7 +18,7 @@ pub(super) fn decode(ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
     let wrong = |what| invalid(format!("invalid {what} in external \"{}\" value", ty.sql_name()));
     // Which of the two types the sender had does not matter.
     let [family, bits, _, n_bytes, address @ ..] = bytes else {
-        return Err(super::insufficient());
+        return Err(crate::value::binary::reader::insufficient());
     };
     let family = match *family {
         V4 => Family::V4,
@@ -33,7 +33,11 @@ pub(super) fn decode(ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
     }
     if address.len() != family.bytes() {
         let is_short = address.len() < family.bytes();
-        return Err(if is_short { super::insufficient() } else { super::incorrect() });
+        return Err(if is_short {
+            crate::value::binary::reader::insufficient()
+        } else {
+            crate::value::binary::reader::incorrect()
+        });
     }
     let address = address.iter().fold(0, |address, byte| address << 8 | u128::from(*byte));
     let inet = Inet { family, bits: *bits, address };
