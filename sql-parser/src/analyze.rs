@@ -7,6 +7,7 @@ use crate::{
     cursor::Cursor,
     error::{ParseError, ParseErrorKind},
     utility::boolean_option,
+    utility_ast::{Analyze, AnalyzedTable},
 };
 
 /// Options of VACUUM that tune how PostgreSQL frees space. Storage compacts itself.
@@ -19,23 +20,6 @@ const VACUUM_OPTIONS: [&str; 7] = [
     "truncate",
     "parallel",
 ];
-
-/// A statement that collects statistics.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Analyze {
-    /// True for VACUUM ANALYZE.
-    pub is_vacuum: bool,
-    pub is_verbose: bool,
-    /// Empty for all tables of the database.
-    pub tables: Vec<AnalyzedTable>,
-}
-
-/// A table with its optional column list.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AnalyzedTable {
-    pub name: Vec<String>,
-    pub columns: Vec<String>,
-}
 
 pub(super) fn analyze(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.advance();
@@ -97,7 +81,7 @@ fn options(cursor: &mut Cursor<'_>, statement: &mut Analyze) -> Result<bool, Par
 }
 
 /// Reads `table [(column, ...)], ...`, which may be empty.
-fn tables(cursor: &mut Cursor<'_>) -> Result<Vec<AnalyzedTable>, ParseError> {
+pub(crate) fn tables(cursor: &mut Cursor<'_>) -> Result<Vec<AnalyzedTable>, ParseError> {
     let mut tables = Vec::new();
     while !cursor.at_end() {
         if !tables.is_empty() {

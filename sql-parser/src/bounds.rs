@@ -4,7 +4,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::{
     ParseError, ParseErrorKind, dialect::is_word, grammar::operand::LEFT_DEEP_TERMS_MAX,
-    sql::char_position,
+    positions::char_position,
 };
 
 /// Parentheses and brackets inside each other. PostgreSQL stops at some thousands.

@@ -6,7 +6,7 @@ use cortex_shard_api::{
 };
 use sqlparser::ast::ObjectName;
 
-use crate::{ParseError, ParseErrorKind, fold_ident};
+use crate::{ParseError, ParseErrorKind, identifiers::fold_ident};
 
 /// Resolves the name after COLLATE.
 pub fn named(name: &ObjectName) -> Result<Collation, ParseError> {

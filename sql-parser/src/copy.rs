@@ -10,60 +10,14 @@ use sqlparser::{
 use super::{
     ast::Ast,
     cursor::Cursor,
-    sql::{byte_offset, parse_expression, parse_tokens},
+    sql::{parse_expression, parse_tokens},
     utility::boolean_option,
 };
-use crate::error::{ParseError, ParseErrorKind};
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct CopyStatement {
-    pub source: CopySource,
-    pub direction: CopyDirection,
-    pub options: CopyOptions,
-    /// The WHERE condition of COPY FROM.
-    pub filter: Option<Expr>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum CopySource {
-    Table {
-        name: Vec<String>,
-        columns: Vec<String>,
-    },
-    /// In either language.
-    Query(Box<Ast>),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyDirection {
-    FromStdin,
-    ToStdout,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CopyFormat {
-    #[default]
-    Text,
-    Csv,
-    Binary,
-}
-
-/// Options as given; defaults depend on the format and are filled in by the codec.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct CopyOptions {
-    pub format: CopyFormat,
-    pub delimiter: Option<String>,
-    pub null: Option<String>,
-    pub header: bool,
-    pub header_match: bool,
-    pub quote: Option<String>,
-    pub escape: Option<String>,
-    /// `Some(vec![])` is `*`.
-    pub force_quote: Option<Vec<String>>,
-    pub force_not_null: Option<Vec<String>>,
-    pub force_null: Option<Vec<String>>,
-    pub encoding: Option<Encoding>,
-}
+use crate::{
+    copy_ast::{CopyDirection, CopyFormat, CopyOptions, CopySource, CopyStatement},
+    error::{ParseError, ParseErrorKind},
+    positions::byte_offset,
+};
 
 /// The statement if it is a COPY.
 pub(super) fn parse(
@@ -133,7 +87,10 @@ pub(super) fn parse(
 }
 
 /// Parses the rest of the statement: an optional WHERE clause.
-fn filter(cursor: &mut Cursor<'_>, direction: CopyDirection) -> Result<Option<Expr>, ParseError> {
+pub(crate) fn filter(
+    cursor: &mut Cursor<'_>,
+    direction: CopyDirection,
+) -> Result<Option<Expr>, ParseError> {
     if !cursor.take_word("where") {
         return cursor.expect_end().map(|()| None);
     }
@@ -160,7 +117,7 @@ impl Given {
     }
 }
 
-fn direction(cursor: &mut Cursor<'_>) -> Result<CopyDirection, ParseError> {
+pub(crate) fn direction(cursor: &mut Cursor<'_>) -> Result<CopyDirection, ParseError> {
     let direction = if cursor.take_word("from") {
         CopyDirection::FromStdin
     } else if cursor.take_word("to") {
@@ -251,7 +208,7 @@ fn option(
     Ok(())
 }
 
-fn format(name: &str) -> Result<CopyFormat, ParseError> {
+pub(crate) fn format(name: &str) -> Result<CopyFormat, ParseError> {
     match name {
         "text" => Ok(CopyFormat::Text),
         "csv" => Ok(CopyFormat::Csv),
@@ -263,7 +220,7 @@ fn format(name: &str) -> Result<CopyFormat, ParseError> {
     }
 }
 
-fn encoding(name: &str) -> Result<Encoding, ParseError> {
+pub(crate) fn encoding(name: &str) -> Result<Encoding, ParseError> {
     match Encoding::by_name(name) {
         Some(encoding) if encoding.is_supported() => Ok(encoding),
         Some(encoding) => Err(ParseError::new(

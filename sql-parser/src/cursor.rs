@@ -2,8 +2,10 @@
 
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::sql::{byte_offset, end_of_input, near};
-use crate::error::ParseError;
+use crate::{
+    error::ParseError,
+    positions::{byte_offset, end_of_input, near},
+};
 
 /// Iterates over tokens, skipping whitespace and comments.
 pub(super) struct Cursor<'a> {

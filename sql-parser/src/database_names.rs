@@ -11,7 +11,7 @@ use sqlparser::ast::{
     Statement, TableFactor, VisitMut, VisitorMut,
 };
 
-use crate::{ParseError, ParseErrorKind, fold_ident};
+use crate::{ParseError, ParseErrorKind, identifiers::fold_ident};
 
 /// A name as it was written, before its database was removed.
 #[derive(Clone, Debug, PartialEq, Eq)]

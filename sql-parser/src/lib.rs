@@ -51,22 +51,26 @@ mod analyze;
 
 mod sql_cursor;
 
+mod copy_ast;
+mod identifiers;
+mod positions;
+mod stack;
+mod tokens;
 mod utility;
+mod utility_ast;
 
 use std::sync::Arc;
 
 use ::cortexql::{Language, Piece, Preference, begins_as_sql};
 pub use cortex_shard_api::quoting::{in_quotes, quote_identifier, quote_literal};
-use sqlparser::ast::Ident;
+
+pub use crate::identifiers::fold_ident;
 
 pub use self::{
-    analyze::{Analyze, AnalyzedTable},
     ast::{Ast, Parsed, ParsedText},
     constants::{Constant, Template, template},
-    copy::{CopyDirection, CopyFormat, CopyOptions, CopySource, CopyStatement},
     dialect::CortexDialect,
     error::{ParseError, ParseErrorKind},
-    lock::LockTable,
     print::{
         print_ast, print_ddl, print_expr, print_ident, print_query, print_select_item,
         print_statement, print_type,
@@ -74,27 +78,17 @@ pub use self::{
     sql::{
         ddl_from_tokens, parse_dumped_view, parse_expr, parse_fragment, parse_query,
         parse_statements, parse_stored_expr, parse_stored_query, parse_type, statement_from_tokens,
-        tokenize,
-    },
-    sql_cursor::{ALL_ROWS, CursorOptions, FetchDirection},
-    utility::{
-        DiscardTarget, ExplainFormat, ExplainOptions, IsolationLevel, SetScope, SetValue,
-        TransactionModes, TransactionStatement,
     },
 };
-
-/// Returns the name that an identifier stands for: in lower case unless it is quoted.
-pub fn fold_ident(ident: &Ident) -> String {
-    match ident.quote_style {
-        Some(_) => ident.value.clone(),
-        None => ident.value.to_lowercase(),
-    }
-}
-
-/// Runs one level of a recursion over a syntax tree, on a new stack segment if necessary.
-fn with_stack<T>(work: impl FnOnce() -> T) -> T {
-    stacker::maybe_grow(256 * 1024, 4 * 1024 * 1024, work)
-}
+pub use crate::copy_ast::{CopyDirection, CopyFormat, CopyOptions, CopySource, CopyStatement};
+pub use crate::tokens::tokenize;
+pub use crate::utility_ast::LockTable;
+pub use crate::utility_ast::{ALL_ROWS, CursorOptions, FetchDirection};
+pub use crate::utility_ast::{Analyze, AnalyzedTable};
+pub use crate::utility_ast::{
+    DiscardTarget, ExplainFormat, ExplainOptions, IsolationLevel, SetScope, SetValue,
+    TransactionModes, TransactionStatement,
+};
 
 /// Parses every statement of a query text, in either language. Returns none for only whitespace and
 /// comments.

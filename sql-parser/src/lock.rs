@@ -4,15 +4,7 @@ use cortex_shard_api::TableMode;
 use sqlparser::tokenizer::Token;
 
 use super::{ast::Ast, cursor::Cursor};
-use crate::error::ParseError;
-
-/// A LOCK TABLE statement.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockTable {
-    pub tables: Vec<Vec<String>>,
-    pub mode: TableMode,
-    pub nowait: bool,
-}
+use crate::{error::ParseError, utility_ast::LockTable};
 
 pub(super) fn parse(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     cursor.take_word("table");
@@ -36,7 +28,7 @@ pub(super) fn parse(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     Ok(Ast::LockTable(LockTable { tables, mode, nowait }))
 }
 
-fn mode(cursor: &mut Cursor<'_>) -> Result<TableMode, ParseError> {
+pub(crate) fn mode(cursor: &mut Cursor<'_>) -> Result<TableMode, ParseError> {
     let named = |cursor: &mut Cursor<'_>, mode: TableMode| {
         let words: Vec<&str> = mode.words().split(' ').chain(["MODE"]).collect();
         cursor.take_words(&words)

@@ -9,20 +9,21 @@ use cortex_shard_api::ValueErrorKind;
 use sqlparser::{
     ast::{DataType, Expr, Query, Statement},
     parser::{Parser, ParserError},
-    tokenizer::{Location, Token, TokenWithSpan, Tokenizer},
+    tokenizer::{Token, TokenWithSpan},
 };
 
 use super::{
     ast::{Ast, Parsed},
-    bounds, copy, grammar, lexing, select_into, unicode_escapes, utility,
+    bounds, copy, grammar, lexing, select_into, utility,
 };
 use crate::{
-    CortexDialect, ParseError, ParseErrorKind,
+    ParseError, ParseErrorKind,
     ddl::{DdlCommand, cursor::Cursor, is_ddl, parse_ddl},
+    positions::{byte_offset, char_position, near, syntax_error},
+    tokens::{is_significant, lenient_tokens, parser},
 };
 
-/// sqlparser's own depth counter; two to three levels go with each parenthesis.
-const RECURSION_MAX: usize = 1_000;
+pub use crate::tokens::tokenize;
 
 /// Statements in one simple query.
 const STATEMENTS_MAX: usize = 10_000;
@@ -65,55 +66,12 @@ pub(super) fn parse_text(sql: &str) -> Result<Ast, ParseError> {
     parse_tokens(sql, tokenize(sql)?)
 }
 
-fn is_significant(token: &Token) -> bool {
-    !matches!(token, Token::Whitespace(_) | Token::EOF)
-}
-
-/// Splits an SQL string into tokens, whitespace included.
-pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
-    lenient_tokens(sql).map(lexing::type_national_strings)
-}
-
 /// Rejects invalid tokens. `tokenize` cannot do that, because PREPARE may hold CortexQL.
 fn check_tokens(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseError> {
     let Some((span, message)) = lexing::first_invalid(tokens) else { return Ok(()) };
     let text = sql.get(byte_offset(sql, span.start)..byte_offset(sql, span.end));
     let message = format!("{message} at or near \"{}\"", text.unwrap_or_default());
     Err(ParseError::new(ParseErrorKind::Syntax, message).at(char_position(sql, span.start)))
-}
-
-/// Returns the tokens as earlier releases read them: `N'text'` has no type.
-fn lenient_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
-    let mut tokens = Vec::new();
-    let tokens = Tokenizer::new(&CortexDialect, sql)
-        .with_unescape(true)
-        .tokenize_with_location_into_buf_with_mapper(&mut tokens, |token| {
-            cortex_limits::poll();
-            token
-        })
-        .map(|()| lexing::join_strings(lexing::split_signs(tokens)))
-        .map_err(|error| {
-            ParseError::new(ParseErrorKind::Syntax, lexer_message(&error.message))
-                .at(char_position(sql, error.location))
-        })?;
-    unicode_escapes::decode_all(tokens).map_err(|(location, message)| {
-        ParseError::new(ParseErrorKind::Syntax, message).at(char_position(sql, location))
-    })
-}
-
-/// Translates a lexer error into PostgreSQL's wording.
-fn lexer_message(message: &str) -> String {
-    let unterminated = [
-        ("Unterminated string literal", "unterminated quoted string"),
-        ("Unterminated dollar-quoted", "unterminated dollar-quoted string"),
-        ("Unterminated encoded string literal", "unterminated quoted string"),
-        ("Expected close delimiter '\"'", "unterminated quoted identifier"),
-        ("Unexpected EOF while in a multi-line comment", "unterminated /* comment"),
-    ];
-    unterminated
-        .iter()
-        .find(|(theirs, _)| message.starts_with(theirs))
-        .map_or_else(|| format!("syntax error: {message}"), |(_, ours)| (*ours).to_owned())
 }
 
 /// Parses the tokens of exactly one statement.
@@ -138,14 +96,6 @@ pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast,
         return Ok(Ast::Ddl(Box::new(ddl_from_tokens(sql, tokens)?)));
     }
     Ok(Ast::Sql(Box::new(statement_from_tokens(sql, tokens)?)))
-}
-
-#[expect(clippy::disallowed_methods, reason = "the only place that creates a parser")]
-pub(crate) fn parser(mut tokens: Vec<TokenWithSpan>) -> Parser<'static> {
-    tokens.retain(|token| is_significant(&token.token));
-    Parser::new(&CortexDialect)
-        .with_recursion_limit(RECURSION_MAX)
-        .with_tokens_with_locations(tokens)
 }
 
 /// Applies a grammar rule that must consume all tokens.
@@ -249,91 +199,6 @@ pub fn parse_fragment<T>(
     let value = rule(&mut cursor)?;
     cursor.expect_end()?;
     Ok(value)
-}
-
-/// Converts an error of sqlparser, whose text has the position: `... found: FOO at Line: 1, Column:
-/// 8`.
-pub(crate) fn syntax_error(sql: &str, error: &ParserError) -> ParseError {
-    let message = match error {
-        ParserError::TokenizerError(message) | ParserError::ParserError(message) => message,
-        ParserError::RecursionLimitExceeded => {
-            return ParseError::new(ParseErrorKind::TooComplex, "statement is too complex");
-        }
-    };
-    let location = message.rsplit_once(" at Line: ").and_then(|(_, place)| {
-        let (line, column) = place.split_once(", Column: ")?;
-        Some(Location { line: line.trim().parse().ok()?, column: column.trim().parse().ok()? })
-    });
-    if let Some(error) = grammar::refused(message) {
-        return error.at(location.and_then(|location| char_position(sql, location)));
-    }
-    match location {
-        Some(location) => near_text(sql, location),
-        None if message.ends_with("found: EOF") || message.contains("found: EOF") => {
-            end_of_input(sql)
-        }
-        None => ParseError::new(ParseErrorKind::Syntax, format!("syntax error: {message}")),
-    }
-}
-
-/// `syntax error at or near "x"` at a token.
-pub(super) fn near(sql: &str, token: &TokenWithSpan) -> ParseError {
-    if token.token == Token::EOF {
-        return end_of_input(sql);
-    }
-    near_text(sql, token.span.start)
-}
-
-fn near_text(sql: &str, location: Location) -> ParseError {
-    let start = byte_offset(sql, location);
-    let rest = sql.get(start..).unwrap_or_default();
-    let word = first_lexeme(rest);
-    if word.is_empty() {
-        return end_of_input(sql);
-    }
-    ParseError::new(ParseErrorKind::Syntax, format!("syntax error at or near \"{word}\""))
-        .at(char_position(sql, location))
-}
-
-pub(super) fn end_of_input(sql: &str) -> ParseError {
-    ParseError::new(ParseErrorKind::Syntax, "syntax error at end of input")
-        .at(Some(sql.trim_end().trim_end_matches(';').chars().count() + 1))
-}
-
-/// The first token of a text as it is written.
-fn first_lexeme(text: &str) -> &str {
-    let Ok(tokens) = Tokenizer::new(&CortexDialect, text).tokenize_with_location() else {
-        return text.split_whitespace().next().unwrap_or_default();
-    };
-    tokens
-        .first()
-        .map_or("", |token| text.get(..byte_offset(text, token.span.end)).unwrap_or_default())
-}
-
-/// Byte offset of a location (lines and columns count from 1, in characters).
-pub(super) fn byte_offset(sql: &str, location: Location) -> usize {
-    if location.line == 0 {
-        return sql.len();
-    }
-    let mut line_start = 0;
-    for _ in 1..location.line {
-        match sql.get(line_start..).and_then(|rest| rest.find('\n')) {
-            Some(newline) => line_start += newline + 1,
-            None => return sql.len(),
-        }
-    }
-    let column = usize::try_from(location.column.saturating_sub(1)).unwrap_or(usize::MAX);
-    let line = sql.get(line_start..).unwrap_or_default();
-    line.char_indices().nth(column).map_or(sql.len(), |(offset, _)| line_start + offset)
-}
-
-/// Character position from 1, as ErrorResponse has it.
-pub(crate) fn char_position(sql: &str, location: Location) -> Option<usize> {
-    if location.line == 0 {
-        return None;
-    }
-    let bytes = byte_offset(sql, location);
-    Some(sql.get(..bytes).unwrap_or_default().chars().count() + 1)
 }
 
 #[cfg(test)]

@@ -3,41 +3,10 @@
 use sqlparser::tokenizer::Token;
 
 use super::{ast::Ast, cursor::Cursor, utility::parse_rest};
-use crate::error::{ParseError, ParseErrorKind};
-
-/// The options of DECLARE.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CursorOptions {
-    pub binary: bool,
-    pub insensitive: bool,
-    /// `None`: neither SCROLL nor NO SCROLL.
-    pub scroll: Option<bool>,
-    pub hold: bool,
-}
-
-/// The movement of FETCH or MOVE from the cursor's position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FetchDirection {
-    Forward(u64),
-    Backward(u64),
-    /// To the row with this number; negative ones count from the end.
-    Absolute(i64),
-    /// By this many rows, forward or backward.
-    Relative(i64),
-}
-
-/// The row count that represents ALL, in either direction.
-pub const ALL_ROWS: u64 = i64::MAX as u64;
-
-impl FetchDirection {
-    /// A negative count moves in the opposite direction.
-    fn ahead(rows: i64) -> FetchDirection {
-        match rows {
-            0.. => FetchDirection::Forward(rows.unsigned_abs()),
-            _ => FetchDirection::Backward(rows.unsigned_abs()),
-        }
-    }
-}
+use crate::{
+    error::{ParseError, ParseErrorKind},
+    utility_ast::{ALL_ROWS, CursorOptions, FetchDirection},
+};
 
 /// `DECLARE name [BINARY] [INSENSITIVE|ASENSITIVE] [[NO] SCROLL] CURSOR [WITH|WITHOUT HOLD] FOR
 /// query`

@@ -9,109 +9,17 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::{
     ast::{Ast, ParsedText},
     cursor::Cursor,
-    sql::{byte_offset, parse_expression, parse_statements, parse_tokens},
+    sql::{parse_expression, parse_statements, parse_tokens},
     sql_cursor,
 };
-use crate::error::{ParseError, ParseErrorKind};
-
-/// A transaction control statement.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TransactionStatement {
-    Begin(TransactionModes),
-    Commit {
-        chain: bool,
+use crate::{
+    error::{ParseError, ParseErrorKind},
+    positions::byte_offset,
+    utility_ast::{
+        DiscardTarget, ExplainFormat, ExplainOptions, IsolationLevel, SetScope, SetValue,
+        TransactionModes, TransactionStatement,
     },
-    Rollback {
-        chain: bool,
-    },
-    Savepoint(String),
-    Release(String),
-    RollbackTo(String),
-    /// SET TRANSACTION SNAPSHOT
-    Import(String),
-    /// SET TRANSACTION, or SET SESSION CHARACTERISTICS AS TRANSACTION.
-    Set {
-        modes: TransactionModes,
-        session: bool,
-    },
-}
-
-/// The modes that a statement names.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TransactionModes {
-    pub isolation: Option<IsolationLevel>,
-    pub read_only: Option<bool>,
-    pub deferrable: Option<bool>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum IsolationLevel {
-    ReadUncommitted,
-    #[default]
-    ReadCommitted,
-    RepeatableRead,
-    Serializable,
-}
-
-impl IsolationLevel {
-    const ALL: [(&str, IsolationLevel); 4] = [
-        ("read uncommitted", IsolationLevel::ReadUncommitted),
-        ("read committed", IsolationLevel::ReadCommitted),
-        ("repeatable read", IsolationLevel::RepeatableRead),
-        ("serializable", IsolationLevel::Serializable),
-    ];
-
-    /// A level by the name that SHOW prints.
-    pub fn by_name(name: &str) -> Option<IsolationLevel> {
-        IsolationLevel::ALL.iter().find(|(other, _)| *other == name).map(|(_, level)| *level)
-    }
-
-    pub fn name(self) -> &'static str {
-        let found = IsolationLevel::ALL.iter().find(|(_, level)| *level == self);
-        found.map_or("", |(name, _)| name)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SetScope {
-    Session,
-    /// Until the transaction ends.
-    Local,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SetValue {
-    Default,
-    /// The list joined by `, `; identifiers are folded as names are.
-    Values(Vec<String>),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiscardTarget {
-    All,
-    Plans,
-    Sequences,
-    Temp,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ExplainOptions {
-    pub analyze: bool,
-    pub verbose: bool,
-    pub costs: Option<bool>,
-    pub timing: Option<bool>,
-    pub summary: Option<bool>,
-    pub format: ExplainFormat,
-    /// An option that requests PostgreSQL's buffer or WAL counters, which CortexDB does not have.
-    pub foreign: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ExplainFormat {
-    #[default]
-    Text,
-    Json,
-}
+};
 
 /// Parses the statement if this module handles it.
 pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, ParseError> {
@@ -218,7 +126,7 @@ fn isolation_level(cursor: &mut Cursor<'_>) -> Result<IsolationLevel, ParseError
 }
 
 /// `[WORK|TRANSACTION] [AND [NO] CHAIN]`
-fn chain(cursor: &mut Cursor<'_>) -> Result<bool, ParseError> {
+pub(crate) fn chain(cursor: &mut Cursor<'_>) -> Result<bool, ParseError> {
     let _ = cursor.take_word("work") || cursor.take_word("transaction");
     let chain = if cursor.take_word("and") {
         let no = cursor.take_word("no");

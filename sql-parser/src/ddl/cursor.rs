@@ -351,7 +351,7 @@ impl<'p, 'd> Cursor<'p, 'd> {
             ParserError::RecursionLimitExceeded => {
                 ParseError::new(ParseErrorKind::TooComplex, "stack depth limit exceeded")
             }
-            _ => crate::sql::syntax_error(self.sql, &error),
+            _ => crate::positions::syntax_error(self.sql, &error),
         }
     }
 

@@ -16,7 +16,7 @@ use super::{
     query::{is_query, query},
     refusal, syntax, unsupported,
 };
-use crate::{ParseErrorKind, dialect::is_word, fold_ident, marks, with_stack};
+use crate::{ParseErrorKind, dialect::is_word, identifiers::fold_ident, marks, stack::with_stack};
 
 /// Joins that wait for their conditions at the same time, as in `a JOIN b JOIN c ON x ON y`.
 const PENDING_JOINS_MAX: usize = 250;

@@ -19,7 +19,7 @@ use super::{
     Parsing, Words, call, from, is_any_word, refusal, search_cycle, syntax, unexpected,
     unsupported, write,
 };
-use crate::{CortexDialect, ParseErrorKind, fold_ident, marks, with_stack};
+use crate::{CortexDialect, ParseErrorKind, identifiers::fold_ident, marks, stack::with_stack};
 
 /// Words that continue a query after its first operand.
 const AFTER_OPERAND: [&str; 8] =

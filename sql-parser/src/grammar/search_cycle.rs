@@ -5,6 +5,7 @@
 
 use std::ops::ControlFlow;
 
+use cortex_shard_api::quoting::in_quotes;
 use sqlparser::{
     ast::{
         Cte, Expr, Ident, JoinConstraint, JoinOperator, Select, SelectItem,
@@ -21,7 +22,7 @@ use super::{
     refusal, syntax, unsupported,
 };
 use crate::{
-    ParseErrorKind, fold_ident, in_quotes, marks::SEARCH_BRANCH, print_expr, print_type, sql,
+    ParseErrorKind, identifiers::fold_ident, marks::SEARCH_BRANCH, print_expr, print_type, tokens,
 };
 
 /// A column that a clause adds.
@@ -313,9 +314,9 @@ impl Relations {
 
 /// Replaces a branch by the query `outer`, whose only subquery in FROM becomes the branch.
 fn wrap(branch: &mut Box<SetExpr>, outer: &str, start: &TokenWithSpan) -> Parsing<()> {
-    let tokens = sql::tokenize(outer).map_err(|error| syntax(&error.message, start))?;
+    let tokens = tokens::tokenize(outer).map_err(|error| syntax(&error.message, start))?;
     let unplaced = |token: TokenWithSpan| TokenWithSpan::wrap(token.token);
-    let mut parser = sql::parser(tokens.into_iter().map(unplaced).collect());
+    let mut parser = tokens::parser(tokens.into_iter().map(unplaced).collect());
     let outer = query(&mut parser)?;
     parser.take(&Token::EOF)?;
     let inner = std::mem::replace(branch, outer.body);

@@ -14,9 +14,9 @@ use super::Printer;
 use crate::{
     CortexDialect,
     database_names::leading_name,
-    fold_ident,
+    identifiers::fold_ident,
     marks::{self, Exclusion},
-    with_stack,
+    stack::with_stack,
 };
 
 impl Printer {

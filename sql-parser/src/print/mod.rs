@@ -21,7 +21,7 @@ use sqlparser::ast::{
     DataType, Expr, Ident, ObjectName, ObjectNamePart, Query, SelectItem, Statement,
 };
 
-use crate::{Ast, database_names::DatabaseName, ddl::DdlCommand, fold_ident};
+use crate::{Ast, database_names::DatabaseName, ddl::DdlCommand, identifiers::fold_ident};
 
 /// Returns any statement as SQL, or as CortexQL if it is in that language.
 pub fn print_ast(ast: &Ast) -> String {

@@ -8,7 +8,7 @@ use sqlparser::ast::{
 };
 
 use super::Printer;
-use crate::{marks, with_stack};
+use crate::{marks, stack::with_stack};
 
 impl Printer {
     pub(super) fn query(&mut self, query: &Query) -> &mut Self {
