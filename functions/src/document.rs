@@ -8,9 +8,12 @@
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 
 use crate::kernels::{
-    Call,
-    json::{kind, members, quote},
-    text,
+    call::Call,
+    json::{
+        build::quote,
+        scan::{kind, members},
+    },
+    values::text,
 };
 
 /// Maximum nesting depth of schemas, because parsing is recursive.

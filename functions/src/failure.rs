@@ -63,3 +63,8 @@ pub fn shard_error(error: &DataFusionError) -> ShardError {
     }
     ShardError::Execution(error.strip_backtrace())
 }
+
+/// Wraps a value error in a DataFusion error.
+pub(crate) fn external(error: ValueError) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}

@@ -29,6 +29,8 @@ pub mod failure;
 
 pub mod leaf;
 
+pub mod operator;
+
 pub mod table_scan;
 
 pub mod broadcast_rows;

@@ -14,7 +14,7 @@ use datafusion::{
     physical_plan::joins::{NestedLoopJoinExec, utils::JoinFilter},
 };
 
-use super::{Plan, check};
+use super::{check, plan::Plan};
 
 pub(super) fn filter(filter: &JoinFilter) -> JoinFilter {
     let checked = Arc::new(Checked([filter.expression().clone()]));

@@ -8,6 +8,7 @@
 mod checked;
 mod join;
 mod operator;
+mod plan;
 mod runtime;
 mod slices;
 mod source;
@@ -19,8 +20,7 @@ use std::sync::Arc;
 use datafusion::{
     error::Result,
     physical_plan::{
-        ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties, InputOrderMode,
-        ReplaceChildrenOptions,
+        ExecutionPlan, ExecutionPlanProperties, InputOrderMode,
         aggregates::{AggregateExec, AggregateMode},
         coalesce_partitions::CoalescePartitionsExec,
         coop::CooperativeExec,
@@ -31,24 +31,13 @@ use datafusion::{
     },
 };
 
+use self::plan::{Demand, Plan, with_children};
+
 pub(crate) use self::slices::{row_bytes, rows_for};
 pub use self::{
     runtime::{check, guard, limit_merge_reserve, runtime},
     spool::{Spool, batch_bytes},
 };
-
-type Plan = Arc<dyn ExecutionPlan>;
-
-/// The properties of an operator's output that the operators above it rely on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Demand {
-    /// The rows may come in any order and in any partition.
-    Rows,
-    /// Each row must stay in its partition.
-    Partitions,
-    /// Each partition must also keep its order.
-    Order,
-}
 
 /// Wraps the operators of a finished plan that need it.
 pub fn bound(plan: Plan) -> Result<Plan> {
@@ -100,9 +89,4 @@ fn demand_of(node: &dyn ExecutionPlan, input: usize, demand: Demand) -> Result<D
         return Ok(if is_partial { demand.min(Demand::Partitions) } else { Demand::Partitions });
     }
     Ok(Demand::Order)
-}
-
-fn with_children(node: &Plan, children: Vec<Plan>) -> Result<Plan> {
-    let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-    node.clone().replace_children(children, options)
 }

@@ -23,7 +23,12 @@ use datafusion::{
 use futures::StreamExt;
 
 use super::{
-    Demand, Plan, check, checked, join::HashJoin, slices, source::Batches, window, with_children,
+    check, checked,
+    join::HashJoin,
+    plan::{Demand, Plan, with_children},
+    slices,
+    source::Batches,
+    window,
 };
 use crate::series;
 

@@ -25,9 +25,9 @@ use datafusion::{
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 
 use super::{
-    Plan, batch_bytes,
+    batch_bytes,
+    plan::{Plan, with_children},
     source::{Batches, Source},
-    with_children,
 };
 
 /// The copies in one batch take about this much.

@@ -4,10 +4,9 @@ use std::{fmt, sync::Arc};
 
 use arrow::{datatypes::SchemaRef, record_batch::RecordBatch};
 use datafusion::{
-    common::{internal_datafusion_err, tree_node::TreeNodeRecursion},
+    common::internal_datafusion_err,
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
-    physical_expr::PhysicalExpr,
     physical_plan::{
         DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
         stream::RecordBatchStreamAdapter,
@@ -16,8 +15,8 @@ use datafusion::{
 use futures::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
 
-use super::Plan;
-use crate::leaf;
+use super::plan::Plan;
+use crate::{leaf, operator};
 
 pub(super) type Batches = BoxStream<'static, Result<RecordBatch>>;
 
@@ -72,27 +71,10 @@ impl DisplayAs for Source {
 }
 
 impl ExecutionPlan for Source {
-    fn name(&self) -> &'static str {
-        "SourceExec"
-    }
+    operator!("SourceExec", no_expressions, leaf);
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
-    }
-
-    fn children(&self) -> Vec<&Plan> {
-        Vec::new()
-    }
-
-    fn apply_expressions(
-        &self,
-        _visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, _children: Vec<Plan>) -> Result<Plan> {
-        Ok(self)
     }
 
     fn execute(

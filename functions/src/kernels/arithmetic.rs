@@ -2,46 +2,42 @@
 
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::Numeric};
 
-use super::{Call, Kernel, Result, error, float, int, make_int, numeric};
+use super::{
+    call::{Call, Result, error},
+    table::{Entry, operator, prefix_operator, scalar},
+    values::{float, int, make_int, numeric},
+};
 
-/// By operator, for functions over numbers only (dates and intervals have their own).
-pub(super) fn find(name: &str, operator: Option<(&str, bool)>) -> Option<Kernel> {
-    let by_name: Option<Kernel> = match name {
-        "mod" => Some(remainder),
-        "numeric_mod" => Some(remainder),
-        "div" | "numeric_div_trunc" => Some(div_trunc),
-        "int2abs" | "int4abs" | "int8abs" | "float4abs" | "float8abs" | "numeric_abs" | "abs" => {
-            Some(abs)
-        }
-        _ => None,
-    };
-    if by_name.is_some() {
-        return by_name;
-    }
-    let numbers = ["int", "float", "numeric"].iter().any(|prefix| name.starts_with(prefix))
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["mod", "numeric_mod"], remainder),
+    scalar(&["div", "numeric_div_trunc"], div_trunc),
+    scalar(&["int2abs", "int4abs", "int8abs", "float4abs", "float8abs", "numeric_abs", "abs"], abs),
+];
+
+/// One kernel serves an operator for all numeric types.
+pub(super) const OPERATORS: &[Entry] = &[
+    operator(&["+"], add),
+    operator(&["-"], subtract),
+    operator(&["*"], multiply),
+    operator(&["/"], divide),
+    operator(&["%"], remainder),
+    prefix_operator(&["+"], plus),
+    prefix_operator(&["-"], negate),
+    operator(&["&"], bit_and),
+    operator(&["|"], bit_or),
+    operator(&["#"], bit_xor),
+    prefix_operator(&["~"], bit_not),
+    operator(&["<<"], shift_left),
+    operator(&[">>"], shift_right),
+    operator(&["^"], super::math::power),
+];
+
+/// True for the function of an operator on numbers, such as `int48pl` or `numeric_add`.
+pub(super) fn is_of_numbers(name: &str) -> bool {
+    ["int", "float", "numeric"].iter().any(|prefix| name.starts_with(prefix))
         && !name.contains("interval")
         && !name.contains("date")
-        && !name.starts_with("integer");
-    if !numbers {
-        return None;
-    }
-    Some(match operator? {
-        ("+", false) => add,
-        ("-", false) => subtract,
-        ("*", false) => multiply,
-        ("/", false) => divide,
-        ("%", false) => remainder,
-        ("+", true) => plus,
-        ("-", true) => negate,
-        ("&", false) => bit_and,
-        ("|", false) => bit_or,
-        ("#", false) => bit_xor,
-        ("~", true) => bit_not,
-        ("<<", false) => shift_left,
-        (">>", false) => shift_right,
-        ("^", false) => super::math::power,
-        _ => return None,
-    })
+        && !name.starts_with("integer")
 }
 
 fn range_error(ty: SqlType) -> ValueError {

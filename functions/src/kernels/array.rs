@@ -8,51 +8,58 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Call, Kernel, Result, array, compare::compare, error, int4, make_array, make_text, strings,
+    call::{Call, Result, error},
+    compare::compare,
+    strings,
+    table::{Entry, scalar},
+    values::{array, int4, make_array, make_text},
 };
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "array_length" => |_, args| of_dimension(args, |it| it.length as i32),
-        "array_upper" => |_, args| of_dimension(args, Dimension::upper_bound),
-        "array_lower" => |_, args| of_dimension(args, |it| it.lower_bound),
-        "array_ndims" => |_, args| {
-            Ok(match array(&args[0])?.n_dimensions() {
-                0 => Datum::Null,
-                n => Datum::Int4(n as i32),
-            })
-        },
-        "array_dims" => |_, args| {
-            let bounds = |it: Dimension| format!("[{}:{}]", it.lower_bound, it.upper_bound());
-            let bounds: String = array(&args[0])?.dimensions().map(bounds).collect();
-            Ok(if bounds.is_empty() { Datum::Null } else { make_text(bounds) })
-        },
-        "cardinality" => |_, args| Ok(Datum::Int4(array(&args[0])?.elements.len() as i32)),
-        "array_append" => |call, args| joined(call, &args[0], std::slice::from_ref(&args[1]), true),
-        "array_prepend" => {
-            |call, args| joined(call, &args[1], std::slice::from_ref(&args[0]), false)
-        }
-        "array_cat" => array_cat,
-        "array_position" => array_position,
-        "array_positions" => array_positions,
-        "array_remove" => array_remove,
-        "array_replace" => array_replace,
-        "array_to_string" => strings::array_to_string,
-        "array_subscript" => subscript,
-        "array_slice" => slice,
-        "arraycontains" => {
-            |call, args| contains(call, array(&args[0])?, array(&args[1])?).map(Datum::Bool)
-        }
-        "arraycontained" => {
-            |call, args| contains(call, array(&args[1])?, array(&args[0])?).map(Datum::Bool)
-        }
-        "arrayoverlap" => overlap,
-        "cortex_array_between" => between,
-        "trim_array" => trim_array,
-        "array_fill" => array_fill,
-        _ => return None,
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["array_length"], |_, args| of_dimension(args, |it| it.length as i32)).total(),
+    scalar(&["array_upper"], |_, args| of_dimension(args, Dimension::upper_bound)).total(),
+    scalar(&["array_lower"], |_, args| of_dimension(args, |it| it.lower_bound)).total(),
+    scalar(&["array_ndims"], |_, args| {
+        Ok(match array(&args[0])?.n_dimensions() {
+            0 => Datum::Null,
+            n => Datum::Int4(n as i32),
+        })
     })
-}
+    .total(),
+    scalar(&["array_dims"], |_, args| {
+        let bounds = |it: Dimension| format!("[{}:{}]", it.lower_bound, it.upper_bound());
+        let bounds: String = array(&args[0])?.dimensions().map(bounds).collect();
+        Ok(if bounds.is_empty() { Datum::Null } else { make_text(bounds) })
+    }),
+    scalar(&["cardinality"], |_, args| Ok(Datum::Int4(array(&args[0])?.elements.len() as i32)))
+        .total(),
+    scalar(&["array_append"], |call, args| {
+        joined(call, &args[0], std::slice::from_ref(&args[1]), true)
+    }),
+    scalar(&["array_prepend"], |call, args| {
+        joined(call, &args[1], std::slice::from_ref(&args[0]), false)
+    }),
+    scalar(&["array_cat"], array_cat),
+    scalar(&["array_position"], array_position),
+    scalar(&["array_positions"], array_positions),
+    scalar(&["array_remove"], array_remove),
+    scalar(&["array_replace"], array_replace),
+    scalar(&["array_to_string"], strings::array_to_string),
+    scalar(&["array_subscript"], subscript),
+    scalar(&["array_slice"], slice),
+    scalar(&["arraycontains"], |call, args| {
+        contains(call, array(&args[0])?, array(&args[1])?).map(Datum::Bool)
+    })
+    .total(),
+    scalar(&["arraycontained"], |call, args| {
+        contains(call, array(&args[1])?, array(&args[0])?).map(Datum::Bool)
+    })
+    .total(),
+    scalar(&["arrayoverlap"], overlap).total(),
+    scalar(&["cortex_array_between"], between).since(11),
+    scalar(&["trim_array"], trim_array),
+    scalar(&["array_fill"], array_fill),
+];
 
 pub(super) fn made(array: ArrayValue) -> Datum {
     Datum::Array(Box::new(array))

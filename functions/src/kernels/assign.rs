@@ -5,21 +5,24 @@ use cortex_shard_api::{
     value::{ArrayValue, Dimension, array::n_elements, json::Json},
 };
 
-use super::{Call, Kernel, Result, array, error, int4, invalid_parameter, json, make_array};
+use super::{
+    array,
+    call::{Call, Result, error, invalid_parameter},
+    json::{self, edit},
+    table::{Entry, scalar},
+    values::{array, int4, make_array},
+};
 
 /// Maximum positions that one assignment may fill with NULLs, so that a wrong subscript cannot
 /// allocate gigabytes.
 const GAP_MAX: i64 = 1 << 20;
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "cortex_assign_element" => element,
-        "cortex_assign_slice" => slice,
-        "cortex_assign_slices" => slices,
-        "cortex_assign_member" => member,
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["cortex_assign_element"], element),
+    scalar(&["cortex_assign_slice"], slice),
+    scalar(&["cortex_assign_slices"], slices).since(11),
+    scalar(&["cortex_assign_member"], member),
+];
 
 /// The array, its subscripts, the element.
 fn element(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
@@ -31,7 +34,7 @@ fn element(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         return ArrayValue::shaped(whole.element, &dimensions, vec![value]).map(array::made);
     }
     if subscripts.len() != whole.n_dimensions() {
-        return json::wrong_subscripts();
+        return edit::wrong_subscripts();
     }
     if let [at] = subscripts[..] {
         return overwritten(whole, at, &[value]);
@@ -120,7 +123,7 @@ fn slices(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 fn slice_ranges(whole: &ArrayValue, bounds: &[Option<i32>]) -> Result<Vec<(i32, i32)>> {
     let n_written = bounds.len() / 2;
     if n_written == 0 || !whole.elements.is_empty() && n_written > whole.n_dimensions() {
-        return json::wrong_subscripts();
+        return edit::wrong_subscripts();
     }
     let range = |index: usize| {
         let own = whole.dimensions().nth(index);
@@ -192,14 +195,14 @@ fn member(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     for (step, level) in array(&args[1])?.elements.iter().zip(1..) {
         let Datum::Text(step) = step else { return null_subscript("jsonb") };
         if is_new {
-            let is_position = json::path_position(step, level).is_ok();
+            let is_position = edit::path_position(step, level).is_ok();
             *place = if is_position { Json::Array(Vec::new()) } else { Json::Object(Vec::new()) };
         }
         (place, is_new) = match place {
             Json::Object(members) => member_of(members, step),
             Json::Array(elements) => {
-                let position = json::path_position(step, level)?;
-                let found = json::position_in(position, elements.len());
+                let position = edit::path_position(step, level)?;
+                let found = edit::position_in(position, elements.len());
                 let Some(at) = found.or_else(|| usize::try_from(position).ok()) else {
                     return invalid_parameter(format!(
                         "path element at position {level} is out of range: {position}"

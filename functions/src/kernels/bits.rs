@@ -2,48 +2,51 @@
 
 use cortex_shard_api::{Datum, SqlType, TypeMod, ValueError, ValueErrorKind, value::BitString};
 
-use super::{Call, Kernel, Result, error, int, int4, invalid_parameter, make_int, unexpected};
+use super::{
+    call::{Call, Result, error, invalid_parameter},
+    table::{Entry, scalar},
+    values::{int, int4, make_int, unexpected},
+};
 use crate::distance;
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "hamming_distance" => |_, args| {
-            let (a, b) = vectors(args)?;
-            Ok(Datum::Float8(distance::hamming(a.bytes(), b.bytes()) as f64))
-        },
-        "jaccard_distance" => |_, args| {
-            let (a, b) = vectors(args)?;
-            Ok(Datum::Float8(distance::jaccard(a.bytes(), b.bytes())))
-        },
-        "bitand" => |_, args| merge(args, "AND", |a, b| a & b),
-        "bitor" => |_, args| merge(args, "OR", |a, b| a | b),
-        "bitxor" => |_, args| merge(args, "XOR", |a, b| a ^ b),
-        "bitnot" => |_, args| {
-            let inverted = bits(&args[0])?.bytes().iter().map(|byte| !*byte).collect::<Vec<_>>();
-            Ok(make(BitString::new(bits(&args[0])?.len(), inverted)))
-        },
-        "bitshiftleft" => |_, args| shift(bits(&args[0])?, i64::from(int4(&args[1])?)),
-        "bitshiftright" => |_, args| shift(bits(&args[0])?, -i64::from(int4(&args[1])?)),
-        "bitcat" => concat,
-        "length" | "bit_length" => |_, args| Ok(Datum::Int4(bits(&args[0])?.len() as i32)),
-        "octet_length" => |_, args| Ok(Datum::Int4(bits(&args[0])?.bytes().len() as i32)),
-        "bit_count" => |_, args| {
-            let ones = bits(&args[0])?.bytes().iter().map(|byte| i64::from(byte.count_ones()));
-            Ok(Datum::Int8(ones.sum()))
-        },
-        "bitcmp" | "varbitcmp" => super::compare::order,
-        "get_bit" => |_, args| {
-            let at = index(bits(&args[0])?, int4(&args[1])?)?;
-            Ok(Datum::Int4(i32::from(bits(&args[0])?.bits().nth(at).unwrap_or_default())))
-        },
-        "set_bit" => set_bit,
-        "substring" => substring,
-        "position" => position,
-        "overlay" => overlay,
-        "int4" | "int8" => |call, args| to_integer(bits(&args[0])?, call.returns),
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["hamming_distance"], |_, args| {
+        let (a, b) = vectors(args)?;
+        Ok(Datum::Float8(distance::hamming(a.bytes(), b.bytes()) as f64))
+    }),
+    scalar(&["jaccard_distance"], |_, args| {
+        let (a, b) = vectors(args)?;
+        Ok(Datum::Float8(distance::jaccard(a.bytes(), b.bytes())))
+    }),
+    scalar(&["bitand"], |_, args| merge(args, "AND", |a, b| a & b)),
+    scalar(&["bitor"], |_, args| merge(args, "OR", |a, b| a | b)),
+    scalar(&["bitxor"], |_, args| merge(args, "XOR", |a, b| a ^ b)),
+    scalar(&["bitnot"], |_, args| {
+        let inverted = bits(&args[0])?.bytes().iter().map(|byte| !*byte).collect::<Vec<_>>();
+        Ok(make(BitString::new(bits(&args[0])?.len(), inverted)))
+    }),
+    scalar(&["bitshiftleft"], |_, args| shift(bits(&args[0])?, i64::from(int4(&args[1])?))),
+    scalar(&["bitshiftright"], |_, args| shift(bits(&args[0])?, -i64::from(int4(&args[1])?))),
+    scalar(&["bitcat"], concat),
+    scalar(&["length", "bit_length"], |_, args| Ok(Datum::Int4(bits(&args[0])?.len() as i32)))
+        .total(),
+    scalar(&["octet_length"], |_, args| Ok(Datum::Int4(bits(&args[0])?.bytes().len() as i32)))
+        .total(),
+    scalar(&["bit_count"], |_, args| {
+        let ones = bits(&args[0])?.bytes().iter().map(|byte| i64::from(byte.count_ones()));
+        Ok(Datum::Int8(ones.sum()))
+    }),
+    scalar(&["bitcmp", "varbitcmp"], super::compare::order),
+    scalar(&["get_bit"], |_, args| {
+        let at = index(bits(&args[0])?, int4(&args[1])?)?;
+        Ok(Datum::Int4(i32::from(bits(&args[0])?.bits().nth(at).unwrap_or_default())))
+    }),
+    scalar(&["set_bit"], set_bit),
+    scalar(&["substring"], substring).total_in(0),
+    scalar(&["position"], position).total(),
+    scalar(&["overlay"], overlay),
+    scalar(&["int4", "int8"], |call, args| to_integer(bits(&args[0])?, call.returns)),
+];
 
 fn bits(value: &Datum) -> Result<&BitString> {
     match value {

@@ -1,5 +1,9 @@
 //! The proleptic Gregorian calendar over days since 1970-01-01. Year 0 is 1 BC.
 
+use cortex_shard_api::{ValueError, ValueErrorKind};
+
+use super::{call::Result, datetime};
+
 pub(crate) const DAY_MICROS: i64 = 86_400_000_000;
 
 /// A date's parts; month and day from 1.
@@ -54,4 +58,20 @@ pub(crate) fn iso_week(days: i64) -> (i64, i64) {
     let thursday = days - (days + 3).rem_euclid(7) + 3;
     let year = civil(thursday).year;
     (year, (thursday - days_of(year, 1, 1)) / 7 + 1)
+}
+
+/// Midnight of a date, infinities kept.
+pub(crate) fn midnight(days: i32) -> Result<i64> {
+    match days {
+        i32::MIN => Ok(i64::MIN),
+        i32::MAX => Ok(i64::MAX),
+        days => i64::from(days)
+            .checked_mul(DAY_MICROS)
+            .filter(|micros| *micros < datetime::TIMESTAMP_END)
+            .ok_or_else(date_out_of_range),
+    }
+}
+
+pub(crate) fn date_out_of_range() -> ValueError {
+    ValueError::new(ValueErrorKind::DatetimeOverflow, "date out of range for timestamp")
 }

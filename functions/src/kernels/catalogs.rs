@@ -9,7 +9,9 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Call, Kernel, Result, SetKernel, array, boolean, error, int, int4, make_array, make_text, text,
+    call::{Call, Result, error},
+    table::{Entry, scalar, set},
+    values::{array, boolean, int, int4, make_array, make_text, text},
 };
 use crate::{quoting::quote_identifier, registry::type_name_by_oid};
 
@@ -19,71 +21,65 @@ const HNSW: i64 = 9_000_900;
 
 const KEYWORDS: &str = include_str!("../registry/facts/keywords.tsv");
 
-pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
-    Some(match (name, args) {
-        ("age" | "mxid_age", [Some(SqlType::Xid)]) => transaction_age,
-        ("oidvectortypes", _) => |_, args| {
-            let name = |oid: &Datum| Ok(type_name_by_oid(int(oid)? as u32, None));
-            let names = array(&args[0])?.elements.iter().map(name).collect::<Result<Vec<_>>>()?;
-            Ok(make_text(names.join(", ")))
-        },
-        ("pg_indexam_has_property", _) => |_, args| {
-            // Other access methods have no indexes of their own.
-            let (is_btree, is_hnsw) = (int(&args[0])? == BTREE, int(&args[0])? == HNSW);
-            let has = match text(&args[1])?.to_ascii_lowercase().as_str() {
-                "can_order" | "can_unique" | "can_multi_col" => Some(is_btree),
-                "can_exclude" | "can_include" => Some(false),
-                _ => None,
-            };
-            Ok(has.filter(|_| is_btree || is_hnsw).map_or(Datum::Null, Datum::Bool))
-        },
-        ("parse_ident", _) => |_, args| {
-            let is_strict = args.get(1).map_or(Ok(true), boolean)?;
-            let parts = parse_identifier(text(&args[0])?, is_strict)?;
-            Ok(make_array(SqlType::Text, parts.into_iter().map(make_text).collect()))
-        },
-        ("cortex_record_field", _) => |_, args| {
-            let place = int(&args[1])?;
-            let field = record_fields(text(&args[0])?).nth(usize::try_from(place - 1).unwrap_or(0));
-            Ok(field.flatten().map_or(Datum::Null, make_text))
-        },
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["age", "mxid_age"], transaction_age).when(|args| matches!(args, [Some(SqlType::Xid)])),
+    scalar(&["oidvectortypes"], |_, args| {
+        let name = |oid: &Datum| Ok(type_name_by_oid(int(oid)? as u32, None));
+        let names = array(&args[0])?.elements.iter().map(name).collect::<Result<Vec<_>>>()?;
+        Ok(make_text(names.join(", ")))
+    }),
+    scalar(&["pg_indexam_has_property"], |_, args| {
+        // Other access methods have no indexes of their own.
+        let (is_btree, is_hnsw) = (int(&args[0])? == BTREE, int(&args[0])? == HNSW);
+        let has = match text(&args[1])?.to_ascii_lowercase().as_str() {
+            "can_order" | "can_unique" | "can_multi_col" => Some(is_btree),
+            "can_exclude" | "can_include" => Some(false),
+            _ => None,
+        };
+        Ok(has.filter(|_| is_btree || is_hnsw).map_or(Datum::Null, Datum::Bool))
+    }),
+    scalar(&["parse_ident"], |_, args| {
+        let is_strict = args.get(1).map_or(Ok(true), boolean)?;
+        let parts = parse_identifier(text(&args[0])?, is_strict)?;
+        Ok(make_array(SqlType::Text, parts.into_iter().map(make_text).collect()))
+    }),
+    scalar(&["cortex_record_field"], |_, args| {
+        let place = int(&args[1])?;
+        let field = record_fields(text(&args[0])?).nth(usize::try_from(place - 1).unwrap_or(0));
+        Ok(field.flatten().map_or(Datum::Null, make_text))
+    }),
+];
 
-pub(super) fn find_set(name: &str) -> Option<SetKernel> {
-    Some(match name {
-        "_pg_expandarray" => |_, args| {
-            let elements = array(&args[0])?.elements.iter().cloned();
-            Ok(elements.zip(1..).map(|(value, place)| vec![value, Datum::Int4(place)]).collect())
-        },
-        "aclexplode" => explode_grants,
-        "cortex_sequence_state" => sequence_state,
-        "pg_get_keywords" => |_, _| {
-            let row = |line: &str| {
-                let shown = |(column, text): (usize, &str)| match column {
-                    2 => Datum::Bool(text == "t"),
-                    _ => make_text(text),
-                };
-                line.split('\t').enumerate().map(shown).collect()
+pub(super) const SET_FUNCTIONS: &[Entry] = &[
+    set(&["_pg_expandarray"], |_, args| {
+        let elements = array(&args[0])?.elements.iter().cloned();
+        Ok(elements.zip(1..).map(|(value, place)| vec![value, Datum::Int4(place)]).collect())
+    }),
+    set(&["aclexplode"], explode_grants),
+    set(&["cortex_sequence_state"], sequence_state),
+    set(&["pg_get_keywords"], |_, _| {
+        let row = |line: &str| {
+            let shown = |(column, text): (usize, &str)| match column {
+                2 => Datum::Bool(text == "t"),
+                _ => make_text(text),
             };
-            Ok(KEYWORDS.lines().map(row).collect())
-        },
-        "pg_options_to_table" => |_, args| {
-            let row = |option: &Datum| {
-                let option = text(option)?;
-                Ok(match option.split_once('=') {
-                    Some((name, value)) => vec![make_text(name), make_text(value)],
-                    None => vec![make_text(option), Datum::Null],
-                })
-            };
-            array(&args[0])?.elements.iter().map(row).collect()
-        },
-        // No session listens on any channel.
-        "pg_listening_channels" => |_, _| Ok(Vec::new()),
-        _ => return None,
-    })
-}
+            line.split('\t').enumerate().map(shown).collect()
+        };
+        Ok(KEYWORDS.lines().map(row).collect())
+    }),
+    set(&["pg_options_to_table"], |_, args| {
+        let row = |option: &Datum| {
+            let option = text(option)?;
+            Ok(match option.split_once('=') {
+                Some((name, value)) => vec![make_text(name), make_text(value)],
+                None => vec![make_text(option), Datum::Null],
+            })
+        };
+        array(&args[0])?.elements.iter().map(row).collect()
+    }),
+    // No session listens on any channel.
+    set(&["pg_listening_channels"], |_, _| Ok(Vec::new())),
+];
 
 /// Calls a session function, for information that only the gateway has.
 fn ask(call: &Call<'_>, signature: &str, arg: Datum) -> Result<Datum> {

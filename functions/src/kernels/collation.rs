@@ -6,18 +6,19 @@
 
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
 
-use super::{Call, Kernel, Result, array, bytes, int, make_text, text};
+use super::{
+    call::{Call, Result},
+    table::{Entry, scalar},
+    values::{array, bytes, int, make_text, text},
+};
 use crate::collation::{Collation, of_key};
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    match name {
-        "cortex_collation_key" => Some(collation_key),
-        "cortex_collation_keys" => Some(collation_keys),
-        "cortex_collated_text" => Some(collated_text),
-        "pg_collation_actual_version" => Some(actual_version),
-        _ => None,
-    }
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["cortex_collation_key"], collation_key).total_in(0),
+    scalar(&["cortex_collation_keys"], collation_keys).since(11),
+    scalar(&["cortex_collated_text"], collated_text),
+    scalar(&["pg_collation_actual_version"], actual_version),
+];
 
 /// (string, collation) → key. The collation name is quoted if the statement names it here, as after
 /// COLLATE, so that the expression can be printed again.

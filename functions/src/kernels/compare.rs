@@ -7,46 +7,95 @@ use cortex_shard_api::{
     value::{ArrayValue, Interval, Numeric, text::fold_case},
 };
 
-use super::{Call, Comparison, Kernel, Result, hstore, inet, json, records, text};
+use super::{
+    call::{Call, Comparison, Result},
+    hstore, inet, json, records,
+    table::{Entry, scalar},
+    values::text,
+};
 use crate::session::EvalContext;
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "int2larger" | "int4larger" | "int8larger" | "float4larger" | "float8larger"
-        | "numeric_larger" | "text_larger" | "bpchar_larger" | "date_larger" | "time_larger"
-        | "timetz_larger" | "cashlarger" | "timestamp_larger" | "timestamptz_larger"
-        | "interval_larger" | "oidlarger" | "network_larger" | "array_larger" => {
-            |call, args| pick(call, args, Ordering::Greater)
-        }
-        "int2smaller"
-        | "int4smaller"
-        | "int8smaller"
-        | "float4smaller"
-        | "float8smaller"
-        | "numeric_smaller"
-        | "text_smaller"
-        | "bpchar_smaller"
-        | "date_smaller"
-        | "time_smaller"
-        | "timetz_smaller"
-        | "cashsmaller"
-        | "timestamp_smaller"
-        | "timestamptz_smaller"
-        | "interval_smaller"
-        | "oidsmaller"
-        | "network_smaller"
-        | "array_smaller" => |call, args| pick(call, args, Ordering::Less),
-        "btint4cmp" | "btint8cmp" | "btint2cmp" | "bttextcmp" | "numeric_cmp" | "date_cmp"
-        | "timestamp_cmp" | "timestamptz_cmp" | "interval_cmp" | "uuid_cmp" | "jsonb_cmp"
-        | "byteacmp" | "time_cmp" | "timetz_cmp" | "cash_cmp" | "btfloat8cmp" | "network_cmp"
-        | "macaddr_cmp" | "macaddr8_cmp" | "hstore_cmp" => order,
-        "text_pattern_lt" | "hstore_lt" => |call, args| pattern(call, args, Comparison::Lt),
-        "text_pattern_le" | "hstore_le" => |call, args| pattern(call, args, Comparison::LtEq),
-        "text_pattern_gt" | "hstore_gt" => |call, args| pattern(call, args, Comparison::Gt),
-        "text_pattern_ge" | "hstore_ge" => |call, args| pattern(call, args, Comparison::GtEq),
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(
+        &[
+            "int2larger",
+            "int4larger",
+            "int8larger",
+            "float4larger",
+            "float8larger",
+            "numeric_larger",
+            "text_larger",
+            "bpchar_larger",
+            "date_larger",
+            "time_larger",
+            "timetz_larger",
+            "cashlarger",
+            "timestamp_larger",
+            "timestamptz_larger",
+            "interval_larger",
+            "oidlarger",
+            "network_larger",
+            "array_larger",
+        ],
+        |call, args| pick(call, args, Ordering::Greater),
+    ),
+    scalar(
+        &[
+            "int2smaller",
+            "int4smaller",
+            "int8smaller",
+            "float4smaller",
+            "float8smaller",
+            "numeric_smaller",
+            "text_smaller",
+            "bpchar_smaller",
+            "date_smaller",
+            "time_smaller",
+            "timetz_smaller",
+            "cashsmaller",
+            "timestamp_smaller",
+            "timestamptz_smaller",
+            "interval_smaller",
+            "oidsmaller",
+            "network_smaller",
+            "array_smaller",
+        ],
+        |call, args| pick(call, args, Ordering::Less),
+    ),
+    scalar(
+        &[
+            "btint4cmp",
+            "btint8cmp",
+            "btint2cmp",
+            "bttextcmp",
+            "numeric_cmp",
+            "date_cmp",
+            "timestamp_cmp",
+            "timestamptz_cmp",
+            "interval_cmp",
+            "uuid_cmp",
+            "jsonb_cmp",
+            "byteacmp",
+            "time_cmp",
+            "timetz_cmp",
+            "cash_cmp",
+            "btfloat8cmp",
+            "network_cmp",
+            "macaddr_cmp",
+            "macaddr8_cmp",
+            "hstore_cmp",
+        ],
+        order,
+    ),
+    scalar(&["text_pattern_lt"], |call, args| pattern(call, args, Comparison::Lt)).total(),
+    scalar(&["hstore_lt"], |call, args| pattern(call, args, Comparison::Lt)),
+    scalar(&["text_pattern_le"], |call, args| pattern(call, args, Comparison::LtEq)).total(),
+    scalar(&["hstore_le"], |call, args| pattern(call, args, Comparison::LtEq)),
+    scalar(&["text_pattern_gt"], |call, args| pattern(call, args, Comparison::Gt)).total(),
+    scalar(&["hstore_gt"], |call, args| pattern(call, args, Comparison::Gt)),
+    scalar(&["text_pattern_ge"], |call, args| pattern(call, args, Comparison::GtEq)).total(),
+    scalar(&["hstore_ge"], |call, args| pattern(call, args, Comparison::GtEq)),
+];
 
 /// -1, 0 or 1.
 pub(super) fn order(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
@@ -157,11 +206,11 @@ pub(crate) fn compare(
 
 /// An integer-like value; 0 for others, which resolution never lets through.
 fn whole(value: &Datum) -> i64 {
-    super::int(value).unwrap_or_default()
+    super::values::int(value).unwrap_or_default()
 }
 
 fn number(value: &Datum) -> f64 {
-    super::float(value).unwrap_or_else(|_| whole(value) as f64)
+    super::values::float(value).unwrap_or_else(|_| whole(value) as f64)
 }
 
 fn as_numeric(value: &Datum) -> Numeric {

@@ -4,45 +4,44 @@
 use cortex_shard_api::{Datum, ValueErrorKind, value::Interval};
 
 use super::{
-    Kernel, Result, bytes,
     calendar::DAY_MICROS,
+    call::{Result, error},
     compare::interval_key,
-    error, interval,
-    json::{extract_path, kind, slice_text, to_json, wrap_slice},
-    make_text,
+    json::{
+        build::to_json,
+        scan::{extract_path, kind, slice_text, wrap_slice},
+    },
     strings::hex,
-    text,
+    table::{Entry, scalar},
+    values::{bytes, interval, make_text, text},
 };
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        // (value, raw) → what a keyspace holds, as GET prints it: text as it is, JSON as JSON, bytes as Postgres prints them.
-        "cortexql_value" => |_, args| {
-            let value = match &args[0] {
-                Datum::Null => Datum::Null,
-                value => slice_text(Some(text(value)?)),
-            };
-            Ok(match (value, &args[1]) {
-                (Datum::Null, Datum::Null) => Datum::Null,
-                (Datum::Null, raw) => make_text(format!("\\x{}", hex(bytes(raw)?))),
-                (value, _) => value,
-            })
-        },
-        // The value that PUT stores for a parameter. NULL becomes JSON null, as for the literal.
-        "cortexql_json" => |call, args| match &args[0] {
-            Datum::Null => Ok(wrap_slice(call, Some("null"))),
-            _ => to_json(call, args),
-        },
-        // (document, path) → the value at the path. JSON null becomes NULL.
-        "cortexql_field" => |call, args| {
-            let found = extract_path(args)?.filter(|found| kind(found) != "null");
-            Ok(wrap_slice(call, found))
-        },
-        "cortexql_ttl" => |_, args| time_to_live(interval(&args[0])?).map(Datum::Interval),
-        "cortexql_document" => crate::document::check,
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    // (value, raw) → what a keyspace holds, as GET prints it: text as it is, JSON as JSON, bytes as Postgres prints them.
+    scalar(&["cortexql_value"], |_, args| {
+        let value = match &args[0] {
+            Datum::Null => Datum::Null,
+            value => slice_text(Some(text(value)?)),
+        };
+        Ok(match (value, &args[1]) {
+            (Datum::Null, Datum::Null) => Datum::Null,
+            (Datum::Null, raw) => make_text(format!("\\x{}", hex(bytes(raw)?))),
+            (value, _) => value,
+        })
+    }),
+    // The value that PUT stores for a parameter. NULL becomes JSON null, as for the literal.
+    scalar(&["cortexql_json"], |call, args| match &args[0] {
+        Datum::Null => Ok(wrap_slice(call, Some("null"))),
+        _ => to_json(call, args),
+    }),
+    // (document, path) → the value at the path. JSON null becomes NULL.
+    scalar(&["cortexql_field"], |call, args| {
+        let found = extract_path(args)?.filter(|found| kind(found) != "null");
+        Ok(wrap_slice(call, found))
+    }),
+    scalar(&["cortexql_ttl"], |_, args| time_to_live(interval(&args[0])?).map(Datum::Interval)),
+    scalar(&["cortexql_document"], crate::document::check),
+];
 
 /// Checks a TTL against the limits that CortexQL applies to literals.
 fn time_to_live(value: Interval) -> Result<Interval> {

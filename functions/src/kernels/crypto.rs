@@ -10,7 +10,11 @@ use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Digest;
 
-use super::{Call, Kernel, Result, error, int, invalid_parameter, text};
+use super::{
+    call::{Call, Result, error, invalid_parameter},
+    table::{Entry, scalar},
+    values::{int, text},
+};
 
 /// Bytes of `gen_random_bytes` at most, as in PostgreSQL.
 const RANDOM_BYTES_MAX: i64 = 1024;
@@ -28,17 +32,16 @@ const SALT_BYTES: usize = 16;
 /// In base 64.
 const SALT_CHARACTERS: usize = 22;
 
-pub(super) fn find(name: &str, types: &[Option<SqlType>]) -> Option<Kernel> {
-    // `digest` and `hmac` are names that others may want for other types.
-    let is_of_bytes = matches!(types.first(), Some(Some(SqlType::Text | SqlType::Bytea)));
-    Some(match name {
-        "digest" if is_of_bytes => digest,
-        "hmac" if is_of_bytes => hmac,
-        "gen_random_bytes" => random_bytes,
-        "gen_salt" => gen_salt,
-        "crypt" => crypt,
-        _ => return None,
-    })
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["digest"], digest).when(is_of_bytes),
+    scalar(&["hmac"], hmac).when(is_of_bytes),
+    scalar(&["gen_random_bytes"], random_bytes),
+    scalar(&["gen_salt"], gen_salt),
+    scalar(&["crypt"], crypt),
+];
+
+fn is_of_bytes(args: &[Option<SqlType>]) -> bool {
+    matches!(args.first(), Some(Some(SqlType::Text | SqlType::Bytea)))
 }
 
 fn bytes(value: &Datum) -> Result<&[u8]> {
@@ -183,7 +186,7 @@ fn parse_salt(text: &str) -> Option<(&str, u32, [u8; SALT_BYTES])> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::session::EvalContext;
+    use crate::{kernels::call::Kernel, session::EvalContext};
 
     fn call(kernel: Kernel, args: &[&str]) -> String {
         let args: Vec<Datum> = args.iter().map(|arg| Datum::Text((*arg).into())).collect();

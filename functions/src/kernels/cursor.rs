@@ -13,9 +13,10 @@ use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 use md5::{Digest, Md5};
 
 use super::{
-    Call, Kernel, Result, make_text,
+    call::{Call, Result},
     strings::{decode_hex, hex},
-    text,
+    table::{Entry, scalar},
+    values::{make_text, text},
 };
 
 /// The function whose value the planner needs before it plans: it decides where the scan begins.
@@ -24,13 +25,8 @@ pub(crate) const CURSOR_KEY: &str = "cortex_cursor_key";
 const CHECKSUM_DIGITS: usize = 8;
 const PIPELINE_DIGITS: usize = 16;
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    match name {
-        "cortex_cursor_token" => Some(cursor_token),
-        CURSOR_KEY => Some(cursor_key),
-        _ => None,
-    }
-}
+pub(super) const FUNCTIONS: &[Entry] =
+    &[scalar(&["cortex_cursor_token"], cursor_token), scalar(&[CURSOR_KEY], cursor_key)];
 
 /// (key, fingerprint of the pipeline) → token
 fn cursor_token(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
@@ -81,7 +77,7 @@ mod tests {
     use cortex_shard_api::SqlType;
 
     use super::*;
-    use crate::session::EvalContext;
+    use crate::{kernels::call::Kernel, session::EvalContext};
 
     const PIPELINE: &str = "0123456789abcdef0123456789abcdef";
 

@@ -7,35 +7,36 @@ use std::sync::LazyLock;
 
 use cortex_shard_api::{Datum, ValueErrorKind};
 
-use super::{Call, Kernel, Result, error, float};
+use super::{
+    call::{Call, Result, error},
+    table::{Entry, scalar},
+    values::float,
+};
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "sind" => |_, args| periodic(args, |x| fold(x, |q, sign, _| sign * sin_q1(q))),
-        "cosd" => |_, args| periodic(args, |x| fold(x, |q, _, sign| sign * cos_q1(q))),
-        "tand" => |_, args| {
-            periodic(args, |x| {
-                let tangent = |q| sin_q1(q) / cos_q1(q);
-                fold(x, |q, sine, cosine| positive(sine * cosine * (tangent(q) / tangent(45.0))))
-            })
-        },
-        "cotd" => |_, args| {
-            periodic(args, |x| {
-                let cotangent = |q| cos_q1(q) / sin_q1(q);
-                fold(x, |q, sine, cosine| {
-                    positive(sine * cosine * (cotangent(q) / cotangent(45.0)))
-                })
-            })
-        },
-        "asind" => |_, args| arc(args, |x| if x >= 0.0 { asin_q1(x) } else { -asin_q1(-x) }),
-        "acosd" => |_, args| arc(args, |x| if x >= 0.0 { acos_q1(x) } else { 90.0 + asin_q1(-x) }),
-        "atand" => |_, args| Ok(Datum::Float8(turned(float(&args[0])?.atan()))),
-        "atan2d" => {
-            |_: &Call<'_>, args| Ok(Datum::Float8(turned(float(&args[0])?.atan2(float(&args[1])?))))
-        }
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["sind"], |_, args| periodic(args, |x| fold(x, |q, sign, _| sign * sin_q1(q)))),
+    scalar(&["cosd"], |_, args| periodic(args, |x| fold(x, |q, _, sign| sign * cos_q1(q)))),
+    scalar(&["tand"], |_, args| {
+        periodic(args, |x| {
+            let tangent = |q| sin_q1(q) / cos_q1(q);
+            fold(x, |q, sine, cosine| positive(sine * cosine * (tangent(q) / tangent(45.0))))
+        })
+    }),
+    scalar(&["cotd"], |_, args| {
+        periodic(args, |x| {
+            let cotangent = |q| cos_q1(q) / sin_q1(q);
+            fold(x, |q, sine, cosine| positive(sine * cosine * (cotangent(q) / cotangent(45.0))))
+        })
+    }),
+    scalar(&["asind"], |_, args| arc(args, |x| if x >= 0.0 { asin_q1(x) } else { -asin_q1(-x) })),
+    scalar(&["acosd"], |_, args| {
+        arc(args, |x| if x >= 0.0 { acos_q1(x) } else { 90.0 + asin_q1(-x) })
+    }),
+    scalar(&["atand"], |_, args| Ok(Datum::Float8(turned(float(&args[0])?.atan())))),
+    scalar(&["atan2d"], |_: &Call<'_>, args| {
+        Ok(Datum::Float8(turned(float(&args[0])?.atan2(float(&args[1])?))))
+    }),
+];
 
 static SIN_30: LazyLock<f64> = LazyLock::new(|| 30f64.to_radians().sin());
 static ONE_MINUS_COS_60: LazyLock<f64> = LazyLock::new(|| 1.0 - 60f64.to_radians().cos());

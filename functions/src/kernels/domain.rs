@@ -2,15 +2,14 @@
 
 use cortex_shard_api::{Datum, ValueErrorKind};
 
-use super::{Call, Kernel, Result, error, text};
+use super::{
+    call::{Call, Result, error},
+    table::{Entry, scalar},
+    values::text,
+};
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "domain_check" => check,
-        "domain_not_null" => not_null,
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] =
+    &[scalar(&["domain_check"], check), scalar(&["domain_not_null"], not_null)];
 
 /// Only what is false violates a condition, not NULL.
 fn check(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {

@@ -8,22 +8,25 @@ use cortex_shard_api::{
     value::{Interval, Numeric, zone},
 };
 
-use super::{Call, Kernel, Result, datetime, float, int, int4, make_int, math, numeric, text};
+use super::{
+    calendar::midnight,
+    call::{Call, Result},
+    datetime, math,
+    table::{Entry, scalar},
+    values::{float, int, int4, make_int, numeric, text},
+};
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "round" => |_, args| Ok(Datum::Numeric(numeric(&args[0])?.round(scale(&args[1])?))),
-        "trunc" => |_, args| Ok(Datum::Numeric(numeric(&args[0])?.trunc(scale(&args[1])?))),
-        "div" => |_, args| {
-            let (left, right) = (numeric(&args[0])?, numeric(&args[1])?);
-            Ok(Datum::Numeric(left.sub(&left.rem(right)?)?.div(right)?.round(0)))
-        },
-        "width_bucket" => width_bucket,
-        "timezone" => timezone,
-        "date_part" => date_part,
-        _ => return None,
-    })
-}
+pub(super) const FIRST_REVISIONS: &[Entry] = &[
+    scalar(&["round"], |_, args| Ok(Datum::Numeric(numeric(&args[0])?.round(scale(&args[1])?)))),
+    scalar(&["trunc"], |_, args| Ok(Datum::Numeric(numeric(&args[0])?.trunc(scale(&args[1])?)))),
+    scalar(&["div"], |_, args| {
+        let (left, right) = (numeric(&args[0])?, numeric(&args[1])?);
+        Ok(Datum::Numeric(left.sub(&left.rem(right)?)?.div(right)?.round(0)))
+    }),
+    scalar(&["width_bucket"], width_bucket),
+    scalar(&["timezone"], timezone),
+    scalar(&["date_part"], date_part),
+];
 
 fn scale(value: &Datum) -> Result<i32> {
     Ok(int4(value)?.clamp(-2000, 2000))
@@ -44,7 +47,7 @@ fn date_part(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
         return datetime::date_part(call, args);
     }
     let local = match &args[1] {
-        Datum::Date(days) => Datum::Timestamp(crate::scalar::midnight(*days)?),
+        Datum::Date(days) => Datum::Timestamp(midnight(*days)?),
         other => other.clone(),
     };
     let day = datetime::extract(call, &[args[0].clone(), local])?;

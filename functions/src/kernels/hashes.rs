@@ -8,28 +8,29 @@ use std::num::Wrapping;
 
 use cortex_shard_api::Datum;
 
-use super::{Kernel, int, text};
+use super::{
+    table::{Entry, scalar},
+    values::{int, text},
+};
 
 const BLOCK_BYTES: usize = 12;
 const START: u32 = 0x9e37_79b9 + 3_923_095;
 
 type State = [Wrapping<u32>; 3];
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "hashtext" => |_, args| Ok(Datum::Int4(hash(text(&args[0])?.as_bytes(), 0) as i32)),
-        "hashtextextended" => |_, args| {
-            Ok(Datum::Int8(hash(text(&args[0])?.as_bytes(), int(&args[1])? as u64) as i64))
-        },
-        "interval_hash" => |_, args| {
-            // Equal intervals have the same length, which is hashed as a bigint.
-            let length = super::compare::interval_key(super::interval(&args[0])?) as i64;
-            let high = if length < 0 { !(length >> 32) } else { length >> 32 };
-            Ok(Datum::Int4(hash(&((length ^ high) as u32).to_le_bytes(), 0) as i32))
-        },
-        _ => return None,
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["hashtext"], |_, args| Ok(Datum::Int4(hash(text(&args[0])?.as_bytes(), 0) as i32))),
+    scalar(&["hashtextextended"], |_, args| {
+        Ok(Datum::Int8(hash(text(&args[0])?.as_bytes(), int(&args[1])? as u64) as i64))
+    }),
+    scalar(&["interval_hash"], |_, args| {
+        // Equal intervals have the same length, which is hashed as a bigint.
+        let length = super::compare::interval_key(super::values::interval(&args[0])?) as i64;
+        let high = if length < 0 { !(length >> 32) } else { length >> 32 };
+        Ok(Datum::Int4(hash(&((length ^ high) as u32).to_le_bytes(), 0) as i32))
     })
-}
+    .since(11),
+];
 
 fn hash(bytes: &[u8], seed: u64) -> u64 {
     let mut state: State = [Wrapping(START.wrapping_add(bytes.len() as u32)); 3];

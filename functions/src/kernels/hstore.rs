@@ -19,68 +19,75 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Call, Kernel, Result, SetKernel, array, error, json::quote, make_array, make_text, text,
+    call::{Call, Result, error},
+    json::build::quote,
+    table::{self, Entry, scalar},
+    values::{array, make_array, make_text, text},
 };
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "hstore" | "tconvert" => construct,
-        "fetchval" => |_, args| Ok(value_of(&args[0], text(&args[1])?)?.flatten()),
-        "slice_array" => values_of,
-        "slice" => |_, args| {
-            let wanted = keys(&args[1])?;
-            kept(&args[0], |(key, _)| wanted.contains(&**key))
-        },
-        "exist" | "isexists" => |_, args| has(&args[0], text(&args[1])?).map(Datum::Bool),
-        "defined" | "isdefined" => |_, args| {
-            let value = value_of(&args[0], text(&args[1])?)?;
-            Ok(Datum::Bool(matches!(value, Found::Value(_))))
-        },
-        "exists_any" => |_, args| {
-            let wanted = keys(&args[1])?;
-            Ok(Datum::Bool(set(&args[0])?.any(|(key, _)| wanted.contains(&*key))))
-        },
-        "exists_all" => |_, args| {
-            let wanted = keys(&args[1])?;
-            let found = set(&args[0])?.filter(|(key, _)| wanted.contains(&**key)).count();
-            Ok(Datum::Bool(found == wanted.len()))
-        },
-        "delete" => delete,
-        "hs_concat" => |_, args| {
-            // Of equal keys the first counts.
-            of_pairs(set(&args[1])?.chain(set(&args[0])?).collect())
-        },
-        "hs_contains" => |_, args| contains(&args[0], &args[1]),
-        "hs_contained" => |_, args| contains(&args[1], &args[0]),
-        "akeys" => |_, args| Ok(texts(set(&args[0])?.map(|(key, _)| Some(key)))),
-        "avals" => |_, args| Ok(texts(set(&args[0])?.map(|(_, value)| value))),
-        "hstore_to_array" => {
-            |_, args| Ok(texts(set(&args[0])?.flat_map(|(key, value)| [Some(key), value])))
-        }
-        "hstore_to_matrix" => |_, args| {
-            let row = |(key, value)| texts([Some(key), value].into_iter());
-            let rows: Vec<Datum> = set(&args[0])?.map(row).collect();
-            Ok(Datum::Array(Box::new(ArrayValue::nested(SqlType::Text, &rows)?)))
-        },
-        "hstore_to_json" | "hstore_to_jsonb" => |call, args| to_json(&args[0], call.returns, false),
-        "hstore_to_json_loose" | "hstore_to_jsonb_loose" => {
-            |call, args| to_json(&args[0], call.returns, true)
-        }
-        _ => return None,
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["hstore", "tconvert"], construct),
+    scalar(&["fetchval"], |_, args| Ok(value_of(&args[0], text(&args[1])?)?.flatten())).total(),
+    scalar(&["slice_array"], values_of),
+    scalar(&["slice"], |_, args| {
+        let wanted = keys(&args[1])?;
+        kept(&args[0], |(key, _)| wanted.contains(&**key))
+    }),
+    scalar(&["exist", "isexists"], |_, args| has(&args[0], text(&args[1])?).map(Datum::Bool))
+        .total(),
+    scalar(&["defined", "isdefined"], |_, args| {
+        let value = value_of(&args[0], text(&args[1])?)?;
+        Ok(Datum::Bool(matches!(value, Found::Value(_))))
     })
-}
+    .total(),
+    scalar(&["exists_any"], |_, args| {
+        let wanted = keys(&args[1])?;
+        Ok(Datum::Bool(set(&args[0])?.any(|(key, _)| wanted.contains(&*key))))
+    })
+    .total(),
+    scalar(&["exists_all"], |_, args| {
+        let wanted = keys(&args[1])?;
+        let found = set(&args[0])?.filter(|(key, _)| wanted.contains(&**key)).count();
+        Ok(Datum::Bool(found == wanted.len()))
+    })
+    .total(),
+    scalar(&["delete"], delete),
+    scalar(&["hs_concat"], |_, args| {
+        // Of equal keys the first counts.
+        of_pairs(set(&args[1])?.chain(set(&args[0])?).collect())
+    }),
+    scalar(&["hs_contains"], |_, args| contains(&args[0], &args[1])).total(),
+    scalar(&["hs_contained"], |_, args| contains(&args[1], &args[0])).total(),
+    scalar(&["akeys"], |_, args| Ok(texts(set(&args[0])?.map(|(key, _)| Some(key))))),
+    scalar(&["avals"], |_, args| Ok(texts(set(&args[0])?.map(|(_, value)| value)))),
+    scalar(&["hstore_to_array"], |_, args| {
+        Ok(texts(set(&args[0])?.flat_map(|(key, value)| [Some(key), value])))
+    }),
+    scalar(&["hstore_to_matrix"], |_, args| {
+        let row = |(key, value)| texts([Some(key), value].into_iter());
+        let rows: Vec<Datum> = set(&args[0])?.map(row).collect();
+        Ok(Datum::Array(Box::new(ArrayValue::nested(SqlType::Text, &rows)?)))
+    }),
+    scalar(&["hstore_to_json", "hstore_to_jsonb"], |call, args| {
+        to_json(&args[0], call.returns, false)
+    }),
+    scalar(&["hstore_to_json_loose", "hstore_to_jsonb_loose"], |call, args| {
+        to_json(&args[0], call.returns, true)
+    }),
+];
 
-pub(super) fn find_set(name: &str) -> Option<SetKernel> {
-    Some(match name {
-        "skeys" => |_, args| Ok(set(&args[0])?.map(|(key, _)| vec![make_text(key)]).collect()),
-        "svals" => |_, args| Ok(set(&args[0])?.map(|(_, value)| vec![maybe_text(value)]).collect()),
-        "each" => |_, args| {
-            let row = |(key, value): Pair<'_>| -> Row { vec![make_text(key), maybe_text(value)] };
-            Ok(set(&args[0])?.map(row).collect())
-        },
-        _ => return None,
-    })
-}
+pub(super) const SET_FUNCTIONS: &[Entry] = &[
+    table::set(&["skeys"], |_, args| {
+        Ok(set(&args[0])?.map(|(key, _)| vec![make_text(key)]).collect())
+    }),
+    table::set(&["svals"], |_, args| {
+        Ok(set(&args[0])?.map(|(_, value)| vec![maybe_text(value)]).collect())
+    }),
+    table::set(&["each"], |_, args| {
+        let row = |(key, value): Pair<'_>| -> Row { vec![make_text(key), maybe_text(value)] };
+        Ok(set(&args[0])?.map(row).collect())
+    }),
+];
 
 /// Casts that are functions in PostgreSQL; `None` for others.
 pub(crate) fn cast(value: &Datum, from: SqlType, to: SqlType) -> Option<Result<Datum>> {

@@ -7,64 +7,72 @@ use cortex_shard_api::{
     value::inet::{Family, Inet},
 };
 
-use super::{Call, Kernel, Result, int, invalid_parameter, make_text, text};
+use super::{
+    call::{Call, Result, invalid_parameter},
+    table::{Entry, scalar},
+    values::{int, make_text, text},
+};
 
 /// Offsets added to an address, and differences of two addresses, are bigints.
 type Distance = i64;
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "host" => |_, args| Ok(make_text(inet(&args[0])?.address_text())),
-        "text" => |_, args| whole_text(text(&args[0])?).map(make_text),
-        "abbrev" => |call, args| match call.args[0] {
-            SqlType::Cidr => Ok(make_text(abbreviated(inet(&args[0])?))),
-            _ => Ok(args[0].clone()),
-        },
-        "family" => |_, args| {
-            Ok(Datum::Int4(match inet(&args[0])?.family {
-                Family::V4 => 4,
-                Family::V6 => 6,
-            }))
-        },
-        "masklen" => |_, args| Ok(Datum::Int4(inet(&args[0])?.bits.into())),
-        "set_masklen" => set_masklen,
-        "netmask" => |_, args| {
-            let it = inet(&args[0])?;
-            Ok(host(it, it.family.last() & !it.host_mask()))
-        },
-        "hostmask" => |_, args| {
-            let it = inet(&args[0])?;
-            Ok(host(it, it.host_mask()))
-        },
-        "network" | "cidr" => |_, args| inet(&args[0]).map(network),
-        "broadcast" => |_, args| {
-            let it = inet(&args[0])?;
-            Ok(Inet { address: it.address | it.host_mask(), ..it }.datum(SqlType::Inet))
-        },
-        "inet_same_family" => |_, args| {
-            let (a, b) = both(args)?;
-            Ok(Datum::Bool(a.family == b.family))
-        },
-        "inet_merge" => merge,
-        // Whether one is inside of the other.
-        "network_sub" => |_, args| inside(args, |a, b| a.bits > b.bits),
-        "network_subeq" => |_, args| inside(args, |a, b| a.bits >= b.bits),
-        "network_sup" => |_, args| inside(args, |a, b| a.bits < b.bits),
-        "network_supeq" => |_, args| inside(args, |a, b| a.bits <= b.bits),
-        "network_overlap" => |_, args| inside(args, |_, _| true),
-        "inetnot" => |_, args| {
-            let it = inet(&args[0])?;
-            Ok(Inet { address: !it.address & it.family.last(), ..it }.datum(SqlType::Inet))
-        },
-        "inetand" => |_, args| combine(args, "AND", |a, b| a & b),
-        "inetor" => |_, args| combine(args, "OR", |a, b| a | b),
-        "inetpl" => |_, args| moved(inet(&args[0])?, int(&args[1])?),
-        "int8pl_inet" => |_, args| moved(inet(&args[1])?, int(&args[0])?),
-        "inetmi_int8" => |_, args| moved(inet(&args[0])?, int(&args[1])?.wrapping_neg()),
-        "inetmi" => distance,
-        _ => return None,
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["host"], |_, args| Ok(make_text(inet(&args[0])?.address_text()))).total(),
+    scalar(&["text"], |_, args| whole_text(text(&args[0])?).map(make_text)),
+    scalar(&["abbrev"], |call, args| match call.args[0] {
+        SqlType::Cidr => Ok(make_text(abbreviated(inet(&args[0])?))),
+        _ => Ok(args[0].clone()),
     })
-}
+    .total(),
+    scalar(&["family"], |_, args| {
+        Ok(Datum::Int4(match inet(&args[0])?.family {
+            Family::V4 => 4,
+            Family::V6 => 6,
+        }))
+    })
+    .total(),
+    scalar(&["masklen"], |_, args| Ok(Datum::Int4(inet(&args[0])?.bits.into()))).total(),
+    scalar(&["set_masklen"], set_masklen),
+    scalar(&["netmask"], |_, args| {
+        let it = inet(&args[0])?;
+        Ok(host(it, it.family.last() & !it.host_mask()))
+    })
+    .total(),
+    scalar(&["hostmask"], |_, args| {
+        let it = inet(&args[0])?;
+        Ok(host(it, it.host_mask()))
+    })
+    .total(),
+    scalar(&["network"], |_, args| inet(&args[0]).map(network)).total(),
+    scalar(&["cidr"], |_, args| inet(&args[0]).map(network)),
+    scalar(&["broadcast"], |_, args| {
+        let it = inet(&args[0])?;
+        Ok(Inet { address: it.address | it.host_mask(), ..it }.datum(SqlType::Inet))
+    })
+    .total(),
+    scalar(&["inet_same_family"], |_, args| {
+        let (a, b) = both(args)?;
+        Ok(Datum::Bool(a.family == b.family))
+    })
+    .total(),
+    scalar(&["inet_merge"], merge),
+    // Whether one is inside of the other.
+    scalar(&["network_sub"], |_, args| inside(args, |a, b| a.bits > b.bits)).total(),
+    scalar(&["network_subeq"], |_, args| inside(args, |a, b| a.bits >= b.bits)).total(),
+    scalar(&["network_sup"], |_, args| inside(args, |a, b| a.bits < b.bits)).total(),
+    scalar(&["network_supeq"], |_, args| inside(args, |a, b| a.bits <= b.bits)).total(),
+    scalar(&["network_overlap"], |_, args| inside(args, |_, _| true)).total(),
+    scalar(&["inetnot"], |_, args| {
+        let it = inet(&args[0])?;
+        Ok(Inet { address: !it.address & it.family.last(), ..it }.datum(SqlType::Inet))
+    }),
+    scalar(&["inetand"], |_, args| combine(args, "AND", |a, b| a & b)),
+    scalar(&["inetor"], |_, args| combine(args, "OR", |a, b| a | b)),
+    scalar(&["inetpl"], |_, args| moved(inet(&args[0])?, int(&args[1])?)),
+    scalar(&["int8pl_inet"], |_, args| moved(inet(&args[1])?, int(&args[0])?)),
+    scalar(&["inetmi_int8"], |_, args| moved(inet(&args[0])?, int(&args[1])?.wrapping_neg())),
+    scalar(&["inetmi"], distance),
+];
 
 /// Casts between the two types; `None` for others.
 pub(crate) fn cast(value: &Datum, from: SqlType, to: SqlType) -> Option<Result<Datum>> {

@@ -6,7 +6,11 @@ use cortex_shard_api::{
     value::macaddr::{bytes, narrowed, of_bytes, widened},
 };
 
-use super::{Kernel, Result, text};
+use super::{
+    call::Result,
+    table::{Entry, scalar},
+    values::text,
+};
 
 /// The manufacturer's part.
 const MAKER_BYTES: usize = 3;
@@ -14,21 +18,18 @@ const MAKER_BYTES: usize = 3;
 /// Bit of the first byte that marks a locally administered address.
 const IS_LOCAL: u8 = 0x02;
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "trunc" => {
-            |_, args| changed(&args[0], |place, byte| if place < MAKER_BYTES { byte } else { 0 })
-        }
-        "macaddr_not" | "macaddr8_not" => |_, args| changed(&args[0], |_, byte| !byte),
-        "macaddr_and" | "macaddr8_and" => |_, args| combined(args, |a, b| a & b),
-        "macaddr_or" | "macaddr8_or" => |_, args| combined(args, |a, b| a | b),
-        "macaddr8_set7bit" => |_, args| {
-            changed(&args[0], |place, byte| if place == 0 { byte | IS_LOCAL } else { byte })
-        },
-        "macaddr" | "macaddr8" => |call, args| between(&args[0], call.returns),
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["trunc"], |_, args| {
+        changed(&args[0], |place, byte| if place < MAKER_BYTES { byte } else { 0 })
+    }),
+    scalar(&["macaddr_not", "macaddr8_not"], |_, args| changed(&args[0], |_, byte| !byte)),
+    scalar(&["macaddr_and", "macaddr8_and"], |_, args| combined(args, |a, b| a & b)),
+    scalar(&["macaddr_or", "macaddr8_or"], |_, args| combined(args, |a, b| a | b)),
+    scalar(&["macaddr8_set7bit"], |_, args| {
+        changed(&args[0], |place, byte| if place == 0 { byte | IS_LOCAL } else { byte })
+    }),
+    scalar(&["macaddr", "macaddr8"], |call, args| between(&args[0], call.returns)),
+];
 
 /// Casts between the two types; `None` for others.
 pub(crate) fn cast(value: &Datum, from: SqlType, to: SqlType) -> Option<Result<Datum>> {

@@ -4,78 +4,80 @@ use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::Numeri
 use rand::Rng;
 
 use super::{
-    Call, Kernel, Result, arithmetic::float8_result, array, compare::compare, error, float, int,
-    int4, make_int, numeric,
+    arithmetic::float8_result,
+    call::{Call, Result, error},
+    compare::compare,
+    table::{Entry, scalar},
+    values::{array, float, int, int4, make_int, numeric},
 };
 
-pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
-    let first_is_numeric = args.first() == Some(&Some(SqlType::Numeric));
-    Some(match name {
-        "ceil" | "ceiling" => ceil,
-        "floor" => floor,
-        "round" | "dround" => round,
-        "trunc" | "dtrunc" => trunc,
-        "sqrt" | "dsqrt" | "numeric_sqrt" => sqrt,
-        "cbrt" | "dcbrt" => |_, args| Ok(Datum::Float8(float(&args[0])?.cbrt())),
-        "power" | "pow" | "dpow" | "numeric_power" => power,
-        "exp" | "dexp" | "numeric_exp" => exp,
-        "ln" | "dlog1" | "numeric_ln" => ln,
-        "log" | "log10" | "dlog10" | "numeric_log" => log,
-        "sign" => sign,
-        "pi" => |_, _| Ok(Datum::Float8(std::f64::consts::PI)),
-        "degrees" => |_, args| float8_result(float(&args[0])?.to_degrees(), &[float(&args[0])?]),
-        "radians" => |_, args| Ok(Datum::Float8(float(&args[0])?.to_radians())),
-        "sin" => |_, args| trigonometric(&args[0], f64::sin),
-        "cos" => |_, args| trigonometric(&args[0], f64::cos),
-        "tan" => |_, args| trigonometric(&args[0], f64::tan),
-        "cot" => |_, args| trigonometric(&args[0], |x| 1.0 / x.tan()),
-        "asin" => |_, args| arc(&args[0], f64::asin),
-        "acos" => |_, args| arc(&args[0], f64::acos),
-        "atan" => |_, args| Ok(Datum::Float8(float(&args[0])?.atan())),
-        "atan2" => |_, args| Ok(Datum::Float8(float(&args[0])?.atan2(float(&args[1])?))),
-        "sinh" => |_, args| Ok(Datum::Float8(float(&args[0])?.sinh())),
-        "cosh" => |_, args| Ok(Datum::Float8(float(&args[0])?.cosh())),
-        "tanh" => |_, args| Ok(Datum::Float8(float(&args[0])?.tanh())),
-        "asinh" => |_, args| Ok(Datum::Float8(float(&args[0])?.asinh())),
-        "acosh" => |_, args| arc_checked(float(&args[0])?, |x| x >= 1.0, f64::acosh),
-        "atanh" => {
-            |_, args| arc_checked(float(&args[0])?, |x| (-1.0..=1.0).contains(&x), f64::atanh)
-        }
-        "random" => |_, _| Ok(Datum::Float8(rand::rng().random::<f64>())),
-        "gcd" => gcd,
-        "lcm" => lcm,
-        "factorial" => factorial,
-        "width_bucket" if args.len() == 4 => width_bucket,
-        "width_bucket" => threshold_bucket,
-        "float4send" | "float8send" | "int2send" | "int4send" | "int8send" => |call, args| {
-            let mut bytes = Vec::new();
-            cortex_shard_api::value::binary::encode(&args[0], call.args[0], &mut bytes);
-            Ok(Datum::Bytea(bytes.into()))
-        },
-        "scale" if first_is_numeric => scale,
-        "min_scale" => |_, args| match numeric(&args[0])?.is_finite() {
-            true => Ok(Datum::Int4(i32::from(numeric(&args[0])?.normalized().scale()))),
-            false => Ok(Datum::Null),
-        },
-        "trim_scale" => |_, args| Ok(Datum::Numeric(numeric(&args[0])?.normalized())),
-        "numeric_inc" => {
-            |_, args| Ok(Datum::Numeric(numeric(&args[0])?.add(&Numeric::from_i64(1))?))
-        }
-        "int8inc" => |_, args| {
-            int(&args[0])?
-                .checked_add(1)
-                .map(Datum::Int8)
-                .ok_or_else(|| ValueError::out_of_range("bigint"))
-        },
-        "bit_count" => |_, args| match &args[0] {
-            Datum::Bytea(bytes) => {
-                Ok(Datum::Int8(bytes.iter().map(|byte| i64::from(byte.count_ones())).sum()))
-            }
-            value => Ok(Datum::Int8(i64::from(int(value)?.count_ones()))),
-        },
-        _ => return None,
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["ceil", "ceiling"], ceil).total(),
+    scalar(&["floor"], floor).total(),
+    scalar(&["round", "dround"], round),
+    scalar(&["trunc", "dtrunc"], trunc),
+    scalar(&["sqrt", "dsqrt", "numeric_sqrt"], sqrt),
+    scalar(&["cbrt", "dcbrt"], |_, args| Ok(Datum::Float8(float(&args[0])?.cbrt()))),
+    scalar(&["power", "pow", "dpow", "numeric_power"], power),
+    scalar(&["exp", "dexp", "numeric_exp"], exp),
+    scalar(&["ln", "dlog1", "numeric_ln"], ln),
+    scalar(&["log", "log10", "dlog10", "numeric_log"], log),
+    scalar(&["sign"], sign).total(),
+    scalar(&["pi"], |_, _| Ok(Datum::Float8(std::f64::consts::PI))),
+    scalar(&["degrees"], |_, args| {
+        float8_result(float(&args[0])?.to_degrees(), &[float(&args[0])?])
+    }),
+    scalar(&["radians"], |_, args| Ok(Datum::Float8(float(&args[0])?.to_radians()))),
+    scalar(&["sin"], |_, args| trigonometric(&args[0], f64::sin)),
+    scalar(&["cos"], |_, args| trigonometric(&args[0], f64::cos)),
+    scalar(&["tan"], |_, args| trigonometric(&args[0], f64::tan)),
+    scalar(&["cot"], |_, args| trigonometric(&args[0], |x| 1.0 / x.tan())),
+    scalar(&["asin"], |_, args| arc(&args[0], f64::asin)),
+    scalar(&["acos"], |_, args| arc(&args[0], f64::acos)),
+    scalar(&["atan"], |_, args| Ok(Datum::Float8(float(&args[0])?.atan()))),
+    scalar(&["atan2"], |_, args| Ok(Datum::Float8(float(&args[0])?.atan2(float(&args[1])?)))),
+    scalar(&["sinh"], |_, args| Ok(Datum::Float8(float(&args[0])?.sinh()))),
+    scalar(&["cosh"], |_, args| Ok(Datum::Float8(float(&args[0])?.cosh()))),
+    scalar(&["tanh"], |_, args| Ok(Datum::Float8(float(&args[0])?.tanh()))),
+    scalar(&["asinh"], |_, args| Ok(Datum::Float8(float(&args[0])?.asinh()))),
+    scalar(&["acosh"], |_, args| arc_checked(float(&args[0])?, |x| x >= 1.0, f64::acosh)),
+    scalar(&["atanh"], |_, args| {
+        arc_checked(float(&args[0])?, |x| (-1.0..=1.0).contains(&x), f64::atanh)
+    }),
+    scalar(&["random"], |_, _| Ok(Datum::Float8(rand::rng().random::<f64>()))),
+    scalar(&["gcd"], gcd),
+    scalar(&["lcm"], lcm),
+    scalar(&["factorial"], factorial),
+    scalar(&["width_bucket"], width_bucket).when(|args| args.len() == 4),
+    scalar(&["width_bucket"], threshold_bucket).since(11),
+    scalar(&["float4send", "float8send", "int2send", "int4send", "int8send"], |call, args| {
+        let mut bytes = Vec::new();
+        cortex_shard_api::value::binary::encode(&args[0], call.args[0], &mut bytes);
+        Ok(Datum::Bytea(bytes.into()))
     })
-}
+    .since(11),
+    scalar(&["scale"], scale).when(|args| args.first() == Some(&Some(SqlType::Numeric))),
+    scalar(&["min_scale"], |_, args| match numeric(&args[0])?.is_finite() {
+        true => Ok(Datum::Int4(i32::from(numeric(&args[0])?.normalized().scale()))),
+        false => Ok(Datum::Null),
+    }),
+    scalar(&["trim_scale"], |_, args| Ok(Datum::Numeric(numeric(&args[0])?.normalized()))),
+    scalar(&["numeric_inc"], |_, args| {
+        Ok(Datum::Numeric(numeric(&args[0])?.add(&Numeric::from_i64(1))?))
+    }),
+    scalar(&["int8inc"], |_, args| {
+        int(&args[0])?
+            .checked_add(1)
+            .map(Datum::Int8)
+            .ok_or_else(|| ValueError::out_of_range("bigint"))
+    }),
+    scalar(&["bit_count"], |_, args| match &args[0] {
+        Datum::Bytea(bytes) => {
+            Ok(Datum::Int8(bytes.iter().map(|byte| i64::from(byte.count_ones())).sum()))
+        }
+        value => Ok(Datum::Int8(i64::from(int(value)?.count_ones()))),
+    }),
+];
 
 fn scale(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let value = numeric(&args[0])?;

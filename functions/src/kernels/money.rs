@@ -2,24 +2,34 @@
 
 use cortex_shard_api::{Datum, SqlType, ValueError, value::Numeric};
 
-use super::{Kernel, Result, float, int, make_text, unexpected};
+use super::{
+    call::Result,
+    table::{Entry, scalar},
+    values::{float, int, make_text, unexpected},
+};
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "cash_pl" => |_, args| add(cents(&args[0])?, cents(&args[1])?),
-        "cash_mi" => |_, args| checked(cents(&args[0])?.checked_sub(cents(&args[1])?)),
-        "cash_div_cash" => |_, args| match cents(&args[1])? {
-            0 => Err(ValueError::division_by_zero()),
-            divisor => Ok(Datum::Float8(cents(&args[0])? as f64 / divisor as f64)),
-        },
-        "money" => |_, args| of_number(&args[0]),
-        "cash_words" => |_, args| Ok(make_text(in_words(cents(&args[0])?))),
-        _ if name.starts_with("cash_mul_") => |_, args| multiply(cents(&args[0])?, &args[1]),
-        _ if name.ends_with("_mul_cash") => |_, args| multiply(cents(&args[1])?, &args[0]),
-        _ if name.starts_with("cash_div_") => |_, args| divide(cents(&args[0])?, &args[1]),
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["cash_pl"], |_, args| add(cents(&args[0])?, cents(&args[1])?)),
+    scalar(&["cash_mi"], |_, args| checked(cents(&args[0])?.checked_sub(cents(&args[1])?))),
+    scalar(&["cash_div_cash"], |_, args| match cents(&args[1])? {
+        0 => Err(ValueError::division_by_zero()),
+        divisor => Ok(Datum::Float8(cents(&args[0])? as f64 / divisor as f64)),
+    }),
+    scalar(&["money"], |_, args| of_number(&args[0])),
+    scalar(&["cash_words"], |_, args| Ok(make_text(in_words(cents(&args[0])?)))),
+    scalar(
+        &["cash_mul_flt4", "cash_mul_flt8", "cash_mul_int2", "cash_mul_int4", "cash_mul_int8"],
+        |_, args| multiply(cents(&args[0])?, &args[1]),
+    ),
+    scalar(
+        &["flt4_mul_cash", "flt8_mul_cash", "int2_mul_cash", "int4_mul_cash", "int8_mul_cash"],
+        |_, args| multiply(cents(&args[1])?, &args[0]),
+    ),
+    scalar(
+        &["cash_div_flt4", "cash_div_flt8", "cash_div_int2", "cash_div_int4", "cash_div_int8"],
+        |_, args| divide(cents(&args[0])?, &args[1]),
+    ),
+];
 
 /// Casts to and from money. Returns `None` for other casts.
 pub(crate) fn cast(value: &Datum, to: SqlType) -> Option<Result<Datum>> {

@@ -4,19 +4,21 @@ use std::cmp::Ordering;
 
 use cortex_shard_api::{Datum, SqlType, ValueErrorKind, value::record};
 
-use super::{Call, Kernel, Result, arguments_text, compare::compare, error, int4, text};
+use super::{
+    call::{Call, Result, arguments_text, error},
+    compare::compare,
+    table::{Entry, scalar},
+    values::{int4, text},
+};
 use crate::session::EvalContext;
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "cortex_record" => construct,
-        "cortex_field" => field,
-        "cortex_fields_are_null" => fields_are_null,
-        "record_image_eq" => |_, args| Ok(Datum::Bool(is_identical(args)?)),
-        "record_image_ne" => |_, args| Ok(Datum::Bool(!is_identical(args)?)),
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["cortex_record"], construct).total(),
+    scalar(&["cortex_field"], field),
+    scalar(&["cortex_fields_are_null"], fields_are_null).total(),
+    scalar(&["record_image_eq"], |_, args| Ok(Datum::Bool(is_identical(args)?))),
+    scalar(&["record_image_ne"], |_, args| Ok(Datum::Bool(!is_identical(args)?))),
+];
 
 /// `cortex_record(template, exists, fields...)`. The template is a record with the names and types
 /// of the fields. The result is NULL unless `exists` is true.

@@ -7,8 +7,10 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Call, Result, compare::compare, datetime, error, int, interval, invalid_parameter, make_int,
-    micros, numeric,
+    call::{Call, Result, error, invalid_parameter},
+    compare::compare,
+    datetime,
+    values::{int, interval, make_int, micros, numeric},
 };
 
 /// Rows of a series that is collected instead of streamed.

@@ -3,58 +3,53 @@
 use cortex_shard_api::{Datum, SqlType, client::Row};
 
 use super::{
-    Call, Result, SetKernel, array, array::dimension, int4, invalid_parameter, json, make_text,
-    regex, series, strings, text,
+    array::dimension,
+    call::{Call, Result, invalid_parameter},
+    json::scan,
+    regex, series, strings,
+    table::{Entry, set},
+    values::{array, int4, make_text, text},
 };
 
-pub(super) fn find(name: &str) -> Option<SetKernel> {
-    Some(match name {
-        "generate_series" => series::collect,
-        "generate_subscripts" => generate_subscripts,
-        // No table is a partition: psql asks this of every table it describes.
-        "pg_partition_ancestors" | "pg_partition_tree" => |_, _| Ok(Vec::new()),
-        "unnest" => |_, args| Ok(column(array(&args[0])?.elements.clone())),
-        "regexp_split_to_table" => |call, args| Ok(column(regex::split_to_rows(call, args)?)),
-        "regexp_matches" => |call, args| Ok(column(regex::all_matches(call, args)?)),
-        "string_to_table" => |_, args| {
-            if matches!(args[0], Datum::Null) {
-                return Ok(Vec::new());
-            }
-            Ok(column(strings::split_fields(args)?))
-        },
-        "json_array_elements" | "jsonb_array_elements" => |call, args| {
-            Ok(column(
-                elements(&args[0])?
-                    .into_iter()
-                    .map(|slice| document(slice, call.args[0]))
-                    .collect(),
-            ))
-        },
-        "json_array_elements_text" | "jsonb_array_elements_text" => |_, args| {
-            json::decodable(&args[0])?;
-            let elements = elements(&args[0])?;
-            Ok(column(elements.into_iter().map(|slice| json::slice_text(Some(slice))).collect()))
-        },
-        "json_object_keys" | "jsonb_object_keys" => |call, args| {
-            let members = json::members(json::decodable(&args[0])?);
-            let Some(members) = members else {
-                let kind = if text(&args[0])?.trim_start().starts_with('[') {
-                    "an array"
-                } else {
-                    "a scalar"
-                };
-                let name = format!("{}_object_keys", call.args[0].catalog_name());
-                return invalid_parameter(format!("cannot call {name} on {kind}"));
-            };
-            Ok(column(members.into_iter().map(|(key, _)| make_text(key)).collect()))
-        },
-        "json_each" | "jsonb_each" => |call, args| each(call, args, document),
-        "json_each_text" | "jsonb_each_text" => {
-            |call, args| each(call, args, |slice, _| json::slice_text(Some(slice)))
+pub(super) const SET_FUNCTIONS: &[Entry] = &[
+    set(&["generate_series"], series::collect),
+    set(&["generate_subscripts"], generate_subscripts),
+    // No table is a partition: psql asks this of every table it describes.
+    set(&["pg_partition_ancestors", "pg_partition_tree"], |_, _| Ok(Vec::new())),
+    set(&["unnest"], |_, args| Ok(column(array(&args[0])?.elements.clone()))),
+    set(&["regexp_split_to_table"], |call, args| Ok(column(regex::split_to_rows(call, args)?))),
+    set(&["regexp_matches"], |call, args| Ok(column(regex::all_matches(call, args)?))),
+    set(&["string_to_table"], |_, args| {
+        if matches!(args[0], Datum::Null) {
+            return Ok(Vec::new());
         }
-        _ => return None,
-    })
-}
+        Ok(column(strings::split_fields(args)?))
+    }),
+    set(&["json_array_elements", "jsonb_array_elements"], |call, args| {
+        Ok(column(
+            elements(&args[0])?.into_iter().map(|slice| document(slice, call.args[0])).collect(),
+        ))
+    }),
+    set(&["json_array_elements_text", "jsonb_array_elements_text"], |_, args| {
+        scan::decodable(&args[0])?;
+        let elements = elements(&args[0])?;
+        Ok(column(elements.into_iter().map(|slice| scan::slice_text(Some(slice))).collect()))
+    }),
+    set(&["json_object_keys", "jsonb_object_keys"], |call, args| {
+        let members = scan::members(scan::decodable(&args[0])?);
+        let Some(members) = members else {
+            let kind =
+                if text(&args[0])?.trim_start().starts_with('[') { "an array" } else { "a scalar" };
+            let name = format!("{}_object_keys", call.args[0].catalog_name());
+            return invalid_parameter(format!("cannot call {name} on {kind}"));
+        };
+        Ok(column(members.into_iter().map(|(key, _)| make_text(key)).collect()))
+    }),
+    set(&["json_each", "jsonb_each"], |call, args| each(call, args, document)),
+    set(&["json_each_text", "jsonb_each_text"], |call, args| {
+        each(call, args, |slice, _| scan::slice_text(Some(slice)))
+    }),
+];
 
 fn column(values: Vec<Datum>) -> Vec<Row> {
     cortex_limits::reserve(values.len() * (size_of::<Row>() + size_of::<Datum>()));
@@ -67,7 +62,7 @@ fn document(slice: &str, ty: SqlType) -> Datum {
 
 fn elements(value: &Datum) -> Result<Vec<&str>> {
     let document = text(value)?;
-    match json::elements(document) {
+    match scan::elements(document) {
         Some(elements) => Ok(elements),
         None if document.trim_start().starts_with('{') => {
             invalid_parameter("cannot extract elements from an object")
@@ -77,7 +72,7 @@ fn elements(value: &Datum) -> Result<Vec<&str>> {
 }
 
 fn each(call: &Call<'_>, args: &[Datum], value: fn(&str, SqlType) -> Datum) -> Result<Vec<Row>> {
-    match json::members(json::decodable(&args[0])?) {
+    match scan::members(scan::decodable(&args[0])?) {
         Some(members) => Ok(members
             .into_iter()
             .map(|(key, slice)| vec![make_text(key), value(slice, call.args[0])])

@@ -5,7 +5,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use cortex_shard_api::{Datum, ValueErrorKind};
 use sha2::Digest;
 
-use super::{Kernel, Result, error, text};
+use super::{
+    call::{Result, error},
+    table::{Entry, scalar},
+    values::text,
+};
 
 /// Steps of 100 ns from 1582-10-15, where these identifiers count from, to 1970-01-01.
 const EPOCH: u64 = 0x01b2_1dd2_1381_4000;
@@ -15,23 +19,22 @@ const NAME_SPACE: [u8; 16] = [
     0x6b, 0xa7, 0xb8, 0x10, 0x9d, 0xad, 0x11, 0xd1, 0x80, 0xb4, 0x00, 0xc0, 0x4f, 0xd4, 0x30, 0xc8,
 ];
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "uuid_nil" => |_, _| Ok(Datum::Uuid([0; 16])),
-        "uuid_ns_dns" => |_, _| Ok(name_space(0x10)),
-        "uuid_ns_url" => |_, _| Ok(name_space(0x11)),
-        "uuid_ns_oid" => |_, _| Ok(name_space(0x12)),
-        "uuid_ns_x500" => |_, _| Ok(name_space(0x14)),
-        // Never reveal the server's MAC address to users.
-        "uuid_generate_v1" | "uuid_generate_v1mc" => |_, _| Ok(by_time()),
-        "uuid_generate_v3" => |_, args| by_name(args, 3, |bytes| md5::Md5::digest(bytes).to_vec()),
-        "uuid_generate_v4" => |_, _| Ok(Datum::Uuid(*uuid::Uuid::new_v4().as_bytes())),
-        "uuid_generate_v5" => {
-            |_, args| by_name(args, 5, |bytes| sha1::Sha1::digest(bytes).to_vec())
-        }
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["uuid_nil"], |_, _| Ok(Datum::Uuid([0; 16]))),
+    scalar(&["uuid_ns_dns"], |_, _| Ok(name_space(0x10))),
+    scalar(&["uuid_ns_url"], |_, _| Ok(name_space(0x11))),
+    scalar(&["uuid_ns_oid"], |_, _| Ok(name_space(0x12))),
+    scalar(&["uuid_ns_x500"], |_, _| Ok(name_space(0x14))),
+    // Never reveal the server's MAC address to users.
+    scalar(&["uuid_generate_v1", "uuid_generate_v1mc"], |_, _| Ok(by_time())),
+    scalar(&["uuid_generate_v3"], |_, args| {
+        by_name(args, 3, |bytes| md5::Md5::digest(bytes).to_vec())
+    }),
+    scalar(&["uuid_generate_v4"], |_, _| Ok(Datum::Uuid(*uuid::Uuid::new_v4().as_bytes()))),
+    scalar(&["uuid_generate_v5"], |_, args| {
+        by_name(args, 5, |bytes| sha1::Sha1::digest(bytes).to_vec())
+    }),
+];
 
 fn name_space(which: u8) -> Datum {
     let mut uuid = NAME_SPACE;

@@ -4,35 +4,35 @@
 
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 
-use super::{Call, Implementation, Kernel, Result};
-use crate::registry::ArgType;
+use super::{
+    call::{Call, Implementation, Result},
+    table::{Entry, Signature, scalar},
+};
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    macro_rules! kernels {
-        ($($function:literal),*) => {
-            match name.strip_prefix("cortex_variadic_")? {
-                $($function => |call, args| spread($function, call, args),)*
-                _ => return None,
-            }
-        };
-    }
-    let kernel: Kernel = kernels!(
-        "concat",
-        "concat_ws",
-        "format",
-        "json_build_array",
-        "json_build_object",
-        "jsonb_build_array",
-        "jsonb_build_object",
-        "num_nonnulls",
-        "num_nulls"
-    );
-    Some(kernel)
+macro_rules! variadic {
+    ($($function:literal),*) => {
+        &[$(scalar(&[concat!("cortex_variadic_", $function)], |call, args| {
+            spread($function, call, args)
+        })),*]
+    };
 }
 
+pub(super) const FUNCTIONS: &[Entry] = variadic!(
+    "concat",
+    "concat_ws",
+    "format",
+    "json_build_array",
+    "json_build_object",
+    "jsonb_build_array",
+    "jsonb_build_object",
+    "num_nonnulls",
+    "num_nulls"
+);
+
 fn spread(function: &str, call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let signature = Signature { name: function, args: &[None], returns_set: false, operator: None };
     let (Some(Implementation::Scalar(kernel)), Some((last, fixed))) =
-        (super::find(function, &[ArgType::Any], false, None), args.split_last())
+        (super::find(&signature).map(|it| it.implementation), args.split_last())
     else {
         let message = format!("could not call function {function} with a VARIADIC array");
         return Err(ValueError::new(ValueErrorKind::Internal, message));

@@ -8,37 +8,48 @@ use cortex_shard_api::{
 };
 use half::f16;
 
-use super::{Call, Kernel, Result, error, float, int4, make_array, numeric, unexpected};
+use super::{
+    call::{Call, Result, error},
+    table::{Entry, scalar},
+    values::{float, int4, make_array, numeric, unexpected},
+};
 use crate::distance::{self, Distance};
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    if let Some(distance) = distance_named(name) {
-        return Some(match distance {
-            Distance::L2 => |_, args| measure(Distance::L2, args),
-            Distance::L2Squared => |_, args| measure(Distance::L2Squared, args),
-            Distance::InnerProduct => |_, args| measure(Distance::InnerProduct, args),
-            Distance::NegativeInnerProduct => {
-                |_, args| measure(Distance::NegativeInnerProduct, args)
-            }
-            Distance::Cosine => |_, args| measure(Distance::Cosine, args),
-            Distance::Spherical => |_, args| measure(Distance::Spherical, args),
-            Distance::L1 => |_, args| measure(Distance::L1, args),
-        });
-    }
-    Some(match name {
-        "vector_dims" => dimensions,
-        "vector_norm" | "l2_norm" => |_, args| Ok(Datum::Float8(norm(&args[0])?)),
-        "l2_normalize" => normalize,
-        "binary_quantize" => quantize,
-        "subvector" => subvector,
-        "vector_add" | "halfvec_add" => |_, args| add(&args[0], &args[1]),
-        "vector_sub" | "halfvec_sub" => |_, args| elementwise(&args[0], &args[1], |a, b| a - b),
-        "vector_mul" | "halfvec_mul" => multiply,
-        "vector_concat" | "halfvec_concat" => concat,
-        "vector_cmp" | "halfvec_cmp" | "sparsevec_cmp" => super::compare::order,
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["l2_distance"], |_, args| measure(Distance::L2, args)),
+    scalar(&["inner_product"], |_, args| measure(Distance::InnerProduct, args)),
+    scalar(&["cosine_distance"], |_, args| measure(Distance::Cosine, args)),
+    scalar(&["l1_distance"], |_, args| measure(Distance::L1, args)),
+    scalar(
+        &[
+            "halfvec_l2_squared_distance",
+            "sparsevec_l2_squared_distance",
+            "vector_l2_squared_distance",
+        ],
+        |_, args| measure(Distance::L2Squared, args),
+    ),
+    scalar(
+        &[
+            "halfvec_negative_inner_product",
+            "sparsevec_negative_inner_product",
+            "vector_negative_inner_product",
+        ],
+        |_, args| measure(Distance::NegativeInnerProduct, args),
+    ),
+    scalar(&["halfvec_spherical_distance", "vector_spherical_distance"], |_, args| {
+        measure(Distance::Spherical, args)
+    }),
+    scalar(&["vector_dims"], dimensions),
+    scalar(&["vector_norm", "l2_norm"], |_, args| Ok(Datum::Float8(norm(&args[0])?))),
+    scalar(&["l2_normalize"], normalize),
+    scalar(&["binary_quantize"], quantize),
+    scalar(&["subvector"], subvector),
+    scalar(&["vector_add", "halfvec_add"], |_, args| add(&args[0], &args[1])),
+    scalar(&["vector_sub", "halfvec_sub"], |_, args| elementwise(&args[0], &args[1], |a, b| a - b)),
+    scalar(&["vector_mul", "halfvec_mul"], multiply),
+    scalar(&["vector_concat", "halfvec_concat"], concat),
+    scalar(&["vector_cmp", "halfvec_cmp", "sparsevec_cmp"], super::compare::order),
+];
 
 /// The distance that a function of pgvector computes, whatever the type.
 pub(crate) fn distance_named(name: &str) -> Option<Distance> {

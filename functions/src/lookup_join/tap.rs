@@ -4,17 +4,17 @@ use std::{fmt, sync::Arc, task::Poll};
 
 use arrow::array::ArrayRef;
 use datafusion::{
-    common::{internal_err, tree_node::TreeNodeRecursion},
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
-    physical_expr::PhysicalExpr,
     physical_plan::{
-        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
-        ReplaceChildrenOptions, stream::RecordBatchStreamAdapter,
+        DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+        stream::RecordBatchStreamAdapter,
     },
 };
 use futures::{StreamExt, ready, stream};
 use tokio::sync::SetOnce;
+
+use crate::operator;
 
 /// A build side with more rows never drives lookups.
 const ROWS_MAX: usize = 32_768;
@@ -71,9 +71,7 @@ impl DisplayAs for KeyTapExec {
 }
 
 impl ExecutionPlan for KeyTapExec {
-    fn name(&self) -> &'static str {
-        "KeyTapExec"
-    }
+    operator!("KeyTapExec", no_expressions);
 
     fn properties(&self) -> &Arc<PlanProperties> {
         self.input.properties()
@@ -83,30 +81,13 @@ impl ExecutionPlan for KeyTapExec {
         vec![&self.input]
     }
 
-    fn apply_expressions(
-        &self,
-        _f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
     fn replace_children(
         self: Arc<Self>,
         children: Vec<Arc<dyn ExecutionPlan>>,
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("a key tap must have one input");
-        };
+        let [input] = operator::inputs(&*self, children)?;
         Ok(Arc::new(KeyTapExec::new(input, self.columns.clone(), self.keys.clone())))
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-        self.replace_children(children, options)
     }
 
     fn execute(

@@ -145,24 +145,6 @@ fn first(mut parts: Vec<Expr>) -> Expr {
     parts.swap_remove(0)
 }
 
-/// Aggregates that exist here.
-pub(crate) fn implemented(name: &str) -> bool {
-    matches!(
-        name,
-        "count"
-            | "sum"
-            | "avg"
-            | "min"
-            | "max"
-            | "bool_and"
-            | "bool_or"
-            | "every"
-            | "bit_and"
-            | "bit_or"
-            | "bit_xor"
-    ) || accumulate::implemented(name)
-}
-
 /// Decimal128 sums of int8 cannot overflow: 2^63 rows of 2^63.
 const INT8_DECIMAL: DataType = DataType::Decimal128(20, 0);
 

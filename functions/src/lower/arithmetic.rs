@@ -20,8 +20,8 @@ use datafusion::{
     },
 };
 
-use super::udf::{external, schema_name, value_error};
-use crate::registry::BoundCall;
+use super::udf::{schema_name, value_error};
+use crate::{failure::external, registry::BoundCall};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Operation {

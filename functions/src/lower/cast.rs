@@ -17,9 +17,10 @@ use datafusion::{
     },
 };
 
-use super::udf::{Columns, external, schema_name};
-use crate::bounded::guard;
-use crate::{scalar, session};
+use super::udf::{Columns, schema_name};
+use crate::{
+    bounded::guard, failure::external, registry::casts::depends_on_session, scalar, session,
+};
 
 /// Casts an expression from `from` to `to`. A constant of type unknown is parsed by the target's
 /// input function.
@@ -137,23 +138,6 @@ impl CastUdf {
             && !is_read
             && !element(self.from.ty).names_object()
             && !element(self.to.ty).names_object()
-    }
-}
-
-/// Types whose text or conversion depends on settings, the clock or the catalog. Between dates alone nothing does, but a
-/// wrong "volatile" costs a little speed and a wrong "immutable" a wrong answer.
-pub(crate) fn depends_on_session(ty: SqlType) -> bool {
-    match ty {
-        SqlType::Array(element) => depends_on_session(*element),
-        SqlType::Date
-        | SqlType::Time
-        | SqlType::Timetz
-        | SqlType::Timestamp
-        | SqlType::Timestamptz
-        | SqlType::Interval
-        | SqlType::Record
-        | SqlType::Enum(_) => true,
-        ty => ty.names_object(),
     }
 }
 

@@ -19,7 +19,8 @@ use datafusion::{
     },
 };
 
-use super::{accumulate::overflow, udf::external};
+use super::accumulate::overflow;
+use crate::failure::external;
 
 /// The first protocol version whose shards can decode the function.
 const SINCE: u32 = 11;

@@ -6,9 +6,9 @@ use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, Float64Array};
 use cortex_shard_api::{SqlType, ValueError};
 use datafusion::{common::ScalarValue, error::Result, logical_expr::ColumnarValue};
 
-use super::udf::external;
 use crate::{
     distance::{self, Distance, Element},
+    failure::external,
     kernels::{
         bits::different_lengths,
         vector::{different_dimensions, distance_named},

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     condition::{Condition, Use},
-    kernels::Implementation,
+    kernels::call::Implementation,
     registry::{bound_call, is_total},
 };
 

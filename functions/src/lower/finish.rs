@@ -20,8 +20,7 @@ use datafusion::{
     },
 };
 
-use super::udf::external;
-use crate::kernels::datetime::divide_interval;
+use crate::{failure::external, kernels::datetime::divide_interval};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Step {

@@ -12,7 +12,7 @@ use datafusion::{error::Result, logical_expr::ColumnarValue};
 
 use super::udf::expected;
 use crate::{
-    kernels::{Comparison, Implementation},
+    kernels::call::{Comparison, Implementation},
     registry::BoundCall,
 };
 

@@ -31,9 +31,9 @@ use datafusion::{
 
 use super::{
     cast::cast_argument,
-    udf::{expected, external, schema_name},
+    udf::{expected, schema_name},
 };
-use crate::kernels::compare::interval_key;
+use crate::{failure::external, kernels::compare::interval_key};
 
 /// Returns the key that equality, grouping, DISTINCT, ORDER BY and joins compare. Equal values have
 /// equal keys, and Arrow sorts the keys in PostgreSQL's order.
@@ -64,26 +64,63 @@ pub fn comparison_key_argument(expr: &Expr) -> Option<(&Expr, SqlType)> {
 }
 
 fn needs_key(ty: SqlType) -> bool {
-    matches!(
-        ty,
+    // No wildcard: a new type that is missing here sorts wrongly.
+    match ty {
         SqlType::Numeric
-            | SqlType::Bpchar
-            | SqlType::Citext
-            | SqlType::Float4
-            | SqlType::Float8
-            | SqlType::Interval
-            | SqlType::Jsonb
-            | SqlType::Hstore
-            | SqlType::Inet
-            | SqlType::Cidr
-            | SqlType::Bit
-            | SqlType::Varbit
-            | SqlType::Vector
-            | SqlType::Halfvec
-            | SqlType::Sparsevec
-            | SqlType::Record
-            | SqlType::Array(_)
-    )
+        | SqlType::Bpchar
+        | SqlType::Citext
+        | SqlType::Float4
+        | SqlType::Float8
+        | SqlType::Interval
+        | SqlType::Jsonb
+        | SqlType::Hstore
+        | SqlType::Inet
+        | SqlType::Cidr
+        | SqlType::Bit
+        | SqlType::Varbit
+        | SqlType::Vector
+        | SqlType::Halfvec
+        | SqlType::Sparsevec
+        | SqlType::Record
+        | SqlType::Array(_) => true,
+        SqlType::Bool
+        | SqlType::Bytea
+        | SqlType::Char
+        | SqlType::Name
+        | SqlType::Int8
+        | SqlType::Int2
+        | SqlType::Int4
+        | SqlType::Regproc
+        | SqlType::Text
+        | SqlType::Oid
+        | SqlType::PgNodeTree
+        | SqlType::Xid
+        | SqlType::Json
+        | SqlType::Unknown
+        | SqlType::Macaddr8
+        | SqlType::Money
+        | SqlType::Macaddr
+        | SqlType::Aclitem
+        | SqlType::Varchar
+        | SqlType::Date
+        | SqlType::Time
+        | SqlType::Timestamp
+        | SqlType::Timestamptz
+        | SqlType::Timetz
+        | SqlType::Regprocedure
+        | SqlType::Regoper
+        | SqlType::Regoperator
+        | SqlType::Regclass
+        | SqlType::Regtype
+        | SqlType::Void
+        | SqlType::Uuid
+        | SqlType::Regconfig
+        | SqlType::Regdictionary
+        | SqlType::Regnamespace
+        | SqlType::Regrole
+        | SqlType::Regcollation
+        | SqlType::Enum(_) => false,
+    }
 }
 
 #[derive(Debug)]

@@ -26,8 +26,7 @@ use datafusion::{
     },
 };
 
-use super::udf::external;
-use crate::bounded::guard;
+use crate::{bounded::guard, failure::external};
 
 /// Builds `[a, b, ...]` for each row. With `nests`, the elements are arrays and the result has one
 /// more dimension.

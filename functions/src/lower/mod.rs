@@ -15,10 +15,13 @@ use datafusion::{
     logical_expr::{BinaryExpr, Expr, Like, Operator, ScalarUDF, Volatility, cast as native_cast},
 };
 
-use crate::series::Bounds;
 use crate::{
-    kernels::{Comparison, Implementation, cursor::CURSOR_KEY},
+    kernels::{
+        call::{Comparison, Implementation},
+        cursor::CURSOR_KEY,
+    },
     registry::{self, BoundCall, ResolvedCall, bound_call},
+    series::Bounds,
 };
 
 mod accumulate;
@@ -49,10 +52,8 @@ mod single_value;
 mod udf;
 mod window;
 
-pub(crate) use aggregate::implemented as aggregate_implemented;
 pub use aggregate::{LoweredAggregate, aggregate};
 pub use cast::cast;
-pub(crate) use cast::depends_on_session as cast_depends_on_session;
 pub use failing::{Mark, can_fail, can_refuse, marked, physical_can_fail, unmarked};
 pub use forms::{any_of, balanced, is_distinct};
 pub use kept::kept;
@@ -68,7 +69,9 @@ pub use row_count::{row_count, row_count_of};
 pub use scalar::scalar;
 pub use single_value::single_value;
 pub use udf::value_error;
-pub(crate) use udf::{Columns, KernelUdf, external, list_array};
+pub(crate) use udf::{Columns, KernelUdf, list_array};
+
+pub(crate) use crate::failure::external;
 pub use window::{WindowSpec, window};
 
 /// The function types that `codec` encodes by name.

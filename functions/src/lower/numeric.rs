@@ -6,8 +6,8 @@ use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder};
 use cortex_shard_api::{SqlType, ValueError, value::Numeric};
 use datafusion::{error::Result, logical_expr::ColumnarValue};
 
-use super::udf::{expected, external};
-use crate::registry::BoundCall;
+use super::udf::expected;
+use crate::{failure::external, registry::BoundCall};
 
 /// Bytes of most numbers.
 const USUAL_BYTES: usize = 10;

@@ -5,7 +5,7 @@
 
 use std::{
     hash::{Hash, Hasher},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use arrow::datatypes::{DataType, FieldRef};
@@ -18,6 +18,7 @@ use datafusion::{
         ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
     },
 };
+use parking_lot::Mutex;
 
 /// The values of the current outer row that the subquery references, in order.
 #[derive(Debug, Default)]
@@ -25,11 +26,11 @@ pub struct OuterRow(Mutex<Vec<ScalarValue>>);
 
 impl OuterRow {
     pub fn set(&self, values: Vec<ScalarValue>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = values;
+        *self.0.lock() = values;
     }
 
     fn get(&self, place: usize) -> Option<ScalarValue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(place).cloned()
+        self.0.lock().get(place).cloned()
     }
 }
 

@@ -14,9 +14,8 @@ use datafusion::{
     },
 };
 
-use super::udf::{Columns, external};
-use crate::bounded::guard;
-use crate::session;
+use super::udf::Columns;
+use crate::{bounded::guard, failure::external, session};
 
 /// Returns the output text of a row with these fields.
 pub fn record(fields: Vec<(Expr, TypeMod)>) -> Expr {

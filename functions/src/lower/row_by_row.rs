@@ -18,9 +18,8 @@ use datafusion::{
     },
 };
 
-use super::udf::{Columns, external};
-use crate::bounded::guard;
-use crate::{scalar, session};
+use super::udf::Columns;
+use crate::{bounded::guard, failure::external, scalar, session};
 
 /// The value of `expr` for each row, whose columns are `inputs`.
 pub fn row_by_row(expr: ScalarExpr, inputs: Vec<(Expr, SqlType)>) -> Expr {

@@ -8,7 +8,7 @@ use datafusion::logical_expr::{Case, Expr, Operator};
 
 use super::{any_of, balanced, bound, cast, is_distinct, list, literal};
 use crate::{
-    kernels::Implementation,
+    kernels::call::Implementation,
     registry::{BoundCall, bound_call},
     scalar::{internal, unknown_signature},
 };

@@ -21,7 +21,7 @@ use datafusion::{
     scalar::ScalarValue,
 };
 
-use super::udf::external;
+use crate::failure::external;
 
 /// `lag` or `lead`. Uses DataFusion's implementation if the other arguments are the same for every
 /// row.

@@ -23,17 +23,13 @@ use datafusion::{
     },
 };
 
-use crate::bounded::guard;
 use crate::{
-    kernels::Implementation,
+    bounded::guard,
+    failure::external,
+    kernels::{call::Implementation, table::Totality},
     registry::{BoundCall, Volatility},
     scalar, session,
 };
-
-/// Wraps a value error in a DataFusion error.
-pub(crate) fn external(error: ValueError) -> DataFusionError {
-    DataFusionError::External(Box::new(error))
-}
 
 /// The value error inside a DataFusion error, wherever it was wrapped.
 pub fn value_error(error: &DataFusionError) -> Option<&ValueError> {
@@ -279,6 +275,7 @@ pub(super) fn expected(array: ArrayRef, ty: SqlType) -> Result<ArrayRef> {
 /// A call of a signature that nothing implements: an error when it runs.
 pub(super) fn missing(signature: &str, returns: DataType) -> Expr {
     let call = BoundCall {
+        totality: Totality::MayFail,
         signature: signature.to_owned(),
         name: "missing",
         args: Vec::new(),

@@ -69,3 +69,20 @@ pub fn can_cast(from: SqlType, to: SqlType, context: CastContext) -> bool {
         _ => pathway(from, to, context).is_some(),
     }
 }
+
+/// Types whose text or conversion depends on settings, the clock or the catalog. Between dates alone nothing does, but a
+/// wrong "volatile" costs a little speed and a wrong "immutable" a wrong answer.
+pub(crate) fn depends_on_session(ty: SqlType) -> bool {
+    match ty {
+        SqlType::Array(element) => depends_on_session(*element),
+        SqlType::Date
+        | SqlType::Time
+        | SqlType::Timetz
+        | SqlType::Timestamp
+        | SqlType::Timestamptz
+        | SqlType::Interval
+        | SqlType::Record
+        | SqlType::Enum(_) => true,
+        ty => ty.names_object(),
+    }
+}

@@ -8,8 +8,12 @@ use std::{collections::HashMap, sync::LazyLock};
 
 use cortex_shard_api::SqlType;
 
-use super::{Volatility, types::ArgType};
-use crate::kernels::{self, Implementation};
+use super::{Volatility, aggregates, types::ArgType};
+use crate::kernels::{
+    self,
+    call::Implementation,
+    table::{Entry, Signature},
+};
 
 const PROCEDURES: &str = include_str!("facts/pg_proc.tsv");
 const OWN_PROCEDURES: &str = include_str!("facts/own.tsv");
@@ -64,7 +68,7 @@ pub(crate) struct Procedure {
     /// OUT parameters of a function that returns records.
     pub out: Vec<(&'static str, ArgType)>,
     pub source: &'static str,
-    pub implementation: Implementation,
+    pub entry: Entry,
 }
 
 #[derive(Debug)]
@@ -201,14 +205,23 @@ fn procedure(
     };
     let oid = number(fields[0]);
     let name = fields[1];
-    let implementation = match kind {
+    let entry = match kind {
         Kind::Function => {
-            kernels::find(name, &args, fields[5] == "1", operator_of.get(&oid).copied())?
+            let concrete = |arg: &ArgType| match arg {
+                ArgType::Type(ty) => Some(*ty),
+                _ => None,
+            };
+            kernels::find(&Signature {
+                name,
+                args: &args.iter().map(concrete).collect::<Vec<_>>(),
+                returns_set: fields[5] == "1",
+                operator: operator_of.get(&oid).copied(),
+            })?
         }
         Kind::Aggregate | Kind::OrderedSet => {
-            crate::lower::aggregate_implemented(name).then_some(Implementation::Aggregate)?
+            aggregates::is_implemented(name).then_some(Entry::of(Implementation::Aggregate))?
         }
-        Kind::Window => Implementation::Window,
+        Kind::Window => Entry::of(Implementation::Window),
     };
     Some(Procedure {
         oid,
@@ -229,7 +242,7 @@ fn procedure(
         arg_oids,
         out,
         source: fields[11],
-        implementation,
+        entry,
     })
 }
 

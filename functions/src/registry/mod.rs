@@ -7,20 +7,30 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, LazyLock, RwLock},
+    sync::{Arc, LazyLock},
 };
 
 use cortex_errors::{PlanError, PlanErrorKind};
-use cortex_shard_api::{Oid, SqlType, TypeMod, revision::FIRST};
+use cortex_shard_api::{Oid, SqlType, TypeMod, revision::FIRST, version::VERSION_UNSAID};
+use facts::{Kind, Procedure, facts};
+use parking_lot::RwLock;
 
-mod casts;
+use self::casts::depends_on_session;
+use crate::kernels::{
+    call::{Implementation, arguments_text},
+    first_meaning,
+    table::Totality,
+};
+
+pub(crate) mod aggregates;
+pub(crate) mod casts;
 mod catalog;
 mod catalog_types;
 pub(crate) mod facts;
 mod records;
 pub(crate) mod releases;
 mod resolve;
-pub(crate) mod total;
+mod total;
 mod types;
 mod versions;
 
@@ -28,16 +38,10 @@ pub use casts::can_cast;
 pub(crate) use casts::{Pathway, pathway};
 pub use catalog::{CastInfo, FunctionInfo, OperatorInfo, casts, functions, operators};
 pub use catalog_types::{catalog_type_name, type_name_by_oid, type_oid_by_name};
-use facts::{Kind, Procedure, facts};
 pub use records::{RECORD_CONSTRUCTOR, record_constructor, record_fields};
 pub(crate) use total::is_total;
-pub(crate) use types::ArgType;
-pub use types::{category, is_preferred, type_by_name};
 
-use crate::{
-    kernels::{Implementation, arguments_text, first_meaning},
-    lower::cast_depends_on_session,
-};
+pub use types::{category, is_preferred, type_by_name};
 
 /// A scalar function or operator chosen for its arguments.
 #[derive(Clone, Debug)]
@@ -170,10 +174,14 @@ pub fn resolve_function(name: &str, args: &[SqlType]) -> Result<ResolvedCall, Re
         return Ok(literal);
     }
     match resolve::function(name, &[Kind::Function], args) {
-        Ok(choice) => Ok(resolved(choice.item, choice.arg_types, choice.returns)),
-        Err(error) => function_style_cast(name, args).ok_or(error),
+        Ok(choice) => {
+            let since = choice.item.entry.since;
+            versions::check(since, resolved(choice.item, choice.arg_types, choice.returns))
+        }
+        Err(error) => {
+            versions::check(VERSION_UNSAID, function_style_cast(name, args).ok_or(error)?)
+        }
     }
-    .and_then(|call| versions::check(name, call))
 }
 
 fn resolved(procedure: &Procedure, arg_types: Vec<SqlType>, returns: SqlType) -> ResolvedCall {
@@ -189,7 +197,7 @@ fn resolved(procedure: &Procedure, arg_types: Vec<SqlType>, returns: SqlType) ->
 /// `text || x` is an SQL function, so it has the volatility of casting x to text.
 fn volatility(procedure: &Procedure, args: &[SqlType]) -> Volatility {
     match procedure.name {
-        "textanycat" | "anytextcat" if !args.iter().any(|ty| cast_depends_on_session(*ty)) => {
+        "textanycat" | "anytextcat" if !args.iter().any(|ty| depends_on_session(*ty)) => {
             Volatility::Immutable
         }
         _ => procedure.volatility,
@@ -393,6 +401,7 @@ pub(crate) struct BoundCall {
     pub volatility: Volatility,
     pub returns_set: bool,
     pub implementation: Implementation,
+    pub totality: Totality,
     /// The comparison inside `any:` and `all:`.
     pub inner: Option<Arc<BoundCall>>,
 }
@@ -404,13 +413,13 @@ const BOUND_CALLS_MAX: usize = 10_000;
 pub(crate) fn bound_call(signature: &str) -> Option<Arc<BoundCall>> {
     static CALLS: LazyLock<RwLock<HashMap<String, Arc<BoundCall>>>> =
         LazyLock::new(RwLock::default);
-    let read = CALLS.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let read = CALLS.read();
     if let Some(call) = read.get(signature) {
         return Some(call.clone());
     }
     drop(read);
     let call = Arc::new(bind_signature(signature)?);
-    let mut write = CALLS.write().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut write = CALLS.write();
     if write.len() >= BOUND_CALLS_MAX {
         write.clear();
     }
@@ -437,6 +446,7 @@ fn bind_signature(signature: &str) -> Option<BoundCall> {
                 volatility: inner.volatility,
                 returns_set: false,
                 implementation: Implementation::ArrayComparison { all },
+                totality: Totality::MayFail,
                 inner: Some(inner),
             });
         }
@@ -457,6 +467,7 @@ fn bind_signature(signature: &str) -> Option<BoundCall> {
             volatility: Volatility::Stable,
             returns_set: false,
             implementation: Implementation::Cast,
+            totality: Totality::MayFail,
             inner: None,
         });
     }
@@ -466,7 +477,8 @@ fn bind_signature(signature: &str) -> Option<BoundCall> {
     };
     let choice = resolve::function(name, &[Kind::Function], &args).ok()?;
     let procedure = choice.item;
-    let implementation = if is_first { first_meaning(name)? } else { procedure.implementation };
+    let implementation =
+        if is_first { first_meaning(name)? } else { procedure.entry.implementation };
     Some(BoundCall {
         signature: signature.to_owned(),
         name: procedure.name,
@@ -476,6 +488,7 @@ fn bind_signature(signature: &str) -> Option<BoundCall> {
         strict: procedure.strict,
         returns_set: procedure.returns_set,
         implementation,
+        totality: procedure.entry.totality,
         inner: None,
     })
 }

@@ -9,14 +9,15 @@ use cortex_shard_api::{
 };
 
 use crate::{
-    kernels::{self, datetime, system},
+    kernels::{
+        bits,
+        calendar::{DAY_MICROS, date_out_of_range, midnight},
+        datetime, hstore, inet, macaddr, money, object_names, output, values, vector,
+    },
     session::EvalContext,
 };
 
-/// Microseconds in a day.
-const DAY_MICROS: i64 = 86_400_000_000;
-
-type Result<T, E = ValueError> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = ValueError> = std::result::Result<T, E>;
 
 /// A cast of one value, `explicit` as in `ScalarExpr::Cast`. A literal of type unknown is read by the target's input function.
 pub fn cast(
@@ -30,7 +31,7 @@ pub fn cast(
         return Ok(Datum::Null);
     }
     if from.ty.is_integer() && to.ty == SqlType::Bit {
-        return kernels::bits::from_integer(&value, to);
+        return bits::from_integer(&value, to);
     }
     let value = match (&value, to.ty) {
         // The type's fields give the unit of a bare number in a literal. In a value of a string
@@ -66,40 +67,40 @@ pub(crate) fn cast_value(
         }
         // These two take what a value prints.
         if from == SqlType::Inet && matches!(to, SqlType::Name | SqlType::Char) {
-            return Ok(string(kernels::text(&value)?.to_owned(), to));
+            return Ok(string(values::text(&value)?.to_owned(), to));
         }
-        return Ok(string(kernels::to_text(&value, from, context)?, to));
+        return Ok(string(output::to_text(&value, from, context)?, to));
     }
     if from.is_string() || from == SqlType::Unknown {
-        let text = kernels::text(&value)?;
+        let text = values::text(&value)?;
         if from == SqlType::Char && to == SqlType::Int4 {
             return Ok(Datum::Int4(i32::from(single_byte::to_byte(text) as i8)));
         }
         let text = if from == SqlType::Bpchar { text.trim_end_matches(' ') } else { text };
         return parse_text(text, to, context);
     }
-    if let Some(cast) = kernels::vector::cast(&value, to) {
+    if let Some(cast) = vector::cast(&value, to) {
         return cast;
     }
-    if let Some(cast) = kernels::hstore::cast(&value, from, to) {
+    if let Some(cast) = hstore::cast(&value, from, to) {
         return cast;
     }
-    if let Some(cast) = kernels::macaddr::cast(&value, from, to) {
+    if let Some(cast) = macaddr::cast(&value, from, to) {
         return cast;
     }
-    if let Some(cast) = kernels::inet::cast(&value, from, to) {
+    if let Some(cast) = inet::cast(&value, from, to) {
         return cast;
     }
-    if let Some(cast) = kernels::money::cast(&value, to) {
+    if let Some(cast) = money::cast(&value, to) {
         return cast;
     }
     match &value {
         Datum::Bit(_) if to.is_bits() => Ok(value),
-        Datum::Bit(bits) if to.is_integer() => kernels::bits::to_integer(bits, to),
+        Datum::Bit(bits) if to.is_integer() => bits::to_integer(bits, to),
         Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) | Datum::Oid(_) => {
-            from_integer(kernels::int(&value)?, from, to)
+            from_integer(values::int(&value)?, from, to)
         }
-        Datum::Float4(_) | Datum::Float8(_) => from_float(kernels::float(&value)?, from, to),
+        Datum::Float4(_) | Datum::Float8(_) => from_float(values::float(&value)?, from, to),
         Datum::Numeric(number) => from_numeric(number, from, to),
         Datum::Bool(flag) if to == SqlType::Int4 => Ok(Datum::Int4(i32::from(*flag))),
         Datum::Json(text) if to == SqlType::Jsonb => parse(SqlType::Jsonb, text, &context.settings),
@@ -159,14 +160,14 @@ fn integer_to_char(code: i32) -> Result<Datum> {
 
 fn parse_text(text: &str, to: SqlType, context: &EvalContext) -> Result<Datum> {
     if to.names_object() {
-        return system::object_by_name(text, to, context);
+        return object_names::object_by_name(text, to, context);
     }
     if let SqlType::Array(element) = to
         && element.names_object()
         && let Datum::Array(names) = parse(SqlType::Array(&SqlType::Text), text, &context.settings)?
     {
         let object = |name: &Datum| match name {
-            Datum::Text(name) => system::object_by_name(name, *element, context),
+            Datum::Text(name) => object_names::object_by_name(name, *element, context),
             _ => Ok(Datum::Null),
         };
         let elements = names.elements.iter().map(object).collect::<Result<_>>()?;
@@ -187,7 +188,7 @@ fn from_integer(value: i64, from: SqlType, to: SqlType) -> Result<Datum> {
             SqlType::Int2 | SqlType::Int4 => Ok(Datum::Oid(value as i32 as u32)),
             _ => u32::try_from(value).map(Datum::Oid).map_err(|_| ValueError::out_of_range("OID")),
         },
-        to if to.is_integer() => kernels::make_int(value, to),
+        to if to.is_integer() => values::make_int(value, to),
         _ => cannot_cast(from, to),
     }
 }
@@ -220,7 +221,7 @@ fn from_float(value: f64, from: SqlType, to: SqlType) -> Result<Datum> {
             if rounded.is_nan() || rounded < -limit || rounded >= limit {
                 return Err(ValueError::out_of_range(to.sql_name()));
             }
-            kernels::make_int(rounded as i64, to)
+            values::make_int(rounded as i64, to)
         }
         _ => cannot_cast(from, to),
     }
@@ -254,7 +255,7 @@ fn from_numeric(value: &Numeric, from: SqlType, to: SqlType) -> Result<Datum> {
                 _ => {}
             }
             let whole = value.to_i64().map_err(|_| ValueError::out_of_range(to.sql_name()))?;
-            kernels::make_int(whole, to)
+            values::make_int(whole, to)
         }
         _ => cannot_cast(from, to),
     }
@@ -291,22 +292,6 @@ fn day_of(micros: i64) -> i32 {
         i64::MAX => i32::MAX,
         micros => micros.div_euclid(DAY_MICROS) as i32,
     }
-}
-
-/// Midnight of a date, infinities kept.
-pub(crate) fn midnight(days: i32) -> Result<i64> {
-    match days {
-        i32::MIN => Ok(i64::MIN),
-        i32::MAX => Ok(i64::MAX),
-        days => i64::from(days)
-            .checked_mul(DAY_MICROS)
-            .filter(|micros| *micros < datetime::TIMESTAMP_END)
-            .ok_or_else(date_out_of_range),
-    }
-}
-
-fn date_out_of_range() -> ValueError {
-    ValueError::new(ValueErrorKind::DatetimeOverflow, "date out of range for timestamp")
 }
 
 fn finite(micros: i64) -> bool {

@@ -36,5 +36,6 @@ fn leniently<T>(
     expr: &ScalarExpr,
     run: impl Fn(&ScalarExpr) -> Result<T, ValueError>,
 ) -> Result<T, ValueError> {
-    run(expr).or_else(|_| run(&expr.with_first_revisions(|it| json::first_meaning(it).is_some())))
+    let is_accessor = |name: &str| json::FIRST_REVISIONS.iter().any(|it| it.names.contains(&name));
+    run(expr).or_else(|_| run(&expr.with_first_revisions(is_accessor)))
 }

@@ -7,7 +7,10 @@ use cortex_shard_api::{
 };
 
 use crate::{
-    kernels::{self, Call, Implementation},
+    kernels::{
+        call::{Call, Implementation},
+        compare,
+    },
     registry::{BoundCall, Volatility, bound_call},
     session::EvalContext,
 };
@@ -18,7 +21,8 @@ mod placement;
 pub mod repeated;
 
 pub use cast::cast;
-pub(crate) use cast::{cast_value, midnight};
+pub(crate) use cast::cast_value;
+
 pub use index::index_entry;
 pub use placement::{
     children, children_mut, columns_of, computes_of_parameters, has_parameter, is_immutable,
@@ -184,7 +188,7 @@ fn call_kernel(
     match call.implementation {
         Implementation::Scalar(kernel) => kernel(&kernel_call, args),
         Implementation::Compare(comparison) => {
-            kernels::compare::holds(&kernel_call, args, comparison).map(Datum::Bool)
+            compare::holds(&kernel_call, args, comparison).map(Datum::Bool)
         }
         Implementation::ArrayComparison { all } => array_comparison(call, args, all, context),
         Implementation::Cast => {
@@ -292,7 +296,7 @@ pub fn compare(left: &Datum, right: &Datum, ty: SqlType) -> Ordering {
     thread_local! {
         static CONTEXT: EvalContext = EvalContext::default();
     }
-    CONTEXT.with(|context| kernels::compare::compare(left, ty, right, ty, context))
+    CONTEXT.with(|context| compare::compare(left, ty, right, ty, context))
 }
 
 /// The rows of a set-returning function over constant arguments, as FROM needs them.

@@ -9,9 +9,8 @@ use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 
 use super::evaluate;
 use crate::{
-    kernels::Implementation,
-    lower::cast_depends_on_session,
-    registry::{Volatility, bound_call},
+    kernels::call::Implementation,
+    registry::{Volatility, bound_call, casts::depends_on_session},
     session::EvalContext,
 };
 
@@ -42,7 +41,7 @@ fn is_known(expr: &ScalarExpr) -> bool {
         ScalarExpr::Call { function, .. } => runs(function),
         ScalarExpr::IsDistinct { equality, .. } => runs(equality),
         ScalarExpr::Cast { arg, to, .. } => {
-            !cast_depends_on_session(arg.ty().ty) && !cast_depends_on_session(to.ty)
+            !depends_on_session(arg.ty().ty) && !depends_on_session(to.ty)
         }
         _ => true,
     }
@@ -65,7 +64,7 @@ fn prints_alike(expr: &ScalarExpr) -> bool {
     ];
     let ScalarExpr::Call { function, args, .. } = expr else { return false };
     let has_one_text = |ty: SqlType| {
-        !cast_depends_on_session(ty)
+        !depends_on_session(ty)
             && !matches!(
                 ty.element().unwrap_or(ty),
                 SqlType::Float4 | SqlType::Float8 | SqlType::Bytea

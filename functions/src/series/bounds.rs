@@ -23,7 +23,7 @@ use datafusion::{
 };
 
 use crate::{
-    kernels::{int, make_int, micros},
+    kernels::values::{int, make_int, micros},
     lower::{Columns, KernelUdf, external, list_array},
 };
 

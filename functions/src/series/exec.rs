@@ -3,10 +3,9 @@
 use std::{fmt, sync::Arc};
 
 use datafusion::{
-    common::{internal_datafusion_err, tree_node::TreeNodeRecursion},
+    common::internal_datafusion_err,
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
-    physical_expr::PhysicalExpr,
     physical_plan::{
         ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
         ReplaceChildrenOptions,
@@ -19,7 +18,7 @@ use datafusion::{
 use futures::{TryStreamExt, stream};
 
 use super::rows::Rows;
-use crate::session;
+use crate::{operator, session};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -43,9 +42,7 @@ impl DisplayAs for SeriesExec {
 }
 
 impl ExecutionPlan for SeriesExec {
-    fn name(&self) -> &'static str {
-        "SeriesExec"
-    }
+    operator!("SeriesExec", no_expressions);
 
     fn properties(&self) -> &Arc<PlanProperties> {
         self.unnest.properties()
@@ -55,14 +52,11 @@ impl ExecutionPlan for SeriesExec {
         self.unnest.children()
     }
 
-    fn apply_expressions(
-        &self,
-        _visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
+    fn replace_children(
+        self: Arc<Self>,
+        children: Vec<Plan>,
+        _options: ReplaceChildrenOptions,
+    ) -> Result<Plan> {
         let options = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
         Ok(Arc::new(SeriesExec::new(self.unnest.clone().replace_children(children, options)?)))
     }

@@ -16,7 +16,7 @@ use datafusion::error::Result;
 use super::{ORDINALITY_COLUMN, SERIES_COLUMN, bounds::arguments};
 use crate::{
     bounded::{self, check},
-    kernels::{Call, series::Series},
+    kernels::{call::Call, series::Series},
     lower::external,
     session::EvalContext,
 };

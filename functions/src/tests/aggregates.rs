@@ -18,7 +18,7 @@ use datafusion::{
 
 use super::expression::evaluate;
 use crate::{
-    kernels::{array, to_text},
+    kernels::{output::to_text, values::array},
     lower,
     registry::{resolve_aggregate, type_by_name},
     session::EvalContext,

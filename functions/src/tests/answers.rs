@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use cortex_shard_api::{Datum, SqlType};
 
 use super::expression::evaluate;
-use crate::{kernels::to_text, session::EvalContext};
+use crate::{kernels::output::to_text, session::EvalContext};
 
 /// The answer of one expression in the files' form.
 fn answer(expression: &str, context: &EvalContext) -> String {

@@ -24,8 +24,9 @@ use super::vectorized::edges;
 use crate::{
     condition::{Use, guarded},
     failure::find,
+    kernels::{self, table::Totality},
     lower::{self, Mark, balanced, marked},
-    registry::{bound_call, functions, resolve_function, resolve_operator, total},
+    registry::{bound_call, functions, resolve_function, resolve_operator},
     scalar,
     session::EvalContext,
 };
@@ -200,7 +201,13 @@ fn total_functions_have_a_value_for_every_row() {
     const COMBINATIONS_MAX: usize = 3_000;
     let context = EvalContext::default();
     let mut called = std::collections::BTreeSet::new();
-    for (name, place) in total::names() {
+    let totals = kernels::entries().filter_map(|entry| match entry.totality {
+        Totality::MayFail => None,
+        Totality::Total => Some((entry.names, None)),
+        Totality::TotalIn(place) => Some((entry.names, Some(place))),
+    });
+    let totals = totals.flat_map(|(names, place)| names.iter().map(move |name| (*name, place)));
+    for (name, place) in totals.collect::<std::collections::BTreeSet<_>>() {
         for function in functions().into_iter().filter(|it| it.name == name && it.kind == 'f') {
             let types = function.args.iter().map(|oid| SqlType::from_oid(*oid));
             let Some(types) = types.collect::<Option<Vec<_>>>() else { continue };

@@ -4,7 +4,7 @@
 use cortex_shard_api::{Datum, SqlType, TypeMod, ValueError, value::text::parse};
 
 use crate::{
-    kernels::Implementation,
+    kernels::call::Implementation,
     registry::{
         CastContext, ResolveError, ResolvedCall, bound_call, can_cast, resolve_array_operator,
         resolve_function, resolve_operator, type_by_name,
@@ -124,7 +124,7 @@ impl Reader<'_> {
             // As ARRAY(SELECT f(...)) would.
             let elements = rows.into_iter().map(|mut row| row.remove(0)).collect();
             return Ok((
-                crate::kernels::make_array(call.returns, elements),
+                crate::kernels::values::make_array(call.returns, elements),
                 call.returns.array().unwrap_or(call.returns),
             ));
         }

@@ -8,7 +8,7 @@ use cortex_shard_api::{Datum, SqlType, ValueError, value::text::parse};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::{
-    kernels::to_text,
+    kernels::output::to_text,
     registry::{ResolvedCall, bound_call, functions, resolve_function},
     scalar,
     session::EvalContext,

@@ -22,7 +22,7 @@ use datafusion::{
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::{
-    kernels::to_text,
+    kernels::output::to_text,
     lower,
     registry::{
         CastContext, ResolvedCall, bound_call, can_cast, resolve_array_operator, resolve_function,

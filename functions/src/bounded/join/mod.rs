@@ -35,8 +35,9 @@ use parking_lot::Mutex;
 
 use self::{pairs::Pairs, split::Splitter};
 use super::{
-    Demand, Plan, Spool, batch_bytes, checked,
+    Spool, batch_bytes, checked,
     operator::execute_for,
+    plan::{Demand, Plan},
     runtime::{spillable, unlimited},
     source::{Batches, Source, in_memory},
 };

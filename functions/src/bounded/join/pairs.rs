@@ -25,7 +25,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{LONG_BUILD_ROWS, build_bytes, holding, split::Splitter};
 use crate::bounded::{
-    Plan, Spool, batch_bytes,
+    Spool, batch_bytes,
+    plan::Plan,
     runtime::{spillable, unlimited},
     source::{Batches, Source, in_memory},
 };

@@ -30,13 +30,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use self::peers::Peers;
 use super::{
-    Plan, Spool, guard,
+    Spool, guard,
     operator::execute_for,
+    plan::{Plan, with_children},
     row_bytes,
     runtime::{space, spillable},
     slices,
     source::{Batches, Source, in_memory},
-    with_children,
 };
 
 /// A partition with more rows is computed in passes even if it fits the budget, because one call

@@ -30,7 +30,8 @@ use futures::{
 
 use super::{Window, peers::Peers};
 use crate::bounded::{
-    Plan, Spool, guard,
+    Spool, guard,
+    plan::Plan,
     runtime::{space, spillable},
     source::{Batches, Source},
 };

@@ -11,9 +11,9 @@ use super::{
     is_finite, zones,
 };
 use crate::kernels::{
-    Call, Result,
-    calendar::{Civil, DAY_MICROS, civil, days_of, iso_week},
-    error, micros, text,
+    calendar::{Civil, DAY_MICROS, civil, days_of, iso_week, midnight},
+    call::{Call, Result, error},
+    values::{micros, text},
 };
 
 fn unit(value: &Datum) -> Result<String> {
@@ -175,7 +175,7 @@ pub(crate) fn extract(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 pub(crate) fn date_part(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     if let Datum::Date(days) = &args[1] {
         let call = Call { args: &[SqlType::Text, SqlType::Timestamp], ..*call };
-        let midnight = Datum::Timestamp(crate::scalar::midnight(*days)?);
+        let midnight = Datum::Timestamp(midnight(*days)?);
         return date_part(&call, &[args[0].clone(), midnight]);
     }
     if let (Datum::Interval(value), "epoch") = (&args[1], unit(&args[0])?.as_str()) {

@@ -3,7 +3,7 @@
 use cortex_shard_api::{ValueError, value::Interval};
 
 use super::out_of_range;
-use crate::kernels::{Result, calendar::DAY_MICROS};
+use crate::kernels::{calendar::DAY_MICROS, call::Result};
 
 pub(super) const DAYS_PER_MONTH: f64 = 30.0;
 pub(super) const SECONDS_PER_DAY: f64 = 86_400.0;

@@ -11,17 +11,19 @@ use cortex_shard_api::{
     value::{Interval, calendar::DATE_MAX, zone::Zone},
 };
 
-pub(super) use self::fields::{date_part, extract};
-pub(crate) use self::intervals::{add_intervals, divide_interval, multiply_interval};
 use self::{
     fields::date_trunc,
     intervals::{justify_days, justify_hours, justify_interval, negated},
 };
 use super::{
-    Call, Kernel, Result,
-    calendar::{DAY_MICROS, civil, days_in_month, days_of},
-    error, float, int, int4, interval, make_text, micros, text,
+    calendar::{DAY_MICROS, civil, days_in_month, days_of, midnight},
+    call::{Call, Result, error},
+    table::{Entry, scalar},
+    values::{float, int, int4, interval, make_text, micros, text},
 };
+
+pub(super) use self::fields::{date_part, extract};
+pub(crate) use self::intervals::{add_intervals, divide_interval, multiply_interval};
 
 /// Microseconds since 1970 below which timestamps stay: Postgres allows 30 years more than an i64 counted from 1970.
 pub(crate) const TIMESTAMP_END: i64 = i64::MAX;
@@ -34,126 +36,132 @@ const HOUR_MICROS: i64 = 3_600_000_000;
 const MINUTE_MICROS: i64 = 60_000_000;
 const SECOND_MICROS: i64 = 1_000_000;
 
-pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
-    Some(match name {
-        "date_pli" => |_, args| add_days(&args[0], int(&args[1])?),
-        "integer_pl_date" => |_, args| add_days(&args[1], int(&args[0])?),
-        "date_mii" => |_, args| add_days(&args[0], -int(&args[1])?),
-        "date_mi" => date_difference,
-        "date_pl_interval" | "timestamp_pl_interval" | "timestamptz_pl_interval" => {
-            |call, args| shift(call, &args[0], interval(&args[1])?)
-        }
-        "interval_pl_date" | "interval_pl_timestamp" | "interval_pl_timestamptz" => {
-            |call, args| shift(call, &args[1], interval(&args[0])?)
-        }
-        "date_mi_interval" | "timestamp_mi_interval" | "timestamptz_mi_interval" => {
-            |call, args| shift(call, &args[0], negated(interval(&args[1])?)?)
-        }
-        "datetimetz_pl" => |_, args| timetz::on_date(&args[0], &args[1]),
-        "timetzdate_pl" => |_, args| timetz::on_date(&args[1], &args[0]),
-        "timetz_pl_interval" => |_, args| timetz::shift(&args[0], interval(&args[1])?, 1),
-        "interval_pl_timetz" => |_, args| timetz::shift(&args[1], interval(&args[0])?, 1),
-        "timetz_mi_interval" => |_, args| timetz::shift(&args[0], interval(&args[1])?, -1),
-        "timestamp" | "timestamptz" if matches!(args, [Some(SqlType::Date), _]) => combine,
-        "timetz" if args.len() == 1 => |call, args| {
-            crate::scalar::cast_value(
-                args[0].clone(),
-                call.args[0],
-                call.returns,
-                true,
-                call.context,
-            )
-        },
-        "overlaps" => overlaps::overlaps,
-        "datetime_pl" => |_, args| date_and_time(&args[0], &args[1]),
-        "timedate_pl" => |_, args| date_and_time(&args[1], &args[0]),
-        "timestamp_mi" | "timestamptz_mi" => timestamp_difference,
-        "interval_pl" => {
-            |_, args| add_intervals(interval(&args[0])?, interval(&args[1])?).map(Datum::Interval)
-        }
-        "interval_mi" => |_, args| {
-            intervals::subtract(interval(&args[0])?, interval(&args[1])?).map(Datum::Interval)
-        },
-        "interval_um" => |_, args| negated(interval(&args[0])?).map(Datum::Interval),
-        "interval_mul" => {
-            |_, args| multiply_interval(interval(&args[0])?, float(&args[1])?).map(Datum::Interval)
-        }
-        "mul_d_interval" => {
-            |_, args| multiply_interval(interval(&args[1])?, float(&args[0])?).map(Datum::Interval)
-        }
-        "interval_div" => {
-            |_, args| divide_interval(interval(&args[0])?, float(&args[1])?).map(Datum::Interval)
-        }
-        "time_mi_time" => |_, args| {
-            let micros = micros(&args[0])? - micros(&args[1])?;
-            Ok(Datum::Interval(Interval { months: 0, days: 0, micros }))
-        },
-        "time_pl_interval" => {
-            |_, args| Ok(move_time(micros(&args[0])?, interval(&args[1])?.micros % DAY_MICROS))
-        }
-        "interval_pl_time" => {
-            |_, args| Ok(move_time(micros(&args[1])?, interval(&args[0])?.micros % DAY_MICROS))
-        }
-        "time_mi_interval" => {
-            |_, args| Ok(move_time(micros(&args[0])?, -(interval(&args[1])?.micros % DAY_MICROS)))
-        }
-        "now" | "transaction_timestamp" => {
-            |call, _| Ok(Datum::Timestamptz(call.context.transaction_micros))
-        }
-        "current_timestamp" => {
-            |call, args| rounded(Datum::Timestamptz(call.context.transaction_micros), args)
-        }
-        "statement_timestamp" => |call, _| Ok(Datum::Timestamptz(call.context.statement_micros)),
-        "clock_timestamp" => |_, _| Ok(Datum::Timestamptz(chrono::Utc::now().timestamp_micros())),
-        "timeofday" => |call, _| {
-            let (now, zone) = (chrono::Utc::now(), call.context.settings.zone());
-            let micros = now.timestamp_micros();
-            let east = chrono::TimeDelta::seconds(zone.offset_at(micros).into());
-            let shown = (now + east).format("%a %b %d %H:%M:%S%.6f %Y");
-            Ok(make_text(format!("{shown} {}", zone.abbreviation_at(micros))))
-        },
-        "current_date" => |call, _| Ok(Datum::Date(local_now(call).div_euclid(DAY_MICROS) as i32)),
-        "localtimestamp" => |call, args| rounded(Datum::Timestamp(local_now(call)), args),
-        "localtime" => {
-            |call, args| rounded(Datum::Time(local_now(call).rem_euclid(DAY_MICROS)), args)
-        }
-        "date_trunc" => date_trunc,
-        "date_part" => date_part,
-        "extract" => extract,
-        "age" => age,
-        "make_date" => |_, args| {
-            make_date(int(&args[0])?, int(&args[1])?, int(&args[2])?)
-                .map(|days| Datum::Date(days as i32))
-        },
-        "make_time" => {
-            |_, args| make_time(int(&args[0])?, int(&args[1])?, float(&args[2])?).map(Datum::Time)
-        }
-        "make_timestamp" => |_, args| make_timestamp(args).map(Datum::Timestamp),
-        "make_timestamptz" => |call, args| {
-            let local = make_timestamp(args)?;
-            let zone = match args.get(6) {
-                Some(name) => zones::parse_offset_or_name(text(name)?)?,
-                None => call.context.settings.zone(),
-            };
-            to_utc(zone, local).map(Datum::Timestamptz)
-        },
-        "make_interval" => make_interval,
-        "justify_hours" => |_, args| Ok(Datum::Interval(justify_hours(interval(&args[0])?)?)),
-        "justify_days" => |_, args| Ok(Datum::Interval(justify_days(interval(&args[0])?)?)),
-        "justify_interval" => |_, args| Ok(Datum::Interval(justify_interval(interval(&args[0])?)?)),
-        "to_timestamp" if args.len() == 1 => to_timestamp,
-        "timezone" => timezone,
-        "isfinite" => |_, args| {
-            Ok(Datum::Bool(match &args[0] {
-                Datum::Date(days) => *days != i32::MIN && *days != i32::MAX,
-                Datum::Interval(_) => true,
-                value => is_finite(micros(value)?),
-            }))
-        },
-        "date_bin" => date_bin,
-        _ => return None,
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["date_pli"], |_, args| add_days(&args[0], int(&args[1])?)),
+    scalar(&["integer_pl_date"], |_, args| add_days(&args[1], int(&args[0])?)),
+    scalar(&["date_mii"], |_, args| add_days(&args[0], -int(&args[1])?)),
+    scalar(&["date_mi"], date_difference),
+    scalar(
+        &["date_pl_interval", "timestamp_pl_interval", "timestamptz_pl_interval"],
+        |call, args| shift(call, &args[0], interval(&args[1])?),
+    ),
+    scalar(
+        &["interval_pl_date", "interval_pl_timestamp", "interval_pl_timestamptz"],
+        |call, args| shift(call, &args[1], interval(&args[0])?),
+    ),
+    scalar(
+        &["date_mi_interval", "timestamp_mi_interval", "timestamptz_mi_interval"],
+        |call, args| shift(call, &args[0], negated(interval(&args[1])?)?),
+    ),
+    scalar(&["datetimetz_pl"], |_, args| timetz::on_date(&args[0], &args[1])),
+    scalar(&["timetzdate_pl"], |_, args| timetz::on_date(&args[1], &args[0])),
+    scalar(&["timetz_pl_interval"], |_, args| timetz::shift(&args[0], interval(&args[1])?, 1)),
+    scalar(&["interval_pl_timetz"], |_, args| timetz::shift(&args[1], interval(&args[0])?, 1)),
+    scalar(&["timetz_mi_interval"], |_, args| timetz::shift(&args[0], interval(&args[1])?, -1)),
+    scalar(&["timestamp", "timestamptz"], combine)
+        .when(|args| matches!(args, [Some(SqlType::Date), _]))
+        .since(11),
+    scalar(&["timetz"], |call, args| {
+        crate::scalar::cast_value(args[0].clone(), call.args[0], call.returns, true, call.context)
     })
-}
+    .when(|args| args.len() == 1),
+    scalar(&["overlaps"], overlaps::overlaps).since(11),
+    scalar(&["datetime_pl"], |_, args| date_and_time(&args[0], &args[1])),
+    scalar(&["timedate_pl"], |_, args| date_and_time(&args[1], &args[0])),
+    scalar(&["timestamp_mi", "timestamptz_mi"], timestamp_difference),
+    scalar(&["interval_pl"], |_, args| {
+        add_intervals(interval(&args[0])?, interval(&args[1])?).map(Datum::Interval)
+    }),
+    scalar(&["interval_mi"], |_, args| {
+        intervals::subtract(interval(&args[0])?, interval(&args[1])?).map(Datum::Interval)
+    }),
+    scalar(&["interval_um"], |_, args| negated(interval(&args[0])?).map(Datum::Interval)),
+    scalar(&["interval_mul"], |_, args| {
+        multiply_interval(interval(&args[0])?, float(&args[1])?).map(Datum::Interval)
+    }),
+    scalar(&["mul_d_interval"], |_, args| {
+        multiply_interval(interval(&args[1])?, float(&args[0])?).map(Datum::Interval)
+    }),
+    scalar(&["interval_div"], |_, args| {
+        divide_interval(interval(&args[0])?, float(&args[1])?).map(Datum::Interval)
+    }),
+    scalar(&["time_mi_time"], |_, args| {
+        let micros = micros(&args[0])? - micros(&args[1])?;
+        Ok(Datum::Interval(Interval { months: 0, days: 0, micros }))
+    }),
+    scalar(&["time_pl_interval"], |_, args| {
+        Ok(move_time(micros(&args[0])?, interval(&args[1])?.micros % DAY_MICROS))
+    }),
+    scalar(&["interval_pl_time"], |_, args| {
+        Ok(move_time(micros(&args[1])?, interval(&args[0])?.micros % DAY_MICROS))
+    }),
+    scalar(&["time_mi_interval"], |_, args| {
+        Ok(move_time(micros(&args[0])?, -(interval(&args[1])?.micros % DAY_MICROS)))
+    }),
+    scalar(&["now", "transaction_timestamp"], |call, _| {
+        Ok(Datum::Timestamptz(call.context.transaction_micros))
+    }),
+    scalar(&["current_timestamp"], |call, args| {
+        rounded(Datum::Timestamptz(call.context.transaction_micros), args)
+    }),
+    scalar(&["statement_timestamp"], |call, _| {
+        Ok(Datum::Timestamptz(call.context.statement_micros))
+    }),
+    scalar(&["clock_timestamp"], |_, _| {
+        Ok(Datum::Timestamptz(chrono::Utc::now().timestamp_micros()))
+    }),
+    scalar(&["timeofday"], |call, _| {
+        let (now, zone) = (chrono::Utc::now(), call.context.settings.zone());
+        let micros = now.timestamp_micros();
+        let east = chrono::TimeDelta::seconds(zone.offset_at(micros).into());
+        let shown = (now + east).format("%a %b %d %H:%M:%S%.6f %Y");
+        Ok(make_text(format!("{shown} {}", zone.abbreviation_at(micros))))
+    }),
+    scalar(&["current_date"], |call, _| {
+        Ok(Datum::Date(local_now(call).div_euclid(DAY_MICROS) as i32))
+    }),
+    scalar(&["localtimestamp"], |call, args| rounded(Datum::Timestamp(local_now(call)), args)),
+    scalar(&["localtime"], |call, args| {
+        rounded(Datum::Time(local_now(call).rem_euclid(DAY_MICROS)), args)
+    }),
+    scalar(&["date_trunc"], date_trunc),
+    scalar(&["date_part"], date_part).total_in(1),
+    scalar(&["extract"], extract).total_in(1),
+    scalar(&["age"], age),
+    scalar(&["make_date"], |_, args| {
+        make_date(int(&args[0])?, int(&args[1])?, int(&args[2])?)
+            .map(|days| Datum::Date(days as i32))
+    }),
+    scalar(&["make_time"], |_, args| {
+        make_time(int(&args[0])?, int(&args[1])?, float(&args[2])?).map(Datum::Time)
+    }),
+    scalar(&["make_timestamp"], |_, args| make_timestamp(args).map(Datum::Timestamp)),
+    scalar(&["make_timestamptz"], |call, args| {
+        let local = make_timestamp(args)?;
+        let zone = match args.get(6) {
+            Some(name) => zones::parse_offset_or_name(text(name)?)?,
+            None => call.context.settings.zone(),
+        };
+        to_utc(zone, local).map(Datum::Timestamptz)
+    }),
+    scalar(&["make_interval"], make_interval),
+    scalar(&["justify_hours"], |_, args| Ok(Datum::Interval(justify_hours(interval(&args[0])?)?))),
+    scalar(&["justify_days"], |_, args| Ok(Datum::Interval(justify_days(interval(&args[0])?)?))),
+    scalar(&["justify_interval"], |_, args| {
+        Ok(Datum::Interval(justify_interval(interval(&args[0])?)?))
+    }),
+    scalar(&["to_timestamp"], to_timestamp).when(|args| args.len() == 1),
+    scalar(&["timezone"], timezone),
+    scalar(&["isfinite"], |_, args| {
+        Ok(Datum::Bool(match &args[0] {
+            Datum::Date(days) => *days != i32::MIN && *days != i32::MAX,
+            Datum::Interval(_) => true,
+            value => is_finite(micros(value)?),
+        }))
+    })
+    .total(),
+    scalar(&["date_bin"], date_bin),
+];
 
 fn is_finite(micros: i64) -> bool {
     micros != i64::MIN && micros != i64::MAX
@@ -234,7 +242,7 @@ fn date_difference(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 
 fn date_and_time(date: &Datum, time: &Datum) -> Result<Datum> {
     let Datum::Date(days) = date else { return out_of_range("date") };
-    let midnight = crate::scalar::midnight(*days)?;
+    let midnight = midnight(*days)?;
     if !is_finite(midnight) {
         return Ok(Datum::Timestamp(midnight));
     }
@@ -258,7 +266,7 @@ fn timestamp_difference(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 /// and days on the wall clock of the session's zone.
 pub(super) fn shift(call: &Call<'_>, value: &Datum, by: Interval) -> Result<Datum> {
     match value {
-        Datum::Date(days) => shift_local(crate::scalar::midnight(*days)?, by).map(Datum::Timestamp),
+        Datum::Date(days) => shift_local(midnight(*days)?, by).map(Datum::Timestamp),
         Datum::Timestamptz(utc) => {
             shift_zoned(*utc, by, call.context.settings.zone()).map(Datum::Timestamptz)
         }
@@ -302,7 +310,7 @@ pub(super) fn timezone(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let zone = match &args[0] {
         Datum::Interval(offset) => {
             if offset.months != 0 || offset.days != 0 {
-                let shown = super::output(&args[0], SqlType::Interval, call)?;
+                let shown = super::output::output(&args[0], SqlType::Interval, call)?;
                 return error(
                     ValueErrorKind::InvalidParameter,
                     format!("interval time zone \"{shown}\" must not include months or days"),

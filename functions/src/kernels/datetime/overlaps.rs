@@ -5,7 +5,11 @@ use std::cmp::Ordering;
 use cortex_shard_api::Datum;
 
 use super::{move_time, shift};
-use crate::kernels::{Call, Result, calendar::DAY_MICROS, micros};
+use crate::kernels::{
+    calendar::DAY_MICROS,
+    call::{Call, Result},
+    values::micros,
+};
 
 /// A half-open period. If only one endpoint is known, it is the start.
 struct Period {

@@ -6,7 +6,11 @@ use cortex_shard_api::{
 };
 
 use super::{SECOND_MICROS, check_timestamp, is_finite};
-use crate::kernels::{Result, calendar::DAY_MICROS, int4, unexpected};
+use crate::kernels::{
+    calendar::{DAY_MICROS, midnight},
+    call::Result,
+    values::{int4, unexpected},
+};
 
 fn timetz(value: &Datum) -> Result<TimeTz> {
     match value {
@@ -33,7 +37,7 @@ pub(super) fn shift(value: &Datum, by: Interval, sign: i64) -> Result<Datum> {
 
 /// Returns the instant of a time on a date.
 pub(super) fn on_date(date: &Datum, time: &Datum) -> Result<Datum> {
-    let midnight = crate::scalar::midnight(int4(date)?)?;
+    let midnight = midnight(int4(date)?)?;
     if !is_finite(midnight) {
         return Ok(Datum::Timestamptz(midnight));
     }

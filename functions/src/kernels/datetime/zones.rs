@@ -8,7 +8,7 @@ use cortex_shard_api::{
     },
 };
 
-use crate::kernels::{Result, error};
+use crate::kernels::call::{Result, error};
 
 /// Parses the zone of `make_timestamptz`, where `+02:00` is east of Greenwich as in a literal.
 pub(super) fn parse_offset_or_name(name: &str) -> Result<Zone> {

@@ -9,7 +9,13 @@ use cortex_shard_api::{
     },
 };
 
-use super::{Call, Kernel, Result, calendar::DAY_MICROS, datetime, error, make_text, micros, text};
+use super::{
+    calendar::DAY_MICROS,
+    call::{Call, Result, error},
+    datetime,
+    table::{Entry, scalar},
+    values::{make_text, micros, text},
+};
 
 mod number_input;
 mod number_template;
@@ -19,18 +25,15 @@ mod time_input;
 mod time_parts;
 mod times;
 
-pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
-    Some(match name {
-        "to_char" => to_char,
-        "to_date" => to_date,
-        "to_timestamp" if args.len() == 2 => to_timestamp,
-        "to_number" => |_, args| match text(&args[1])? {
-            "" => Ok(Datum::Null),
-            template => number_input::parse(text(&args[0])?, template).map(Datum::Numeric),
-        },
-        _ => return None,
-    })
-}
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["to_char"], to_char),
+    scalar(&["to_date"], to_date),
+    scalar(&["to_timestamp"], to_timestamp).when(|args| args.len() == 2),
+    scalar(&["to_number"], |_, args| match text(&args[1])? {
+        "" => Ok(Datum::Null),
+        template => number_input::parse(text(&args[0])?, template).map(Datum::Numeric),
+    }),
+];
 
 fn to_date(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let input = text(&args[0])?;

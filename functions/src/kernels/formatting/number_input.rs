@@ -3,7 +3,7 @@
 use cortex_shard_api::{ValueErrorKind, value::Numeric};
 
 use super::number_template::{Piece, Template};
-use crate::kernels::{Result, error};
+use crate::kernels::call::{Result, error};
 
 struct Reader<'a> {
     template: &'a Template,

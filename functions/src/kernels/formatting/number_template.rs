@@ -3,7 +3,7 @@
 use cortex_shard_api::{ValueError, ValueErrorKind};
 
 use super::literals;
-use crate::kernels::Result;
+use crate::kernels::call::Result;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Piece {

@@ -6,7 +6,10 @@ use super::{
     number_template::{Anchor, Piece, Template},
     ordinal, roman,
 };
-use crate::kernels::{Result, float, int};
+use crate::kernels::{
+    call::Result,
+    values::{float, int},
+};
 
 /// Width of a Roman numeral.
 const ROMAN_WIDTH: usize = 15;

@@ -4,7 +4,7 @@
 use cortex_shard_api::{ValueError, ValueErrorKind, value::Interval};
 
 use super::{roman, times::half_day};
-use crate::kernels::Result;
+use crate::kernels::call::Result;
 
 const DAYS_PER_MONTH: i64 = 30;
 

@@ -7,7 +7,7 @@ use super::{
     time_parts::{Calendar, Parsed, Parts},
     times::{DAYS, Field, MONTHS, Piece, is_numeric, is_separator, pieces},
 };
-use crate::kernels::{Result, error};
+use crate::kernels::call::{Result, error};
 
 /// Roman months from December, so that a numeral comes before the numerals that begin it.
 const ROMAN_MONTHS: [&str; 12] =

@@ -6,9 +6,8 @@ use cortex_shard_api::{
 };
 
 use crate::kernels::{
-    Result,
     calendar::{Civil, civil, days_in_month, days_of},
-    error,
+    call::{Result, error},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

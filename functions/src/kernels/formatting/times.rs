@@ -4,8 +4,8 @@ use cortex_shard_api::value::Interval;
 
 use super::{literals, ordinal, roman, spans::Span, starts_with_pattern};
 use crate::kernels::{
-    Result,
     calendar::{DAY_MICROS, civil, days_of, iso_week},
+    call::Result,
 };
 
 pub(super) const MONTHS: [&str; 12] = [

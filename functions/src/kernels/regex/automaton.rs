@@ -9,7 +9,7 @@ use super::{
     classes::CharSet,
     syntax::{Count, Node, too_complex},
 };
-use crate::kernels::Result;
+use crate::kernels::call::Result;
 
 /// Maximum number of nodes that one pattern compiles to. `{m,n}` copies its operand.
 const NODES_MAX: usize = 500_000;

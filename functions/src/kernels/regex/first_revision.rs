@@ -9,7 +9,7 @@ use cortex_shard_api::{ValueError, ValueErrorKind};
 use regex::Regex;
 
 use super::{matcher::Captures, syntax::bad_pattern};
-use crate::kernels::{Result, invalid_parameter};
+use crate::kernels::call::{Result, invalid_parameter};
 
 /// Maximum size of a compiled pattern.
 const COMPILED_BYTES_MAX: usize = 10 << 20;

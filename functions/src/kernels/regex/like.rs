@@ -2,24 +2,27 @@
 
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 
-use crate::kernels::{Call, Kernel, Result, boolean, error, make_text, strings::letters, text};
+use crate::kernels::{
+    call::{Call, Result, error},
+    strings::letters,
+    table::{Entry, scalar},
+    values::{boolean, make_text, text},
+};
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "textlike" | "namelike" | "bpcharlike" | "like" | "bytealike" => {
-            |_, args| like_result(args, false)
-        }
-        "textnlike" | "namenlike" | "bpcharnlike" | "notlike" | "byteanlike" => {
-            |_, args| like_result(args, true)
-        }
-        "texticlike" | "nameiclike" | "bpchariclike" => |_, args| ilike(args, letters::lower),
-        "texticnlike" | "nameicnlike" | "bpcharicnlike" => {
-            |_, args| negated(ilike(args, letters::lower)?)
-        }
-        "like_escape" => like_escape,
-        _ => return None,
-    })
-}
+pub(in crate::kernels) const FUNCTIONS: &[Entry] = &[
+    scalar(&["textlike", "namelike"], |_, args| like_result(args, false)).total_in(0),
+    scalar(&["bpcharlike"], |_, args| like_result(args, false)).total(),
+    scalar(&["like", "bytealike"], |_, args| like_result(args, false)),
+    scalar(&["textnlike", "namenlike"], |_, args| like_result(args, true)).total_in(0),
+    scalar(&["bpcharnlike"], |_, args| like_result(args, true)).total(),
+    scalar(&["notlike", "byteanlike"], |_, args| like_result(args, true)),
+    scalar(&["texticlike", "nameiclike"], |_, args| ilike(args, letters::lower)).total_in(0),
+    scalar(&["bpchariclike"], |_, args| ilike(args, letters::lower)),
+    scalar(&["texticnlike", "nameicnlike"], |_, args| negated(ilike(args, letters::lower)?))
+        .total_in(0),
+    scalar(&["bpcharicnlike"], |_, args| negated(ilike(args, letters::lower)?)),
+    scalar(&["like_escape"], like_escape),
+];
 
 fn like_result(args: &[Datum], negated: bool) -> Result<Datum> {
     if let (Datum::Bytea(value), Datum::Bytea(pattern)) = (&args[0], &args[1]) {
@@ -46,17 +49,14 @@ fn negated(answer: Datum) -> Result<Datum> {
 }
 
 /// Returns the first revision of ILIKE, which folded only ASCII letters.
-pub(super) fn first_meaning(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "texticlike" | "nameiclike" | "bpchariclike" => {
-            |_, args| ilike(args, str::to_ascii_lowercase)
-        }
-        "texticnlike" | "nameicnlike" | "bpcharicnlike" => {
-            |_, args| negated(ilike(args, str::to_ascii_lowercase)?)
-        }
-        _ => return None,
-    })
-}
+pub(in crate::kernels) const FIRST_REVISIONS: &[Entry] = &[
+    scalar(&["texticlike", "nameiclike", "bpchariclike"], |_, args| {
+        ilike(args, str::to_ascii_lowercase)
+    }),
+    scalar(&["texticnlike", "nameicnlike", "bpcharicnlike"], |_, args| {
+        negated(ilike(args, str::to_ascii_lowercase)?)
+    }),
+];
 
 /// LIKE with backslash as the escape. A trailing escape is an error once matching gets there, as in
 /// Postgres.

@@ -15,7 +15,7 @@ use super::{
     pieces::{Piece, Shape},
     syntax::{Constraint, Count, Options, parse},
 };
-use crate::kernels::{Result, strings::letters::lower_char};
+use crate::kernels::{call::Result, strings::letters::lower_char};
 
 /// One charge can stand for a step of thousands of states.
 const CHARGES_PER_POLL: usize = 32;

@@ -12,15 +12,16 @@ use self::{
     syntax::Options,
 };
 use super::{
-    Call, Kernel, Result, STRING_BYTES_MAX, error, int4, invalid_parameter, make_array, make_text,
-    text,
+    call::{Call, Result, STRING_BYTES_MAX, error, invalid_parameter},
+    table::{Entry, scalar},
+    values::{int4, make_array, make_text, text},
 };
 
 mod accelerator;
 mod automaton;
 mod classes;
 mod first_revision;
-mod like;
+pub(super) mod like;
 mod matcher;
 mod pieces;
 mod similar;
@@ -36,16 +37,12 @@ enum Revision {
     Current,
 }
 
-pub(super) fn find(name: &str) -> Option<Kernel> {
-    kernel::<false>(name).or_else(|| like::find(name))
-}
+pub(super) const FUNCTIONS: &[Entry] = &functions::<false>();
 
 /// Returns the kernel that stored expressions of earlier releases call.
-pub(super) fn first_meaning(name: &str) -> Option<Kernel> {
-    kernel::<true>(name).or_else(|| like::first_meaning(name))
-}
+pub(super) const FIRST_REVISIONS: &[Entry] = &functions::<true>();
 
-fn kernel<const IS_FIRST: bool>(name: &str) -> Option<Kernel> {
+const fn functions<const IS_FIRST: bool>() -> [Entry; 15] {
     // A kernel is a function pointer, so its revision has to be a constant.
     macro_rules! kernel {
         ($function:ident $(, $more:expr)*) => {
@@ -55,23 +52,26 @@ fn kernel<const IS_FIRST: bool>(name: &str) -> Option<Kernel> {
             }
         };
     }
-    Some(match name {
-        "textregexeq" | "nameregexeq" | "bpcharregexeq" => kernel!(operator, "c", true),
-        "textregexne" | "nameregexne" | "bpcharregexne" => kernel!(operator, "c", false),
-        "texticregexeq" | "nameicregexeq" | "bpcharicregexeq" => kernel!(operator, "i", true),
-        "texticregexne" | "nameicregexne" | "bpcharicregexne" => kernel!(operator, "i", false),
-        "similar_to_escape" | "similar_escape" => kernel!(similar_to_escape),
-        "regexp_count" => kernel!(regexp_count),
-        "regexp_instr" => kernel!(regexp_instr),
-        "regexp_like" => kernel!(regexp_like),
-        "regexp_match" => kernel!(regexp_match),
-        "regexp_replace" => kernel!(regexp_replace),
-        "regexp_split_to_array" => kernel!(regexp_split_to_array),
-        "regexp_substr" => kernel!(regexp_substr),
-        // `strings::find` has already taken the form with positions.
-        "substring" => kernel!(substring),
-        _ => return None,
-    })
+    [
+        scalar(&["textregexeq", "nameregexeq", "bpcharregexeq"], kernel!(operator, "c", true))
+            .total_in(0),
+        scalar(&["textregexne", "nameregexne", "bpcharregexne"], kernel!(operator, "c", false))
+            .total_in(0),
+        scalar(&["texticregexeq", "bpcharicregexeq"], kernel!(operator, "i", true)).total_in(0),
+        scalar(&["nameicregexeq"], kernel!(operator, "i", true)),
+        scalar(&["texticregexne", "bpcharicregexne"], kernel!(operator, "i", false)).total_in(0),
+        scalar(&["nameicregexne"], kernel!(operator, "i", false)),
+        scalar(&["similar_to_escape", "similar_escape"], kernel!(similar_to_escape)),
+        scalar(&["regexp_count"], kernel!(regexp_count)).total_in(0),
+        scalar(&["regexp_instr"], kernel!(regexp_instr)),
+        scalar(&["regexp_like"], kernel!(regexp_like)).total_in(0),
+        scalar(&["regexp_match"], kernel!(regexp_match)),
+        scalar(&["regexp_replace"], kernel!(regexp_replace)).total_in(0),
+        scalar(&["regexp_split_to_array"], kernel!(regexp_split_to_array)),
+        scalar(&["regexp_substr"], kernel!(regexp_substr)).total_in(0),
+        // `strings` has the form with positions.
+        scalar(&["substring"], kernel!(substring)).total_in(0),
+    ]
 }
 
 enum Compiled {

@@ -3,7 +3,7 @@
 use cortex_shard_api::ValueErrorKind;
 
 use super::{Revision, like::escape_character};
-use crate::kernels::{Result, error};
+use crate::kernels::call::{Result, error};
 
 pub(super) fn to_regex(pattern: &str, escape: &str, revision: Revision) -> Result<String> {
     let escape = escape_character(escape)?;

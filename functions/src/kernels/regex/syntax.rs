@@ -5,7 +5,7 @@ use std::rc::Rc;
 use cortex_shard_api::{ValueError, ValueErrorKind};
 
 use super::classes::{CharSet, add_cases, class, collating_element};
-use crate::kernels::{Result, invalid_parameter};
+use crate::kernels::call::{Result, invalid_parameter};
 
 /// Maximum nesting of parentheses. Every pass over a pattern recurses that deep.
 const DEPTH_MAX: usize = 200;

@@ -2,8 +2,13 @@
 
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 
-use crate::encoding::Encoding;
-use crate::kernels::{Call, Kernel, Result, bytes, error, int, invalid_parameter, make_text, text};
+use crate::{
+    encoding::Encoding,
+    kernels::{
+        call::{Call, Result, error, invalid_parameter},
+        values::{bytes, int, make_text, text},
+    },
+};
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
@@ -20,20 +25,8 @@ pub(super) fn md5(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(make_text(hex(&md5::Md5::digest(input_bytes(&args[0])?))))
 }
 
-pub(super) fn sha(name: &str) -> Kernel {
-    use sha2::Digest;
-    match name {
-        "sha224" => {
-            |_, args| Ok(Datum::Bytea(sha2::Sha224::digest(bytes(&args[0])?).as_slice().into()))
-        }
-        "sha256" => {
-            |_, args| Ok(Datum::Bytea(sha2::Sha256::digest(bytes(&args[0])?).as_slice().into()))
-        }
-        "sha384" => {
-            |_, args| Ok(Datum::Bytea(sha2::Sha384::digest(bytes(&args[0])?).as_slice().into()))
-        }
-        _ => |_, args| Ok(Datum::Bytea(sha2::Sha512::digest(bytes(&args[0])?).as_slice().into())),
-    }
+pub(super) fn sha<D: sha2::Digest>(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Bytea(D::digest(bytes(&args[0])?).as_slice().into()))
 }
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";

@@ -4,7 +4,11 @@ use cortex_shard_api::{Datum, ValueError, ValueErrorKind, value::text::parse_int
 
 use super::invalid_limit;
 use crate::{
-    kernels::{Call, Result, STRING_BYTES_MAX, error, invalid_parameter, make_text, output, text},
+    kernels::{
+        call::{Call, Result, STRING_BYTES_MAX, error, invalid_parameter},
+        output::output,
+        values::{make_text, text},
+    },
     quoting::{quote_identifier, quote_literal},
 };
 

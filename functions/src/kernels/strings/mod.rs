@@ -1,7 +1,7 @@
 //! Functions on text and bytea. Positions count characters from 1; letters have the cases of the
 //! ctype C.UTF-8.
 
-mod citext;
+pub(super) mod citext;
 mod encoding;
 mod format;
 pub(super) mod letters;
@@ -14,7 +14,6 @@ use std::{
 
 use cortex_shard_api::{Datum, SqlType, ValueErrorKind};
 
-pub(crate) use self::encoding::{decode_hex, hex};
 use self::{
     encoding::{
         convert, convert_from, convert_to, decode, encode, get_bit, get_byte, md5, set_bit,
@@ -23,92 +22,103 @@ use self::{
     format::format,
 };
 use super::{
-    Call, Kernel, Result, STRING_BYTES_MAX, array, bytes, compare::bpchar_significant, error, int,
-    int4, invalid_parameter, make_array, make_text, output, text, to_text,
+    call::{Call, Result, STRING_BYTES_MAX, error, invalid_parameter},
+    compare::bpchar_significant,
+    output::{output, to_text},
+    table::{Entry, scalar},
+    values::{array, bytes, int, int4, make_array, make_text, text},
 };
 use crate::quoting::{quote_identifier, quote_literal};
 
-pub(super) fn find(name: &str, args: &[Option<SqlType>]) -> Option<Kernel> {
-    let first = args.first().copied().flatten();
-    if first == Some(SqlType::Citext) {
-        return citext::find(name);
-    }
-    let is_bytea = first == Some(SqlType::Bytea);
-    Some(match name {
-        "length" | "char_length" | "character_length" | "textlen" if !is_bytea => length,
-        "length" | "octet_length" | "byteaoctetlen" => octet_length,
-        "bit_length" => |call, args| match octet_length(call, args)? {
-            Datum::Int4(n) => Ok(Datum::Int4(n * 8)),
-            other => Ok(other),
-        },
-        "lower" => |_, args| Ok(make_text(letters::lower(text(&args[0])?))),
-        "upper" => |_, args| Ok(make_text(letters::upper(text(&args[0])?))),
-        "initcap" => |_, args| Ok(make_text(letters::initcap(text(&args[0])?))),
-        "btrim" => |_, args| trim(args, true, true),
-        "ltrim" => |_, args| trim(args, true, false),
-        "rtrim" => |_, args| trim(args, false, true),
-        "substr" | "substring" if args.get(1) == Some(&Some(SqlType::Int4)) => substring,
-        "left" => left,
-        "right" => right,
-        "lpad" => |_, args| pad(args, true),
-        "rpad" => |_, args| pad(args, false),
-        "replace" => replace,
-        "translate" => translate,
-        "reverse" => |_, args| Ok(make_text(text(&args[0])?.chars().rev().collect::<String>())),
-        "repeat" => repeat,
-        "position" | "strpos" => position,
-        "split_part" => split_part,
-        "textcat" => |_, args| concatenate(text(&args[0])?, text(&args[1])?),
-        "textanycat" => |call, args| {
-            concatenate(text(&args[0])?, &to_text(&args[1], call.args[1], call.context)?)
-        },
-        "anytextcat" => |call, args| {
-            concatenate(&to_text(&args[0], call.args[0], call.context)?, text(&args[1])?)
-        },
-        "byteacat" => {
-            |_, args| Ok(Datum::Bytea([bytes(&args[0])?, bytes(&args[1])?].concat().into()))
-        }
-        "concat" => concat,
-        "concat_ws" => concat_ws,
-        "format" => format,
-        "quote_ident" => |_, args| Ok(make_text(quote_identifier(text(&args[0])?))),
-        "quote_literal" => |call, args| {
-            Ok(make_text(quote_literal(&to_text(&args[0], call.args[0], call.context)?)))
-        },
-        "quote_nullable" => |call, args| match &args[0] {
-            Datum::Null => Ok(make_text("NULL")),
-            value => Ok(make_text(quote_literal(&to_text(value, call.args[0], call.context)?))),
-        },
-        "ascii" => {
-            |_, args| Ok(Datum::Int4(text(&args[0])?.chars().next().map_or(0, |c| c as i32)))
-        }
-        "chr" => chr,
-        "md5" => md5,
-        "sha224" | "sha256" | "sha384" | "sha512" => return Some(sha(name)),
-        "encode" => encode,
-        "decode" => decode,
-        "to_hex" => |_, args| {
-            Ok(make_text(match &args[0] {
-                Datum::Int4(value) => format!("{value:x}"),
-                value => format!("{:x}", int(value)?),
-            }))
-        },
-        "starts_with" => |_, args| Ok(Datum::Bool(text(&args[0])?.starts_with(text(&args[1])?))),
-        "overlay" => overlay,
-        "string_to_array" => string_to_array,
-        "convert" => convert,
-        "convert_from" => convert_from,
-        "convert_to" => convert_to,
-        "get_byte" => get_byte,
-        "set_byte" => set_byte,
-        "get_bit" => get_bit,
-        "set_bit" => set_bit,
-        "unistr" => unicode::unistr,
-        "normalize" => unicode::normalize,
-        "is_normalized" => unicode::is_normalized,
-        _ => return None,
+pub(crate) use self::encoding::{decode_hex, hex};
+
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["length", "char_length", "character_length", "textlen"], length)
+        .when(|args| args.first() != Some(&Some(SqlType::Bytea)))
+        .total(),
+    scalar(&["length", "octet_length", "byteaoctetlen"], octet_length).total(),
+    scalar(&["bit_length"], |call, args| match octet_length(call, args)? {
+        Datum::Int4(n) => Ok(Datum::Int4(n * 8)),
+        other => Ok(other),
     })
-}
+    .total(),
+    scalar(&["lower"], |_, args| Ok(make_text(letters::lower(text(&args[0])?)))).total(),
+    scalar(&["upper"], |_, args| Ok(make_text(letters::upper(text(&args[0])?)))).total(),
+    scalar(&["initcap"], |_, args| Ok(make_text(letters::initcap(text(&args[0])?)))).total(),
+    scalar(&["btrim"], |_, args| trim(args, true, true)).total(),
+    scalar(&["ltrim"], |_, args| trim(args, true, false)).total(),
+    scalar(&["rtrim"], |_, args| trim(args, false, true)).total(),
+    scalar(&["substr", "substring"], substring)
+        .when(|args| args.get(1) == Some(&Some(SqlType::Int4)))
+        .total_in(0),
+    scalar(&["left"], left).total(),
+    scalar(&["right"], right).total(),
+    scalar(&["lpad"], |_, args| pad(args, true)),
+    scalar(&["rpad"], |_, args| pad(args, false)),
+    scalar(&["replace"], replace).total(),
+    scalar(&["translate"], translate).total(),
+    scalar(&["reverse"], |_, args| {
+        Ok(make_text(text(&args[0])?.chars().rev().collect::<String>()))
+    })
+    .total(),
+    scalar(&["repeat"], repeat),
+    scalar(&["position", "strpos"], position).total(),
+    scalar(&["split_part"], split_part).total_in(0),
+    scalar(&["textcat"], |_, args| concatenate(text(&args[0])?, text(&args[1])?)).total(),
+    scalar(&["textanycat"], |call, args| {
+        concatenate(text(&args[0])?, &to_text(&args[1], call.args[1], call.context)?)
+    }),
+    scalar(&["anytextcat"], |call, args| {
+        concatenate(&to_text(&args[0], call.args[0], call.context)?, text(&args[1])?)
+    }),
+    scalar(&["byteacat"], |_, args| {
+        Ok(Datum::Bytea([bytes(&args[0])?, bytes(&args[1])?].concat().into()))
+    }),
+    scalar(&["concat"], concat).total(),
+    scalar(&["concat_ws"], concat_ws).total(),
+    scalar(&["format"], format),
+    scalar(&["quote_ident"], |_, args| Ok(make_text(quote_identifier(text(&args[0])?)))),
+    scalar(&["quote_literal"], |call, args| {
+        Ok(make_text(quote_literal(&to_text(&args[0], call.args[0], call.context)?)))
+    }),
+    scalar(&["quote_nullable"], |call, args| match &args[0] {
+        Datum::Null => Ok(make_text("NULL")),
+        value => Ok(make_text(quote_literal(&to_text(value, call.args[0], call.context)?))),
+    }),
+    scalar(&["ascii"], |_, args| {
+        Ok(Datum::Int4(text(&args[0])?.chars().next().map_or(0, |c| c as i32)))
+    }),
+    scalar(&["chr"], chr),
+    scalar(&["md5"], md5).total(),
+    scalar(&["sha224"], sha::<sha2::Sha224>),
+    scalar(&["sha256"], sha::<sha2::Sha256>),
+    scalar(&["sha384"], sha::<sha2::Sha384>),
+    scalar(&["sha512"], sha::<sha2::Sha512>),
+    scalar(&["encode"], encode),
+    scalar(&["decode"], decode),
+    scalar(&["to_hex"], |_, args| {
+        Ok(make_text(match &args[0] {
+            Datum::Int4(value) => format!("{value:x}"),
+            value => format!("{:x}", int(value)?),
+        }))
+    }),
+    scalar(&["starts_with"], |_, args| {
+        Ok(Datum::Bool(text(&args[0])?.starts_with(text(&args[1])?)))
+    })
+    .total(),
+    scalar(&["overlay"], overlay),
+    scalar(&["string_to_array"], string_to_array),
+    scalar(&["convert"], convert),
+    scalar(&["convert_from"], convert_from),
+    scalar(&["convert_to"], convert_to),
+    scalar(&["get_byte"], get_byte),
+    scalar(&["set_byte"], set_byte),
+    scalar(&["get_bit"], get_bit),
+    scalar(&["set_bit"], set_bit),
+    scalar(&["unistr"], unicode::unistr).since(11),
+    scalar(&["normalize"], unicode::normalize).since(11),
+    scalar(&["is_normalized"], unicode::is_normalized).since(11),
+];
 
 /// The characters of a string value; trailing blanks of char(n) do not count.
 fn significant(value: &Datum, ty: SqlType) -> Result<&str> {
@@ -128,14 +138,11 @@ fn octet_length(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Returns the first revisions, which handled only ASCII letters. Indexes built with them still
 /// need them.
-pub(super) fn first_meaning(name: &str) -> Option<Kernel> {
-    Some(match name {
-        "lower" => |_, args| Ok(make_text(text(&args[0])?.to_ascii_lowercase())),
-        "upper" => |_, args| Ok(make_text(text(&args[0])?.to_ascii_uppercase())),
-        "initcap" => ascii_initcap,
-        _ => return None,
-    })
-}
+pub(super) const FIRST_REVISIONS: &[Entry] = &[
+    scalar(&["lower"], |_, args| Ok(make_text(text(&args[0])?.to_ascii_lowercase()))),
+    scalar(&["upper"], |_, args| Ok(make_text(text(&args[0])?.to_ascii_uppercase()))),
+    scalar(&["initcap"], ascii_initcap),
+];
 
 fn ascii_initcap(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let mut out = String::new();

@@ -3,7 +3,10 @@
 use cortex_shard_api::{Datum, ValueError, ValueErrorKind};
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
 
-use crate::kernels::{Call, Result, error, invalid_parameter, make_text, text};
+use crate::kernels::{
+    call::{Call, Result, error, invalid_parameter},
+    values::{make_text, text},
+};
 
 /// `normalize(text [, form])`
 pub(super) fn normalize(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {

@@ -18,7 +18,7 @@ use datafusion::{
 };
 
 use super::Spec;
-use crate::lower::udf::external;
+use crate::failure::external;
 
 pub(super) fn is_for(spec: &Spec) -> bool {
     spec.name == "sum" && matches!(spec.args[..], [SqlType::Float4 | SqlType::Float8])

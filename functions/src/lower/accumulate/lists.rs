@@ -9,7 +9,11 @@ use super::{
     Spec,
     saved::{State, heap_size, put_datum, put_u64, take_datum, take_u64},
 };
-use crate::kernels::{self, STRING_BYTES_MAX, json::quote, make_text};
+use crate::kernels::{
+    call::STRING_BYTES_MAX,
+    json::build::quote,
+    values::{self, make_text},
+};
 
 #[derive(Clone, Copy, Debug)]
 enum Shape {
@@ -102,18 +106,18 @@ impl List {
             let mut out = Vec::new();
             for (position, row) in self.rows.iter().enumerate() {
                 if position > 0 && !matches!(row[1], Datum::Null) {
-                    out.extend_from_slice(kernels::bytes(&row[1])?);
+                    out.extend_from_slice(values::bytes(&row[1])?);
                 }
-                out.extend_from_slice(kernels::bytes(&row[0])?);
+                out.extend_from_slice(values::bytes(&row[0])?);
             }
             return Ok(Datum::Bytea(out.into()));
         }
         let mut out = String::new();
         for (position, row) in self.rows.iter().enumerate() {
             if position > 0 && !matches!(row[1], Datum::Null) {
-                out.push_str(kernels::text(&row[1])?);
+                out.push_str(values::text(&row[1])?);
             }
-            out.push_str(kernels::text(&row[0])?);
+            out.push_str(values::text(&row[0])?);
         }
         Ok(make_text(out))
     }
@@ -121,7 +125,7 @@ impl List {
     fn json(&self) -> Result<Datum, ValueError> {
         let value = |value: &Datum| match value {
             Datum::Null => Ok("null".to_owned()),
-            value => kernels::text(value).map(str::to_owned),
+            value => values::text(value).map(str::to_owned),
         };
         let mut out = String::new();
         let object = matches!(self.shape, Shape::JsonObject);
@@ -131,7 +135,7 @@ impl List {
                 out.push_str(", ");
             }
             if object {
-                quote(&mut out, kernels::text(&row[0])?);
+                quote(&mut out, values::text(&row[0])?);
                 out.push_str(" : ");
                 out.push_str(&value(&row[1])?);
             } else {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cortex_shard_api::{SqlType, TypeMod};
 use datafusion::logical_expr::{AggregateUDF, Expr};
 
-use crate::registry::resolve_function;
+use crate::registry::{aggregates::ORDERED_SET, resolve_function};
 
 mod collect;
 mod float_sum;
@@ -43,39 +43,6 @@ pub(crate) struct Spec {
     /// Sort keys, which follow the arguments; for ordered-set aggregates the one order of the last argument.
     pub order: Vec<OrderedBy>,
     pub ordered_set: bool,
-}
-
-const ORDERED_SET: &[&str] = &["percentile_cont", "percentile_disc", "mode"];
-
-/// Names computed here (some also natively, where that is the same).
-pub(super) fn implemented(name: &str) -> bool {
-    matches!(
-        name,
-        "array_agg"
-            | "string_agg"
-            | "json_agg"
-            | "jsonb_agg"
-            | "json_object_agg"
-            | "jsonb_object_agg"
-            | "stddev"
-            | "stddev_pop"
-            | "stddev_samp"
-            | "variance"
-            | "var_pop"
-            | "var_samp"
-            | "corr"
-            | "covar_pop"
-            | "covar_samp"
-            | "regr_avgx"
-            | "regr_avgy"
-            | "regr_count"
-            | "regr_intercept"
-            | "regr_r2"
-            | "regr_slope"
-            | "regr_sxx"
-            | "regr_sxy"
-            | "regr_syy"
-    ) || ORDERED_SET.contains(&name)
 }
 
 /// Converts the arguments for the state. JSON aggregates convert values to JSON first, while the

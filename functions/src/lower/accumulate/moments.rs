@@ -11,7 +11,7 @@ use super::{
         State, put_bytes, put_datum, put_f64, put_u64, take_bytes, take_datum, take_f64, take_u64,
     },
 };
-use crate::{kernels::float, scalar::cast_value, session::EvalContext};
+use crate::{kernels::values::float, scalar::cast_value, session::EvalContext};
 
 pub(super) fn state(spec: &Spec) -> Option<Box<dyn State>> {
     let name = spec.name.as_str();

@@ -6,7 +6,10 @@
 use std::{mem::size_of_val, sync::Arc};
 
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray};
-use cortex_shard_api::{Datum, SqlType, value::Numeric, value::arrow::array_from_datums};
+use cortex_shard_api::{
+    Datum, SqlType,
+    value::{Numeric, arrow::array_from_datums},
+};
 use datafusion::{
     common::ScalarValue,
     error::Result,
@@ -17,9 +20,9 @@ use super::{
     Spec,
     saved::{put_datum, take_datum},
 };
-use crate::lower::{
-    numeric::{numbers, read},
-    udf::external,
+use crate::{
+    failure::external,
+    lower::numeric::{numbers, read},
 };
 
 pub(super) fn is_for(spec: &Spec) -> bool {

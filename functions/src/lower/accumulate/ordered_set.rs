@@ -9,7 +9,7 @@ use super::{
 use crate::{
     kernels::{
         datetime::{add_intervals, multiply_interval},
-        float,
+        values::float,
     },
     scalar::compare,
 };

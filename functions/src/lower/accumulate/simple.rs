@@ -91,13 +91,14 @@ impl Folded {
     }
 
     fn bits(&self, left: &Datum, right: &Datum) -> Result<Datum, ValueError> {
-        let (left, right) = (crate::kernels::int(left)?, crate::kernels::int(right)?);
+        let (left, right) =
+            (crate::kernels::values::int(left)?, crate::kernels::values::int(right)?);
         let bits = match self.step {
             Step::BitAnd => left & right,
             Step::BitOr => left | right,
             _ => left ^ right,
         };
-        crate::kernels::make_int(bits, self.ty)
+        crate::kernels::values::make_int(bits, self.ty)
     }
 }
 

@@ -35,7 +35,8 @@ use super::{
 };
 use crate::{
     bounded::guard,
-    lower::udf::{expected, external, schema_name},
+    failure::external,
+    lower::udf::{expected, schema_name},
 };
 
 #[derive(Debug)]
