@@ -49,6 +49,8 @@ pub mod placement;
 
 mod databases;
 
+mod properties;
+
 mod user_types;
 
 pub mod format;
@@ -61,6 +63,7 @@ pub use cortex_sql_parser::ddl::{Deferral, Identity};
 pub use databases::Database;
 pub use earlier_releases::is_restore_path;
 pub use ids::IdSource;
+pub use properties::{ConstraintProperties, IndexProperties};
 pub use user_types::{Domain, DomainCheck, DomainLevel, TypeDefinition, UserType};
 
 /// The protocol version that added nested domains, arrays of domains, NOT VALID on domains,

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use cortex_catalog::{ConstraintProperties, IndexProperties};
 use cortex_shard_api::{
     Oid,
     descriptor::{IndexDescriptor, Placement},
 };
 
-use super::domain::is_of_domain;
-use super::{Ddl, DefaultShardBy, Work, placement::check_keys, remove::remove_index};
+use super::{
+    Ddl, DefaultShardBy, Work, domain::is_of_domain, placement::check_keys, remove::remove_index,
+};
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{ConstraintDefinition, ConstraintKind, KeyColumns, SourceExpr, Triggers},
@@ -236,8 +238,7 @@ impl Ddl<'_> {
         {
             let mut table = self.next_version(oid)?;
             let check = Arc::make_mut(&mut table.descriptor).checks.remove(position);
-            table.not_valid.remove(&check.oid);
-            table.no_inherit.remove(&check.oid);
+            table.set_constraint_properties(check.oid, ConstraintProperties::default());
             table.check_sql.remove(position);
             self.catalog.put_table(table);
             return Ok(());
@@ -263,7 +264,7 @@ impl Ddl<'_> {
         descriptor.primary_key.clear();
         descriptor.primary_key_name = None;
         if let Some((_, index)) = table.primary_key_oids.take() {
-            table.included.remove(&index);
+            table.set_index_properties(index, IndexProperties::default());
         }
         let by_default = table.option("shard_by").is_none()
             && matches!(table.descriptor.placement, Placement::Hash { .. });

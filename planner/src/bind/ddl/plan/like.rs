@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cortex_catalog::ConstraintProperties;
 use cortex_functions::scalar::replace_columns;
 use cortex_shard_api::{
     Oid, ScalarExpr,
@@ -158,7 +159,12 @@ impl Ddl<'_> {
             let copy = CheckDescriptor { oid, expr, ..check.clone() };
             Arc::make_mut(&mut table.descriptor).checks.push(copy);
             table.check_sql.push(sql.clone());
-            table.no_inherit.extend(from.no_inherit.contains(&check.oid).then_some(oid));
+            // The new table is empty, so the check is valid.
+            let properties = from.constraint_properties(check.oid);
+            table.set_constraint_properties(
+                oid,
+                ConstraintProperties { is_not_valid: false, ..properties },
+            );
             self.copy_comment(like, key(class::CONSTRAINT, check.oid), key(class::CONSTRAINT, oid));
         }
         if !like.indexes {
@@ -209,15 +215,11 @@ impl Ddl<'_> {
             spec.vector = source.moved(&spec.vector);
             spec.predicate = spec.predicate.as_ref().map(|expr| source.moved(expr));
         }
-        if let Some(included) = from.included.get(&index.oid) {
-            table.included.insert(oid, included.iter().map(|at| source.positions[*at]).collect());
-        }
-        table.deferrable.extend(from.deferrable.get(&index.oid).map(|it| (oid, *it)));
-        table.index_options.extend(from.index_options.get(&index.oid).map(|it| (oid, it.clone())));
-        let collations = from.index_collations.get(&index.oid);
-        table.index_collations.extend(collations.map(|it| (oid, it.clone())));
-        let predicate = from.written_predicates.get(&index.oid);
-        table.written_predicates.extend(predicate.map(|it| (oid, source.moved(it))));
+        let mut properties = from.index_properties(index.oid);
+        properties.included.iter_mut().for_each(|position| *position = source.positions[*position]);
+        properties.written_predicate = properties.written_predicate.map(|it| source.moved(&it));
+        properties.statistics_targets.clear();
+        table.set_index_properties(oid, properties);
         if index.constraint {
             let position = table.descriptor.indexes.len();
             table.unique_constraints.push((self.catalog.ids.oid()?, name, position));

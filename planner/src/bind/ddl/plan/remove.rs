@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use cortex_shard_api::Oid;
-use cortex_shard_api::descriptor::IndexDescriptor;
+use cortex_catalog::{ConstraintProperties, IndexProperties};
+use cortex_shard_api::{Oid, descriptor::IndexDescriptor};
 
 use super::{Ddl, Work};
 use crate::{
@@ -97,8 +97,7 @@ impl Ddl<'_> {
             descriptor.foreign_keys.iter().find(|other| other.oid == key).map(|k| k.parent);
         descriptor.foreign_keys.retain(|other| other.oid != key);
         descriptor.version += 1;
-        table.deferrable.remove(&key);
-        table.not_valid.remove(&key);
+        table.set_constraint_properties(key, ConstraintProperties::default());
         self.catalog.put_table(table);
         self.catalog.remove_comments(key);
         if let Some(parent) = parent {
@@ -257,12 +256,7 @@ impl Ddl<'_> {
 /// Removes an index from a table and shifts the positions after it.
 pub(super) fn remove_index(table: &mut Table, position: usize) {
     let removed = remove_from_list(table, position);
-    table.index_options.remove(&removed.oid);
-    table.deferrable.remove(&removed.oid);
-    table.included.remove(&removed.oid);
-    table.statistics_targets.retain(|(relation, _), _| *relation != removed.oid);
-    table.index_collations.remove(&removed.oid);
-    table.written_predicates.remove(&removed.oid);
+    table.set_index_properties(removed.oid, IndexProperties::default());
 }
 
 /// Removes an index from the descriptor, and keeps what the table records under its OID.

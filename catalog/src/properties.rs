@@ -1,0 +1,101 @@
+//! The properties of an index or a constraint that shards do not need, as one value.
+//!
+//! `Table` stores each property in a map of its own, because those maps are its stored format and
+//! public fields. Code that copies or drops an object goes through these structs, so a new property
+//! is added in this file alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cortex_shard_api::{Oid, ScalarExpr};
+
+use crate::{Deferral, IndexCollation, Table};
+
+/// The properties of an index, or of the index of a primary key. See the fields of [`Table`].
+#[derive(Clone, Debug, Default)]
+pub struct IndexProperties {
+    pub options: Vec<(String, String)>,
+    /// Positions of the INCLUDE columns.
+    pub included: Vec<usize>,
+    pub collations: Vec<IndexCollation>,
+    pub written_predicate: Option<ScalarExpr>,
+    /// Set if the index belongs to a DEFERRABLE constraint.
+    pub deferral: Option<Deferral>,
+    /// Values of SET STATISTICS, by key position.
+    pub statistics_targets: BTreeMap<usize, i32>,
+}
+
+/// The properties of a check or a foreign key. See the fields of [`Table`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ConstraintProperties {
+    pub deferral: Option<Deferral>,
+    pub is_not_valid: bool,
+    pub is_no_inherit: bool,
+}
+
+impl Table {
+    pub fn index_properties(&self, index: Oid) -> IndexProperties {
+        let targets = self.statistics_targets.range((index, 0)..=(index, usize::MAX));
+        IndexProperties {
+            options: self.index_options.get(&index).cloned().unwrap_or_default(),
+            included: self.included_in(index).to_vec(),
+            collations: self.index_collations.get(&index).cloned().unwrap_or_default(),
+            written_predicate: self.written_predicates.get(&index).cloned(),
+            deferral: self.deferrable.get(&index).copied(),
+            statistics_targets: targets.map(|((_, place), target)| (*place, *target)).collect(),
+        }
+    }
+
+    /// Replaces the properties of an index. The default value removes every trace of it.
+    pub fn set_index_properties(&mut self, index: Oid, properties: IndexProperties) {
+        let IndexProperties {
+            options,
+            included,
+            collations,
+            written_predicate,
+            deferral,
+            statistics_targets,
+        } = properties;
+        put(&mut self.index_options, index, non_empty(options));
+        put(&mut self.included, index, non_empty(included));
+        put(&mut self.index_collations, index, non_empty(collations));
+        put(&mut self.written_predicates, index, written_predicate);
+        put(&mut self.deferrable, index, deferral);
+        self.statistics_targets.retain(|(relation, _), _| *relation != index);
+        let targets = statistics_targets.into_iter();
+        self.statistics_targets.extend(targets.map(|(place, target)| ((index, place), target)));
+    }
+
+    pub fn constraint_properties(&self, constraint: Oid) -> ConstraintProperties {
+        ConstraintProperties {
+            deferral: self.deferrable.get(&constraint).copied(),
+            is_not_valid: self.not_valid.contains(&constraint),
+            is_no_inherit: self.no_inherit.contains(&constraint),
+        }
+    }
+
+    /// Replaces the properties of a constraint. The default value removes every trace of it.
+    pub fn set_constraint_properties(&mut self, constraint: Oid, properties: ConstraintProperties) {
+        let ConstraintProperties { deferral, is_not_valid, is_no_inherit } = properties;
+        put(&mut self.deferrable, constraint, deferral);
+        mark(&mut self.not_valid, constraint, is_not_valid);
+        mark(&mut self.no_inherit, constraint, is_no_inherit);
+    }
+}
+
+fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
+    Some(list).filter(|list| !list.is_empty())
+}
+
+fn put<T>(map: &mut BTreeMap<Oid, T>, oid: Oid, value: Option<T>) {
+    match value {
+        Some(value) => map.insert(oid, value),
+        None => map.remove(&oid),
+    };
+}
+
+fn mark(set: &mut BTreeSet<Oid>, oid: Oid, is_member: bool) {
+    match is_member {
+        true => set.insert(oid),
+        false => set.remove(&oid),
+    };
+}
