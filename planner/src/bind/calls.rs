@@ -71,36 +71,7 @@ impl Binder<'_> {
                 None => self.bind_in_owning_query(scope, clause, bind),
             };
         }
-        if function.over.is_some() {
-            return Err(PlanError::new(
-                PlanErrorKind::WrongObjectType,
-                format!(
-                    "OVER specified, but {name} is not a window function nor an aggregate function"
-                ),
-            )
-            .at(position));
-        }
-        for (given, what) in [
-            (arguments.distinct, "DISTINCT"),
-            (!arguments.order_by.is_empty(), "ORDER BY"),
-            (function.filter.is_some(), "FILTER"),
-            (!function.within_group.is_empty(), "WITHIN GROUP"),
-        ] {
-            if given {
-                return Err(PlanError::new(
-                    PlanErrorKind::WrongObjectType,
-                    format!("{what} specified, but {name} is not an aggregate function"),
-                )
-                .at(position));
-            }
-        }
-        if arguments.star {
-            return Err(PlanError::new(
-                PlanErrorKind::UndefinedFunction,
-                format!("{name}(*) specified, but {name} is not an aggregate function"),
-            )
-            .at(position));
-        }
+        check_plain_call(&name, function, &arguments, position)?;
         if name == "grouping" {
             return self.bind_in_owning_query(scope, clause, |binder, scope, clause| {
                 binder.bind_grouping(&arguments.args, position, scope, clause)
@@ -415,19 +386,7 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
         let windowed = function.over.is_some();
-        let allowed = if windowed { clause.allows_windows() } else { clause.allows_aggregates() };
-        if !allowed {
-            let (kind, what) = if windowed {
-                (PlanErrorKind::Windowing, "window functions")
-            } else {
-                (PlanErrorKind::Grouping, "aggregate functions")
-            };
-            return Err(PlanError::new(
-                kind,
-                format!("{what} are not allowed in {}", clause.name()),
-            )
-            .at(position));
-        }
+        check_aggregate_call(name, function, position, clause)?;
         let check_within_group = |binder: &Self| {
             let has_order_by = !arguments.order_by.is_empty();
             let checked =
@@ -435,20 +394,6 @@ impl Binder<'_> {
             checked.map_err(|error| error.at(position))
         };
         let ordered_set = !function.within_group.is_empty();
-        if !registry::is_aggregate(name) && !windowed && !ordered_set {
-            return Err(PlanError::new(
-                PlanErrorKind::WrongObjectType,
-                format!("window function {name} requires an OVER clause"),
-            )
-            .at(position));
-        }
-        if function.null_treatment == Some(NullTreatment::IgnoreNulls) {
-            return Err(PlanError::new(
-                PlanErrorKind::Syntax,
-                "syntax error at or near \"IGNORE\"",
-            )
-            .at(position));
-        }
         // Aggregates of aggregates are for windows only: sum(sum(x)) OVER ().
         let inner = if windowed { Clause::Window } else { Clause::Filter };
         let mut args = Vec::new();
@@ -480,20 +425,7 @@ impl Binder<'_> {
         if ordered_set {
             args.extend(order_by.iter().map(|key| key.expr.clone()));
         }
-        if arguments.star && name != "count" {
-            return Err(PlanError::new(
-                PlanErrorKind::UndefinedFunction,
-                format!("function {name}() does not exist"),
-            )
-            .at(position));
-        }
-        if !arguments.star && args.is_empty() && name == "count" {
-            return Err(PlanError::new(
-                PlanErrorKind::WrongObjectType,
-                "count(*) must be used to call a parameterless aggregate function",
-            )
-            .at(position));
-        }
+        check_star(name, arguments.star, &args, position)?;
         let types: Vec<SqlType> = args.iter().map(|arg| arg.ty.ty).collect();
         let mut call = registry::resolve_aggregate(name, &types)
             .map_err(|error| PlanError::from(error).at(position))?;
@@ -516,16 +448,7 @@ impl Binder<'_> {
         }
         if arguments.distinct && !ordered_set {
             take_distinct_order(&args, &mut order_by, position)?;
-            // DISTINCT strings are aggregated in sorted order, even without ORDER BY.
-            if order_by.is_empty() && name.ends_with("agg") {
-                let keys = args.iter().map(|arg| Ok(arg.order()?.map(|_| arg.clone())));
-                let keys = keys.collect::<Result<Vec<_>, PlanError>>()?.into_iter().flatten();
-                order_by.extend(keys.map(|expr| SortKey {
-                    expr,
-                    ascending: true,
-                    nulls_first: false,
-                }));
-            }
+            sort_distinct(name, &args, &mut order_by)?;
         }
         let order_by = sort_keys(order_by)?;
         let typmod = passed_modifier(call.returns, &args).unwrap_or(-1);
@@ -709,4 +632,114 @@ fn uncast(expr: &TypedExpr) -> &TypedExpr {
         Kind::Cast { arg, explicit: false } => uncast(arg),
         _ => expr,
     }
+}
+
+/// Rejects the syntax of aggregates and window functions on another function.
+fn check_plain_call(
+    name: &str,
+    function: &Function,
+    arguments: &Arguments<'_>,
+    position: Option<usize>,
+) -> Result<(), PlanError> {
+    if function.over.is_some() {
+        return Err(PlanError::new(
+            PlanErrorKind::WrongObjectType,
+            format!(
+                "OVER specified, but {name} is not a window function nor an aggregate function"
+            ),
+        )
+        .at(position));
+    }
+    for (given, what) in [
+        (arguments.distinct, "DISTINCT"),
+        (!arguments.order_by.is_empty(), "ORDER BY"),
+        (function.filter.is_some(), "FILTER"),
+        (!function.within_group.is_empty(), "WITHIN GROUP"),
+    ] {
+        if given {
+            return Err(PlanError::new(
+                PlanErrorKind::WrongObjectType,
+                format!("{what} specified, but {name} is not an aggregate function"),
+            )
+            .at(position));
+        }
+    }
+    if arguments.star {
+        return Err(PlanError::new(
+            PlanErrorKind::UndefinedFunction,
+            format!("{name}(*) specified, but {name} is not an aggregate function"),
+        )
+        .at(position));
+    }
+    Ok(())
+}
+
+/// Rejects an aggregate or window function in the wrong clause, or without its required syntax.
+fn check_aggregate_call(
+    name: &str,
+    function: &Function,
+    position: Option<usize>,
+    clause: Clause,
+) -> Result<(), PlanError> {
+    let (windowed, ordered_set) = (function.over.is_some(), !function.within_group.is_empty());
+    let allowed = if windowed { clause.allows_windows() } else { clause.allows_aggregates() };
+    if !allowed {
+        let (kind, what) = if windowed {
+            (PlanErrorKind::Windowing, "window functions")
+        } else {
+            (PlanErrorKind::Grouping, "aggregate functions")
+        };
+        return Err(PlanError::new(kind, format!("{what} are not allowed in {}", clause.name()))
+            .at(position));
+    }
+    if !registry::is_aggregate(name) && !windowed && !ordered_set {
+        return Err(PlanError::new(
+            PlanErrorKind::WrongObjectType,
+            format!("window function {name} requires an OVER clause"),
+        )
+        .at(position));
+    }
+    if function.null_treatment == Some(NullTreatment::IgnoreNulls) {
+        return Err(PlanError::new(PlanErrorKind::Syntax, "syntax error at or near \"IGNORE\"")
+            .at(position));
+    }
+    Ok(())
+}
+
+/// Only `count` takes `*`, and it needs that or an argument.
+fn check_star(
+    name: &str,
+    is_star: bool,
+    args: &[TypedExpr],
+    position: Option<usize>,
+) -> Result<(), PlanError> {
+    if is_star && name != "count" {
+        return Err(PlanError::new(
+            PlanErrorKind::UndefinedFunction,
+            format!("function {name}() does not exist"),
+        )
+        .at(position));
+    }
+    if !is_star && args.is_empty() && name == "count" {
+        return Err(PlanError::new(
+            PlanErrorKind::WrongObjectType,
+            "count(*) must be used to call a parameterless aggregate function",
+        )
+        .at(position));
+    }
+    Ok(())
+}
+
+/// DISTINCT strings are aggregated in sorted order, even without ORDER BY.
+fn sort_distinct(
+    name: &str,
+    args: &[TypedExpr],
+    order_by: &mut Vec<SortKey>,
+) -> Result<(), PlanError> {
+    if order_by.is_empty() && name.ends_with("agg") {
+        let keys = args.iter().map(|arg| Ok(arg.order()?.map(|_| arg.clone())));
+        let keys = keys.collect::<Result<Vec<_>, PlanError>>()?.into_iter().flatten();
+        order_by.extend(keys.map(|expr| SortKey { expr, ascending: true, nulls_first: false }));
+    }
+    Ok(())
 }

@@ -119,6 +119,8 @@ mod variadic;
 /// What the names of a stored query resolved to.
 pub(crate) mod resolution;
 
+pub(crate) mod object_names;
+pub(crate) mod qualify;
 /// Stored SQL that keeps its meaning.
 pub(crate) mod spelled_out;
 
@@ -147,7 +149,7 @@ pub struct Binder<'a> {
     /// For each enclosing query: its columns that inner queries used.
     pub(crate) outer_used: Vec<Vec<typed::OuterColumn>>,
     /// WITH queries in scope, innermost last.
-    pub(crate) ctes: Vec<crate::query::with::Cte>,
+    pub(crate) ctes: Vec<crate::query::Cte>,
     /// Qualifiers given to relations in the plan: each is unique.
     pub(crate) qualifiers: HashSet<String>,
     /// The unique keys of each relation, by qualifier.

@@ -136,7 +136,7 @@ pub struct Scope {
     /// How the relations were joined, inner joins first. Joins with LATERAL items are missing.
     pub(crate) joins: Vec<Joined>,
     /// The relations on the nullable side of an outer join.
-    pub(crate) nullable: Vec<super::whole_row::NullableRelation>,
+    pub(crate) nullable: Vec<NullableRelation>,
 }
 
 /// A join of two groups of relations.
@@ -551,4 +551,12 @@ fn undefined_column(name: &str, table: Option<&str>) -> PlanError {
             None => format!("column \"{name}\" does not exist"),
         },
     )
+}
+
+/// A relation on the nullable side of an outer join.
+#[derive(Clone, Debug)]
+pub(crate) struct NullableRelation {
+    pub(super) name: String,
+    /// A column that is NULL exactly where the join found no match.
+    pub(super) marker: Option<TypedExpr>,
 }

@@ -37,8 +37,8 @@ use self::{
 };
 use super::{
     Clause,
-    ddl_binder::qualify,
     names::{fold_ident, stand_in},
+    qualify::qualify,
     records::expanded_row,
     resolution::{
         ColumnId, FromRelation, Meaning, Resolution, address, name_parts, untyped_string,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use cortex_functions::{
-    registry::{ResolvedAggregate, ResolvedCall, over_elements},
+    registry::{self, ResolvedAggregate, ResolvedCall, over_elements},
     scalar::repeated::{again, once},
 };
 use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
@@ -15,10 +15,7 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan},
 };
 
-use super::{
-    collation::{Collated, collated},
-    write::is_stable,
-};
+use super::collation::{Collated, collated};
 use crate::catalog::Table;
 
 /// An expression with its type and its 1-based character position in the statement.
@@ -600,4 +597,11 @@ fn same_kind(left: &Kind, right: &Kind) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether the expression has one value for the whole statement.
+pub(crate) fn is_stable(expr: &TypedExpr) -> bool {
+    !expr.any(&mut |node| {
+        matches!(&node.kind, Kind::Call { call, .. } if call.volatility == registry::Volatility::Volatile)
+    })
 }

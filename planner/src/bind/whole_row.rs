@@ -16,7 +16,7 @@ use sqlparser::ast::{
 
 use super::{
     Binder,
-    names::{Clause, Scope, ScopeRelation, fold_ident},
+    names::{Clause, NullableRelation, Scope, ScopeRelation, fold_ident},
     records::Constructor,
     typed::{ColumnRef, Kind, TypedExpr},
     write::split_name,
@@ -28,14 +28,6 @@ use crate::{
 
 /// The separator that PostgreSQL writes after the comma between rows or arrays in `json_agg`.
 const BETWEEN_ROWS: &str = "\n ";
-
-/// A relation on the nullable side of an outer join.
-#[derive(Clone, Debug)]
-pub(crate) struct NullableRelation {
-    name: String,
-    /// A column that is NULL exactly where the join found no match.
-    marker: Option<TypedExpr>,
-}
 
 fn is_not_null(value: &TypedExpr) -> TypedExpr {
     TypedExpr::boolean(Kind::IsNull(Box::new(value.clone()))).negate()

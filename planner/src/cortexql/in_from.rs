@@ -15,7 +15,7 @@ use sqlparser::ast::{
 use super::{Context, DEFAULT_KEYSPACE, Lowered, lower, verb, wants_default_keyspace};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{ddl_binder::qualify, names::fold_ident, write::is_write},
+    bind::{names::fold_ident, qualify::qualify, write::is_write},
 };
 
 /// The function that takes a statement of CortexQL.

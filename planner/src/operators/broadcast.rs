@@ -10,30 +10,27 @@
 //! gateway (`here`), over the shards' output from below the join. A wrong estimate therefore costs
 //! the same as a plan without the rule. `rules::broadcast_join` selects the joins.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fmt, sync::Arc};
 
 use cortex_functions::{
     bounded::bound_partitions,
     broadcast_rows::{BROADCAST_BYTES_MAX, BroadcastRowsExec},
-    leaf,
+    leaf, operator,
     table_scan::TableScanExec,
 };
 use cortex_shard_api::ShardId;
 use datafusion::{
     arrow::{datatypes::SchemaRef, record_batch::RecordBatch},
-    common::{internal_err, tree_node::TreeNodeRecursion, utils::memory::RecordBatchMemoryCounter},
+    common::{internal_err, utils::memory::RecordBatchMemoryCounter},
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext, memory_pool::MemoryConsumer},
-    physical_expr::PhysicalExpr,
     physical_plan::{
         ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
         ReplaceChildrenOptions, stream::RecordBatchStreamAdapter,
     },
 };
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::ShardFragmentExec;
@@ -144,41 +141,10 @@ impl DisplayAs for GatheredExec {
 }
 
 impl ExecutionPlan for GatheredExec {
-    fn name(&self) -> &'static str {
-        "GatheredExec"
-    }
+    operator!("GatheredExec", no_expressions, leaf);
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![]
-    }
-
-    fn apply_expressions(
-        &self,
-        _f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn replace_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-        _options: ReplaceChildrenOptions,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        if children.is_empty() { Ok(self) } else { internal_err!("gathered rows have no children") }
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.replace_children(
-            children,
-            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
-        )
     }
 
     fn execute(
@@ -186,7 +152,7 @@ impl ExecutionPlan for GatheredExec {
         _partition: usize,
         _context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        let side = self.side.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let side = self.side.lock().take();
         let Some(side) = side else {
             return internal_err!("the rows of a broadcast were read twice");
         };

@@ -7,7 +7,7 @@
 use std::{cmp::Ordering, collections::HashSet, fmt, sync::Arc};
 
 use async_trait::async_trait;
-use cortex_functions::{leaf, lower::comparison_key};
+use cortex_functions::{leaf, lower::comparison_key, operator};
 use cortex_shard_api::SqlType;
 use datafusion::{
     arrow::{
@@ -17,7 +17,7 @@ use datafusion::{
         row::{RowConverter, SortField},
     },
     catalog::Session,
-    common::{DFSchemaRef, internal_err, tree_node::TreeNodeRecursion},
+    common::{DFSchemaRef, internal_err},
     error::Result,
     execution::{
         SendableRecordBatchStream, TaskContext,
@@ -199,9 +199,7 @@ impl DisplayAs for NewRowsExec {
 }
 
 impl ExecutionPlan for NewRowsExec {
-    fn name(&self) -> &'static str {
-        "NewRowsExec"
-    }
+    operator!("NewRowsExec", no_expressions);
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
@@ -219,32 +217,13 @@ impl ExecutionPlan for NewRowsExec {
         vec![false]
     }
 
-    fn apply_expressions(
-        &self,
-        _f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
     fn replace_children(
         self: Arc<Self>,
         children: Vec<Arc<dyn ExecutionPlan>>,
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("NewRowsExec requires one input");
-        };
+        let [input] = operator::inputs(&*self, children)?;
         Ok(Arc::new(NewRowsExec::new(input, self.seen.clone(), self.is_start)))
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.replace_children(
-            children,
-            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
-        )
     }
 
     fn execute(

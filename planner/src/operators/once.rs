@@ -15,7 +15,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use cortex_functions::leaf;
+use cortex_functions::{leaf, operator};
 use datafusion::{
     arrow::record_batch::RecordBatch,
     catalog::Session,
@@ -32,11 +32,10 @@ use datafusion::{
         Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore,
         physical_planning_context::PhysicalPlanningContext,
     },
-    physical_expr::{Distribution, LexOrdering, OrderingRequirements, PhysicalExpr},
+    physical_expr::{Distribution, LexOrdering, OrderingRequirements},
     physical_plan::{
-        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan,
-        ExecutionPlanProperties, PlanProperties, ReplaceChildrenOptions, sorts::sort::SortExec,
-        stream::RecordBatchStreamAdapter,
+        DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties,
+        ReplaceChildrenOptions, sorts::sort::SortExec, stream::RecordBatchStreamAdapter,
     },
     physical_planner::{ExtensionPlanner, PhysicalPlanner},
 };
@@ -240,9 +239,7 @@ impl DisplayAs for OnceExec {
 }
 
 impl ExecutionPlan for OnceExec {
-    fn name(&self) -> &'static str {
-        "OnceExec"
-    }
+    operator!("OnceExec", no_expressions);
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
@@ -273,32 +270,13 @@ impl ExecutionPlan for OnceExec {
         vec![false]
     }
 
-    fn apply_expressions(
-        &self,
-        _f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
     fn replace_children(
         self: Arc<Self>,
         children: Vec<Arc<dyn ExecutionPlan>>,
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("Once requires one input");
-        };
+        let [input] = operator::inputs(&*self, children)?;
         Ok(Arc::new(OnceExec::new(input, self.shared.clone(), self.order.clone())))
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.replace_children(
-            children,
-            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
-        )
     }
 
     fn execute(

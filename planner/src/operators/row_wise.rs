@@ -3,14 +3,14 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use arrow::{array::RecordBatch, compute::concat_batches, datatypes::SchemaRef};
+use cortex_functions::operator;
 use datafusion::{
-    common::{internal_err, tree_node::TreeNodeRecursion},
+    common::tree_node::TreeNodeRecursion,
     error::Result,
     execution::{SendableRecordBatchStream, TaskContext},
     physical_expr::PhysicalExpr,
     physical_plan::{
-        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
-        ReplaceChildrenOptions,
+        DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
         metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet},
         projection::{ProjectionExec, ProjectionExpr},
         stream::RecordBatchStreamAdapter,
@@ -63,9 +63,7 @@ impl DisplayAs for RowWiseExec {
 }
 
 impl ExecutionPlan for RowWiseExec {
-    fn name(&self) -> &'static str {
-        "RowWiseExec"
-    }
+    operator!("RowWiseExec");
 
     fn properties(&self) -> &Arc<PlanProperties> {
         self.projection.properties()
@@ -91,21 +89,9 @@ impl ExecutionPlan for RowWiseExec {
         children: Vec<Arc<dyn ExecutionPlan>>,
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Ok([input]) = <[Arc<dyn ExecutionPlan>; 1]>::try_from(children) else {
-            return internal_err!("a projection requires one input");
-        };
+        let [input] = operator::inputs(&*self, children)?;
         let projection = ProjectionExec::try_new(self.projection.expr().to_vec(), input)?;
         Ok(Arc::new(RowWiseExec::new(projection)))
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.replace_children(
-            children,
-            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
-        )
     }
 
     fn execute(

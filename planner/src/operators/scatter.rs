@@ -20,7 +20,7 @@ use std::{
 
 use cortex_functions::{
     broadcast_rows::BroadcastRowsExec, fragment::PlanFragment, leaf, lookup_join::lookups_of,
-    session, table_scan::TableScanExec,
+    operator, session, table_scan::TableScanExec,
 };
 use cortex_shard_api::{
     ShardError, ShardId,
@@ -31,14 +31,14 @@ use datafusion::{
     arrow::record_batch::RecordBatch,
     common::{
         Statistics, internal_datafusion_err, internal_err,
-        tree_node::{Transformed, TreeNode, TreeNodeRecursion},
+        tree_node::{Transformed, TreeNode},
     },
     error::{DataFusionError, Result},
     execution::{SendableRecordBatchStream, TaskContext},
-    physical_expr::{Distribution, Partitioning, PhysicalExpr},
+    physical_expr::{Distribution, Partitioning},
     physical_plan::{
-        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, EmptyRecordBatchStream,
-        ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+        DisplayAs, DisplayFormatType, EmptyRecordBatchStream, ExecutionPlan, PlanProperties,
+        ReplaceChildrenOptions,
         coop::make_cooperative,
         execution_plan::SchedulingType,
         metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricBuilder, MetricsSet, Time},
@@ -286,9 +286,7 @@ impl DisplayAs for ShardFragmentExec {
 }
 
 impl ExecutionPlan for ShardFragmentExec {
-    fn name(&self) -> &'static str {
-        "ShardFragmentExec"
-    }
+    operator!("ShardFragmentExec", no_expressions);
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
@@ -310,13 +308,6 @@ impl ExecutionPlan for ShardFragmentExec {
         vec![false; self.broadcasts.len()]
     }
 
-    fn apply_expressions(
-        &self,
-        _f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
     /// Always returns a fresh operator, so that a rerun (in a recursive query) starts from the
     /// beginning.
     fn replace_children(
@@ -329,16 +320,6 @@ impl ExecutionPlan for ShardFragmentExec {
         }
         let (fragment, shards) = (self.fragment.clone(), self.shards.clone());
         Ok(Arc::new(ShardFragmentExec::with_broadcasts(fragment, shards, children)?))
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.replace_children(
-            children,
-            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
-        )
     }
 
     fn execute(

@@ -8,9 +8,9 @@ use sqlparser::ast::{
 };
 
 use super::{
-    BoundQuery, LockStrength, LockWait, Locking, Relational, engine_error,
+    BoundQuery, Identity, LockStrength, LockWait, Locking, Relational, engine_error,
     expr::{check_count, lower},
-    from::{Identity, mentioned::mentioned_names},
+    from::mentioned::mentioned_names,
     select::Stage,
     set_returning::limit_series,
     with_ties::with_ties,

@@ -140,7 +140,6 @@ mod clauses;
 use std::{collections::HashSet, sync::Arc};
 
 use cortex_functions::lower::balanced;
-pub use cortex_row_executor::plan::{LockStrength, LockWait};
 use cortex_shard_api::TypeMod;
 use datafusion::{
     common::{Column, Dependency, FunctionalDependence},
@@ -151,15 +150,17 @@ use datafusion::{
     },
 };
 
-pub use target::TargetQuery;
-pub use volatile::is_volatile_plan;
-
 use crate::{
     PlanError, PlanErrorKind,
     bind::{OutputColumn, TypedExpr, collation::Collated, search::TableRows},
     catalog::Table,
     rows::Shape,
 };
+
+pub use cortex_row_executor::plan::{LockStrength, LockWait};
+
+pub use target::TargetQuery;
+pub use volatile::is_volatile_plan;
 
 /// A SELECT that DataFusion can optimize and run.
 #[derive(Clone, Debug)]
@@ -316,4 +317,23 @@ pub(crate) fn engine_error(error: DataFusionError) -> PlanError {
         ),
         _ => PlanError::new(PlanErrorKind::Internal, format!("planning failed: {error}")),
     }
+}
+
+/// A WITH query in scope.
+#[derive(Clone, Debug)]
+pub struct Cte {
+    pub(crate) name: String,
+    pub(crate) relational: Arc<Relational>,
+    /// Number of queries around the one that defines it.
+    pub(crate) level: usize,
+    /// True while an aggregate of one of those queries is bound, which cannot read it.
+    pub(crate) is_out_of_reach: bool,
+}
+
+/// Selects whether scans include the identity columns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Identity {
+    Without,
+    /// FOR UPDATE, UPDATE, DELETE.
+    With,
 }

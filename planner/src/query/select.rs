@@ -14,8 +14,8 @@ use sqlparser::ast::{
 };
 
 use super::{
+    Identity,
     aggregate::Groups,
-    from::Identity,
     output::column_name,
     search_below::{Below, below_joins, below_ranks},
     with::has_recursive_reference,

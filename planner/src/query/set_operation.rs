@@ -13,9 +13,8 @@ use datafusion::{
 use sqlparser::ast::{OrderBy, SetExpr, SetOperator, SetQuantifier};
 
 use super::{
-    PlanColumn, Relational, engine_error,
+    Identity, PlanColumn, Relational, engine_error,
     finish::{check_groupable, row_number},
-    from::Identity,
     project,
     select::{Item, SortTarget, Stage, StageDistinct},
 };

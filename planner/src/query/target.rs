@@ -6,13 +6,7 @@ use std::sync::Arc;
 use datafusion::{common::Column, logical_expr::Expr};
 use sqlparser::ast::{Expr as AstExpr, TableWithJoins, With};
 
-use super::{
-    BoundQuery,
-    expr::lower,
-    from::{FromItem, Identity},
-    project,
-    select::source_of,
-};
+use super::{BoundQuery, Identity, expr::lower, from::FromItem, project, select::source_of};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{

@@ -14,12 +14,8 @@ use datafusion::{
 use sqlparser::ast::{Ident, SetExpr, With};
 
 use super::{
-    PlanColumn, Relational, engine_error,
-    finish::check_groupable,
-    from::{Identity, plan_alias},
-    project,
-    recursion::Recursion,
-    volatile::is_work_table,
+    Identity, PlanColumn, Relational, engine_error, finish::check_groupable, from::plan_alias,
+    project, recursion::Recursion, volatile::is_work_table,
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -30,16 +26,7 @@ use crate::{
     operators::distinct_recursion::DistinctRecursion,
 };
 
-/// A WITH query in scope.
-#[derive(Clone, Debug)]
-pub struct Cte {
-    pub(crate) name: String,
-    pub(crate) relational: Arc<Relational>,
-    /// Number of queries around the one that defines it.
-    pub(crate) level: usize,
-    /// True while an aggregate of one of those queries is bound, which cannot read it.
-    pub(crate) is_out_of_reach: bool,
-}
+pub use super::Cte;
 
 impl Binder<'_> {
     /// Plans the WITH queries and adds them to the scope. The caller removes them.

@@ -10,10 +10,10 @@ use cortex_shard_api::{
 };
 use sqlparser::ast::{ConflictTarget, Ident, OnConflict};
 
-use super::{WriteTarget, target::last_ident};
+use super::WriteTarget;
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, names::fold_ident},
+    bind::{Binder, Clause, names::fold_ident, object_names::last_ident},
     catalog::Table,
     route::has_all_rows,
 };

@@ -14,13 +14,14 @@ use super::{
     conflict_target::IndexTarget,
     overriding::Overriding,
     parts::{Part, check_parts},
-    target::{Verb, assigned_twice, last_ident, refuse_shard_key},
+    target::{Verb, assigned_twice, refuse_shard_key},
 };
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope, TypedExpr,
         names::fold_ident,
+        object_names::last_ident,
         typed::Kind,
         types::{Target, has_interval_fields},
     },

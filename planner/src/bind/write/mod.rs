@@ -24,10 +24,9 @@ use cortex_shard_api::{ScalarExpr, client::Arbiter};
 use sqlparser::ast::{Query, SetExpr, Statement};
 
 pub use self::{insert::column_default, target::key_of, updatable::updatable_columns};
-pub(crate) use self::{
-    target::{WriteTarget, is_stable, split_name},
-    through_view::TargetRow,
-};
+pub(crate) use self::{target::WriteTarget, through_view::TargetRow};
+pub(crate) use super::object_names::split_name;
+pub(crate) use super::typed::is_stable;
 use super::{Binder, OutputColumn};
 use crate::{
     PlanError, PlanErrorKind,

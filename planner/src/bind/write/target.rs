@@ -4,12 +4,17 @@ use std::sync::Arc;
 
 use cortex_functions::registry;
 use cortex_shard_api::{ScalarExpr, SqlType, TypeMod, descriptor::Placement};
-use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
+use sqlparser::ast::{Ident, ObjectName};
 
 use super::updatable::{NO_COLUMNS, SimpleView, ViewChain, table_position};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, TypedExpr, names::fold_ident, typed::Kind},
+    bind::{
+        Binder, TypedExpr,
+        names::fold_ident,
+        object_names::{name_position, split_name},
+        typed::{Kind, is_stable},
+    },
     catalog::{Relation, Table, View},
 };
 
@@ -157,44 +162,6 @@ pub(super) fn assigned_twice(table: &Table, position: usize) -> PlanError {
     PlanError::new(PlanErrorKind::Syntax, format!("multiple assignments to same column \"{name}\""))
 }
 
-/// (schema, name); a database name in front must be dropped by the caller.
-pub(crate) fn split_name(name: &ObjectName) -> Result<(Option<String>, String), PlanError> {
-    let parts: Vec<String> = name
-        .0
-        .iter()
-        .map(|part| match part {
-            ObjectNamePart::Identifier(ident) => Ok(fold_ident(ident)),
-            ObjectNamePart::Function(_) => Err(PlanError::new(
-                PlanErrorKind::Syntax,
-                format!("\"{name}\" is not a table name"),
-            )),
-        })
-        .collect::<Result<_, _>>()?;
-    match &parts[..] {
-        [table] => Ok((None, table.clone())),
-        [schema, table] | [_, schema, table] => Ok((Some(schema.clone()), table.clone())),
-        _ => Err(PlanError::new(
-            PlanErrorKind::Syntax,
-            format!("improper relation name (too many dotted names): {name}"),
-        )),
-    }
-}
-
-fn name_position(binder: &Binder<'_>, name: &ObjectName) -> Option<usize> {
-    match name.0.first() {
-        Some(ObjectNamePart::Identifier(ident)) => binder.position(ident.span),
-        _ => None,
-    }
-}
-
-/// The last identifier of a column target such as `t.a` or `a`.
-pub(crate) fn last_ident(name: &ObjectName) -> Result<&Ident, PlanError> {
-    match name.0.last() {
-        Some(ObjectNamePart::Identifier(ident)) => Ok(ident),
-        _ => Err(PlanError::new(PlanErrorKind::Syntax, format!("\"{name}\" is not a column name"))),
-    }
-}
-
 /// Splits a predicate over one table into the values of its primary key and the rest.
 ///
 /// `None` unless every key column is compared for equality, at the top level of AND, with an expression of the column's own
@@ -266,13 +233,6 @@ fn equality(table: &Table, term: &TypedExpr) -> Option<(usize, ScalarExpr)> {
     let arg = Box::new(value.to_scalar()?);
     let wider = ScalarExpr::Cast { arg, to: TypeMod::plain(ty), explicit: false };
     Some((position, wider))
-}
-
-/// Whether the expression has one value for the whole statement.
-pub(crate) fn is_stable(expr: &TypedExpr) -> bool {
-    !expr.any(&mut |node| {
-        matches!(&node.kind, Kind::Call { call, .. } if call.volatility == registry::Volatility::Volatile)
-    })
 }
 
 /// A shard key cannot be assigned: the row would have to move.

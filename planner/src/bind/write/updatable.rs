@@ -13,7 +13,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{Binder, typed::Kind},
     catalog::{Namespace, Relation, View},
-    query::from::Identity,
+    query::Identity,
 };
 
 /// The DETAIL of the error for a view that is not updatable.

@@ -13,13 +13,14 @@ use super::{
     insert::is_default,
     key_of,
     parts::{Part, check_parts},
-    target::{Verb, assigned_twice, last_ident, refuse_shard_key},
+    target::{Verb, assigned_twice, refuse_shard_key},
 };
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope, TypedExpr,
         names::{ScopeRelation, fold_ident},
+        object_names::last_ident,
         typed::Kind,
         types::Target,
         user_types::parsed,

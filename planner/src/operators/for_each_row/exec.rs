@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, fmt, sync::Arc};
 
-use cortex_functions::{leaf, lower::OuterRow};
+use cortex_functions::{leaf, lower::OuterRow, operator};
 use datafusion::{
     arrow::{
         array::{Array, ArrayRef, UInt32Array, new_null_array},
@@ -26,8 +26,7 @@ use datafusion::{
     },
     physical_expr::{Distribution, PhysicalExpr},
     physical_plan::{
-        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
-        ReplaceChildrenOptions,
+        DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
         execution_plan::reset_plan_states,
         metrics::{BaselineMetrics, Count, ExecutionPlanMetricsSet, MetricBuilder, MetricsSet},
         stream::RecordBatchStreamAdapter,
@@ -91,9 +90,7 @@ impl DisplayAs for ForEachRowExec {
 }
 
 impl ExecutionPlan for ForEachRowExec {
-    fn name(&self) -> &'static str {
-        "ForEachRowExec"
-    }
+    operator!("ForEachRowExec");
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
@@ -132,20 +129,8 @@ impl ExecutionPlan for ForEachRowExec {
         children: Vec<Arc<dyn ExecutionPlan>>,
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Ok([input, subquery]) = <[Arc<dyn ExecutionPlan>; 2]>::try_from(children) else {
-            return internal_err!("ForEachRow requires two inputs");
-        };
+        let [input, subquery] = operator::inputs(&*self, children)?;
         Ok(Arc::new(ForEachRowExec::new(self.each.clone(), input, subquery)))
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.replace_children(
-            children,
-            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
-        )
     }
 
     fn execute(

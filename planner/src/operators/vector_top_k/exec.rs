@@ -8,7 +8,7 @@
 
 use std::{collections::HashSet, fmt, sync::Arc};
 
-use cortex_functions::{leaf, session};
+use cortex_functions::{leaf, operator, session};
 use cortex_shard_api::vector::SearchEffort;
 use datafusion::{
     arrow::{
@@ -18,13 +18,12 @@ use datafusion::{
         record_batch::RecordBatch,
         row::{OwnedRow, RowConverter, SortField},
     },
-    common::{internal_datafusion_err, internal_err, tree_node::TreeNodeRecursion},
+    common::{internal_datafusion_err, tree_node::TreeNodeRecursion},
     error::{DataFusionError, Result},
     execution::{SendableRecordBatchStream, TaskContext},
     physical_expr::{Distribution, PhysicalExpr},
     physical_plan::{
-        ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
-        ReplaceChildrenOptions,
+        DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
         coop::make_cooperative,
         metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet},
         stream::RecordBatchStreamAdapter,
@@ -125,9 +124,7 @@ impl DisplayAs for VectorTopKExec {
 }
 
 impl ExecutionPlan for VectorTopKExec {
-    fn name(&self) -> &'static str {
-        "VectorTopKExec"
-    }
+    operator!("VectorTopKExec");
 
     fn properties(&self) -> &Arc<PlanProperties> {
         &self.properties
@@ -167,20 +164,8 @@ impl ExecutionPlan for VectorTopKExec {
         children: Vec<Arc<dyn ExecutionPlan>>,
         _options: ReplaceChildrenOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let Ok([queries, exact]) = <[Arc<dyn ExecutionPlan>; 2]>::try_from(children) else {
-            return internal_err!("a vector search requires two inputs");
-        };
+        let [queries, exact] = operator::inputs(&*self, children)?;
         Ok(Arc::new(VectorTopKExec::new(self.planned.clone(), queries, exact)))
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.replace_children(
-            children,
-            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
-        )
     }
 
     fn execute(

@@ -10,7 +10,7 @@ use datafusion::{
 use sqlparser::ast::{Expr, Join, JoinConstraint, JoinOperator, TableFactor};
 
 use super::{
-    FromItem, Identity,
+    FromItem,
     before::{Before, crossed},
     is_lateral,
 };
@@ -25,6 +25,7 @@ use crate::{
         typed::{Kind, TypedExpr},
     },
     query::{
+        Identity,
         dependent::{join_on_domain, outer_columns},
         engine_error,
         expr::lower,

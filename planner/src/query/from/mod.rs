@@ -30,7 +30,7 @@ use sqlparser::ast::{
 
 use self::{before::Before, functions::view_of_call};
 use super::{
-    PlanColumn, Relational, engine_error, expr::lower, project, select::source_of,
+    Identity, PlanColumn, Relational, engine_error, expr::lower, project, select::source_of,
     ties::needs_key_of_ties, volatile::computed_once,
 };
 use crate::{
@@ -54,14 +54,6 @@ const VIEW_DEPTH_MAX: usize = 32;
 pub(crate) struct FromItem {
     pub plan: LogicalPlan,
     pub scope: Scope,
-}
-
-/// Selects whether scans include the identity columns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Identity {
-    Without,
-    /// FOR UPDATE, UPDATE, DELETE.
-    With,
 }
 
 /// A plan under a new qualifier.

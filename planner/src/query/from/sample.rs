@@ -23,14 +23,14 @@ use sqlparser::ast::{
     TableSampleQuantity, TableSampleSeedModifier,
 };
 
-use super::{FromItem, Identity};
+use super::FromItem;
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope,
         typed::{Kind, TypedExpr},
     },
-    query::{expr::lower, filtered},
+    query::{Identity, expr::lower, filtered},
 };
 
 impl Binder<'_> {
