@@ -12,7 +12,7 @@ use crate::{
     entry::{Entry, OpenChunks, StoredOps},
     log::{LogError, ShardLog},
     reference_copies::storage_key,
-    sequences::sequence_key,
+    sequence_keys::sequence_key,
     stats::Change,
     storage::{KeyRange, Keyspace, Op, Storage, StorageError, StorageSnapshot, after},
 };

@@ -81,14 +81,17 @@ mod statistics;
 /// Shards without threads, for deterministic simulations.
 pub mod simulation;
 
+mod blocking;
 /// Reference tables: copies follow the log of the shard with the primary copy.
 mod reference_copies;
+mod sequence_keys;
 
 #[cfg(test)]
 mod tests;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+pub use crate::blocking::blocking;
 pub use crate::reference_copies::follow::Follower;
 pub use columns::ColumnConfig;
 pub use expiry::sweeper::Sweeper;
@@ -100,7 +103,6 @@ pub use replica::{
     },
 };
 pub use shard::{OpenWork, Shard};
-pub use simulation::blocking;
 
 /// Microseconds since 1970-01-01 UTC.
 fn now_micros() -> i64 {

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, oneshot};
 
 use crate::{
+    sequence_keys::sequence_key,
     shard::Shard,
     storage::{Keyspace, Op, StorageSnapshot, storage_error},
     txn::request::Request,
@@ -29,7 +30,6 @@ const ROW_IDS_AHEAD: u64 = 1 << 16;
 /// Bits of a row id below the shard's.
 const ROW_ID_SHARD_SHIFT: u32 = 48;
 
-const SEQUENCE_PREFIX: &[u8] = b"seq/";
 /// Flags of a stored sequence.
 const FLAG_CALLED: u8 = 1;
 const FLAG_GONE: u8 = 2;
@@ -56,13 +56,6 @@ pub(crate) struct Sequences {
 struct Counters {
     tenure: u64,
     by_storage: HashMap<StorageId, Arc<AsyncMutex<Counter>>>,
-}
-
-/// Returns the key under which a sequence is stored.
-pub(crate) fn sequence_key(storage: StorageId) -> Bytes {
-    let mut key = SEQUENCE_PREFIX.to_vec();
-    key.put_u32(storage.0);
-    Bytes::from(key)
 }
 
 fn sequence_op(storage: StorageId, state: SequenceState) -> Op {

@@ -6,15 +6,17 @@
 use std::{cell::OnceCell, io, path::Path, rc::Rc, sync::Arc, time::Duration};
 
 use cortex_shard_api::ShardId;
-use tokio::task::JoinHandle;
 
 use crate::{
+    blocking::IS_SIMULATED,
     log::{LogFiles, LogOptions, Prefill},
     recovery::{OpenStorage, Parts, ShardConfig},
     replica::clock::Clock,
     shard::Shard,
     storage::saved_memory::SavedMemoryStorage,
 };
+
+pub use crate::blocking::blocking;
 
 /// Small, so that a short run fills and recycles segments.
 const SEGMENT_BYTES: u64 = 32 << 10;
@@ -43,19 +45,12 @@ thread_local! {
 /// Simulates all shards that this thread opens from now on. Only a thread's first call counts.
 pub fn enter(host: Rc<dyn Host>) {
     HOST.with(|current| drop(current.set(host)));
+    IS_SIMULATED.set(true);
 }
 
 /// Returns the host of the simulation that runs on this thread.
 pub(crate) fn host() -> Option<Rc<dyn Host>> {
     HOST.with(|current| current.get().cloned())
-}
-
-/// Runs blocking work on a thread of tokio's pool, or as a task in a simulation.
-pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    match host() {
-        Some(_) => tokio::spawn(async move { work() }),
-        None => tokio::task::spawn_blocking(work),
-    }
 }
 
 /// Lets other tasks run for the time of a simulated sync, as other threads do during a real one.

@@ -20,14 +20,14 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    LogIndex, MoveId, Oid, ShardError, TableDescriptor, TxnId, moves::HoldRanges,
+    LogIndex, MoveId, Oid, ShardError, ShardId, TableDescriptor, TxnId, moves::HoldRanges,
 };
 use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::Ranges;
-use crate::{fences::Excused, shard::Shard, txn::request::Request};
+use crate::{fences::Excused, txn::locks::LockManager};
 
 /// How often a hold checks whether the transactions inside have ended. Far below a noticeable
 /// stall.
@@ -220,18 +220,24 @@ impl Drop for EndOnDrop<'_> {
     }
 }
 
-/// Answers `hold_ranges`.
-pub(crate) async fn hold(shard: &Shard, request: HoldRanges) -> Result<LogIndex, ShardError> {
+/// Answers `hold_ranges`. `barrier` passes through the sequencer when it is awaited.
+pub(crate) async fn hold(
+    holds: &Holds,
+    locks: &LockManager,
+    shard: ShardId,
+    tenure: u64,
+    request: HoldRanges,
+    barrier: impl Future<Output = Result<LogIndex, ShardError>>,
+) -> Result<LogIndex, ShardError> {
     let HoldRanges { id, tables, grace, limit } = request;
-    let core = &shard.core;
-    let ranges = Ranges::new(core.id, &tables)?;
+    let ranges = Ranges::new(shard, &tables)?;
     let started = Instant::now();
     let is_keyless = |table: &TableDescriptor| table.primary_key.is_empty();
     let oids: HashMap<Oid, bool> =
         tables.iter().map(|part| (part.table.oid, is_keyless(&part.table))).collect();
     let hold = Arc::new(Hold {
         id,
-        tenure: core.standing.tenure(),
+        tenure,
         ranges,
         tables: oids,
         placements: tables.iter().map(|it| (it.table.placement_id(), it.table.epoch())).collect(),
@@ -240,14 +246,14 @@ pub(crate) async fn hold(shard: &Shard, request: HoldRanges) -> Result<LogIndex,
         inside: Mutex::default(),
         is_over: watch::Sender::new(false),
     });
-    if !core.moves.holds.put_up(hold.clone()) {
+    if !holds.put_up(hold.clone()) {
         return Err(ShardError::LimitExceeded {
             what: "number of held moves".to_owned(),
             limit: HOLDS_MAX.to_string(),
         });
     }
     let mut end = EndOnDrop { hold: &hold, is_armed: true };
-    let found = core.locks.holders_inside(&hold.tables, |key| hold.ranges.contains(key));
+    let found = locks.holders_inside(&hold.tables, |key| hold.ranges.contains(key));
     hold.inside.lock().txns.extend(found);
     loop {
         if !hold.is_in_force() {
@@ -256,10 +262,10 @@ pub(crate) async fn hold(shard: &Shard, request: HoldRanges) -> Result<LogIndex,
         }
         {
             let mut inside = hold.inside.lock();
-            inside.txns.retain(|txn| core.locks.holds_any(*txn));
+            inside.txns.retain(|txn| locks.holds_any(*txn));
             if started.elapsed() >= grace {
                 for txn in inside.txns.drain() {
-                    core.locks.doom(txn);
+                    locks.doom(txn);
                 }
             }
             if inside.txns.is_empty() {
@@ -271,7 +277,7 @@ pub(crate) async fn hold(shard: &Shard, request: HoldRanges) -> Result<LogIndex,
     }
     // A doomed transaction may already be queued for the sequencer. After this barrier it is
     // rejected or in the log.
-    let index = shard.ask(|reply| Request::Barrier { reply }).await?;
+    let index = barrier.await?;
     if !hold.is_in_force() {
         let reason = "the end of a hold before it was complete".to_owned();
         return Err(ShardError::Conflict { reason });

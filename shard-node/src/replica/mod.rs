@@ -39,7 +39,9 @@ pub(crate) mod quorum;
 
 pub(crate) mod source;
 
+pub(crate) mod campaign;
 pub(crate) mod tail;
+pub(crate) mod voters;
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},

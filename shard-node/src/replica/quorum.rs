@@ -17,13 +17,11 @@ use cortex_shard_api::{
     replica::{ConfirmRequest, ReplicaRole, followers_needed},
 };
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::{
     core::Core,
-    replica::{clock::Clock, followers::Followers, source},
-    shard::Shard,
-    txn::request::Request,
+    replica::{clock::Clock, followers::Followers},
 };
 
 /// How long a leader holds a request when it has no new entries. This is the heartbeat interval.
@@ -31,7 +29,7 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_millis(200);
 
 /// Counted from a leader's answer, and shorter than `SILENCE_MIN`: clocks may differ a little in
 /// speed.
-const LEASE: Duration = Duration::from_millis(700);
+pub(super) const LEASE: Duration = Duration::from_millis(700);
 
 /// A leader that waits for a commit steps down when no majority has answered for this long.
 pub(crate) const CONFIRM_WAIT: Duration = Duration::from_millis(2000);
@@ -42,9 +40,6 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 
 /// How often a waiting leader checks these limits.
 const TICK: Duration = Duration::from_millis(100);
-
-/// How long a follower may take to show that it has caught up.
-const ADMIT_WAIT: Duration = Duration::from_millis(100);
 
 /// A leader stops answering followers while one log write takes longer than this. They elect
 /// another leader after `SILENCE_MIN` more. A sync can take a second behind a large compaction.
@@ -61,7 +56,7 @@ struct Voters {
 
 /// State of the quorum and the lease.
 pub(crate) struct Quorum {
-    clock: Clock,
+    pub(super) clock: Clock,
     /// `None` without Raft.
     voters: Mutex<Option<Voters>>,
     is_on: AtomicBool,
@@ -71,11 +66,11 @@ pub(crate) struct Quorum {
     /// Microseconds from `begun`.
     lease_until: AtomicU64,
     /// True once a majority has every entry that the log had when this replica was elected.
-    is_settled: AtomicBool,
+    pub(super) is_settled: AtomicBool,
     /// The leader has applied all entries that earlier leaders left in its log.
     is_current: AtomicBool,
     /// When this replica last heard of a leader, and the number of its last answer.
-    heard: Mutex<Instant>,
+    pub(super) heard: Mutex<Instant>,
     answer: AtomicU64,
     /// The start time of the running disk write.
     writing: Mutex<Option<Instant>>,
@@ -108,7 +103,7 @@ impl Quorum {
     }
 
     /// `end`: where the log ends. `promised`: see `renew`.
-    fn set(
+    pub(super) fn set(
         &self,
         others: Option<&[NodeId]>,
         end: impl FnOnce() -> LogIndex,
@@ -323,63 +318,6 @@ impl Core {
             }
         }
         false
-    }
-}
-
-impl Shard {
-    /// Sets the other voters; `None` switches Raft off.
-    pub fn set_voters(&self, others: Option<&[NodeId]>) {
-        let core = &self.core;
-        let end = || core.tail.flushed().place.index;
-        core.quorum.set(others, end, |node| core.followers.promised(node));
-        core.followers.set_voters(others.unwrap_or_default());
-    }
-
-    /// Returns true if a follower may become a voter: this replica leads, uses the current set of
-    /// voters, and the follower has all committed entries.
-    pub async fn can_admit(&self, node: NodeId) -> bool {
-        let core = &self.core;
-        let newcomer = ConfirmRequest::quorum(vec![node], ADMIT_WAIT);
-        // The progress of a silent follower is stale: its data may have been deleted, so that it
-        // needs a full copy.
-        let heard = core.followers.promised(node);
-        heard.is_some_and(|heard| core.quorum.clock.since(heard) < LEASE)
-            && self.is_readable()
-            && core.voters().is_some()
-            && matches!(source::confirm(core, newcomer).await, Ok(true))
-    }
-
-    /// Returns true if this replica serves reads of the newest state.
-    pub fn is_readable(&self) -> bool {
-        self.core.check_readable().is_ok()
-    }
-
-    /// Returns the time since this replica last heard from a leader.
-    pub fn leader_silence(&self) -> Duration {
-        let quorum = &self.core.quorum;
-        quorum.clock.since(*quorum.heard.lock())
-    }
-
-    /// Returns true if this replica has started serving requests under Raft (see `settle`).
-    pub fn is_settled(&self) -> bool {
-        self.core.quorum.is_settled.load(Ordering::Acquire)
-    }
-
-    /// Starts serving requests once a majority has all entries that this replica had when it was
-    /// elected.
-    pub async fn settle(&self) -> Result<(), ShardError> {
-        let quorum = &self.core.quorum;
-        let tenure = self.core.standing.tenure();
-        quorum.is_settled.store(false, Ordering::Release);
-        let (reply, answer) = oneshot::channel();
-        let request = Request::Open { reply };
-        self.requests.send(request).await.map_err(|_closed| self.stopped())?;
-        answer.await.map_err(|_closed| self.stopped())??;
-        if self.core.standing.tenure() != tenure {
-            return Err(ShardError::NotLeader { shard: self.core.id });
-        }
-        quorum.is_settled.store(true, Ordering::Release);
-        Ok(())
     }
 }
 

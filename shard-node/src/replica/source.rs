@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cortex_shard_api::{
     LogIndex, ShardError,
-    ids::{NodeId, Term},
+    ids::NodeId,
     replica::{
         ConfirmRequest, CopyStart, LOG_BYTES, LogAnswer, LogRecord, LogRequest, Page, PageRequest,
         Progress, ReplicaRole, ReplicaStatus, StateChecksum,
@@ -186,16 +186,6 @@ pub(crate) async fn begin_copy(shard: &Shard, node: NodeId) -> Result<CopyStart,
     let begin = Request::BeginCopy { node, copy: LogId::random().0 as u64, reply };
     shard.requests.send(begin).await.map_err(|_closed| shard.stopped())?;
     answer.await.map_err(|_closed| shard.stopped())?
-}
-
-/// The term of an entry that may be purged.
-pub(crate) fn term_of(core: &Core, index: LogIndex) -> Result<Term, LogError> {
-    let purged = core.log.purge_point();
-    if index <= purged.index {
-        return Ok(purged.term);
-    }
-    let read = core.log.read(index..LogIndex(index.0 + 1), 1)?;
-    Ok(read.first().map_or(purged.term, |entry| entry.term))
 }
 
 /// Answers `read_page`.

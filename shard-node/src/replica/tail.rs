@@ -29,7 +29,7 @@ use crate::{
     core::Core,
     log::{Entry, LogError, Vote},
     openings,
-    replica::{commit_file::CommitFile, source::term_of},
+    replica::commit_file::CommitFile,
 };
 
 /// Payload bytes of the newest entries that stay in memory for shipping and applying.
@@ -299,4 +299,14 @@ impl LogWriter<'_> {
         core.quorum.end_write();
         Ok(())
     }
+}
+
+/// The term of an entry that may be purged.
+pub(crate) fn term_of(core: &Core, index: LogIndex) -> Result<Term, LogError> {
+    let purged = core.log.purge_point();
+    if index <= purged.index {
+        return Ok(purged.term);
+    }
+    let read = core.log.read(index..LogIndex(index.0 + 1), 1)?;
+    Ok(read.first().map_or(purged.term, |entry| entry.term))
 }

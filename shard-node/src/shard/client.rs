@@ -127,7 +127,9 @@ impl Admitted<'_> {
 
     pub(super) async fn hold_ranges(&self, request: HoldRanges) -> Result<LogIndex, ShardError> {
         self.check_open()?;
-        moves::hold::hold(self, request).await
+        let (core, barrier) = (&self.core, self.ask(|reply| Request::Barrier { reply }));
+        let tenure = core.standing.tenure();
+        moves::hold::hold(&core.moves.holds, &core.locks, core.id, tenure, request, barrier).await
     }
 
     pub(super) async fn release_ranges(&self, id: MoveId) -> Result<(), ShardError> {

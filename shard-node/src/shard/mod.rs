@@ -447,7 +447,7 @@ impl Shard {
             None => None,
         };
         let (published, at_micros) = (self.core.published.load_full(), context.statement_micros);
-        Ok(ReadView::pin(published, txn.as_deref(), at_micros))
+        Ok(ReadView::pin(published, txn.as_deref().and_then(Txn::written), at_micros))
     }
 
     /// Refuses a table that the view does not serve in this version.
@@ -462,7 +462,7 @@ impl Shard {
 
     /// Returns a writer's view: the newest state with its own writes.
     pub(crate) fn live_view(&self, txn: &Txn, context: &RequestContext) -> ReadView {
-        ReadView::live(self.core.published.load_full(), txn, context.statement_micros)
+        ReadView::live(self.core.published.load_full(), &txn.writes, context.statement_micros)
     }
 
     /// Takes a table lock, once for each transaction and table.

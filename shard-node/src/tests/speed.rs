@@ -1,5 +1,4 @@
-//! Microbenchmarks: `cargo test -p cortex-shard-node --lib speed -- --ignored --nocapture`. They
-//! assert nothing. Compare optimized builds before and after a change.
+//! Microbenchmarks of a shard, for `cargo xtask bench micro`.
 
 use std::{
     sync::Arc,
@@ -24,9 +23,9 @@ fn env(name: &str, default: i32) -> i32 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
 }
 
-#[test]
-#[ignore = "prints figures, asserts nothing"]
-fn bulk_load_and_point_reads() {
+#[cfg_attr(feature = "benchmarks", test)]
+#[cfg_attr(not(feature = "benchmarks"), allow(dead_code, reason = "a benchmark"))]
+fn benchmark_bulk_load_and_point_reads() {
     let n_rows = env("ROWS_PER_SHARD", 317_500);
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -139,9 +138,9 @@ fn bulk_load_and_point_reads() {
     eprintln!("open: {:?}, {} entries replayed", started.elapsed(), report.n_replayed);
 }
 
-#[test]
-#[ignore = "prints figures, asserts nothing"]
-fn moving_rows_are_taken_in() {
+#[cfg_attr(feature = "benchmarks", test)]
+#[cfg_attr(not(feature = "benchmarks"), allow(dead_code, reason = "a benchmark"))]
+fn benchmark_moved_rows() {
     let n_rows = env("ROWS", 200_000);
     let directory = tempfile::tempdir().expect("a directory");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");

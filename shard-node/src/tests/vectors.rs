@@ -923,10 +923,9 @@ fn decode_id(row: &Row) -> i32 {
     id
 }
 
-/// `cargo test -p cortex-shard-node --lib figures_of_searches -- --ignored --nocapture`, with optimization.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "prints figures, asserts nothing"]
-async fn figures_of_searches() {
+#[cfg_attr(feature = "benchmarks", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[cfg_attr(not(feature = "benchmarks"), allow(dead_code, reason = "a benchmark"))]
+async fn benchmark_vector_searches() {
     const DIMENSIONS: usize = 384;
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), StorageKind::Disk);

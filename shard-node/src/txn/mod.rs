@@ -35,13 +35,13 @@ use cortex_shard_api::{LogIndex, Oid, ShardError, ShardId, StorageId, TableDescr
 use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
+use write_set::WriteSet;
 
 use crate::{
     core::Core,
     fences::{FenceKey, Used},
     moves::Step,
 };
-use write_set::WriteSet;
 
 /// A transaction's state in one shard.
 pub(crate) struct Txn {
@@ -166,5 +166,10 @@ impl Txn {
     /// Whether its commit leaves anything in the log.
     pub(crate) fn is_writing(&self) -> bool {
         self.has_written() || !self.state.lock().fences.is_empty()
+    }
+
+    /// Returns the write set, if the transaction has written.
+    pub(crate) fn written(&self) -> Option<&Arc<RwLock<WriteSet>>> {
+        self.has_written().then_some(&self.writes)
     }
 }

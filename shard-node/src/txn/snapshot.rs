@@ -14,10 +14,7 @@ use bytes::{Buf, Bytes};
 use cortex_shard_api::{LogIndex, TableDescriptor, client::StoredRow, ids::Lsn, replica::Place};
 use parking_lot::{Mutex, RwLock};
 
-use super::{
-    Txn,
-    write_set::{NEWEST, WriteCursor, WriteSet},
-};
+use super::write_set::{NEWEST, WriteCursor, WriteSet};
 use crate::{
     expiry::{Expiry, has_expired},
     now_micros,
@@ -132,9 +129,12 @@ pub(crate) struct ReadView {
 
 impl ReadView {
     /// Creates a view of the committed state and the transaction's writes so far.
-    pub(crate) fn pin(published: Arc<Published>, txn: Option<&Txn>, at_micros: i64) -> ReadView {
-        let own = txn.filter(|txn| txn.has_written());
-        let own = own.map(|txn| (txn.writes.clone(), txn.writes.write().pin()));
+    pub(crate) fn pin(
+        published: Arc<Published>,
+        writes: Option<&Arc<RwLock<WriteSet>>>,
+        at_micros: i64,
+    ) -> ReadView {
+        let own = writes.map(|writes| (writes.clone(), writes.write().pin()));
         ReadView { published, own, at_micros }
     }
 
@@ -144,8 +144,12 @@ impl ReadView {
     }
 
     /// Creates a writer's view: the committed state, and the transaction's writes as of each read.
-    pub(crate) fn live(published: Arc<Published>, txn: &Txn, at_micros: i64) -> ReadView {
-        ReadView { published, own: Some((txn.writes.clone(), NEWEST)), at_micros }
+    pub(crate) fn live(
+        published: Arc<Published>,
+        writes: &Arc<RwLock<WriteSet>>,
+        at_micros: i64,
+    ) -> ReadView {
+        ReadView { published, own: Some((writes.clone(), NEWEST)), at_micros }
     }
 
     /// The last entry that it shows.

@@ -61,7 +61,7 @@ pub(crate) async fn build_index(
     shard.note_copied(&txn, table)?;
     statement.delete_expired_before_build(table, position).await?;
     let published = shard.core.published.load_full();
-    let view = ReadView::pin(published, Some(&txn), context.statement_micros);
+    let view = ReadView::pin(published, txn.written(), context.statement_micros);
     let rows = view.stored_rows(KeyRange::prefix(&key::storage_prefix(table.storage)), false);
     let (columns, mut row) = (columns_read(index), vec![Datum::Null; table.columns.len()]);
     let (mut batch, mut layout) = (EntryBatch::default(), RowLayout::new(table, table.version));
@@ -167,7 +167,7 @@ pub(crate) async fn rewrite_table(
     enter_whole(shard, &txn, from).await?;
     shard.note_copied(&txn, to)?;
     let published = shard.core.published.load_full();
-    let view = ReadView::pin(published, Some(&txn), context.statement_micros);
+    let view = ReadView::pin(published, txn.written(), context.statement_micros);
     let live = statement.view();
     let mut n_rows = 0;
     // The storage is new, so no key above its greatest key exists.

@@ -9,7 +9,7 @@ use cortex_shard_api::{
 use super::{Group, Sequencer};
 use crate::{
     apply::dropping, checkpoint::Checkpoint, maintenance::Task, reference_copies::Linked,
-    replica::source::term_of,
+    replica::tail::term_of,
 };
 
 impl Sequencer {

@@ -29,10 +29,9 @@ fn a_row_takes_few_bytes() {
     assert!(bytes < 60.0, "{bytes} bytes for a row");
 }
 
-/// `cargo test --release -p cortex-shard-node --lib filters_in_figures -- --ignored --nocapture`
-#[test]
-#[ignore = "prints figures, asserts nothing"]
-fn filters_in_figures() {
+#[cfg_attr(feature = "benchmarks", test)]
+#[cfg_attr(not(feature = "benchmarks"), allow(dead_code, reason = "a benchmark"))]
+fn benchmark_vector_filters() {
     let (table, rows) = typical(100_000);
     println!("{} bytes for a row", rows.memory_bytes() / rows.counts().open);
     for (filter, parameters) in filters() {
