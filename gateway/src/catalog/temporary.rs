@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use cortex_planner::{
@@ -20,6 +20,7 @@ use cortex_planner::{
     },
 };
 use cortex_shard_api::{Oid, ShardId, StorageId};
+use parking_lot::Mutex;
 
 use super::{DdlContext, DdlOutcome, transaction::notices_of, work};
 use crate::{
@@ -85,7 +86,7 @@ impl TemporaryObjects {
         if self.current.schema.is_none() {
             return below;
         }
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         if let Some((known, over)) = &*seen
             && Arc::ptr_eq(known, &below)
         {
@@ -100,7 +101,7 @@ impl TemporaryObjects {
         if !Arc::ptr_eq(&self.current, &objects) {
             self.current = objects;
             self.generation += 1;
-            *self.seen.get_mut().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.seen.get_mut() = None;
         }
     }
 

@@ -310,10 +310,9 @@ fn bad_binary_data_is_refused() {
     assert_eq!(error.message, "COPY file signature not recognized");
 }
 
-/// Prints the rate; run with `--release --ignored --nocapture`.
-#[test]
-#[ignore = "a measurement"]
-fn parse_rate() {
+#[cfg_attr(feature = "benchmarks", test)]
+#[cfg_attr(not(feature = "benchmarks"), allow(dead_code, reason = "a benchmark"))]
+fn benchmark_copy_parse_rate() {
     let line = "python3-foo\t1.2.3-4\tpython\toptional\t123456\tLibrary for doing foo and bar\tDebian Team <team@example.org>\n";
     let line_csv =
         line.replace('\t', ",").replace("Library for doing foo and bar", "\"Library, for doing\"");

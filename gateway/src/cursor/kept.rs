@@ -14,7 +14,7 @@ use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::{Datum, client::Row, value::arrow::array_from_datums};
 use futures::stream;
 
-use crate::{error::PgError, exec::read::query::query_error, statement::RowSource};
+use crate::{error::PgError, exec::read::errors::query_error, statement::RowSource};
 
 /// Memory limit for the rows of one cursor, equal to PostgreSQL's default `work_mem`. A session may
 /// have a thousand cursors.

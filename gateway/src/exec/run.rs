@@ -5,9 +5,9 @@
 //! 1. `parse` turns the SQL string into statements (`parse::parse`). Recent strings are cached
 //!    (`plans::statement_cache`).
 //! 2. `prepare` resolves names and types, and produces a plan with its result columns
-//!    (`Session::prepare_now`).
+//!    (`plans::prepare::prepare_now`).
 //! 3. `execute` runs the plan (`Session::run`):
-//!    - A plan for an older catalog is rebound (`Session::refreshed`).
+//!    - A plan for an older catalog is rebound (`plans::prepare::refreshed`).
 //!    - Outside a transaction block, a statement that is one of several begins an implicit
 //!      transaction.
 //!    - `dispatch` selects the module: `read` and `row_executor` for queries, `write` for writes,
@@ -27,18 +27,43 @@ use cortex_shard_api::{Datum, Oid, SqlType, value::ValueSettings};
 use futures::future::BoxFuture;
 
 use super::{
+    administration::run_administration,
+    ddl::{
+        index_build::await_index,
+        keyspaces::{ensure_default_keyspace, run_use},
+        run_schema_changes,
+    },
     plans::{
+        explain::run_explain,
         plan::{Plan, PreparedPlan},
+        prepare::{is_current, prepare_now, refreshed},
+        prepared::executed,
+        query_cache::repeated_query,
         statement_cache::PlanCacheKey,
     },
-    read::cursor::{missing, opened, startable},
+    read::{
+        cursor::{check_new_cursor, fetch, missing, open_cursor, opened, startable},
+        fast::{run_fast_row, run_fast_select},
+        fast_search::run_fast_search,
+        query::run_select,
+        readers::choose_readers,
+    },
     retry::{
-        election::Rerun,
-        schema_change::{Attempts, RERUNS_MAX},
+        election::{Rerun, awaited_leader, run_when_led, take_back},
+        schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
     session::Session,
     settings::PlanCache,
-    transaction::{Block, snapshots::schema_changed},
+    transaction::{
+        Block,
+        snapshots::{schema_changed, take_snapshots},
+        standbys::await_followers,
+    },
+    utility::run_utility,
+    write::{
+        run_write,
+        table_lock::{await_tables, share_read_tables},
+    },
 };
 use crate::{
     catalog::CatalogTransaction,
@@ -88,19 +113,19 @@ impl SqlSession for Session {
         self.check_not_failed(&parsed.ast)?;
         self.see_published()?;
         if let Some(prepared) = self.recent.bound(statement, parameter_oids)
-            && self.is_current(PreparedPlan::of(prepared)?)
+            && is_current(self, PreparedPlan::of(prepared)?)
         {
             self.gateway.counters.count_reused_plan();
             return Ok(prepared.clone());
         }
         let types = parameter_types(parameter_oids, &self.shared_catalog())?;
         let version = self.gateway.store.version();
-        let mut prepared = self.prepare_now(parsed, types.clone());
+        let mut prepared = prepare_now(self, parsed, types.clone());
         if prepared.as_ref().is_err_and(names_unknown_object)
             && self.gateway.store.reload_after(version).await
         {
             self.see_published()?;
-            prepared = self.prepare_now(parsed, types.clone());
+            prepared = prepare_now(self, parsed, types.clone());
         }
         // Only a statement that misses a table, or resolves it later, can need the default keyspace
         // to be created.
@@ -111,8 +136,8 @@ impl SqlSession for Session {
             ),
             Err(error) => error.code == SqlState::UNDEFINED_TABLE,
         };
-        if may_want && Box::pin(self.ensure_default_keyspace(parsed)).await? {
-            prepared = self.prepare_now(parsed, types);
+        if may_want && Box::pin(ensure_default_keyspace(self, parsed)).await? {
+            prepared = prepare_now(self, parsed, types);
         }
         let prepared = Arc::new(prepared?);
         self.recent.keep_bound(statement, parameter_oids, &prepared);
@@ -127,12 +152,12 @@ impl SqlSession for Session {
     ) -> Result<Execution, PgError> {
         self.reclaim();
         let execution = self.run(prepared, parameters, autocommit).await?;
-        self.await_followers().await?;
+        await_followers(self).await?;
         Ok(execution)
     }
 
     fn repeated(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
-        self.repeated_query(sql)
+        repeated_query(self, sql)
     }
 
     fn query_memory(&self) -> usize {
@@ -154,7 +179,7 @@ impl SqlSession for Session {
         let implicit = self.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
         let mut result = if implicit { self.commit().await } else { Ok(()) };
         if result.is_ok() {
-            result = self.await_followers().await;
+            result = await_followers(self).await;
         }
         if self.transaction.is_none() {
             // A read-only statement has no transaction, but may have taken transaction-level locks.
@@ -298,11 +323,11 @@ impl Session {
             }
             Err(error)
                 if is_first
-                    && self.awaited_leader(&error).is_some()
+                    && awaited_leader(&self.gateway, &error).is_some()
                     && PreparedPlan::of(prepared)?.plan.can_run_again() =>
             {
                 let run = Rerun { prepared, parameters, autocommit, is_alone };
-                Box::pin(self.run_when_led(run, error)).await
+                Box::pin(run_when_led(self, run, error)).await
             }
             done => done,
         }
@@ -315,7 +340,7 @@ impl Session {
         version: u64,
         error: PgError,
     ) -> Result<Execution, PgError> {
-        if !self.gateway.store.reload_after(version).await || !self.take_back(run.is_alone).await {
+        if !self.gateway.store.reload_after(version).await || !take_back(self, run.is_alone).await {
             return Err(error);
         }
         self.run_once(run.prepared, run.parameters, run.autocommit).await
@@ -335,17 +360,17 @@ impl Session {
         self.check_not_failed(&unrefreshed.parsed.ast)?;
         self.see_published()?;
         self.enter_implicit_transaction(unrefreshed, autocommit).await?;
-        self.take_snapshots(&unrefreshed.parsed.ast).await?;
+        take_snapshots(self, &unrefreshed.parsed.ast).await?;
         self.look_at_catalog();
-        let prepared = self.refreshed(prepared)?;
+        let prepared = refreshed(self, prepared)?;
         let plan = PreparedPlan::of(&prepared)?;
         let open = self.transaction.as_ref();
         let has_written = open.is_some_and(|transaction| !transaction.touched().is_empty());
         self.advisory().begin_statement(open.map_or(0, |it| it.mark), has_written)?;
         check_parameters(&prepared, &parameters)?;
         self.begin_statement(&plan.parsed.sql);
-        self.share_read_tables(&plan.plan);
-        self.choose_readers(&plan.plan, &plan.parsed.ast).await;
+        share_read_tables(self, &plan.plan);
+        choose_readers(self, &plan.plan, &plan.parsed.ast).await;
         let execution = self.dispatch(&prepared, plan, parameters, autocommit).await?;
         let transaction = self.transaction.as_mut();
         if let Some(transaction) = transaction.filter(|it| it.block == Block::Implicit)
@@ -354,7 +379,7 @@ impl Session {
             let created_index = transaction.created_index.take();
             self.commit().await?;
             if let Some(index) = created_index {
-                self.await_index(index).await;
+                await_index(self, index).await;
             }
         }
         Ok(execution)
@@ -442,35 +467,35 @@ impl Session {
     ) -> Result<Execution, PgError> {
         let types = &plan.parameters;
         match &*plan.plan {
-            Plan::FastRow(fast) => self.run_fast_row(fast, &parameters),
-            Plan::FastSelect(fast) => self.run_fast_select(fast, &parameters).await,
+            Plan::FastRow(fast) => run_fast_row(self, fast, &parameters),
+            Plan::FastSelect(fast) => run_fast_select(self, fast, &parameters).await,
             Plan::FastSearch(search) => {
-                Box::pin(self.run_fast_search(search, types, &parameters)).await
+                Box::pin(run_fast_search(self, search, types, &parameters)).await
             }
-            Plan::Query(query) => self.run_select(query, types, &parameters).await,
+            Plan::Query(query) => run_select(self, query, types, &parameters).await,
             Plan::Write(write) => {
-                Box::pin(self.run_write(write, types, parameters, autocommit)).await
+                Box::pin(run_write(self, write, types, parameters, autocommit)).await
             }
-            Plan::Ddl(commands) => Box::pin(self.run_schema_changes(commands, &plan.parsed)).await,
-            Plan::Use(keyspace) => self.run_use(keyspace),
+            Plan::Ddl(commands) => Box::pin(run_schema_changes(self, commands, &plan.parsed)).await,
+            Plan::Use(keyspace) => run_use(self, keyspace),
             Plan::Administration(call) => {
-                Box::pin(self.run_administration(call, types, &parameters)).await
+                Box::pin(run_administration(self, call, types, &parameters)).await
             }
             Plan::Explain(inner) => {
-                Box::pin(self.run_explain(&plan.parsed.ast, inner, parameters)).await
+                Box::pin(run_explain(self, &plan.parsed.ast, inner, parameters)).await
             }
             Plan::Declare(query) => {
                 self.run_declare(&plan.parsed, query, parameters, autocommit).await
             }
             Plan::Utility => match &*plan.parsed.ast {
                 Ast::Execute { name, arguments } => {
-                    let (prepared, values) = self.executed(name, arguments)?;
+                    let (prepared, values) = executed(self, name, arguments)?;
                     Box::pin(self.run(&prepared, values, autocommit)).await
                 }
                 Ast::Fetch { cursor, direction, discard } => {
                     self.run_fetch(cursor, *direction, *discard).await
                 }
-                _ => Box::pin(self.run_utility(prepared, &plan.parsed, autocommit)).await,
+                _ => Box::pin(run_utility(self, prepared, &plan.parsed, autocommit)).await,
             },
         }
     }
@@ -485,16 +510,16 @@ impl Session {
         mut error: PgError,
     ) -> Result<Execution, PgError> {
         let plan = PreparedPlan::of(prepared)?;
-        let mut tables: Vec<Oid> = self.tables_to_await(&plan.plan);
-        let mut attempts = Attempts::new(plan.catalog_version, self.tables_of(&plan.plan));
+        let mut tables: Vec<Oid> = tables_to_await(self, &plan.plan);
+        let mut attempts = Attempts::new(plan.catalog_version, tables_of(self, &plan.plan));
         for _ in 0..RERUNS_MAX {
-            self.await_tables(&tables).await?;
-            let held = self.next_attempt(&mut attempts).await?;
+            await_tables(self, &tables).await?;
+            let held = next_attempt(self, &mut attempts).await?;
             self.look_at_catalog();
-            let fresh = self.refreshed(prepared)?;
+            let fresh = refreshed(self, prepared)?;
             let plan = PreparedPlan::of(&fresh)?;
-            tables = self.tables_to_await(&plan.plan);
-            attempts.tables = self.tables_of(&plan.plan);
+            tables = tables_to_await(self, &plan.plan);
+            attempts.tables = tables_of(self, &plan.plan);
             let run = self.dispatch_once(&fresh, plan, parameters.clone(), autocommit);
             match run_holding(held, attempts.hold_limit(), run).await {
                 Err(again) if again.is_stale => error = again,
@@ -512,10 +537,10 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
-        self.check_new_cursor(declare, autocommit)?;
+        check_new_cursor(self, declare, autocommit)?;
         let plan = PreparedPlan::of(query)?;
         let execution = self.dispatch(query, plan, parameters, false).await?;
-        self.open_cursor(declare, query, execution).await
+        open_cursor(self, declare, query, execution).await
     }
 
     /// Runs FETCH, or MOVE if the rows are not needed. Executes a protocol portal first if it has
@@ -533,7 +558,7 @@ impl Session {
             let execution = Box::pin(self.run(&prepared, parameters, false)).await?;
             portal.state = PortalState::Open(opened(name, execution)?);
         }
-        self.fetch(name, portal, direction, discard).await
+        fetch(self, name, portal, direction, discard).await
     }
 }
 

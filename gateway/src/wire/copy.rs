@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 
 use super::{
-    Session,
+    Connection,
     framing::{Frame, Phase},
     message::decode_text,
 };
@@ -20,7 +20,7 @@ use crate::{
 /// CopyData messages often hold one row each. They are merged into chunks of about this size.
 const PIECE_BYTES: usize = 64 << 10;
 
-impl Session {
+impl Connection {
     /// Runs COPY FROM STDIN and returns the number of rows. With `autocommit`, also commits them.
     pub(super) async fn copy_in(
         &mut self,
@@ -74,7 +74,7 @@ impl Session {
 
     async fn copy_frame(&mut self) -> Result<Frame, PgError> {
         loop {
-            if let Some(frame) = self.wire.take_frame(Phase::Session)? {
+            if let Some(frame) = self.wire.take_frame(Phase::Connection)? {
                 return Ok(frame);
             }
             self.guard.fill(&mut self.wire).await?;
@@ -89,7 +89,7 @@ impl Session {
         }
         let mut piece = BytesMut::new();
         loop {
-            match self.wire.take_frame(Phase::Session)? {
+            match self.wire.take_frame(Phase::Connection)? {
                 Some(frame) if frame.kind == b'd' => {
                     if piece.is_empty() {
                         piece.reserve(PIECE_BYTES * 2);

@@ -13,7 +13,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Session,
+    Connection,
     message::{Bind, Execute, Parse, Target, invalid_bytes, read, utf8},
     portal::Progress,
     simple::Completion,
@@ -26,7 +26,7 @@ use crate::{
     statement::{Execution, TransactionStatus},
 };
 
-impl Session {
+impl Connection {
     pub(super) async fn parse(&mut self, body: Bytes) -> Result<(), PgError> {
         let message = Parse::decode(body)?;
         let encoding = self.wire.encoding();
@@ -202,7 +202,7 @@ impl Session {
         mut cursor: Cursor,
         rows_max: u64,
     ) -> Result<(), PgError> {
-        let Session { wire, guard, sql, .. } = self;
+        let Connection { wire, guard, sql, .. } = self;
         match cursor.send(wire, guard, sql.as_mut(), &portal.formats, rows_max).await? {
             Progress::Finished(n) => {
                 let tag = cursor.tag;

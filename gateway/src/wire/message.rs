@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use bytes::{Buf, Bytes};
-use cortex_functions::encoding::Encoding;
+use cortex_shard_api::encoding::Encoding;
 use smallvec::SmallVec;
 
 use crate::error::{PgError, SqlState};

@@ -66,7 +66,7 @@ const LINGER: Duration = Duration::from_secs(2);
 const LINGER_STOPPING: Duration = Duration::from_millis(100);
 
 /// One authenticated connection.
-struct Session {
+struct Connection {
     wire: Wire,
     guard: Guard,
     signal: Arc<Signal>,
@@ -159,7 +159,7 @@ async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> R
     let signal = registration.signal.clone();
     let (ended, monitor) = (signal.clone(), sql.shield().monitor().clone());
     sql.shield().on_end(move |reason| ended.end(reason));
-    let mut session = Session {
+    let mut session = Connection {
         wire: std::mem::replace(wire, Wire::new(Stream::Closed)),
         guard: Guard::new(signal.clone(), sql.shield()),
         signal,
@@ -205,7 +205,7 @@ async fn start(
 ) -> Result<Option<Started>, PgError> {
     let settings = shared.registry.settings();
     let parameters: Parameters = match startup::negotiate(wire, settings.tls.as_ref()).await? {
-        Start::Session(parameters) => parameters,
+        Start::Connection(parameters) => parameters,
         Start::Cancel { process_id, secret } => {
             // A load balancer may have sent it to another gateway than the session's.
             if !shared.registry.cancel_with_key(process_id, secret)
@@ -254,7 +254,7 @@ fn report_parameters(wire: &mut Wire, sql: &mut dyn SqlSession) {
     }
 }
 
-impl Session {
+impl Connection {
     /// Reads messages until the client goes or something fatal happens.
     async fn serve(&mut self) -> Result<(), PgError> {
         while let Some(frame) = self.next_frame().await? {
@@ -277,7 +277,7 @@ impl Session {
     async fn next_frame(&mut self) -> Result<Option<Frame>, PgError> {
         let mut silence = None;
         loop {
-            if let Some(frame) = self.wire.take_frame(Phase::Session)? {
+            if let Some(frame) = self.wire.take_frame(Phase::Connection)? {
                 self.is_ready = false;
                 return Ok(Some(frame));
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cortex_shard_api::Datum;
 
 use super::{
-    Session,
+    Connection,
     message::{Formats, decode_text},
     portal::Progress,
 };
@@ -47,7 +47,7 @@ impl Completion {
     }
 }
 
-impl Session {
+impl Connection {
     /// Handles a Query message. Returns an error only if the connection must close.
     pub(super) async fn query(&mut self, body: Bytes) -> Result<(), PgError> {
         match self.run_query(body).await {
@@ -108,7 +108,7 @@ impl Session {
         statement: &ParsedStatement,
         autocommit: bool,
     ) -> Result<Completion, PgError> {
-        let Session { wire, guard, sql, .. } = self;
+        let Connection { wire, guard, sql, .. } = self;
         let prepared = guard.run(wire, sql.prepare(statement, &[])).await?;
         self.run_prepared(&prepared, Vec::new(), autocommit).await
     }
@@ -119,7 +119,7 @@ impl Session {
         values: Vec<Datum>,
         autocommit: bool,
     ) -> Result<Completion, PgError> {
-        let Session { wire, guard, sql, .. } = self;
+        let Connection { wire, guard, sql, .. } = self;
         let execution = guard.run(wire, sql.execute(prepared, values, autocommit)).await?;
         let done = self.deliver(execution, autocommit).await?;
         self.guard.end();
@@ -141,7 +141,7 @@ impl Session {
                 };
                 encode::row_description(&mut self.wire.out, &columns, &formats);
                 let mut cursor = Cursor::new(columns, rows, tag);
-                let Session { wire, guard, sql, .. } = self;
+                let Connection { wire, guard, sql, .. } = self;
                 match cursor.send(wire, guard, sql.as_mut(), &formats, 0).await? {
                     Progress::Finished(n) => Ok(Completion::Rows(tag, n)),
                     Progress::Suspended => Err(PgError::internal("suspended without a row limit")),

@@ -30,104 +30,130 @@ mod backup;
 use cortex_functions::scalar;
 use cortex_shard_api::{Datum, MoveId, Oid, ShardId, SqlType, client::Row, ids::NodeId};
 
-pub(super) use self::bind::{AdministrationPlan, Call};
-use super::session::Session;
+use self::{
+    backup::{backup_begin, backup_read},
+    kinds::{create_distributed_table, create_reference_table, undistribute_table},
+    moves::{
+        abort_move, move_range, move_schema, move_slots, rebalance_status, retry_move, verify_move,
+    },
+    promotion::{end_standby, promote_replica},
+    ranges::{merge_ranges, split_range},
+    rebalance::{rebalance_plan, rebalance_start, rebalance_stop},
+    recall::measure_recall,
+    replicas::{add_replica, remove_replica, set_replication, verify_replicas},
+    shards::{add_shard, drain_shard, remove_shard},
+};
+use super::{
+    read::{
+        query::run_query,
+        readers::{position, wait_for_position},
+    },
+    session::Session,
+};
 use crate::{
     error::{PgError, SqlState},
     statement::Execution,
     system_catalog::administration::{Administration, Function},
 };
 
-impl Session {
-    pub async fn run_administration(
-        &mut self,
-        plan: &AdministrationPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-    ) -> Result<Execution, PgError> {
-        let function = plan.function;
-        self.check_may_administrate(function)?;
-        let eval = self.eval_context();
-        let mut arguments = Vec::with_capacity(plan.arguments.len());
-        for argument in &plan.arguments {
-            arguments.push(scalar::evaluate(argument, &[], parameters, &eval)?);
-        }
-        let arguments = Arguments { function, values: arguments };
-        let rows = self.call_administration(&arguments).await?;
-        plan.result.set(rows)?;
-        self.run_query(&plan.query, types, parameters).await
-    }
+pub(super) use self::bind::{AdministrationPlan, Call};
 
-    fn check_may_administrate(&self, function: &Function) -> Result<(), PgError> {
-        let name = function.qualified_name();
-        if self.transaction.is_some() && !function.in_block && !function.reads_only {
-            return Err(PgError::new(
-                SqlState::ACTIVE_SQL_TRANSACTION,
-                format!("{name}() cannot run inside a transaction block"),
-            )
-            .with_hint("Call it outside a transaction block: it cannot be rolled back."));
-        }
-        if function.reads_only {
-            return Ok(());
-        }
-        if function.id != Administration::EndStandby {
-            self.refuse_in_read_only(&format!("{name}()"))?;
-        }
-        if self.catalog().role_by_name(self.functions.user()).is_some_and(|role| role.superuser) {
-            return Ok(());
-        }
-        Err(PgError::new(
-            SqlState::INSUFFICIENT_PRIVILEGE,
-            format!("permission denied for function {}", function.name),
+pub(crate) async fn run_administration(
+    session: &mut Session,
+    plan: &AdministrationPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    let function = plan.function;
+    check_may_administrate(session, function)?;
+    let eval = session.eval_context();
+    let mut arguments = Vec::with_capacity(plan.arguments.len());
+    for argument in &plan.arguments {
+        arguments.push(scalar::evaluate(argument, &[], parameters, &eval)?);
+    }
+    let arguments = Arguments { function, values: arguments };
+    let rows = call_administration(session, &arguments).await?;
+    plan.result.set(rows)?;
+    run_query(session, &plan.query, types, parameters).await
+}
+
+fn check_may_administrate(session: &Session, function: &Function) -> Result<(), PgError> {
+    let name = function.qualified_name();
+    if session.transaction.is_some() && !function.in_block && !function.reads_only {
+        return Err(PgError::new(
+            SqlState::ACTIVE_SQL_TRANSACTION,
+            format!("{name}() cannot run inside a transaction block"),
         )
-        .with_hint("Connect as a superuser to administer or back up the cluster."))
+        .with_hint("Call it outside a transaction block: it cannot be rolled back."));
     }
+    if function.reads_only {
+        return Ok(());
+    }
+    if function.id != Administration::EndStandby {
+        session.refuse_in_read_only(&format!("{name}()"))?;
+    }
+    if session.catalog().role_by_name(session.functions.user()).is_some_and(|role| role.superuser) {
+        return Ok(());
+    }
+    Err(PgError::new(
+        SqlState::INSUFFICIENT_PRIVILEGE,
+        format!("permission denied for function {}", function.name),
+    )
+    .with_hint("Connect as a superuser to administer or back up the cluster."))
+}
 
-    async fn call_administration(&mut self, arguments: &Arguments) -> Result<Vec<Row>, PgError> {
-        match arguments.function.id {
-            Administration::SplitRange => self.split_range(arguments).await.map(|()| void()),
-            Administration::MergeRanges => self.merge_ranges(arguments).await.map(|()| void()),
-            Administration::CreateDistributedTable => {
-                self.create_distributed_table(arguments).await.map(|()| void())
-            }
-            Administration::CreateReferenceTable => {
-                self.create_reference_table(arguments).await.map(|()| void())
-            }
-            Administration::UndistributeTable => {
-                self.undistribute_table(arguments).await.map(|()| void())
-            }
-            Administration::MoveSlots => self.move_slots(arguments).await,
-            Administration::MoveRange => self.move_range(arguments).await,
-            Administration::MoveSchema => self.move_schema(arguments).await,
-            Administration::RebalancePlan => self.rebalance_plan(arguments).await,
-            Administration::RebalanceStart => self.rebalance_start(arguments).await,
-            Administration::RebalanceStop => self.rebalance_stop().await,
-            Administration::RebalanceStatus => self.rebalance_status().await,
-            Administration::Retry => self.retry_move(arguments).await.map(|()| void()),
-            Administration::Abort => self.abort_move(arguments).await.map(|()| void()),
-            Administration::Verify => self.verify_move(arguments).await,
-            Administration::AddShard => self.add_shard(arguments).await,
-            Administration::DrainShard => self.drain_shard(arguments).await,
-            Administration::RemoveShard => self.remove_shard(arguments).await.map(|()| void()),
-            Administration::AddReplica => self.add_replica(arguments).await,
-            Administration::RemoveReplica => self.remove_replica(arguments).await.map(|()| void()),
-            Administration::Promote => {
-                self.promote(arguments, arguments.maybe_node(1)?, arguments.boolean(2)?).await
-            }
-            Administration::Transfer => {
-                self.promote(arguments, Some(arguments.node(1)?), false).await
-            }
-            Administration::VerifyReplicas => self.verify_replicas(arguments).await,
-            Administration::SetReplication => {
-                self.set_replication(arguments).await.map(|()| void())
-            }
-            Administration::EndStandby => self.end_standby(arguments).await,
-            Administration::Position => self.position().await,
-            Administration::WaitForPosition => self.wait_for_position(arguments).await,
-            Administration::MeasureRecall => self.measure_recall(arguments).await,
-            Administration::BackupBegin => self.backup_begin().await,
-            Administration::BackupRead => self.backup_read(arguments).await,
+async fn call_administration(
+    session: &mut Session,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    match arguments.function.id {
+        Administration::SplitRange => split_range(session, arguments).await.map(|()| void()),
+        Administration::MergeRanges => merge_ranges(session, arguments).await.map(|()| void()),
+        Administration::CreateDistributedTable => {
+            create_distributed_table(session, arguments).await.map(|()| void())
         }
+        Administration::CreateReferenceTable => {
+            create_reference_table(session, arguments).await.map(|()| void())
+        }
+        Administration::UndistributeTable => {
+            undistribute_table(session, arguments).await.map(|()| void())
+        }
+        Administration::MoveSlots => move_slots(&session.gateway, arguments).await,
+        Administration::MoveRange => move_range(session, arguments).await,
+        Administration::MoveSchema => move_schema(session, arguments).await,
+        Administration::RebalancePlan => rebalance_plan(session, arguments).await,
+        Administration::RebalanceStart => rebalance_start(&session.gateway, arguments).await,
+        Administration::RebalanceStop => rebalance_stop(&session.gateway).await,
+        Administration::RebalanceStatus => rebalance_status(session).await,
+        Administration::Retry => retry_move(&session.gateway, arguments).await.map(|()| void()),
+        Administration::Abort => abort_move(&session.gateway, arguments).await.map(|()| void()),
+        Administration::Verify => verify_move(&session.gateway, arguments).await,
+        Administration::AddShard => add_shard(&session.gateway, arguments).await,
+        Administration::DrainShard => drain_shard(&session.gateway, arguments).await,
+        Administration::RemoveShard => {
+            remove_shard(&session.gateway, arguments).await.map(|()| void())
+        }
+        Administration::AddReplica => add_replica(&session.gateway, arguments).await,
+        Administration::RemoveReplica => {
+            remove_replica(&session.gateway, arguments).await.map(|()| void())
+        }
+        Administration::Promote => {
+            promote_replica(session, arguments, arguments.maybe_node(1)?, arguments.boolean(2)?)
+                .await
+        }
+        Administration::Transfer => {
+            promote_replica(session, arguments, Some(arguments.node(1)?), false).await
+        }
+        Administration::VerifyReplicas => verify_replicas(&session.gateway, arguments).await,
+        Administration::SetReplication => {
+            set_replication(&session.gateway, arguments).await.map(|()| void())
+        }
+        Administration::EndStandby => end_standby(&session.gateway, arguments).await,
+        Administration::Position => position(&session.gateway).await,
+        Administration::WaitForPosition => wait_for_position(session, arguments).await,
+        Administration::MeasureRecall => measure_recall(session, arguments).await,
+        Administration::BackupBegin => backup_begin(&session.gateway).await,
+        Administration::BackupRead => backup_read(&session.gateway, arguments).await,
     }
 }
 

@@ -5,45 +5,53 @@ use cortex_planner::catalog::{Catalog, placement};
 use cortex_shard_api::{Oid, key::KeyOrder, value::text};
 
 use super::Arguments;
-use crate::{cluster::catalog::objects, error::PgError, exec::session::Session};
+use crate::{
+    cluster::catalog::objects,
+    error::PgError,
+    exec::{ddl::begin_schema_change, session::Session},
+};
 
-impl Session {
-    pub(super) async fn split_range(&mut self, arguments: &Arguments) -> Result<(), PgError> {
-        let (table, at) = (arguments.oid(0)?, arguments.text(1)?);
-        let at = self.range_bound(table, at)?;
-        self.edit_catalog(table, |catalog| placement::split_range(catalog, table, at)).await
-    }
+pub(super) async fn split_range(
+    session: &mut Session,
+    arguments: &Arguments,
+) -> Result<(), PgError> {
+    let (table, at) = (arguments.oid(0)?, arguments.text(1)?);
+    let at = range_bound(session, table, at)?;
+    edit_catalog(session, table, |catalog| placement::split_range(catalog, table, at)).await
+}
 
-    pub(super) async fn merge_ranges(&mut self, arguments: &Arguments) -> Result<(), PgError> {
-        let (table, at) = (arguments.oid(0)?, arguments.text(1)?);
-        let at = self.range_bound(table, at)?;
-        self.edit_catalog(table, |catalog| placement::merge_ranges(catalog, table, &at)).await
-    }
+pub(super) async fn merge_ranges(
+    session: &mut Session,
+    arguments: &Arguments,
+) -> Result<(), PgError> {
+    let (table, at) = (arguments.oid(0)?, arguments.text(1)?);
+    let at = range_bound(session, table, at)?;
+    edit_catalog(session, table, |catalog| placement::merge_ranges(catalog, table, &at)).await
+}
 
-    /// Encodes a shard key value of a range table as a bound in its shard map.
-    pub(super) fn range_bound(&self, table: Oid, at: &str) -> Result<Vec<u8>, PgError> {
-        let catalog = self.catalog();
-        let column = placement::range_column(&catalog, table)?;
-        let value = text::parse(column.ty, at, &self.eval_context().settings)?;
-        let mut bytes = Vec::new();
-        cortex_shard_api::key::encode_datum(&mut bytes, &value, column.ty, KeyOrder::default());
-        Ok(bytes)
-    }
+/// Encodes a shard key value of a range table as a bound in its shard map.
+pub(super) fn range_bound(session: &Session, table: Oid, at: &str) -> Result<Vec<u8>, PgError> {
+    let catalog = session.catalog();
+    let column = placement::range_column(&catalog, table)?;
+    let value = text::parse(column.ty, at, &session.eval_context().settings)?;
+    let mut bytes = Vec::new();
+    cortex_shard_api::key::encode_datum(&mut bytes, &value, column.ty, KeyOrder::default());
+    Ok(bytes)
+}
 
-    /// Changes a table in the transaction's version of the catalog.
-    async fn edit_catalog(
-        &mut self,
-        table: Oid,
-        edit: impl FnOnce(&mut Catalog) -> Result<(), cortex_planner::PlanError>,
-    ) -> Result<(), PgError> {
-        self.ensure_transaction();
-        self.begin_schema_change().await?;
-        let limit = self.settings.lock_timeout();
-        self.advisory().lock_object(objects::table(table), limit).await?;
-        let Some(ddl) = &mut self.ddl else {
-            return Err(PgError::internal("a schema change without its transaction"));
-        };
-        ddl.catch_up().await?;
-        ddl.edit(edit)
-    }
+/// Changes a table in the transaction's version of the catalog.
+async fn edit_catalog(
+    session: &mut Session,
+    table: Oid,
+    edit: impl FnOnce(&mut Catalog) -> Result<(), cortex_planner::PlanError>,
+) -> Result<(), PgError> {
+    session.ensure_transaction();
+    begin_schema_change(session).await?;
+    let limit = session.settings.lock_timeout();
+    session.advisory().lock_object(objects::table(table), limit).await?;
+    let Some(ddl) = &mut session.ddl else {
+        return Err(PgError::internal("a schema change without its transaction"));
+    };
+    ddl.catch_up().await?;
+    ddl.edit(edit)
 }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -24,7 +25,7 @@ use crate::{
         promotion::{Asked, POLL, ask, not_now},
     },
     error::{PgError, SqlState},
-    exec::session::Session,
+    exec::session::shared::Gateway,
 };
 
 /// Maximum time that a comparison blocks writers, and the number of attempts.
@@ -54,125 +55,130 @@ fn choose_node(members: &Members, shard: ShardId) -> Option<NodeId> {
     best.map(|process| process.node)
 }
 
-impl Session {
-    pub(super) fn check_has_processes(&self, members: &Members) -> Result<(), PgError> {
-        if members.shards().any(|shard| !shard.address.is_empty()) {
-            return Ok(());
-        }
-        Err(PgError::unsupported(
-            "the shards of this database are in one process, and have no replicas",
-            "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb \
-             gateway --join.",
-        ))
+pub(super) fn check_has_processes(members: &Members) -> Result<(), PgError> {
+    if members.shards().any(|shard| !shard.address.is_empty()) {
+        return Ok(());
     }
+    Err(PgError::unsupported(
+        "the shards of this database are in one process, and have no replicas",
+        "Run shards as processes: cortexdb meta, cortexdb shard --join, cortexdb \
+         gateway --join.",
+    ))
+}
 
-    pub(super) fn check_shard(&self, members: &Members, shard: ShardId) -> Result<(), PgError> {
-        if members.replicas_of(shard).next().is_some() {
-            return Ok(());
-        }
-        Err(PgError::new(SqlState::INVALID_PARAMETER_VALUE, format!("there is no shard {shard}")))
+pub(super) fn check_shard(members: &Members, shard: ShardId) -> Result<(), PgError> {
+    if members.replicas_of(shard).next().is_some() {
+        return Ok(());
     }
+    Err(PgError::new(SqlState::INVALID_PARAMETER_VALUE, format!("there is no shard {shard}")))
+}
 
-    pub(super) async fn add_replica(&mut self, arguments: &Arguments) -> Result<Vec<Row>, PgError> {
-        let (shard, wait) = (arguments.shard(0)?, arguments.boolean(2)?);
-        let cluster = self.gateway.store.cluster().clone();
-        let members = cluster.fresh_members().await?;
-        self.check_has_processes(&members)?;
-        self.check_shard(&members, shard)?;
-        if shard == ShardId::META {
-            return Err(not_now("only meta processes hold the meta shard".to_owned())
-                .with_hint("Start another meta process: cortexdb meta --join META."));
-        }
-        let node = match arguments.maybe_node(1)? {
-            Some(node) => node,
-            None => choose_node(&members, shard).ok_or_else(|| {
-                not_now(format!("every node that is up has a replica of shard {shard}")).with_hint(
-                    format!(
-                        "Start another process: cortexdb shard --join META --replica-of {shard}."
-                    ),
-                )
-            })?,
-        };
-        cluster.meta().change_replicas(shard, ReplicaChange::Add(node)).await?;
-        while wait && !has_caught_up(&cluster, shard, node).await? {
-            tokio::time::sleep(10 * POLL).await;
-        }
-        Ok(vec![vec![Datum::Int4(node.0 as i32)]])
+pub(super) async fn add_replica(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let (shard, wait) = (arguments.shard(0)?, arguments.boolean(2)?);
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    if shard == ShardId::META {
+        return Err(not_now("only meta processes hold the meta shard".to_owned())
+            .with_hint("Start another meta process: cortexdb meta --join META."));
     }
+    let node = match arguments.maybe_node(1)? {
+        Some(node) => node,
+        None => choose_node(&members, shard).ok_or_else(|| {
+            not_now(format!("every node that is up has a replica of shard {shard}")).with_hint(
+                format!("Start another process: cortexdb shard --join META --replica-of {shard}."),
+            )
+        })?,
+    };
+    cluster.meta().change_replicas(shard, ReplicaChange::Add(node)).await?;
+    while wait && !has_caught_up(&cluster, shard, node).await? {
+        tokio::time::sleep(10 * POLL).await;
+    }
+    Ok(vec![vec![Datum::Int4(node.0 as i32)]])
+}
 
-    pub(super) async fn remove_replica(&mut self, arguments: &Arguments) -> Result<(), PgError> {
-        let (shard, node) = (arguments.shard(0)?, arguments.node(1)?);
-        let cluster = self.gateway.store.cluster().clone();
-        let members = cluster.fresh_members().await?;
-        self.check_has_processes(&members)?;
-        self.check_shard(&members, shard)?;
-        let replica = members.replicas_of(shard).find(|it| it.node == node);
-        let change = ReplicaChange::Remove(node);
-        let change = match replica {
-            // Remove one voter at a time: a majority of the remaining voters must have all
-            // committed entries.
-            Some(it) if it.votes && shard != ShardId::META => {
-                let is_away = it.state == MemberState::Down;
-                let wait = if is_away { AWAY_WAIT } else { VOTERS_WAIT };
-                match settled_voters(&cluster, shard, wait).await {
-                    Ok(voters) => change.only_while(voters),
-                    // A leader that has lost its quorum cannot regain it until the unreachable
-                    // voters are removed.
-                    Err(_) if is_away => change,
-                    Err(error) => return Err(error),
-                }
+pub(super) async fn remove_replica(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<(), PgError> {
+    let (shard, node) = (arguments.shard(0)?, arguments.node(1)?);
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    let replica = members.replicas_of(shard).find(|it| it.node == node);
+    let change = ReplicaChange::Remove(node);
+    let change = match replica {
+        // Remove one voter at a time: a majority of the remaining voters must have all
+        // committed entries.
+        Some(it) if it.votes && shard != ShardId::META => {
+            let is_away = it.state == MemberState::Down;
+            let wait = if is_away { AWAY_WAIT } else { VOTERS_WAIT };
+            match settled_voters(&cluster, shard, wait).await {
+                Ok(voters) => change.only_while(voters),
+                // A leader that has lost its quorum cannot regain it until the unreachable
+                // voters are removed.
+                Err(_) if is_away => change,
+                Err(error) => return Err(error),
             }
-            Some(_) | None => change,
-        };
-        cluster.meta().change_replicas(shard, change).await?;
-        await_voters(&cluster, shard).await
-    }
-
-    pub(super) async fn set_replication(&mut self, arguments: &Arguments) -> Result<(), PgError> {
-        let (shard, mode) = (arguments.shard(0)?, arguments.text(1)?);
-        let votes = match mode.to_ascii_lowercase().as_str() {
-            "raft" => true,
-            "async" => false,
-            _ => {
-                return Err(PgError::new(
-                    SqlState::INVALID_PARAMETER_VALUE,
-                    format!("unrecognized replication mode \"{mode}\""),
-                )
-                .with_hint("Use 'async' or 'raft'."));
-            }
-        };
-        let cluster = self.gateway.store.cluster().clone();
-        let members = cluster.fresh_members().await?;
-        self.check_has_processes(&members)?;
-        self.check_shard(&members, shard)?;
-        cluster.meta().change_replicas(shard, ReplicaChange::Elect(votes)).await?;
-        await_voters(&cluster, shard).await
-    }
-
-    pub(super) async fn verify_replicas(
-        &mut self,
-        arguments: &Arguments,
-    ) -> Result<Vec<Row>, PgError> {
-        let shard = arguments.shard(0)?;
-        let cluster = self.gateway.store.cluster().clone();
-        let members = cluster.fresh_members().await?;
-        self.check_has_processes(&members)?;
-        self.check_shard(&members, shard)?;
-        let asked = ask(&|shard, address| cluster.replica(shard, address), &members, shard).await?;
-        if let Some(away) = asked.iter().find(|it| it.status.is_none()) {
-            return Err(not_now(format!("node {} does not answer", away.replica.node)));
         }
-        let sums = checksums(&asked).await?;
-        let row = |(asked, sum): (&Asked, &StateChecksum)| {
-            vec![
-                Datum::Int4(asked.replica.node.0 as i32),
-                Datum::Int8(sum.entries as i64),
-                Datum::Int8(sum.checksum as i64),
-                Datum::Bool(sums.first() == Some(sum)),
-            ]
-        };
-        Ok(asked.iter().zip(&sums).map(row).collect())
+        Some(_) | None => change,
+    };
+    cluster.meta().change_replicas(shard, change).await?;
+    await_voters(&cluster, shard).await
+}
+
+pub(super) async fn set_replication(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<(), PgError> {
+    let (shard, mode) = (arguments.shard(0)?, arguments.text(1)?);
+    let votes = match mode.to_ascii_lowercase().as_str() {
+        "raft" => true,
+        "async" => false,
+        _ => {
+            return Err(PgError::new(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("unrecognized replication mode \"{mode}\""),
+            )
+            .with_hint("Use 'async' or 'raft'."));
+        }
+    };
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    cluster.meta().change_replicas(shard, ReplicaChange::Elect(votes)).await?;
+    await_voters(&cluster, shard).await
+}
+
+pub(super) async fn verify_replicas(
+    gateway: &Arc<Gateway>,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let shard = arguments.shard(0)?;
+    let cluster = gateway.store.cluster().clone();
+    let members = cluster.fresh_members().await?;
+    check_has_processes(&members)?;
+    check_shard(&members, shard)?;
+    let asked = ask(&|shard, address| cluster.replica(shard, address), &members, shard).await?;
+    if let Some(away) = asked.iter().find(|it| it.status.is_none()) {
+        return Err(not_now(format!("node {} does not answer", away.replica.node)));
     }
+    let sums = checksums(&asked).await?;
+    let row = |(asked, sum): (&Asked, &StateChecksum)| {
+        vec![
+            Datum::Int4(asked.replica.node.0 as i32),
+            Datum::Int8(sum.entries as i64),
+            Datum::Int8(sum.checksum as i64),
+            Datum::Bool(sums.first() == Some(sum)),
+        ]
+    };
+    Ok(asked.iter().zip(&sums).map(row).collect())
 }
 
 /// Waits until all live replicas are voters and the leader has adopted that set, or until the shard

@@ -1,6 +1,6 @@
 //! Exposes the result of a call as a relation that the rest of the statement reads.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arrow::{
     datatypes::{Schema, SchemaRef},
@@ -19,6 +19,7 @@ use datafusion::{
     logical_expr::{Expr, TableType},
     physical_plan::ExecutionPlan,
 };
+use parking_lot::Mutex;
 
 use crate::{error::PgError, system_catalog::administration::Function};
 
@@ -56,7 +57,7 @@ impl ResultTable {
             .map_err(|error| {
                 PgError::internal(format!("rows of {}: {error}", self.function.name))
             })?;
-        *self.rows.lock().unwrap_or_else(PoisonError::into_inner) = batch;
+        *self.rows.lock() = batch;
         Ok(())
     }
 }
@@ -78,7 +79,7 @@ impl TableProvider for ResultTable {
         _filters: &[Expr],
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let batch = self.rows.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let batch = self.rows.lock().clone();
         let exec = MemorySourceConfig::try_new_exec(
             &[vec![batch]],
             self.schema.clone(),

@@ -24,81 +24,82 @@ use crate::{
     error::PgError,
     exec::{
         session::{Session, functions::SessionHandle, scope::LentScope},
-        write::{Attempt, InsertSender, WriteRun, defaults::RowMaker, related},
+        transaction::constraints::deferred,
+        write::{
+            Attempt, InsertSender, WriteRun, defaults::RowMaker, related, table_lock::share_table,
+            written_as,
+        },
     },
     parse,
     statement::{CopyShape, CopySink, Execution},
 };
 
-impl Session {
-    pub(super) async fn copy_from(
-        &mut self,
-        table: &Arc<Table>,
-        positions: Vec<usize>,
-        given: &parse::CopyOptions,
-        filter: Option<ScalarExpr>,
-    ) -> Result<Execution, PgError> {
-        if table.descriptor.shards() != [ShardId::TEMPORARY] {
-            self.refuse_in_read_only("COPY FROM")?;
-        }
-        let target = CopyTarget {
-            table: table.descriptor.name.clone(),
-            columns: positions
-                .iter()
-                .map(|position| {
-                    let column = &table.descriptor.columns[*position];
-                    CopyColumn { name: column.name.clone(), ty: column.ty }
-                })
-                .collect(),
-        };
-        let (format, options) = options::resolve(given, &target)?;
-        let shape = CopyShape { binary: format == CopyFormat::Binary, columns: positions.len() };
-        let target = Arc::new(target);
-        let mut reader = CopyReader::new(format, target.clone(), options);
-        let input = match &mut reader {
-            CopyReader::Binary(reader) => {
-                reader.encoding = self.settings.client_encoding();
-                None
-            }
-            CopyReader::Text(_) | CopyReader::Csv(_) => {
-                let encoding = given.encoding.unwrap_or(self.settings.client_encoding());
-                Some(CopyInput::new(encoding, target))
-            }
-        };
-        self.ensure_transaction().next_mark();
-        self.share_table(&table.descriptor, false).await?;
-        let catalog = self.catalog();
-        let related = related(&catalog, table);
-        let run = WriteRun {
-            table: self.written_as(table),
-            deferred: self.deferred(&catalog, table, &related),
-            related,
-            parameters: Arc::from(Vec::<Datum>::new()),
-            types: Vec::new(),
-            eval: self.eval_context(),
-            returning: false,
-            joined: 0,
-            autocommit: false,
-        };
-        let width = table.descriptor.columns.len();
-        let defaults = (0..width).filter(|position| !positions.contains(position));
-        let defaults = defaults.map(|position| (position, table.default_of(position)));
-        let (default_positions, default_exprs) =
-            defaults.filter(|(_, expr)| !is_null(expr)).unzip();
-        let layout = Layout { width, positions, settings: run.eval.settings.clone() };
-        let sink = Sink {
-            default_positions,
-            default_exprs,
-            filter,
-            sender: Some(InsertSender::new(OnConflict::Fail)),
-            reader: RowReader::spawn(reader, input, layout),
-            run,
-            rows: 0,
-            functions: self.functions.clone(),
-            lent: self.lend(),
-        };
-        Ok(Execution::CopyIn { format: shape, sink: Box::new(sink) })
+pub(super) async fn copy_from(
+    session: &mut Session,
+    table: &Arc<Table>,
+    positions: Vec<usize>,
+    given: &parse::CopyOptions,
+    filter: Option<ScalarExpr>,
+) -> Result<Execution, PgError> {
+    if table.descriptor.shards() != [ShardId::TEMPORARY] {
+        session.refuse_in_read_only("COPY FROM")?;
     }
+    let target = CopyTarget {
+        table: table.descriptor.name.clone(),
+        columns: positions
+            .iter()
+            .map(|position| {
+                let column = &table.descriptor.columns[*position];
+                CopyColumn { name: column.name.clone(), ty: column.ty }
+            })
+            .collect(),
+    };
+    let (format, options) = options::resolve(given, &target)?;
+    let shape = CopyShape { binary: format == CopyFormat::Binary, columns: positions.len() };
+    let target = Arc::new(target);
+    let mut reader = CopyReader::new(format, target.clone(), options);
+    let input = match &mut reader {
+        CopyReader::Binary(reader) => {
+            reader.encoding = session.settings.client_encoding();
+            None
+        }
+        CopyReader::Text(_) | CopyReader::Csv(_) => {
+            let encoding = given.encoding.unwrap_or(session.settings.client_encoding());
+            Some(CopyInput::new(encoding, target))
+        }
+    };
+    session.ensure_transaction().next_mark();
+    share_table(session, &table.descriptor, false).await?;
+    let catalog = session.catalog();
+    let related = related(&catalog, table);
+    let run = WriteRun {
+        table: written_as(session, table),
+        deferred: deferred(session, &catalog, table, &related),
+        related,
+        parameters: Arc::from(Vec::<Datum>::new()),
+        types: Vec::new(),
+        eval: session.eval_context(),
+        returning: false,
+        joined: 0,
+        autocommit: false,
+    };
+    let width = table.descriptor.columns.len();
+    let defaults = (0..width).filter(|position| !positions.contains(position));
+    let defaults = defaults.map(|position| (position, table.default_of(position)));
+    let (default_positions, default_exprs) = defaults.filter(|(_, expr)| !is_null(expr)).unzip();
+    let layout = Layout { width, positions, settings: run.eval.settings.clone() };
+    let sink = Sink {
+        default_positions,
+        default_exprs,
+        filter,
+        sender: Some(InsertSender::new(OnConflict::Fail)),
+        reader: RowReader::spawn(reader, input, layout),
+        run,
+        rows: 0,
+        functions: session.functions.clone(),
+        lent: session.lend(),
+    };
+    Ok(Execution::CopyIn { format: shape, sink: Box::new(sink) })
 }
 
 fn is_null(expr: &ScalarExpr) -> bool {

@@ -17,6 +17,10 @@ use cortex_planner::{
 use cortex_shard_api::ScalarExpr;
 use sqlparser::ast::Expr;
 
+use self::{
+    from::copy_from,
+    to::{copy_query_to, copy_table_to},
+};
 use super::{retry::schema_change::RERUNS_MAX, session::Session};
 use crate::{
     error::{PgError, SqlState},
@@ -24,106 +28,103 @@ use crate::{
     statement::Execution,
 };
 
-impl Session {
-    pub async fn run_copy(
-        &mut self,
-        copy: &CopyStatement,
-        parsed: &Parsed,
-        autocommit: bool,
-    ) -> Result<Execution, PgError> {
-        if let CopySource::Table { name, .. } = &copy.source {
-            self.shared_catalog().check_database_of(name)?;
-        }
-        match (&copy.source, copy.direction) {
-            (CopySource::Table { name, columns }, CopyDirection::FromStdin) => {
-                for _ in 0..RERUNS_MAX {
-                    let table = self.copy_table(name)?;
-                    let positions = column_positions(&table, columns)?;
-                    let filter =
-                        copy.filter.as_ref().map(|it| self.bind_filter(&table, it, parsed));
-                    let filter =
-                        filter.transpose().map_err(|error| error.shifted(parsed.offset))?;
-                    match self.copy_from(&table, positions, &copy.options, filter).await {
-                        // The table changed during the wait for its lock. No data has been
-                        // requested yet.
-                        Err(error) if error.is_stale => {}
-                        done => return done,
-                    }
+pub(crate) async fn run_copy(
+    session: &mut Session,
+    copy: &CopyStatement,
+    parsed: &Parsed,
+    autocommit: bool,
+) -> Result<Execution, PgError> {
+    if let CopySource::Table { name, .. } = &copy.source {
+        session.shared_catalog().check_database_of(name)?;
+    }
+    match (&copy.source, copy.direction) {
+        (CopySource::Table { name, columns }, CopyDirection::FromStdin) => {
+            for _ in 0..RERUNS_MAX {
+                let table = copy_table(session, name)?;
+                let positions = column_positions(&table, columns)?;
+                let filter =
+                    copy.filter.as_ref().map(|it| bind_filter(session, &table, it, parsed));
+                let filter = filter.transpose().map_err(|error| error.shifted(parsed.offset))?;
+                match copy_from(session, &table, positions, &copy.options, filter).await {
+                    // The table changed during the wait for its lock. No data has been
+                    // requested yet.
+                    Err(error) if error.is_stale => {}
+                    done => return done,
                 }
-                Err(PgError::new(
-                    SqlState::SERIALIZATION_FAILURE,
-                    format!(
-                        "could not start COPY: the schema of \"{}\" keeps changing",
-                        name.join(".")
-                    ),
-                )
-                .with_hint("Run the statement again."))
             }
-            (CopySource::Table { name, columns }, CopyDirection::ToStdout) => {
-                self.copy_table_to(name, columns, &copy.options).await
-            }
-            (CopySource::Query(query), CopyDirection::ToStdout) => {
-                self.copy_query_to(&parsed.sql, query, &copy.options, autocommit).await
-            }
-            (CopySource::Query(_), CopyDirection::FromStdin) => {
-                Err(PgError::internal("COPY FROM into a query passed the parser"))
-            }
-        }
-    }
-
-    /// Binds the WHERE condition of COPY FROM over a row of the table.
-    fn bind_filter(
-        &self,
-        table: &Arc<Table>,
-        filter: &Expr,
-        parsed: &Parsed,
-    ) -> Result<ScalarExpr, PgError> {
-        let (namespace, settings) = (self.namespace(), self.eval_context().settings);
-        let mut binder = Binder::new(&namespace, &settings, parsed.sql.clone(), Vec::new());
-        let bound = binder.bind_predicate(filter, &Scope::of_table(table, None), Clause::Where)?;
-        if !binder.parameters.is_empty() {
-            let message = format!("there is no parameter ${}", binder.parameters.len());
-            return Err(PlanError::new(PlanErrorKind::UndefinedParameter, message).into());
-        }
-        // The shard computes generated columns, after the condition.
-        let mut is_generated = |expr: &TypedExpr| {
-            matches!(&expr.kind, Kind::Column { column, .. }
-                if table.descriptor.generation(column.position).is_some())
-        };
-        if bound.any(&mut is_generated) {
-            return Err(PgError::new(
-                SqlState::INVALID_COLUMN_REFERENCE,
-                "generated columns are not supported in COPY FROM WHERE conditions",
-            ));
-        }
-        bound.to_row_scalar().ok_or_else(|| {
-            let what = if bound.has_subquery() { "subquery" } else { "this expression" };
-            PgError::unsupported(
-                format!("cannot use {what} in COPY FROM WHERE condition"),
-                "Copy into a temporary table, then use INSERT ... SELECT ... WHERE.",
+            Err(PgError::new(
+                SqlState::SERIALIZATION_FAILURE,
+                format!(
+                    "could not start COPY: the schema of \"{}\" keeps changing",
+                    name.join(".")
+                ),
             )
-        })
-    }
-
-    /// The table that data is copied into.
-    fn copy_table(&self, name: &[String]) -> Result<Arc<Table>, PgError> {
-        let (schema, relation) = split(name)?;
-        match self.namespace().relation(schema, relation) {
-            Some(Relation::Table(table))
-                if self.catalog().materialized(table.descriptor.oid).is_some() =>
-            {
-                Err(PgError::new(
-                    SqlState::WRONG_OBJECT_TYPE,
-                    format!("cannot copy to materialized view \"{relation}\""),
-                ))
-            }
-            Some(Relation::Table(table)) => Ok(table),
-            Some(_) => Err(PgError::new(
-                SqlState::WRONG_OBJECT_TYPE,
-                format!("cannot copy to non-table relation \"{relation}\""),
-            )),
-            None => Err(undefined(name)),
+            .with_hint("Run the statement again."))
         }
+        (CopySource::Table { name, columns }, CopyDirection::ToStdout) => {
+            copy_table_to(session, name, columns, &copy.options).await
+        }
+        (CopySource::Query(query), CopyDirection::ToStdout) => {
+            copy_query_to(session, &parsed.sql, query, &copy.options, autocommit).await
+        }
+        (CopySource::Query(_), CopyDirection::FromStdin) => {
+            Err(PgError::internal("COPY FROM into a query passed the parser"))
+        }
+    }
+}
+
+/// Binds the WHERE condition of COPY FROM over a row of the table.
+fn bind_filter(
+    session: &Session,
+    table: &Arc<Table>,
+    filter: &Expr,
+    parsed: &Parsed,
+) -> Result<ScalarExpr, PgError> {
+    let (namespace, settings) = (session.namespace(), session.eval_context().settings);
+    let mut binder = Binder::new(&namespace, &settings, parsed.sql.clone(), Vec::new());
+    let bound = binder.bind_predicate(filter, &Scope::of_table(table, None), Clause::Where)?;
+    if !binder.parameters.is_empty() {
+        let message = format!("there is no parameter ${}", binder.parameters.len());
+        return Err(PlanError::new(PlanErrorKind::UndefinedParameter, message).into());
+    }
+    // The shard computes generated columns, after the condition.
+    let mut is_generated = |expr: &TypedExpr| {
+        matches!(&expr.kind, Kind::Column { column, .. }
+            if table.descriptor.generation(column.position).is_some())
+    };
+    if bound.any(&mut is_generated) {
+        return Err(PgError::new(
+            SqlState::INVALID_COLUMN_REFERENCE,
+            "generated columns are not supported in COPY FROM WHERE conditions",
+        ));
+    }
+    bound.to_row_scalar().ok_or_else(|| {
+        let what = if bound.has_subquery() { "subquery" } else { "this expression" };
+        PgError::unsupported(
+            format!("cannot use {what} in COPY FROM WHERE condition"),
+            "Copy into a temporary table, then use INSERT ... SELECT ... WHERE.",
+        )
+    })
+}
+
+/// The table that data is copied into.
+fn copy_table(session: &Session, name: &[String]) -> Result<Arc<Table>, PgError> {
+    let (schema, relation) = split(name)?;
+    match session.namespace().relation(schema, relation) {
+        Some(Relation::Table(table))
+            if session.catalog().materialized(table.descriptor.oid).is_some() =>
+        {
+            Err(PgError::new(
+                SqlState::WRONG_OBJECT_TYPE,
+                format!("cannot copy to materialized view \"{relation}\""),
+            ))
+        }
+        Some(Relation::Table(table)) => Ok(table),
+        Some(_) => Err(PgError::new(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("cannot copy to non-table relation \"{relation}\""),
+        )),
+        None => Err(undefined(name)),
     }
 }
 

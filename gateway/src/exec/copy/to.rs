@@ -26,131 +26,135 @@ use crate::{
     encode::{self, rows::check_row_width, text::TextContext},
     error::{PgError, SqlState},
     exec::{
-        plans::plan::Plan,
-        read::rows::BatchRows,
-        retry::schema_change::{Attempts, RERUNS_MAX},
+        plans::{plan::Plan, prepare::bind_copied},
+        read::{
+            fast::{run_fast_row, run_fast_select},
+            fast_search::run_fast_search,
+            query::run_select,
+            rows::BatchRows,
+        },
+        retry::schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of},
         session::{Session, functions::SessionHandle},
         transaction::snapshots::schema_changed,
+        write::run_write,
     },
     parse,
     statement::{CopyShape, CopyStream, Execution, RowSource},
 };
 
-impl Session {
-    /// Runs `COPY table [(columns)] TO` as a query over the table.
-    pub(super) async fn copy_table_to(
-        &mut self,
-        name: &[String],
-        columns: &[String],
-        given: &parse::CopyOptions,
-    ) -> Result<Execution, PgError> {
-        let (schema, relation) = split(name)?;
-        let from = match schema {
-            Some(schema) => format!("{}.{}", in_quotes(schema), in_quotes(relation)),
-            None => in_quotes(relation),
-        };
-        let list = match (columns, self.namespace().relation(schema, relation)) {
-            // The same columns as COPY FROM reads: generated ones are left out.
-            ([], Some(Relation::Table(table))) => {
-                let name = |position: usize| in_quotes(&table.descriptor.columns[position].name);
-                column_positions(&table, &[])?.into_iter().map(name).collect()
-            }
-            ([], _) => vec!["*".to_owned()],
-            (columns, _) => columns.iter().map(|column| in_quotes(column)).collect(),
-        };
-        let list = list.join(", ");
-        let sql: Arc<str> = format!("SELECT {list} FROM {from}").into();
-        let parsed = parse::parse_sql_text(&sql)?;
-        match parsed.first().map(|parsed| &*parsed.ast) {
-            Some(query) => {
-                // Positions in the generated query do not apply to the user's statement.
-                let copied = self.copy_query_to(&sql, query, given, false).await;
-                copied.map_err(|mut error| {
-                    error.position = None;
-                    error
-                })
-            }
-            None => Err(PgError::internal("COPY generated an invalid query")),
+/// Runs `COPY table [(columns)] TO` as a query over the table.
+pub(super) async fn copy_table_to(
+    session: &mut Session,
+    name: &[String],
+    columns: &[String],
+    given: &parse::CopyOptions,
+) -> Result<Execution, PgError> {
+    let (schema, relation) = split(name)?;
+    let from = match schema {
+        Some(schema) => format!("{}.{}", in_quotes(schema), in_quotes(relation)),
+        None => in_quotes(relation),
+    };
+    let list = match (columns, session.namespace().relation(schema, relation)) {
+        // The same columns as COPY FROM reads: generated ones are left out.
+        ([], Some(Relation::Table(table))) => {
+            let name = |position: usize| in_quotes(&table.descriptor.columns[position].name);
+            column_positions(&table, &[])?.into_iter().map(name).collect()
         }
-    }
-
-    /// COPY (query) TO.
-    pub(super) async fn copy_query_to(
-        &mut self,
-        sql: &Arc<str>,
-        query: &parse::Ast,
-        given: &parse::CopyOptions,
-        autocommit: bool,
-    ) -> Result<Execution, PgError> {
-        let execution = self.run_copied(sql, query, autocommit).await?;
-        let Execution::Rows { columns, rows, .. } = execution else {
-            return Err(PgError::internal("a query without rows"));
-        };
-        check_row_width(columns.len())?;
-        let target = CopyTarget {
-            table: String::new(),
-            columns: columns
-                .iter()
-                .map(|column| CopyColumn { name: column.name.clone(), ty: column.ty })
-                .collect(),
-        };
-        let (format, options) = options::resolve(given, &target)?;
-        let shape = CopyShape { binary: format == CopyFormat::Binary, columns: columns.len() };
-        let (settings, session) = (self.eval_context().settings, self.functions.clone());
-        let mut writer = RowWriter::new(format, &options, columns, settings, session);
-        writer.encoding = match given.encoding {
-            Some(encoding) if format != CopyFormat::Binary => encoding,
-            _ => self.settings.client_encoding(),
-        };
-        let data = written(writer, &target, rows);
-        Ok(Execution::CopyOut { format: shape, data })
-    }
-
-    /// Binds and runs the query of COPY (query) TO. Retries while the schema changes before the
-    /// first row.
-    async fn run_copied(
-        &mut self,
-        sql: &Arc<str>,
-        query: &parse::Ast,
-        autocommit: bool,
-    ) -> Result<Execution, PgError> {
-        let mut attempts = Attempts::new(self.catalog().version, BTreeSet::new());
-        let (mut reruns, mut held) = (0, None);
-        loop {
-            let plan = self.bind_copied(sql, query)?;
-            attempts.tables = self.tables_of(&plan);
-            let run = self.run_copied_once(plan, autocommit);
-            match run_holding(held, attempts.hold_limit(), run).await {
-                Err(error) if error.is_stale && self.snapshot().is_some() => {
-                    return Err(schema_changed());
-                }
-                Err(error) if error.is_stale && reruns < RERUNS_MAX => reruns += 1,
-                done => return done,
-            }
-            held = self.next_attempt(&mut attempts).await?;
+        ([], _) => vec!["*".to_owned()],
+        (columns, _) => columns.iter().map(|column| in_quotes(column)).collect(),
+    };
+    let list = list.join(", ");
+    let sql: Arc<str> = format!("SELECT {list} FROM {from}").into();
+    let parsed = parse::parse_sql_text(&sql)?;
+    match parsed.first().map(|parsed| &*parsed.ast) {
+        Some(query) => {
+            // Positions in the generated query do not apply to the user's statement.
+            let copied = copy_query_to(session, &sql, query, given, false).await;
+            copied.map_err(|mut error| {
+                error.position = None;
+                error
+            })
         }
+        None => Err(PgError::internal("COPY generated an invalid query")),
     }
+}
 
-    /// The rows of a query that COPY is to send.
-    async fn run_copied_once(
-        &mut self,
-        plan: Plan,
-        autocommit: bool,
-    ) -> Result<Execution, PgError> {
-        match plan {
-            Plan::FastRow(fast) => self.run_fast_row(&fast, &[]),
-            Plan::FastSelect(fast) => self.run_fast_select(&fast, &[]).await,
-            Plan::FastSearch(search) => self.run_fast_search(&search, &[], &[]).await,
-            Plan::Query(query) => self.run_select(&query, &[], &[]).await,
-            Plan::Write(write) if write.bound.result_columns().is_some() => {
-                self.run_write(&write, &[], Arc::from(Vec::new()), autocommit).await
+/// COPY (query) TO.
+pub(super) async fn copy_query_to(
+    session: &mut Session,
+    sql: &Arc<str>,
+    query: &parse::Ast,
+    given: &parse::CopyOptions,
+    autocommit: bool,
+) -> Result<Execution, PgError> {
+    let execution = run_copied(session, sql, query, autocommit).await?;
+    let Execution::Rows { columns, rows, .. } = execution else {
+        return Err(PgError::internal("a query without rows"));
+    };
+    check_row_width(columns.len())?;
+    let target = CopyTarget {
+        table: String::new(),
+        columns: columns
+            .iter()
+            .map(|column| CopyColumn { name: column.name.clone(), ty: column.ty })
+            .collect(),
+    };
+    let (format, options) = options::resolve(given, &target)?;
+    let shape = CopyShape { binary: format == CopyFormat::Binary, columns: columns.len() };
+    let (settings, functions) = (session.eval_context().settings, session.functions.clone());
+    let mut writer = RowWriter::new(format, &options, columns, settings, functions);
+    writer.encoding = match given.encoding {
+        Some(encoding) if format != CopyFormat::Binary => encoding,
+        _ => session.settings.client_encoding(),
+    };
+    let data = written(writer, &target, rows);
+    Ok(Execution::CopyOut { format: shape, data })
+}
+
+/// Binds and runs the query of COPY (query) TO. Retries while the schema changes before the
+/// first row.
+async fn run_copied(
+    session: &mut Session,
+    sql: &Arc<str>,
+    query: &parse::Ast,
+    autocommit: bool,
+) -> Result<Execution, PgError> {
+    let mut attempts = Attempts::new(session.catalog().version, BTreeSet::new());
+    let (mut reruns, mut held) = (0, None);
+    loop {
+        let plan = bind_copied(session, sql, query)?;
+        attempts.tables = tables_of(session, &plan);
+        let run = run_copied_once(session, plan, autocommit);
+        match run_holding(held, attempts.hold_limit(), run).await {
+            Err(error) if error.is_stale && session.snapshot().is_some() => {
+                return Err(schema_changed());
             }
-            _ => Err(PgError::new(
-                SqlState::FEATURE_NOT_SUPPORTED,
-                "COPY query must have a RETURNING clause",
-            )
-            .with_hint("Use a query, a pipeline, or a write with RETURNING.")),
+            Err(error) if error.is_stale && reruns < RERUNS_MAX => reruns += 1,
+            done => return done,
         }
+        held = next_attempt(session, &mut attempts).await?;
+    }
+}
+
+/// The rows of a query that COPY is to send.
+async fn run_copied_once(
+    session: &mut Session,
+    plan: Plan,
+    autocommit: bool,
+) -> Result<Execution, PgError> {
+    match plan {
+        Plan::FastRow(fast) => run_fast_row(session, &fast, &[]),
+        Plan::FastSelect(fast) => run_fast_select(session, &fast, &[]).await,
+        Plan::FastSearch(search) => run_fast_search(session, &search, &[], &[]).await,
+        Plan::Query(query) => run_select(session, &query, &[], &[]).await,
+        Plan::Write(write) if write.bound.result_columns().is_some() => {
+            run_write(session, &write, &[], Arc::from(Vec::new()), autocommit).await
+        }
+        _ => Err(PgError::new(
+            SqlState::FEATURE_NOT_SUPPORTED,
+            "COPY query must have a RETURNING clause",
+        )
+        .with_hint("Use a query, a pipeline, or a write with RETURNING.")),
     }
 }
 

@@ -22,6 +22,7 @@ use cortex_shard_api::{
     key,
 };
 
+use super::change_schema;
 use crate::{error::PgError, exec::session::Session};
 
 /// Rows of one transaction. Their writers wait for a few milliseconds.
@@ -33,60 +34,58 @@ const ROUNDS_MAX: usize = 16;
 /// How long a round waits for the catalog version that a shard already demands.
 const CATALOG_WAIT: Duration = Duration::from_secs(1);
 
-impl Session {
-    /// Commits several transactions, so the session must not be in one.
-    pub(crate) async fn convert_indexes(&mut self, oid: Oid) -> Result<(), PgError> {
-        for _ in 0..ROUNDS_MAX {
-            let Some(table) = self.unconverted(oid) else { return Ok(()) };
-            self.conversion_step(&table, ConversionStep::Begin).await?;
-            let version = self.gateway.store.version();
-            let Some(table) = self.unconverted(oid) else { return Ok(()) };
-            match self.fill_indexes(&table).await {
-                Ok(()) => {
-                    let pending = table.indexes.iter().filter(|it| it.state != IndexState::Public);
-                    let filled = pending.map(|index| index.storage).collect();
-                    let step = ConversionStep::Finish { filled, epoch: table.epoch() };
-                    self.conversion_step(&table, step).await?;
-                }
-                Err(error) if error.is_stale => {
-                    self.gateway.store.changed(version, CATALOG_WAIT).await;
-                }
-                Err(error) => return Err(error),
+/// Commits several transactions, so the session must not be in one.
+pub(crate) async fn convert_indexes(session: &mut Session, oid: Oid) -> Result<(), PgError> {
+    for _ in 0..ROUNDS_MAX {
+        let Some(table) = unconverted(session, oid) else { return Ok(()) };
+        conversion_step(session, &table, ConversionStep::Begin).await?;
+        let version = session.gateway.store.version();
+        let Some(table) = unconverted(session, oid) else { return Ok(()) };
+        match fill_indexes(session, &table).await {
+            Ok(()) => {
+                let pending = table.indexes.iter().filter(|it| it.state != IndexState::Public);
+                let filled = pending.map(|index| index.storage).collect();
+                let step = ConversionStep::Finish { filled, epoch: table.epoch() };
+                conversion_step(session, &table, step).await?;
             }
+            Err(error) if error.is_stale => {
+                session.gateway.store.changed(version, CATALOG_WAIT).await;
+            }
+            Err(error) => return Err(error),
         }
-        if self.unconverted(oid).is_none() {
-            return Ok(());
-        }
-        Err(PgError::schema_changed("The table kept changing while its indexes were converted."))
     }
+    if unconverted(session, oid).is_none() {
+        return Ok(());
+    }
+    Err(PgError::schema_changed("The table kept changing while its indexes were converted."))
+}
 
-    fn unconverted(&mut self, oid: Oid) -> Option<Arc<TableDescriptor>> {
-        self.look_at_catalog();
-        let table = self.catalog().tables.get(&oid)?.descriptor.clone();
-        needs_conversion(&table).then_some(table)
-    }
+fn unconverted(session: &mut Session, oid: Oid) -> Option<Arc<TableDescriptor>> {
+    session.look_at_catalog();
+    let table = session.catalog().tables.get(&oid)?.descriptor.clone();
+    needs_conversion(&table).then_some(table)
+}
 
-    async fn conversion_step(
-        &mut self,
-        table: &TableDescriptor,
-        step: ConversionStep,
-    ) -> Result<(), PgError> {
-        let schema = Some(table.schema.clone());
-        let name = QualifiedName { schema, name: table.name.clone(), position: None };
-        self.change_schema(&DdlCommand::ConvertIndexes { name, step }).await?;
-        self.commit().await?;
-        // A commit disables cancellation, but the rest of the conversion must stay cancellable.
-        self.shield.begin_statement();
-        Ok(())
-    }
+async fn conversion_step(
+    session: &mut Session,
+    table: &TableDescriptor,
+    step: ConversionStep,
+) -> Result<(), PgError> {
+    let schema = Some(table.schema.clone());
+    let name = QualifiedName { schema, name: table.name.clone(), position: None };
+    change_schema(session, &DdlCommand::ConvertIndexes { name, step }).await?;
+    session.commit().await?;
+    // A commit disables cancellation, but the rest of the conversion must stay cancellable.
+    session.shield.begin_statement();
+    Ok(())
+}
 
-    async fn fill_indexes(&mut self, table: &Arc<TableDescriptor>) -> Result<(), PgError> {
-        let filler = Filler { table, base: self.request_base() };
-        for shard in table.written_shards() {
-            filler.fill_shard(&*self.gateway.shards.get(shard)?).await?;
-        }
-        Ok(())
+async fn fill_indexes(session: &mut Session, table: &Arc<TableDescriptor>) -> Result<(), PgError> {
+    let filler = Filler { table, base: session.request_base() };
+    for shard in table.written_shards() {
+        filler.fill_shard(&*session.gateway.shards.get(shard)?).await?;
     }
+    Ok(())
 }
 
 struct Filler<'a> {

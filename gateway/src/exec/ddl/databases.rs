@@ -3,7 +3,10 @@
 //!
 //! `cortex_cluster::catalog::databases` changes the catalog.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use cortex_planner::{
     bind::ddl::DatabaseCommand,
@@ -14,7 +17,7 @@ use cortex_shard_api::Oid;
 use crate::{
     cluster::catalog::database_options::DatabaseOptions,
     error::{PgError, SqlState},
-    exec::session::Session,
+    exec::session::{Session, shared::Gateway},
 };
 
 /// Time to wait for other sessions to exit, as in PostgreSQL. A client does not wait for a closed
@@ -22,59 +25,57 @@ use crate::{
 const LEAVE_WAIT: Duration = Duration::from_secs(5);
 const LEAVE_STEP: Duration = Duration::from_millis(5);
 
-impl Session {
-    pub(crate) async fn change_databases(
-        &mut self,
-        command: &DatabaseCommand,
-        tag: &str,
-    ) -> Result<(), PgError> {
-        if self.in_block() {
-            let message = format!("{tag} cannot run inside a transaction block");
-            return Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message));
-        }
-        match command {
-            DatabaseCommand::Drop { name, force, .. } => self.await_unused(name, *force).await,
-            DatabaseCommand::Rename { name, .. } => self.await_unused(name, false).await,
-            DatabaseCommand::Create { .. } | DatabaseCommand::Owner { .. } => {}
-        }
-        let catalog = self.shared_catalog();
-        let role = catalog.role_by_name(self.functions.user()).map_or(SUPERUSER, |role| role.oid);
-        let in_use = |database| self.sessions_in(database).len();
-        self.gateway.store.change_databases(command, self.database, role, in_use).await?;
-        if let DatabaseCommand::Create { options, .. } = command {
-            for (message, detail) in DatabaseOptions::read(options)?.notices {
-                self.notice(message, detail, None);
-            }
-        }
-        Ok(())
+pub(crate) async fn change_databases(
+    session: &mut Session,
+    command: &DatabaseCommand,
+    tag: &str,
+) -> Result<(), PgError> {
+    if session.in_block() {
+        let message = format!("{tag} cannot run inside a transaction block");
+        return Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message));
     }
+    match command {
+        DatabaseCommand::Drop { name, force, .. } => await_unused(session, name, *force).await,
+        DatabaseCommand::Rename { name, .. } => await_unused(session, name, false).await,
+        DatabaseCommand::Create { .. } | DatabaseCommand::Owner { .. } => {}
+    }
+    let catalog = session.shared_catalog();
+    let role = catalog.role_by_name(session.functions.user()).map_or(SUPERUSER, |role| role.oid);
+    let in_use = |database| sessions_in(&session.gateway, database).len();
+    session.gateway.store.change_databases(command, session.database, role, in_use).await?;
+    if let DatabaseCommand::Create { options, .. } = command {
+        for (message, detail) in DatabaseOptions::read(options)?.notices {
+            session.notice(message, detail, None);
+        }
+    }
+    Ok(())
+}
 
-    /// Waits up to `LEAVE_WAIT` until the sessions of a database have ended. `force` terminates
-    /// them.
-    async fn await_unused(&self, name: &str, force: bool) {
-        let database = self.gateway.store.current().database_by_name(name);
-        // The current and the default database cannot be dropped, so there is no reason to wait.
-        let Some(database) = database.filter(|it| ![self.database, DATABASE].contains(it)) else {
+/// Waits up to `LEAVE_WAIT` until the sessions of a database have ended. `force` terminates
+/// them.
+async fn await_unused(session: &Session, name: &str, force: bool) {
+    let database = session.gateway.store.current().database_by_name(name);
+    // The current and the default database cannot be dropped, so there is no reason to wait.
+    let Some(database) = database.filter(|it| ![session.database, DATABASE].contains(it)) else {
+        return;
+    };
+    let since = Instant::now();
+    loop {
+        let sessions = sessions_in(&session.gateway, database);
+        if sessions.is_empty() || since.elapsed() >= LEAVE_WAIT {
             return;
-        };
-        let since = Instant::now();
-        loop {
-            let sessions = self.sessions_in(database);
-            if sessions.is_empty() || since.elapsed() >= LEAVE_WAIT {
-                return;
-            }
-            if force && let Some(connections) = self.gateway.connections() {
-                for process_id in sessions {
-                    connections.terminate(process_id);
-                }
-            }
-            tokio::time::sleep(LEAVE_STEP).await;
         }
+        if force && let Some(connections) = session.gateway.connections() {
+            for process_id in sessions {
+                connections.terminate(process_id);
+            }
+        }
+        tokio::time::sleep(LEAVE_STEP).await;
     }
+}
 
-    /// Returns the process IDs of this gateway's sessions in the database.
-    fn sessions_in(&self, database: Oid) -> Vec<i32> {
-        let sessions = self.gateway.activities.list().into_iter();
-        sessions.filter(|it| it.database == database).map(|it| it.process_id).collect()
-    }
+/// Returns the process IDs of this gateway's sessions in the database.
+fn sessions_in(gateway: &Arc<Gateway>, database: Oid) -> Vec<i32> {
+    let sessions = gateway.activities.list().into_iter();
+    sessions.filter(|it| it.database == database).map(|it| it.process_id).collect()
 }

@@ -23,23 +23,21 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A shard that is building an index may respond slowly.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
-impl Session {
-    /// Waits for a vector index that the statement has created and committed. The index exists even
-    /// if the wait is interrupted.
-    pub(crate) async fn await_index(&mut self, index: Oid) {
-        let (_shield, cancel) = self.shield.raise_cancellable();
-        self.show(|activity| activity.index = Some(index));
-        let waited = cancel.run_until_cancelled(built(&self.gateway.store, index)).await;
-        self.show(|activity| activity.index = None);
-        let reason = match waited {
-            Some(Ok(())) => return,
-            Some(Err(error)) => Some(error.message.clone()),
-            None => None,
-        };
-        let catalog = self.gateway.store.current();
-        if let Some((table, _)) = catalog.index(index) {
-            self.tell([still_building(&index_name(table, index), reason)]);
-        }
+/// Waits for a vector index that the statement has created and committed. The index exists even
+/// if the wait is interrupted.
+pub(crate) async fn await_index(session: &mut Session, index: Oid) {
+    let (_shield, cancel) = session.shield.raise_cancellable();
+    session.show(|activity| activity.index = Some(index));
+    let waited = cancel.run_until_cancelled(built(&session.gateway.store, index)).await;
+    session.show(|activity| activity.index = None);
+    let reason = match waited {
+        Some(Ok(())) => return,
+        Some(Err(error)) => Some(error.message.clone()),
+        None => None,
+    };
+    let catalog = session.gateway.store.current();
+    if let Some((table, _)) = catalog.index(index) {
+        session.tell([still_building(&index_name(table, index), reason)]);
     }
 }
 

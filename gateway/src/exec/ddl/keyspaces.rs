@@ -5,6 +5,7 @@ use cortex_planner::{
     cortexql::{self, Context},
 };
 
+use super::change_schema;
 use crate::{
     error::PgError,
     exec::session::Session,
@@ -12,46 +13,43 @@ use crate::{
     statement::Execution,
 };
 
-impl Session {
-    /// Runs USE.
-    pub(crate) fn run_use(&mut self, keyspace: &str) -> Result<Execution, PgError> {
-        self.set("cortex.keyspace", Some(keyspace), false)?;
-        self.sync_settings();
-        Ok(Execution::Command("USE".to_owned()))
-    }
+/// Runs USE.
+pub(crate) fn run_use(session: &mut Session, keyspace: &str) -> Result<Execution, PgError> {
+    session.set("cortex.keyspace", Some(keyspace), false)?;
+    session.sync_settings();
+    Ok(Execution::Command("USE".to_owned()))
+}
 
-    /// Creates the default keyspace if the statement uses it and it does not exist. Returns true if
-    /// it was created. The creation is part of the open transaction, or else commits immediately.
-    pub(crate) async fn ensure_default_keyspace(
-        &mut self,
-        parsed: &Parsed,
-    ) -> Result<bool, PgError> {
-        let namespace = self.namespace();
-        let keyspace = self.settings.keyspace();
-        let context =
-            Context { namespace: &namespace, keyspace, parameters: &[], source: &parsed.sql };
-        let is_failed = self.transaction.as_ref().is_some_and(|transaction| transaction.failed);
-        // If writes are not allowed, the statement itself reports the missing keyspace.
-        if is_failed
-            || !wants_default_keyspace(&parsed.ast, &context)
-            || self.refuse_in_read_only("CREATE KEYSPACE").is_err()
-        {
-            return Ok(false);
-        }
-        let stands_alone = self.transaction.is_none();
-        let made = self.change_schema(&cortexql::default_keyspace()?).await;
-        match made {
-            Ok(_) if stands_alone => self.commit().await?,
-            Err(error) => {
-                if stands_alone {
-                    self.rollback().await;
-                }
-                return Err(error);
-            }
-            Ok(_) => {}
-        }
-        Ok(true)
+/// Creates the default keyspace if the statement uses it and it does not exist. Returns true if
+/// it was created. The creation is part of the open transaction, or else commits immediately.
+pub(crate) async fn ensure_default_keyspace(
+    session: &mut Session,
+    parsed: &Parsed,
+) -> Result<bool, PgError> {
+    let namespace = session.namespace();
+    let keyspace = session.settings.keyspace();
+    let context = Context { namespace: &namespace, keyspace, parameters: &[], source: &parsed.sql };
+    let is_failed = session.transaction.as_ref().is_some_and(|transaction| transaction.failed);
+    // If writes are not allowed, the statement itself reports the missing keyspace.
+    if is_failed
+        || !wants_default_keyspace(&parsed.ast, &context)
+        || session.refuse_in_read_only("CREATE KEYSPACE").is_err()
+    {
+        return Ok(false);
     }
+    let stands_alone = session.transaction.is_none();
+    let made = change_schema(session, &cortexql::default_keyspace()?).await;
+    match made {
+        Ok(_) if stands_alone => session.commit().await?,
+        Err(error) => {
+            if stands_alone {
+                session.rollback().await;
+            }
+            return Err(error);
+        }
+        Ok(_) => {}
+    }
+    Ok(true)
 }
 
 /// Whether a statement, or a nested statement, uses the default keyspace before it exists.

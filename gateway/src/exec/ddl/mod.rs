@@ -35,22 +35,25 @@ use cortex_planner::{
     operators::CopyUse,
 };
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType,
-    advisory::AdvisoryLock,
-    client::RequestContext,
-    value::{enumerated::EnumTypes, text},
+    Datum, Oid, ScalarExpr, SqlType, advisory::AdvisoryLock, client::RequestContext, value::text,
 };
 use futures::StreamExt;
 use sqlparser::ast::{Query, Statement};
 
+use self::databases::change_databases;
 use super::{
-    plans::plan::{QueryPlan, WritePlan},
+    plans::{
+        plan::{QueryPlan, WritePlan},
+        prepared::with_prepared_query,
+    },
     read::{
         query::{QueryRun, physical_plan},
         rows::BatchRows,
     },
     session::{Session, functions::SessionHandle, shared::Gateway},
-    settings::Settings,
+    settings::{Settings, statements::with_good_default},
+    transaction::constraints::check_deferred,
+    write::run_write,
 };
 use crate::{
     catalog::{CatalogTransaction, DdlContext, DdlHost, DdlOutcome, SessionInfo},
@@ -65,284 +68,274 @@ use crate::{
 /// vectors, generated columns, materialized views, INCLUDE and databases.
 const TYPES_SINCE: u32 = 10;
 
-impl Session {
-    /// Runs the commands of one statement in order.
-    pub async fn run_schema_changes(
-        &mut self,
-        commands: &[DdlCommand],
-        parsed: &Parsed,
-    ) -> Result<Execution, PgError> {
-        let mut done = Execution::Empty;
-        for command in commands {
-            done = self.run_ddl(command, &parsed.sql).await?;
-        }
-        Ok(match &*parsed.ast {
-            Ast::CortexQl(statement) => {
-                Execution::Command(verb(&statement.statement.node).to_owned())
-            }
-            _ => done,
-        })
+/// Runs the commands of one statement in order.
+pub(crate) async fn run_schema_changes(
+    session: &mut Session,
+    commands: &[DdlCommand],
+    parsed: &Parsed,
+) -> Result<Execution, PgError> {
+    let mut done = Execution::Empty;
+    for command in commands {
+        done = run_ddl(session, command, &parsed.sql).await?;
     }
+    Ok(match &*parsed.ast {
+        Ast::CortexQl(statement) => Execution::Command(verb(&statement.statement.node).to_owned()),
+        _ => done,
+    })
+}
 
-    async fn run_ddl(
-        &mut self,
-        command: &DdlCommand,
-        sql: &Arc<str>,
-    ) -> Result<Execution, PgError> {
-        self.refuse_in_read_only(command.tag())?;
-        let command = match command {
-            DdlCommand::InDatabase { names, command } => {
-                self.shared_catalog().check_database_names(names)?;
-                &**command
-            }
-            command => command,
+async fn run_ddl(
+    session: &mut Session,
+    command: &DdlCommand,
+    sql: &Arc<str>,
+) -> Result<Execution, PgError> {
+    session.refuse_in_read_only(command.tag())?;
+    let command = match command {
+        DdlCommand::InDatabase { names, command } => {
+            session.shared_catalog().check_database_names(names)?;
+            &**command
+        }
+        command => command,
+    };
+    let executed = with_prepared_query(session, command)?;
+    let command = executed.as_ref().unwrap_or(command);
+    refuse_before_upgrade(&session.gateway, command)?;
+    if let DdlCommand::Database(change) = command {
+        change_databases(session, change, command.tag()).await?;
+        return Ok(Execution::command(command.tag()));
+    }
+    let completed = match with_query_columns(session, command, sql)? {
+        Some(completed) => Some(completed),
+        None => with_good_default(session, command)?,
+    };
+    let completed = as_temporary(session, completed.as_ref().unwrap_or(command))?.or(completed);
+    if let Some(completed) = &completed {
+        refuse_before_upgrade(&session.gateway, completed)?;
+    }
+    let outcome = change_schema(session, completed.as_ref().unwrap_or(command)).await?;
+    session.tell(outcome.notices);
+    if let (DdlCommand::CreateTable(table), Some(created)) = (command, outcome.created)
+        && let Some(query) = &table.as_query
+        && query.with_data
+    {
+        return fill_table(session, created, &query.query, sql, false).await;
+    }
+    if let (DdlCommand::Refresh { with_data: true, .. }, Some(view)) = (command, outcome.created) {
+        let Some(view) = session.catalog().materialized(view).cloned() else {
+            return Err(PgError::internal("the materialized view is not in the catalog"));
         };
-        let executed = self.with_prepared_query(command)?;
-        let command = executed.as_ref().unwrap_or(command);
-        self.refuse_before_upgrade(command)?;
-        if let DdlCommand::Database(change) = command {
-            self.change_databases(change, command.tag()).await?;
-            return Ok(Execution::command(command.tag()));
-        }
-        let completed = match self.with_query_columns(command, sql)? {
-            Some(completed) => Some(completed),
-            None => self.with_good_default(command)?,
-        };
-        let completed = self.as_temporary(completed.as_ref().unwrap_or(command))?.or(completed);
-        if let Some(completed) = &completed {
-            self.refuse_before_upgrade(completed)?;
-        }
-        let outcome = self.change_schema(completed.as_ref().unwrap_or(command)).await?;
-        self.tell(outcome.notices);
-        if let (DdlCommand::CreateTable(table), Some(created)) = (command, outcome.created)
-            && let Some(query) = &table.as_query
-            && query.with_data
-        {
-            return self.fill_table(created, &query.query, sql, false).await;
-        }
-        if let (DdlCommand::Refresh { with_data: true, .. }, Some(view)) =
-            (command, outcome.created)
-        {
-            let Some(view) = self.catalog().materialized(view).cloned() else {
-                return Err(PgError::internal("the materialized view is not in the catalog"));
-            };
-            let query = parse::parse_stored_query(&view.sql)?;
-            self.fill_table(view.oid, &query, &Arc::from(view.sql.as_str()), true).await?;
-        }
-        if matches!(command, DdlCommand::CreateIndex(_)) {
-            self.ensure_transaction().created_index = outcome.created;
-        }
-        Ok(Execution::Command(outcome.tag.to_owned()))
+        let query = parse::parse_stored_query(&view.sql)?;
+        fill_table(session, view.oid, &query, &Arc::from(view.sql.as_str()), true).await?;
     }
-
-    /// Moves a new relation to `pg_temp` if that schema is first in `search_path`, or if it is a
-    /// view over a temporary relation. Returns `None` for other commands.
-    fn as_temporary(&mut self, command: &DdlCommand) -> Result<Option<DdlCommand>, PgError> {
-        let mut is_temporary = self.settings.temporary_schema_position() == Some(0);
-        if let DdlCommand::CreateView(view) = command
-            && !is_temporary
-            && view.name.schema.is_none()
-            && self.catalog().schema_by_name(TEMPORARY_SCHEMA).is_some()
-        {
-            let settings = self.eval_context().settings;
-            let binder = StatementBinder { settings: &settings };
-            let bound = binder.query(&self.namespace(), &view.query)?;
-            is_temporary = bound.relations.iter().any(|oid| self.temporary.contains(*oid));
-            if is_temporary {
-                let message = format!("view \"{}\" will be a temporary view", view.name.name);
-                let (severity, code) = ("NOTICE", "00000");
-                self.tell(vec![Notice { severity, code, message, detail: None, hint: None }]);
-            }
-        }
-        if !is_temporary {
-            return Ok(None);
-        }
-        let mut command = command.clone();
-        let name = match &mut command {
-            DdlCommand::CreateTable(table) if !table.materialized => &mut table.name,
-            DdlCommand::CreateView(view) => &mut view.name,
-            DdlCommand::CreateSequence { name, .. } => name,
-            _ => return Ok(None),
-        };
-        name.schema.get_or_insert_with(|| TEMPORARY_SCHEMA.to_owned());
-        Ok(Some(command))
+    if matches!(command, DdlCommand::CreateIndex(_)) {
+        session.ensure_transaction().created_index = outcome.created;
     }
+    Ok(Execution::Command(outcome.tag.to_owned()))
+}
 
-    /// Rejects the command while processes of the previous release run. They would drop the unknown
-    /// fields of a catalog record.
-    fn refuse_before_upgrade(&self, command: &DdlCommand) -> Result<(), PgError> {
-        let version = self.gateway.store.cluster().members().version;
-        if version == 0 || version >= TYPES_SINCE || !needs_new_records(command) {
-            return Ok(());
-        }
-        Err(PgError::new(
-            SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
-            format!("cannot run {} until the whole cluster is upgraded", command.tag()),
-        )
-        .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
-    }
-
-    /// Returns CREATE TABLE AS with the columns of its query, or `None` for other commands.
-    fn with_query_columns(
-        &self,
-        command: &DdlCommand,
-        sql: &Arc<str>,
-    ) -> Result<Option<DdlCommand>, PgError> {
-        let DdlCommand::CreateTable(table) = command else { return Ok(None) };
-        let Some(query) = &table.as_query else { return Ok(None) };
-        let namespace = self.namespace();
-        let settings = self.eval_context().settings;
-        let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
-        binder.describes_only = true;
-        let (bound, domains) = binder.bind_query_with_domains(&query.query)?;
-        let columns = bound.columns.into_iter().map(|column| (column.name, column.ty));
-        let columns: Vec<_> = columns.collect();
-        let collations = derived_collations(&columns, &bound.collated, |name, ty| {
-            let ty = ty.sql_name();
-            format!("no collation was derived for column \"{name}\" with collatable type {ty}")
-        })?;
-        let columns = columns.into_iter().enumerate().map(|(position, (name, ty))| {
-            let collation = collations.get(position).copied().flatten();
-            ColumnDefinition {
-                collation,
-                // The table of a materialized view must not block changes of the domain.
-                domain: domains[position].filter(|_| !table.materialized),
-                ..ColumnDefinition::plain(name, ty)
-            }
-        });
-        let table = table_for_query(table, columns.collect())?;
-        Ok(Some(DdlCommand::CreateTable(Box::new(table))))
-    }
-
-    /// Gives the transaction its own catalog version, based on the newest one. No shard move runs
-    /// until the transaction ends.
-    pub(super) async fn begin_schema_change(&mut self) -> Result<(), PgError> {
-        if self.ddl.is_none() {
-            // This also fails immediately if the meta process is unreachable.
-            self.ddl =
-                Some(CatalogTransaction::begin(self.gateway.store.clone(), self.database).await?);
-        }
-        let (advisory, limit) = (self.advisory(), self.settings.lock_timeout());
-        advisory.lock_object(objects::catalog(true), limit).await?;
-        match &mut self.ddl {
-            Some(ddl) => ddl.catch_up().await.map(drop),
-            None => Ok(()),
+/// Moves a new relation to `pg_temp` if that schema is first in `search_path`, or if it is a
+/// view over a temporary relation. Returns `None` for other commands.
+fn as_temporary(
+    session: &mut Session,
+    command: &DdlCommand,
+) -> Result<Option<DdlCommand>, PgError> {
+    let mut is_temporary = session.settings.temporary_schema_position() == Some(0);
+    if let DdlCommand::CreateView(view) = command
+        && !is_temporary
+        && view.name.schema.is_none()
+        && session.catalog().schema_by_name(TEMPORARY_SCHEMA).is_some()
+    {
+        let settings = session.eval_context().settings;
+        let binder = StatementBinder { settings: &settings };
+        let bound = binder.query(&session.namespace(), &view.query)?;
+        is_temporary = bound.relations.iter().any(|oid| session.temporary.contains(*oid));
+        if is_temporary {
+            let message = format!("view \"{}\" will be a temporary view", view.name.name);
+            let (severity, code) = ("NOTICE", "00000");
+            session.tell(vec![Notice { severity, code, message, detail: None, hint: None }]);
         }
     }
-
-    /// Returns the enum types as the running transaction may use them.
-    pub(super) fn enum_types(&self) -> EnumTypes {
-        match &self.ddl {
-            Some(ddl) => ddl.enum_types(),
-            None => self.shared_catalog().enums.clone(),
-        }
+    if !is_temporary {
+        return Ok(None);
     }
+    let mut command = command.clone();
+    let name = match &mut command {
+        DdlCommand::CreateTable(table) if !table.materialized => &mut table.name,
+        DdlCommand::CreateView(view) => &mut view.name,
+        DdlCommand::CreateSequence { name, .. } => name,
+        _ => return Ok(None),
+    };
+    name.schema.get_or_insert_with(|| TEMPORARY_SCHEMA.to_owned());
+    Ok(Some(command))
+}
 
-    /// Runs one command inside the session's transaction.
-    pub async fn change_schema(&mut self, command: &DdlCommand) -> Result<DdlOutcome, PgError> {
-        let waiting = self.check_deferred(Some(&[])).await?;
-        let is_temporary = self.temporary.owns(command);
-        let transaction = self.ensure_transaction();
-        transaction.next_mark();
-        let (txn, mark) = (transaction.id, transaction.mark);
-        if !is_temporary {
-            self.begin_schema_change().await?;
-        }
-        let request = RequestContext { txn: Some(txn), mark, ..self.request_base() };
-        let eval = self.eval_context();
-        let catalog = self.catalog();
-        let namespace = self.namespace_of(&catalog);
-        let shards = self.gateway.store.cluster().placeable(&catalog);
-        let host = Host {
-            gateway: self.gateway.clone(),
-            functions: self.functions.clone(),
-            settings: self.settings.clone(),
-            eval: Arc::new(eval.clone()),
-            request: request.clone(),
-        };
-        let binder = StatementBinder { settings: &eval.settings };
-        let setting = |name: &str| self.settings.get(name).unwrap_or_default();
-        let role =
-            catalog.role_by_name(self.functions.user()).map_or(Oid::INVALID, |role| role.oid);
-        let environment = DdlEnvironment {
-            search_path: &namespace.search_path,
-            keyspace: &namespace.keyspace,
-            system: &namespace.system,
-            binder: &binder,
-            eval: &eval,
-            current_role: role,
-            shards: &shards,
-            version: self.gateway.store.cluster().members().version,
-            default_shard_by: match setting("cortex.default_shard_by").as_str() {
-                "primary_key" => DefaultShardBy::PrimaryKey,
-                _ => DefaultShardBy::Home,
-            },
-            schema_placement: match setting("cortex.schema_placement").as_str() {
-                "round_robin" => SchemaPlacement::RoundRobin,
-                _ => SchemaPlacement::Home,
-            },
-            password_verifier: &scram_verifier,
-        };
-        let process_id = self.functions.process_id();
-        let context =
-            DdlContext { request, process_id, environment, host: &host, waiting: &waiting };
-        let below = self.shared_catalog();
-        let outcome = match &mut self.ddl {
-            _ if is_temporary => self.temporary.execute(command, below, context).await,
-            Some(ddl) => ddl.execute_with_temporary(command, &mut self.temporary, context).await,
-            None => Err(PgError::internal("a schema change without its transaction")),
-        };
-        self.note_changed_shards();
-        // The rest of the statement must see the new version, for example the defaults of a table
-        // that CREATE TABLE AS fills.
-        self.look_at_catalog();
-        outcome
+/// Rejects the command while processes of the previous release run. They would drop the unknown
+/// fields of a catalog record.
+fn refuse_before_upgrade(gateway: &Arc<Gateway>, command: &DdlCommand) -> Result<(), PgError> {
+    let version = gateway.store.cluster().members().version;
+    if version == 0 || version >= TYPES_SINCE || !needs_new_records(command) {
+        return Ok(());
     }
+    Err(PgError::new(
+        SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+        format!("cannot run {} until the whole cluster is upgraded", command.tag()),
+    )
+    .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
+}
 
-    /// Inserts the rows of the query into the table of CREATE TABLE AS or of a materialized view.
-    async fn fill_table(
-        &mut self,
-        created: Oid,
-        query: &Query,
-        sql: &Arc<str>,
-        is_stored_query: bool,
-    ) -> Result<Execution, PgError> {
-        let mut catalog = Catalog::clone(&self.catalog());
-        let Some(mut table) = catalog.tables.get(&created).cloned() else {
-            return Err(PgError::internal("the new table is not in the catalog"));
-        };
-        // Values that have a domain already are not checked again: an outer join may add NULLs.
-        Arc::make_mut(&mut Arc::make_mut(&mut table).descriptor).checks.clear();
-        // The new table must not hide a source of the same name later in the search path.
-        catalog.forget_table_names(created);
-        let namespace = self.namespace_of(&Arc::new(catalog));
-        let settings = self.eval_context().settings;
-        let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
-        binder.is_stored_query = is_stored_query;
-        let bound = binder.bind_query(query)?;
-        let row = bound.columns.iter().enumerate();
-        let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });
-        let insert = BoundInsert {
-            table,
-            source: InsertSource::Query { row: row.collect(), query: Box::new(bound) },
-            on_conflict: BoundConflict::Fail,
-            returning: None,
-        };
-        let written = self
-            .run_write(
-                &WritePlan::new(BoundWrite::Insert(insert)),
-                &[],
-                Arc::from(Vec::<Datum>::new()),
-                false,
-            )
-            .await?;
-        match written {
-            Execution::Command(tag) => {
-                let rows = tag.rsplit(' ').next().unwrap_or("0").to_owned();
-                Ok(Execution::Command(format!("SELECT {rows}")))
-            }
-            other => Ok(other),
+/// Returns CREATE TABLE AS with the columns of its query, or `None` for other commands.
+fn with_query_columns(
+    session: &Session,
+    command: &DdlCommand,
+    sql: &Arc<str>,
+) -> Result<Option<DdlCommand>, PgError> {
+    let DdlCommand::CreateTable(table) = command else { return Ok(None) };
+    let Some(query) = &table.as_query else { return Ok(None) };
+    let namespace = session.namespace();
+    let settings = session.eval_context().settings;
+    let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
+    binder.describes_only = true;
+    let (bound, domains) = binder.bind_query_with_domains(&query.query)?;
+    let columns = bound.columns.into_iter().map(|column| (column.name, column.ty));
+    let columns: Vec<_> = columns.collect();
+    let collations = derived_collations(&columns, &bound.collated, |name, ty| {
+        let ty = ty.sql_name();
+        format!("no collation was derived for column \"{name}\" with collatable type {ty}")
+    })?;
+    let columns = columns.into_iter().enumerate().map(|(position, (name, ty))| {
+        let collation = collations.get(position).copied().flatten();
+        ColumnDefinition {
+            collation,
+            // The table of a materialized view must not block changes of the domain.
+            domain: domains[position].filter(|_| !table.materialized),
+            ..ColumnDefinition::plain(name, ty)
         }
+    });
+    let table = table_for_query(table, columns.collect())?;
+    Ok(Some(DdlCommand::CreateTable(Box::new(table))))
+}
+
+/// Gives the transaction its own catalog version, based on the newest one. No shard move runs
+/// until the transaction ends.
+pub(super) async fn begin_schema_change(session: &mut Session) -> Result<(), PgError> {
+    if session.ddl.is_none() {
+        // This also fails immediately if the meta process is unreachable.
+        session.ddl =
+            Some(CatalogTransaction::begin(session.gateway.store.clone(), session.database).await?);
+    }
+    let (advisory, limit) = (session.advisory(), session.settings.lock_timeout());
+    advisory.lock_object(objects::catalog(true), limit).await?;
+    match &mut session.ddl {
+        Some(ddl) => ddl.catch_up().await.map(drop),
+        None => Ok(()),
+    }
+}
+
+/// Runs one command inside the session's transaction.
+pub(crate) async fn change_schema(
+    session: &mut Session,
+    command: &DdlCommand,
+) -> Result<DdlOutcome, PgError> {
+    let waiting = check_deferred(session, Some(&[])).await?;
+    let is_temporary = session.temporary.owns(command);
+    let transaction = session.ensure_transaction();
+    transaction.next_mark();
+    let (txn, mark) = (transaction.id, transaction.mark);
+    if !is_temporary {
+        begin_schema_change(session).await?;
+    }
+    let request = RequestContext { txn: Some(txn), mark, ..session.request_base() };
+    let eval = session.eval_context();
+    let catalog = session.catalog();
+    let namespace = session.namespace_of(&catalog);
+    let shards = session.gateway.store.cluster().placeable(&catalog);
+    let host = Host {
+        gateway: session.gateway.clone(),
+        functions: session.functions.clone(),
+        settings: session.settings.clone(),
+        eval: Arc::new(eval.clone()),
+        request: request.clone(),
+    };
+    let binder = StatementBinder { settings: &eval.settings };
+    let setting = |name: &str| session.settings.get(name).unwrap_or_default();
+    let role = catalog.role_by_name(session.functions.user()).map_or(Oid::INVALID, |role| role.oid);
+    let environment = DdlEnvironment {
+        search_path: &namespace.search_path,
+        keyspace: &namespace.keyspace,
+        system: &namespace.system,
+        binder: &binder,
+        eval: &eval,
+        current_role: role,
+        shards: &shards,
+        version: session.gateway.store.cluster().members().version,
+        default_shard_by: match setting("cortex.default_shard_by").as_str() {
+            "primary_key" => DefaultShardBy::PrimaryKey,
+            _ => DefaultShardBy::Home,
+        },
+        schema_placement: match setting("cortex.schema_placement").as_str() {
+            "round_robin" => SchemaPlacement::RoundRobin,
+            _ => SchemaPlacement::Home,
+        },
+        password_verifier: &scram_verifier,
+    };
+    let process_id = session.functions.process_id();
+    let context = DdlContext { request, process_id, environment, host: &host, waiting: &waiting };
+    let below = session.shared_catalog();
+    let outcome = match &mut session.ddl {
+        _ if is_temporary => session.temporary.execute(command, below, context).await,
+        Some(ddl) => ddl.execute_with_temporary(command, &mut session.temporary, context).await,
+        None => Err(PgError::internal("a schema change without its transaction")),
+    };
+    session.note_changed_shards();
+    // The rest of the statement must see the new version, for example the defaults of a table
+    // that CREATE TABLE AS fills.
+    session.look_at_catalog();
+    outcome
+}
+
+/// Inserts the rows of the query into the table of CREATE TABLE AS or of a materialized view.
+async fn fill_table(
+    session: &mut Session,
+    created: Oid,
+    query: &Query,
+    sql: &Arc<str>,
+    is_stored_query: bool,
+) -> Result<Execution, PgError> {
+    let mut catalog = Catalog::clone(&session.catalog());
+    let Some(mut table) = catalog.tables.get(&created).cloned() else {
+        return Err(PgError::internal("the new table is not in the catalog"));
+    };
+    // Values that have a domain already are not checked again: an outer join may add NULLs.
+    Arc::make_mut(&mut Arc::make_mut(&mut table).descriptor).checks.clear();
+    // The new table must not hide a source of the same name later in the search path.
+    catalog.forget_table_names(created);
+    let namespace = session.namespace_of(&Arc::new(catalog));
+    let settings = session.eval_context().settings;
+    let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
+    binder.is_stored_query = is_stored_query;
+    let bound = binder.bind_query(query)?;
+    let row = bound.columns.iter().enumerate();
+    let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });
+    let insert = BoundInsert {
+        table,
+        source: InsertSource::Query { row: row.collect(), query: Box::new(bound) },
+        on_conflict: BoundConflict::Fail,
+        returning: None,
+    };
+    let written = run_write(
+        session,
+        &WritePlan::new(BoundWrite::Insert(insert)),
+        &[],
+        Arc::from(Vec::<Datum>::new()),
+        false,
+    )
+    .await?;
+    match written {
+        Execution::Command(tag) => {
+            let rows = tag.rsplit(' ').next().unwrap_or("0").to_owned();
+            Ok(Execution::Command(format!("SELECT {rows}")))
+        }
+        other => Ok(other),
     }
 }
 

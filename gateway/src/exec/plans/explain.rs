@@ -27,16 +27,24 @@ use futures::{
     future::{BoxFuture, join_all, try_join_all},
 };
 
-use super::plan::{Plan, PreparedPlan, QueryPlan, SearchPlan, WritePlan};
+use super::{
+    plan::{Plan, PreparedPlan, QueryPlan, SearchPlan, WritePlan},
+    prepare::{refreshed, spare_query},
+    prepared::executed,
+};
 use crate::{
     cluster::clock::{ANSWER_WAIT, now_micros},
     error::{PgError, SqlState},
     exec::{
         read::{
-            fast_search,
-            query::{physical_plan, query_error},
+            errors::query_error,
+            fast::{run_fast_row, run_fast_select},
+            fast_search::{self, search_rows},
+            query::{physical_plan, query_run},
         },
+        row_executor::explain::explain_row_plan,
         session::Session,
+        write::run_write,
     },
     parse::{Ast, ExplainFormat, ExplainOptions},
     statement::{Execution, RowSource, RowsTag},
@@ -49,269 +57,262 @@ struct ExplainedPlan {
     execution: Option<Duration>,
 }
 
-impl Session {
-    pub fn run_explain<'a>(
-        &'a mut self,
-        ast: &'a Ast,
-        inner: &'a PreparedPlan,
-        parameters: Arc<[Datum]>,
-    ) -> BoxFuture<'a, Result<Execution, PgError>> {
-        // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
-        Box::pin(async move {
-            let Ast::Explain { options, statement } = ast else {
-                return Err(PgError::internal("EXPLAIN of another statement"));
+pub(crate) fn run_explain<'a>(
+    session: &'a mut Session,
+    ast: &'a Ast,
+    inner: &'a PreparedPlan,
+    parameters: Arc<[Datum]>,
+) -> BoxFuture<'a, Result<Execution, PgError>> {
+    // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
+    Box::pin(async move {
+        let Ast::Explain { options, statement } = ast else {
+            return Err(PgError::internal("EXPLAIN of another statement"));
+        };
+        if let Ast::Execute { name, arguments } = &**statement {
+            let (prepared, values) = executed(session, name, arguments)?;
+            let prepared = refreshed(session, &prepared)?;
+            let inner = PreparedPlan::of(&prepared)?;
+            let ast = Ast::Explain {
+                options: options.clone(),
+                statement: Box::new(inner.parsed.ast.as_ref().clone()),
             };
-            if let Ast::Execute { name, arguments } = &**statement {
-                let (prepared, values) = self.executed(name, arguments)?;
-                let prepared = self.refreshed(&prepared)?;
-                let inner = PreparedPlan::of(&prepared)?;
-                let ast = Ast::Explain {
-                    options: options.clone(),
-                    statement: Box::new(inner.parsed.ast.as_ref().clone()),
-                };
-                return self.run_explain(&ast, inner, values.into()).await;
-            }
-            if let Plan::Declare(query) = &*inner.plan
-                && let Ast::DeclareCursor { query: declared, .. } = &**statement
-            {
-                let ast = Ast::Explain {
-                    options: options.clone(),
-                    statement: Box::new(declared.ast.clone()),
-                };
-                return self.run_explain(&ast, PreparedPlan::of(query)?, parameters).await;
-            }
-            let shows_costs = options.costs != Some(false);
-            let tables = match inner.plan.query().filter(|_| shows_costs) {
-                Some(query) => self.explained_statistics(query.tables_read()).await,
-                None if shows_costs && matches!(*inner.plan, Plan::FastSearch(_)) => {
-                    self.explained_statistics(&inner.plan.tables_read()).await
-                }
-                None => Statistics::new(),
+            return run_explain(session, &ast, inner, values.into()).await;
+        }
+        if let Plan::Declare(query) = &*inner.plan
+            && let Ast::DeclareCursor { query: declared, .. } = &**statement
+        {
+            let ast = Ast::Explain {
+                options: options.clone(),
+                statement: Box::new(declared.ast.clone()),
             };
-            let begun = Instant::now();
-            let mut shown = match &*inner.plan {
-                Plan::Query(query) => {
-                    self.explain_query(
-                        query,
-                        &inner.parameters,
-                        &parameters,
-                        options.analyze,
-                        &tables,
-                    )
-                    .await?
-                }
-                Plan::FastRow(_) => ExplainedPlan {
-                    plan: Explain::one_row(),
+            return run_explain(session, &ast, PreparedPlan::of(query)?, parameters).await;
+        }
+        let shows_costs = options.costs != Some(false);
+        let tables = match inner.plan.query().filter(|_| shows_costs) {
+            Some(query) => explained_statistics(session, query.tables_read()).await,
+            None if shows_costs && matches!(*inner.plan, Plan::FastSearch(_)) => {
+                explained_statistics(session, &inner.plan.tables_read()).await
+            }
+            None => Statistics::new(),
+        };
+        let begun = Instant::now();
+        let mut shown = match &*inner.plan {
+            Plan::Query(query) => {
+                explain_query(
+                    session,
+                    query,
+                    &inner.parameters,
+                    &parameters,
+                    options.analyze,
+                    &tables,
+                )
+                .await?
+            }
+            Plan::FastRow(_) => ExplainedPlan {
+                plan: Explain::one_row(),
+                planning: begun.elapsed(),
+                execution: None,
+            },
+            Plan::FastSelect(fast) => {
+                let key = (&fast.key[..], fast.predicate.is_some());
+                ExplainedPlan {
+                    plan: explain_key(session, "select", &fast.table.descriptor, key, &parameters)?,
                     planning: begun.elapsed(),
                     execution: None,
-                },
-                Plan::FastSelect(fast) => {
-                    let key = (&fast.key[..], fast.predicate.is_some());
-                    ExplainedPlan {
-                        plan: self.explain_key(
-                            "select",
-                            &fast.table.descriptor,
-                            key,
-                            &parameters,
-                        )?,
-                        planning: begun.elapsed(),
-                        execution: None,
-                    }
                 }
-                Plan::FastSearch(search) => {
-                    self.explain_search(inner, search, &parameters, options.analyze, &tables)
-                        .await?
-                }
+            }
+            Plan::FastSearch(search) => {
+                explain_search(session, inner, search, &parameters, options.analyze, &tables)
+                    .await?
+            }
+            Plan::Write(write) => {
+                let plan =
+                    explain_write(session, write, &inner.parameters, &parameters, &tables).await?;
+                ExplainedPlan { plan, planning: begun.elapsed(), execution: None }
+            }
+            Plan::Ddl(_)
+            | Plan::Use(_)
+            | Plan::Administration(_)
+            | Plan::Declare(_)
+            | Plan::Utility
+            | Plan::Explain(_) => {
+                return Err(PgError::new(
+                    SqlState::SYNTAX_ERROR,
+                    "EXPLAIN takes SELECT, INSERT, UPDATE or DELETE",
+                ));
+            }
+        };
+        if options.analyze && shown.execution.is_none() {
+            let running = Instant::now();
+            match &*inner.plan {
+                Plan::FastRow(fast) => drop(run_fast_row(session, fast, &parameters)?),
+                Plan::FastSelect(fast) => drop(run_fast_select(session, fast, &parameters).await?),
                 Plan::Write(write) => {
-                    let plan =
-                        self.explain_write(write, &inner.parameters, &parameters, &tables).await?;
-                    ExplainedPlan { plan, planning: begun.elapsed(), execution: None }
+                    drop(run_write(session, write, &inner.parameters, parameters, false).await?);
                 }
-                Plan::Ddl(_)
+                Plan::Query(_)
+                | Plan::FastSearch(_)
+                | Plan::Ddl(_)
                 | Plan::Use(_)
                 | Plan::Administration(_)
                 | Plan::Declare(_)
                 | Plan::Utility
-                | Plan::Explain(_) => {
-                    return Err(PgError::new(
-                        SqlState::SYNTAX_ERROR,
-                        "EXPLAIN takes SELECT, INSERT, UPDATE or DELETE",
-                    ));
-                }
-            };
-            if options.analyze && shown.execution.is_none() {
-                let running = Instant::now();
-                match &*inner.plan {
-                    Plan::FastRow(fast) => drop(self.run_fast_row(fast, &parameters)?),
-                    Plan::FastSelect(fast) => drop(self.run_fast_select(fast, &parameters).await?),
-                    Plan::Write(write) => {
-                        drop(self.run_write(write, &inner.parameters, parameters, false).await?);
-                    }
-                    Plan::Query(_)
-                    | Plan::FastSearch(_)
-                    | Plan::Ddl(_)
-                    | Plan::Use(_)
-                    | Plan::Administration(_)
-                    | Plan::Declare(_)
-                    | Plan::Utility
-                    | Plan::Explain(_) => {}
-                }
-                shown.execution = Some(running.elapsed());
+                | Plan::Explain(_) => {}
             }
-            if let Some(option) = &options.foreign {
-                let message = format!("EXPLAIN option \"{option}\" has no effect");
-                self.notice(message, "It counts pages and log records of PostgreSQL.", None);
-            }
-            if shows_costs {
-                shown.plan.add_costs(&tables, result_width(&inner.plan));
-            }
-            Ok(answer(&shown, options))
-        })
-    }
+            shown.execution = Some(running.elapsed());
+        }
+        if let Some(option) = &options.foreign {
+            let message = format!("EXPLAIN option \"{option}\" has no effect");
+            session.notice(message, "It counts pages and log records of PostgreSQL.", None);
+        }
+        if shows_costs {
+            shown.plan.add_costs(&tables, result_width(&inner.plan));
+        }
+        Ok(answer(&shown, options))
+    })
+}
 
-    /// Returns the cached statistics of some tables with their current row counts. Tools estimate
-    /// the size of a result by EXPLAIN, so the counts must not wait for a sample.
-    async fn explained_statistics(&self, tables: &BTreeSet<Oid>) -> Statistics {
-        let (catalog, store) = (self.catalog(), &self.gateway.store);
-        let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
-        let statistics = tables.map(|table| async move {
-            let table = &table.descriptor;
-            let cached = self.gateway.statistics.for_plan(table, now_micros()).unwrap_or_default();
-            let counts = table.written_shards().into_iter().map(|shard| async move {
-                Ok::<_, PgError>(store.shard(shard)?.storage_stats(table.storage).await?.rows)
-            });
-            let n_rows = match tokio::time::timeout(ANSWER_WAIT, try_join_all(counts)).await {
-                Ok(Ok(counts)) => counts.iter().sum::<u64>() as f64,
-                _ => cached.n_rows,
-            };
-            (table.storage, Arc::new(TableStatistics { n_rows, ..TableStatistics::clone(&cached) }))
+/// Returns the cached statistics of some tables with their current row counts. Tools estimate
+/// the size of a result by EXPLAIN, so the counts must not wait for a sample.
+async fn explained_statistics(session: &Session, tables: &BTreeSet<Oid>) -> Statistics {
+    let (catalog, store) = (session.catalog(), &session.gateway.store);
+    let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
+    let statistics = tables.map(|table| async move {
+        let table = &table.descriptor;
+        let cached = session.gateway.statistics.for_plan(table, now_micros()).unwrap_or_default();
+        let counts = table.written_shards().into_iter().map(|shard| async move {
+            Ok::<_, PgError>(store.shard(shard)?.storage_stats(table.storage).await?.rows)
         });
-        join_all(statistics.collect::<Vec<_>>()).await.into_iter().collect()
-    }
-
-    async fn explain_query(
-        &mut self,
-        query: &QueryPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-        analyze: bool,
-        tables: &Statistics,
-    ) -> Result<ExplainedPlan, PgError> {
-        let begun = Instant::now();
-        if let Some(plan) = self.explain_rows(query, parameters, analyze, tables).await? {
-            let execution = analyze.then(|| begun.elapsed());
-            return Ok(ExplainedPlan { plan, planning: Duration::ZERO, execution });
-        }
-        let (plan, execution) = self.planned(query, types, parameters, analyze).await?;
-        let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
-        Ok(ExplainedPlan { plan: explain::explain(&plan, analyze), planning, execution })
-    }
-
-    /// Explains a search, or its fallback query if the index cannot answer it.
-    async fn explain_search(
-        &mut self,
-        inner: &PreparedPlan,
-        search: &SearchPlan,
-        parameters: &[Datum],
-        analyze: bool,
-        tables: &Statistics,
-    ) -> Result<ExplainedPlan, PgError> {
-        let begun = Instant::now();
-        let prepared = fast_search::prepare(&search.fast, parameters, &self.eval_context())?;
-        let planning = begun.elapsed();
-        let (running, mut asked) = (Instant::now(), Vec::new());
-        let is_answered = prepared.is_some()
-            && (!analyze
-                || self.search_rows(&search.fast, parameters, &mut asked).await?.is_some());
-        let Some(prepared) = prepared.filter(|_| is_answered) else {
-            let sorted = self.spare_query(&search.sorted, &inner.parameters)?;
-            return self
-                .explain_query(sorted, &inner.parameters, parameters, analyze, tables)
-                .await;
+        let n_rows = match tokio::time::timeout(ANSWER_WAIT, try_join_all(counts)).await {
+            Ok(Ok(counts)) => counts.iter().sum::<u64>() as f64,
+            _ => cached.n_rows,
         };
-        let execution = analyze.then(|| running.elapsed());
-        let (table, filter) = (&search.fast.table.descriptor, search.fast.filter.as_ref());
-        let route = for_scalar(table, filter, &prepared.wanted.parameters, &self.eval_context());
-        let engine = VectorEngine::of(table, search.fast.index);
-        let effort = self.settings.search_effort(engine, route.scans.len());
-        let asked_for = (prepared.wanted.rows, &prepared.wanted.parameters[..]);
-        let asked = analyze.then_some(&asked[..]);
-        let plan = explain::explain_fast_search(&search.fast, asked_for, route, effort, asked);
-        Ok(ExplainedPlan { plan, planning, execution })
-    }
+        (table.storage, Arc::new(TableStatistics { n_rows, ..TableStatistics::clone(&cached) }))
+    });
+    join_all(statistics.collect::<Vec<_>>()).await.into_iter().collect()
+}
 
-    /// Returns the physical plan. With `run`, executes it first so that its operators have metrics.
-    async fn planned(
-        &self,
-        query: &QueryPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-        run: bool,
-    ) -> Result<(Arc<dyn ExecutionPlan>, Option<Duration>), PgError> {
-        let query_run = self.query_run(self.read_base())?;
-        let query = query.with_plan(without_locks(query.bound.plan.clone()).map_err(query_error)?);
-        let plan = physical_plan(&query_run, &query, types, parameters).await?;
-        if !run {
-            return Ok((plan, None));
+async fn explain_query(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+    analyze: bool,
+    tables: &Statistics,
+) -> Result<ExplainedPlan, PgError> {
+    let begun = Instant::now();
+    if let Some(plan) = explain_row_plan(session, query, parameters, analyze, tables).await? {
+        let execution = analyze.then(|| begun.elapsed());
+        return Ok(ExplainedPlan { plan, planning: Duration::ZERO, execution });
+    }
+    let (plan, execution) = planned(session, query, types, parameters, analyze).await?;
+    let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
+    Ok(ExplainedPlan { plan: explain::explain(&plan, analyze), planning, execution })
+}
+
+/// Explains a search, or its fallback query if the index cannot answer it.
+async fn explain_search(
+    session: &mut Session,
+    inner: &PreparedPlan,
+    search: &SearchPlan,
+    parameters: &[Datum],
+    analyze: bool,
+    tables: &Statistics,
+) -> Result<ExplainedPlan, PgError> {
+    let begun = Instant::now();
+    let prepared = fast_search::prepare(&search.fast, parameters, &session.eval_context())?;
+    let planning = begun.elapsed();
+    let (running, mut asked) = (Instant::now(), Vec::new());
+    let is_answered = prepared.is_some()
+        && (!analyze
+            || search_rows(session, &search.fast, parameters, &mut asked).await?.is_some());
+    let Some(prepared) = prepared.filter(|_| is_answered) else {
+        let sorted = spare_query(session, &search.sorted, &inner.parameters)?;
+        return explain_query(session, sorted, &inner.parameters, parameters, analyze, tables)
+            .await;
+    };
+    let execution = analyze.then(|| running.elapsed());
+    let (table, filter) = (&search.fast.table.descriptor, search.fast.filter.as_ref());
+    let route = for_scalar(table, filter, &prepared.wanted.parameters, &session.eval_context());
+    let engine = VectorEngine::of(table, search.fast.index);
+    let effort = session.settings.search_effort(engine, route.scans.len());
+    let asked_for = (prepared.wanted.rows, &prepared.wanted.parameters[..]);
+    let asked = analyze.then_some(&asked[..]);
+    let plan = explain::explain_fast_search(&search.fast, asked_for, route, effort, asked);
+    Ok(ExplainedPlan { plan, planning, execution })
+}
+
+/// Returns the physical plan. With `run`, executes it first so that its operators have metrics.
+async fn planned(
+    session: &Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+    run: bool,
+) -> Result<(Arc<dyn ExecutionPlan>, Option<Duration>), PgError> {
+    let query_run = query_run(session, session.read_base())?;
+    let query = query.with_plan(without_locks(query.bound.plan.clone()).map_err(query_error)?);
+    let plan = physical_plan(&query_run, &query, types, parameters).await?;
+    if !run {
+        return Ok((plan, None));
+    }
+    query_run.context.ask_for_reports();
+    let begun = Instant::now();
+    let mut batches = query_run.stream(plan.clone());
+    while let Some(batch) = batches.next().await {
+        batch?;
+    }
+    Ok((plan, Some(begun.elapsed())))
+}
+
+/// Explains a statement that finds its row by primary key.
+fn explain_key(
+    session: &Session,
+    operation: &str,
+    table: &TableDescriptor,
+    (key, filtered): (&[ScalarExpr], bool),
+    parameters: &[Datum],
+) -> Result<Explain, PgError> {
+    let predicate = key_predicate(table, key)?;
+    let route = for_scalar(table, Some(&predicate), parameters, &session.eval_context());
+    let filter = filtered.then_some("on the row");
+    Ok(explain::explain_fast(operation, table, &route, filter))
+}
+
+async fn explain_write(
+    session: &mut Session,
+    write: &WritePlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+    tables: &Statistics,
+) -> Result<Explain, PgError> {
+    let name = &write.bound.table().descriptor.name;
+    let stage = match &write.bound {
+        BoundWrite::UpdateByKey(it) => {
+            let key = (&it.key[..], it.predicate.is_some());
+            return explain_key(session, "update", &it.table.descriptor, key, parameters);
         }
-        query_run.context.ask_for_reports();
-        let begun = Instant::now();
-        let mut batches = query_run.stream(plan.clone());
-        while let Some(batch) = batches.next().await {
-            batch?;
+        BoundWrite::DeleteByKey(it) => {
+            let key = (&it.key[..], it.predicate.is_some());
+            return explain_key(session, "delete", &it.table.descriptor, key, parameters);
         }
-        Ok((plan, Some(begun.elapsed())))
-    }
-
-    /// Explains a statement that finds its row by primary key.
-    fn explain_key(
-        &self,
-        operation: &str,
-        table: &TableDescriptor,
-        (key, filtered): (&[ScalarExpr], bool),
-        parameters: &[Datum],
-    ) -> Result<Explain, PgError> {
-        let predicate = key_predicate(table, key)?;
-        let route = for_scalar(table, Some(&predicate), parameters, &self.eval_context());
-        let filter = filtered.then_some("on the row");
-        Ok(explain::explain_fast(operation, table, &route, filter))
-    }
-
-    async fn explain_write(
-        &mut self,
-        write: &WritePlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-        tables: &Statistics,
-    ) -> Result<Explain, PgError> {
-        let name = &write.bound.table().descriptor.name;
-        let stage = match &write.bound {
-            BoundWrite::UpdateByKey(it) => {
-                let key = (&it.key[..], it.predicate.is_some());
-                return self.explain_key("update", &it.table.descriptor, key, parameters);
+        BoundWrite::Insert(it) => match &it.source {
+            InsertSource::Values(rows) => {
+                let detail = format!("{name}, rows={}", rows.len());
+                let stage = if crate::exec::write::is_fast(&write.bound) {
+                    "FastPath: insert"
+                } else {
+                    "Insert"
+                };
+                return Ok(Explain::stage(stage, &detail));
             }
-            BoundWrite::DeleteByKey(it) => {
-                let key = (&it.key[..], it.predicate.is_some());
-                return self.explain_key("delete", &it.table.descriptor, key, parameters);
-            }
-            BoundWrite::Insert(it) => match &it.source {
-                InsertSource::Values(rows) => {
-                    let detail = format!("{name}, rows={}", rows.len());
-                    let stage = if crate::exec::write::is_fast(&write.bound) {
-                        "FastPath: insert"
-                    } else {
-                        "Insert"
-                    };
-                    return Ok(Explain::stage(stage, &detail));
-                }
-                InsertSource::Query { .. } => "Insert",
-            },
-            BoundWrite::Update(_) => "Update",
-            BoundWrite::Delete(_) => "Delete",
-        };
-        let shown = self.explain_query(write.read()?, types, parameters, false, tables).await?;
-        Ok(shown.plan.below(stage, name))
-    }
+            InsertSource::Query { .. } => "Insert",
+        },
+        BoundWrite::Update(_) => "Update",
+        BoundWrite::Delete(_) => "Delete",
+    };
+    let shown = explain_query(session, write.read()?, types, parameters, false, tables).await?;
+    Ok(shown.plan.below(stage, name))
 }
 
 /// Returns the assumed width of a statement's result in bytes.

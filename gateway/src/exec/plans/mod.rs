@@ -15,3 +15,4 @@ pub(crate) mod equivalence;
 pub mod counters;
 
 pub(crate) mod explain;
+pub(crate) mod repeated_queries;

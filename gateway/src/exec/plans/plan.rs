@@ -25,7 +25,7 @@ use crate::{
     error::PgError,
     exec::{
         administration::AdministrationPlan,
-        row_executor::{Compiled, CostedPlans},
+        row_executor::{CostedPlans, compiled::Compiled},
     },
     parse::{Ast, DiscardTarget, Parsed, TransactionStatement},
     statement::Prepared,
@@ -187,7 +187,7 @@ pub(crate) struct PreparedPlan {
     pub parsed: Parsed,
     pub plan: Arc<Plan>,
     pub parameters: Vec<SqlType>,
-    /// The catalog version at bind time, which `Session::is_current` compares.
+    /// The catalog version at bind time, which `prepare::is_current` compares.
     pub catalog_version: u64,
     /// The value of `TemporaryObjects::generation` at bind time.
     pub temporary: u64,

@@ -35,259 +35,261 @@ use crate::{
 /// A plan, and the types of its parameters.
 type Bound = (Plan, Vec<SqlType>);
 
-impl Session {
-    /// Binds a statement against the current catalog.
-    pub(crate) fn prepare_now(
-        &self,
-        parsed: &Parsed,
-        parameters: Vec<Option<SqlType>>,
-    ) -> Result<Prepared, PgError> {
-        self.look_at_catalog();
-        guard(|| self.bind(parsed, parameters))?.map_err(|error| error.shifted(parsed.offset))
-    }
+/// Binds a statement against the current catalog.
+pub(crate) fn prepare_now(
+    session: &Session,
+    parsed: &Parsed,
+    parameters: Vec<Option<SqlType>>,
+) -> Result<Prepared, PgError> {
+    session.look_at_catalog();
+    guard(|| bind(session, parsed, parameters))?.map_err(|error| error.shifted(parsed.offset))
+}
 
-    /// Rebinds a statement if its plan is for an older catalog or another search path.
-    pub(crate) fn refreshed(&self, prepared: &Arc<Prepared>) -> Result<Arc<Prepared>, PgError> {
-        let plan = PreparedPlan::of(prepared)?;
-        if self.is_current(plan) {
-            return Ok(prepared.clone());
+/// Rebinds a statement if its plan is for an older catalog or another search path.
+pub(crate) fn refreshed(
+    session: &Session,
+    prepared: &Arc<Prepared>,
+) -> Result<Arc<Prepared>, PgError> {
+    let plan = PreparedPlan::of(prepared)?;
+    if is_current(session, plan) {
+        return Ok(prepared.clone());
+    }
+    let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
+    let fresh = prepare_now(session, &plan.parsed, types)?;
+    let shape = |prepared: &Prepared| -> Vec<SqlType> {
+        prepared.columns.iter().flat_map(|it| it.iter()).map(|column| column.ty.ty).collect()
+    };
+    if shape(&fresh) != shape(prepared) {
+        return Err(PgError::new(
+            SqlState::FEATURE_NOT_SUPPORTED,
+            "cached plan must not change result type",
+        )
+        // Drivers recognize this routine name and prepare the statement again.
+        .with_routine("RevalidateCachedQuery"));
+    }
+    Ok(Arc::new(fresh))
+}
+
+/// Whether catalog and search path are still those that a plan was bound against.
+pub(crate) fn is_current(session: &Session, plan: &PreparedPlan) -> bool {
+    if matches!(*plan.plan, Plan::Utility) || matches!(*plan.parsed.ast, Ast::Ddl(_)) {
+        return true;
+    }
+    // A transaction's own catalog changes without a new version number.
+    !plan.in_ddl
+        && session.ddl.is_none()
+        && plan.catalog_version == session.shared_catalog().version
+        && plan.temporary == session.temporary.generation()
+        && plan.search_path == *session.settings.search_path()
+        && plan.keyspace == session.settings.keyspace()
+}
+
+fn bind(
+    session: &Session,
+    parsed: &Parsed,
+    parameters: Vec<Option<SqlType>>,
+) -> Result<Prepared, PgError> {
+    let bound = bind_plan(session, parsed, &parsed.ast, parameters)?;
+    let columns = columns(session, &bound)?;
+    check_row_width(columns.as_ref().map_or(0, |columns| columns.len()))?;
+    Ok(Prepared { parameters: bound.parameters.clone(), columns, plan: Arc::new(bound) })
+}
+
+fn bind_plan(
+    session: &Session,
+    parsed: &Parsed,
+    ast: &Ast,
+    parameters: Vec<Option<SqlType>>,
+) -> Result<PreparedPlan, PgError> {
+    let catalog = session.statement_catalog();
+    let (plan, parameters) = match ast {
+        Ast::Sql(statement) => {
+            let namespace = session.namespace_of(&catalog);
+            bind_sql(session, &namespace, &parsed.sql, statement, parameters)?
         }
-        let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
-        let fresh = self.prepare_now(&plan.parsed, types)?;
-        let shape = |prepared: &Prepared| -> Vec<SqlType> {
-            prepared.columns.iter().flat_map(|it| it.iter()).map(|column| column.ty.ty).collect()
-        };
-        if shape(&fresh) != shape(prepared) {
-            return Err(PgError::new(
-                SqlState::FEATURE_NOT_SUPPORTED,
-                "cached plan must not change result type",
-            )
-            // Drivers recognize this routine name and prepare the statement again.
-            .with_routine("RevalidateCachedQuery"));
+        Ast::CortexQl(statement) => bind_cortexql(session, &parsed.sql, statement, parameters)?,
+        Ast::Ddl(command) => (Plan::Ddl(vec![(**command).clone()]), Vec::new()),
+        Ast::Explain { statement, .. } => {
+            let inner = bind_plan(session, parsed, statement, parameters)?;
+            let parameters = inner.parameters.clone();
+            (Plan::Explain(Box::new(inner)), parameters)
         }
-        Ok(Arc::new(fresh))
-    }
-
-    /// Whether catalog and search path are still those that a plan was bound against.
-    pub(crate) fn is_current(&self, plan: &PreparedPlan) -> bool {
-        if matches!(*plan.plan, Plan::Utility) || matches!(*plan.parsed.ast, Ast::Ddl(_)) {
-            return true;
+        Ast::DeclareCursor { .. } => {
+            let query = bind_declared(session, ast, parameters)?;
+            let parameters = query.parameters.clone();
+            (Plan::Declare(query), parameters)
         }
-        // A transaction's own catalog changes without a new version number.
-        !plan.in_ddl
-            && self.ddl.is_none()
-            && plan.catalog_version == self.shared_catalog().version
-            && plan.temporary == self.temporary.generation()
-            && plan.search_path == *self.settings.search_path()
-            && plan.keyspace == self.settings.keyspace()
-    }
+        _ => (Plan::Utility, Vec::new()),
+    };
+    Ok(PreparedPlan {
+        parsed: parsed.clone(),
+        plan: Arc::new(plan),
+        parameters,
+        catalog_version: catalog.version,
+        temporary: session.temporary.generation(),
+        in_ddl: session.ddl.is_some(),
+        search_path: session.settings.search_path().clone(),
+        keyspace: session.settings.keyspace().to_owned(),
+    })
+}
 
-    fn bind(&self, parsed: &Parsed, parameters: Vec<Option<SqlType>>) -> Result<Prepared, PgError> {
-        let bound = self.bind_plan(parsed, &parsed.ast, parameters)?;
-        let columns = self.columns(&bound)?;
-        check_row_width(columns.as_ref().map_or(0, |columns| columns.len()))?;
-        Ok(Prepared { parameters: bound.parameters.clone(), columns, plan: Arc::new(bound) })
+/// Binds a query or a write, trying the fast paths first.
+fn bind_sql(
+    session: &Session,
+    namespace: &Namespace,
+    sql: &Arc<str>,
+    statement: &Statement,
+    parameters: Vec<Option<SqlType>>,
+) -> Result<Bound, PgError> {
+    let mut local = may_name_database(sql).then(|| statement.clone());
+    if let Some(local) = &mut local {
+        namespace.catalog.check_database_names(&take_database_names(local))?;
     }
-
-    fn bind_plan(
-        &self,
-        parsed: &Parsed,
-        ast: &Ast,
-        parameters: Vec<Option<SqlType>>,
-    ) -> Result<PreparedPlan, PgError> {
-        let catalog = self.statement_catalog();
-        let (plan, parameters) = match ast {
-            Ast::Sql(statement) => {
-                let namespace = self.namespace_of(&catalog);
-                self.bind_sql(&namespace, &parsed.sql, statement, parameters)?
-            }
-            Ast::CortexQl(statement) => self.bind_cortexql(&parsed.sql, statement, parameters)?,
-            Ast::Ddl(command) => (Plan::Ddl(vec![(**command).clone()]), Vec::new()),
-            Ast::Explain { statement, .. } => {
-                let inner = self.bind_plan(parsed, statement, parameters)?;
-                let parameters = inner.parameters.clone();
-                (Plan::Explain(Box::new(inner)), parameters)
-            }
-            Ast::DeclareCursor { .. } => {
-                let query = self.bind_declared(ast, parameters)?;
-                let parameters = query.parameters.clone();
-                (Plan::Declare(query), parameters)
-            }
-            _ => (Plan::Utility, Vec::new()),
-        };
-        Ok(PreparedPlan {
-            parsed: parsed.clone(),
-            plan: Arc::new(plan),
-            parameters,
-            catalog_version: catalog.version,
-            temporary: self.temporary.generation(),
-            in_ddl: self.ddl.is_some(),
-            search_path: self.settings.search_path().clone(),
-            keyspace: self.settings.keyspace().to_owned(),
-        })
-    }
-
-    /// Binds a query or a write, trying the fast paths first.
-    fn bind_sql(
-        &self,
-        namespace: &Namespace,
-        sql: &Arc<str>,
-        statement: &Statement,
-        parameters: Vec<Option<SqlType>>,
-    ) -> Result<Bound, PgError> {
-        let mut local = may_name_database(sql).then(|| statement.clone());
-        if let Some(local) = &mut local {
-            namespace.catalog.check_database_names(&take_database_names(local))?;
+    let statement = local.as_ref().unwrap_or(statement);
+    let fast_path = session.settings.fast_path();
+    let settings = session.eval_context().settings;
+    let mut binder = Binder::new(namespace, &settings, sql.clone(), parameters);
+    binder.allows_views = session.settings.allows_views();
+    binder.records_shapes = session.settings.row_executor() != RowExecutor::Off;
+    let plan = match statement {
+        Statement::Query(query) if let Some(call) = Call::find(query) => {
+            Plan::Administration(Box::new(AdministrationPlan::bind(call, &mut binder)?))
         }
-        let statement = local.as_ref().unwrap_or(statement);
-        let fast_path = self.settings.fast_path();
-        let settings = self.eval_context().settings;
-        let mut binder = Binder::new(namespace, &settings, sql.clone(), parameters);
-        binder.allows_views = self.settings.allows_views();
-        binder.records_shapes = self.settings.row_executor() != RowExecutor::Off;
-        let plan = match statement {
-            Statement::Query(query) if let Some(call) = Call::find(query) => {
-                Plan::Administration(Box::new(AdministrationPlan::bind(call, &mut binder)?))
+        Statement::Query(query) if is_write(query) => {
+            Plan::Write(WritePlan::new(binder.bind_with_write(query, fast_path)?))
+        }
+        Statement::Query(query) => {
+            let fast = if fast_path {
+                bind_fast(&mut binder, sql, query, &namespace.catalog)
+            } else {
+                None
+            };
+            match fast {
+                Some(fast) => fast,
+                None => Plan::Query(Box::new(QueryPlan::new(binder.bind_query(query)?))),
             }
-            Statement::Query(query) if is_write(query) => {
-                Plan::Write(WritePlan::new(binder.bind_with_write(query, fast_path)?))
-            }
-            Statement::Query(query) => {
-                let fast = if fast_path {
-                    bind_fast(&mut binder, sql, query, &namespace.catalog)
-                } else {
-                    None
-                };
-                match fast {
-                    Some(fast) => fast,
-                    None => Plan::Query(Box::new(QueryPlan::new(binder.bind_query(query)?))),
-                }
-            }
-            Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) => {
-                Plan::Write(WritePlan::new(binder.bind_write(statement, fast_path)?))
-            }
-            other => {
-                let words: Vec<String> =
-                    other.to_string().split_whitespace().take(2).map(str::to_uppercase).collect();
-                return Err(PlanError::unsupported(
-                    format!("{} is not supported", words.join(" ")),
-                    "Rows are read and written by SELECT, INSERT, UPDATE, DELETE and COPY.",
-                )
-                .into());
-            }
-        };
-        let types = binder.parameter_types();
-        Ok((plan, types))
-    }
-
-    /// Lowers a CortexQL statement to SQL and binds the result.
-    fn bind_cortexql(
-        &self,
-        source: &Arc<str>,
-        parsed: &::cortexql::Parsed,
-        parameters: Vec<Option<SqlType>>,
-    ) -> Result<Bound, PgError> {
-        let namespace = self.namespace_of(&self.statement_catalog());
-        let keyspace = self.settings.keyspace();
-        let context = Context { namespace: &namespace, keyspace, parameters: &parameters, source };
-        Ok(match cortexql::lower(parsed, &context)? {
-            Lowered::Sql(statement) => {
-                let (mut plan, types) =
-                    self.bind_sql(&namespace, source, &statement, parameters)?;
-                if let Plan::Write(write) = &mut plan {
-                    write.verb = cortexql::verb(&parsed.statement.node);
-                }
-                (plan, types)
-            }
-            Lowered::Ddl(commands) => (Plan::Ddl(commands), Vec::new()),
-            Lowered::Use(keyspace) => (Plan::Use(keyspace), Vec::new()),
-        })
-    }
-
-    /// Binds the query of DECLARE, with the statement's parameters.
-    fn bind_declared(
-        &self,
-        declare: &Ast,
-        parameters: Vec<Option<SqlType>>,
-    ) -> Result<Arc<Prepared>, PgError> {
-        let Ast::DeclareCursor { options, query, .. } = declare else {
-            return Err(PgError::internal("DECLARE of another statement"));
-        };
-        let parsed = Parsed { sql: query.sql.clone(), offset: 0, ast: Arc::new(query.ast.clone()) };
-        let prepared = self.bind(&parsed, parameters)?;
-        check_declared(*options, PreparedPlan::of(&prepared)?)?;
-        Ok(Arc::new(prepared))
-    }
-
-    /// Binds the query of COPY (query) TO.
-    pub(crate) fn bind_copied(&self, sql: &Arc<str>, query: &Ast) -> Result<Plan, PgError> {
-        self.look_at_catalog();
-        let (plan, parameters) = match query {
-            Ast::Sql(statement) => {
-                let namespace = self.namespace_of(&self.statement_catalog());
-                guard(|| self.bind_sql(&namespace, sql, statement, Vec::new()))??
-            }
-            Ast::CortexQl(statement) => self.bind_cortexql(sql, statement, Vec::new())?,
-            _ => return Err(PgError::internal("the COPY source is not a query")),
-        };
-        if !parameters.is_empty() {
-            return Err(PlanError::new(
-                PlanErrorKind::UndefinedParameter,
-                "there is no parameter $1",
+        }
+        Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) => {
+            Plan::Write(WritePlan::new(binder.bind_write(statement, fast_path)?))
+        }
+        other => {
+            let words: Vec<String> =
+                other.to_string().split_whitespace().take(2).map(str::to_uppercase).collect();
+            return Err(PlanError::unsupported(
+                format!("{} is not supported", words.join(" ")),
+                "Rows are read and written by SELECT, INSERT, UPDATE, DELETE and COPY.",
             )
             .into());
         }
-        Ok(plan)
-    }
+    };
+    let types = binder.parameter_types();
+    Ok((plan, types))
+}
 
-    /// Returns the bound fallback query of a fast-path statement. `types` are the parameter types.
-    pub(crate) fn spare_query<'p>(
-        &self,
-        spare: &'p SpareQuery,
-        types: &[SqlType],
-    ) -> Result<&'p QueryPlan, PgError> {
-        if let Some(plan) = spare.get() {
-            return Ok(plan);
+/// Lowers a CortexQL statement to SQL and binds the result.
+fn bind_cortexql(
+    session: &Session,
+    source: &Arc<str>,
+    parsed: &::cortexql::Parsed,
+    parameters: Vec<Option<SqlType>>,
+) -> Result<Bound, PgError> {
+    let namespace = session.namespace_of(&session.statement_catalog());
+    let keyspace = session.settings.keyspace();
+    let context = Context { namespace: &namespace, keyspace, parameters: &parameters, source };
+    Ok(match cortexql::lower(parsed, &context)? {
+        Lowered::Sql(statement) => {
+            let (mut plan, types) = bind_sql(session, &namespace, source, &statement, parameters)?;
+            if let Plan::Write(write) = &mut plan {
+                write.verb = cortexql::verb(&parsed.statement.node);
+            }
+            (plan, types)
         }
-        let (namespace, context) = (self.namespace_of(&spare.catalog), self.eval_context());
-        guard(|| spare.bind(&namespace, &context.settings, types))?
-    }
+        Lowered::Ddl(commands) => (Plan::Ddl(commands), Vec::new()),
+        Lowered::Use(keyspace) => (Plan::Use(keyspace), Vec::new()),
+    })
+}
 
-    /// Returns the result columns, or `None` for a statement without rows.
-    fn columns(&self, plan: &PreparedPlan) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
-        Ok(match &*plan.plan {
-            Plan::FastRow(fast) => Some(fast.columns.clone()),
-            Plan::FastSelect(fast) => Some(fast.columns.clone()),
-            Plan::FastSearch(search) => Some(search.fast.columns.clone()),
-            Plan::Query(query) => Some(query.columns.clone()),
-            Plan::Write(write) => write.bound.result_columns().cloned(),
-            Plan::Administration(plan) => Some(plan.query.columns.clone()),
-            Plan::Ddl(_) | Plan::Use(_) | Plan::Declare(_) => None,
-            Plan::Explain(_) => match &*plan.parsed.ast {
-                Ast::Explain { options, .. } => Some(explain::columns(options.format)),
-                _ => return Err(PgError::internal("EXPLAIN of another statement")),
-            },
-            Plan::Utility => self.utility_columns(&plan.parsed.ast)?,
-        })
-    }
+/// Binds the query of DECLARE, with the statement's parameters.
+fn bind_declared(
+    session: &Session,
+    declare: &Ast,
+    parameters: Vec<Option<SqlType>>,
+) -> Result<Arc<Prepared>, PgError> {
+    let Ast::DeclareCursor { options, query, .. } = declare else {
+        return Err(PgError::internal("DECLARE of another statement"));
+    };
+    let parsed = Parsed { sql: query.sql.clone(), offset: 0, ast: Arc::new(query.ast.clone()) };
+    let prepared = bind(session, &parsed, parameters)?;
+    check_declared(*options, PreparedPlan::of(&prepared)?)?;
+    Ok(Arc::new(prepared))
+}
 
-    /// Returns the result columns of a utility statement.
-    fn utility_columns(&self, ast: &Ast) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
-        Ok(match ast {
-            Ast::Show { name: None } => Some(text_columns(&["name", "setting", "description"])),
-            Ast::Show { name: Some(name) } => {
-                let shown = Settings::definition(name).map_or(name.as_str(), |it| it.name);
-                Some(text_columns(&[shown]))
-            }
-            Ast::Fetch { cursor, discard: false, .. } => {
-                self.names().describe_portal(cursor).ok_or_else(|| missing(cursor))?.0
-            }
-            Ast::Execute { name, .. } => {
-                self.names().statement(name)?.prepared.and_then(|prepared| prepared.columns.clone())
-            }
-            _ => None,
-        })
+/// Binds the query of COPY (query) TO.
+pub(crate) fn bind_copied(session: &Session, sql: &Arc<str>, query: &Ast) -> Result<Plan, PgError> {
+    session.look_at_catalog();
+    let (plan, parameters) = match query {
+        Ast::Sql(statement) => {
+            let namespace = session.namespace_of(&session.statement_catalog());
+            guard(|| bind_sql(session, &namespace, sql, statement, Vec::new()))??
+        }
+        Ast::CortexQl(statement) => bind_cortexql(session, sql, statement, Vec::new())?,
+        _ => return Err(PgError::internal("the COPY source is not a query")),
+    };
+    if !parameters.is_empty() {
+        return Err(
+            PlanError::new(PlanErrorKind::UndefinedParameter, "there is no parameter $1").into()
+        );
     }
+    Ok(plan)
+}
+
+/// Returns the bound fallback query of a fast-path statement. `types` are the parameter types.
+pub(crate) fn spare_query<'p>(
+    session: &Session,
+    spare: &'p SpareQuery,
+    types: &[SqlType],
+) -> Result<&'p QueryPlan, PgError> {
+    if let Some(plan) = spare.get() {
+        return Ok(plan);
+    }
+    let (namespace, context) = (session.namespace_of(&spare.catalog), session.eval_context());
+    guard(|| spare.bind(&namespace, &context.settings, types))?
+}
+
+/// Returns the result columns, or `None` for a statement without rows.
+fn columns(session: &Session, plan: &PreparedPlan) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
+    Ok(match &*plan.plan {
+        Plan::FastRow(fast) => Some(fast.columns.clone()),
+        Plan::FastSelect(fast) => Some(fast.columns.clone()),
+        Plan::FastSearch(search) => Some(search.fast.columns.clone()),
+        Plan::Query(query) => Some(query.columns.clone()),
+        Plan::Write(write) => write.bound.result_columns().cloned(),
+        Plan::Administration(plan) => Some(plan.query.columns.clone()),
+        Plan::Ddl(_) | Plan::Use(_) | Plan::Declare(_) => None,
+        Plan::Explain(_) => match &*plan.parsed.ast {
+            Ast::Explain { options, .. } => Some(explain::columns(options.format)),
+            _ => return Err(PgError::internal("EXPLAIN of another statement")),
+        },
+        Plan::Utility => utility_columns(session, &plan.parsed.ast)?,
+    })
+}
+
+/// Returns the result columns of a utility statement.
+fn utility_columns(session: &Session, ast: &Ast) -> Result<Option<Arc<[OutputColumn]>>, PgError> {
+    Ok(match ast {
+        Ast::Show { name: None } => Some(text_columns(&["name", "setting", "description"])),
+        Ast::Show { name: Some(name) } => {
+            let shown = Settings::definition(name).map_or(name.as_str(), |it| it.name);
+            Some(text_columns(&[shown]))
+        }
+        Ast::Fetch { cursor, discard: false, .. } => {
+            session.names().describe_portal(cursor).ok_or_else(|| missing(cursor))?.0
+        }
+        Ast::Execute { name, .. } => {
+            session.names().statement(name)?.prepared.and_then(|prepared| prepared.columns.clone())
+        }
+        _ => None,
+    })
 }
 
 /// Returns text columns with these names, for SHOW.

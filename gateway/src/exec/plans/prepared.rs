@@ -14,7 +14,7 @@ use cortex_shard_api::{Datum, SqlType, TypeMod, value::text};
 use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal};
 use sqlparser::ast::{self, Expr, Value, visit_expressions_mut};
 
-use super::plan::PreparedPlan;
+use super::{plan::PreparedPlan, prepare::prepare_now};
 use crate::{
     error::{PgError, SqlState},
     exec::session::Session,
@@ -23,142 +23,142 @@ use crate::{
     statement::{Execution, Prepared},
 };
 
-impl Session {
-    pub(crate) fn run_prepare(
-        &mut self,
-        name: &str,
-        types: &[String],
-        statement: &ParsedText,
-        prepare: &Parsed,
-    ) -> Result<Execution, PgError> {
-        self.names().check_new_statement(name)?;
-        let types = types
-            .iter()
-            .map(|text| Ok(Some(data_type(&parse_type(text)?)?.ty)))
-            .collect::<Result<Vec<Option<SqlType>>, PgError>>()?;
-        let parsed =
-            Parsed { sql: statement.sql.clone(), offset: 0, ast: Arc::new(statement.ast.clone()) };
-        let prepared = self.prepare_now(&parsed, types)?;
-        let statement = Statement::new(Some(Arc::new(prepared)), prepare.sql.clone(), true);
-        self.names().keep_statement(name, statement)?;
-        Ok(Execution::command("PREPARE"))
-    }
+pub(crate) fn run_prepare(
+    session: &mut Session,
+    name: &str,
+    types: &[String],
+    statement: &ParsedText,
+    prepare: &Parsed,
+) -> Result<Execution, PgError> {
+    session.names().check_new_statement(name)?;
+    let types = types
+        .iter()
+        .map(|text| Ok(Some(data_type(&parse_type(text)?)?.ty)))
+        .collect::<Result<Vec<Option<SqlType>>, PgError>>()?;
+    let parsed =
+        Parsed { sql: statement.sql.clone(), offset: 0, ast: Arc::new(statement.ast.clone()) };
+    let prepared = prepare_now(session, &parsed, types)?;
+    let statement = Statement::new(Some(Arc::new(prepared)), prepare.sql.clone(), true);
+    session.names().keep_statement(name, statement)?;
+    Ok(Execution::command("PREPARE"))
+}
 
-    /// Returns the statement that EXECUTE runs, with its arguments.
-    pub(crate) fn executed(
-        &self,
-        name: &str,
-        arguments: &[Expr],
-    ) -> Result<(Arc<Prepared>, Vec<Datum>), PgError> {
-        let statement = self.names().statement_to_run(name)?;
-        let prepared = statement.prepared.ok_or_else(|| {
-            PgError::unsupported(
-                format!("prepared statement \"{name}\" is empty"),
-                "EXECUTE needs a statement; the protocol runs an empty one.",
-            )
-        })?;
-        // It could recurse without end.
-        if matches!(*PreparedPlan::of(&prepared)?.parsed.ast, Ast::Execute { .. }) {
-            return Err(PgError::unsupported(
-                "a prepared EXECUTE cannot be executed by EXECUTE",
-                "Prepare the statement itself.",
-            ));
-        }
-        if arguments.len() != prepared.parameters.len() {
-            return Err(PgError::new(
-                SqlState::SYNTAX_ERROR,
-                format!("wrong number of parameters for prepared statement \"{name}\""),
-            )
-            .with_detail(format!(
-                "Expected {} parameters but got {}.",
-                prepared.parameters.len(),
-                arguments.len()
-            )));
-        }
-        let values = self.argument_values(&prepared, arguments)?;
-        Ok((prepared, values))
+/// Returns the statement that EXECUTE runs, with its arguments.
+pub(crate) fn executed(
+    session: &Session,
+    name: &str,
+    arguments: &[Expr],
+) -> Result<(Arc<Prepared>, Vec<Datum>), PgError> {
+    let statement = session.names().statement_to_run(name)?;
+    let prepared = statement.prepared.ok_or_else(|| {
+        PgError::unsupported(
+            format!("prepared statement \"{name}\" is empty"),
+            "EXECUTE needs a statement; the protocol runs an empty one.",
+        )
+    })?;
+    // It could recurse without end.
+    if matches!(*PreparedPlan::of(&prepared)?.parsed.ast, Ast::Execute { .. }) {
+        return Err(PgError::unsupported(
+            "a prepared EXECUTE cannot be executed by EXECUTE",
+            "Prepare the statement itself.",
+        ));
     }
+    if arguments.len() != prepared.parameters.len() {
+        return Err(PgError::new(
+            SqlState::SYNTAX_ERROR,
+            format!("wrong number of parameters for prepared statement \"{name}\""),
+        )
+        .with_detail(format!(
+            "Expected {} parameters but got {}.",
+            prepared.parameters.len(),
+            arguments.len()
+        )));
+    }
+    let values = argument_values(session, &prepared, arguments)?;
+    Ok((prepared, values))
+}
 
-    /// Returns `CREATE TABLE ... AS EXECUTE` with the prepared query in the place of EXECUTE, or
-    /// `None` for other commands. The arguments become constants in the query.
-    pub(crate) fn with_prepared_query(
-        &self,
-        command: &DdlCommand,
-    ) -> Result<Option<DdlCommand>, PgError> {
-        let DdlCommand::CreateTable(table) = command else { return Ok(None) };
-        let execute = table.as_query.as_ref().and_then(|source| marks::executed(&source.query));
-        let Some((name, arguments)) = execute else { return Ok(None) };
-        let (prepared, values) = self.executed(&name, &arguments)?;
-        let query = match &*PreparedPlan::of(&prepared)?.parsed.ast {
-            Ast::Sql(statement) => match &**statement {
-                ast::Statement::Query(query) => Some(query.clone()),
-                _ => None,
-            },
+/// Returns `CREATE TABLE ... AS EXECUTE` with the prepared query in the place of EXECUTE, or
+/// `None` for other commands. The arguments become constants in the query.
+pub(crate) fn with_prepared_query(
+    session: &Session,
+    command: &DdlCommand,
+) -> Result<Option<DdlCommand>, PgError> {
+    let DdlCommand::CreateTable(table) = command else { return Ok(None) };
+    let execute = table.as_query.as_ref().and_then(|source| marks::executed(&source.query));
+    let Some((name, arguments)) = execute else { return Ok(None) };
+    let (prepared, values) = executed(session, &name, &arguments)?;
+    let query = match &*PreparedPlan::of(&prepared)?.parsed.ast {
+        Ast::Sql(statement) => match &**statement {
+            ast::Statement::Query(query) => Some(query.clone()),
             _ => None,
+        },
+        _ => None,
+    };
+    let mut query = query.ok_or_else(|| {
+        PgError::new(SqlState::WRONG_OBJECT_TYPE, "prepared statement is not a SELECT")
+    })?;
+    let eval = session.eval_context();
+    let mut constants = Vec::with_capacity(values.len());
+    for (value, ty) in values.iter().zip(&prepared.parameters) {
+        let mut written = String::new();
+        text::format(value, *ty, &eval.settings, &mut written);
+        let is_null = matches!(value, Datum::Null);
+        let literal = if is_null { "NULL".to_owned() } else { quote_literal(&written) };
+        constants.push(parse_expr(&format!("{literal}::{}", in_quotes(ty.catalog_name())))?);
+    }
+    let ControlFlow::Continue(()) = visit_expressions_mut(&mut query, |expr| {
+        if let Expr::Value(value) = expr
+            && let Value::Placeholder(name) = &value.value
+            && let Some(Ok(number)) = name.strip_prefix('$').map(str::parse::<usize>)
+            && let Some(constant) = constants.get(number.wrapping_sub(1))
+        {
+            *expr = constant.clone();
+        }
+        ControlFlow::<Infallible>::Continue(())
+    });
+    let mut table = table.clone();
+    if let Some(source) = &mut table.as_query {
+        source.query = query;
+    }
+    Ok(Some(DdlCommand::CreateTable(table)))
+}
+
+/// EXECUTE's arguments: constants, cast to the parameters' types.
+fn argument_values(
+    session: &Session,
+    prepared: &Prepared,
+    arguments: &[Expr],
+) -> Result<Vec<Datum>, PgError> {
+    let namespace = session.namespace();
+    let eval = session.eval_context();
+    let sql = PreparedPlan::of(prepared)?.parsed.sql.clone();
+    let mut binder = Binder::new(&namespace, &eval.settings, sql, Vec::new());
+    let mut values = Vec::with_capacity(arguments.len());
+    for (argument, ty) in arguments.iter().zip(&prepared.parameters) {
+        let target = Target { column: "parameter", ty: TypeMod::plain(*ty) };
+        let bound = binder.bind_assignment(argument, &Scope::empty(), Clause::Values, target)?;
+        let Some(scalar) = bound.to_scalar() else {
+            return Err(PgError::unsupported(
+                "EXECUTE takes constant arguments",
+                "Compute the value first and pass it as a literal.",
+            ));
         };
-        let mut query = query.ok_or_else(|| {
-            PgError::new(SqlState::WRONG_OBJECT_TYPE, "prepared statement is not a SELECT")
-        })?;
-        let eval = self.eval_context();
-        let mut constants = Vec::with_capacity(values.len());
-        for (value, ty) in values.iter().zip(&prepared.parameters) {
-            let mut written = String::new();
-            text::format(value, *ty, &eval.settings, &mut written);
-            let is_null = matches!(value, Datum::Null);
-            let literal = if is_null { "NULL".to_owned() } else { quote_literal(&written) };
-            constants.push(parse_expr(&format!("{literal}::{}", in_quotes(ty.catalog_name())))?);
-        }
-        let ControlFlow::Continue(()) = visit_expressions_mut(&mut query, |expr| {
-            if let Expr::Value(value) = expr
-                && let Value::Placeholder(name) = &value.value
-                && let Some(Ok(number)) = name.strip_prefix('$').map(str::parse::<usize>)
-                && let Some(constant) = constants.get(number.wrapping_sub(1))
-            {
-                *expr = constant.clone();
-            }
-            ControlFlow::<Infallible>::Continue(())
-        });
-        let mut table = table.clone();
-        if let Some(source) = &mut table.as_query {
-            source.query = query;
-        }
-        Ok(Some(DdlCommand::CreateTable(table)))
+        values.push(scalar::evaluate(&scalar, &[], &[], &eval)?);
     }
+    Ok(values)
+}
 
-    /// EXECUTE's arguments: constants, cast to the parameters' types.
-    fn argument_values(
-        &self,
-        prepared: &Prepared,
-        arguments: &[Expr],
-    ) -> Result<Vec<Datum>, PgError> {
-        let namespace = self.namespace();
-        let eval = self.eval_context();
-        let sql = PreparedPlan::of(prepared)?.parsed.sql.clone();
-        let mut binder = Binder::new(&namespace, &eval.settings, sql, Vec::new());
-        let mut values = Vec::with_capacity(arguments.len());
-        for (argument, ty) in arguments.iter().zip(&prepared.parameters) {
-            let target = Target { column: "parameter", ty: TypeMod::plain(*ty) };
-            let bound =
-                binder.bind_assignment(argument, &Scope::empty(), Clause::Values, target)?;
-            let Some(scalar) = bound.to_scalar() else {
-                return Err(PgError::unsupported(
-                    "EXECUTE takes constant arguments",
-                    "Compute the value first and pass it as a literal.",
-                ));
-            };
-            values.push(scalar::evaluate(&scalar, &[], &[], &eval)?);
+pub(crate) fn run_deallocate(
+    session: &mut Session,
+    name: Option<&str>,
+) -> Result<Execution, PgError> {
+    match name {
+        None => {
+            session.names().drop_statements();
+            Ok(Execution::command("DEALLOCATE ALL"))
         }
-        Ok(values)
-    }
-
-    pub(crate) fn run_deallocate(&mut self, name: Option<&str>) -> Result<Execution, PgError> {
-        match name {
-            None => {
-                self.names().drop_statements();
-                Ok(Execution::command("DEALLOCATE ALL"))
-            }
-            Some(name) if self.names().drop_statement(name) => Ok(Execution::command("DEALLOCATE")),
-            Some(name) => Err(no_statement(name)),
-        }
+        Some(name) if session.names().drop_statement(name) => Ok(Execution::command("DEALLOCATE")),
+        Some(name) => Err(no_statement(name)),
     }
 }

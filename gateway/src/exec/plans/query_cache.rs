@@ -13,10 +13,7 @@
 //! A plan is cached only after `equivalence` has compared it with the plan of the statement as
 //! written.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_functions::scalar::computes_of_parameters;
 use cortex_planner::bind::write::BoundWrite;
@@ -25,113 +22,14 @@ use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 use super::{
     equivalence::Conversion,
     plan::{Plan, PreparedPlan},
-    statement_cache::PlanCacheKey,
+    prepare::{is_current, prepare_now},
+    repeated_queries::{CacheEntry, CachedPlan, Partial, TIMES, Types, changed, written},
 };
 use crate::{
     exec::{session::Session, settings::PlanCache},
     parse::{self, Ast, Constant, Parsed, Template},
     statement::Prepared,
 };
-
-/// Maximum number of cached queries in a session. The cache is cleared when it is full.
-const TEXTS_MAX: usize = 256;
-/// Maximum number of cached plans that contain a DataFusion plan, which is large.
-const LARGE_PLANS_MAX: usize = 128;
-/// Literals whose value depends on the time at which they are parsed.
-const TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
-
-/// A session's plan cache, keyed by the SQL string without its constants.
-#[derive(Debug, Default)]
-pub(crate) struct RepeatedQueries {
-    ground: PlanCacheKey,
-    texts: HashMap<Box<str>, Vec<(Types, CacheEntry)>>,
-    n_entries: usize,
-    n_large_plans: usize,
-}
-
-/// The type of each constant, and whether it has a sign. The sign can change the tokens of the
-/// statement: `s||-1` contains the operator `||-`.
-type Types = Vec<(Option<SqlType>, bool)>;
-
-#[derive(Clone, Debug)]
-enum CacheEntry {
-    /// The query was seen once, with these constants, and may never be repeated.
-    Once(Written),
-    Plan(Arc<CachedPlan>),
-    /// The query has no plan that is valid for other constants.
-    Unfit,
-}
-
-/// A text's constants as they were written.
-type Written = Arc<[Box<str>]>;
-
-/// A plan with parameters in place of constants.
-#[derive(Debug)]
-struct CachedPlan {
-    prepared: Prepared,
-    conversion: Conversion,
-    /// `None` if all constants are parameters.
-    partial: Option<Partial>,
-}
-
-/// The constants of a plan that has parameters for only some of them.
-#[derive(Debug)]
-struct Partial {
-    written: Written,
-    /// Positions of the constants that are parameters; the others have to be as written.
-    open: BTreeSet<usize>,
-}
-
-fn written(template: &Template, text: &str) -> Written {
-    template.constants.iter().map(|it| it.written(text).into()).collect()
-}
-
-/// Returns the positions of the constants that have changed.
-fn changed<'t>(
-    before: &'t Written,
-    template: &'t Template,
-    text: &'t str,
-) -> impl Iterator<Item = usize> + 't {
-    let both = before.iter().zip(&template.constants);
-    let others = both.enumerate().filter(move |(_, (was, is))| ***was != *is.written(text));
-    others.map(|(position, _)| position)
-}
-
-impl RepeatedQueries {
-    /// Returns the entry of a query, and whether the query was seen before.
-    fn look_up(
-        &mut self,
-        template: &Template,
-        types: &Types,
-        text: &str,
-        ground: PlanCacheKey,
-    ) -> Option<(&mut CacheEntry, bool)> {
-        let is_full = self.n_entries > TEXTS_MAX || self.n_large_plans > LARGE_PLANS_MAX;
-        if self.ground != ground || is_full {
-            *self = RepeatedQueries { ground, ..RepeatedQueries::default() };
-        }
-        if !self.texts.contains_key(&*template.text) {
-            self.texts.insert(template.text.as_str().into(), Vec::new());
-        }
-        let known = self.texts.get_mut(&*template.text)?;
-        let position = known.iter().position(|(of, _)| of == types);
-        if position.is_none() {
-            known.push((types.clone(), CacheEntry::Once(written(template, text))));
-            self.n_entries += 1;
-        }
-        let entry = position.unwrap_or(known.len() - 1);
-        Some((&mut known[entry].1, position.is_some()))
-    }
-}
-
-impl CachedPlan {
-    /// Whether the constants that are not parameters have the values that the plan contains.
-    fn is_for(&self, template: &Template, text: &str) -> bool {
-        self.partial.as_ref().is_none_or(|Partial { written, open }| {
-            changed(written, template, text).all(|position| open.contains(&position))
-        })
-    }
-}
 
 /// Returns the constants that are parameters, in order.
 fn parameters<'t>(
@@ -144,135 +42,136 @@ fn parameters<'t>(
         .map(|(_, constant)| constant)
 }
 
-impl Session {
-    /// Returns the cached plan of a simple query, with its constants as parameter values.
-    pub(crate) fn repeated_query(&mut self, text: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
-        let mode = self.settings.plan_cache();
-        // A transaction's own catalog changes without a new version number.
-        if self.ddl.is_some() || !self.settings.fast_path() || mode == PlanCache::Off {
-            return None;
+/// Returns the cached plan of a simple query, with its constants as parameter values.
+pub(crate) fn repeated_query(
+    session: &mut Session,
+    text: &str,
+) -> Option<(Arc<Prepared>, Vec<Datum>)> {
+    let mode = session.settings.plan_cache();
+    // A transaction's own catalog changes without a new version number.
+    if session.ddl.is_some() || !session.settings.fast_path() || mode == PlanCache::Off {
+        return None;
+    }
+    let template = parse::template(text)?;
+    let kind = |constant: &Constant| (constant.ty, constant.written(text).starts_with('-'));
+    let types: Types = template.constants.iter().map(kind).collect();
+    let ground = session.ground();
+    let (known, came_before) = session.repeated.look_up(&template, &types, text, ground)?;
+    let plan = match known.clone() {
+        CacheEntry::Unfit => return None,
+        CacheEntry::Once(_) if !came_before && mode == PlanCache::Auto => return None,
+        CacheEntry::Plan(plan)
+            if is_kept(session, &plan.prepared) && plan.is_for(&template, text) =>
+        {
+            session.gateway.counters.count_reused_plan();
+            plan
         }
-        let template = parse::template(text)?;
-        let kind = |constant: &Constant| (constant.ty, constant.written(text).starts_with('-'));
-        let types: Types = template.constants.iter().map(kind).collect();
-        let ground = self.ground();
-        let (known, came_before) = self.repeated.look_up(&template, &types, text, ground)?;
-        let plan = match known.clone() {
-            CacheEntry::Unfit => return None,
-            CacheEntry::Once(_) if !came_before && mode == PlanCache::Auto => return None,
-            CacheEntry::Plan(plan)
-                if self.is_kept(&plan.prepared) && plan.is_for(&template, text) =>
-            {
-                self.gateway.counters.count_reused_plan();
-                plan
-            }
-            known => {
-                let known = self.plan_again(text, &template, &known)?;
-                *self.repeated.look_up(&template, &types, text, ground)?.0 = known.clone();
-                let CacheEntry::Plan(plan) = known else { return None };
-                let is_large = PreparedPlan::of(&plan.prepared).ok()?.plan.query().is_some();
-                self.repeated.n_large_plans += usize::from(is_large);
-                plan
-            }
-        };
-        let constants = parameters(&template, plan.partial.as_ref());
-        let values = plan.conversion.values(constants, text, &self.eval_context())?;
-        Some((with_text(&plan.prepared, text)?, values))
-    }
-
-    fn is_kept(&self, prepared: &Prepared) -> bool {
-        PreparedPlan::of(prepared).is_ok_and(|plan| self.is_current(plan))
-    }
-
-    /// Plans a query that was seen before. Returns `None` if the statement is invalid with these
-    /// constants, because later constants may be valid.
-    fn plan_again(
-        &self,
-        text: &str,
-        template: &Template,
-        known: &CacheEntry,
-    ) -> Option<CacheEntry> {
-        let exact = self.prepare_text(text, Vec::new())?;
-        let plan = &*PreparedPlan::of(&exact).ok()?.plan;
-        let prove = |prepared: Prepared, partial: Option<Partial>| {
-            let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
-            let eval = self.eval_context();
-            let conversion = Conversion::prove(&prepared, &exact, &constants, text, &eval)?;
-            Some(CacheEntry::Plan(Arc::new(CachedPlan { prepared, conversion, partial })))
-        };
-        let for_all = || prove(self.plan_for_all(template)?, None);
-        let for_some = || {
-            let open = self.open_constants(text, template, known)?;
-            let prepared = self.plan_for_some(text, template, &open)?;
-            prove(prepared, Some(Partial { written: written(template, text), open }))
-        };
-        let names_catalogs = text.contains("pg_") || text.contains("information_schema");
-        let cached = match plan.query() {
-            None => for_all(),
-            Some(_) if plan.is_fast() => for_all().or_else(for_some),
-            Some(_) => (names_catalogs && reads_only_catalogs(plan)).then(for_some).flatten(),
-        };
-        Some(cached.unwrap_or(CacheEntry::Unfit))
-    }
-
-    /// Returns the positions of the constants that become parameters in `plan_for_some`.
-    fn open_constants(
-        &self,
-        text: &str,
-        template: &Template,
-        known: &CacheEntry,
-    ) -> Option<BTreeSet<usize>> {
-        match known {
-            CacheEntry::Once(_) if self.settings.plan_cache() == PlanCache::Always => {
-                Some((0..template.constants.len()).collect())
-            }
-            CacheEntry::Once(before) => Some(changed(before, template, text).collect()),
-            CacheEntry::Plan(plan) => plan.partial.as_ref().map(|Partial { written, open }| {
-                changed(written, template, text).chain(open.iter().copied()).collect()
-            }),
-            CacheEntry::Unfit => None,
+        known => {
+            let known = plan_again(session, text, &template, &known)?;
+            *session.repeated.look_up(&template, &types, text, ground)?.0 = known.clone();
+            let CacheEntry::Plan(plan) = known else { return None };
+            let is_large = PreparedPlan::of(&plan.prepared).ok()?.plan.query().is_some();
+            session.repeated.n_large_plans += usize::from(is_large);
+            plan
         }
-    }
+    };
+    let constants = parameters(&template, plan.partial.as_ref());
+    let values = plan.conversion.values(constants, text, &session.eval_context())?;
+    Some((with_text(&plan.prepared, text)?, values))
+}
 
-    /// Returns a plan with parameters for the constants at the positions `open`.
-    fn plan_for_some(
-        &self,
-        text: &str,
-        template: &Template,
-        open: &BTreeSet<usize>,
-    ) -> Option<Prepared> {
-        let is_time = |constant: &Constant| {
-            let value = constant.value(text).map(|value| value.to_ascii_lowercase());
-            value.is_none_or(|value| TIMES.iter().any(|time| value.contains(time)))
-        };
-        if template.constants.iter().any(is_time) {
-            return None;
+fn is_kept(session: &Session, prepared: &Prepared) -> bool {
+    PreparedPlan::of(prepared).is_ok_and(|plan| is_current(session, plan))
+}
+
+/// Plans a query that was seen before. Returns `None` if the statement is invalid with these
+/// constants, because later constants may be valid.
+fn plan_again(
+    session: &Session,
+    text: &str,
+    template: &Template,
+    known: &CacheEntry,
+) -> Option<CacheEntry> {
+    let exact = prepare_text(session, text, Vec::new())?;
+    let plan = &*PreparedPlan::of(&exact).ok()?.plan;
+    let prove = |prepared: Prepared, partial: Option<Partial>| {
+        let constants: Vec<&Constant> = parameters(template, partial.as_ref()).collect();
+        let eval = session.eval_context();
+        let conversion = Conversion::prove(&prepared, &exact, &constants, text, &eval)?;
+        Some(CacheEntry::Plan(Arc::new(CachedPlan { prepared, conversion, partial })))
+    };
+    let for_all = || prove(plan_for_all(session, template)?, None);
+    let for_some = || {
+        let open = open_constants(session, text, template, known)?;
+        let prepared = plan_for_some(session, text, template, &open)?;
+        prove(prepared, Some(Partial { written: written(template, text), open }))
+    };
+    let names_catalogs = text.contains("pg_") || text.contains("information_schema");
+    let cached = match plan.query() {
+        None => for_all(),
+        Some(_) if plan.is_fast() => for_all().or_else(for_some),
+        Some(_) => (names_catalogs && reads_only_catalogs(plan)).then(for_some).flatten(),
+    };
+    Some(cached.unwrap_or(CacheEntry::Unfit))
+}
+
+/// Returns the positions of the constants that become parameters in `plan_for_some`.
+fn open_constants(
+    session: &Session,
+    text: &str,
+    template: &Template,
+    known: &CacheEntry,
+) -> Option<BTreeSet<usize>> {
+    match known {
+        CacheEntry::Once(_) if session.settings.plan_cache() == PlanCache::Always => {
+            Some((0..template.constants.len()).collect())
         }
-        let open: Vec<usize> = open.iter().copied().collect();
-        let types = open.iter().map(|position| template.constants.get(*position)?.ty).collect();
-        let prepared = self.prepare_text(&template.with_parameters(text, &open)?, types)?;
-        let plan = &*PreparedPlan::of(&prepared).ok()?.plan;
-        (reads_only_catalogs(plan) || plan.is_fast() && plan.query().is_some()).then_some(prepared)
+        CacheEntry::Once(before) => Some(changed(before, template, text).collect()),
+        CacheEntry::Plan(plan) => plan.partial.as_ref().map(|Partial { written, open }| {
+            changed(written, template, text).chain(open.iter().copied()).collect()
+        }),
+        CacheEntry::Unfit => None,
     }
+}
 
-    fn prepare_text(&self, text: &str, types: Vec<Option<SqlType>>) -> Option<Prepared> {
-        let statements = parse::parse(text, self.settings.language()).ok()?;
-        let [parsed] = &statements[..] else { return None };
-        if !matches!(*parsed.ast, Ast::Sql(_)) {
-            return None;
-        }
-        self.prepare_now(parsed, types).ok()
+/// Returns a plan with parameters for the constants at the positions `open`.
+fn plan_for_some(
+    session: &Session,
+    text: &str,
+    template: &Template,
+    open: &BTreeSet<usize>,
+) -> Option<Prepared> {
+    let is_time = |constant: &Constant| {
+        let value = constant.value(text).map(|value| value.to_ascii_lowercase());
+        value.is_none_or(|value| TIMES.iter().any(|time| value.contains(time)))
+    };
+    if template.constants.iter().any(is_time) {
+        return None;
     }
+    let open: Vec<usize> = open.iter().copied().collect();
+    let types = open.iter().map(|position| template.constants.get(*position)?.ty).collect();
+    let prepared = prepare_text(session, &template.with_parameters(text, &open)?, types)?;
+    let plan = &*PreparedPlan::of(&prepared).ok()?.plan;
+    (reads_only_catalogs(plan) || plan.is_fast() && plan.query().is_some()).then_some(prepared)
+}
 
-    /// Returns the fast plan of a query with parameters for all its constants.
-    fn plan_for_all(&self, template: &Template) -> Option<Prepared> {
-        let types = template.constants.iter().map(|constant| constant.ty).collect();
-        let prepared = self.prepare_text(&template.text, types)?;
-        let plan = PreparedPlan::of(&prepared).ok()?;
-        let is_fit = plan.plan.is_fast()
-            && !computed_for_rows(&plan.plan).into_iter().any(computes_of_parameters);
-        is_fit.then_some(prepared)
+fn prepare_text(session: &Session, text: &str, types: Vec<Option<SqlType>>) -> Option<Prepared> {
+    let statements = parse::parse(text, session.settings.language()).ok()?;
+    let [parsed] = &statements[..] else { return None };
+    if !matches!(*parsed.ast, Ast::Sql(_)) {
+        return None;
     }
+    prepare_now(session, parsed, types).ok()
+}
+
+/// Returns the fast plan of a query with parameters for all its constants.
+fn plan_for_all(session: &Session, template: &Template) -> Option<Prepared> {
+    let types = template.constants.iter().map(|constant| constant.ty).collect();
+    let prepared = prepare_text(session, &template.text, types)?;
+    let plan = PreparedPlan::of(&prepared).ok()?;
+    let is_fit = plan.plan.is_fast()
+        && !computed_for_rows(&plan.plan).into_iter().any(computes_of_parameters);
+    is_fit.then_some(prepared)
 }
 
 fn reads_only_catalogs(plan: &Plan) -> bool {

@@ -9,15 +9,12 @@
 //! `shard_node::reference_copies` replicates the changes. `planner::operators::table` decides which
 //! tables are read from copies.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use cortex_planner::operators;
 use cortex_shard_api::{LogIndex, ShardError, ShardId, client::ShardClient};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 
 use crate::cluster::catalog::CatalogStore;
@@ -51,7 +48,7 @@ impl Copies {
     }
 
     fn sources(&self) -> MutexGuard<'_, BTreeMap<ShardId, Source>> {
-        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sources.lock()
     }
 
     /// Records the end of a transaction that may have changed primary copies on a shard. Must be
@@ -156,7 +153,7 @@ impl operators::Copies for StatementCopies {
 
     async fn required(&self, source: ShardId) -> Result<LogIndex, ShardError> {
         let cell = {
-            let mut required = self.required.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut required = self.required.lock();
             required.entry(source).or_default().clone()
         };
         cell.get_or_try_init(|| self.copies.required(source)).await.copied()

@@ -19,94 +19,92 @@ use crate::{
     wire::message::Formats,
 };
 
-impl Session {
-    /// Checks that DECLARE may open its cursor. Outside a transaction block, a cursor without HOLD
-    /// would close immediately, unless more statements follow in the same implicit transaction.
-    pub(crate) fn check_new_cursor(
-        &mut self,
-        declare: &Parsed,
-        autocommit: bool,
-    ) -> Result<(), PgError> {
-        let (name, options) = declared(declare)?;
-        if options.hold {
-            self.ensure_transaction();
-        } else if autocommit {
-            self.require_block("DECLARE CURSOR")?;
-        }
-        self.names().check_new_portal(name)
+/// Checks that DECLARE may open its cursor. Outside a transaction block, a cursor without HOLD
+/// would close immediately, unless more statements follow in the same implicit transaction.
+pub(crate) fn check_new_cursor(
+    session: &mut Session,
+    declare: &Parsed,
+    autocommit: bool,
+) -> Result<(), PgError> {
+    let (name, options) = declared(declare)?;
+    if options.hold {
+        session.ensure_transaction();
+    } else if autocommit {
+        session.require_block("DECLARE CURSOR")?;
     }
+    session.names().check_new_portal(name)
+}
 
-    /// Opens the cursor over the result of its query.
-    pub(crate) async fn open_cursor(
-        &mut self,
-        declare: &Parsed,
-        query: &Arc<Prepared>,
-        execution: Execution,
-    ) -> Result<Execution, PgError> {
-        let (name, options) = declared(declare)?;
-        let scroll = match options.scroll {
-            Some(true) => Scroll::Always,
-            Some(false) => Scroll::Never,
-            None if locks_rows(PreparedPlan::of(query)?).is_some() => Scroll::Never,
-            // All rows will be materialized anyway.
-            None if options.hold => Scroll::Always,
-            None => Scroll::WhileSmall,
-        };
-        let mut cursor = opened(name, execution)?.scrolling(scroll);
-        if options.hold && !self.in_block() {
-            // Materialize now, because the commit at Sync cannot be cancelled.
+/// Opens the cursor over the result of its query.
+pub(crate) async fn open_cursor(
+    session: &mut Session,
+    declare: &Parsed,
+    query: &Arc<Prepared>,
+    execution: Execution,
+) -> Result<Execution, PgError> {
+    let (name, options) = declared(declare)?;
+    let scroll = match options.scroll {
+        Some(true) => Scroll::Always,
+        Some(false) => Scroll::Never,
+        None if locks_rows(PreparedPlan::of(query)?).is_some() => Scroll::Never,
+        // All rows will be materialized anyway.
+        None if options.hold => Scroll::Always,
+        None => Scroll::WhileSmall,
+    };
+    let mut cursor = opened(name, execution)?.scrolling(scroll);
+    if options.hold && !session.in_block() {
+        // Materialize now, because the commit at Sync cannot be cancelled.
+        cursor.hold().await?;
+    }
+    let (formats, state) = (Formats::default(), PortalState::Open(cursor));
+    let mut portal = Portal::new(Some(query.clone()), declare.sql.clone(), formats, state);
+    portal.is_binary = options.binary;
+    if options.hold {
+        portal.lifetime = Lifetime::IfRolledBack;
+    }
+    session.names().open_portal(name, portal)?;
+    Ok(Execution::command("DECLARE CURSOR"))
+}
+
+/// Materializes the remaining rows of cursors WITH HOLD before the transaction commits.
+pub(crate) async fn hold_cursors(session: &Session, names: &[String]) -> Result<(), PgError> {
+    for name in names {
+        let Some(mut portal) = session.names().portal_to_run(name) else { continue };
+        if let PortalState::Open(cursor) = &mut portal.state {
             cursor.hold().await?;
         }
-        let (formats, state) = (Formats::default(), PortalState::Open(cursor));
-        let mut portal = Portal::new(Some(query.clone()), declare.sql.clone(), formats, state);
-        portal.is_binary = options.binary;
-        if options.hold {
-            portal.lifetime = Lifetime::IfRolledBack;
-        }
-        self.names().open_portal(name, portal)?;
-        Ok(Execution::command("DECLARE CURSOR"))
+        session.names().return_portal(name, portal);
     }
+    Ok(())
+}
 
-    /// Materializes the remaining rows of cursors WITH HOLD before the transaction commits.
-    pub(crate) async fn hold_cursors(&self, names: &[String]) -> Result<(), PgError> {
-        for name in names {
-            let Some(mut portal) = self.names().portal_to_run(name) else { continue };
-            if let PortalState::Open(cursor) = &mut portal.state {
-                cursor.hold().await?;
-            }
-            self.names().return_portal(name, portal);
-        }
-        Ok(())
+/// Runs FETCH or MOVE on a portal that has been executed, and stores the portal again.
+pub(crate) async fn fetch(
+    session: &mut Session,
+    name: &str,
+    mut portal: Portal,
+    direction: FetchDirection,
+    discard: bool,
+) -> Result<Execution, PgError> {
+    let PortalState::Open(cursor) = &mut portal.state else { return Err(cannot_run(name)) };
+    let mut rows = KeptRows::default();
+    let passed = cursor.fetch(direction, (!discard).then_some(&mut rows)).await?;
+    let (columns, is_binary) = (cursor.columns.clone(), portal.is_binary);
+    session.names().return_portal(name, portal);
+    if discard {
+        return Ok(Execution::command(format!("MOVE {passed}")));
     }
+    Ok(Execution::Rows { columns, rows: rows.into_source(), tag: RowsTag::Fetch { is_binary } })
+}
 
-    /// Runs FETCH or MOVE on a portal that has been executed, and stores the portal again.
-    pub(crate) async fn fetch(
-        &mut self,
-        name: &str,
-        mut portal: Portal,
-        direction: FetchDirection,
-        discard: bool,
-    ) -> Result<Execution, PgError> {
-        let PortalState::Open(cursor) = &mut portal.state else { return Err(cannot_run(name)) };
-        let mut rows = KeptRows::default();
-        let passed = cursor.fetch(direction, (!discard).then_some(&mut rows)).await?;
-        let (columns, is_binary) = (cursor.columns.clone(), portal.is_binary);
-        self.names().return_portal(name, portal);
-        if discard {
-            return Ok(Execution::command(format!("MOVE {passed}")));
-        }
-        Ok(Execution::Rows { columns, rows: rows.into_source(), tag: RowsTag::Fetch { is_binary } })
-    }
-
-    /// Runs CLOSE.
-    pub(crate) fn run_close(&mut self, name: Option<&str>) -> Result<Execution, PgError> {
-        let Some(name) = name else {
-            self.names().close_portals();
-            return Ok(Execution::command("CLOSE CURSOR ALL"));
-        };
-        drop(self.names().take_portal(name).ok_or_else(|| missing(name))?);
-        Ok(Execution::command("CLOSE CURSOR"))
-    }
+/// Runs CLOSE.
+pub(crate) fn run_close(session: &mut Session, name: Option<&str>) -> Result<Execution, PgError> {
+    let Some(name) = name else {
+        session.names().close_portals();
+        return Ok(Execution::command("CLOSE CURSOR ALL"));
+    };
+    drop(session.names().take_portal(name).ok_or_else(|| missing(name))?);
+    Ok(Execution::command("CLOSE CURSOR"))
 }
 
 fn declared(declare: &Parsed) -> Result<(&str, CursorOptions), PgError> {

@@ -12,87 +12,90 @@ use cortex_shard_api::{
     key, row,
 };
 
+use super::partial::get_from_copies;
 use crate::{
     error::PgError,
     exec::session::Session,
     statement::{Execution, RowSource, RowsTag},
 };
 
-impl Session {
-    pub fn run_fast_row(&self, fast: &FastRow, parameters: &[Datum]) -> Result<Execution, PgError> {
-        self.gateway.counters.count_fast_statement();
-        let eval = self.eval_context();
-        let values = fast.projection.iter().map(|it| scalar::evaluate(it, &[], parameters, &eval));
-        let row = values.collect::<Result<Row, _>>()?;
-        Ok(Execution::Rows {
-            columns: fast.columns.clone(),
-            rows: RowSource::Rows(vec![row].into_iter()),
-            tag: RowsTag::Select,
-        })
-    }
+pub(crate) fn run_fast_row(
+    session: &Session,
+    fast: &FastRow,
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    session.gateway.counters.count_fast_statement();
+    let eval = session.eval_context();
+    let values = fast.projection.iter().map(|it| scalar::evaluate(it, &[], parameters, &eval));
+    let row = values.collect::<Result<Row, _>>()?;
+    Ok(Execution::Rows {
+        columns: fast.columns.clone(),
+        rows: RowSource::Rows(vec![row].into_iter()),
+        tag: RowsTag::Select,
+    })
+}
 
-    pub async fn run_fast_select(
-        &mut self,
-        fast: &FastSelect,
-        parameters: &[Datum],
-    ) -> Result<Execution, PgError> {
-        self.gateway.counters.count_fast_statement();
-        let eval = self.eval_context();
-        let table = &fast.table.descriptor;
-        let rows = match primary_key(&fast.key, parameters, &eval, table)? {
-            Some(key) => self.get_row(fast, key, parameters, &eval).await?,
-            None => Vec::new(),
-        };
-        let rows = match fast.asks_existence {
-            true => vec![vec![Datum::Bool(!rows.is_empty())]],
-            false => rows,
-        };
-        Ok(Execution::Rows {
-            columns: fast.columns.clone(),
-            rows: RowSource::Rows(rows.into_iter()),
-            tag: RowsTag::Select,
-        })
-    }
+pub(crate) async fn run_fast_select(
+    session: &mut Session,
+    fast: &FastSelect,
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    session.gateway.counters.count_fast_statement();
+    let eval = session.eval_context();
+    let table = &fast.table.descriptor;
+    let rows = match primary_key(&fast.key, parameters, &eval, table)? {
+        Some(key) => get_row(session, fast, key, parameters, &eval).await?,
+        None => Vec::new(),
+    };
+    let rows = match fast.asks_existence {
+        true => vec![vec![Datum::Bool(!rows.is_empty())]],
+        false => rows,
+    };
+    Ok(Execution::Rows {
+        columns: fast.columns.clone(),
+        rows: RowSource::Rows(rows.into_iter()),
+        tag: RowsTag::Select,
+    })
+}
 
-    async fn get_row(
-        &mut self,
-        fast: &FastSelect,
-        key: Key,
-        parameters: &[Datum],
-        eval: &EvalContext,
-    ) -> Result<Vec<Row>, PgError> {
-        let table = &fast.table.descriptor;
-        let shard = match &table.placement {
-            Placement::Home(shard) => *shard,
-            Placement::Reference(_) | Placement::Hash { .. } | Placement::Range { .. } => {
-                key::shard_of_key(table, &key)
-            }
-        };
-        let request =
-            GetRequest { context: self.read_base(), table: table.clone(), keys: vec![key] };
-        // Only a reference table can be read from another shard.
-        let again = table.primary_copy().map(|_| request.clone());
-        let found = match self.readers().get(shard)?.get(request).await {
-            Ok(found) => found,
-            Err(error) => {
-                let error = PgError::from(error);
-                let Some(request) = again else { return Err(error) };
-                self.get_from_copies(request, &error).await?.ok_or(error)?
-            }
-        };
-        let Some(Some(stored)) = found.into_iter().next() else { return Ok(Vec::new()) };
-        if let (Some(columns), None) = (&fast.plain_columns, &fast.predicate) {
-            return Ok(vec![row::decode_columns(table, &stored.value, columns)?]);
+async fn get_row(
+    session: &mut Session,
+    fast: &FastSelect,
+    key: Key,
+    parameters: &[Datum],
+    eval: &EvalContext,
+) -> Result<Vec<Row>, PgError> {
+    let table = &fast.table.descriptor;
+    let shard = match &table.placement {
+        Placement::Home(shard) => *shard,
+        Placement::Reference(_) | Placement::Hash { .. } | Placement::Range { .. } => {
+            key::shard_of_key(table, &key)
         }
-        let full = row::decode(table, &stored.value)?;
-        if let Some(predicate) = &fast.predicate
-            && !scalar::holds(predicate, &full, parameters, eval)?
-        {
-            return Ok(Vec::new());
+    };
+    let request =
+        GetRequest { context: session.read_base(), table: table.clone(), keys: vec![key] };
+    // Only a reference table can be read from another shard.
+    let again = table.primary_copy().map(|_| request.clone());
+    let found = match session.readers().get(shard)?.get(request).await {
+        Ok(found) => found,
+        Err(error) => {
+            let error = PgError::from(error);
+            let Some(request) = again else { return Err(error) };
+            get_from_copies(session, request, &error).await?.ok_or(error)?
         }
-        let values = fast.projection.iter().map(|it| scalar::evaluate(it, &full, parameters, eval));
-        Ok(vec![values.collect::<Result<Row, _>>()?])
+    };
+    let Some(Some(stored)) = found.into_iter().next() else { return Ok(Vec::new()) };
+    if let (Some(columns), None) = (&fast.plain_columns, &fast.predicate) {
+        return Ok(vec![row::decode_columns(table, &stored.value, columns)?]);
     }
+    let full = row::decode(table, &stored.value)?;
+    if let Some(predicate) = &fast.predicate
+        && !scalar::holds(predicate, &full, parameters, eval)?
+    {
+        return Ok(Vec::new());
+    }
+    let values = fast.projection.iter().map(|it| scalar::evaluate(it, &full, parameters, eval));
+    Ok(vec![values.collect::<Result<Row, _>>()?])
 }
 
 /// Evaluates primary key expressions to a row key. Returns `None` if one is NULL, which matches no

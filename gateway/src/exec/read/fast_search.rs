@@ -24,10 +24,16 @@ use cortex_shard_api::{
     vector::{NearestRequest, NearestSearch, Neighbor, SearchEffort, VectorEngine},
 };
 
-use super::query::cut_short;
+use super::{
+    partial::allows_partial_reads,
+    query::{cut_short, run_query},
+};
 use crate::{
     error::PgError,
-    exec::{plans::plan::SearchPlan, session::Session},
+    exec::{
+        plans::{plan::SearchPlan, prepare::spare_query},
+        session::Session,
+    },
     statement::{Execution, RowSource, RowsTag},
 };
 
@@ -37,94 +43,92 @@ pub(crate) struct Search {
     pub offset: usize,
 }
 
-impl Session {
-    pub async fn run_fast_search(
-        &mut self,
-        search: &SearchPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-    ) -> Result<Execution, PgError> {
-        match self.search_rows(&search.fast, parameters, &mut Vec::new()).await? {
-            Some(rows) => {
-                self.gateway.counters.count_fast_statement();
-                Ok(Execution::Rows {
-                    columns: search.fast.columns.clone(),
-                    rows: RowSource::Rows(rows.into_iter()),
-                    tag: RowsTag::Select,
-                })
-            }
-            None => {
-                let sorted = self.spare_query(&search.sorted, types)?;
-                self.run_query(sorted, types, parameters).await
-            }
+pub(crate) async fn run_fast_search(
+    session: &mut Session,
+    search: &SearchPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    match search_rows(session, &search.fast, parameters, &mut Vec::new()).await? {
+        Some(rows) => {
+            session.gateway.counters.count_fast_statement();
+            Ok(Execution::Rows {
+                columns: search.fast.columns.clone(),
+                rows: RowSource::Rows(rows.into_iter()),
+                tag: RowsTag::Select,
+            })
+        }
+        None => {
+            let sorted = spare_query(session, &search.sorted, types)?;
+            run_query(session, sorted, types, parameters).await
         }
     }
+}
 
-    /// Returns the statement's rows, or `None` if the index cannot return all of them. Adds the
-    /// shards' metrics to `asked`.
-    pub(crate) async fn search_rows(
-        &mut self,
-        fast: &FastSearch,
-        parameters: &[Datum],
-        asked: &mut Vec<Asked>,
-    ) -> Result<Option<Vec<Row>>, PgError> {
-        let eval = self.eval_context();
-        let Some(search) = prepare(fast, parameters, &eval)? else { return Ok(None) };
-        let mut found = match self.find(fast, &search.wanted, asked).await {
-            Ok(found) => found,
-            // The fallback query skips the shards that are down and sends a notice.
-            Err(error) if error.down.is_some() && self.allows_partial_reads() => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let rows = match found.pop() {
-            Some(Found::Rows(rows)) => rows,
-            Some(Found::CutShort { rows, wanted }) => {
-                self.tell([cut_short(rows.len(), wanted)]);
-                rows
-            }
-            Some(Found::Unknown) | None => return Ok(None),
-        };
-        let Search { wanted, offset } = &search;
-        Ok(Some(output(fast, rows, (*offset, wanted.rows), &wanted.parameters, parameters, &eval)?))
-    }
+/// Returns the statement's rows, or `None` if the index cannot return all of them. Adds the
+/// shards' metrics to `asked`.
+pub(crate) async fn search_rows(
+    session: &mut Session,
+    fast: &FastSearch,
+    parameters: &[Datum],
+    asked: &mut Vec<Asked>,
+) -> Result<Option<Vec<Row>>, PgError> {
+    let eval = session.eval_context();
+    let Some(search) = prepare(fast, parameters, &eval)? else { return Ok(None) };
+    let mut found = match find(session, fast, &search.wanted, asked).await {
+        Ok(found) => found,
+        // The fallback query skips the shards that are down and sends a notice.
+        Err(error) if error.down.is_some() && allows_partial_reads(session) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let rows = match found.pop() {
+        Some(Found::Rows(rows)) => rows,
+        Some(Found::CutShort { rows, wanted }) => {
+            session.tell([cut_short(rows.len(), wanted)]);
+            rows
+        }
+        Some(Found::Unknown) | None => return Ok(None),
+    };
+    let Search { wanted, offset } = &search;
+    Ok(Some(output(fast, rows, (*offset, wanted.rows), &wanted.parameters, parameters, &eval)?))
+}
 
-    async fn find(
-        &self,
-        fast: &FastSearch,
-        wanted: &Wanted,
-        asked: &mut Vec<Asked>,
-    ) -> Result<Vec<Found>, PgError> {
-        let nearest = Nearest {
-            index: fast.index,
-            filter: fast.filter.as_ref(),
-            with_ties: true,
-            may_lack_vector: fast.may_lack_vector,
-            key_header: row_key_header(&fast.table.descriptor),
-        };
-        let engine = VectorEngine::of(&fast.table.descriptor, fast.index);
-        let effort = |shards: usize| self.settings.search_effort(engine, shards);
-        self.find_nearest(&fast.table.descriptor, nearest, wanted, &effort, asked).await
-    }
+async fn find(
+    session: &Session,
+    fast: &FastSearch,
+    wanted: &Wanted,
+    asked: &mut Vec<Asked>,
+) -> Result<Vec<Found>, PgError> {
+    let nearest = Nearest {
+        index: fast.index,
+        filter: fast.filter.as_ref(),
+        with_ties: true,
+        may_lack_vector: fast.may_lack_vector,
+        key_header: row_key_header(&fast.table.descriptor),
+    };
+    let engine = VectorEngine::of(&fast.table.descriptor, fast.index);
+    let effort = |shards: usize| session.settings.search_effort(engine, shards);
+    find_nearest(session, &fast.table.descriptor, nearest, wanted, &effort, asked).await
+}
 
-    /// Sends the search to the replicas that the running statement reads from.
-    pub(crate) async fn find_nearest(
-        &self,
-        table: &Arc<TableDescriptor>,
-        nearest: Nearest<'_>,
-        wanted: &Wanted,
-        effort: &(dyn Fn(usize) -> SearchEffort + Send + Sync),
-        asked: &mut Vec<Asked>,
-    ) -> Result<Vec<Found>, PgError> {
-        let (context, shards) = (self.read_base(), self.readers());
-        let ask = |shard: ShardId, search: NearestSearch| {
-            let (context, table) = (context.clone(), table.clone());
-            async move {
-                let request = NearestRequest { context, table, search };
-                Ok::<_, PgError>(shards.get(shard)?.nearest(request).await?)
-            }
-        };
-        nearest::find(nearest, std::slice::from_ref(wanted), effort, ask, asked).await
-    }
+/// Sends the search to the replicas that the running statement reads from.
+pub(crate) async fn find_nearest(
+    session: &Session,
+    table: &Arc<TableDescriptor>,
+    nearest: Nearest<'_>,
+    wanted: &Wanted,
+    effort: &(dyn Fn(usize) -> SearchEffort + Send + Sync),
+    asked: &mut Vec<Asked>,
+) -> Result<Vec<Found>, PgError> {
+    let (context, shards) = (session.read_base(), session.readers());
+    let ask = |shard: ShardId, search: NearestSearch| {
+        let (context, table) = (context.clone(), table.clone());
+        async move {
+            let request = NearestRequest { context, table, search };
+            Ok::<_, PgError>(shards.get(shard)?.nearest(request).await?)
+        }
+    };
+    nearest::find(nearest, std::slice::from_ref(wanted), effort, ask, asked).await
 }
 
 /// Builds the request and selects its shards. Returns `None` if no index applies.

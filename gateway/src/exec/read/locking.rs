@@ -30,7 +30,10 @@ use datafusion::{
 };
 use futures::{future::BoxFuture, stream};
 
-use super::query::{Batches, collect, physical_plan, query_error};
+use super::{
+    errors::query_error,
+    query::{Batches, collect, physical_plan, query_run},
+};
 use crate::{
     error::{PgError, SqlState},
     exec::{
@@ -74,211 +77,209 @@ struct LimitAndOffset {
 /// A row's position in the result, its key and its version.
 type Target = (usize, Key, LogIndex);
 
-impl Session {
-    pub async fn run_locking_query(
-        &mut self,
-        query: &QueryPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-    ) -> Result<Execution, PgError> {
-        let rows = RowSource::Batches(self.locked_rows(query, types, parameters).await?);
-        Ok(Execution::Rows { columns: query.columns.clone(), rows, tag: RowsTag::Select })
-    }
+pub(crate) async fn run_locking_query(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    let rows = RowSource::Batches(locked_rows(session, query, types, parameters).await?);
+    Ok(Execution::Rows { columns: query.columns.clone(), rows, tag: RowsTag::Select })
+}
 
-    /// Takes all row locks of a query and its subqueries, and returns the query's rows.
-    pub(crate) async fn locked_rows(
-        &mut self,
-        query: &QueryPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-    ) -> Result<Batches, PgError> {
-        self.refuse_in_read_only("SELECT FOR UPDATE")?;
-        self.ensure_transaction();
-        let mut statement = Statement { types, parameters, answered: Vec::new() };
-        let answered = self.answer_subqueries(query, &mut statement).await?;
-        let query = answered.as_ref().unwrap_or(query);
-        if query.bound.locking.is_empty() {
-            return self.read_rows(query, &statement).await;
+/// Takes all row locks of a query and its subqueries, and returns the query's rows.
+pub(crate) async fn locked_rows(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Batches, PgError> {
+    session.refuse_in_read_only("SELECT FOR UPDATE")?;
+    session.ensure_transaction();
+    let mut statement = Statement { types, parameters, answered: Vec::new() };
+    let answered = answer_subqueries(session, query, &mut statement).await?;
+    let query = answered.as_ref().unwrap_or(query);
+    if query.bound.locking.is_empty() {
+        return read_rows(session, query, &statement).await;
+    }
+    let batches = read_and_lock(session, query, &statement).await?;
+    Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))))
+}
+
+/// Returns the query with each locking subquery replaced by its rows, or `None` if it has none.
+fn answer_subqueries<'a>(
+    session: &'a mut Session,
+    query: &'a QueryPlan,
+    statement: &'a mut Statement<'_>,
+) -> BoxFuture<'a, Result<Option<QueryPlan>, PgError>> {
+    // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
+    Box::pin(async move {
+        if query.locked.is_empty() {
+            return Ok(None);
         }
-        let batches = self.read_and_lock(query, &statement).await?;
-        Ok(Box::pin(stream::iter(batches.into_iter().map(Ok))))
-    }
-
-    /// Returns the query with each locking subquery replaced by its rows, or `None` if it has none.
-    fn answer_subqueries<'a>(
-        &'a mut self,
-        query: &'a QueryPlan,
-        statement: &'a mut Statement<'_>,
-    ) -> BoxFuture<'a, Result<Option<QueryPlan>, PgError>> {
-        // A `dyn` future ends the recursion, which makes the compiler's `Send` check slow.
-        Box::pin(async move {
-            if query.locked.is_empty() {
-                return Ok(None);
+        for subquery in &query.locked {
+            if !statement.answered.iter().any(|(known, _)| known.is_same(subquery)) {
+                let inner = QueryPlan::new((*subquery.query).clone());
+                let answered = answer_subqueries(session, &inner, statement).await?;
+                let rows = read_and_lock(session, &answered.unwrap_or(inner), statement).await?;
+                statement.answered.push((subquery.clone(), rows));
             }
-            for subquery in &query.locked {
-                if !statement.answered.iter().any(|(known, _)| known.is_same(subquery)) {
-                    let inner = QueryPlan::new((*subquery.query).clone());
-                    let answered = self.answer_subqueries(&inner, statement).await?;
-                    let rows = self.read_and_lock(&answered.unwrap_or(inner), statement).await?;
-                    statement.answered.push((subquery.clone(), rows));
+        }
+        let mut plan = query.bound.plan.clone();
+        for (subquery, rows) in &statement.answered {
+            plan = subquery.answered(plan, rows).map_err(query_error)?;
+        }
+        Ok(Some(query.with_plan(plan)))
+    })
+}
+
+/// Runs the query on a new snapshot.
+async fn read_rows(
+    session: &mut Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+) -> Result<Batches, PgError> {
+    let run = query_run(session, session.read_base())?;
+    let physical = physical_plan(&run, query, statement.types, statement.parameters).await?;
+    run.first_answers(physical).await
+}
+
+/// Returns the rows that a query has locked, without their identity columns.
+async fn read_and_lock(
+    session: &mut Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+) -> Result<Vec<RecordBatch>, PgError> {
+    let counted = counted(session, query, statement)?;
+    let (offset, n_wanted) =
+        counted.as_ref().map_or((0, usize::MAX), |it| (it.offset, it.n_wanted));
+    // Volatile functions such as `nextval` are called for each row that is read.
+    let ahead = if is_volatile_plan(&query.bound.plan)? { 0 } else { ROWS_AHEAD };
+    let mut n_asked = n_wanted.saturating_add(ahead);
+    for attempt in 0..RETRIES_MAX {
+        let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
+        let first = first.map(|plan| query.with_plan(plan));
+        let found = read_rows(session, first.as_ref().unwrap_or(query), statement).await?;
+        let found = collect(found, LOCKED_ROWS_MAX).await?;
+        let locked = lock_first(session, query, &found, n_wanted, attempt < RECHECKS_MAX).await?;
+        let Some(locked) = locked else { continue };
+        if n_rows(&locked) == n_wanted || n_rows(&found) < n_asked {
+            return shown(query, locked, offset);
+        }
+        n_asked = n_asked.saturating_mul(GROWTH);
+    }
+    Err(PgError::new(
+        SqlState::SERIALIZATION_FAILURE,
+        "could not serialize access due to concurrent update",
+    ))
+}
+
+/// Returns `None` if the query's plan can apply LIMIT and OFFSET itself.
+fn counted(
+    session: &Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+) -> Result<Option<LimitAndOffset>, PgError> {
+    let skips = query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
+    let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
+    let values = ParamValues::from(param_values(statement.parameters, statement.types)?);
+    let plan = query.bound.plan.clone().replace_params_with_values(&values);
+    let state = query_run(session, session.read_base())?.state;
+    let plan = compute_row_counts(plan.map_err(query_error)?, RowCounts::All, &state)?;
+    if let LogicalPlan::Limit(counts) = plan
+        && let Ok(SkipType::Literal(offset)) = counts.get_skip_type()
+        && let Ok(FetchType::Literal(fetch)) = counts.get_fetch_type()
+    {
+        let n_wanted = fetch.unwrap_or(usize::MAX).saturating_add(offset);
+        return Ok(Some(LimitAndOffset { rows: limit.input.clone(), offset, n_wanted }));
+    }
+    Err(PgError::internal("LIMIT of a locking query has no value"))
+}
+
+/// Locks rows in order until `n_wanted` are locked. Returns `None` if a row has changed.
+async fn lock_first(
+    session: &mut Session,
+    query: &QueryPlan,
+    found: &[RecordBatch],
+    mut n_wanted: usize,
+    rechecks: bool,
+) -> Result<Option<Vec<RecordBatch>>, PgError> {
+    let mut locked = Vec::new();
+    for batch in found {
+        let mut start = 0;
+        while n_wanted > 0 && start < batch.num_rows() {
+            let mut rows = batch.slice(start, n_wanted.min(batch.num_rows() - start));
+            start += rows.num_rows();
+            for locking in &query.bound.locking {
+                let Some(mask) = lock_batch(session, locking, &rows, rechecks).await? else {
+                    return Ok(None);
+                };
+                rows =
+                    filter_record_batch(&rows, &mask).map_err(|error| query_error(error.into()))?;
+            }
+            n_wanted -= rows.num_rows();
+            locked.push(rows);
+        }
+    }
+    Ok(Some(locked))
+}
+
+/// Returns which rows of the batch are now locked, or `None` if a row has changed.
+async fn lock_batch(
+    session: &mut Session,
+    locking: &Locking,
+    batch: &RecordBatch,
+    rechecks: bool,
+) -> Result<Option<BooleanArray>, PgError> {
+    let table = &locking.table.descriptor;
+    let mut by_shard: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
+    for target in targets(locking, batch)? {
+        by_shard.entry(key::shard_of_key(table, &target.1)).or_default().push(target);
+    }
+    let mut mask = vec![true; batch.num_rows()];
+    for (shard, targets) in by_shard {
+        let rows = targets.iter().map(|(_, key, seen)| (key.clone(), *seen)).collect();
+        let locked =
+            lock_rows(session, shard, table, rows, (locking.strength, locking.wait)).await?;
+        for ((position, _, _), outcome) in targets.iter().zip(locked) {
+            match outcome {
+                LockedRow::Same(_) => {}
+                LockedRow::Skipped => mask[*position] = false,
+                LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
+                    mask[*position] = false;
                 }
-            }
-            let mut plan = query.bound.plan.clone();
-            for (subquery, rows) in &statement.answered {
-                plan = subquery.answered(plan, rows).map_err(query_error)?;
-            }
-            Ok(Some(query.with_plan(plan)))
-        })
-    }
-
-    /// Runs the query on a new snapshot.
-    async fn read_rows(
-        &mut self,
-        query: &QueryPlan,
-        statement: &Statement<'_>,
-    ) -> Result<Batches, PgError> {
-        let run = self.query_run(self.read_base())?;
-        let physical = physical_plan(&run, query, statement.types, statement.parameters).await?;
-        run.first_answers(physical).await
-    }
-
-    /// Returns the rows that a query has locked, without their identity columns.
-    async fn read_and_lock(
-        &mut self,
-        query: &QueryPlan,
-        statement: &Statement<'_>,
-    ) -> Result<Vec<RecordBatch>, PgError> {
-        let counted = self.counted(query, statement)?;
-        let (offset, n_wanted) =
-            counted.as_ref().map_or((0, usize::MAX), |it| (it.offset, it.n_wanted));
-        // Volatile functions such as `nextval` are called for each row that is read.
-        let ahead = if is_volatile_plan(&query.bound.plan)? { 0 } else { ROWS_AHEAD };
-        let mut n_asked = n_wanted.saturating_add(ahead);
-        for attempt in 0..RETRIES_MAX {
-            let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
-            let first = first.map(|plan| query.with_plan(plan));
-            let found = self.read_rows(first.as_ref().unwrap_or(query), statement).await?;
-            let found = collect(found, LOCKED_ROWS_MAX).await?;
-            let locked = self.lock_first(query, &found, n_wanted, attempt < RECHECKS_MAX).await?;
-            let Some(locked) = locked else { continue };
-            if n_rows(&locked) == n_wanted || n_rows(&found) < n_asked {
-                return shown(query, locked, offset);
-            }
-            n_asked = n_asked.saturating_mul(GROWTH);
-        }
-        Err(PgError::new(
-            SqlState::SERIALIZATION_FAILURE,
-            "could not serialize access due to concurrent update",
-        ))
-    }
-
-    /// Returns `None` if the query's plan can apply LIMIT and OFFSET itself.
-    fn counted(
-        &self,
-        query: &QueryPlan,
-        statement: &Statement<'_>,
-    ) -> Result<Option<LimitAndOffset>, PgError> {
-        let skips = query.bound.locking.iter().any(|it| it.wait == LockWait::SkipLocked);
-        let (true, LogicalPlan::Limit(limit)) = (skips, &query.bound.plan) else { return Ok(None) };
-        let values = ParamValues::from(param_values(statement.parameters, statement.types)?);
-        let plan = query.bound.plan.clone().replace_params_with_values(&values);
-        let state = self.query_run(self.read_base())?.state;
-        let plan = compute_row_counts(plan.map_err(query_error)?, RowCounts::All, &state)?;
-        if let LogicalPlan::Limit(counts) = plan
-            && let Ok(SkipType::Literal(offset)) = counts.get_skip_type()
-            && let Ok(FetchType::Literal(fetch)) = counts.get_fetch_type()
-        {
-            let n_wanted = fetch.unwrap_or(usize::MAX).saturating_add(offset);
-            return Ok(Some(LimitAndOffset { rows: limit.input.clone(), offset, n_wanted }));
-        }
-        Err(PgError::internal("LIMIT of a locking query has no value"))
-    }
-
-    /// Locks rows in order until `n_wanted` are locked. Returns `None` if a row has changed.
-    async fn lock_first(
-        &mut self,
-        query: &QueryPlan,
-        found: &[RecordBatch],
-        mut n_wanted: usize,
-        rechecks: bool,
-    ) -> Result<Option<Vec<RecordBatch>>, PgError> {
-        let mut locked = Vec::new();
-        for batch in found {
-            let mut start = 0;
-            while n_wanted > 0 && start < batch.num_rows() {
-                let mut rows = batch.slice(start, n_wanted.min(batch.num_rows() - start));
-                start += rows.num_rows();
-                for locking in &query.bound.locking {
-                    let Some(mask) = self.lock_batch(locking, &rows, rechecks).await? else {
-                        return Ok(None);
-                    };
-                    rows = filter_record_batch(&rows, &mask)
-                        .map_err(|error| query_error(error.into()))?;
-                }
-                n_wanted -= rows.num_rows();
-                locked.push(rows);
+                LockedRow::Changed => return Ok(None),
             }
         }
-        Ok(Some(locked))
     }
+    Ok(Some(BooleanArray::from(mask)))
+}
 
-    /// Returns which rows of the batch are now locked, or `None` if a row has changed.
-    async fn lock_batch(
-        &mut self,
-        locking: &Locking,
-        batch: &RecordBatch,
-        rechecks: bool,
-    ) -> Result<Option<BooleanArray>, PgError> {
-        let table = &locking.table.descriptor;
-        let mut by_shard: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
-        for target in targets(locking, batch)? {
-            by_shard.entry(key::shard_of_key(table, &target.1)).or_default().push(target);
-        }
-        let mut mask = vec![true; batch.num_rows()];
-        for (shard, targets) in by_shard {
-            let rows = targets.iter().map(|(_, key, seen)| (key.clone(), *seen)).collect();
-            let locked =
-                self.lock_rows(shard, table, rows, (locking.strength, locking.wait)).await?;
-            for ((position, _, _), outcome) in targets.iter().zip(locked) {
-                match outcome {
-                    LockedRow::Same(_) => {}
-                    LockedRow::Skipped => mask[*position] = false,
-                    LockedRow::Changed if !rechecks && locking.wait == LockWait::SkipLocked => {
-                        mask[*position] = false;
-                    }
-                    LockedRow::Changed => return Ok(None),
-                }
-            }
-        }
-        Ok(Some(BooleanArray::from(mask)))
-    }
-
-    /// Locks rows of one shard. Each row comes with the version that the statement has read.
-    pub(crate) async fn lock_rows(
-        &mut self,
-        shard: ShardId,
-        table: &Arc<TableDescriptor>,
-        rows: Vec<(Key, LogIndex)>,
-        (strength, wait): (LockStrength, LockWait),
-    ) -> Result<Vec<LockedRow>, PgError> {
-        let request = LockRowsRequest {
-            context: self.scope().write_context(shard)?,
-            table: Arc::clone(table),
-            rows,
-            lock: match strength {
-                LockStrength::Update => RowLock::Update,
-                LockStrength::Share => RowLock::Share,
-            },
-            wait: match wait {
-                LockWait::Wait => WaitPolicy::Wait,
-                LockWait::Nowait => WaitPolicy::NoWait,
-                LockWait::SkipLocked => WaitPolicy::SkipLocked,
-            },
-        };
-        let context = request.context.clone();
-        let locked = self.gateway.shards.get(shard)?.lock_rows(request).await;
-        locked.map_err(|error| lock_error(&self.settings, shard, &context, error))
-    }
+/// Locks rows of one shard. Each row comes with the version that the statement has read.
+pub(crate) async fn lock_rows(
+    session: &mut Session,
+    shard: ShardId,
+    table: &Arc<TableDescriptor>,
+    rows: Vec<(Key, LogIndex)>,
+    (strength, wait): (LockStrength, LockWait),
+) -> Result<Vec<LockedRow>, PgError> {
+    let request = LockRowsRequest {
+        context: session.scope().write_context(shard)?,
+        table: Arc::clone(table),
+        rows,
+        lock: match strength {
+            LockStrength::Update => RowLock::Update,
+            LockStrength::Share => RowLock::Share,
+        },
+        wait: match wait {
+            LockWait::Wait => WaitPolicy::Wait,
+            LockWait::Nowait => WaitPolicy::NoWait,
+            LockWait::SkipLocked => WaitPolicy::SkipLocked,
+        },
+    };
+    let context = request.context.clone();
+    let locked = session.gateway.shards.get(shard)?.lock_rows(request).await;
+    locked.map_err(|error| lock_error(&session.settings, shard, &context, error))
 }
 
 impl LimitAndOffset {

@@ -17,3 +17,4 @@ pub(crate) mod cursor;
 pub(crate) mod readers;
 
 pub mod copies;
+pub(crate) mod errors;

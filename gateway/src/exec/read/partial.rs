@@ -18,7 +18,7 @@ use cortex_shard_api::{
 };
 use futures::{StreamExt, stream};
 
-use super::query::{Batches, physical_plan};
+use super::query::{Batches, physical_plan, query_run_without, reads_primary_only};
 use crate::{
     error::PgError,
     exec::{plans::plan::QueryPlan, session::Session},
@@ -34,96 +34,94 @@ const PERHAPS_BEHIND: &str = "CX003";
 /// The shards that a statement found down, each with its error.
 type Missing = BTreeMap<ShardId, PgError>;
 
-impl Session {
-    pub(crate) async fn run_partially(
-        &mut self,
-        query: &QueryPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-    ) -> Result<Batches, PgError> {
-        let mut missing = Missing::new();
-        loop {
-            let left_out: BTreeSet<ShardId> = missing.keys().copied().collect();
-            let run = self.query_run_without(self.read_base(), left_out.clone())?;
-            let physical = physical_plan(&run, query, types, parameters).await?;
-            if let Err(needed) = can_leave_out(&physical, &left_out)
-                && let Some((_, error)) = missing.pop_first()
-            {
-                return Err(not_without(error, needed));
-            }
-            let read = shards_of(&physical);
-            let found = match run.open(&physical).await {
-                Ok(()) => match run.first_answers(physical).await {
-                    Err(error) => vec![error],
-                    Ok(mut batches) => match batches.next().await {
-                        Some(Err(error)) => vec![error],
-                        first => {
-                            self.tell(notice(&missing, &read));
-                            self.tell(behind_notice(&run.context.unasked()));
-                            self.tell(run.cut_short());
-                            return Ok(Box::pin(stream::iter(first).chain(batches)));
-                        }
-                    },
-                },
-                Err(found) => found,
-            };
-            for error in found {
-                match error.down {
-                    // Each round excludes another shard, so the loop ends. A copy on another shard
-                    // may report the same shard.
-                    Some(shard) if !left_out.contains(&shard) && !self.wrote_on(shard) => {
-                        missing.entry(shard).or_insert(error);
+pub(crate) async fn run_partially(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Batches, PgError> {
+    let mut missing = Missing::new();
+    loop {
+        let left_out: BTreeSet<ShardId> = missing.keys().copied().collect();
+        let run = query_run_without(session, session.read_base(), left_out.clone())?;
+        let physical = physical_plan(&run, query, types, parameters).await?;
+        if let Err(needed) = can_leave_out(&physical, &left_out)
+            && let Some((_, error)) = missing.pop_first()
+        {
+            return Err(not_without(error, needed));
+        }
+        let read = shards_of(&physical);
+        let found = match run.open(&physical).await {
+            Ok(()) => match run.first_answers(physical).await {
+                Err(error) => vec![error],
+                Ok(mut batches) => match batches.next().await {
+                    Some(Err(error)) => vec![error],
+                    first => {
+                        session.tell(notice(&missing, &read));
+                        session.tell(behind_notice(&run.context.unasked()));
+                        session.tell(run.cut_short());
+                        return Ok(Box::pin(stream::iter(first).chain(batches)));
                     }
-                    _ => return Err(error),
-                }
-            }
-        }
-    }
-
-    /// Reads a row of a reference table by key from the first reachable copy, while the primary
-    /// copy's shard is down. Returns `None` if this fallback does not apply.
-    pub(crate) async fn get_from_copies(
-        &mut self,
-        request: GetRequest,
-        error: &PgError,
-    ) -> Result<Option<Vec<Option<StoredRow>>>, PgError> {
-        let Some(source) = request.table.primary_copy().filter(|it| error.down == Some(*it)) else {
-            return Ok(None);
+                },
+            },
+            Err(found) => found,
         };
-        if !self.allows_partial_reads() || self.reads_primary_only() || self.wrote_on(source) {
-            return Ok(None);
-        }
-        for copy in request.table.shards().into_iter().filter(|copy| *copy != source) {
-            let limit = self.settings.lock_timeout();
-            let mut unasked = BTreeSet::new();
-            match self.gateway.copies.reach(source, copy, limit).await {
-                Ok(()) => {}
-                Err(ShardError::Unavailable { shard, .. }) if shard == source => {
-                    unasked.insert(source);
+        for error in found {
+            match error.down {
+                // Each round excludes another shard, so the loop ends. A copy on another shard
+                // may report the same shard.
+                Some(shard) if !left_out.contains(&shard) && !wrote_on(session, shard) => {
+                    missing.entry(shard).or_insert(error);
                 }
-                Err(ShardError::Unavailable { .. }) => continue,
-                Err(error) => return Err(error.into()),
-            }
-            match self.gateway.shards.get(copy)?.get(request.clone()).await {
-                Ok(found) => {
-                    self.tell(behind_notice(&unasked));
-                    return Ok(Some(found));
-                }
-                Err(ShardError::Unavailable { .. }) => {}
-                Err(error) => return Err(error.into()),
+                _ => return Err(error),
             }
         }
-        Ok(None)
     }
+}
 
-    pub(crate) fn allows_partial_reads(&self) -> bool {
-        self.settings.get("cortex.partial_reads").as_deref() == Some("allow")
+/// Reads a row of a reference table by key from the first reachable copy, while the primary
+/// copy's shard is down. Returns `None` if this fallback does not apply.
+pub(crate) async fn get_from_copies(
+    session: &mut Session,
+    request: GetRequest,
+    error: &PgError,
+) -> Result<Option<Vec<Option<StoredRow>>>, PgError> {
+    let Some(source) = request.table.primary_copy().filter(|it| error.down == Some(*it)) else {
+        return Ok(None);
+    };
+    if !allows_partial_reads(session) || reads_primary_only(session) || wrote_on(session, source) {
+        return Ok(None);
     }
+    for copy in request.table.shards().into_iter().filter(|copy| *copy != source) {
+        let limit = session.settings.lock_timeout();
+        let mut unasked = BTreeSet::new();
+        match session.gateway.copies.reach(source, copy, limit).await {
+            Ok(()) => {}
+            Err(ShardError::Unavailable { shard, .. }) if shard == source => {
+                unasked.insert(source);
+            }
+            Err(ShardError::Unavailable { .. }) => continue,
+            Err(error) => return Err(error.into()),
+        }
+        match session.gateway.shards.get(copy)?.get(request.clone()).await {
+            Ok(found) => {
+                session.tell(behind_notice(&unasked));
+                return Ok(Some(found));
+            }
+            Err(ShardError::Unavailable { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(None)
+}
 
-    /// A transaction must see what it wrote.
-    fn wrote_on(&self, shard: ShardId) -> bool {
-        self.transaction.as_ref().is_some_and(|it| it.touched().contains(&shard))
-    }
+pub(crate) fn allows_partial_reads(session: &Session) -> bool {
+    session.settings.get("cortex.partial_reads").as_deref() == Some("allow")
+}
+
+/// A transaction must see what it wrote.
+fn wrote_on(session: &Session, shard: ShardId) -> bool {
+    session.transaction.as_ref().is_some_and(|it| it.touched().contains(&shard))
 }
 
 fn not_without(error: PgError, needed: Needed) -> PgError {

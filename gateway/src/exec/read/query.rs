@@ -20,9 +20,7 @@ use cortex_functions::{
 use cortex_limits::{Interrupt, Monitor};
 use cortex_planner::{
     bind::parameters::param_values,
-    operators::{
-        self, CopyUse, Failure, StatementContext, find_error, has_joins, open_shards, tables_read,
-    },
+    operators::{self, CopyUse, StatementContext, has_joins, open_shards, tables_read},
     query::{
         cursor_key::compute_cursor_keys,
         distinct_groups::group_distinct_values,
@@ -33,7 +31,6 @@ use cortex_planner::{
 use cortex_shard_api::{Datum, ShardId, SqlType, client::RequestContext};
 use datafusion::{
     common::ParamValues,
-    error::DataFusionError,
     execution::{SessionState, TaskContext, runtime_env::RuntimeEnv},
     logical_expr::LogicalPlan,
     physical_plan::{ExecutionPlan, execute_stream},
@@ -42,12 +39,18 @@ use futures::{Stream, StreamExt, stream};
 use tokio::{runtime::Handle, sync::mpsc, task::JoinHandle};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::copies::StatementCopies;
+use super::{
+    copies::StatementCopies,
+    errors::query_error,
+    locking::run_locking_query,
+    partial::{allows_partial_reads, run_partially},
+};
 use crate::{
     cluster::{Shards, clock::now_micros},
     error::{PgError, SqlState},
     exec::{
         plans::{counters::Counters, plan::QueryPlan},
+        row_executor::try_rows,
         session::{Session, shared::Gateway},
         settings::Settings,
     },
@@ -184,80 +187,78 @@ async fn send_batches(
     Ok(())
 }
 
-impl Session {
-    pub fn query_run(&self, base: RequestContext) -> Result<QueryRun, PgError> {
-        self.query_run_without(base, BTreeSet::new())
-    }
+pub(crate) fn query_run(session: &Session, base: RequestContext) -> Result<QueryRun, PgError> {
+    query_run_without(session, base, BTreeSet::new())
+}
 
-    /// Creates the context of a query that skips some shards.
-    pub(crate) fn query_run_without(
-        &self,
-        base: RequestContext,
-        left_out: BTreeSet<ShardId>,
-    ) -> Result<QueryRun, PgError> {
-        let eval = Arc::new(self.eval_context());
-        let shards = (self.readers().clone(), left_out);
-        QueryRun::new(&self.gateway, &self.settings, eval, base, self.copy_use(), shards)
-    }
+/// Creates the context of a query that skips some shards.
+pub(crate) fn query_run_without(
+    session: &Session,
+    base: RequestContext,
+    left_out: BTreeSet<ShardId>,
+) -> Result<QueryRun, PgError> {
+    let eval = Arc::new(session.eval_context());
+    let shards = (session.readers().clone(), left_out);
+    QueryRun::new(&session.gateway, &session.settings, eval, base, copy_use(session), shards)
+}
 
-    pub(crate) fn reads_primary_only(&self) -> bool {
-        let wrote = self.transaction.as_ref().is_some_and(|it| !it.references().is_empty());
-        // In a snapshot, copies on other shards may lag the primary copy.
-        wrote || self.ddl.is_some() || self.snapshot().is_some()
-    }
+pub(crate) fn reads_primary_only(session: &Session) -> bool {
+    let wrote = session.transaction.as_ref().is_some_and(|it| !it.references().is_empty());
+    // In a snapshot, copies on other shards may lag the primary copy.
+    wrote || session.ddl.is_some() || session.snapshot().is_some()
+}
 
-    /// Chooses the copies to read. A transaction sees its own changes of reference tables only on
-    /// the primary copies.
-    fn copy_use(&self) -> CopyUse {
-        if self.reads_primary_only() {
-            return CopyUse::PrimaryOnly;
-        }
-        let copies = self.gateway.copies.clone();
-        CopyUse::After(Arc::new(StatementCopies::new(copies, self.settings.lock_timeout())))
+/// Chooses the copies to read. A transaction sees its own changes of reference tables only on
+/// the primary copies.
+fn copy_use(session: &Session) -> CopyUse {
+    if reads_primary_only(session) {
+        return CopyUse::PrimaryOnly;
     }
+    let copies = session.gateway.copies.clone();
+    CopyUse::After(Arc::new(StatementCopies::new(copies, session.settings.lock_timeout())))
+}
 
-    /// Runs a query on the row executor if that can finish it, and otherwise on DataFusion.
-    pub async fn run_select(
-        &mut self,
-        query: &QueryPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-    ) -> Result<Execution, PgError> {
-        match self.try_rows(query, parameters).await? {
-            Some(rows) => Ok(Execution::Rows {
-                columns: query.columns.clone(),
-                rows: RowSource::Rows(rows.into_iter()),
-                tag: RowsTag::Select,
-            }),
-            None if query.locks_rows() => {
-                Box::pin(self.run_locking_query(query, types, parameters)).await
-            }
-            None => Box::pin(self.run_query(query, types, parameters)).await,
-        }
-    }
-
-    /// Runs a SELECT without row locks.
-    pub async fn run_query(
-        &mut self,
-        query: &QueryPlan,
-        types: &[SqlType],
-        parameters: &[Datum],
-    ) -> Result<Execution, PgError> {
-        let batches = if self.allows_partial_reads() {
-            self.run_partially(query, types, parameters).await?
-        } else {
-            let run = self.query_run(self.read_base())?;
-            let physical = physical_plan(&run, query, types, parameters).await?;
-            let batches = run.first_answers(physical).await?;
-            self.tell(run.cut_short());
-            batches
-        };
-        Ok(Execution::Rows {
+/// Runs a query on the row executor if that can finish it, and otherwise on DataFusion.
+pub(crate) async fn run_select(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    match try_rows(session, query, parameters).await? {
+        Some(rows) => Ok(Execution::Rows {
             columns: query.columns.clone(),
-            rows: RowSource::Batches(batches),
+            rows: RowSource::Rows(rows.into_iter()),
             tag: RowsTag::Select,
-        })
+        }),
+        None if query.locks_rows() => {
+            Box::pin(run_locking_query(session, query, types, parameters)).await
+        }
+        None => Box::pin(run_query(session, query, types, parameters)).await,
     }
+}
+
+/// Runs a SELECT without row locks.
+pub(crate) async fn run_query(
+    session: &mut Session,
+    query: &QueryPlan,
+    types: &[SqlType],
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    let batches = if allows_partial_reads(session) {
+        run_partially(session, query, types, parameters).await?
+    } else {
+        let run = query_run(session, session.read_base())?;
+        let physical = physical_plan(&run, query, types, parameters).await?;
+        let batches = run.first_answers(physical).await?;
+        session.tell(run.cut_short());
+        batches
+    };
+    Ok(Execution::Rows {
+        columns: query.columns.clone(),
+        rows: RowSource::Batches(batches),
+        tag: RowsTag::Select,
+    })
 }
 
 /// The gateway's end of a running query. Dropping it stops the query.
@@ -398,22 +399,6 @@ pub(crate) async fn collect(
         collected.push(batch);
     }
     Ok(collected)
-}
-
-/// Converts a DataFusion error to a client error.
-pub(crate) fn query_error(error: DataFusionError) -> PgError {
-    match find_error(&error) {
-        Failure::Plan(error) => error.into(),
-        Failure::Shard(error) => error.into(),
-        Failure::Value(error) => error.into(),
-        Failure::OutOfMemory(what) => PgError::new(SqlState::OUT_OF_MEMORY, "out of memory")
-            .with_detail(what)
-            .with_hint("Raise cortex.query_memory, or filter so that fewer rows are held at once."),
-        Failure::Unsupported(what) => {
-            PgError::unsupported(what, "Write it with joins, or in steps with a temporary table.")
-        }
-        Failure::Other(what) => PgError::internal(what),
-    }
 }
 
 /// Returns the notice for a search that ended with fewer rows than requested.

@@ -10,6 +10,7 @@
 
 use std::{
     fmt::Write,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -23,7 +24,11 @@ use crate::{
         quorum_reads,
     },
     error::{PgError, SqlState},
-    exec::{administration::Arguments, plans::plan::Plan, session::Session},
+    exec::{
+        administration::Arguments,
+        plans::plan::Plan,
+        session::{Session, shared::Gateway},
+    },
     parse::{Ast, CopyDirection},
 };
 
@@ -32,94 +37,88 @@ const POSITION_SHARDS_MAX: usize = 10_000;
 
 const POLL: Duration = Duration::from_millis(5);
 
-impl Session {
-    /// Clients of the shards that the running statement reads from.
-    pub(crate) fn readers(&self) -> &Shards {
-        self.readers.as_ref().unwrap_or(&self.gateway.shards)
+/// Chooses the replicas to read from, before the statement runs.
+pub(crate) async fn choose_readers(session: &mut Session, plan: &Plan, ast: &Ast) {
+    session.readers = session.snapshot().map(|snapshot| snapshot.shards.clone());
+    if session.readers.is_some() {
+        return;
     }
+    let (reads_replicas, reads_quorum) =
+        (session.settings.reads_replicas(), session.settings.reads_quorum());
+    if !(reads_replicas || reads_quorum) || !only_reads(plan, ast) {
+        return;
+    }
+    session.readers = match reads_quorum {
+        true => {
+            let members = session.gateway.store.cluster().members();
+            Some(quorum_reads::certain(&session.gateway.shards, &members))
+        }
+        false => replicas(session).await,
+    };
+}
 
-    /// Chooses the replicas to read from, before the statement runs.
-    pub(crate) async fn choose_readers(&mut self, plan: &Plan, ast: &Ast) {
-        self.readers = self.snapshot().map(|snapshot| snapshot.shards.clone());
-        if self.readers.is_some() {
-            return;
-        }
-        let (reads_replicas, reads_quorum) =
-            (self.settings.reads_replicas(), self.settings.reads_quorum());
-        if !(reads_replicas || reads_quorum) || !only_reads(plan, ast) {
-            return;
-        }
-        self.readers = match reads_quorum {
-            true => {
-                let members = self.gateway.store.cluster().members();
-                Some(quorum_reads::certain(&self.gateway.shards, &members))
-            }
-            false => self.replicas().await,
-        };
+/// Returns the replicas that may be read now, or `None` if the choice is already fixed or no
+/// replicas are available.
+async fn replicas(session: &Session) -> Option<Shards> {
+    let has_written = session.transaction.as_ref().is_some_and(|it| !it.touched().is_empty());
+    let cluster = session.gateway.store.cluster();
+    if has_written || session.ddl.is_some() || cluster.is_standby() {
+        return None;
     }
+    let wanted = Wanted {
+        catalog: session.gateway.store.version(),
+        max_lag: session.settings.max_lag(),
+        at_least: &session.at_least,
+    };
+    Some(session.gateway.followers.readable(cluster, &wanted).await)
+}
 
-    /// Returns the replicas that may be read now, or `None` if the choice is already fixed or no
-    /// replicas are available.
-    async fn replicas(&self) -> Option<Shards> {
-        let has_written = self.transaction.as_ref().is_some_and(|it| !it.touched().is_empty());
-        let cluster = self.gateway.store.cluster();
-        if has_written || self.ddl.is_some() || cluster.is_standby() {
-            return None;
-        }
-        let wanted = Wanted {
-            catalog: self.gateway.store.version(),
-            max_lag: self.settings.max_lag(),
-            at_least: &self.at_least,
-        };
-        Some(self.gateway.followers.readable(cluster, &wanted).await)
+/// Runs `cortex.position()`.
+pub(crate) async fn position(gateway: &Arc<Gateway>) -> Result<Vec<Row>, PgError> {
+    let shards = &gateway.shards;
+    let asked = shards
+        .data()
+        .into_iter()
+        .map(async |shard| Ok::<_, PgError>((shard, shards.get(shard)?.status().await?.applied)));
+    let mut text = String::new();
+    for position in join_all(asked).await {
+        let (shard, index) = position?;
+        let comma = if text.is_empty() { "" } else { "," };
+        let _ = write!(text, "{comma}{shard}:{index}");
     }
+    Ok(vec![vec![Datum::Text(text.into())]])
+}
 
-    /// Runs `cortex.position()`.
-    pub(crate) async fn position(&self) -> Result<Vec<Row>, PgError> {
-        let shards = &self.gateway.shards;
-        let asked = shards.data().into_iter().map(async |shard| {
-            Ok::<_, PgError>((shard, shards.get(shard)?.status().await?.applied))
-        });
-        let mut text = String::new();
-        for position in join_all(asked).await {
-            let (shard, index) = position?;
-            let comma = if text.is_empty() { "" } else { "," };
-            let _ = write!(text, "{comma}{shard}:{index}");
-        }
-        Ok(vec![vec![Datum::Text(text.into())]])
+/// Runs `cortex.wait_for_position()`.
+pub(in crate::exec) async fn wait_for_position(
+    session: &mut Session,
+    arguments: &Arguments,
+) -> Result<Vec<Row>, PgError> {
+    let position = parse_position(arguments.text(0)?)?;
+    let limit = Duration::from_millis(arguments.milliseconds(1)?);
+    for (shard, index) in &position {
+        let known = session.at_least.entry(*shard).or_default();
+        *known = (*known).max(*index);
     }
+    let begun = Instant::now();
+    let mut is_there = shows(session, &position).await;
+    while !is_there && begun.elapsed() < limit {
+        tokio::time::sleep(POLL).await;
+        is_there = shows(session, &position).await;
+    }
+    Ok(vec![vec![Datum::Bool(is_there)]])
+}
 
-    /// Runs `cortex.wait_for_position()`.
-    pub(crate) async fn wait_for_position(
-        &mut self,
-        arguments: &Arguments,
-    ) -> Result<Vec<Row>, PgError> {
-        let position = parse_position(arguments.text(0)?)?;
-        let limit = Duration::from_millis(arguments.milliseconds(1)?);
-        for (shard, index) in &position {
-            let known = self.at_least.entry(*shard).or_default();
-            *known = (*known).max(*index);
-        }
-        let begun = Instant::now();
-        let mut is_there = self.shows(&position).await;
-        while !is_there && begun.elapsed() < limit {
-            tokio::time::sleep(POLL).await;
-            is_there = self.shows(&position).await;
-        }
-        Ok(vec![vec![Datum::Bool(is_there)]])
-    }
-
-    /// Whether this session's next read sees all commits up to the position.
-    async fn shows(&self, position: &Position) -> bool {
-        let replicas = if self.settings.reads_replicas() { self.replicas().await } else { None };
-        let shards = replicas.as_ref().unwrap_or(&self.gateway.shards);
-        let asked = position.iter().map(async |(shard, index)| {
-            // A removed shard has moved its rows to other shards.
-            let Ok(client) = shards.get(*shard) else { return true };
-            client.status().await.is_ok_and(|status| status.applied >= *index)
-        });
-        join_all(asked).await.into_iter().all(|shows| shows)
-    }
+/// Whether this session's next read sees all commits up to the position.
+async fn shows(session: &Session, position: &Position) -> bool {
+    let replicas = if session.settings.reads_replicas() { replicas(session).await } else { None };
+    let shards = replicas.as_ref().unwrap_or(&session.gateway.shards);
+    let asked = position.iter().map(async |(shard, index)| {
+        // A removed shard has moved its rows to other shards.
+        let Ok(client) = shards.get(*shard) else { return true };
+        client.status().await.is_ok_and(|status| status.applied >= *index)
+    });
+    join_all(asked).await.into_iter().all(|shows| shows)
 }
 
 fn only_reads(plan: &Plan, ast: &Ast) -> bool {

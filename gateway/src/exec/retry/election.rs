@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::{
     error::{LOST_QUORUM_HINT, PgError, SqlState},
-    exec::session::Session,
+    exec::session::{Session, shared::Gateway},
     statement::{Execution, Prepared},
 };
 
@@ -37,86 +37,84 @@ pub(crate) struct Rerun<'a> {
     pub is_alone: bool,
 }
 
-impl Session {
-    /// Retries a statement for as long as a shard that it needs is changing its leader.
-    pub(crate) async fn run_when_led(
-        &mut self,
-        run: Rerun<'_>,
-        mut error: PgError,
-    ) -> Result<Execution, PgError> {
-        let begun = Instant::now();
-        while let Some(shard) = self.awaited_leader(&error) {
-            if let Some(lost) = self.lost_quorum(shard) {
+/// Retries a statement for as long as a shard that it needs is changing its leader.
+pub(crate) async fn run_when_led(
+    session: &mut Session,
+    run: Rerun<'_>,
+    mut error: PgError,
+) -> Result<Execution, PgError> {
+    let begun = Instant::now();
+    while let Some(shard) = awaited_leader(&session.gateway, &error) {
+        if let Some(lost) = lost_quorum(&session.gateway, shard) {
+            return Err(lost);
+        }
+        let is_elected = session.gateway.store.cluster().elects(shard);
+        let may_be_dead = error.leaderless.is_none() && !is_elected;
+        let limit = if may_be_dead { SUCCESSOR_WAIT } else { LEADER_WAIT };
+        let led = await_leader(&session.gateway, shard);
+        if !timeout(limit.saturating_sub(begun.elapsed()), led).await.unwrap_or(false) {
+            if let Some(lost) = lost_quorum(&session.gateway, shard) {
                 return Err(lost);
             }
-            let is_elected = self.gateway.store.cluster().elects(shard);
-            let may_be_dead = error.leaderless.is_none() && !is_elected;
-            let limit = if may_be_dead { SUCCESSOR_WAIT } else { LEADER_WAIT };
-            let led = self.await_leader(shard);
-            if !timeout(limit.saturating_sub(begun.elapsed()), led).await.unwrap_or(false) {
-                if let Some(lost) = self.lost_quorum(shard) {
-                    return Err(lost);
-                }
-                if may_be_dead {
-                    break;
-                }
-                error.code = SqlState::SYSTEM_ERROR;
-                error.hint = Some("Promote a replica: SELECT cortex.promote(shard).".to_owned());
+            if may_be_dead {
                 break;
             }
-            // A lost leader retains none of the statement's writes. A live leader confirms the
-            // rollback.
-            if !self.take_back(run.is_alone).await {
-                break;
-            }
-            match self.run_once(run.prepared, run.parameters.clone(), run.autocommit).await {
-                Err(again) => error = again,
-                done => return done,
-            }
+            error.code = SqlState::SYSTEM_ERROR;
+            error.hint = Some("Promote a replica: SELECT cortex.promote(shard).".to_owned());
+            break;
         }
-        Err(error)
-    }
-
-    /// Returns the shard whose leader is changing, if that is the only cause of the error.
-    pub(crate) fn awaited_leader(&self, error: &PgError) -> Option<ShardId> {
-        let has_others = |shard: &ShardId| self.gateway.store.cluster().is_replicated(*shard);
-        error.leaderless.or_else(|| error.down.filter(has_others))
-    }
-
-    /// Returns the 58000 error if the shard cannot elect a leader.
-    fn lost_quorum(&self, shard: ShardId) -> Option<PgError> {
-        let message = self.gateway.store.cluster().lost_quorum(shard)?;
-        Some(PgError::new(SqlState::SYSTEM_ERROR, message).with_hint(LOST_QUORUM_HINT))
-    }
-
-    /// Rolls back a statement that was the first write of its transaction. The transaction keeps
-    /// its earlier state: created tables, settings and advisory locks.
-    pub(crate) async fn take_back(&mut self, is_alone: bool) -> bool {
-        match &mut self.transaction {
-            Some(transaction) if !is_alone => transaction.begin_anew(&self.gateway.shards).await,
-            Some(_) => {
-                self.rollback().await;
-                true
-            }
-            None => true,
+        // A lost leader retains none of the statement's writes. A live leader confirms the
+        // rollback.
+        if !take_back(session, run.is_alone).await {
+            break;
+        }
+        match session.run_once(run.prepared, run.parameters.clone(), run.autocommit).await {
+            Err(again) => error = again,
+            done => return done,
         }
     }
+    Err(error)
+}
 
-    /// Waits until a shard has a leader. Returns false if it cannot get one.
-    async fn await_leader(&self, shard: ShardId) -> bool {
-        loop {
-            // A replica that reports itself as leader may still reject writes, so always pause
-            // first.
-            tokio::time::sleep(POLL).await;
-            if let Ok(client) = self.gateway.shards.get(shard)
-                && let Ok(status) = client.replica_status().await
-                && status.role == ReplicaRole::Leader
-            {
-                return true;
-            }
-            if self.gateway.store.cluster().missing_voters(shard).is_some() {
-                return false;
-            }
+/// Returns the shard whose leader is changing, if that is the only cause of the error.
+pub(crate) fn awaited_leader(gateway: &Arc<Gateway>, error: &PgError) -> Option<ShardId> {
+    let has_others = |shard: &ShardId| gateway.store.cluster().is_replicated(*shard);
+    error.leaderless.or_else(|| error.down.filter(has_others))
+}
+
+/// Returns the 58000 error if the shard cannot elect a leader.
+fn lost_quorum(gateway: &Arc<Gateway>, shard: ShardId) -> Option<PgError> {
+    let message = gateway.store.cluster().lost_quorum(shard)?;
+    Some(PgError::new(SqlState::SYSTEM_ERROR, message).with_hint(LOST_QUORUM_HINT))
+}
+
+/// Rolls back a statement that was the first write of its transaction. The transaction keeps
+/// its earlier state: created tables, settings and advisory locks.
+pub(crate) async fn take_back(session: &mut Session, is_alone: bool) -> bool {
+    match &mut session.transaction {
+        Some(transaction) if !is_alone => transaction.begin_anew(&session.gateway.shards).await,
+        Some(_) => {
+            session.rollback().await;
+            true
+        }
+        None => true,
+    }
+}
+
+/// Waits until a shard has a leader. Returns false if it cannot get one.
+async fn await_leader(gateway: &Arc<Gateway>, shard: ShardId) -> bool {
+    loop {
+        // A replica that reports itself as leader may still reject writes, so always pause
+        // first.
+        tokio::time::sleep(POLL).await;
+        if let Ok(client) = gateway.shards.get(shard)
+            && let Ok(status) = client.replica_status().await
+            && status.role == ReplicaRole::Leader
+        {
+            return true;
+        }
+        if gateway.store.cluster().missing_voters(shard).is_some() {
+            return false;
         }
     }
 }

@@ -77,90 +77,88 @@ impl Attempts {
     }
 }
 
-impl Session {
-    /// Waits until the statement may be rebound. After too many schema changes, returns a guard
-    /// that blocks further changes while it is held.
-    pub(crate) async fn next_attempt(
-        &mut self,
-        attempts: &mut Attempts,
-    ) -> Result<Option<ObjectsHeld>, PgError> {
-        self.next_version(attempts).await?;
-        attempts.lost += u32::from(self.catalog().version != attempts.version);
-        let is_passed = attempts.lost >= LOST_MAX;
-        let held = match is_passed {
-            true => self.gateway.store.hold_tables(&attempts.tables).await?,
-            false => None,
-        };
-        // Read the version before rebinding, so that a version published meanwhile counts as a
-        // change to this attempt.
-        let version = self.catalog().version;
-        if version != attempts.version {
-            (attempts.version, attempts.waiting_since) = (version, None);
-        }
-        Ok(held)
+/// Waits until the statement may be rebound. After too many schema changes, returns a guard
+/// that blocks further changes while it is held.
+pub(crate) async fn next_attempt(
+    session: &mut Session,
+    attempts: &mut Attempts,
+) -> Result<Option<ObjectsHeld>, PgError> {
+    next_version(session, attempts).await?;
+    attempts.lost += u32::from(session.catalog().version != attempts.version);
+    let is_passed = attempts.lost >= LOST_MAX;
+    let held = match is_passed {
+        true => session.gateway.store.hold_tables(&attempts.tables).await?,
+        false => None,
+    };
+    // Read the version before rebinding, so that a version published meanwhile counts as a
+    // change to this attempt.
+    let version = session.catalog().version;
+    if version != attempts.version {
+        (attempts.version, attempts.waiting_since) = (version, None);
     }
+    Ok(held)
+}
 
-    /// Waits for a version newer than the last attempt's. The wait is limited, because there may be
-    /// none.
-    async fn next_version(&mut self, attempts: &mut Attempts) -> Result<(), PgError> {
-        if let Some(ddl) = &mut self.ddl {
-            ddl.catch_up().await?;
-        }
-        let (store, before) = (&self.gateway.store, attempts.version);
-        if store.version() != before {
-            return Ok(());
-        }
-        store.refresh().await?;
-        if store.version() != before {
-            return Ok(());
-        }
-        let waited = attempts.waiting_since.get_or_insert_with(Instant::now).elapsed();
-        if waited < RECOVER_AFTER {
-            store.changed(before, waited.max(PAUSE_MIN)).await;
-            return Ok(());
-        }
-        // Queue after the schema change in progress. Afterwards there is a newer version, or
-        // nothing to undo.
-        let is_open = self.transaction.is_some();
-        let wait = if is_open { RECOVER_WAIT_HOLDING } else { RECOVER_WAIT };
-        match store.recover(wait).await {
-            Err(error) if is_open && error.code == SqlState::LOCK_NOT_AVAILABLE => {
-                return Err(PgError::schema_changed(
-                    "The schema change may be waiting for a lock of this transaction.",
-                ));
-            }
-            done => done?,
-        }
-        attempts.waiting_since = None;
-        Ok(())
+/// Waits for a version newer than the last attempt's. The wait is limited, because there may be
+/// none.
+async fn next_version(session: &mut Session, attempts: &mut Attempts) -> Result<(), PgError> {
+    if let Some(ddl) = &mut session.ddl {
+        ddl.catch_up().await?;
     }
-
-    pub(crate) fn tables_of(&self, plan: &Plan) -> BTreeSet<Oid> {
-        let mut tables = plan.tables_read();
-        tables.extend(self.tables_to_await(plan));
-        tables
+    let (store, before) = (&session.gateway.store, attempts.version);
+    if store.version() != before {
+        return Ok(());
     }
-
-    /// Returns the tables whose schema changes a statement waits for: the tables that it writes or
-    /// locks, and those that it reads for foreign keys.
-    pub(crate) fn tables_to_await(&self, plan: &Plan) -> Vec<Oid> {
-        match plan {
-            Plan::Write(write) => {
-                let table = write.bound.table();
-                let related = related(&self.catalog(), table);
-                let related = related.iter().map(|table| table.oid);
-                std::iter::once(table.descriptor.oid).chain(related).collect()
-            }
-            Plan::Query(query) => query.tables_locked().collect(),
-            Plan::FastSelect(fast) => vec![fast.table.descriptor.oid],
-            Plan::FastSearch(search) => vec![search.fast.table.descriptor.oid],
-            Plan::Explain(inner) => self.tables_to_await(&inner.plan),
-            Plan::FastRow(_)
-            | Plan::Ddl(_)
-            | Plan::Use(_)
-            | Plan::Administration(_)
-            | Plan::Declare(_)
-            | Plan::Utility => Vec::new(),
+    store.refresh().await?;
+    if store.version() != before {
+        return Ok(());
+    }
+    let waited = attempts.waiting_since.get_or_insert_with(Instant::now).elapsed();
+    if waited < RECOVER_AFTER {
+        store.changed(before, waited.max(PAUSE_MIN)).await;
+        return Ok(());
+    }
+    // Queue after the schema change in progress. Afterwards there is a newer version, or
+    // nothing to undo.
+    let is_open = session.transaction.is_some();
+    let wait = if is_open { RECOVER_WAIT_HOLDING } else { RECOVER_WAIT };
+    match store.recover(wait).await {
+        Err(error) if is_open && error.code == SqlState::LOCK_NOT_AVAILABLE => {
+            return Err(PgError::schema_changed(
+                "The schema change may be waiting for a lock of this transaction.",
+            ));
         }
+        done => done?,
+    }
+    attempts.waiting_since = None;
+    Ok(())
+}
+
+pub(crate) fn tables_of(session: &Session, plan: &Plan) -> BTreeSet<Oid> {
+    let mut tables = plan.tables_read();
+    tables.extend(tables_to_await(session, plan));
+    tables
+}
+
+/// Returns the tables whose schema changes a statement waits for: the tables that it writes or
+/// locks, and those that it reads for foreign keys.
+pub(crate) fn tables_to_await(session: &Session, plan: &Plan) -> Vec<Oid> {
+    match plan {
+        Plan::Write(write) => {
+            let table = write.bound.table();
+            let related = related(&session.catalog(), table);
+            let related = related.iter().map(|table| table.oid);
+            std::iter::once(table.descriptor.oid).chain(related).collect()
+        }
+        Plan::Query(query) => query.tables_locked().collect(),
+        Plan::FastSelect(fast) => vec![fast.table.descriptor.oid],
+        Plan::FastSearch(search) => vec![search.fast.table.descriptor.oid],
+        Plan::Explain(inner) => tables_to_await(session, &inner.plan),
+        Plan::FastRow(_)
+        | Plan::Ddl(_)
+        | Plan::Use(_)
+        | Plan::Administration(_)
+        | Plan::Declare(_)
+        | Plan::Utility => Vec::new(),
     }
 }

@@ -8,111 +8,72 @@ use std::sync::Arc;
 
 use cortex_planner::{
     explain::{Detail, Observed, explain_rows},
-    rows::{Block, Estimator, RowPlan, Sensitivity, Shape},
+    rows::{Block, Estimator, RowPlan, Sensitivity},
     statistics::{LARGE_TABLE_ROWS, Statistics},
 };
 use cortex_shard_api::Datum;
-use parking_lot::Mutex;
 
-use super::Compiled;
-use crate::{catalog::statistics::Entry, exec::session::Session};
+use super::compiled::{Cached, Costed, CostedPlans};
+use crate::exec::session::Session;
 
 /// Classes of parameter values for which a statement keeps a plan.
 const CLASSES_MAX: usize = 16;
 
-/// The costed plans of a statement.
-#[derive(Debug)]
-pub(crate) struct CostedPlans {
-    pub(super) shape: Arc<Shape>,
-    cached: Mutex<Cached>,
-}
-
-#[derive(Debug, Default)]
-struct Cached {
-    /// One for each of `RowPlan::tables`.
-    entries: Vec<Arc<Entry>>,
-    /// Sum of the entries' generations when `statistics` was taken.
-    generation: u64,
-    /// `None` unless all tables have statistics and one of them is large.
-    statistics: Option<Statistics>,
-    /// Recorded by the first compilation with these statistics.
-    sensitivity: Option<Sensitivity>,
-    /// By class, the oldest first.
-    plans: Vec<(Vec<u8>, Arc<Costed>)>,
-}
-
-/// The plan for one class of parameter values.
-#[derive(Debug)]
-pub(super) struct Costed {
-    pub compiled: Compiled,
-    /// The variants of the fixed plan that differ from this plan.
-    pub fallbacks: Vec<usize>,
-}
-
-impl CostedPlans {
-    pub fn new(shape: Arc<Shape>) -> CostedPlans {
-        CostedPlans { shape, cached: Mutex::default() }
+/// Returns the plan for these parameter values, or `None` if the fixed plan must be used.
+pub(super) fn costed_plan(
+    session: &Session,
+    plans: &CostedPlans,
+    fixed: &RowPlan,
+    parameters: &[Datum],
+) -> Option<Arc<Costed>> {
+    // Shards cannot sample tables whose definitions are not committed.
+    if !fixed.wants_statistics || session.ddl.is_some() {
+        return None;
     }
+    let cached = &mut *plans.cached.lock();
+    follow_statistics(session, cached, fixed);
+    let statistics = cached.statistics.as_ref()?;
+    let class_by = |sensitivity: &Sensitivity| match sensitivity.is_empty() {
+        true => Vec::new(),
+        false => sensitivity.class(parameters, &session.eval_context()),
+    };
+    let class = cached.sensitivity.as_ref().map(class_by);
+    if let Some((_, plan)) = cached.plans.iter().find(|(it, _)| Some(it) == class.as_ref()) {
+        return Some(plan.clone());
+    }
+    let estimator = Estimator::new(statistics.clone(), parameters, session.eval_context());
+    let (plan, sensitivity) = fixed.recompile(&plans.shape, estimator)?;
+    let class = class.unwrap_or_else(|| class_by(cached.sensitivity.insert(sensitivity)));
+    let costed = Arc::new(Costed { fallbacks: fallbacks(&plan, fixed), compiled: plan.into() });
+    if cached.plans.len() == CLASSES_MAX {
+        cached.plans.remove(0);
+    }
+    cached.plans.push((class, costed.clone()));
+    Some(costed)
 }
 
-impl Session {
-    /// Returns the plan for these parameter values, or `None` if the fixed plan must be used.
-    pub(super) fn costed_plan(
-        &self,
-        plans: &CostedPlans,
-        fixed: &RowPlan,
-        parameters: &[Datum],
-    ) -> Option<Arc<Costed>> {
-        // Shards cannot sample tables whose definitions are not committed.
-        if !fixed.wants_statistics || self.ddl.is_some() {
-            return None;
-        }
-        let cached = &mut *plans.cached.lock();
-        self.follow_statistics(cached, fixed);
-        let statistics = cached.statistics.as_ref()?;
-        let class_by = |sensitivity: &Sensitivity| match sensitivity.is_empty() {
-            true => Vec::new(),
-            false => sensitivity.class(parameters, &self.eval_context()),
-        };
-        let class = cached.sensitivity.as_ref().map(class_by);
-        if let Some((_, plan)) = cached.plans.iter().find(|(it, _)| Some(it) == class.as_ref()) {
-            return Some(plan.clone());
-        }
-        let estimator = Estimator::new(statistics.clone(), parameters, self.eval_context());
-        let (plan, sensitivity) = fixed.recompile(&plans.shape, estimator)?;
-        let class = class.unwrap_or_else(|| class_by(cached.sensitivity.insert(sensitivity)));
-        let costed = Arc::new(Costed { fallbacks: fallbacks(&plan, fixed), compiled: plan.into() });
-        if cached.plans.len() == CLASSES_MAX {
-            cached.plans.remove(0);
-        }
-        cached.plans.push((class, costed.clone()));
-        Some(costed)
+/// Drops the cached plans if the statistics of a table have changed.
+fn follow_statistics(session: &Session, cached: &mut Cached, fixed: &RowPlan) {
+    let cache = &session.gateway.statistics;
+    if cached.entries.is_empty() {
+        cached.entries = fixed.tables.iter().map(|table| cache.entry(table)).collect();
     }
-
-    /// Drops the cached plans if the statistics of a table have changed.
-    fn follow_statistics(&self, cached: &mut Cached, fixed: &RowPlan) {
-        let cache = &self.gateway.statistics;
-        if cached.entries.is_empty() {
-            cached.entries = fixed.tables.iter().map(|table| cache.entry(table)).collect();
-        }
-        let tables = || fixed.tables.iter().zip(&cached.entries);
-        tables().for_each(|(table, entry)| cache.check(entry, table, self.statement_micros));
-        let generation = cached.entries.iter().map(|entry| entry.generation()).sum();
-        if generation == cached.generation {
-            return;
-        }
-        // An empty table is often about to be filled, so its statistics do not count.
-        let statistics = tables().map(|(table, entry)| {
-            Some((table.storage, entry.planned().filter(|it| it.n_rows > 0.0)?))
-        });
-        let is_large = |all: &Statistics| all.values().any(|it| it.n_rows >= LARGE_TABLE_ROWS);
-        let statistics = statistics.collect::<Option<Statistics>>().filter(is_large);
-        let entries = std::mem::take(&mut cached.entries);
-        *cached = Cached { entries, generation, statistics, ..Cached::default() };
+    let tables = || fixed.tables.iter().zip(&cached.entries);
+    tables().for_each(|(table, entry)| cache.check(entry, table, session.statement_micros));
+    let generation = cached.entries.iter().map(|entry| entry.generation()).sum();
+    if generation == cached.generation {
+        return;
     }
+    // An empty table is often about to be filled, so its statistics do not count.
+    let statistics = tables()
+        .map(|(table, entry)| Some((table.storage, entry.planned().filter(|it| it.n_rows > 0.0)?)));
+    let is_large = |all: &Statistics| all.values().any(|it| it.n_rows >= LARGE_TABLE_ROWS);
+    let statistics = statistics.collect::<Option<Statistics>>().filter(is_large);
+    let entries = std::mem::take(&mut cached.entries);
+    *cached = Cached { entries, generation, statistics, ..Cached::default() };
 }
 
-fn fallbacks(costed: &RowPlan, fixed: &RowPlan) -> Vec<usize> {
+pub(super) fn fallbacks(costed: &RowPlan, fixed: &RowPlan) -> Vec<usize> {
     let outline = |block: &Block| explain_rows(block, &Observed::default()).text(Detail::default());
     let chosen = costed.variants.first().map(outline);
     let variants = fixed.variants.iter().enumerate().filter(|_| fixed.is_promising);

@@ -11,7 +11,10 @@ use cortex_shard_api::{
     client::{Key, LockedRow, ShardClient},
 };
 
-use crate::{error::PgError, exec::session::Session};
+use crate::{
+    error::PgError,
+    exec::{read::locking::lock_rows, session::Session},
+};
 
 /// Reason why a variant of a plan gives no rows.
 #[derive(Debug)]
@@ -68,23 +71,21 @@ impl Host for InGateway<'_> {
         lock: &Lock,
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt> {
-        let locked = self.session.lock_rows(shard, &lock.table, rows, (lock.strength, lock.wait));
+        let locked = lock_rows(self.session, shard, &lock.table, rows, (lock.strength, lock.wait));
         locked.await.map_err(|error| self.refuse(error))
     }
 }
 
-impl Session {
-    /// Returns the inputs of an attempt, with the plan's constants in their registers.
-    pub(super) fn row_statement<'a>(
-        &self,
-        plan: &RowPlan,
-        parameters: &'a [Datum],
-    ) -> Result<Statement<'a>, Stop> {
-        let (mut registers, eval) = (vec![Datum::Null; plan.n_registers], self.eval_context());
-        for (register, constant) in &plan.constants {
-            let value = scalar::evaluate(constant, &registers, parameters, &eval);
-            registers[*register] = value.map_err(|_| Stop::Declined)?;
-        }
-        Ok(Statement { registers, parameters, eval, base: self.read_base() })
+/// Returns the inputs of an attempt, with the plan's constants in their registers.
+pub(super) fn row_statement<'a>(
+    session: &Session,
+    plan: &RowPlan,
+    parameters: &'a [Datum],
+) -> Result<Statement<'a>, Stop> {
+    let (mut registers, eval) = (vec![Datum::Null; plan.n_registers], session.eval_context());
+    for (register, constant) in &plan.constants {
+        let value = scalar::evaluate(constant, &registers, parameters, &eval);
+        registers[*register] = value.map_err(|_| Stop::Declined)?;
     }
+    Ok(Statement { registers, parameters, eval, base: session.read_base() })
 }

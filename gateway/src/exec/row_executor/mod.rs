@@ -4,87 +4,34 @@
 //! If an attempt reaches its work limit or a value error, nothing has been sent to the client, and
 //! DataFusion runs the statement instead.
 
+pub(crate) mod compiled;
 mod costed;
-mod explain;
+pub(super) mod explain;
 mod host;
 mod in_shards;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
-use cortex_planner::rows::{RowPlan, Shape};
+use cortex_planner::rows::RowPlan;
 use cortex_row_executor::{Halt, Options, Run, StepCounts};
 use cortex_shard_api::{Datum, client::Row, descriptor::Placement};
 
-pub(super) use self::costed::CostedPlans;
 use self::{
-    costed::Costed,
-    host::{InGateway, Stop},
-    in_shards::Program,
+    compiled::{Compiled, Costed, SNAPSHOT_RUNS},
+    costed::costed_plan,
+    host::{InGateway, Stop, row_statement},
+    in_shards::{run_in_shards, sends_programs},
 };
 use super::{
-    plans::plan::QueryPlan, read::locking::RECHECKS_MAX, session::Session, settings::RowExecutor,
+    plans::plan::QueryPlan,
+    read::{locking::RECHECKS_MAX, partial::allows_partial_reads},
+    session::Session,
+    settings::RowExecutor,
     write::RETRIES_MAX,
 };
 use crate::error::{PgError, SqlState};
 
-/// A plan that keeps reaching the work limit is tried once in 2 to the power of this executions.
-const FAILURES_MAX: u32 = 6;
-
-/// After this many executions that did not need their snapshots, the next one opens none. A
-/// snapshot in another process costs two more messages.
-const SNAPSHOT_RUNS: u32 = 4;
-
-/// A compiled plan, with the outcome of its recent executions.
-#[derive(Debug)]
-pub(crate) struct Compiled {
-    pub plan: RowPlan,
-    /// One for each variant of the plan.
-    backoffs: Vec<Backoff>,
-    programs: Vec<Program>,
-    /// The next executions that open snapshots, because they may send a shard several requests.
-    n_with_snapshots: AtomicU32,
-}
-
-/// Skips a variant for exponentially more executions while it reaches the work limit.
-#[derive(Debug, Default)]
-struct Backoff {
-    n_failures: AtomicU32,
-    n_to_skip: AtomicU32,
-}
-
-impl Backoff {
-    fn is_due(&self) -> bool {
-        let skip = |left: u32| left.checked_sub(1);
-        self.n_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, skip).is_err()
-    }
-
-    fn record(&self, is_too_large: bool) {
-        let before = self.n_failures.load(Ordering::Relaxed);
-        let now = if is_too_large { FAILURES_MAX.min(before + 1) } else { 0 };
-        self.n_failures.store(now, Ordering::Relaxed);
-        if is_too_large {
-            self.n_to_skip.store((1 << before) - 1, Ordering::Relaxed);
-        }
-    }
-}
-
-impl Compiled {
-    pub fn new(shape: &Shape) -> Option<Compiled> {
-        RowPlan::compile(shape).map(Compiled::from)
-    }
-}
-
-impl From<RowPlan> for Compiled {
-    fn from(plan: RowPlan) -> Compiled {
-        let backoffs = plan.variants.iter().map(|_| Backoff::default()).collect();
-        let n_with_snapshots = AtomicU32::new(if plan.is_one_lookup { 0 } else { SNAPSHOT_RUNS });
-        let programs = plan.variants.iter().map(|_| Program::default()).collect();
-        Compiled { plan, backoffs, programs, n_with_snapshots }
-    }
-}
+pub(super) use self::compiled::CostedPlans;
 
 /// The plans that one execution tries.
 struct Attempts<'q> {
@@ -111,119 +58,121 @@ struct Answer {
     counts: StepCounts,
 }
 
-impl Session {
-    /// Returns the plans that the row executor would try.
-    fn row_attempts<'q>(&self, query: &'q QueryPlan, parameters: &[Datum]) -> Option<Attempts<'q>> {
-        let mode = self.settings.row_executor();
-        let fixed = query.rows.as_ref().filter(|_| mode != RowExecutor::Off)?;
-        let costed = self.costed_plan(query.costed.as_ref()?, &fixed.plan, parameters);
-        let first = costed.as_ref().map_or(fixed, |it| &it.compiled);
-        let is_tried = first.plan.is_promising || mode == RowExecutor::Always;
-        is_tried.then_some(Attempts { fixed, costed })
-    }
+/// Returns the plans that the row executor would try.
+fn row_attempts<'q>(
+    session: &Session,
+    query: &'q QueryPlan,
+    parameters: &[Datum],
+) -> Option<Attempts<'q>> {
+    let mode = session.settings.row_executor();
+    let fixed = query.rows.as_ref().filter(|_| mode != RowExecutor::Off)?;
+    let costed = costed_plan(session, query.costed.as_ref()?, &fixed.plan, parameters);
+    let first = costed.as_ref().map_or(fixed, |it| &it.compiled);
+    let is_tried = first.plan.is_promising || mode == RowExecutor::Always;
+    is_tried.then_some(Attempts { fixed, costed })
+}
 
-    /// Returns the rows of a query, or `None` if DataFusion has to run it. The rows of an UPDATE or
-    /// DELETE begin with the row key and the version.
-    pub(super) async fn try_rows(
-        &mut self,
-        query: &QueryPlan,
-        parameters: &[Datum],
-    ) -> Result<Option<Vec<Row>>, PgError> {
-        let Some(attempts) = self.row_attempts(query, parameters) else { return Ok(None) };
-        if query.locks_rows() {
-            self.refuse_in_read_only("SELECT FOR UPDATE")?;
-            self.ensure_transaction();
-        }
-        // Boxed, so that the futures of all other statements stay small.
-        let answer = Box::pin(self.run_variants(&attempts, parameters, false)).await?;
-        if answer.is_some() {
-            self.gateway.counters.count_fast_statement();
-        }
-        Ok(answer.map(|answer| answer.rows))
+/// Returns the rows of a query, or `None` if DataFusion has to run it. The rows of an UPDATE or
+/// DELETE begin with the row key and the version.
+pub(super) async fn try_rows(
+    session: &mut Session,
+    query: &QueryPlan,
+    parameters: &[Datum],
+) -> Result<Option<Vec<Row>>, PgError> {
+    let Some(attempts) = row_attempts(session, query, parameters) else { return Ok(None) };
+    if query.locks_rows() {
+        session.refuse_in_read_only("SELECT FOR UPDATE")?;
+        session.ensure_transaction();
     }
+    // Boxed, so that the futures of all other statements stay small.
+    let answer = Box::pin(run_variants(session, &attempts, parameters, false)).await?;
+    if answer.is_some() {
+        session.gateway.counters.count_fast_statement();
+    }
+    Ok(answer.map(|answer| answer.rows))
+}
 
-    async fn run_variants(
-        &mut self,
-        attempts: &Attempts<'_>,
-        parameters: &[Datum],
-        explains: bool,
-    ) -> Result<Option<Answer>, PgError> {
-        for attempt in 0.. {
-            let Some((compiled, variant)) = attempts.get(attempt) else { break };
-            let plan = &compiled.plan;
-            let backoff = &compiled.backoffs[variant];
-            if !backoff.is_due() {
-                continue;
-            }
-            let result = self.run_variant(compiled, variant, parameters, explains).await;
-            backoff.record(matches!(result, Err(Stop::TooLarge)));
-            match result {
-                Ok((rows, counts)) => return Ok(Some(Answer { rows, attempt, counts })),
-                Err(Stop::TooLarge) => {}
-                Err(Stop::Failed(error)) if error.down.is_none() || !self.can_avoid_shard(plan) => {
-                    return Err(*error);
-                }
-                Err(_) => break,
-            }
+async fn run_variants(
+    session: &mut Session,
+    attempts: &Attempts<'_>,
+    parameters: &[Datum],
+    explains: bool,
+) -> Result<Option<Answer>, PgError> {
+    for attempt in 0.. {
+        let Some((compiled, variant)) = attempts.get(attempt) else { break };
+        let plan = &compiled.plan;
+        let backoff = &compiled.backoffs[variant];
+        if !backoff.is_due() {
+            continue;
         }
-        Ok(None)
+        let result = run_variant(session, compiled, variant, parameters, explains).await;
+        backoff.record(matches!(result, Err(Stop::TooLarge)));
+        match result {
+            Ok((rows, counts)) => return Ok(Some(Answer { rows, attempt, counts })),
+            Err(Stop::TooLarge) => {}
+            Err(Stop::Failed(error)) if error.down.is_none() || !can_avoid_shard(session, plan) => {
+                return Err(*error);
+            }
+            Err(_) => break,
+        }
     }
+    Ok(None)
+}
 
-    /// True if DataFusion may answer although a shard that the plan needs is down: it can read
-    /// another copy of a reference table, prune more ranges, or return a partial result.
-    fn can_avoid_shard(&self, plan: &RowPlan) -> bool {
-        self.allows_partial_reads()
-            || plan.tables.iter().any(|table| {
-                matches!(table.placement, Placement::Reference(_) | Placement::Range { .. })
-            })
-    }
+/// True if DataFusion may answer although a shard that the plan needs is down: it can read
+/// another copy of a reference table, prune more ranges, or return a partial result.
+fn can_avoid_shard(session: &Session, plan: &RowPlan) -> bool {
+    allows_partial_reads(session)
+        || plan.tables.iter().any(|table| {
+            matches!(table.placement, Placement::Reference(_) | Placement::Range { .. })
+        })
+}
 
-    /// Runs one variant until no row changes before it is locked.
-    async fn run_variant(
-        &mut self,
-        Compiled { plan, n_with_snapshots, programs, .. }: &Compiled,
-        variant: usize,
-        parameters: &[Datum],
-        explains: bool,
-    ) -> Result<(Vec<Row>, StepCounts), Stop> {
-        let block = &plan.variants[variant];
-        let mut options = Options {
-            opens_snapshots: n_with_snapshots.load(Ordering::Relaxed) > 0,
-            explains,
-            is_forced: self.settings.row_executor() == RowExecutor::Always,
-            ..Options::default()
-        };
-        if options.opens_snapshots && !explains && self.sends_programs(plan) {
-            let sent = self.run_in_shards((plan, block, &programs[variant]), parameters, options);
-            if let Some(rows) = Box::pin(sent).await? {
-                return Ok((rows, StepCounts::new()));
-            }
+/// Runs one variant until no row changes before it is locked.
+async fn run_variant(
+    session: &mut Session,
+    Compiled { plan, n_with_snapshots, programs, .. }: &Compiled,
+    variant: usize,
+    parameters: &[Datum],
+    explains: bool,
+) -> Result<(Vec<Row>, StepCounts), Stop> {
+    let block = &plan.variants[variant];
+    let mut options = Options {
+        opens_snapshots: n_with_snapshots.load(Ordering::Relaxed) > 0,
+        explains,
+        is_forced: session.settings.row_executor() == RowExecutor::Always,
+        ..Options::default()
+    };
+    if options.opens_snapshots && !explains && sends_programs(session, plan) {
+        let sent = run_in_shards(session, (plan, block, &programs[variant]), parameters, options);
+        if let Some(rows) = Box::pin(sent).await? {
+            return Ok((rows, StepCounts::new()));
         }
-        let mut n_retries = 0;
-        while n_retries < RETRIES_MAX {
-            options.skips_changed = n_retries >= RECHECKS_MAX;
-            let statement = self.row_statement(plan, parameters)?;
-            let mut host = InGateway::new(self);
-            let mut run = Run::new(&mut host, statement, options);
-            let rows = run.rows(block, plan.has_effects).await;
-            // A plan that runs in a shard has no locks and no effects, so it can safely run again.
-            if options.opens_snapshots && plan.runs_in_shard && rows.is_ok() {
-                let n_left = n_with_snapshots.load(Ordering::Relaxed).saturating_sub(1);
-                let n_left = if run.has_revisited() { SNAPSHOT_RUNS } else { n_left };
-                n_with_snapshots.store(n_left, Ordering::Relaxed);
-            }
-            let counts = run.into_counts();
-            match rows {
-                Ok(rows) => return Ok((rows, counts)),
-                Err(Halt::NeedsSnapshots) => {
-                    n_with_snapshots.store(SNAPSHOT_RUNS, Ordering::Relaxed);
-                    options.opens_snapshots = true;
-                }
-                Err(Halt::Changed) => n_retries += 1,
-                Err(halt) => return Err(host.stop(halt)),
-            }
-        }
-        let message = "could not serialize access due to concurrent update";
-        Err(PgError::new(SqlState::SERIALIZATION_FAILURE, message).into())
     }
+    let mut n_retries = 0;
+    while n_retries < RETRIES_MAX {
+        options.skips_changed = n_retries >= RECHECKS_MAX;
+        let statement = row_statement(session, plan, parameters)?;
+        let mut host = InGateway::new(session);
+        let mut run = Run::new(&mut host, statement, options);
+        let rows = run.rows(block, plan.has_effects).await;
+        // A plan that runs in a shard has no locks and no effects, so it can safely run again.
+        if options.opens_snapshots && plan.runs_in_shard && rows.is_ok() {
+            let n_left = n_with_snapshots.load(Ordering::Relaxed).saturating_sub(1);
+            let n_left = if run.has_revisited() { SNAPSHOT_RUNS } else { n_left };
+            n_with_snapshots.store(n_left, Ordering::Relaxed);
+        }
+        let counts = run.into_counts();
+        match rows {
+            Ok(rows) => return Ok((rows, counts)),
+            Err(Halt::NeedsSnapshots) => {
+                n_with_snapshots.store(SNAPSHOT_RUNS, Ordering::Relaxed);
+                options.opens_snapshots = true;
+            }
+            Err(Halt::Changed) => n_retries += 1,
+            Err(halt) => return Err(host.stop(halt)),
+        }
+    }
+    let message = "could not serialize access due to concurrent update";
+    Err(PgError::new(SqlState::SERIALIZATION_FAILURE, message).into())
 }

@@ -1,11 +1,9 @@
 //! Tracks the connected sessions and their statements for `pg_stat_activity`.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_shard_api::{Oid, TxnId};
+use parking_lot::Mutex;
 
 /// The reported state of one session.
 #[derive(Clone, Debug, Default)]
@@ -41,8 +39,7 @@ pub struct Activities(Mutex<BTreeMap<i32, Activity>>);
 
 impl Activities {
     fn with<T>(&self, work: impl FnOnce(&mut BTreeMap<i32, Activity>) -> T) -> T {
-        // A panic cannot leave the map inconsistent: every change is one insert or remove.
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.0.lock())
     }
 
     pub fn list(&self) -> Vec<Activity> {

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use cortex_functions::session::{SessionFunctions, Stop};
@@ -16,6 +16,7 @@ use cortex_shard_api::{
     value::ValueSettings,
 };
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     activity::{Activity, Running},
@@ -25,7 +26,7 @@ use crate::{
     catalog::{ActivityRow, SessionInfo, SettingRow, SystemCatalog, statistics::StatisticsCache},
     cluster::{advisory_client::session::SessionLocks, catalog::CatalogStore, clock::ANSWER_WAIT},
     error::PgError,
-    exec::{settings::Settings, transaction::snapshots::Snapshot},
+    exec::{settings::Settings, transaction::exported::Snapshot},
     names::Names,
     statement::{CommitShield, Notice},
     system_catalog::functions::{self, advisory},
@@ -93,12 +94,11 @@ impl SessionHandle {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change is complete when the lock is released, also after a panic elsewhere.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn running(&self) -> MutexGuard<'_, Running> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     /// Returns the session user.

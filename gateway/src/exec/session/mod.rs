@@ -1,7 +1,8 @@
 //! The state of a session between statements, and its accessors.
 //!
 //! `exec::run` runs statements, `transaction::commit` begins and ends transactions, and
-//! `crate::wire` implements the protocol.
+//! `crate::wire` implements the protocol. Every other part of `exec` is a set of functions that
+//! take the session, or only the gateway, so the imports show what depends on what.
 
 pub(crate) mod functions;
 
@@ -17,22 +18,26 @@ pub(crate) mod signals;
 
 pub(crate) mod scope;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use cortex_functions::session::{EvalContext, Stop};
 use cortex_planner::catalog::{Catalog, Namespace};
-use cortex_shard_api::{Oid, client::RequestContext, value::ValueSettings};
+use cortex_shard_api::{
+    Oid,
+    client::RequestContext,
+    value::{ValueSettings, enumerated::EnumTypes},
+};
 
 use self::{
     activity::{Activity, ActivityHandle},
     functions::SessionHandle,
-    scope::{LentScope, Returned, Scope, request_base},
+    scope::{LentScope, Returned, Scope, Unconfirmed, request_base},
     shared::Gateway,
 };
 use super::{
-    plans::{query_cache::RepeatedQueries, statement_cache::RecentStatements},
-    settings::{Definition, Kind, Settings, without_effect},
-    transaction::{Transaction, standbys::Unconfirmed},
+    plans::{repeated_queries::RepeatedQueries, statement_cache::RecentStatements},
+    settings::{Definition, Kind, Modes, Settings, without_effect},
+    transaction::{Block, Transaction, exported::Snapshot},
 };
 use crate::{
     catalog::{CatalogTransaction, SessionInfo, temporary::TemporaryObjects},
@@ -170,7 +175,7 @@ impl Session {
     /// Takes a lent transaction back, once its COPY has ended.
     pub fn reclaim(&mut self) {
         if let Some(lent) = self.lent.take() {
-            self.transaction = lent.lock().unwrap_or_else(PoisonError::into_inner).take();
+            self.transaction = lent.lock().take();
         }
     }
 
@@ -319,6 +324,75 @@ impl Session {
             SqlState::READ_ONLY_SQL_TRANSACTION,
             format!("cannot execute {statement} in a read-only transaction"),
         ))
+    }
+
+    /// Returns the enum types as the running transaction may use them.
+    pub fn enum_types(&self) -> EnumTypes {
+        match &self.ddl {
+            Some(ddl) => ddl.enum_types(),
+            None => self.shared_catalog().enums.clone(),
+        }
+    }
+
+    /// Clients of the shards that the running statement reads from.
+    pub fn readers(&self) -> &Shards {
+        self.readers.as_ref().unwrap_or(&self.gateway.shards)
+    }
+
+    /// Whether later statements share the transaction: after BEGIN, or in a simple query with
+    /// several statements.
+    pub fn in_any_block(&self) -> bool {
+        self.is_implicit_block || self.in_block()
+    }
+
+    /// Whether the transaction was started with BEGIN.
+    pub fn in_block(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|it| it.block == Block::Explicit)
+    }
+
+    /// Fails with 25001 after BEGIN, and in a simple query with several statements.
+    pub fn refuse_in_block(&self, statement: &str) -> Result<(), PgError> {
+        if !self.in_any_block() {
+            return Ok(());
+        }
+        let message = format!("{statement} cannot run inside a transaction block");
+        Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message)
+            .with_hint("Send it as a statement of its own, outside of BEGIN and COMMIT."))
+    }
+
+    /// Fails with 25P01 outside a transaction block.
+    pub fn require_block(&self, statement: &str) -> Result<(), PgError> {
+        if self.in_block() {
+            return Ok(());
+        }
+        Err(PgError::new(
+            SqlState::NO_ACTIVE_SQL_TRANSACTION,
+            format!("{statement} can only be used in transaction blocks"),
+        ))
+    }
+
+    pub fn snapshot(&self) -> Option<&Snapshot> {
+        self.transaction.as_ref()?.snapshot.as_deref()
+    }
+
+    /// Rejects modes that are invalid for the open or the next transaction.
+    pub fn check_modes(&self, wanted: Modes) -> Result<(), PgError> {
+        let Some(transaction) = &self.transaction else { return Ok(()) };
+        let now = self.settings.chosen_modes();
+        let changes_isolation = now.isolation != wanted.isolation;
+        let ends_read_only = now.read_only && !wanted.read_only;
+        let message = if changes_isolation && transaction.has_read {
+            "SET TRANSACTION ISOLATION LEVEL must be called before any query"
+        } else if changes_isolation && transaction.has_savepoint() {
+            "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction"
+        } else if ends_read_only && transaction.has_savepoint() {
+            "cannot set transaction read-write mode inside a read-only transaction"
+        } else if ends_read_only && transaction.has_read {
+            "transaction read-write mode must be set before any query"
+        } else {
+            return Ok(());
+        };
+        Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message))
     }
 
     /// Queues notices for the client.

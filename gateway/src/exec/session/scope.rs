@@ -2,22 +2,20 @@
 //!
 //! COPY FROM has its own scope while its data arrives, because the wire layer holds the session.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_shard_api::{
     ShardError, ShardId, client::RequestContext, value::check_settings::CheckSettings,
 };
+use parking_lot::Mutex;
 
 use super::{activity::ActivityHandle, shared::Gateway};
 use crate::{
     cluster::clock::now_micros,
     error::{PgError, SqlState},
     exec::{
-        settings::Settings,
-        transaction::{Block, Transaction, standbys::Unconfirmed},
+        settings::{Settings, standby_names::Standbys},
+        transaction::{Block, Transaction},
     },
     statement::CommitShield,
 };
@@ -200,6 +198,15 @@ impl LentScope {
 
 impl Drop for LentScope {
     fn drop(&mut self) {
-        *self.returned.lock().unwrap_or_else(PoisonError::into_inner) = self.transaction.take();
+        *self.returned.lock() = self.transaction.take();
     }
+}
+
+/// A commit that followers have not confirmed yet.
+#[derive(Clone, Debug)]
+pub(crate) struct Unconfirmed {
+    pub(crate) shard: ShardId,
+    /// The connection that carried the commit. Only the leader on that connection can confirm it.
+    pub(crate) connection: u64,
+    pub(crate) standbys: Arc<Standbys>,
 }

@@ -3,13 +3,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use cortex_planner::catalog::Catalog;
 use cortex_shard_api::{Oid, TxnId};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::activity::Activities;
@@ -23,7 +24,7 @@ use crate::{
         followers::Followers,
         moves::{Moves, driver::Timing},
     },
-    exec::{plans::counters::Counters, read::copies::Copies, transaction::snapshots::Exported},
+    exec::{plans::counters::Counters, read::copies::Copies, transaction::exported::Exported},
     statement::Connections,
 };
 
@@ -110,7 +111,7 @@ impl Gateway {
         if !Arc::ptr_eq(catalog, &self.catalog_of(database)) {
             return Arc::default();
         }
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         if made.0 != catalog.version {
             *made = (catalog.version, BTreeMap::new());
         }
@@ -121,7 +122,7 @@ impl Gateway {
     /// ID that was assigned while the previous version was current.
     pub(crate) fn catalog_txn(&self) -> TxnId {
         let version = self.store.version();
-        let mut known = self.catalog_txn.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.catalog_txn.lock();
         if known.0 != version {
             *known = (version, TxnId(self.next_txn.load(Ordering::Relaxed)));
         }

@@ -9,6 +9,7 @@ mod rows;
 mod values;
 mod vector;
 
+pub(crate) mod standby_names;
 pub(crate) mod statements;
 
 use std::{
@@ -35,13 +36,13 @@ pub use cortex_functions::version::SERVER_VERSION;
 
 pub use self::definitions::{DEFINITIONS, Definition, Kind};
 pub use self::modes::{Mode, Modes, check_isolation};
+use self::standby_names::Standbys;
 use self::{
     definitions::MESSAGE_LEVELS,
     values::{accept, parse_milliseconds, split_list},
     vector::VectorSettings,
 };
 pub(crate) use self::{values::parse_bytes, vector::without_effect};
-use super::transaction::standbys::Standbys;
 use crate::{
     error::{PgError, SqlState},
     statement::LogSettings,

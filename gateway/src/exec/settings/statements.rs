@@ -15,94 +15,92 @@ use crate::{
     statement::{Execution, Prepared, RowSource, RowsTag},
 };
 
-impl Session {
-    pub(crate) fn run_set(
-        &mut self,
-        name: &str,
-        value: &SetValue,
-        scope: SetScope,
-    ) -> Result<Execution, PgError> {
-        let local = scope == SetScope::Local;
-        if local && !self.in_any_block() {
-            self.warning("25P01", "SET LOCAL can only be used in transaction blocks");
-        }
-        if local && self.transaction.is_none() {
-            return Ok(Execution::command("SET"));
-        }
-        let text = match value {
-            SetValue::Default => None,
-            SetValue::Values(values) => Some(joined(name, values)),
-        };
-        self.set(name, text.as_deref(), local)?;
-        self.sync_settings();
-        Ok(Execution::command("SET"))
+pub(crate) fn run_set(
+    session: &mut Session,
+    name: &str,
+    value: &SetValue,
+    scope: SetScope,
+) -> Result<Execution, PgError> {
+    let local = scope == SetScope::Local;
+    if local && !session.in_any_block() {
+        session.warning("25P01", "SET LOCAL can only be used in transaction blocks");
     }
+    if local && session.transaction.is_none() {
+        return Ok(Execution::command("SET"));
+    }
+    let text = match value {
+        SetValue::Default => None,
+        SetValue::Values(values) => Some(joined(name, values)),
+    };
+    session.set(name, text.as_deref(), local)?;
+    session.sync_settings();
+    Ok(Execution::command("SET"))
+}
 
-    /// Validates the name and value in a command that stores a default, such as `ALTER ROLE ...
-    /// SET`. Returns the checked command, or `None` for other commands.
-    pub(crate) fn with_good_default(
-        &self,
-        command: &DdlCommand,
-    ) -> Result<Option<DdlCommand>, PgError> {
-        let DdlCommand::AlterDefaults(alter) = command else { return Ok(None) };
-        let shown = |name: &str| match Settings::definition(name) {
-            Some(definition) => Ok(definition.name.to_owned()),
-            // `check_default` rejects names that are not valid custom settings.
-            None => self.settings.check_default(name, "").map(|()| name.to_owned()),
-        };
-        let change = match &alter.change {
-            DefaultsChange::Set { name, values } => {
-                let name = shown(name)?;
-                let value = match values {
-                    Some(values) => joined(&name, values),
-                    None => self.settings.get(&name).ok_or_else(|| unrecognized(&name))?,
-                };
-                self.settings.check_default(&name, &value)?;
-                DefaultsChange::Set { name, values: Some(vec![value]) }
-            }
-            DefaultsChange::Reset(name) => DefaultsChange::Reset(shown(name)?),
-            DefaultsChange::ResetAll => DefaultsChange::ResetAll,
-        };
-        Ok(Some(DdlCommand::AlterDefaults(AlterDefaults { change, ..alter.clone() })))
-    }
-
-    pub(crate) fn run_reset(&mut self, name: Option<&str>) -> Result<Execution, PgError> {
-        match name {
-            Some(name) => self.set(name, None, false)?,
-            None => self.settings.reset_all(),
+/// Validates the name and value in a command that stores a default, such as `ALTER ROLE ...
+/// SET`. Returns the checked command, or `None` for other commands.
+pub(crate) fn with_good_default(
+    session: &Session,
+    command: &DdlCommand,
+) -> Result<Option<DdlCommand>, PgError> {
+    let DdlCommand::AlterDefaults(alter) = command else { return Ok(None) };
+    let shown = |name: &str| match Settings::definition(name) {
+        Some(definition) => Ok(definition.name.to_owned()),
+        // `check_default` rejects names that are not valid custom settings.
+        None => session.settings.check_default(name, "").map(|()| name.to_owned()),
+    };
+    let change = match &alter.change {
+        DefaultsChange::Set { name, values } => {
+            let name = shown(name)?;
+            let value = match values {
+                Some(values) => joined(&name, values),
+                None => session.settings.get(&name).ok_or_else(|| unrecognized(&name))?,
+            };
+            session.settings.check_default(&name, &value)?;
+            DefaultsChange::Set { name, values: Some(vec![value]) }
         }
-        self.sync_settings();
-        Ok(Execution::command("RESET"))
-    }
+        DefaultsChange::Reset(name) => DefaultsChange::Reset(shown(name)?),
+        DefaultsChange::ResetAll => DefaultsChange::ResetAll,
+    };
+    Ok(Some(DdlCommand::AlterDefaults(AlterDefaults { change, ..alter.clone() })))
+}
 
-    pub(crate) fn run_show(
-        &mut self,
-        name: Option<&str>,
-        prepared: &Arc<Prepared>,
-    ) -> Result<Execution, PgError> {
-        let text = |value: &str| Datum::Text(value.into());
-        let rows = match name {
-            Some(name) => {
-                let value = self.settings.get(name).ok_or_else(|| unrecognized(name))?;
-                vec![vec![text(&value)]]
-            }
-            None => {
-                let mut shown: Vec<&Definition> = DEFINITIONS.iter().collect();
-                shown.sort_by_key(|definition| definition.name.to_ascii_lowercase());
-                let value = |it: &Definition| self.settings.get(it.name).unwrap_or_default();
-                shown
-                    .into_iter()
-                    .map(|it| vec![text(it.name), text(&value(it)), text(it.description)])
-                    .collect()
-            }
-        };
-        let columns = match &prepared.columns {
-            Some(columns) => columns.clone(),
-            None => text_columns(&["setting"]),
-        };
-        let rows = RowSource::Rows(rows.into_iter());
-        Ok(Execution::Rows { columns, rows, tag: RowsTag::Word("SHOW") })
+pub(crate) fn run_reset(session: &mut Session, name: Option<&str>) -> Result<Execution, PgError> {
+    match name {
+        Some(name) => session.set(name, None, false)?,
+        None => session.settings.reset_all(),
     }
+    session.sync_settings();
+    Ok(Execution::command("RESET"))
+}
+
+pub(crate) fn run_show(
+    session: &mut Session,
+    name: Option<&str>,
+    prepared: &Arc<Prepared>,
+) -> Result<Execution, PgError> {
+    let text = |value: &str| Datum::Text(value.into());
+    let rows = match name {
+        Some(name) => {
+            let value = session.settings.get(name).ok_or_else(|| unrecognized(name))?;
+            vec![vec![text(&value)]]
+        }
+        None => {
+            let mut shown: Vec<&Definition> = DEFINITIONS.iter().collect();
+            shown.sort_by_key(|definition| definition.name.to_ascii_lowercase());
+            let value = |it: &Definition| session.settings.get(it.name).unwrap_or_default();
+            shown
+                .into_iter()
+                .map(|it| vec![text(it.name), text(&value(it)), text(it.description)])
+                .collect()
+        }
+    };
+    let columns = match &prepared.columns {
+        Some(columns) => columns.clone(),
+        None => text_columns(&["setting"]),
+    };
+    let rows = RowSource::Rows(rows.into_iter());
+    Ok(Execution::Rows { columns, rows, tag: RowsTag::Word("SHOW") })
 }
 
 /// Joins a list into one value.

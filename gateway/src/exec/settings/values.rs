@@ -8,11 +8,11 @@ use cortex_shard_api::{
     value::{Interval, ValueSettings, text, zone},
 };
 
-use super::{Definition, Kind, Mode, definitions::RESTRICTED_KINDS, modes::isolation};
-use crate::{
-    error::{PgError, SqlState},
-    exec::transaction::standbys::Standbys,
+use super::{
+    Definition, Kind, Mode, definitions::RESTRICTED_KINDS, modes::isolation,
+    standby_names::Standbys,
 };
+use crate::error::{PgError, SqlState};
 
 /// Validates a value and returns its stored form. `current` is the value that it replaces.
 pub(super) fn accept(

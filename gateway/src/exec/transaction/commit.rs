@@ -5,11 +5,11 @@
 
 use cortex_shard_api::{ShardId, client::RequestContext};
 
-use super::{Block, Transaction};
+use super::{Block, Transaction, constraints::check_deferred};
 use crate::{
     catalog::CatalogTransaction,
     error::{PgError, SqlState},
-    exec::session::Session,
+    exec::{read::cursor::hold_cursors, session::Session},
 };
 
 impl Session {
@@ -82,8 +82,8 @@ impl Session {
 
     /// Runs the work that statements deferred to the end of the transaction.
     async fn finish_statements(&mut self, holdable: &[String]) -> Result<(), PgError> {
-        self.check_deferred(None).await?;
-        self.hold_cursors(holdable).await
+        check_deferred(self, None).await?;
+        hold_cursors(self, holdable).await
     }
 
     /// Makes shards reject requests for the table versions that this transaction replaces.

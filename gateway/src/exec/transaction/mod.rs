@@ -14,6 +14,7 @@ pub(crate) mod snapshots;
 
 pub(crate) mod standbys;
 
+pub(crate) mod exported;
 pub(crate) mod lock_table;
 
 use std::{
@@ -27,7 +28,7 @@ use cortex_shard_api::{Oid, ShardError, ShardId, TxnId, client::ShardClient};
 use futures::future::join_all;
 use tokio::task::JoinHandle;
 
-use self::snapshots::Snapshot;
+use self::exported::Snapshot;
 use super::settings::Mark;
 use crate::{
     catalog::{CatalogSavepoint, temporary::TemporarySavepoint},
@@ -46,7 +47,7 @@ const SAVEPOINTS_MAX: usize = 10_000;
 
 /// How a transaction began, which decides how it ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Block {
+pub(crate) enum Block {
     /// One statement, or the statements up to Sync.
     Implicit,
     /// BEGIN ... COMMIT.
@@ -55,7 +56,7 @@ pub(super) enum Block {
 
 /// The open transaction of a session.
 #[derive(Debug)]
-pub(super) struct Transaction {
+pub(crate) struct Transaction {
     pub id: TxnId,
     pub block: Block,
     pub failed: bool,
@@ -94,7 +95,7 @@ struct Savepoint {
 
 /// What ROLLBACK TO SAVEPOINT restores besides rows.
 #[derive(Clone, Debug)]
-pub(super) struct SavepointState {
+pub(crate) struct SavepointState {
     pub settings: Mark,
     pub constraints: ConstraintModes,
     pub ddl: Option<CatalogSavepoint>,
@@ -105,7 +106,7 @@ pub(super) struct SavepointState {
 
 /// The modes that SET CONSTRAINTS has set in a transaction.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ConstraintModes {
+pub(crate) struct ConstraintModes {
     /// The mode from SET CONSTRAINTS ALL. True means deferred.
     all: Option<bool>,
     /// The modes of constraints that were named after that.

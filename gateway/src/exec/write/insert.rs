@@ -18,6 +18,7 @@ use super::{
     defaults::RowMaker,
     outgoing::Outgoing,
     request::{Attempt, Part, WriteRun, Written},
+    source::source,
 };
 use crate::{
     error::PgError,
@@ -27,41 +28,39 @@ use crate::{
     },
 };
 
-impl Session {
-    pub(super) async fn attempt_insert(
-        &mut self,
-        insert: &BoundInsert,
-        plan: &WritePlan,
-        run: &WriteRun,
-    ) -> Result<Attempt, PgError> {
-        let on_conflict = conflict(&insert.on_conflict, run);
-        let mut sender = InsertSender::new(on_conflict);
-        if is_volatile(&insert.on_conflict) && !super::is_fast(&plan.bound) {
-            sender.for_each_row = Some(insert.on_conflict.clone());
-        }
-        match &insert.source {
-            InsertSource::Values(exprs) => {
-                let mut maker =
-                    RowMaker::new(&self.functions, exprs.iter().map(Vec::as_slice)).await?;
-                for exprs in exprs {
-                    let row = maker.row(exprs, &[], &run.parameters, &run.eval)?;
-                    sender.push(&mut self.scope(), run, row).await?;
-                }
-            }
-            InsertSource::Query { row, .. } => {
-                let mut found = self.source(plan.read()?, run, false).await?;
-                while let Some(rows) = found.next_rows().await? {
-                    let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
-                    let mut maker = RowMaker::new(&self.functions, exprs).await?;
-                    for source in rows {
-                        let made = maker.row(row, &source, &run.parameters, &run.eval)?;
-                        sender.push(&mut self.scope(), run, made).await?;
-                    }
-                }
-            }
-        }
-        sender.finish(&mut self.scope(), run).await
+pub(super) async fn attempt_insert(
+    session: &mut Session,
+    insert: &BoundInsert,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let on_conflict = conflict(&insert.on_conflict, run);
+    let mut sender = InsertSender::new(on_conflict);
+    if is_volatile(&insert.on_conflict) && !super::is_fast(&plan.bound) {
+        sender.for_each_row = Some(insert.on_conflict.clone());
     }
+    match &insert.source {
+        InsertSource::Values(exprs) => {
+            let mut maker =
+                RowMaker::new(&session.functions, exprs.iter().map(Vec::as_slice)).await?;
+            for exprs in exprs {
+                let row = maker.row(exprs, &[], &run.parameters, &run.eval)?;
+                sender.push(&mut session.scope(), run, row).await?;
+            }
+        }
+        InsertSource::Query { row, .. } => {
+            let mut found = source(session, plan.read()?, run, false).await?;
+            while let Some(rows) = found.next_rows().await? {
+                let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
+                let mut maker = RowMaker::new(&session.functions, exprs).await?;
+                for source in rows {
+                    let made = maker.row(row, &source, &run.parameters, &run.eval)?;
+                    sender.push(&mut session.scope(), run, made).await?;
+                }
+            }
+        }
+    }
+    sender.finish(&mut session.scope(), run).await
 }
 
 /// Groups rows by shard and sends them in requests of bounded size, which the shards process in

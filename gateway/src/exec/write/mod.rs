@@ -25,7 +25,7 @@ mod session_checks;
 
 mod source;
 
-mod table_lock;
+pub(super) mod table_lock;
 
 mod update;
 
@@ -39,121 +39,134 @@ use cortex_planner::{
 };
 use cortex_shard_api::{Datum, ShardId, SqlType, TableDescriptor};
 
+use self::{
+    insert::attempt_insert,
+    request::Written,
+    returning::{answer, open_returning},
+    table_lock::share_table,
+    update::{attempt_delete, attempt_delete_by_key, attempt_update, attempt_update_by_key},
+};
+use super::{plans::plan::WritePlan, session::Session, transaction::constraints::deferred};
+use crate::{
+    error::{PgError, SqlState},
+    statement::Execution,
+};
+
 pub(super) use self::{
     insert::InsertSender,
     related::related,
     request::{Attempt, WriteRun},
-};
-use self::{request::Written, returning::answer};
-use super::{plans::plan::WritePlan, session::Session};
-use crate::{
-    error::{PgError, SqlState},
-    statement::Execution,
 };
 
 /// Maximum number of retries after concurrent row changes, before the statement fails with 40001.
 /// Each retry waits for a lock holder to finish, so only a pathological schedule reaches the limit.
 pub(super) const RETRIES_MAX: usize = 200;
 
-impl Session {
-    pub async fn run_write(
-        &mut self,
-        plan: &WritePlan,
-        types: &[SqlType],
-        parameters: Arc<[Datum]>,
-        autocommit: bool,
-    ) -> Result<Execution, PgError> {
-        let write = &plan.bound;
-        if write.table().descriptor.shards() != [ShardId::TEMPORARY] {
-            self.refuse_in_read_only(plan.verb)?;
-        }
-        if is_fast(write) {
-            self.gateway.counters.count_fast_statement();
-        }
-        // ON COMMIT acts when the session ends a transaction, so the shard must not commit alone.
-        if plan.locks_rows()
-            || write.returning().is_some_and(returning::can_fail)
-            || self.temporary.ends_on_commit(write.table().descriptor.oid)
-        {
-            self.ensure_transaction();
-        }
-        let table = write.table();
-        let autocommit = autocommit && self.transaction.is_none();
-        let guard = self.share_table(&table.descriptor, autocommit).await?;
-        let catalog = self.catalog();
-        let related = related(&catalog, table);
-        let run = WriteRun {
-            table: self.written_as(table),
-            deferred: self.deferred(&catalog, table, &related),
-            related,
-            parameters,
-            types: types.to_vec(),
-            eval: self.eval_context(),
-            returning: write.returning().is_some(),
-            joined: write.returning().map_or(0, |returning| returning.joined),
-            autocommit,
-        };
-        let subqueries = self.open_returning(write.returning()).await?;
-        let written = self.attempts(plan, &run).await?;
-        drop(guard);
-        match answer(plan.verb, write.returning(), &run, written, subqueries).await {
-            // The statement is bound and run again.
-            Err(error) if error.is_stale => self.undo_statement().await.and(Err(error)),
-            answer => answer,
-        }
+pub(crate) async fn run_write(
+    session: &mut Session,
+    plan: &WritePlan,
+    types: &[SqlType],
+    parameters: Arc<[Datum]>,
+    autocommit: bool,
+) -> Result<Execution, PgError> {
+    let write = &plan.bound;
+    if write.table().descriptor.shards() != [ShardId::TEMPORARY] {
+        session.refuse_in_read_only(plan.verb)?;
     }
-
-    /// Returns the table descriptor to send with this session's writes. It has no foreign keys
-    /// under `session_replication_role = replica`, which clients set to load or empty tables in any
-    /// order.
-    pub(super) fn written_as(&self, table: &Table) -> Arc<TableDescriptor> {
-        let table = if self.settings.is_replica_role() {
-            table.without_foreign_keys()
-        } else {
-            table.written_as()
-        };
-        session_checks::with_session_values(table, || self.eval_context())
+    if is_fast(write) {
+        session.gateway.counters.count_fast_statement();
     }
+    // ON COMMIT acts when the session ends a transaction, so the shard must not commit alone.
+    if plan.locks_rows()
+        || write.returning().is_some_and(returning::can_fail)
+        || session.temporary.ends_on_commit(write.table().descriptor.oid)
+    {
+        session.ensure_transaction();
+    }
+    let table = write.table();
+    let autocommit = autocommit && session.transaction.is_none();
+    let guard = share_table(session, &table.descriptor, autocommit).await?;
+    let catalog = session.catalog();
+    let related = related(&catalog, table);
+    let run = WriteRun {
+        table: written_as(session, table),
+        deferred: deferred(session, &catalog, table, &related),
+        related,
+        parameters,
+        types: types.to_vec(),
+        eval: session.eval_context(),
+        returning: write.returning().is_some(),
+        joined: write.returning().map_or(0, |returning| returning.joined),
+        autocommit,
+    };
+    let subqueries = open_returning(session, write.returning()).await?;
+    let written = attempts(session, plan, &run).await?;
+    drop(guard);
+    match answer(plan.verb, write.returning(), &run, written, subqueries).await {
+        // The statement is bound and run again.
+        Err(error) if error.is_stale => undo_statement(session).await.and(Err(error)),
+        answer => answer,
+    }
+}
 
-    /// Retries the statement until no row changes concurrently.
-    async fn attempts(&mut self, plan: &WritePlan, run: &WriteRun) -> Result<Written, PgError> {
-        for _ in 0..RETRIES_MAX {
-            if let Some(transaction) = &mut self.transaction {
-                transaction.next_mark();
+/// Returns the table descriptor to send with this session's writes. It has no foreign keys
+/// under `session_replication_role = replica`, which clients set to load or empty tables in any
+/// order.
+pub(super) fn written_as(session: &Session, table: &Table) -> Arc<TableDescriptor> {
+    let table = if session.settings.is_replica_role() {
+        table.without_foreign_keys()
+    } else {
+        table.written_as()
+    };
+    session_checks::with_session_values(table, || session.eval_context())
+}
+
+/// Retries the statement until no row changes concurrently.
+async fn attempts(
+    session: &mut Session,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Written, PgError> {
+    for _ in 0..RETRIES_MAX {
+        if let Some(transaction) = &mut session.transaction {
+            transaction.next_mark();
+        }
+        match attempt(session, plan, run).await {
+            Ok(Attempt::Done(written)) => return Ok(written),
+            Ok(Attempt::Retry) => undo_statement(session).await?,
+            Err(error) if error.is_stale => {
+                undo_statement(session).await?;
+                return Err(error);
             }
-            match self.attempt(plan, run).await {
-                Ok(Attempt::Done(written)) => return Ok(written),
-                Ok(Attempt::Retry) => self.undo_statement().await?,
-                Err(error) if error.is_stale => {
-                    self.undo_statement().await?;
-                    return Err(error);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Err(PgError::new(
-            SqlState::SERIALIZATION_FAILURE,
-            "could not serialize access due to concurrent update",
-        )
-        .with_hint("Retry the transaction."))
-    }
-
-    /// Undoes an attempt's writes on all shards, and keeps its locks.
-    async fn undo_statement(&self) -> Result<(), PgError> {
-        match &self.transaction {
-            Some(transaction) => transaction.undo(transaction.mark, &self.gateway.shards).await,
-            None => Ok(()),
+            Err(error) => return Err(error),
         }
     }
+    Err(PgError::new(
+        SqlState::SERIALIZATION_FAILURE,
+        "could not serialize access due to concurrent update",
+    )
+    .with_hint("Retry the transaction."))
+}
 
-    async fn attempt(&mut self, plan: &WritePlan, run: &WriteRun) -> Result<Attempt, PgError> {
-        match &plan.bound {
-            BoundWrite::Insert(insert) => self.attempt_insert(insert, plan, run).await,
-            BoundWrite::Update(update) => self.attempt_update(update, plan, run).await,
-            BoundWrite::Delete(_) => self.attempt_delete(plan, run).await,
-            BoundWrite::UpdateByKey(update) => self.attempt_update_by_key(update, run).await,
-            BoundWrite::DeleteByKey(delete) => self.attempt_delete_by_key(delete, run).await,
-        }
+/// Undoes an attempt's writes on all shards, and keeps its locks.
+async fn undo_statement(session: &Session) -> Result<(), PgError> {
+    match &session.transaction {
+        Some(transaction) => transaction.undo(transaction.mark, &session.gateway.shards).await,
+        None => Ok(()),
+    }
+}
+
+async fn attempt(
+    session: &mut Session,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    match &plan.bound {
+        BoundWrite::Insert(insert) => attempt_insert(session, insert, plan, run).await,
+        BoundWrite::Update(update) => attempt_update(session, update, plan, run).await,
+        BoundWrite::Delete(_) => attempt_delete(session, plan, run).await,
+        BoundWrite::UpdateByKey(update) => attempt_update_by_key(session, update, run).await,
+        BoundWrite::DeleteByKey(delete) => attempt_delete_by_key(session, delete, run).await,
     }
 }
 

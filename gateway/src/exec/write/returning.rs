@@ -34,28 +34,26 @@ pub(super) fn can_fail(returning: &Returning) -> bool {
         || !returning.exprs.iter().all(is_plain)
 }
 
-impl Session {
-    /// Opens snapshots for the subqueries of RETURNING, which must not see the statement's writes.
-    pub(super) async fn open_returning(
-        &mut self,
-        returning: Option<&Returning>,
-    ) -> Result<Option<Box<QueryRun>>, PgError> {
-        let Some(query) = returning.and_then(|it| it.query.as_ref()) else { return Ok(None) };
-        let catalog = self.catalog();
-        let tables = tables_read(&query.query.plan);
-        let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
-        let shards: BTreeSet<ShardId> = tables.flat_map(|it| it.descriptor.shards()).collect();
-        let run = QueryRun::new(
-            &self.gateway,
-            &self.settings,
-            Arc::new(self.eval_context()),
-            self.read_base(),
-            CopyUse::PrimaryOnly,
-            (self.readers().clone(), BTreeSet::new()),
-        )?;
-        try_join_all(shards.into_iter().map(|shard| run.context.context(shard))).await?;
-        Ok(Some(Box::new(run)))
-    }
+/// Opens snapshots for the subqueries of RETURNING, which must not see the statement's writes.
+pub(super) async fn open_returning(
+    session: &mut Session,
+    returning: Option<&Returning>,
+) -> Result<Option<Box<QueryRun>>, PgError> {
+    let Some(query) = returning.and_then(|it| it.query.as_ref()) else { return Ok(None) };
+    let catalog = session.catalog();
+    let tables = tables_read(&query.query.plan);
+    let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
+    let shards: BTreeSet<ShardId> = tables.flat_map(|it| it.descriptor.shards()).collect();
+    let run = QueryRun::new(
+        &session.gateway,
+        &session.settings,
+        Arc::new(session.eval_context()),
+        session.read_base(),
+        CopyUse::PrimaryOnly,
+        (session.readers().clone(), BTreeSet::new()),
+    )?;
+    try_join_all(shards.into_iter().map(|shard| run.context.context(shard))).await?;
+    Ok(Some(Box::new(run)))
 }
 
 /// Returns the tag and RETURNING's rows. `subqueries` is the result of `open_returning`.

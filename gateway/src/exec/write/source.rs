@@ -9,9 +9,11 @@ use crate::{
     exec::{
         plans::plan::QueryPlan,
         read::{
-            query::{Batches, physical_plan},
+            locking::locked_rows,
+            query::{Batches, physical_plan, query_run},
             rows::BatchRows,
         },
+        row_executor::try_rows,
         session::Session,
     },
 };
@@ -49,28 +51,25 @@ impl Source {
     }
 }
 
-impl Session {
-    /// Starts the query of a write. It reads each shard as it is before the first row is written.
-    /// With `has_identity`, each row begins with its key and its version.
-    pub(super) async fn source(
-        &mut self,
-        query: &QueryPlan,
-        run: &WriteRun,
-        has_identity: bool,
-    ) -> Result<Source, PgError> {
-        if let Some(rows) = self.try_rows(query, &run.parameters).await? {
-            return Ok(Source::Rows(Some(rows)));
-        }
-        let batches = if query.locks_rows() {
-            Box::pin(self.locked_rows(query, &run.types, &run.parameters)).await?
-        } else {
-            let query_run = self.query_run(self.read_base())?;
-            query_run.stream(
-                Box::pin(physical_plan(&query_run, query, &run.types, &run.parameters)).await?,
-            )
-        };
-        let identity = [SqlType::Bytea, SqlType::Int8].into_iter().filter(|_| has_identity);
-        let types = identity.chain(query.columns.iter().map(|column| column.ty.ty)).collect();
-        Ok(Source::Batches { batches, types, has_identity })
+/// Starts the query of a write. It reads each shard as it is before the first row is written.
+/// With `has_identity`, each row begins with its key and its version.
+pub(super) async fn source(
+    session: &mut Session,
+    query: &QueryPlan,
+    run: &WriteRun,
+    has_identity: bool,
+) -> Result<Source, PgError> {
+    if let Some(rows) = try_rows(session, query, &run.parameters).await? {
+        return Ok(Source::Rows(Some(rows)));
     }
+    let batches = if query.locks_rows() {
+        Box::pin(locked_rows(session, query, &run.types, &run.parameters)).await?
+    } else {
+        let query_run = query_run(session, session.read_base())?;
+        query_run
+            .stream(Box::pin(physical_plan(&query_run, query, &run.types, &run.parameters)).await?)
+    };
+    let identity = [SqlType::Bytea, SqlType::Int8].into_iter().filter(|_| has_identity);
+    let types = identity.chain(query.columns.iter().map(|column| column.ty.ty)).collect();
+    Ok(Source::Batches { batches, types, has_identity })
 }

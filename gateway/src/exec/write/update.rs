@@ -17,6 +17,7 @@ use cortex_shard_api::{
 use super::{
     outgoing::{Item, Outgoing},
     request::{Attempt, Part, WriteRun, Written},
+    source::source,
 };
 use crate::{
     error::PgError,
@@ -27,181 +28,177 @@ use crate::{
     },
 };
 
-impl Session {
-    pub(super) async fn attempt_update_by_key(
-        &mut self,
-        update: &BoundUpdateByKey,
-        run: &WriteRun,
-    ) -> Result<Attempt, PgError> {
-        let Some(key) = primary_key(&update.key, &run.parameters, &run.eval, &run.table)? else {
-            return Ok(Attempt::Done(Written::default()));
-        };
-        let shard = key::shard_of_key(&run.table, &key);
-        let op = WriteOp::UpdateByKey {
-            key,
-            predicate: update.predicate.as_ref().map(|it| run.settle(it)),
-            assignments: update.assignments.iter().map(|(at, it)| (*at, run.settle(it))).collect(),
-            parameters: run.parameters.clone(),
-        };
-        self.one_request(run, shard, op).await
-    }
+pub(super) async fn attempt_update_by_key(
+    session: &mut Session,
+    update: &BoundUpdateByKey,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let Some(key) = primary_key(&update.key, &run.parameters, &run.eval, &run.table)? else {
+        return Ok(Attempt::Done(Written::default()));
+    };
+    let shard = key::shard_of_key(&run.table, &key);
+    let op = WriteOp::UpdateByKey {
+        key,
+        predicate: update.predicate.as_ref().map(|it| run.settle(it)),
+        assignments: update.assignments.iter().map(|(at, it)| (*at, run.settle(it))).collect(),
+        parameters: run.parameters.clone(),
+    };
+    one_request(session, run, shard, op).await
+}
 
-    pub(super) async fn attempt_delete_by_key(
-        &mut self,
-        delete: &BoundDeleteByKey,
-        run: &WriteRun,
-    ) -> Result<Attempt, PgError> {
-        let Some(key) = primary_key(&delete.key, &run.parameters, &run.eval, &run.table)? else {
-            return Ok(Attempt::Done(Written::default()));
-        };
-        let shard = key::shard_of_key(&run.table, &key);
-        let op = WriteOp::DeleteByKey {
-            key,
-            predicate: delete.predicate.as_ref().map(|it| run.settle(it)),
-            parameters: run.parameters.clone(),
-        };
-        self.one_request(run, shard, op).await
-    }
+pub(super) async fn attempt_delete_by_key(
+    session: &mut Session,
+    delete: &BoundDeleteByKey,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let Some(key) = primary_key(&delete.key, &run.parameters, &run.eval, &run.table)? else {
+        return Ok(Attempt::Done(Written::default()));
+    };
+    let shard = key::shard_of_key(&run.table, &key);
+    let op = WriteOp::DeleteByKey {
+        key,
+        predicate: delete.predicate.as_ref().map(|it| run.settle(it)),
+        parameters: run.parameters.clone(),
+    };
+    one_request(session, run, shard, op).await
+}
 
-    async fn one_request(
-        &mut self,
-        run: &WriteRun,
-        shard: ShardId,
-        op: WriteOp,
-    ) -> Result<Attempt, PgError> {
-        let outcome = self.scope().send_request(run, shard, op, Part::Only).await?;
-        let mut written = Written::default();
-        Ok(if written.add(outcome) { Attempt::Done(written) } else { Attempt::Retry })
-    }
+async fn one_request(
+    session: &mut Session,
+    run: &WriteRun,
+    shard: ShardId,
+    op: WriteOp,
+) -> Result<Attempt, PgError> {
+    let outcome = session.scope().send_request(run, shard, op, Part::Only).await?;
+    let mut written = Written::default();
+    Ok(if written.add(outcome) { Attempt::Done(written) } else { Attempt::Retry })
+}
 
-    pub(super) async fn attempt_update(
-        &mut self,
-        update: &BoundUpdate,
-        plan: &WritePlan,
-        run: &WriteRun,
-    ) -> Result<Attempt, PgError> {
-        let to_op =
-            |rows: Vec<RowUpdate>| WriteOp::Update { rows, assigned: update.assigned.clone() };
-        let positions: Vec<usize> =
-            run.table.live_columns().map(|(position, _)| position).collect();
-        let width = run.table.columns.len();
-        let to_update = |key: Key, seen: LogIndex, values: Vec<Datum>| {
-            let mut row = vec![Datum::Null; width];
-            for (position, value) in positions.iter().zip(values) {
-                row[*position] = value;
-            }
-            RowUpdate { key, seen, row }
-        };
-        self.write_found(plan.read()?, run, to_update, to_op).await
-    }
-
-    pub(super) async fn attempt_delete(
-        &mut self,
-        plan: &WritePlan,
-        run: &WriteRun,
-    ) -> Result<Attempt, PgError> {
-        let to_op = |rows| WriteOp::Delete { rows };
-        self.write_found(plan.read()?, run, |key, seen, _| (key, seen), to_op).await
-    }
-
-    /// Sends the rows that a query found to their shards, in bounded requests. A row that a join
-    /// finds twice is written once, with its first match.
-    async fn write_found<T: Item>(
-        &mut self,
-        query: &QueryPlan,
-        run: &WriteRun,
-        to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
-        to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
-    ) -> Result<Attempt, PgError> {
-        let mut source = self.source(query, run, true).await?;
-        let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
-        let mut seen_keys = std::collections::HashSet::new();
-        let mut written = Written::default();
-        while let Some(rows) = source.next_rows().await? {
-            for mut values in rows {
-                let (key, version) = identity(&values)?;
-                values.drain(..IDENTITY_COLUMNS);
-                // Shards skip repeated rows, but joined values need one answer for each row sent.
-                if run.joined > 0 && !seen_keys.insert(key.clone()) {
-                    continue;
-                }
-                let shard = key::shard_of_key(&run.table, &key);
-                let found = pending.entry(shard).or_default();
-                if run.joined > 0 {
-                    found.joined.push(values.split_off(values.len().saturating_sub(run.joined)));
-                }
-                found.push(to_item(key, version, values), run.returning);
-                if !self.send_if_full(run, shard, found, &to_op, &mut written).await? {
-                    return Ok(Attempt::Retry);
-                }
-            }
+pub(super) async fn attempt_update(
+    session: &mut Session,
+    update: &BoundUpdate,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let to_op = |rows: Vec<RowUpdate>| WriteOp::Update { rows, assigned: update.assigned.clone() };
+    let positions: Vec<usize> = run.table.live_columns().map(|(position, _)| position).collect();
+    let width = run.table.columns.len();
+    let to_update = |key: Key, seen: LogIndex, values: Vec<Datum>| {
+        let mut row = vec![Datum::Null; width];
+        for (position, value) in positions.iter().zip(values) {
+            row[*position] = value;
         }
-        drop(source);
-        self.send_last(run, pending, to_op, written).await
-    }
+        RowUpdate { key, seen, row }
+    };
+    write_found(session, plan.read()?, run, to_update, to_op).await
+}
 
-    /// Sends the buffered rows if they fill a request. Returns false if the statement must be
-    /// retried.
-    async fn send_if_full<T: Item>(
-        &mut self,
-        run: &WriteRun,
-        shard: ShardId,
-        found: &mut Outgoing<T>,
-        to_op: impl Fn(Vec<T>) -> WriteOp,
-        written: &mut Written,
-    ) -> Result<bool, PgError> {
-        if !found.is_full() {
-            return Ok(true);
-        }
-        let found = std::mem::take(found);
-        self.send_found(run, shard, found, to_op, Part::More, written).await
-    }
+pub(super) async fn attempt_delete(
+    session: &mut Session,
+    plan: &WritePlan,
+    run: &WriteRun,
+) -> Result<Attempt, PgError> {
+    let to_op = |rows| WriteOp::Delete { rows };
+    write_found(session, plan.read()?, run, |key, seen, _| (key, seen), to_op).await
+}
 
-    /// Sends the final request to each shard that needs one.
-    async fn send_last<T: Item>(
-        &mut self,
-        run: &WriteRun,
-        mut pending: BTreeMap<ShardId, Outgoing<T>>,
-        to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
-        mut written: Written,
-    ) -> Result<Attempt, PgError> {
-        pending.retain(|_, found| !found.items.is_empty() || run.needs_last_request());
-        self.scope().refuse_several(pending.keys().copied())?;
-        let only = pending.len() == 1 && self.transaction.is_none();
-        let part = if only { Part::Only } else { Part::Last };
-        for (shard, found) in pending {
-            if !self.send_found(run, shard, found, &to_op, part, &mut written).await? {
+/// Sends the rows that a query found to their shards, in bounded requests. A row that a join
+/// finds twice is written once, with its first match.
+async fn write_found<T: Item>(
+    session: &mut Session,
+    query: &QueryPlan,
+    run: &WriteRun,
+    to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
+    to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
+) -> Result<Attempt, PgError> {
+    let mut source = source(session, query, run, true).await?;
+    let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
+    let mut seen_keys = std::collections::HashSet::new();
+    let mut written = Written::default();
+    while let Some(rows) = source.next_rows().await? {
+        for mut values in rows {
+            let (key, version) = identity(&values)?;
+            values.drain(..IDENTITY_COLUMNS);
+            // Shards skip repeated rows, but joined values need one answer for each row sent.
+            if run.joined > 0 && !seen_keys.insert(key.clone()) {
+                continue;
+            }
+            let shard = key::shard_of_key(&run.table, &key);
+            let found = pending.entry(shard).or_default();
+            if run.joined > 0 {
+                found.joined.push(values.split_off(values.len().saturating_sub(run.joined)));
+            }
+            found.push(to_item(key, version, values), run.returning);
+            if !send_if_full(session, run, shard, found, &to_op, &mut written).await? {
                 return Ok(Attempt::Retry);
             }
         }
-        Ok(Attempt::Done(written))
     }
+    drop(source);
+    send_last(session, run, pending, to_op, written).await
+}
 
-    /// Sends one request. Returns false if the statement must be retried.
-    async fn send_found<T: Item>(
-        &mut self,
-        run: &WriteRun,
-        shard: ShardId,
-        mut found: Outgoing<T>,
-        to_op: impl Fn(Vec<T>) -> WriteOp,
-        part: Part,
-        written: &mut Written,
-    ) -> Result<bool, PgError> {
-        // Ascending keys give RETURNING a fixed order, and the shard handles them faster.
-        if found.items.len() > 1 {
-            found.sort_by_key();
-        }
-        let op = to_op(found.items);
-        let mut outcome = self.scope().send_request(run, shard, op, part).await?;
-        if let (WriteOutcome::Done { rows, .. }, true) = (&mut outcome, run.joined > 0) {
-            if rows.len() != found.joined.len() {
-                return Err(PgError::internal("a shard returned other rows than it was sent"));
-            }
-            for (row, joined) in rows.iter_mut().zip(found.joined) {
-                row.resize(run.table.columns.len(), Datum::Null);
-                row.extend(joined);
-            }
-        }
-        Ok(written.add(outcome))
+/// Sends the buffered rows if they fill a request. Returns false if the statement must be
+/// retried.
+async fn send_if_full<T: Item>(
+    session: &mut Session,
+    run: &WriteRun,
+    shard: ShardId,
+    found: &mut Outgoing<T>,
+    to_op: impl Fn(Vec<T>) -> WriteOp,
+    written: &mut Written,
+) -> Result<bool, PgError> {
+    if !found.is_full() {
+        return Ok(true);
     }
+    let found = std::mem::take(found);
+    send_found(session, run, shard, found, to_op, Part::More, written).await
+}
+
+/// Sends the final request to each shard that needs one.
+async fn send_last<T: Item>(
+    session: &mut Session,
+    run: &WriteRun,
+    mut pending: BTreeMap<ShardId, Outgoing<T>>,
+    to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
+    mut written: Written,
+) -> Result<Attempt, PgError> {
+    pending.retain(|_, found| !found.items.is_empty() || run.needs_last_request());
+    session.scope().refuse_several(pending.keys().copied())?;
+    let only = pending.len() == 1 && session.transaction.is_none();
+    let part = if only { Part::Only } else { Part::Last };
+    for (shard, found) in pending {
+        if !send_found(session, run, shard, found, &to_op, part, &mut written).await? {
+            return Ok(Attempt::Retry);
+        }
+    }
+    Ok(Attempt::Done(written))
+}
+
+/// Sends one request. Returns false if the statement must be retried.
+async fn send_found<T: Item>(
+    session: &mut Session,
+    run: &WriteRun,
+    shard: ShardId,
+    mut found: Outgoing<T>,
+    to_op: impl Fn(Vec<T>) -> WriteOp,
+    part: Part,
+    written: &mut Written,
+) -> Result<bool, PgError> {
+    // Ascending keys give RETURNING a fixed order, and the shard handles them faster.
+    if found.items.len() > 1 {
+        found.sort_by_key();
+    }
+    let op = to_op(found.items);
+    let mut outcome = session.scope().send_request(run, shard, op, part).await?;
+    if let (WriteOutcome::Done { rows, .. }, true) = (&mut outcome, run.joined > 0) {
+        if rows.len() != found.joined.len() {
+            return Err(PgError::internal("a shard returned other rows than it was sent"));
+        }
+        for (row, joined) in rows.iter_mut().zip(found.joined) {
+            row.resize(run.table.columns.len(), Datum::Null);
+            row.extend(joined);
+        }
+    }
+    Ok(written.add(outcome))
 }

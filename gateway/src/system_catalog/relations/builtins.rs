@@ -10,8 +10,9 @@ use cortex_planner::catalog::edit::{PG_CATALOG, PUBLIC, SUPERUSER};
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError};
 
 use super::{
-    Fill, Source,
+    Source,
     rows::{Rows, array, letter, oid, oid_array, parse, text, text_array},
+    source::Fill,
 };
 use crate::system_catalog::administration::FUNCTIONS;
 

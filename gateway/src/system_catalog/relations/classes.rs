@@ -14,10 +14,11 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Fill, Source,
+    Source,
     facts::RELATIONS as FACTS,
     indexes::{BTREE, key_collations, method_oid},
     rows::{Rows, letter, oid, text, text_array},
+    source::Fill,
 };
 use crate::system_catalog::row_types;
 

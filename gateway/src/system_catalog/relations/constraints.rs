@@ -1,16 +1,16 @@
 //! Builds the rows of pg_constraint.
 
-use cortex_planner::catalog::{Catalog, Deferral, Table};
+use cortex_planner::catalog::{Catalog, Deferral, Table, deparse};
 use cortex_shard_api::{
     Datum, Oid, SqlType, ValueError,
     descriptor::{ForeignKeyDescriptor, ReferentialAction},
 };
 
 use super::{
-    Fill, Source,
+    Source,
     rows::{Rows, int2_array, letter, oid, oid_array, text},
+    source::Fill,
 };
-use cortex_planner::catalog::deparse;
 
 pub const RELATIONS: &[(&str, Fill)] = &[("pg_constraint", pg_constraint)];
 

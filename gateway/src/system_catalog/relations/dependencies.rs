@@ -11,8 +11,9 @@ use cortex_planner::catalog::{
 use cortex_shard_api::{Datum, Oid, ValueError, value::ValueSettings};
 
 use super::{
-    Fill, Source, extensions,
+    Source, extensions,
     rows::{Rows, letter, oid, text},
+    source::Fill,
     views::describing_namespace,
 };
 use crate::system_catalog::administration::FUNCTIONS;

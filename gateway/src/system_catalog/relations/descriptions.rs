@@ -17,10 +17,11 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Fill, Source,
+    Source,
     collections::method,
     placement::placement_of,
     rows::{Rows, maybe_text, oid, text},
+    source::Fill,
 };
 
 pub const RELATIONS: &[(&str, Fill)] = &[("descriptions", descriptions)];

@@ -14,11 +14,12 @@ use cortex_planner::catalog::{
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, types::SCALARS};
 
 use super::{
-    Fill, Source,
+    Source,
     builtins::support_functions,
     facts::RELATIONS as FACTS,
     indexes::vector_objects,
     rows::{Rows, oid, text},
+    source::Fill,
 };
 use crate::system_catalog::administration::FUNCTIONS;
 

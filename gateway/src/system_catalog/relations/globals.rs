@@ -8,8 +8,9 @@ use cortex_planner::catalog::{
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError};
 
 use super::{
-    Fill, Source,
+    Source,
     rows::{Rows, array, letter, oid, text, text_array},
+    source::Fill,
 };
 
 pub const RELATIONS: &[(&str, Fill)] = &[

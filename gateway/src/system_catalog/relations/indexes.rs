@@ -17,9 +17,10 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Fill, Source,
+    Source,
     classes::collation_of,
     rows::{Rows, int2_array, letter, maybe_text, oid, oid_array, text},
+    source::Fill,
 };
 
 pub const RELATIONS: &[(&str, Fill)] = &[

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use cortex_functions::collation::Collation;
 use cortex_planner::{
     bind::{collation::Collated, write::updatable_columns},
-    catalog::{Catalog, Deferral, Identity, Table, View},
+    catalog::{Catalog, Deferral, Identity, Table, View, deparse},
 };
 use cortex_shard_api::{Datum, Oid, ShardId, TypeMod, ValueError, descriptor::ReferentialAction};
 
 use super::{
-    Fill, Source,
+    Source,
     classes::live_columns,
     constraints::{Constraint, constraints, parent_index},
     facts,
     rows::{Rows, maybe_text, text, yes_no},
+    source::Fill,
     standard_types::{column_name, described, domain_name, domain_of},
     views::{describing_namespace, schema_name},
 };
-use cortex_planner::catalog::deparse;
 
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("information_schema_catalog_name", |_, rows| {

@@ -6,8 +6,9 @@ use cortex_planner::catalog::{Catalog, Table, edit::Grouped};
 use cortex_shard_api::{Datum, SqlType, TableDescriptor, ValueError, descriptor::Placement};
 
 use super::{
-    Fill, Source,
+    Source,
     rows::{Rows, array, oid, text, text_array},
+    source::Fill,
     views::{role_name, schema_name},
 };
 use crate::cluster::catalog::CatalogStore;

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     cluster::{catalog::CatalogStore, clock::ANSWER_WAIT},
-    exec::transaction::standbys::sync_state,
+    exec::settings::standby_names::sync_state,
     system_catalog::session_info::SessionInfo,
 };
 

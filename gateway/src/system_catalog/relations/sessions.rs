@@ -6,8 +6,9 @@ use chrono_tz::{OffsetComponents, TZ_VARIANTS};
 use cortex_shard_api::{Datum, SqlType, ValueError, value::Interval};
 
 use super::{
-    Fill, Source,
+    Source,
     rows::{Rows, address, array, maybe_text, oid, text, text_array},
+    source::Fill,
 };
 use crate::{cluster::clock::now_micros, encode::visible_type};
 

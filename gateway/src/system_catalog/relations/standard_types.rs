@@ -7,9 +7,10 @@ use cortex_planner::catalog::{Catalog, Table, UserType, deparse::Deparser};
 use cortex_shard_api::{Datum, Oid, SqlType, TypeMod, ValueError};
 
 use super::{
-    Fill, Source,
+    Source,
     classes::live_columns,
     rows::{Rows, maybe_text, text, yes_no},
+    source::Fill,
     views::schema_name,
 };
 

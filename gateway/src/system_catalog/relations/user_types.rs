@@ -4,9 +4,10 @@ use cortex_planner::catalog::{Catalog, TypeDefinition, UserType, deparse::defaul
 use cortex_shard_api::{Datum, Oid, ValueError, value::enumerated::label};
 
 use super::{
-    Fill, Source,
+    Source,
     classes::{TypeFacts, collation_of},
     rows::{Rows, letter, oid, text},
+    source::Fill,
 };
 
 pub const RELATIONS: &[(&str, Fill)] = &[("pg_type", pg_type), ("pg_enum", pg_enum)];

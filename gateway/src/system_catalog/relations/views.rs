@@ -10,9 +10,10 @@ use cortex_shard_api::{Datum, Oid, ValueError, value::ValueSettings};
 use datafusion::datasource::empty::EmptyTable;
 
 use super::{
-    Fill, Source, facts,
+    Source, facts,
     held::{TableSizes, rows_and_bytes},
     rows::{Rows, letter, text},
+    source::Fill,
 };
 
 pub const RELATIONS: &[(&str, Fill)] = &[
