@@ -11,7 +11,7 @@ use std::{
     time::Instant,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cortex_sql_tests::{
     Client, CortexServer,
     client::Target,
@@ -40,10 +40,7 @@ pub struct Plan {
 }
 
 pub fn against_postgres(plan: &Plan) -> Result<()> {
-    let Some(bin) = postgres::bin_dir() else {
-        println!("skipped: no PostgreSQL is installed");
-        return Ok(());
-    };
+    let bin = postgres::bin_dir().context("no PostgreSQL is installed")?;
     let cortex = CortexServer::start_binary(&measured_binary()?, 4)?;
     let postgres = Postgres::start_with(&bin, &[])?;
     let both = [("PostgreSQL", &postgres.target), ("CortexDB", &cortex.target)];
@@ -57,10 +54,7 @@ pub fn against_postgres(plan: &Plan) -> Result<()> {
 
 /// Runs pgbench with every placement of its tables.
 pub fn over_placements(load: &pgbench::Load) -> Result<()> {
-    let Some(bin) = pgbench::program() else {
-        println!("skipped: pgbench is not installed");
-        return Ok(());
-    };
+    let bin = pgbench::program().context("pgbench is not installed")?;
     let server = CortexServer::start_binary(&measured_binary()?, 4)?;
     pgbench::run(&bin, &server.target, load)
 }
@@ -82,10 +76,7 @@ pub fn of_elections(plan: &bench_elections::Plan) -> Result<()> {
 
 /// Compares CortexQL commands with SQL.
 pub fn of_languages(plan: &bench_cortexql::Plan) -> Result<()> {
-    let Some(bin) = postgres::bin_dir() else {
-        println!("skipped: pgbench is not installed");
-        return Ok(());
-    };
+    let bin = postgres::bin_dir().context("pgbench is not installed")?;
     bench_cortexql::run(&bin, &measured_binary()?, plan)
 }
 
@@ -96,29 +87,34 @@ pub fn of_vectors(plan: &bench_vector::Plan) -> Result<()> {
 
 /// Measures analytic queries.
 pub fn of_analytics(plan: &bench_analytics::Plan) -> Result<()> {
-    let Some(bin) = postgres::bin_dir() else {
-        println!("skipped: no PostgreSQL is installed");
-        return Ok(());
-    };
+    let bin = postgres::bin_dir().context("no PostgreSQL is installed")?;
     bench_analytics::run(&bin, &measured_binary()?, plan)
 }
 
 /// Measures short application transactions.
 pub fn of_transactions(plan: &transactions::Plan) -> Result<()> {
-    let Some(bin) = postgres::bin_dir() else {
-        println!("skipped: no PostgreSQL is installed");
-        return Ok(());
-    };
+    let bin = postgres::bin_dir().context("no PostgreSQL is installed")?;
     transactions::run(&bin, &measured_binary()?, plan)
 }
 
 /// Measures bulk writes.
 pub fn of_bulk_writes(plan: &bulk::Plan) -> Result<()> {
-    let Some(bin) = postgres::bin_dir() else {
-        println!("skipped: no PostgreSQL is installed");
-        return Ok(());
-    };
+    let bin = postgres::bin_dir().context("no PostgreSQL is installed")?;
     bulk::run(&bin, &measured_binary()?, plan)
+}
+
+/// Runs the microbenchmarks whose names start with `benchmark_` and `name`. They use the private
+/// fixtures of the unit tests, so the test harness runs them.
+pub fn of_internals(name: &str) -> Result<()> {
+    let features =
+        ["gateway", "shard-node", "shard-rpc"].map(|it| format!("cortex-{it}/benchmarks"));
+    let status = Command::new(env!("CARGO"))
+        .args(["test", "--workspace", "--locked", "--release", "--lib", "--features"])
+        .arg(features.join(","))
+        .args(["--", "--nocapture", "--test-threads=1", &format!("benchmark_{name}")])
+        .status()?;
+    ensure!(status.success(), "a benchmark failed");
+    Ok(())
 }
 
 /// The program that `CORTEX_TEST_BIN` names, or else a release build.

@@ -14,6 +14,7 @@
 //! - `bench vector`: measures recall and speed of vector searches, optionally against pgvector.
 //! - `bench analytics`: compares scans, aggregations, joins and TPC-H with PostgreSQL, by wall time
 //!   and CPU time.
+//! - `bench micro`: measures single components, such as the COPY parser.
 //! - `cluster up|status|down`: runs meta, shard and gateway processes on loopback.
 //! - `package`: builds a server archive and a Python wheel from a release build.
 //! - `kill9 [rounds]`: runs kill -9 under load and checks durability. `cargo test` runs 5 rounds;
@@ -83,6 +84,12 @@ enum Against {
     Transactions(bench_applications::transactions::Plan),
     /// Compares COPY, CREATE INDEX and DELETE with PostgreSQL
     Bulk(bench_applications::bulk::Plan),
+    /// Measures single components, such as the COPY parser
+    Micro {
+        /// Runs only the benchmarks whose names start with this, such as "vector"
+        #[arg(default_value = "")]
+        name: String,
+    },
     /// Compares shard processes with embedded shards
     Cluster {
         /// Seconds of each pgbench run
@@ -194,6 +201,7 @@ fn main() -> Result<()> {
             let plan = bench_replicas::Plan { seconds, runs, megabytes, promotions };
             bench::of_replicas(&plan)
         }
+        Command::Bench { against: Against::Micro { name } } => bench::of_internals(&name),
         Command::Bench { against: Against::Elections(plan) } => bench::of_elections(&plan),
         Command::Bench { against: Against::Cortexql { seconds, runs, clients } } => {
             bench::of_languages(&bench_cortexql::Plan { seconds, runs, clients })

@@ -1,4 +1,4 @@
-//! How many round trips a second, and what one costs: `cargo test --release -p cortex-shard-rpc -- --ignored --nocapture speed`.
+//! The rate and cost of round trips, for `cargo xtask bench micro`.
 
 use std::{sync::Arc, time::Instant};
 
@@ -37,9 +37,9 @@ async fn gets(shard: &Arc<dyn ShardClient>, n_clients: usize, n: usize) -> (f64,
     (total / began.elapsed().as_secs_f64(), (cpu_seconds() - cpu) * 1e6 / total)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "prints figures; run it alone, in release"]
-async fn point_reads() {
+#[cfg_attr(feature = "benchmarks", tokio::test(flavor = "multi_thread", worker_threads = 2))]
+#[cfg_attr(not(feature = "benchmarks"), allow(dead_code, reason = "a benchmark"))]
+async fn benchmark_round_trips() {
     let served = Served::start().await;
     *served.shard.is_quiet.lock() = true;
     let remote: Arc<dyn ShardClient> = served.client().await;
