@@ -98,7 +98,7 @@ const COST: Kind = Kind::Real(0.0, 1e10);
 
 /// Description of the settings that control PostgreSQL's planner. They never affect results.
 pub(super) const OF_ANOTHER_PLANNER: &str =
-    "It steers PostgreSQL's planner; plans here do not depend on it.";
+    "It controls PostgreSQL's planner and does not affect CortexDB's plans.";
 
 /// Every setting, by name.
 #[rustfmt::skip]
@@ -149,18 +149,18 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("extra_float_digits", "1", Kind::Integer(-15, 3), "Sets the number of digits displayed for floating-point values."),
     setting("from_collapse_limit", "8", Kind::Integer(1, i32::MAX as i64), OF_ANOTHER_PLANNER),
     setting("hnsw.ef_search", "40", Kind::Integer(1, 1_000), "Sets the size of the dynamic candidate list for search"),
-    setting("hnsw.iterative_scan", "strict_order", Kind::Enum(&["off", "relaxed_order", "strict_order"]), "Answers are complete and in order, whichever mode is set."),
-    setting("hnsw.max_scan_tuples", "20000", Kind::Integer(1, i32::MAX as i64), "Sets the max number of tuples to visit for a search; no bound unless it has been set."),
-    setting("hnsw.scan_mem_multiplier", "1", Kind::Real(1.0, 1_000.0), "Searches do not end early for want of memory, whatever is set."),
+    setting("hnsw.iterative_scan", "strict_order", Kind::Enum(&["off", "relaxed_order", "strict_order"]), "Results are complete and ordered in every mode."),
+    setting("hnsw.max_scan_tuples", "20000", Kind::Integer(1, i32::MAX as i64), "Sets the max number of tuples to visit for a search; unlimited unless it is set."),
+    setting("hnsw.scan_mem_multiplier", "1", Kind::Real(1.0, 1_000.0), "Searches never stop early because of a memory limit."),
     setting("idle_in_transaction_session_timeout", "0", TIMEOUT, "Sets the maximum allowed idle time between queries, when in a transaction."),
     setting("idle_session_timeout", "0", TIMEOUT, "Sets the maximum allowed idle time between queries, when not in a transaction."),
     reported("in_hot_standby", "off", Kind::ReadOnly("bool"), "Shows whether hot standby is currently active."),
     reported("integer_datetimes", "on", Kind::ReadOnly("bool"), "Shows whether datetimes are integer based."),
     reported("IntervalStyle", "postgres", Kind::Enum(&["postgres", "postgres_verbose", "sql_standard", "iso_8601"]), "Sets the display format for interval values."),
     reported("is_superuser", "on", Kind::ReadOnly("bool"), "Shows whether the current user is a superuser."),
-    setting("ivfflat.iterative_scan", "off", Kind::Enum(&["off", "relaxed_order"]), "Answers are complete and in order, whichever mode is set."),
-    setting("ivfflat.max_probes", "32768", Kind::Integer(1, 32_768), "Searches go on until they have the rows that were asked for, whatever is set."),
-    setting("ivfflat.probes", "1", Kind::Integer(1, 32_768), "Sets how hard ivfflat indexes are searched: 40 candidates for each probe, all rows from as many as lists."),
+    setting("ivfflat.iterative_scan", "off", Kind::Enum(&["off", "relaxed_order"]), "Results are complete and ordered in every mode."),
+    setting("ivfflat.max_probes", "32768", Kind::Integer(1, 32_768), "Searches always continue until they find the requested number of rows."),
+    setting("ivfflat.probes", "1", Kind::Integer(1, 32_768), "Sets the search effort for ivfflat indexes: 40 candidates per probe, or an exact search if probes is at least lists."),
     setting("jit", "off", Kind::Bool, "Allow JIT compilation."),
     setting("join_collapse_limit", "8", Kind::Integer(1, i32::MAX as i64), OF_ANOTHER_PLANNER),
     setting("lc_collate", "C", Kind::ReadOnly("string"), "Shows the collation order locale."),
@@ -174,16 +174,16 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("log_min_duration_statement", "-1", Kind::Milliseconds(-1, i32::MAX as i64), "Sets the minimum execution time above which all statements will be logged."),
     setting("log_min_error_statement", "error", Kind::Enum(LOG_LEVELS), "Causes all statements generating error at or above this level to be logged."),
     setting("lock_timeout", "0", TIMEOUT, "Sets the maximum allowed duration of any wait for a lock."),
-    setting("maintenance_work_mem", "64MB", Kind::Bytes("kB", 1), "Index builds take the memory that the index needs, whatever is set."),
+    setting("maintenance_work_mem", "64MB", Kind::Bytes("kB", 1), "Index builds always allocate the memory that the index needs."),
     setting("max_connections", "1000", Kind::ReadOnly("integer"), "Sets the maximum number of concurrent connections."),
     setting("max_identifier_length", "63", Kind::ReadOnly("integer"), "Shows the maximum identifier length."),
     setting("max_index_keys", "32", Kind::ReadOnly("integer"), "Shows the maximum number of index keys."),
-    setting("max_parallel_maintenance_workers", "2", Kind::Integer(0, 1_024), "Shards build indexes on all their cores, whatever is set."),
-    setting("max_parallel_workers", "8", Kind::Integer(0, 1_024), "Shards use all their cores, whatever is set."),
-    setting("max_parallel_workers_per_gather", "2", Kind::Integer(0, 1_024), "Shards use all their cores, whatever is set."),
+    setting("max_parallel_maintenance_workers", "2", Kind::Integer(0, 1_024), "Shards always build indexes on all cores."),
+    setting("max_parallel_workers", "8", Kind::Integer(0, 1_024), "Shards always use all cores."),
+    setting("max_parallel_workers_per_gather", "2", Kind::Integer(0, 1_024), "Shards always use all cores."),
     setting("max_prepared_transactions", "0", Kind::ReadOnly("integer"), "Sets the maximum number of simultaneously prepared transactions."),
     setting("min_parallel_table_scan_size", "8MB", Kind::Bytes("8kB", 1), "Scans of all sizes are parallel over shards."),
-    setting("password_encryption", "scram-sha-256", Kind::Only(&["scram-sha-256"], "Passwords are kept as SCRAM-SHA-256 verifiers."), "Chooses the algorithm for encrypting passwords."),
+    setting("password_encryption", "scram-sha-256", Kind::Only(&["scram-sha-256"], "Passwords are stored as SCRAM-SHA-256 verifiers."), "Chooses the algorithm for encrypting passwords."),
     setting("plan_cache_mode", "auto", Kind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]), OF_ANOTHER_PLANNER),
     setting("quote_all_identifiers", "off", Kind::Only(&["off"], "Identifiers are quoted only where required."), "When generating SQL fragments, quote all identifiers."),
     setting("random_page_cost", "4", COST, OF_ANOTHER_PLANNER),
@@ -196,7 +196,7 @@ pub const DEFINITIONS: &[Definition] = &[
     reported("server_version", SERVER_VERSION, Kind::ReadOnly("string"), "Shows the server version."),
     setting("server_version_num", SERVER_VERSION_NUM, Kind::ReadOnly("integer"), "Shows the server version as an integer."),
     reported("session_authorization", "postgres", Kind::OwnRole(&[]), "Sets the session user name."),
-    setting("session_replication_role", "origin", Kind::Enum(&["origin", "replica", "local"]), "With replica, foreign keys are not checked and do not act."),
+    setting("session_replication_role", "origin", Kind::Enum(&["origin", "replica", "local"]), "The value replica disables foreign key checks and referential actions."),
     setting("ssl", "off", Kind::ReadOnly("bool"), "Shows whether the server accepts TLS connections."),
     reported("standard_conforming_strings", "on", Kind::Only(&["on", "true", "1"], "Backslashes in plain strings are plain characters."), "Causes '...' strings to treat backslashes literally."),
     setting("statement_timeout", "0", TIMEOUT, "Sets the maximum allowed duration of any statement."),
@@ -212,7 +212,7 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("transaction_read_only", "off", Kind::Mode(Mode::ReadOnly), "Sets the current transaction's read-only status."),
     setting("transaction_timeout", "0", Kind::Only(&["0"], "Use statement_timeout."), "Sets the maximum allowed duration of a transaction."),
     setting("transform_null_equals", "off", Kind::Only(&["off", "false", "0"], "Write IS NULL."), "Treats \"expr=NULL\" as \"expr IS NULL\"."),
-    setting("vacuum_cost_delay", "0", Kind::FractionalMilliseconds(100.0), "VACUUM has no work to slow down, whatever is set."),
+    setting("vacuum_cost_delay", "0", Kind::FractionalMilliseconds(100.0), "VACUUM does no work that could be throttled."),
     setting("work_mem", "4MB", Kind::Bytes("kB", 1), "cortex.query_memory bounds a whole query; there is no bound for each sort."),
     setting("xmloption", "content", Kind::Enum(&["content", "document"]), "Sets whether XML data is to be considered documents or content fragments."),
 ];
