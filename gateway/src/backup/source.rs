@@ -158,13 +158,14 @@ fn tls(
 fn not_connected(error: tokio_postgres::Error) -> anyhow::Error {
     let Some(cause) = error.source() else { return said(error) };
     let kind = cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+    let is_handshake = error.to_string().starts_with("error performing TLS handshake");
     match cause.to_string().as_str() {
         "password missing" => anyhow!("the server requires a password: set PGPASSWORD"),
         "server does not support TLS" => anyhow!(
             "the server does not offer TLS: start it with --tls-cert and --tls-key, or omit \
              --tls-ca"
         ),
-        cause if kind == Some(ErrorKind::InvalidData) => {
+        cause if is_handshake && kind == Some(ErrorKind::InvalidData) => {
             anyhow!("the server's certificate was rejected: {cause}")
         }
         _ => said(error),
