@@ -1,8 +1,8 @@
 //! The properties of an index or a constraint that shards do not need, as one value.
 //!
 //! `Table` stores each property in a map of its own, because those maps are its stored format and
-//! public fields. Code that copies or drops an object goes through these structs, so a new property
-//! is added in this file alone.
+//! public fields. Code that copies or drops an object goes through these structs, so it misses no
+//! property.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -40,6 +40,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["crypt"], crypt),
 ];
 
+/// Other types may have functions named `digest` and `hmac`.
 fn is_of_bytes(args: &[Option<SqlType>]) -> bool {
     matches!(args.first(), Some(Some(SqlType::Text | SqlType::Bytea)))
 }

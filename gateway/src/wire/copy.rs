@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 
 use super::{
-    Connection,
+    Session,
     framing::{Frame, Phase},
     message::decode_text,
 };
@@ -74,7 +74,7 @@ impl Connection {
 
     async fn copy_frame(&mut self) -> Result<Frame, PgError> {
         loop {
-            if let Some(frame) = self.wire.take_frame(Phase::Connection)? {
+            if let Some(frame) = self.wire.take_frame(Phase::Session)? {
                 return Ok(frame);
             }
             self.guard.fill(&mut self.wire).await?;
@@ -89,7 +89,7 @@ impl Connection {
         }
         let mut piece = BytesMut::new();
         loop {
-            match self.wire.take_frame(Phase::Connection)? {
+            match self.wire.take_frame(Phase::Session)? {
                 Some(frame) if frame.kind == b'd' => {
                     if piece.is_empty() {
                         piece.reserve(PIECE_BYTES * 2);

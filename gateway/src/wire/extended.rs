@@ -13,7 +13,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Connection,
+    Session,
     message::{Bind, Execute, Parse, Target, invalid_bytes, read, utf8},
     portal::Progress,
     simple::Completion,

@@ -105,7 +105,7 @@ pub(crate) enum Phase {
     /// Only answers to an authentication request.
     Authentication,
     /// Everything a client may send to a session.
-    Connection,
+    Session,
 }
 
 /// The connection with its buffers.
@@ -363,10 +363,10 @@ fn body_bytes_max(kind: u8, phase: Phase) -> Result<usize, PgError> {
                 "expected password response, got message type {kind}"
             )));
         }
-        (Phase::Connection, b'Q' | b'P' | b'B' | b'd' | b'F') => MESSAGE_BYTES_MAX,
-        (Phase::Connection, b'D' | b'C' | b'E' | b'f') => SMALL_BYTES_MAX,
-        (Phase::Connection, b'S' | b'H' | b'c' | b'X') => 0,
-        (Phase::Connection, _) => {
+        (Phase::Session, b'Q' | b'P' | b'B' | b'd' | b'F') => MESSAGE_BYTES_MAX,
+        (Phase::Session, b'D' | b'C' | b'E' | b'f') => SMALL_BYTES_MAX,
+        (Phase::Session, b'S' | b'H' | b'c' | b'X') => 0,
+        (Phase::Session, _) => {
             return Err(PgError::protocol(format!("invalid frontend message type {kind}")));
         }
     };

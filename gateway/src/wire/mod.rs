@@ -205,7 +205,7 @@ async fn start(
 ) -> Result<Option<Started>, PgError> {
     let settings = shared.registry.settings();
     let parameters: Parameters = match startup::negotiate(wire, settings.tls.as_ref()).await? {
-        Start::Connection(parameters) => parameters,
+        Start::Session(parameters) => parameters,
         Start::Cancel { process_id, secret } => {
             // A load balancer may have sent it to another gateway than the session's.
             if !shared.registry.cancel_with_key(process_id, secret)
@@ -277,7 +277,7 @@ impl Connection {
     async fn next_frame(&mut self) -> Result<Option<Frame>, PgError> {
         let mut silence = None;
         loop {
-            if let Some(frame) = self.wire.take_frame(Phase::Connection)? {
+            if let Some(frame) = self.wire.take_frame(Phase::Session)? {
                 self.is_ready = false;
                 return Ok(Some(frame));
             }

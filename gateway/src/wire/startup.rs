@@ -29,7 +29,7 @@ const NEGOTIATIONS_MAX: usize = 3;
 
 /// The purpose of a new connection.
 pub(crate) enum Start {
-    Connection(Parameters),
+    Session(Parameters),
     Cancel {
         process_id: i32,
         secret: i32,
@@ -43,7 +43,7 @@ pub(crate) enum Start {
 pub(crate) struct Parameters {
     pub user: String,
     pub database: String,
-    /// Connection settings, including those parsed from `options`.
+    /// Session settings, including those parsed from `options`.
     pub options: Vec<(String, String)>,
     /// Unrecognized protocol options, which are reported to the client.
     unknown: Vec<String>,
@@ -77,7 +77,7 @@ pub(crate) async fn negotiate(
                 return Ok(Start::Cancel { process_id, secret });
             }
             version if version >> 16 == PROTOCOL >> 16 => {
-                return parameters(body, version & 0xffff).map(Start::Connection);
+                return parameters(body, version & 0xffff).map(Start::Session);
             }
             version => {
                 return Err(PgError::fatal(

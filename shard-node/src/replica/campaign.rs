@@ -1,4 +1,7 @@
-//! Runs elections and answers vote requests, by the rules of `election`.
+//! Raft elections, with a pre-vote.
+//!
+//! A replica votes once per term, and only for a log that is at least as new as its own. The winner
+//! therefore has every committed entry. The process decides when to campaign.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -1,7 +1,4 @@
-//! Raft elections, with a pre-vote.
-//!
-//! A replica votes once per term, and only for a log that is at least as new as its own. The winner
-//! therefore has every committed entry. The process decides when to campaign.
+//! The state that a replica keeps between the elections of `campaign`.
 
 use std::sync::atomic::AtomicU64;
 

@@ -2,8 +2,8 @@
 //!
 //! This file has the replica's role and term (`ReplicaState`). The leader's side is in `followers`
 //! (progress, log retention), `source` (answers to followers) and `pacing`. The follower's side is
-//! in `follow`, `diverged` and `install`. Both write the log through `tail`. Raft is in `election`,
-//! `quorum` and `barrier`. The meta shard records which replica leads.
+//! in `follow`, `diverged` and `install`. Both write the log through `tail`. Raft is in `campaign`,
+//! `quorum`, `voters` and `barrier`. The meta shard records which replica leads.
 //!
 //! ```text
 //!   leader:   commit ─► log ─► quorum ─► commit index ─► state

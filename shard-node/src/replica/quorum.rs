@@ -2,7 +2,7 @@
 //!
 //! - An entry is committed when a majority of the voters has it on disk, and it or a later
 //!   committed entry is of the leader's own term.
-//! - A replica does not vote while it hears from a leader (`election`). A leader that hears from a
+//! - A replica does not vote while it hears from a leader (`campaign`). A leader that hears from a
 //!   majority thus holds a lease, and serves reads locally.
 
 use std::{

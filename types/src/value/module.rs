@@ -6,7 +6,7 @@ use crate::{error::ValueError, types::SqlType};
 /// The formats of a type, or of closely related types.
 ///
 /// A value is a `Datum::Text` that holds its canonical output, so rows, Arrow batches and text
-/// output need no code for the type. `modules::of` registers an implementation.
+/// output treat it as text. `modules::of` registers an implementation.
 pub(crate) trait TypeModule {
     /// Converts user input to the canonical text.
     fn parse(&self, ty: SqlType, text: &str) -> Result<Datum, ValueError>;

@@ -97,7 +97,7 @@ impl Index {
         })
     }
 
-    /// Whether it failed for want of memory, and there is some now.
+    /// True if it ran out of memory, and memory is available again.
     fn may_try_again(&self, core: &Core) -> bool {
         let mut failure = self.failure.lock();
         let has_room = matches!(*failure, Some(ShardError::LimitExceeded { .. }))
