@@ -1,7 +1,5 @@
 //! The `cortexdb` binary: parses the flags, loads the configuration and runs a command.
 
-mod allocator;
-
 use std::{io::IsTerminal, process::ExitCode, time::Duration};
 
 use anyhow::Result;
@@ -29,7 +27,7 @@ const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// With mimalloc, a COPY takes a fifth less CPU time than with the allocator of glibc.
 #[global_allocator]
-static ALLOCATOR: allocator::Allocator = allocator::Allocator;
+static ALLOCATOR: cortex_allocator::Allocator = cortex_allocator::Allocator;
 
 /// A sharded, PostgreSQL-compatible database.
 #[derive(Parser)]
@@ -156,8 +154,8 @@ fn load_shard(flags: NodeFlags<ShardFlags>) -> Result<(NodeConfig, Settings)> {
 
 /// Runs a process from start to stop.
 fn serve(process: impl Future<Output = Result<()>>) -> Result<()> {
-    cortex_limits::threads::set_hooks(allocator::begin_thread, allocator::end_thread);
-    cortex_limits::process::set_purge(allocator::purge);
+    cortex_limits::threads::set_hooks(cortex_allocator::begin_thread, cortex_allocator::end_thread);
+    cortex_limits::process::set_purge(cortex_allocator::purge);
     let runtime = cortex_limits::threads::runtime("cortexdb").build()?;
     let result = runtime.block_on(process);
     runtime.shutdown_timeout(END_TIMEOUT);

@@ -5,6 +5,8 @@
 //! that was freed last, which saves about 8 % of the CPU time of short statements.
 //!
 //! Blocks are charged to the running statement when they come from mimalloc or return to it.
+//!
+//! This is a crate of its own so that debug builds can optimize it, as long as it is not inlined.
 
 #![expect(unsafe_code, reason = "an allocator hands out raw memory")]
 
@@ -97,7 +99,7 @@ pub struct Allocator;
 // SAFETY: every block comes from mimalloc. A layout with a class always gets a block of the full
 // size of that class, so any block of a class serves any layout of it, on any thread.
 unsafe impl GlobalAlloc for Allocator {
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the size is not 0, and the alignment is a power of two.
         unsafe {
@@ -113,7 +115,7 @@ unsafe impl GlobalAlloc for Allocator {
         }
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         let is_kept = class_of(layout.size(), layout.align()).is_some_and(|(at, size)| {
             STACKS.with(|stacks| {
