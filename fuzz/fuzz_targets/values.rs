@@ -5,13 +5,17 @@
 
 use cortex_shard_api::{
     key::{KeyOrder, decode_datum, encode_datum},
-    types::SCALARS,
+    types::{SCALARS, SqlType},
     value::{ValueSettings, binary, text},
 };
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let [ty, flags, bytes @ ..] = input else { return };
     let scalar = SCALARS[usize::from(*ty) % SCALARS.len()];
+    // It has no values, so it is never part of a key.
+    if scalar == SqlType::Void {
+        return;
+    }
     let ty = scalar.array().filter(|_| flags & 1 == 1).unwrap_or(scalar);
     let settings = ValueSettings::default();
     let value = match std::str::from_utf8(bytes) {
