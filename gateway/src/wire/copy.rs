@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 
 use super::{
-    Session,
+    Connection,
     framing::{Frame, Phase},
     message::decode_text,
 };

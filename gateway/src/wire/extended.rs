@@ -13,7 +13,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    Session,
+    Connection,
     message::{Bind, Execute, Parse, Target, invalid_bytes, read, utf8},
     portal::Progress,
     simple::Completion,

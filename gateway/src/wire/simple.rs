@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cortex_shard_api::Datum;
 
 use super::{
-    Session,
+    Connection,
     message::{Formats, decode_text},
     portal::Progress,
 };
