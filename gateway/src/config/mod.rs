@@ -135,14 +135,13 @@ pub fn with_short_help(command: clap::Command) -> clap::Command {
         .get_arguments()
         .find_map(|arg| Some(format!("{} for --{}", arg.get_env()?.display(), arg.get_long()?)));
     let command = command.mut_args(|arg| arg.hide_env(true));
-    let command =
-        command.help_template("{about}\n{usage-heading} {usage}\n\n{all-args}{after-help}");
-    match example {
-        Some(example) => {
-            command.after_help(format!("Environment variables can replace flags: {example}, ..."))
-        }
-        None => command,
-    }
+    let template =
+        |line: &str| format!("{{about}}\n{{usage-heading}} {{usage}}\n{line}\n{{all-args}}");
+    let Some(example) = example else { return command.help_template(template("")) };
+    let line = format!("Environment variables can replace flags: {example}, ...\n");
+    // The long lists of flags have no line to spare for `--help`, which the reader has just used.
+    let help = clap::Arg::new("help").short('h').long("help").action(clap::ArgAction::Help);
+    command.help_template(template(&line)).disable_help_flag(true).arg(help.hide(true))
 }
 
 /// Rewords clap's error about a flag if the invalid value came from the environment variable.
