@@ -17,6 +17,10 @@ pub mod tls;
 
 pub mod listener;
 
+mod unix_socket;
+
+mod login;
+
 pub mod statement;
 
 mod names;

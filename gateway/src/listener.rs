@@ -6,11 +6,12 @@
 use std::{
     fmt, io,
     net::SocketAddr,
+    path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream, lookup_host},
@@ -20,8 +21,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    login::{Peer, hba::Rules, throttle::Throttle},
     statement::SqlService,
-    wire::{self, registry::Registry},
+    unix_socket::UnixSocket,
+    wire::{self, framing::Stream, registry::Registry},
 };
 
 /// Number of connections above the limit that may be in startup. Cancel requests must get through
@@ -47,6 +50,8 @@ pub(crate) struct PortSettings {
     pub n_reserved: usize,
     /// How long running statements may go on at shutdown.
     pub grace: Duration,
+    /// The rules of `--hba-file`, or `None` for the default policy.
+    pub rules: Option<Arc<Rules>>,
 }
 
 impl fmt::Debug for PortSettings {
@@ -60,6 +65,7 @@ pub(crate) struct Shared {
     /// Empty while the shards are opening; clients then get 57P03.
     pub(crate) service: OnceLock<Arc<dyn SqlService>>,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) throttle: Throttle,
     /// Cancelled at shutdown, after which no new client is admitted.
     pub(crate) stopping: CancellationToken,
 }
@@ -67,6 +73,7 @@ pub(crate) struct Shared {
 /// A server that is bound to its addresses.
 pub struct Server {
     listeners: Vec<TcpListener>,
+    socket: Option<UnixSocket>,
     shared: Arc<Shared>,
 }
 
@@ -111,13 +118,27 @@ impl Server {
         if listeners.is_empty() {
             return Err(refused.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()));
         }
-        let settings = PortSettings { tls, end_point: None, connections_max, n_reserved: 0, grace };
+        let settings = PortSettings {
+            tls,
+            end_point: None,
+            connections_max,
+            n_reserved: 0,
+            grace,
+            rules: None,
+        };
         let shared = Arc::new(Shared {
             service: OnceLock::new(),
             registry: Arc::new(Registry::new(settings)),
+            throttle: Throttle::default(),
             stopping: CancellationToken::new(),
         });
-        Ok(Server { listeners, shared })
+        Ok(Server { listeners, socket: None, shared })
+    }
+
+    /// Also listens on a Unix socket in `directory`, which is named after the TCP port.
+    pub(crate) async fn bind_unix_socket(&mut self, directory: &Path) -> anyhow::Result<()> {
+        self.socket = Some(UnixSocket::bind(directory, self.address()?.port()).await?);
+        Ok(())
     }
 
     /// Offers SCRAM channel binding to the certificate with this hash (`tls::end_point`).
@@ -140,15 +161,14 @@ impl Server {
     /// Accepts connections until `stop`. Then gives running statements the grace period, terminates
     /// the remaining sessions and returns.
     pub async fn serve(self, stop: CancellationToken) {
-        let Server { listeners, shared } = self;
+        let Server { listeners, socket, shared } = self;
         let sockets_max = || shared.registry.settings().connections_max + STARTUP_EXTRA;
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                accepted = accept_any(&listeners) => match accepted {
+                accepted = accept(&listeners, socket.as_ref()) => match accepted {
                     Ok((stream, peer)) if connections.len() < sockets_max() => {
-                        set_up(&stream);
                         connections.spawn(wire::run(stream, peer, shared.clone()));
                     }
                     // Close without an error message: the extra startup slots are used up too.
@@ -161,7 +181,7 @@ impl Server {
                 Some(_) = connections.join_next() => {}
             }
         }
-        drop(listeners);
+        drop((listeners, socket));
         shared.stopping.cancel();
         shared.registry.drain();
         let grace = shared.registry.settings().grace;
@@ -186,12 +206,24 @@ fn set_up(stream: &TcpStream) {
     let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
 }
 
-/// The next connection on any of the addresses.
-async fn accept_any(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)> {
-    let mut accepts: FuturesUnordered<_> =
-        listeners.iter().map(|listener| listener.accept()).collect();
-    match accepts.next().await {
-        Some(accepted) => accepted,
-        None => std::future::pending().await,
+/// Returns the next connection on any address or on the Unix socket.
+async fn accept(
+    listeners: &[TcpListener],
+    socket: Option<&UnixSocket>,
+) -> io::Result<(Stream, Peer)> {
+    let mut accepts: FuturesUnordered<_> = listeners.iter().map(TcpListener::accept).collect();
+    tokio::select! {
+        Some(accepted) = accepts.next() => {
+            let (stream, client) = accepted?;
+            set_up(&stream);
+            let peer = Peer::Tcp { client, server: stream.local_addr()? };
+            Ok((Stream::Plain(stream), peer))
+        }
+        Some(accepted) = OptionFuture::from(socket.map(UnixSocket::accept)) => {
+            let stream = accepted?;
+            let user_id = stream.peer_cred().ok().map(|it| it.uid());
+            Ok((Stream::Unix(stream), Peer::Unix { user_id }))
+        }
+        else => std::future::pending().await,
     }
 }

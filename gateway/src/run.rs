@@ -115,7 +115,7 @@ where
     let begun = Instant::now();
     let mut signals = Signals::new()?;
     let tls = port.tls.as_ref().map(tls::acceptor).transpose()?;
-    let server = Server::bind(&port.listen, port.connections_max, port.shutdown_grace, tls)
+    let mut server = Server::bind(&port.listen, port.connections_max, port.shutdown_grace, tls)
         .await
         .map_err(|error| cannot_listen(&port.listen, error))?;
     if let Some(end_point) = port.tls.as_ref().map(tls::end_point).transpose()?.flatten() {
@@ -124,6 +124,9 @@ where
     let address = server.address()?;
     let gate = server.gate();
     control::control_port(&gate)?;
+    if let Some(directory) = control::unix_socket_dir() {
+        server.bind_unix_socket(&directory).await?;
+    }
     let opening = begin(address)?;
 
     let stop = CancellationToken::new();

@@ -255,8 +255,14 @@ pub trait Connections: Send + Sync + std::fmt::Debug {
     /// Terminates the session with 57P01. Returns false if the session does not exist.
     fn terminate(&self, process_id: i32) -> bool;
 
-    /// Returns the client and server addresses, or `None` if the session has ended.
+    /// Returns the client and server addresses, or `None` if the session has ended or uses a Unix
+    /// socket.
     fn addresses(&self, process_id: i32) -> Option<(SocketAddr, SocketAddr)>;
+
+    /// Returns true if the session has not ended.
+    fn exists(&self, process_id: i32) -> bool {
+        self.addresses(process_id).is_some()
+    }
 
     /// Returns the connection limit.
     fn max(&self) -> usize;
@@ -309,6 +315,12 @@ pub trait SqlService: Send + Sync {
         true
     }
 
+    /// Returns true if `user` is the role `group`, or a direct or indirect member of it. A
+    /// superuser is not a member automatically. Login rules use this for `+group` and `samerole`.
+    fn is_member(&self, user: &str, group: &str) -> bool {
+        user == group
+    }
+
     /// Returns the credentials of a role, or `None` if no such role may log in.
     fn login(&self, user: &str) -> Option<LoginRole>;
 
@@ -328,6 +340,6 @@ pub trait SqlService: Send + Sync {
 /// The credentials of a role.
 #[derive(Clone, Debug)]
 pub struct LoginRole {
-    /// `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`, or none: trust, on loopback only.
+    /// `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`, if the role has a password.
     pub password: Option<String>,
 }

@@ -116,6 +116,8 @@ struct File {
     drain_delay: Option<u64>,
     drain_timeout: Option<u64>,
     reserved_slots: Option<usize>,
+    hba_file: Option<PathBuf>,
+    unix_socket_dir: Option<PathBuf>,
 }
 
 /// Treats empty environment variables as unset. Compose files pass unset variables as empty.

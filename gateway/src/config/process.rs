@@ -1,4 +1,5 @@
 //! Settings that every type of server process has: memory, temporary files, health checks, shutdown.
+//! The login rules are here too, because `process::control` applies them.
 
 use std::{
     path::{Path, PathBuf},
@@ -40,6 +41,12 @@ pub struct HealthFlag {
 /// Flags of the processes that have an SQL port.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct SessionFlags {
+    /// File with login rules, in the format of pg_hba.conf
+    #[arg(long, env = "CORTEX_HBA_FILE", value_name = "FILE")]
+    pub hba_file: Option<PathBuf>,
+    /// Directory in which to listen on a Unix socket too
+    #[arg(long, env = "CORTEX_UNIX_SOCKET_DIR", value_name = "DIR")]
+    pub unix_socket_dir: Option<PathBuf>,
     /// Connections that only role postgres may use [default: 3]
     #[arg(long, env = "CORTEX_RESERVED_SLOTS", value_name = "N", value_parser = number::<usize>)]
     pub reserved_slots: Option<usize>,
@@ -92,6 +99,8 @@ pub struct ProcessConfig {
     pub drain_delay: Duration,
     pub drain_timeout: Option<Duration>,
     pub reserved_slots: Option<usize>,
+    pub hba_file: Option<PathBuf>,
+    pub unix_socket_dir: Option<PathBuf>,
 }
 
 impl ProcessConfig {
@@ -116,6 +125,8 @@ impl ProcessConfig {
                 .unwrap_or_default(),
             drain_timeout: seconds("drain_timeout", timeout)?,
             reserved_slots: sessions.reserved_slots.or(file.reserved_slots),
+            hba_file: sessions.hba_file.or(file.hba_file),
+            unix_socket_dir: sessions.unix_socket_dir.or(file.unix_socket_dir),
             health,
         })
     }

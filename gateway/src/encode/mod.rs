@@ -58,6 +58,10 @@ pub(crate) fn authentication_ok(out: &mut Vec<u8>) {
     message(out, b'R', |out| i32(out, 0));
 }
 
+pub(crate) fn authentication_cleartext_password(out: &mut Vec<u8>) {
+    message(out, b'R', |out| i32(out, 3));
+}
+
 /// AuthenticationSASL with the mechanisms to choose from.
 pub(crate) fn authentication_sasl(out: &mut Vec<u8>, mechanisms: &[&str]) {
     message(out, b'R', |out| {

@@ -113,7 +113,7 @@ pub struct ActivityRow {
     pub txn: Option<TxnId>,
     /// True while the session waits for followers to receive its commit.
     pub awaits_followers: bool,
-    /// The client's address.
+    /// The client's address, or `None` on a Unix socket.
     pub client: Option<SocketAddr>,
     pub encryption: Option<crate::statement::Encryption>,
 }

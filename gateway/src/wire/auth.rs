@@ -1,21 +1,18 @@
-//! Decides which clients may log in, and verifies passwords.
+//! Verifies passwords.
 //!
 //! This module implements the server side of SCRAM-SHA-256 (RFC 5802 and 7677) as a state machine
 //! over strings, with TLS channel binding (RFC 5929). It also creates the verifier that the catalog
 //! stores instead of a password. `startup` handles the messages and sockets.
 //!
-//! A password is never stored, logged or compared. A role that does not exist goes through the same
-//! exchange and fails at its end.
+//! A password is never stored, logged or compared. A role that does not exist or has no password
+//! goes through the same exchange and fails at its end.
 
-use std::{net::IpAddr, num::NonZeroU32, sync::LazyLock};
+use std::{num::NonZeroU32, sync::LazyLock};
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use ring::{digest, hmac, pbkdf2, rand::SecureRandom};
 
-use crate::{
-    error::{PgError, SqlState},
-    statement::LoginRole,
-};
+use crate::error::{PgError, SqlState};
 
 /// The SASL mechanism that is always offered.
 pub(crate) const MECHANISM: &str = "SCRAM-SHA-256";
@@ -30,47 +27,6 @@ const ITERATIONS_MAX: u32 = 10_000_000;
 const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 18;
 const KEY_BYTES: usize = digest::SHA256_OUTPUT_LEN;
-
-/// The authentication that a connection requires.
-pub(crate) enum AuthRequirement {
-    /// Loopback, and the role has no password.
-    Trust,
-    /// A SCRAM exchange with this verifier.
-    Scram(Verifier),
-    /// The login is rejected.
-    Refuse(PgError),
-}
-
-/// Chooses the authentication from the role and the client's address.
-pub(crate) fn demand(role: Option<LoginRole>, user: &str, peer: IpAddr) -> AuthRequirement {
-    let loopback = peer.to_canonical().is_loopback();
-    match role {
-        Some(LoginRole { password: Some(verifier) }) => match Verifier::parse(&verifier) {
-            Some(verifier) => AuthRequirement::Scram(verifier),
-            None => {
-                tracing::error!(user, "the role's stored password is not a SCRAM verifier");
-                AuthRequirement::Scram(Verifier::fake(user))
-            }
-        },
-        Some(LoginRole { password: None }) if loopback => AuthRequirement::Trust,
-        Some(LoginRole { password: None }) => AuthRequirement::Refuse(
-            PgError::fatal(
-                SqlState::INVALID_AUTHORIZATION,
-                format!("role \"{user}\" has no password and may log in only from this machine"),
-            )
-            .with_hint(
-                "Set a password first: ALTER ROLE ... PASSWORD '...', or POSTGRES_PASSWORD for a \
-                 new data directory.",
-            ),
-        ),
-        // Local clients may connect without a password, so there is nothing to hide from them.
-        None if loopback => AuthRequirement::Refuse(PgError::fatal(
-            SqlState::INVALID_AUTHORIZATION,
-            format!("role \"{user}\" does not exist"),
-        )),
-        None => AuthRequirement::Scram(Verifier::fake(user)),
-    }
-}
 
 /// Returns the error 28P01, which is identical for all causes.
 pub(crate) fn wrong_password(user: &str) -> PgError {
@@ -88,7 +44,7 @@ pub(crate) struct Verifier {
     salt: String,
     stored_key: [u8; KEY_BYTES],
     server_key: [u8; KEY_BYTES],
-    /// True for a role that does not exist. Every proof fails.
+    /// True for a role that does not exist or has no password. Every proof fails.
     fake: bool,
 }
 
@@ -113,7 +69,7 @@ impl Verifier {
 
     /// Returns a mock verifier. Its salt is stable per name, or a second attempt would reveal that
     /// the role does not exist.
-    fn fake(user: &str) -> Verifier {
+    pub(crate) fn fake(user: &str) -> Verifier {
         static SECRET: LazyLock<[u8; KEY_BYTES]> = LazyLock::new(rand::random);
         let salt = hmac_sha256(SECRET.as_slice(), user.as_bytes());
         Verifier {
@@ -126,21 +82,37 @@ impl Verifier {
     }
 
     fn from_password(password: &str, salt: &[u8]) -> Verifier {
-        // As in PostgreSQL, a password that SASLprep rejects is used unchanged.
-        let prepared = stringprep::saslprep(password).unwrap_or(password.into());
-        let mut salted = [0; KEY_BYTES];
-        let iterations = NonZeroU32::new(ITERATIONS).unwrap_or(NonZeroU32::MIN);
-        let algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
-        pbkdf2::derive(algorithm, iterations, salt, prepared.as_bytes(), &mut salted);
-        let client_key = hmac_sha256(&salted, b"Client Key");
+        let (stored_key, server_key) = derive_keys(password.as_bytes(), salt, ITERATIONS);
         Verifier {
             iterations: ITERATIONS,
             salt: BASE64.encode(salt),
-            stored_key: sha256(&client_key),
-            server_key: hmac_sha256(&salted, b"Server Key"),
+            stored_key,
+            server_key,
             fake: false,
         }
     }
+
+    /// Checks a password that the client sent in clear text. A mock takes the same time.
+    pub(crate) fn matches(&self, password: &[u8]) -> bool {
+        let salt = BASE64.decode(&self.salt).unwrap_or_default();
+        let (stored_key, _) = derive_keys(password, &salt, self.iterations);
+        stored_key == self.stored_key && !self.fake
+    }
+}
+
+/// Returns the StoredKey and the ServerKey of a password.
+fn derive_keys(
+    password: &[u8],
+    salt: &[u8],
+    iterations: u32,
+) -> ([u8; KEY_BYTES], [u8; KEY_BYTES]) {
+    // As in PostgreSQL, a password that SASLprep rejects is used unchanged.
+    let prepared = str::from_utf8(password).ok().and_then(|it| stringprep::saslprep(it).ok());
+    let prepared = prepared.as_deref().map_or(password, str::as_bytes);
+    let mut salted = [0; KEY_BYTES];
+    let iterations = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, prepared, &mut salted);
+    (sha256(&hmac_sha256(&salted, b"Client Key")), hmac_sha256(&salted, b"Server Key"))
 }
 
 impl std::fmt::Display for Verifier {
@@ -388,15 +360,10 @@ mod tests {
     }
 
     #[test]
-    fn only_loopback_is_trusted() {
-        let local: IpAddr = "::ffff:127.0.0.1".parse().expect("address");
-        let remote: IpAddr = "10.0.0.1".parse().expect("address");
-        let open = || Some(LoginRole { password: None });
-        let closed = || Some(LoginRole { password: Some(scram_verifier("x")) });
-        assert!(matches!(demand(open(), "u", local), AuthRequirement::Trust));
-        assert!(matches!(demand(open(), "u", remote), AuthRequirement::Refuse(_)));
-        assert!(matches!(demand(closed(), "u", local), AuthRequirement::Scram(_)));
-        assert!(matches!(demand(None, "u", remote), AuthRequirement::Scram(_)));
-        assert!(matches!(demand(None, "u", local), AuthRequirement::Refuse(_)));
+    fn clear_text_password_matches_only_its_own_verifier() {
+        let verifier = Verifier::from_password("a\u{a0}b", b"salt");
+        assert!(verifier.matches("a\u{a0}b".as_bytes()) && verifier.matches(b"a b"));
+        assert!(!verifier.matches(b"ab") && !verifier.matches(b"\xff"));
+        assert!(!Verifier::fake("u").matches(b""));
     }
 }

@@ -3,12 +3,13 @@
 //! Settings with PostgreSQL's names control this (`LogSettings`). Passwords are masked, and client
 //! input cannot split a log line.
 
-use std::{borrow::Cow, net::SocketAddr, sync::Arc, time::Instant};
+use std::{borrow::Cow, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 
 use crate::{
     error::{PgError, SqlState},
+    login::Peer,
     statement::LogSettings,
 };
 
@@ -23,7 +24,7 @@ const PASSWORD: &str = "password";
 pub(super) struct SessionLog {
     user: String,
     database: String,
-    client: SocketAddr,
+    client: Peer,
     process_id: i32,
     said: RawStatement,
 }
@@ -39,7 +40,7 @@ enum RawStatement {
 }
 
 impl SessionLog {
-    pub fn new(user: &str, database: &str, client: SocketAddr, process_id: i32) -> SessionLog {
+    pub fn new(user: &str, database: &str, client: Peer, process_id: i32) -> SessionLog {
         let (user, database) = (user.to_owned(), database.to_owned());
         SessionLog { user, database, client, process_id, said: RawStatement::Nothing }
     }

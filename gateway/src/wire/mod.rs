@@ -7,7 +7,6 @@
 //! panic closes only its own connection.
 
 use std::{
-    net::SocketAddr,
     panic::AssertUnwindSafe,
     sync::Arc,
     time::{Duration, Instant},
@@ -15,12 +14,12 @@ use std::{
 
 use cortex_functions::encoding::Encoding;
 use futures::FutureExt;
-use tokio::net::TcpStream;
 
 use crate::{
     encode,
     error::{PgError, SqlState},
     listener::Shared,
+    login::Peer,
     names::Names,
     statement::{Connections, SqlSession},
 };
@@ -52,7 +51,7 @@ mod startup;
 use cancel::{Guard, Signal};
 use framing::{Frame, Phase, Stream, Wire};
 use log::SessionLog;
-use registry::{Addresses, Client, Registration};
+use registry::{Client, Registration};
 use startup::{Parameters, Start};
 
 /// Time limit from accept to the first ReadyForQuery, so that a slow client cannot hold a slot.
@@ -91,11 +90,9 @@ enum Next {
 }
 
 /// Serves one connection until it closes. Handles all errors itself.
-pub(crate) async fn run(stream: TcpStream, peer: SocketAddr, shared: Arc<Shared>) {
-    // A socket without an address of its own has closed already.
-    let Ok(here) = stream.local_addr() else { return };
-    let mut wire = Wire::new(Stream::Plain(stream));
-    let result = AssertUnwindSafe(serve(&mut wire, (peer, here), &shared)).catch_unwind().await;
+pub(crate) async fn run(stream: Stream, peer: Peer, shared: Arc<Shared>) {
+    let mut wire = Wire::new(stream);
+    let result = AssertUnwindSafe(serve(&mut wire, peer, &shared)).catch_unwind().await;
     let error = match result {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error),
@@ -146,8 +143,8 @@ fn panicked(panic: &(dyn std::any::Any + Send)) -> PgError {
 }
 
 /// Runs the startup with a timeout, then the session.
-async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> Result<(), PgError> {
-    let startup = tokio::time::timeout(STARTUP_TIMEOUT, start(wire, addresses, shared));
+async fn serve(wire: &mut Wire, peer: Peer, shared: &Arc<Shared>) -> Result<(), PgError> {
+    let startup = tokio::time::timeout(STARTUP_TIMEOUT, start(wire, peer, shared));
     let started = tokio::select! {
         biased;
         started = startup => started.unwrap_or_else(|_| {
@@ -185,8 +182,10 @@ async fn serve(wire: &mut Wire, addresses: Addresses, shared: &Arc<Shared>) -> R
         panicked(panic.as_ref());
     }
     // Free the slot once the SQL session has closed, without waiting for a slow client to read.
-    drop(registration);
-    end(&mut session.wire, error).await;
+    // The session goes first, or `pg_stat_activity` would show it without its address.
+    let mut wire = std::mem::replace(&mut session.wire, Wire::new(Stream::Closed));
+    drop((session, registration));
+    end(&mut wire, error).await;
     Ok(())
 }
 
@@ -200,7 +199,7 @@ struct Started {
 /// Runs the startup. Returns `None` if the connection needs no session.
 async fn start(
     wire: &mut Wire,
-    addresses: Addresses,
+    peer: Peer,
     shared: &Arc<Shared>,
 ) -> Result<Option<Started>, PgError> {
     let settings = shared.registry.settings();
@@ -225,10 +224,10 @@ async fn start(
     };
     let end_point = settings.end_point.as_deref();
     let service = service.as_ref();
-    startup::authenticate(wire, service, &parameters, addresses.0.ip(), end_point).await?;
+    startup::authenticate(wire, shared, service, &parameters, peer, end_point).await?;
     // Take the slot after authentication, so that unauthenticated clients cannot use up slots.
     let may_use_reserve = service.may_use_reserve(&parameters.user);
-    let client = Client { addresses, encryption: wire.encryption(), may_use_reserve };
+    let client = Client { peer, encryption: wire.encryption(), may_use_reserve };
     let registration = shared.registry.register(service.process_prefix(), client)?;
     let Parameters { user, database, options, .. } = &parameters;
     let process_id = registration.process_id;
@@ -240,7 +239,7 @@ async fn start(
     }
     encode::ready_for_query(&mut wire.out, sql.transaction_status());
     wire.flush().await;
-    let log = SessionLog::new(user, database, addresses.0, process_id);
+    let log = SessionLog::new(user, database, peer, process_id);
     Ok(Some(Started { sql, registration, log }))
 }
 

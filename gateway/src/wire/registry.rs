@@ -9,16 +9,14 @@ use super::cancel::{CANCEL, DRAIN, Signal, TERMINATE};
 use crate::{
     error::{PgError, SqlState},
     listener::PortSettings,
+    login::Peer,
     statement::{Connections, Encryption},
 };
-
-/// The client and server addresses.
-pub(crate) type Addresses = (SocketAddr, SocketAddr);
 
 /// A client that has logged in.
 #[derive(Debug)]
 pub(crate) struct Client {
-    pub addresses: Addresses,
+    pub peer: Peer,
     pub encryption: Option<Encryption>,
     pub may_use_reserve: bool,
 }
@@ -127,8 +125,15 @@ impl Connections for Registry {
         self.raise(process_id, TERMINATE)
     }
 
-    fn addresses(&self, process_id: i32) -> Option<Addresses> {
-        self.with_entry(process_id, |entry| entry.client.addresses)
+    fn addresses(&self, process_id: i32) -> Option<(SocketAddr, SocketAddr)> {
+        match self.with_entry(process_id, |entry| entry.client.peer)? {
+            Peer::Tcp { client, server } => Some((client, server)),
+            Peer::Unix { .. } => None,
+        }
+    }
+
+    fn exists(&self, process_id: i32) -> bool {
+        self.with_entry(process_id, |_| ()).is_some()
     }
 
     fn max(&self) -> usize {

@@ -1,21 +1,21 @@
 //! Handles the start of a connection: TLS negotiation, the startup packet and authentication.
 //!
-//! `auth` verifies passwords. Nothing executes before AuthenticationOk, and bytes received before
-//! the TLS handshake are never read after it.
-
-use std::net::IpAddr;
+//! `login` chooses the method, and `auth` verifies passwords. Nothing executes before
+//! AuthenticationOk, and bytes received before the TLS handshake are never read after it.
 
 use bytes::Bytes;
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    auth::{self, AuthRequirement, Binding, Exchange, Verifier},
+    auth::{self, Binding, Exchange, Verifier},
     framing::{Phase, Stream, Wire},
     message::{Body, Text},
 };
 use crate::{
     encode,
     error::{PgError, SqlState},
+    listener::Shared,
+    login::{self, Attempt, Peer, Requirement, throttle::Throttle},
     statement::SqlService,
 };
 
@@ -109,7 +109,8 @@ fn nothing_behind(wire: &Wire) -> Result<(), PgError> {
 /// Answers an SSLRequest. Returns false if the handshake failed and the connection is unusable.
 async fn answer_tls(wire: &mut Wire, tls: Option<&TlsAcceptor>) -> Result<bool, PgError> {
     nothing_behind(wire)?;
-    let Some(acceptor) = tls else {
+    // As in PostgreSQL, a Unix socket is never encrypted.
+    let Some(acceptor) = tls.filter(|_| !matches!(wire.stream, Stream::Unix(_))) else {
         wire.out.push(b'N');
         wire.flush().await;
         return Ok(true);
@@ -217,33 +218,71 @@ fn split_options(text: &str) -> Result<Vec<(String, String)>, PgError> {
 /// certificate hash for channel binding.
 pub(crate) async fn authenticate(
     wire: &mut Wire,
+    shared: &Shared,
     service: &dyn SqlService,
     parameters: &Parameters,
-    peer: IpAddr,
+    peer: Peer,
     end_point: Option<&[u8]>,
 ) -> Result<(), PgError> {
     if parameters.minor > 0 || !parameters.unknown.is_empty() {
         encode::negotiate_protocol_version(&mut wire.out, PROTOCOL, &parameters.unknown);
     }
-    let user = parameters.user.as_str();
-    match auth::demand(service.login(user), user, peer) {
-        AuthRequirement::Trust => {}
-        AuthRequirement::Refuse(error) => return Err(error),
-        AuthRequirement::Scram(verifier) => {
-            let end_point = end_point.filter(|_| wire.is_tls());
-            scram(wire, verifier, user, end_point).await?;
+    let Parameters { user, database, .. } = parameters;
+    let attempt = Attempt { user, database, peer, is_tls: wire.is_tls() };
+    let rules = shared.registry.settings().rules.clone();
+    match login::requirement(rules.as_deref(), service, attempt).await? {
+        Requirement::Nothing => {}
+        Requirement::Scram(verifier) => {
+            let server_final = scram(wire, verifier, end_point.filter(|_| attempt.is_tls)).await?;
+            settle(wire, &shared.throttle, attempt, server_final.is_some()).await?;
+            encode::authentication_sasl_final(&mut wire.out, &server_final.unwrap_or_default());
+        }
+        Requirement::Password(verifier) => {
+            let is_right = clear_text(wire, verifier).await?;
+            settle(wire, &shared.throttle, attempt, is_right).await?;
         }
     }
     encode::authentication_ok(&mut wire.out);
     Ok(())
 }
 
+/// Waits out the delay of earlier failures, and then fails if the password was wrong. Nothing that
+/// depends on the password may be sent before this returns.
+async fn settle(
+    wire: &mut Wire,
+    throttle: &Throttle,
+    attempt: Attempt<'_>,
+    is_right: bool,
+) -> Result<(), PgError> {
+    tokio::select! {
+        biased;
+        settled = throttle.settle(attempt.peer, attempt.user, is_right) => settled?,
+        () = std::future::poll_fn(|cx| wire.poll_closed(cx)) => return Err(client_gone()),
+    }
+    if is_right { Ok(()) } else { Err(auth::wrong_password(attempt.user)) }
+}
+
+/// Requests the password in clear text. Returns true if it is right.
+async fn clear_text(wire: &mut Wire, verifier: Verifier) -> Result<bool, PgError> {
+    encode::authentication_cleartext_password(&mut wire.out);
+    let mut body = Body::new(answer(wire).await?, "PasswordMessage");
+    let password = body.text()?.as_bytes().to_vec();
+    body.finish()?;
+    if password.is_empty() {
+        let message = "empty password returned by client";
+        return Err(PgError::fatal(SqlState::INVALID_PASSWORD, message));
+    }
+    // Hashing takes milliseconds, or seconds for an imported verifier with many iterations.
+    let checked = tokio::task::spawn_blocking(move || verifier.matches(&password)).await;
+    checked.map_err(|error| PgError::internal(format!("could not check the password: {error}")))
+}
+
+/// Runs a SCRAM exchange. Returns the unsent final message, or `None` if the password is wrong.
 async fn scram(
     wire: &mut Wire,
     verifier: Verifier,
-    user: &str,
     end_point: Option<&[u8]>,
-) -> Result<(), PgError> {
+) -> Result<Option<String>, PgError> {
     let mechanisms = [auth::MECHANISM_PLUS, auth::MECHANISM];
     let offered = if end_point.is_some() { &mechanisms[..] } else { &mechanisms[1..] };
     encode::authentication_sasl(&mut wire.out, offered);
@@ -265,13 +304,7 @@ async fn scram(
     let exchange = Exchange::begin(verifier, super::message::utf8(&first)?, binding)?;
     encode::authentication_sasl_continue(&mut wire.out, exchange.server_first());
     let last = answer(wire).await?;
-    match exchange.finish(super::message::utf8(&last)?)? {
-        Some(proof) => {
-            encode::authentication_sasl_final(&mut wire.out, &proof);
-            Ok(())
-        }
-        None => Err(auth::wrong_password(user)),
-    }
+    exchange.finish(super::message::utf8(&last)?)
 }
 
 /// Flushes the output and reads the client's response. Later bytes are read only if it was correct.
@@ -280,11 +313,13 @@ async fn answer(wire: &mut Wire) -> Result<Bytes, PgError> {
     match wire.read_frame(Phase::Authentication).await? {
         Some(frame) if frame.kind == b'p' => Ok(frame.body),
         // psql closes here to prompt for a password, and then reconnects.
-        Some(_) | None => Err(PgError::fatal(
-            SqlState::CONNECTION_FAILURE,
-            "the client has closed the connection during authentication",
-        )),
+        Some(_) | None => Err(client_gone()),
     }
+}
+
+fn client_gone() -> PgError {
+    let message = "the client has closed the connection during authentication";
+    PgError::fatal(SqlState::CONNECTION_FAILURE, message)
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ impl Gateway {
 
     fn signal_own(&self, BackendSignal { process_id, kind }: BackendSignal) -> bool {
         self.connections().is_some_and(|connections| match kind {
-            SignalKind::Probe => connections.addresses(process_id).is_some(),
+            SignalKind::Probe => connections.exists(process_id),
             SignalKind::Cancel => connections.cancel(process_id),
             SignalKind::CancelWithKey(secret) => connections.cancel_with_key(process_id, secret),
             SignalKind::Terminate => connections.terminate(process_id),

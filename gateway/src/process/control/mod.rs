@@ -23,6 +23,7 @@ use crate::{
     cluster::clock::now_micros,
     config::{Config, GatewayConfig, NodeConfig, NodeTls, ProcessConfig},
     listener::{Gate, PortSettings},
+    login::hba::Rules,
     run::{SqlPort, say},
     tls,
 };
@@ -66,12 +67,13 @@ impl Settings {
     }
 
     fn needing_restart(&self) -> Vec<(&'static str, String)> {
-        let ProcessConfig { memory, temp_dir, health, .. } = &self.process;
+        let ProcessConfig { memory, temp_dir, health, unix_socket_dir, .. } = &self.process;
         let common = [
             ("data_dir", format!("{:?}", self.data_dir)),
             ("memory", format!("{memory:?}")),
             ("temp_dir", format!("{temp_dir:?}")),
             ("health", format!("{health:?}")),
+            ("unix_socket_dir", format!("{unix_socket_dir:?}")),
             ("cluster_ca", self.cluster_tls.is_some().to_string()),
         ];
         self.fixed.iter().cloned().chain(common).collect()
@@ -79,7 +81,9 @@ impl Settings {
 
     fn port_settings(&self) -> Result<Option<PortSettings>> {
         let Some(port) = &self.port else { return Ok(None) };
+        let rules = self.process.hba_file.as_ref().map(|it| Rules::load(it, port.tls.is_some()));
         Ok(Some(PortSettings {
+            rules: rules.transpose()?.map(Arc::new),
             tls: port.tls.as_ref().map(tls::acceptor).transpose()?,
             end_point: port.tls.as_ref().map(tls::end_point).transpose()?.flatten(),
             connections_max: port.connections_max,
@@ -130,15 +134,15 @@ pub async fn start(load: impl Fn() -> Result<Settings> + Send + Sync + 'static) 
     }
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {
-            if let Err(error) = reload() {
-                say(format_args!("{error:#}"));
-            }
+            // `reload` has logged its error.
+            let _ = reload();
         }
     });
     Ok(())
 }
 
-/// Reads the configuration and the certificates again. After an error, nothing has changed.
+/// Reads the configuration, the login rules and the certificates again. After an error, which is
+/// also logged, nothing has changed.
 pub(crate) fn reload() -> Result<()> {
     let Some(process) = PROCESS.get() else { return Ok(()) };
     let mut current = process.current.lock();
@@ -152,8 +156,9 @@ pub(crate) fn reload() -> Result<()> {
         }
         Ok(settings)
     });
-    let settings =
-        reloaded.context("could not reload the configuration; the old one stays in use")?;
+    let settings = reloaded
+        .context("could not reload the configuration; the old one stays in use")
+        .inspect_err(|error| say(format_args!("{error:#}")))?;
     let (old, new) = (process.started_with.needing_restart(), settings.needing_restart());
     for (name, _) in new.iter().filter(|setting| !old.contains(setting)) {
         say(format_args!("{name} cannot be changed without restarting the server"));
@@ -172,6 +177,11 @@ pub(crate) fn reloaded_micros() -> i64 {
 /// Returns the directory of `--temp-dir`.
 pub(crate) fn temp_dir() -> Option<PathBuf> {
     PROCESS.get()?.started_with.process.temp_dir.clone()
+}
+
+/// Returns the directory of `--unix-socket-dir`.
+pub(crate) fn unix_socket_dir() -> Option<PathBuf> {
+    PROCESS.get()?.started_with.process.unix_socket_dir.clone()
 }
 
 /// Configures the SQL port, now and after each reload.

@@ -87,10 +87,8 @@ fn pg_stat_activity(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueErr
             ("usename", text(activity.user)),
             ("application_name", text(activity.application_name)),
             ("client_addr", activity.client.map_or(Datum::Null, |it| address(it.ip()))),
-            (
-                "client_port",
-                activity.client.map_or(Datum::Null, |it| Datum::Int4(it.port().into())),
-            ),
+            // PostgreSQL shows -1 for a Unix socket.
+            ("client_port", Datum::Int4(activity.client.map_or(-1, |it| it.port().into()))),
             ("backend_start", Datum::Timestamptz(activity.started_micros)),
             ("query_start", Datum::Timestamptz(activity.query_started_micros)),
             ("xact_start", activity.txn_started_micros.map_or(Datum::Null, Datum::Timestamptz)),
