@@ -1,7 +1,7 @@
 //! Creates and locks the data directory, and checks its format version.
 //!
-//! This module owns the top-level files: the lock file, the format file and the identity of a
-//! cluster process. Shards version the contents of their own directories.
+//! This module owns the top-level files: the lock file, the format file, marker files and the
+//! identity of a cluster process. Shards version the contents of their own directories.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -26,6 +26,9 @@ const LOCK_FILE: &str = "cortexdb.lock";
 const IDENTITY_FILE: &str = "cortexdb.identity";
 /// Marker file that exists while a backup is being restored into the directory.
 const RESTORING_FILE: &str = "cortexdb.restoring";
+/// Marker file of a meta or shard process whose port has never been open to the network without
+/// certificates. Earlier releases did not write it, so their directories keep starting.
+const PROTECTED_FILE: &str = "cortexdb.protected";
 
 /// A data directory that this process has locked until the value is dropped.
 #[derive(Debug)]
@@ -135,6 +138,7 @@ impl NodeDir {
         let dir = NodeDir { path: path.to_owned(), is_new, identity, _lock: lock };
         if is_new {
             dir.write_identity()?;
+            write_protected(path)?;
             write_format(path, &format)?;
         }
         Ok(dir)
@@ -173,9 +177,34 @@ impl NodeDir {
         Ok(())
     }
 
+    /// Records that the process serves on a non-loopback address without certificates.
+    pub(crate) fn record_open_port(&self) -> Result<()> {
+        let path = self.path.join(PROTECTED_FILE);
+        match fs::remove_file(&path).and_then(|()| File::open(&self.path)?.sync_all()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("could not remove {}", path.display())),
+        }
+    }
+
     fn write_identity(&self) -> Result<()> {
         write_identity(&self.path, &self.identity)
     }
+}
+
+/// Returns true if the directory's process may have served on a non-loopback address without
+/// certificates.
+pub(crate) fn may_have_run_open(path: &Path) -> Result<bool> {
+    let exists = |name| {
+        path.join(name).try_exists().with_context(|| format!("could not read {}", path.display()))
+    };
+    Ok(exists(FORMAT_FILE)? && !exists(PROTECTED_FILE)?)
+}
+
+/// Must precede the format file, or a crash would leave what looks like an earlier release's
+/// directory.
+fn write_protected(path: &Path) -> Result<()> {
+    let path = path.join(PROTECTED_FILE);
+    write_durably(&path, "").with_context(|| format!("could not write {}", path.display()))
 }
 
 fn write_identity(path: &Path, identity: &NodeIdentity) -> Result<()> {
@@ -218,6 +247,7 @@ impl Restoring {
     /// Completes the restore as the data directory of one cluster process.
     pub fn finish_process(self, owner: Owner, identity: &NodeIdentity) -> Result<()> {
         write_identity(&self.path, identity)?;
+        write_protected(&self.path)?;
         self.end(owner, 0)
     }
 

@@ -141,15 +141,17 @@ fn load_gateway(flags: AllGatewayFlags) -> Result<(GatewayConfig, Settings)> {
 fn load_meta(flags: NodeFlags<MetaFlags>) -> Result<(NodeConfig, Settings)> {
     let (health, file) = (flags.health.health, flags.own.cluster.config.as_deref());
     let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
+    let is_insecure = flags.insecure.load(file)?;
     let config = NodeConfig::meta(flags.own)?;
-    Ok((config.clone(), Settings::of_node(&config, process)))
+    Ok((config.clone(), Settings::of_node(&config, process).with_insecure(is_insecure)))
 }
 
 fn load_shard(flags: NodeFlags<ShardFlags>) -> Result<(NodeConfig, Settings)> {
     let (health, file) = (flags.health.health, flags.own.cluster.config.as_deref());
     let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
+    let is_insecure = flags.insecure.load(file)?;
     let config = NodeConfig::shard(flags.own)?;
-    Ok((config.clone(), Settings::of_node(&config, process)))
+    Ok((config.clone(), Settings::of_node(&config, process).with_insecure(is_insecure)))
 }
 
 /// Runs a process from start to stop.

@@ -336,6 +336,10 @@ impl ClusterServer {
         let mut command = self.command(process)?;
         command.args([node.role(), "--listen", &process.address()]);
         command.args(self.certificate_flags(node));
+        if self.certificates.is_none() && process.host.address != Host::loopback().address {
+            // Earlier releases would reject the flag, but ignore the variable.
+            command.env("CORTEX_INSECURE", "true");
+        }
         if !matches!(node, Node::Gateway(_)) {
             command.arg("--data-dir").arg(self.data_dir(node));
         }

@@ -15,7 +15,8 @@ pub use node::{
     ReadyFlags, RecoverFlags, ShardFlags, addresses,
 };
 pub use process::{
-    AllGatewayFlags, HealthFlag, NodeFlags, ProcessConfig, ProcessFlags, SessionFlags, StartFlags,
+    AllGatewayFlags, HealthFlag, InsecureFlag, NodeFlags, ProcessConfig, ProcessFlags,
+    SessionFlags, StartFlags,
 };
 
 use std::{
@@ -118,6 +119,7 @@ struct File {
     reserved_slots: Option<usize>,
     hba_file: Option<PathBuf>,
     unix_socket_dir: Option<PathBuf>,
+    insecure: Option<bool>,
 }
 
 /// Treats empty environment variables as unset. Compose files pass unset variables as empty.
@@ -152,8 +154,8 @@ pub fn wrong_variable(command: &clap::Command, error: &clap::Error) -> Option<St
         Some(ContextValue::String(text)) => Some(text),
         _ => None,
     };
-    // As in `--shards <N>`.
-    let flag = named(ContextKind::InvalidArg)?.split(' ').next()?;
+    // As in `--shards <N>` and `--insecure[=<BOOL>]`.
+    let flag = named(ContextKind::InvalidArg)?.split([' ', '[']).next()?;
     if std::env::args().any(|it| it.starts_with(flag)) {
         return None;
     }
@@ -166,6 +168,15 @@ pub fn wrong_variable(command: &clap::Command, error: &clap::Error) -> Option<St
 /// Parses a number, ignoring the surrounding whitespace that environment files may have.
 fn number<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     text.trim().parse().map_err(|error| format!("not a number: {error}"))
+}
+
+/// Parses a boolean in the spellings that PostgreSQL's settings have.
+fn boolean(text: &str) -> Result<bool, &'static str> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "on" | "yes" | "1" => Ok(true),
+        "false" | "off" | "no" | "0" => Ok(false),
+        _ => Err("neither true nor false"),
+    }
 }
 
 /// Reads an environment variable that has no flag.

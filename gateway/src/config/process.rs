@@ -1,5 +1,5 @@
 //! Settings that every type of server process has: memory, temporary files, health checks, shutdown.
-//! The login rules are here too, because `process::control` applies them.
+//! The login rules and `--insecure` are here too, because `process::control` applies them.
 
 use std::{
     path::{Path, PathBuf},
@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-use super::{Flags, GatewayFlags, number, read_file};
+use super::{Flags, GatewayFlags, boolean, number, read_file};
 use crate::exec::settings::parse_bytes;
 
 /// Below this, the fixed buffers of the shards leave nothing to statements.
@@ -36,6 +36,22 @@ pub struct HealthFlag {
     /// Address for HTTP health checks, with Patroni's paths
     #[arg(long, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
     pub health: Option<String>,
+}
+
+/// The flag that lets a meta or shard process open its port to the network.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct InsecureFlag {
+    /// Allows a non-loopback address without cluster certificates
+    #[arg(long, env = "CORTEX_INSECURE", value_name = "BOOL", value_parser = boolean)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub insecure: Option<bool>,
+}
+
+impl InsecureFlag {
+    /// Returns the flag's value, or else that of the configuration file.
+    pub fn load(&self, file: Option<&Path>) -> Result<bool> {
+        Ok(self.insecure.or(read_file(file)?.insecure).unwrap_or(false))
+    }
 }
 
 /// Flags of the processes that have an SQL port.
@@ -73,6 +89,8 @@ pub struct StartFlags {
 pub struct NodeFlags<Own: clap::Args> {
     #[command(flatten)]
     pub own: Own,
+    #[command(flatten)]
+    pub insecure: InsecureFlag,
     #[command(flatten)]
     pub health: HealthFlag,
     #[command(flatten)]

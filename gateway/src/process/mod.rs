@@ -12,6 +12,8 @@ mod replicas;
 
 mod elections;
 
+mod open_port;
+
 pub mod gateway;
 
 pub mod temporary;
@@ -82,21 +84,11 @@ fn advertised(advertise: Option<&str>, listening: SocketAddr) -> Result<String> 
 /// the advertised address.
 async fn bind(config: &NodeConfig) -> Result<(Server, String)> {
     let listen = resolve(&config.listen).await?;
+    open_port::check(config, listen)?;
     let server = ServerConfig::new(String::new(), config.tls.clone());
     let server = Server::bind(listen, server).await?;
     let address = advertised(config.advertise.as_deref(), server.address())?;
-    warn_if_open(server.address(), config.tls.as_ref());
     Ok((server, address))
-}
-
-/// Warns if other hosts can reach the port without a certificate, which gives them full access.
-fn warn_if_open(listening: SocketAddr, tls: Option<&NodeTls>) {
-    if tls.is_none() && !listening.ip().is_loopback() {
-        say(format_args!(
-            "warning: no cluster certificates (--cluster-ca, `cortexdb certs`): any host that can \
-             reach {listening} can read and write everything"
-        ));
-    }
 }
 
 fn client_config(tls: Option<&NodeTls>) -> ClientConfig {

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     bind,
     control::{self, Subject},
-    join, ready,
+    join, open_port, ready,
     replicas::{Fault, Host, Prepared, Reporter},
 };
 use crate::{
@@ -93,7 +93,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         parked: Mutex::default(),
         used_terms: Mutex::default(),
     });
-    let cluster = joined.cluster;
+    let (cluster, listen) = (joined.cluster, server.address());
     let starting = async {
         // An outdated meta shard must stop before this process acts on its records.
         while let Err(error) = reporter.report(&host, false).await {
@@ -132,6 +132,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
                 format!("node {} of cluster {cluster}: ready on {address}", host.node)
             }
         };
+        open_port::record(&config, listen, &directory)?;
         say(ready);
         if let Some(shard) = config.replica_of {
             let added = retry(|| add_replica(&*meta, ShardId(shard), host.node)).await;

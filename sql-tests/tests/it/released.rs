@@ -48,7 +48,7 @@ const COUNTS: &str = "SELECT (SELECT count(*) FROM home_t), (SELECT count(*) FRO
     (SELECT count(*) FROM refs), (SELECT count(*) FROM items), (SELECT count(*) FROM child), (SELECT count(*) FROM kv)";
 
 /// Returns the folders that contain the archive.
-fn formats(archive: &str) -> Result<Vec<PathBuf>> {
+pub(crate) fn formats(archive: &str) -> Result<Vec<PathBuf>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
     let mut formats = Vec::new();
     for entry in std::fs::read_dir(&root).with_context(|| root.display().to_string())? {
@@ -60,7 +60,7 @@ fn formats(archive: &str) -> Result<Vec<PathBuf>> {
     Ok(formats)
 }
 
-fn unpack(archive: &Path, to: &Path) -> Result<()> {
+pub(crate) fn unpack(archive: &Path, to: &Path) -> Result<()> {
     let file = File::open(archive).with_context(|| archive.display().to_string())?;
     tar::Archive::new(GzDecoder::new(file))
         .unpack(to)

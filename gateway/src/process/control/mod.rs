@@ -34,6 +34,7 @@ pub struct Settings {
     data_dir: Option<PathBuf>,
     port: Option<SqlPort>,
     cluster_tls: Option<NodeTls>,
+    is_insecure: bool,
     /// The settings that only a restart changes, by name.
     fixed: Vec<(&'static str, String)>,
 }
@@ -43,7 +44,7 @@ impl Settings {
         let fixed =
             vec![("listen", config.listen.clone()), ("shards", format!("{:?}", config.shards))];
         let (data_dir, port) = (Some(config.data_dir.clone()), Some(config.into()));
-        Settings { process, data_dir, port, cluster_tls: None, fixed }
+        Settings { process, data_dir, port, cluster_tls: None, is_insecure: false, fixed }
     }
 
     pub fn of_gateway(config: &GatewayConfig, process: ProcessConfig) -> Settings {
@@ -53,7 +54,7 @@ impl Settings {
             ("advertise", format!("{:?}", config.advertise)),
         ];
         let (port, cluster_tls) = (Some(config.into()), config.node_tls.clone());
-        Settings { process, data_dir: None, port, cluster_tls, fixed }
+        Settings { process, data_dir: None, port, cluster_tls, is_insecure: false, fixed }
     }
 
     pub fn of_node(config: &NodeConfig, process: ProcessConfig) -> Settings {
@@ -63,7 +64,12 @@ impl Settings {
             ("advertise", format!("{:?}", config.advertise)),
         ];
         let (data_dir, cluster_tls) = (Some(config.data_dir.clone()), config.tls.clone());
-        Settings { process, data_dir, port: None, cluster_tls, fixed }
+        Settings { process, data_dir, port: None, cluster_tls, is_insecure: false, fixed }
+    }
+
+    /// Sets `--insecure`, for a meta or shard process.
+    pub fn with_insecure(self, is_insecure: bool) -> Settings {
+        Settings { is_insecure, ..self }
     }
 
     fn needing_restart(&self) -> Vec<(&'static str, String)> {
@@ -74,6 +80,7 @@ impl Settings {
             ("temp_dir", format!("{temp_dir:?}")),
             ("health", format!("{health:?}")),
             ("unix_socket_dir", format!("{unix_socket_dir:?}")),
+            ("insecure", self.is_insecure.to_string()),
             ("cluster_ca", self.cluster_tls.is_some().to_string()),
         ];
         self.fixed.iter().cloned().chain(common).collect()
@@ -182,6 +189,11 @@ pub(crate) fn temp_dir() -> Option<PathBuf> {
 /// Returns the directory of `--unix-socket-dir`.
 pub(crate) fn unix_socket_dir() -> Option<PathBuf> {
     PROCESS.get()?.started_with.process.unix_socket_dir.clone()
+}
+
+/// Returns true if the process was started with `--insecure`.
+pub(crate) fn is_insecure() -> bool {
+    PROCESS.get().is_some_and(|process| process.started_with.is_insecure)
 }
 
 /// Configures the SQL port, now and after each reload.

@@ -34,7 +34,7 @@ use self::peers::Peers;
 use super::{
     RemoteShards, bind,
     control::{Subject, report_health},
-    join, ready,
+    join, open_port, ready,
 };
 use crate::{
     cluster::{
@@ -162,6 +162,7 @@ pub async fn run(config: NodeConfig) -> Result<()> {
         seat,
     });
     process.begin().await?;
+    open_port::record(&config, server.address(), &directory)?;
     say(format_args!(
         "meta process of cluster {cluster}: ready in {:.1} s on {address}",
         begun.elapsed().as_secs_f64()

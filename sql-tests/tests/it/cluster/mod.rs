@@ -18,6 +18,7 @@ mod limits;
 mod manual;
 mod meta_elections;
 mod network;
+mod open_ports;
 mod promotions;
 mod recovery;
 mod replicas;
