@@ -18,7 +18,7 @@ RUN cargo build --locked -p cortex-gateway --profile "$PROFILE" \
 
 FROM ${BASE_IMAGE}
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/cortexdb --shell /usr/sbin/nologin cortexdb \
-    && install -d -o cortexdb -g cortexdb -m 0700 /var/lib/cortexdb
+    && install -d -o cortexdb -g cortexdb -m 0700 /var/lib/cortexdb /etc/cortexdb-certs
 COPY --from=build /cortexdb /usr/local/bin/cortexdb
 COPY docker/entrypoint.sh /usr/local/bin/entrypoint.sh
 
