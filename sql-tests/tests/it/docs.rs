@@ -448,6 +448,7 @@ fn commands_have_flags_that_exist() -> Result<()> {
         "COMPAT.md",
         "CHANGELOG.md",
         "docs/operations.md",
+        "docs/logins.md",
         "docs/recovery.md",
         "docs/migrating.md",
         "docs/settings.md",
