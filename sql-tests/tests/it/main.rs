@@ -24,6 +24,7 @@ mod installed;
 mod kits;
 mod limits;
 mod locks;
+mod logins;
 mod long_conditions;
 mod matrix;
 mod names;
