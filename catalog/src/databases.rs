@@ -106,6 +106,7 @@ impl Catalog {
             && before.types.is_same(&after.types)
             && before.roles.is_same(&after.roles)
             && before.databases.is_same(&after.databases)
+            && before.database_access.is_same(&after.database_access)
             && before.session_defaults.is_same(&after.session_defaults);
         if !is_supported {
             return None;
@@ -165,7 +166,14 @@ impl Catalog {
     pub fn create_database(&mut self, database: Database, public: Oid, home: ShardId) {
         let (oid, owner) = (database.oid, database.owner);
         let name = "public".to_owned();
-        self.put_schema(Schema { oid: public, name, owner, home, database: oid });
+        self.put_schema(Schema {
+            oid: public,
+            name,
+            owner,
+            home,
+            database: oid,
+            grants: Default::default(),
+        });
         self.databases.insert(oid, Arc::new(database));
     }
 
@@ -173,6 +181,7 @@ impl Catalog {
     pub fn drop_database(&mut self, oid: Oid) {
         let mut dropped: BTreeSet<Oid> = self.known_objects().collect();
         self.databases.remove(&oid);
+        self.database_access.remove(&oid);
         self.session_defaults.remove(&oid);
         self.schemas.retain(|_, schema| schema.database != oid);
         let schemas = &self.schemas;

@@ -35,6 +35,8 @@ pub enum Object {
     Default(Oid, usize),
     /// The query of a view.
     Rule(Oid),
+    /// A table, and one of its row-level security policies.
+    Policy(Oid, Oid),
 }
 
 impl Object {
@@ -47,6 +49,7 @@ impl Object {
             | Object::Type(oid)
             | Object::Constraint(oid, _)
             | Object::Default(oid, _)
+            | Object::Policy(oid, _)
             | Object::Rule(oid) => oid,
         }
     }
@@ -201,6 +204,12 @@ impl Graph {
         self.add(Object::Relation(oid), Kind::Normal, [Object::Schema(table.schema)]);
         self.add_columns(catalog, table);
         self.add_indexes(table);
+        for policy in &table.row_security.policies {
+            let this = Object::Policy(oid, policy.oid);
+            self.add(this, Kind::Automatic, [Object::Relation(oid)]);
+            let uses = policy.conditions().flat_map(|condition| &condition.uses).copied();
+            self.add(this, Kind::Normal, uses.filter(|it| *it != Object::Relation(oid)));
+        }
         for check in table.own_checks() {
             let this = Object::Constraint(oid, check.oid);
             self.add_part(this, oid, columns_of(&check.expr));

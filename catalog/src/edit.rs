@@ -31,6 +31,7 @@ pub mod class {
     pub const REWRITE: Oid = Oid(2618);
     pub const SESSION_DEFAULTS: Oid = Oid(2964);
     pub const EXTENSION: Oid = Oid(3079);
+    pub const POLICY: Oid = Oid(3256);
 }
 
 /// Extensions, whose objects are part of every database.

@@ -47,11 +47,14 @@ enum Kind {
     /// An enum type or a domain.
     Type = 12,
     Database = 13,
+    DatabaseAccess = 14,
+    /// An empty entry that exists if `Catalog::restricts_new_roles` is set.
+    RestrictedRoles = 15,
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 14] = [
+        const KINDS: [Kind; 16] = [
             Kind::Head,
             Kind::Ids,
             Kind::Schema,
@@ -66,6 +69,8 @@ impl Kind {
             Kind::Defaults,
             Kind::Type,
             Kind::Database,
+            Kind::DatabaseAccess,
+            Kind::RestrictedRoles,
         ];
         KINDS.into_iter().find(|kind| *kind as u8 == byte)
     }
@@ -173,6 +178,12 @@ pub fn difference(old: &Catalog, new: &Catalog) -> Result<Vec<MetaWrite>, PgErro
     map_difference(&mut writes, Kind::Role, &old.roles, &new.roles, encode)?;
     map_difference(&mut writes, Kind::Type, &old.types, &new.types, encode)?;
     map_difference(&mut writes, Kind::Database, &old.databases, &new.databases, encode)?;
+    let (before, after) = (&old.database_access, &new.database_access);
+    map_difference(&mut writes, Kind::DatabaseAccess, before, after, encode)?;
+    if old.restricts_new_roles != new.restricts_new_roles {
+        let value = new.restricts_new_roles.then(Vec::new);
+        writes.push(MetaWrite { key: key(Kind::RestrictedRoles, Oid::INVALID), value });
+    }
     let (before, after) = (&old.session_defaults, &new.session_defaults);
     map_difference(&mut writes, Kind::Defaults, before, after, encode)?;
     map_difference(&mut writes, Kind::Group, &old.groups, &new.groups, |group| {
@@ -248,6 +259,10 @@ pub fn load(entries: &[(Bytes, Bytes)]) -> Result<Option<Catalog>, PgError> {
             Kind::Database => {
                 catalog.databases.insert(oid, Arc::new(decode::<Database>(value)?));
             }
+            Kind::DatabaseAccess => {
+                catalog.database_access.insert(oid, Arc::new(decode(value)?));
+            }
+            Kind::RestrictedRoles => catalog.restricts_new_roles = true,
             Kind::Type => {
                 catalog.types.insert(oid, Arc::new(decode::<UserType>(value)?));
             }
@@ -404,6 +419,8 @@ mod tests {
             no_inherit: Default::default(),
             index_collations: BTreeMap::new(),
             written_predicates: BTreeMap::new(),
+            grants: Default::default(),
+            row_security: Default::default(),
         }
     }
 

@@ -22,6 +22,10 @@ use cortex_shard_api::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::security::{DatabaseAccess, Grants, Membership, RoleAttributes, RowSecurity};
+
+pub mod security;
+
 mod shared_map;
 
 mod users;
@@ -87,6 +91,10 @@ pub struct Catalog {
     /// The database to whose objects this view is restricted; `None` for the whole catalog.
     pub view_of: Option<Oid>,
     pub databases: Objects<Database>,
+    /// By database. A database without an entry has the default privileges.
+    pub database_access: Objects<DatabaseAccess>,
+    /// True if the cluster was created by a release in which new roles are not superusers.
+    pub restricts_new_roles: bool,
     pub schemas: Objects<Schema>,
     pub tables: Objects<Table>,
     pub views: Objects<View>,
@@ -140,6 +148,8 @@ pub struct Schema {
     pub home: ShardId,
     #[serde(default = "first_database")]
     pub database: Oid,
+    #[serde(default, skip_serializing_if = "Grants::is_default")]
+    pub grants: Grants,
 }
 
 /// The default for entries from before multiple databases.
@@ -198,6 +208,10 @@ pub struct Table {
     /// shows. An index has an entry if this differs from the predicate that queries are matched to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub written_predicates: BTreeMap<Oid, ScalarExpr>,
+    #[serde(default, skip_serializing_if = "Grants::is_default")]
+    pub grants: Grants,
+    #[serde(default, skip_serializing_if = "RowSecurity::is_default")]
+    pub row_security: RowSecurity,
 }
 
 /// The collation of an index key, if it differs from the column's.
@@ -290,7 +304,7 @@ pub struct ColumnDefault {
 }
 
 /// A view. It is materialized if a table has the same OID.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct View {
     pub oid: Oid,
     pub schema: Oid,
@@ -314,6 +328,15 @@ pub struct View {
     /// Set only from protocol version 11 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check_option: Option<CheckOption>,
+    /// The option `security_barrier`, if it was given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_barrier: Option<bool>,
+    /// The option `security_invoker`, if it was given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_invoker: Option<bool>,
+    /// Unused in a materialized view, whose table has the privileges.
+    #[serde(default, skip_serializing_if = "Grants::is_default")]
+    pub grants: Grants,
 }
 
 /// Selects the conditions that rows written through a view must satisfy.
@@ -355,6 +378,8 @@ pub struct Sequence {
     /// See `Table::unlogged`.
     #[serde(default)]
     pub unlogged: bool,
+    #[serde(default, skip_serializing_if = "Grants::is_default")]
+    pub grants: Grants,
 }
 
 impl Sequence {
@@ -371,7 +396,7 @@ impl Sequence {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Role {
     pub oid: Oid,
     pub name: String,
@@ -379,6 +404,11 @@ pub struct Role {
     pub can_login: bool,
     /// `SCRAM-SHA-256$...`, never the password itself.
     pub password: Option<String>,
+    /// See `Role::attributes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attributes: Option<RoleAttributes>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub member_of: Vec<Membership>,
 }
 
 /// Default settings of new sessions, from `ALTER ROLE`, `ALTER DATABASE` or `ALTER SYSTEM ... SET`.
@@ -498,7 +528,7 @@ impl Catalog {
     }
 
     pub fn role_by_name(&self, name: &str) -> Option<&Arc<Role>> {
-        self.roles.values().find(|role| role.name == name)
+        self.all_roles().find(|role| role.name == name)
     }
 
     /// Returns the default settings for sessions of a role. Later entries override earlier ones.

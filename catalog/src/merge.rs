@@ -21,6 +21,9 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
     take(&base.sequences, &ours.sequences, &mut merged.sequences, encode)?;
     take(&base.roles, &ours.roles, &mut merged.roles, encode)?;
     take(&base.types, &ours.types, &mut merged.types, encode)?;
+    take(&base.database_access, &ours.database_access, &mut merged.database_access, encode)?;
+    // REASSIGN OWNED changes the owners of databases.
+    take(&base.databases, &ours.databases, &mut merged.databases, encode)?;
     let (before, after) = (&base.session_defaults, &ours.session_defaults);
     take(before, after, &mut merged.session_defaults, encode)?;
     // Changing a comment locks its object.
@@ -123,7 +126,7 @@ fn check(
             .tables
             .values()
             .any(|table| table.descriptor.foreign_keys.iter().any(|key| is_lost(&key.parent)));
-    if lacks { Err(conflict()) } else { Ok(()) }
+    if lacks || breaks_roles(base, ours, merged) { Err(conflict()) } else { Ok(()) }
 }
 
 fn conflict() -> PgError {
@@ -132,6 +135,16 @@ fn conflict() -> PgError {
         "could not serialize access due to a concurrent schema change",
     )
     .with_hint("Retry the transaction.")
+}
+
+/// Returns true if a dropped role is in use, or if memberships form a cycle.
+fn breaks_roles(base: &Catalog, ours: &Catalog, merged: &Catalog) -> bool {
+    base.roles.changes(&ours.roles).any(|(oid, _, role)| match role {
+        Some(role) => {
+            role.member_of.iter().any(|it| merged.memberships(it.role, false).contains(oid))
+        }
+        None => merged.securables().any(|object| merged.roles_of(&object).contains(oid)),
+    })
 }
 
 #[cfg(test)]
@@ -148,6 +161,7 @@ mod tests {
             owner: Oid(10),
             home: ShardId(1),
             database: Oid(5),
+            grants: Default::default(),
         }
     }
 
@@ -164,6 +178,9 @@ mod tests {
             uses: None,
             is_populated: false,
             check_option: None,
+            grants: Default::default(),
+            is_barrier: None,
+            is_invoker: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! User-defined types: enum types and domains.
 
+use crate::security::Grants;
 use std::sync::Arc;
 
 use cortex_errors::PlanError;
@@ -26,6 +27,8 @@ pub struct UserType {
     /// `pg_enum.enumsortorder` of each value. Empty while the values are numbered from 1.
     #[serde(default)]
     pub sort_orders: Vec<f32>,
+    #[serde(default, skip_serializing_if = "Grants::is_default")]
+    pub grants: Grants,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

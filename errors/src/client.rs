@@ -76,6 +76,7 @@ states! {
     INVALID_SQL_STATEMENT_NAME = "26000";
     INVALID_AUTHORIZATION = "28000";
     INVALID_PASSWORD = "28P01";
+    INVALID_GRANT_OPERATION = "0LP01";
     DEPENDENT_OBJECTS_STILL_EXIST = "2BP01";
     INVALID_CURSOR_NAME = "34000";
     INVALID_SAVEPOINT = "3B001";
@@ -412,6 +413,8 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::InvalidNtile => SqlState::INVALID_ARGUMENT_FOR_NTILE,
         ValueErrorKind::InvalidNthValue => SqlState::INVALID_ARGUMENT_FOR_NTH_VALUE,
         ValueErrorKind::LockNotAvailable => SqlState::LOCK_NOT_AVAILABLE,
+        ValueErrorKind::UndefinedDatabase => SqlState::INVALID_CATALOG_NAME,
+        ValueErrorKind::InsufficientPrivilege => SqlState::INSUFFICIENT_PRIVILEGE,
         ValueErrorKind::ReadOnlyTransaction => SqlState::READ_ONLY_SQL_TRANSACTION,
         ValueErrorKind::Deadlock => SqlState::DEADLOCK_DETECTED,
         ValueErrorKind::OutOfMemory => SqlState::OUT_OF_MEMORY,
@@ -460,6 +463,9 @@ pub const fn plan_state(kind: PlanErrorKind) -> SqlState {
         PlanErrorKind::GeneratedAlways => SqlState::GENERATED_ALWAYS,
         PlanErrorKind::InvalidParameterValue => SqlState::INVALID_PARAMETER_VALUE,
         PlanErrorKind::ReservedName => SqlState::RESERVED_NAME,
+        PlanErrorKind::InvalidGrant => SqlState::INVALID_GRANT_OPERATION,
+        PlanErrorKind::UndefinedDatabase => SqlState::INVALID_CATALOG_NAME,
+        PlanErrorKind::ObjectInUse => SqlState::OBJECT_IN_USE,
         PlanErrorKind::InsufficientPrivilege => SqlState::INSUFFICIENT_PRIVILEGE,
         PlanErrorKind::DependentObjects => SqlState::DEPENDENT_OBJECTS_STILL_EXIST,
         PlanErrorKind::Unsupported => SqlState::FEATURE_NOT_SUPPORTED,

@@ -90,6 +90,12 @@ pub enum PlanErrorKind {
     WrongState,
     /// SQLSTATE 42939, `reserved_name`.
     ReservedName,
+    /// SQLSTATE 0LP01, `invalid_grant_operation`.
+    InvalidGrant,
+    /// SQLSTATE 55006, `object_in_use`.
+    ObjectInUse,
+    /// SQLSTATE 3D000, `invalid_catalog_name`.
+    UndefinedDatabase,
     /// SQLSTATE 42501, `insufficient_privilege`.
     InsufficientPrivilege,
     /// SQLSTATE 2BP01, `dependent_objects_still_exist`.

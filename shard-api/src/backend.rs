@@ -32,6 +32,8 @@ pub enum SignalKind {
     /// A client's CancelRequest, which needs the session's secret key.
     CancelWithKey(i32),
     Terminate,
+    /// Asks whether the role with this OID may signal the session.
+    IsOpenTo(u32),
 }
 
 /// A signal with the ID under which its answer is returned.

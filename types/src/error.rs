@@ -130,6 +130,10 @@ pub enum ValueErrorKind {
     QueryCanceled,
     /// SQLSTATE 53100: no disk space for a temporary file. Since protocol version 13.
     DiskFull,
+    /// SQLSTATE 42501. Since protocol version 13.
+    InsufficientPrivilege,
+    /// SQLSTATE 3D000. Only gateways look up databases, so it is never sent between processes.
+    UndefinedDatabase,
 }
 
 impl ValueErrorKind {

@@ -2,6 +2,7 @@
 //!
 //! As in PostgreSQL, database commands run outside of transactions. Each publishes its own version.
 
+use cortex_catalog::{Schema, security::denied};
 use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_catalog::{Catalog, Database, edit::DATABASE, merge::merge};
@@ -90,6 +91,7 @@ impl CatalogStore {
         let _publishing = self.lock_ddl(None).await?;
         let base = self.current();
         self.reserve_ids(&base.ids).await?;
+        authorize(&base, command, role)?;
         let mut next = Catalog::clone(&base);
         match command {
             DatabaseCommand::Create { name, owner, options } => {
@@ -130,7 +132,15 @@ impl CatalogStore {
             DatabaseCommand::Owner { name, owner } => {
                 let (oid, owner) = (find(&base, name)?, role_by_name(&base, owner)?);
                 refuse_first(oid)?;
-                change(&mut next, oid, |database| database.owner = owner);
+                // In PostgreSQL, `public` belongs to the role that owns its database.
+                let is_followed = |it: &&Arc<Schema>| {
+                    (it.database, &*it.name, it.owner) == (oid, "public", base.database_owner(oid))
+                };
+                base.schemas
+                    .values()
+                    .filter(is_followed)
+                    .for_each(|it| next.set_owner(it.oid, owner));
+                next.set_owner(oid, owner);
             }
         }
         let published = self.publish(&base, &next, &[]).await?;
@@ -188,4 +198,24 @@ fn role_by_name(catalog: &Catalog, name: &str) -> Result<Oid, PgError> {
     catalog.role_by_name(name).map(|role| role.oid).ok_or_else(|| {
         PgError::new(SqlState::UNDEFINED_OBJECT, format!("role \"{name}\" does not exist"))
     })
+}
+
+/// Fails with 42501 unless `role` may run the command. Unknown databases are left to the command.
+pub fn authorize(catalog: &Catalog, command: &DatabaseCommand, role: Oid) -> Result<(), PgError> {
+    let authority = catalog.authority(role);
+    let (existing, action, owner) = match command {
+        DatabaseCommand::Create { owner, .. } => (None, Some("create"), owner.as_ref()),
+        DatabaseCommand::Drop { name, .. } => (Some(name), None, None),
+        DatabaseCommand::Rename { name, .. } => (Some(name), Some("rename"), None),
+        DatabaseCommand::Owner { name, owner } => {
+            (Some(name), Some("change owner of"), Some(owner))
+        }
+    };
+    if let Some(database) = existing.and_then(|name| catalog.database_by_name(name)) {
+        authority.require_owner(database)?;
+    }
+    if let Some(action) = action.filter(|_| !authority.has_attribute(|it| it.create_db)) {
+        return Err(denied(format!("permission denied to {action} database")).into());
+    }
+    owner.map_or(Ok(()), |name| Ok(authority.require_member(role_by_name(catalog, name)?)?))
 }

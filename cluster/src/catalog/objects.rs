@@ -155,6 +155,16 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     for (key, ..) in before.comments.changes(&after.comments).filter(|(_, old, new)| old != new) {
         locks.own.insert(object(key.class, key.object, false));
     }
+    for (oid, ..) in before.database_access.changes(&after.database_access) {
+        locks.own.insert(object(class::DATABASE, *oid, false));
+    }
+    for changed in after.changed_securables(before).into_iter().filter_map(|it| after.securable(it))
+    {
+        locks.owners.extend(after.roles_of(&changed));
+    }
+    for (_, role) in changed(&before.roles, &after.roles) {
+        locks.owners.extend(role.iter().flat_map(|it| &it.member_of).map(|it| it.role));
+    }
     locks.all(after)
 }
 
@@ -249,6 +259,9 @@ mod tests {
             uses: None,
             is_populated: false,
             check_option: None,
+            grants: Default::default(),
+            is_barrier: None,
+            is_invoker: None,
         }
     }
 
@@ -256,7 +269,14 @@ mod tests {
     fn only_who_changes_the_same_is_in_the_way() {
         let mut base = Catalog::default();
         let (oid, name, owner, home) = (Oid(2200), "public".to_owned(), Oid(10), ShardId(1));
-        base.put_schema(Schema { oid, name, owner, home, database: Oid(5) });
+        base.put_schema(Schema {
+            oid,
+            name,
+            owner,
+            home,
+            database: Oid(5),
+            grants: Default::default(),
+        });
         base.put_view(view(20_000, "v", &[]));
         let locks = |change: &dyn Fn(&mut Catalog)| {
             let mut next = base.clone();

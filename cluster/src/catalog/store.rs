@@ -679,7 +679,7 @@ pub async fn bootstrap(
     home: ShardId,
     verifier: Option<String>,
 ) -> Result<(), ShardError> {
-    let mut catalog = Catalog { version: 1, ..Catalog::default() };
+    let mut catalog = Catalog { version: 1, restricts_new_roles: true, ..Catalog::default() };
     let schemas = [
         (PG_CATALOG, "pg_catalog"),
         (PUBLIC, "public"),
@@ -693,6 +693,7 @@ pub async fn bootstrap(
             owner: SUPERUSER,
             home,
             database: DATABASE,
+            grants: Default::default(),
         });
     }
     let role = Role {
@@ -701,6 +702,7 @@ pub async fn bootstrap(
         superuser: true,
         can_login: true,
         password: verifier,
+        ..Role::default()
     };
     catalog.roles.insert(role.oid, Arc::new(role));
     let internal =

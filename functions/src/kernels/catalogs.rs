@@ -43,6 +43,12 @@ pub(super) const FUNCTIONS: &[Entry] = &[
         let parts = parse_identifier(text(&args[0])?, is_strict)?;
         Ok(make_array(SqlType::Text, parts.into_iter().map(make_text).collect()))
     }),
+    // Raises the error of a policy inside a shard.
+    scalar(&["cortex_require"], |_, args| match args[0] {
+        Datum::Bool(true) => Ok(Datum::Bool(true)),
+        _ => error(ValueErrorKind::InsufficientPrivilege, text(&args[1])?),
+    })
+    .since(13),
     scalar(&["cortex_record_field"], |_, args| {
         let place = int(&args[1])?;
         let field = record_fields(text(&args[0])?).nth(usize::try_from(place - 1).unwrap_or(0));

@@ -261,3 +261,21 @@ impl ScalarUDFImpl for MarkUdf {
         Ok(args.args.swap_remove(0))
     }
 }
+
+/// Returns true if evaluating the expression on a row reveals nothing but its result: no value can
+/// make it fail, and it has no side effect.
+pub fn is_leakproof(expr: &Expr) -> bool {
+    let is_of_row = |expr: &Expr| {
+        Ok(matches!(
+            expr,
+            Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_)
+        ))
+    };
+    let leaks = |expr: &Expr| {
+        let Expr::ScalarFunction(call) = expr else { return Ok(false) };
+        // An invalid constant argument would reveal that a row has reached the call.
+        let is_total = || !function_can_fail(&call.func, || vec![None; call.args.len()]);
+        Ok(expr.exists(is_of_row)? && !(super::runs_in_shard(&call.func) && is_total()))
+    };
+    !super::is_volatile(expr) && !expr.exists(leaks).unwrap_or(true)
+}

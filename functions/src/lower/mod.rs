@@ -54,7 +54,7 @@ mod window;
 
 pub use aggregate::{LoweredAggregate, aggregate};
 pub use cast::cast;
-pub use failing::{Mark, can_fail, can_refuse, marked, physical_can_fail, unmarked};
+pub use failing::{Mark, can_fail, can_refuse, is_leakproof, marked, physical_can_fail, unmarked};
 pub use forms::{any_of, balanced, is_distinct};
 pub use kept::kept;
 pub use keys::{comparison_key, comparison_key_argument};

@@ -168,6 +168,7 @@ impl TemporaryObjects {
                 owner: SUPERUSER,
                 home: ShardId::TEMPORARY,
                 database: below.current_database(),
+                grants: Default::default(),
             }));
         }
         let before = Arc::new(objects.over(&below));

@@ -438,7 +438,9 @@ impl CatalogTransaction {
 pub(super) fn notices_of(notices: Vec<DdlNotice>) -> Vec<Notice> {
     let of = |notice: DdlNotice| {
         let DdlNotice { code, message, detail, hint } = notice;
-        Notice { severity: "NOTICE", code, message, detail, hint }
+        // Class 01 is the class of warnings.
+        let severity = if code.starts_with("01") { "WARNING" } else { "NOTICE" };
+        Notice { severity, code, message, detail, hint }
     };
     notices.into_iter().map(of).collect()
 }

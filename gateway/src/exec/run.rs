@@ -19,6 +19,7 @@
 //! 4. The wire layer encodes the rows while the shards are still sending (`crate::encode`).
 //! 5. `sync` ends the implicit transaction. After an error, `failed` runs first and rolls it back.
 
+use super::session::privileges::hide_values;
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -151,7 +152,8 @@ impl SqlSession for Session {
         autocommit: bool,
     ) -> Result<Execution, PgError> {
         self.reclaim();
-        let execution = self.run(prepared, parameters, autocommit).await?;
+        let execution =
+            self.run(prepared, parameters, autocommit).await.map_err(|it| self.hide_values(it))?;
         await_followers(self).await?;
         Ok(execution)
     }
@@ -177,7 +179,8 @@ impl SqlSession for Session {
         self.is_implicit_block = false;
         self.take_setting_changes()?;
         let implicit = self.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
-        let mut result = if implicit { self.commit().await } else { Ok(()) };
+        let mut result =
+            if implicit { self.commit().await.map_err(|it| self.hide_values(it)) } else { Ok(()) };
         if result.is_ok() {
             result = await_followers(self).await;
         }
@@ -404,6 +407,10 @@ impl Session {
         Ok(())
     }
 
+    fn hide_values(&self, error: PgError) -> PgError {
+        hide_values(error, &self.catalog(), self.settings.current_role())
+    }
+
     /// Lets a standby's session accept writes after promotion.
     fn see_promotion(&mut self) {
         if self.settings.is_standby() && !self.gateway.store.cluster().is_standby() {
@@ -465,6 +472,7 @@ impl Session {
         parameters: Arc<[Datum]>,
         autocommit: bool,
     ) -> Result<Execution, PgError> {
+        plan.access.check(self)?;
         let types = &plan.parameters;
         match &*plan.plan {
             Plan::FastRow(fast) => run_fast_row(self, fast, &parameters),

@@ -1,5 +1,6 @@
 //! Dispatches the statements that run from their AST, and implements DISCARD, VACUUM and REINDEX.
 
+use super::session::privileges::{may_maintain, require_checkpoint};
 use std::sync::Arc;
 
 use cortex_planner::catalog::Relation;
@@ -40,7 +41,7 @@ pub(crate) async fn run_utility(
             run_maintenance(session, word, tables, schema.as_deref(), *concurrently).await
         }
         Ast::Analyze(statement) => run_analyze(session, statement).await,
-        Ast::Checkpoint => Ok(Execution::command("CHECKPOINT")),
+        Ast::Checkpoint => require_checkpoint(session).map(|()| Execution::command("CHECKPOINT")),
         Ast::LockTable(lock) => run_lock_table(session, lock).await,
         Ast::Prepare { name, types, statement } => {
             run_prepare(session, name, types, statement, parsed)
@@ -71,6 +72,8 @@ async fn run_discard(session: &mut Session, target: DiscardTarget) -> Result<Exe
                 ));
             }
             session.names().close_portals();
+            session.set("session_authorization", None, false)?;
+            session.set("role", None, false)?;
             session.settings.reset_all();
             session.names().drop_statements();
             session.functions.discard();
@@ -115,6 +118,11 @@ async fn run_maintenance(
         _ => {}
     }
     let namespace = session.namespace();
+    let authority = namespace.catalog.authority(session.settings.current_role());
+    if word == "REINDEX" && tables.is_empty() {
+        let named = schema.and_then(|it| namespace.catalog.schema_by_name(it));
+        authority.require_owner(named.map_or(session.database, |it| it.oid))?;
+    }
     for parts in tables {
         namespace.catalog.check_database_of(parts)?;
         let (schema, name) = match &parts[..] {
@@ -122,6 +130,13 @@ async fn run_maintenance(
             [schema, name] | [_, schema, name] => (Some(schema.as_str()), name),
             _ => continue,
         };
+        schema.map_or(Ok(()), |it| authority.require_usage(it))?;
+        let oid = namespace.relation_oid(schema, name);
+        match oid {
+            Some(oid) if word == "REINDEX" => authority.require_owner(oid)?,
+            Some(oid) => _ = may_maintain(session, oid, "vacuum"),
+            None => {}
+        }
         let is_index = word == "REINDEX" && namespace.index(schema, name).is_some();
         match namespace.relation(schema, name) {
             None if !is_index => {

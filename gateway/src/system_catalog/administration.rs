@@ -6,6 +6,7 @@
 //! pg_proc shows. `exec::administration` recognizes and executes calls.
 
 use cortex_planner::catalog::edit::{CORTEX, PG_CATALOG};
+use cortex_planner::catalog::security::{Authority, predefined};
 use cortex_shard_api::{Oid, SqlType, TypeMod, value::text::type_name};
 
 /// The operation of an administration function. `exec::administration` handles each variant.
@@ -633,6 +634,24 @@ impl Function {
             format!("{} {ty}{default}", argument.name)
         });
         arguments.collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Administration {
+    /// Returns true if a role may call the function.
+    pub(crate) fn is_open_to(self, authority: &Authority<'_>, reads_only: bool) -> bool {
+        match self {
+            Administration::Position | Administration::WaitForPosition => true,
+            // These check the privileges on their table.
+            Administration::CreateDistributedTable
+            | Administration::CreateReferenceTable
+            | Administration::UndistributeTable
+            | Administration::MeasureRecall => true,
+            Administration::BackupBegin | Administration::BackupRead => {
+                authority.has_attribute(|it| it.replication)
+            }
+            _ => authority.is_superuser || reads_only && authority.acts_as(predefined::MONITOR),
+        }
     }
 }
 

@@ -21,6 +21,11 @@ pub trait SessionInfo: Send + Sync + fmt::Debug {
         StatisticsCache::new(self.store().cluster().shards.clone())
     }
 
+    /// Returns the OID of the current role. The default looks `current_user` up.
+    fn current_role(&self) -> Oid {
+        self.catalog().role_by_name(&self.current_user()).map_or(Oid::INVALID, |role| role.oid)
+    }
+
     fn current_user(&self) -> String;
 
     fn session_user(&self) -> String;

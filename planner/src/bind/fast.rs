@@ -99,7 +99,7 @@ impl Binder<'_> {
     }
 
     /// The table of a FROM clause that has nothing else.
-    pub(super) fn only_table(&self, select: &Select) -> Option<(Arc<Table>, Scope)> {
+    pub(super) fn only_table(&mut self, select: &Select) -> Option<(Arc<Table>, Scope)> {
         let [from] = &select.from[..] else { return None };
         let TableFactor::Table { name, alias, args: None, sample: None, .. } = &from.relation
         else {
@@ -116,6 +116,9 @@ impl Binder<'_> {
         // The general path reports the error for an unpopulated materialized view.
         let definition = self.namespace.catalog.materialized(table.descriptor.oid);
         if definition.is_some_and(|view| !view.is_populated) {
+            return None;
+        }
+        if !self.admit_whole_table(&table, schema.as_deref()) {
             return None;
         }
         let alias = alias.as_ref().map(|alias| fold_ident(&alias.name));

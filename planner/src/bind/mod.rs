@@ -72,6 +72,9 @@ mod vectors;
 
 pub(crate) use calls::{check_orderable, stands_alone};
 
+/// Privileges and row-level security.
+pub mod security;
+
 /// Error positions.
 mod position;
 
@@ -187,6 +190,7 @@ pub struct Binder<'a> {
     pub(crate) shapes: HashMap<usize, Arc<crate::rows::Shape>>,
     /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
     pub(crate) lateral_joins: Vec<names::Joined>,
+    pub(crate) security: security::Security,
 }
 
 impl<'a> Binder<'a> {
@@ -225,6 +229,7 @@ impl<'a> Binder<'a> {
             records_shapes: false,
             shapes: HashMap::new(),
             lateral_joins: Vec::new(),
+            security: security::Security::default(),
         }
     }
 

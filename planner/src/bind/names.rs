@@ -315,6 +315,7 @@ impl Binder<'_> {
             )
             .at(position));
         }
+        self.note_read(&found);
         Ok(found.at(position))
     }
 
@@ -421,15 +422,20 @@ impl Binder<'_> {
         let (schema, table) = match names.as_slice() {
             [table] => (None, table),
             [.., schema, table] => (Some(schema.as_str()), table),
-            [] => return Ok(scope.visible.clone()),
+            [] => {
+                self.note_reads(&scope.visible);
+                return Ok(scope.visible.clone());
+            }
         };
         let position = parts.first().and_then(|first| self.position(first.span));
         if let Some(relation) = find_relation(scope, schema, table)? {
+            self.note_reads(&relation.columns);
             return Ok(relation.columns.clone());
         }
         for level in 1..=self.outer.len() {
             let outer = self.outer[self.outer.len() - level].clone();
             if let Some(relation) = find_relation(&outer, schema, table)? {
+                self.note_reads(&relation.columns);
                 let mut columns = relation.columns.clone();
                 columns.iter_mut().for_each(|column| self.raise(&mut column.expr, level));
                 return Ok(columns);

@@ -26,6 +26,8 @@ pub struct TypedExpr {
     pub position: Option<usize>,
     /// The collation at construction time. `collation()` returns the current one.
     pub(crate) collated: Collated,
+    /// Set on the columns of a scope whose use needs a privilege.
+    pub(crate) origin: Option<super::security::Origin>,
 }
 
 /// A column of one relation of one FROM clause.
@@ -224,7 +226,7 @@ impl TypedExpr {
     pub fn new(kind: Kind, ty: impl Into<TypeMod>) -> TypedExpr {
         let ty = ty.into();
         let collated = collated(&kind, ty.ty);
-        TypedExpr { kind, ty, position: None, collated }
+        TypedExpr { kind, ty, position: None, collated, origin: None }
     }
 
     pub fn literal(value: Datum, ty: SqlType) -> TypedExpr {

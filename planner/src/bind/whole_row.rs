@@ -98,10 +98,12 @@ impl Binder<'_> {
         let name = ident.map(fold_ident).unwrap_or_default();
         ident.into_iter().for_each(|ident| self.note_whole_row(ident, scope));
         if let Some(row) = scope.whole_row(&name)? {
+            self.note_read(&row);
             return Ok(row.at(position));
         }
         for level in 1..=self.outer.len() {
             if let Some(row) = self.outer[self.outer.len() - level].whole_row(&name)? {
+                self.note_read(&row);
                 return Ok(self.outer_reference(row.at(position), level));
             }
         }

@@ -31,6 +31,12 @@ impl Describer<'_> {
             Object::Relation(_) => self.relation(oid),
             Object::Column(_, position) => column(position),
             Object::Default(_, position) => format!("default value for {}", column(position)),
+            Object::Policy(_, policy) => {
+                let mut policies =
+                    catalog.tables.get(&oid).into_iter().flat_map(|it| &it.row_security.policies);
+                let name = policies.find(|it| it.oid == policy).map_or("", |it| &it.name);
+                format!("policy {name} on {}", self.relation(oid))
+            }
             Object::Rule(_) => format!("rule _RETURN on {}", self.relation(oid)),
             Object::Type(_) => format!("type {}", self.visible_type_name(oid).unwrap_or_default()),
             Object::Constraint(_, constraint) => match catalog.tables.get(&oid) {

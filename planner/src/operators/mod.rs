@@ -22,6 +22,9 @@ pub mod vector_top_k;
 /// Rows that are computed once for all readers.
 pub mod once;
 
+/// The barrier above rows that policies hide.
+pub mod barrier;
+
 /// Subqueries that run for each row.
 pub mod for_each_row;
 

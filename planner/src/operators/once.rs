@@ -161,10 +161,13 @@ impl ExtensionPlanner for OncePlanner {
         _state: &dyn Session,
         _context: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-        let (Some(node), [input]) = (node.as_any().downcast_ref::<Once>(), inputs) else {
+        let once = node.as_any().downcast_ref::<Once>();
+        let (true, [input]) =
+            (once.is_some() || node.as_any().is::<super::barrier::Barrier>(), inputs)
+        else {
             return Ok(None);
         };
-        let shared = node.name.as_ref().and_then(|name| self.shared.get(name)).cloned();
+        let shared = once.and_then(|it| self.shared.get(it.name.as_ref()?)).cloned();
         let order = input.output_ordering().filter(|_| is_sorted(input)).cloned();
         Ok(Some(Arc::new(OnceExec::new(input.clone(), shared, order))))
     }

@@ -92,7 +92,7 @@ impl Binder<'_> {
         let bound = self.bind_query_form(query, targets);
         self.mentioned = None;
         let (relational, locking) = bound?;
-        Ok(BoundQuery::new(relational, locking))
+        self.bound_query(relational, locking)
     }
 
     /// A query inside another one.
@@ -132,7 +132,12 @@ impl Binder<'_> {
         }
         let locks = !query.locks.is_empty();
         let identity = if locks { Identity::With } else { Identity::Without };
-        let mut stage = self.bind_body(&query.body, query.order_by.as_ref(), identity)?;
+        let name = |lock: &LockClause| lock.of.as_ref()?.0.last()?.as_ident().map(fold_ident);
+        let around =
+            std::mem::replace(&mut self.security.locked, query.locks.iter().map(name).collect());
+        let stage = self.bind_body(&query.body, query.order_by.as_ref(), identity);
+        self.security.locked = around;
+        let mut stage = stage?;
         if let Some(targets) = targets
             && stage.items.len() > targets.len()
         {

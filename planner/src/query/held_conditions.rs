@@ -17,6 +17,7 @@
 //! scan, all conditions move together. There `functions::condition` prevents errors on rows that
 //! another condition excludes.
 
+use crate::operators::barrier::Barrier;
 use std::{collections::HashSet, sync::Arc};
 
 use cortex_functions::lower::{Mark, can_fail, marked, runs_in_shard, unmarked};
@@ -58,7 +59,10 @@ impl OptimizerRule for HoldConditions {
         config: &dyn OptimizerConfig,
     ) -> Result<Transformed<LogicalPlan>> {
         match plan {
-            LogicalPlan::Filter(filter) => self.below_filter(filter, config),
+            LogicalPlan::Filter(filter) => match Barrier::of(&filter.input) {
+                Some(barrier) => Ok(barrier.pass(&filter)),
+                None => self.below_filter(filter, config),
+            },
             LogicalPlan::Join(join) => self.below_join(join, config),
             other => self.0.rewrite(other, config),
         }

@@ -64,7 +64,7 @@ impl Binder<'_> {
         let fields = fields.map(|field| field.as_ref().clone().with_name(self.fresh("locked")));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let (columns, shape) = (rows.columns.clone(), rows.shape.clone());
-        let query = Arc::new(BoundQuery::new(rows, locking));
+        let query = Arc::new(self.bound_query(rows, locking)?);
         let source = provider_as_source(Arc::new(LockedSubquery { query, schema }));
         let plan =
             LogicalPlanBuilder::scan(TableReference::bare(self.qualifier("locked")), source, None)

@@ -116,6 +116,9 @@ pub mod row_count;
 /// The start key of a cursor page.
 pub mod cursor_key;
 
+/// Settings and other values of the session in conditions.
+pub mod session_values;
+
 /// Pushdown of conditions that can fail.
 mod held_conditions;
 
@@ -137,6 +140,7 @@ mod equal_calls;
 /// Queries: ORDER BY, LIMIT, locking around a body.
 mod clauses;
 
+use crate::{bind::Binder, operators::barrier::without_barriers};
 use std::{collections::HashSet, sync::Arc};
 
 use cortex_functions::lower::balanced;
@@ -336,4 +340,26 @@ pub(crate) enum Identity {
     Without,
     /// FOR UPDATE, UPDATE, DELETE.
     With,
+}
+
+impl Binder<'_> {
+    /// Removes the barriers of a finished query if that is safe. Otherwise the query loses its
+    /// shape, because the row executor has no barriers.
+    fn settle_barriers(&self, mut query: BoundQuery) -> Result<BoundQuery, PlanError> {
+        if self.security.has_barriers {
+            match without_barriers(&query.plan).map_err(engine_error)? {
+                Some(plan) => query.plan = plan,
+                None => query.shape = None,
+            }
+        }
+        Ok(query)
+    }
+
+    fn bound_query(
+        &self,
+        relational: Relational,
+        locking: Vec<Locking>,
+    ) -> Result<BoundQuery, PlanError> {
+        self.settle_barriers(BoundQuery::new(relational, locking))
+    }
 }

@@ -77,7 +77,8 @@ impl Binder<'_> {
             ascending: true,
             nulls_first: false,
         });
-        let query = BoundQuery::new(self.finish(stage, None, false)?, Vec::new());
+        let relational = self.finish(stage, None, false)?;
+        let query = self.bound_query(relational, Vec::new())?;
         Ok((ReturningQuery { query, rows, types, schema }, inputs))
     }
 }

@@ -163,6 +163,9 @@ fn has_parent(child: &ScopeRelation, parent: &ScopeRelation, joined: &Joined) ->
             // A deferrable key need not hold inside a transaction.
             && !child_table.deferrable.contains_key(&key.oid)
             && !child_table.not_valid.contains(&key.oid)
+&& !child_table.triggers_disabled
+// A policy may hide the referenced row.
+&& !parent_table.row_security.is_enabled
             && key.columns.iter().all(|at| columns.get(*at).is_some_and(|column| column.not_null))
             && own.zip(key.parent_columns.iter().copied()).collect::<BTreeSet<_>>() == pairs
     })

@@ -325,6 +325,7 @@ impl Binder<'_> {
                         .at(self.position(options.wildcard_token.0.span)));
                     }
                     self.note_star(options, &scope.visible);
+                    self.note_reads(&scope.visible);
                     items.extend(star_items(scope.visible.clone()));
                 }
                 SelectItem::QualifiedWildcard(

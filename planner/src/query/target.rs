@@ -117,12 +117,21 @@ impl Binder<'_> {
         let own_alias = target.alias.filter(|_| views.is_empty());
         let mut own = self.scan_table(target.table, own_alias, None, Identity::With)?;
         let stored = own.scope.relations.pop();
-        let Some(((key, version), stored)) = stored.and_then(|it| Some((it.identity.clone()?, it)))
+        let Some(((key, version), mut stored)) =
+            stored.and_then(|it| Some((it.identity.clone()?, it)))
         else {
             return Err(PlanError::new(PlanErrorKind::Internal, "target without identity"));
         };
-        let TargetRow { scope, conditions, checks } =
+        let policies = self.target_conditions(&stored)?;
+        own.plan = self.hide_rows(own.plan, &mut stored, policies)?;
+        let TargetRow { scope, mut conditions, checks } =
             self.through_views(stored.clone(), views, target.alias)?;
+        if views.iter().any(|it| it.view.is_barrier == Some(true)) {
+            // The conditions of an outer view must not see the rows that an inner view hides.
+            for condition in std::mem::take(&mut conditions) {
+                own.plan = self.hide_rows(own.plan, &mut stored, vec![condition])?;
+            }
+        }
         let FromItem { mut plan, scope } =
             self.join_target(FromItem { scope, ..own }, target.from)?;
         let mut shape = self.shape_of_from(target.from, &scope, Some(&stored));
@@ -153,7 +162,13 @@ impl Binder<'_> {
             columns.push(OutputColumn { name: name.clone(), ty: expr.ty, source: source_of(expr) });
         }
         let plan = project(plan, projection)?;
-        Ok(BoundQuery { plan, columns, collated: Vec::new(), locking: Vec::new(), shape })
+        self.settle_barriers(BoundQuery {
+            plan,
+            columns,
+            collated: Vec::new(),
+            locking: Vec::new(),
+            shape,
+        })
     }
 }
 

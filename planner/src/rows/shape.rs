@@ -114,6 +114,10 @@ impl Binder<'_> {
                 _ => return None,
             }
         }
+        for relation in &mut shape.from {
+            let hiding = self.security.conditions.get(&relation.instance).into_iter().flatten();
+            relation.outer_on.as_mut().unwrap_or(&mut shape.filter).extend(hiding.cloned());
+        }
         shape.is_target = target.is_some();
         Some(shape)
     }

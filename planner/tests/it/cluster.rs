@@ -452,6 +452,8 @@ impl TableBuilder {
             no_inherit: Default::default(),
             index_collations: Default::default(),
             written_predicates: Default::default(),
+            grants: Default::default(),
+            row_security: Default::default(),
         })
     }
 }

@@ -104,8 +104,14 @@ impl Scope {
 pub fn namespace(tables: &Tables) -> Namespace {
     let mut catalog = Catalog::default();
     let (oid, owner) = (Oid(2200), Oid(10));
-    let public =
-        Schema { oid, name: "public".to_owned(), owner, home: ShardId(1), database: Oid(5) };
+    let public = Schema {
+        oid,
+        name: "public".to_owned(),
+        owner,
+        home: ShardId(1),
+        database: Oid(5),
+        grants: Default::default(),
+    };
     catalog.schemas.insert(oid, Arc::new(public));
     for (table, _) in tables {
         catalog.names.insert((oid, table.descriptor.name.clone()), table.descriptor.oid);

@@ -10,6 +10,8 @@ use cortex_shard_api::{
 use serde::{Deserialize, Serialize};
 use sqlparser::ast::{Expr, Query};
 
+pub mod access;
+
 pub mod cursor;
 
 mod type_name;
@@ -29,6 +31,10 @@ mod parse_index;
 mod parse_alter;
 
 mod parse_other;
+
+mod parse_access;
+
+mod parse_role;
 
 mod parse_defaults;
 
@@ -168,9 +174,9 @@ pub enum DdlCommand {
         target: CommentTarget,
         text: Option<String>,
     },
-    /// GRANT or REVOKE. Only commands without effect are accepted, because every role has superuser
-    /// privileges.
+    /// GRANT or REVOKE in the form of release 0.2. The parser returns `Access` instead.
     Grant(Grant),
+    Access(Box<access::AccessCommand>),
     /// A command in which these names began with a database.
     InDatabase {
         names: Vec<crate::database_names::DatabaseName>,
@@ -515,6 +521,8 @@ pub struct IndexColumnDefinition {
 pub struct CreateView {
     /// `local` or `cascaded` after WITH CHECK OPTION, or the value of `check_option`.
     pub check_option: Option<String>,
+    /// The other options of `WITH (...)`.
+    pub options: Vec<(String, String)>,
     pub name: QualifiedName,
     pub or_replace: bool,
     pub columns: Vec<String>,
@@ -559,7 +567,22 @@ pub struct RoleOptions {
     pub login: Option<bool>,
     /// `Some(None)`: PASSWORD NULL.
     pub password: Option<Option<String>>,
-    /// The names of unsupported options.
+    pub inherit: Option<bool>,
+    pub create_role: Option<bool>,
+    pub create_db: Option<bool>,
+    pub replication: Option<bool>,
+    pub bypass_rls: Option<bool>,
+    pub connection_limit: Option<i64>,
+    pub valid_until: Option<String>,
+    /// An obsolete option, which raises a notice.
+    pub sysid: Option<i64>,
+    /// IN ROLE
+    pub in_roles: Vec<String>,
+    /// ROLE
+    pub members: Vec<String>,
+    /// ADMIN
+    pub admins: Vec<String>,
+    /// The names of options that the planner must reject. The parser returns none.
     pub unsupported: Vec<String>,
     pub if_exists: bool,
 }
@@ -690,7 +713,11 @@ pub enum AlterAction {
     AddNotValid {
         constraint: ConstraintDefinition,
     },
-    /// An action that changes no table, such as DISABLE ROW LEVEL SECURITY.
+    /// ENABLE or DISABLE ROW LEVEL SECURITY.
+    SetRowSecurity(bool),
+    /// FORCE or NO FORCE ROW LEVEL SECURITY.
+    ForceRowSecurity(bool),
+    /// An action that changes no table, such as SET WITHOUT OIDS.
     AlreadySo,
     DropConstraint {
         name: String,
@@ -742,6 +769,7 @@ pub enum CommentTarget {
     Column(QualifiedName, String),
     Constraint(String, QualifiedName),
     DomainConstraint(String, QualifiedName),
+    Policy(String, QualifiedName),
     Type(QualifiedName),
     Schema(String),
     Role(String),
@@ -793,12 +821,8 @@ impl DdlCommand {
             DdlCommand::RenameSchema { .. } => "ALTER SCHEMA",
             DdlCommand::Truncate { .. } => "TRUNCATE TABLE",
             DdlCommand::Comment { .. } => "COMMENT",
-            DdlCommand::Grant(Grant { revoke: true, roles, .. }) if !roles.is_empty() => {
-                "REVOKE ROLE"
-            }
-            DdlCommand::Grant(Grant { roles, .. }) if !roles.is_empty() => "GRANT ROLE",
-            DdlCommand::Grant(Grant { revoke: true, .. }) => "REVOKE",
-            DdlCommand::Grant(_) => "GRANT",
+            DdlCommand::Grant(grant) => access::AccessCommand::from(grant.clone()).tag(),
+            DdlCommand::Access(command) => command.tag(),
             DdlCommand::DropAbsent { tag, .. } => tag,
             DdlCommand::Drop(drop) => match drop.kind {
                 ObjectKind::Table => "DROP TABLE",

@@ -11,8 +11,9 @@ use crate::{ParseError, ParseErrorKind, collation, ddl::TEMPORARY_SCHEMA};
 
 /// Whether a statement that begins with this word (any case) is read by `parse_ddl`.
 pub fn is_ddl(first: &str) -> bool {
-    const WORDS: [&str; 8] =
-        ["create", "alter", "drop", "truncate", "refresh", "comment", "grant", "revoke"];
+    const WORDS: [&str; 9] = [
+        "reassign", "create", "alter", "drop", "truncate", "refresh", "comment", "grant", "revoke",
+    ];
     WORDS.iter().any(|word| word.eq_ignore_ascii_case(first))
 }
 
@@ -30,7 +31,9 @@ pub fn parse_ddl(parser: &mut Parser<'_>, sql: &str) -> Result<DdlCommand, Parse
 
 impl Cursor<'_, '_> {
     fn command(&mut self) -> Parsed<DdlCommand> {
-        if self.eat("create") {
+        if let Some(command) = self.access_command()? {
+            Ok(command.into())
+        } else if self.eat("create") {
             self.create()
         } else if self.eat("drop") {
             self.drop_objects()
@@ -213,15 +216,9 @@ impl Cursor<'_, '_> {
         let name = self.qualified_name()?;
         let columns =
             if self.at_token(&Token::LParen) { self.names_in_parentheses()? } else { Vec::new() };
-        let position = self.position();
-        let mut options = if self.eat("with") { self.options()? } else { Vec::new() };
-        if let Some((other, _)) = options.iter().find(|(name, _)| name != "check_option") {
-            return Err(ParseError::unsupported(
-                format!("option \"{other}\" of views is not supported"),
-                "Leave the option out. Only check_option is supported.",
-            )
-            .at(position));
-        }
+        let given = if self.eat("with") { self.options()? } else { Vec::new() };
+        let (mut options, others): (Vec<_>, _) =
+            given.into_iter().partition(|it| it.0 == "check_option");
         self.expect("as")?;
         let (query, sql) = self.query()?;
         if self.eat("with") {
@@ -237,7 +234,8 @@ impl Cursor<'_, '_> {
             ));
         }
         let check_option = options.pop().map(|(_, level)| level);
-        let view = CreateView { check_option, name, or_replace, columns, query, sql };
+        let view =
+            CreateView { check_option, options: others, name, or_replace, columns, query, sql };
         Ok(DdlCommand::CreateView(Box::new(view)))
     }
 
@@ -303,8 +301,8 @@ impl Cursor<'_, '_> {
             DdlCommand::CreateTable(table) if table.as_query.is_none() => Ok(command),
             DdlCommand::CreateView(_)
             | DdlCommand::CreateIndex(_)
-            | DdlCommand::CreateSequence { .. }
-            | DdlCommand::Grant(_) => Ok(command),
+            | DdlCommand::CreateSequence { .. } => Ok(command),
+            DdlCommand::Access(_) if command.tag() == "GRANT" => Ok(command),
             _ => Err(unexpected),
         }
     }
@@ -334,12 +332,11 @@ impl Cursor<'_, '_> {
 
     /// Scripts begin by dropping what an earlier run may have left.
     fn drop_absent(&mut self) -> Parsed<DdlCommand> {
-        const TAGS: [&str; 12] = [
+        const TAGS: [&str; 11] = [
             "DROP AGGREGATE",
             "DROP EVENT TRIGGER",
             "DROP FOREIGN TABLE",
             "DROP FUNCTION",
-            "DROP POLICY",
             "DROP PROCEDURE",
             "DROP PUBLICATION",
             "DROP ROUTINE",
@@ -413,13 +410,12 @@ fn instead_of(word: &str) -> &'static str {
         "trigger" | "constraint" | "rule" | "event" => {
             "Use a default or a generated column, or send the statements from the application."
         }
-        "policy" => "Put the condition into the statements, or into a view.",
+
         "collation" => "SELECT collname FROM pg_collation lists the available collations.",
         "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
         "publication" | "subscription" => "cortex.add_replica() gives a shard a follower.",
         "tablespace" => "Each process keeps its data in its --data-dir.",
-        "default" => "Omit the statement: every role has all privileges.",
-        "owned" => "Drop the objects by their names, or their schema with CASCADE.",
+
         _ => "CortexDB supports tables, indexes, views, sequences, enum types and domains.",
     }
 }

@@ -155,12 +155,20 @@ impl Cursor<'_, '_> {
                 return Ok(AlterAction::SetLogged(is_logged));
             }
         }
-        const ALREADY_SO: [&str; 6] = [
+        for (word, action) in [
+            ("enable", AlterAction::SetRowSecurity(true)),
+            ("disable", AlterAction::SetRowSecurity(false)),
+            ("force", AlterAction::ForceRowSecurity(true)),
+            ("no force", AlterAction::ForceRowSecurity(false)),
+        ] {
+            if self.eat(&format!("{word} row level security")) {
+                return Ok(action);
+            }
+        }
+        const ALREADY_SO: [&str; 4] = [
             "set without cluster",
             "set without oids",
             "set tablespace pg_default",
-            "disable row level security",
-            "no force row level security",
             "replica identity default",
         ];
         if ALREADY_SO.iter().any(|words| self.eat(words)) {

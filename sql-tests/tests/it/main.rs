@@ -34,6 +34,7 @@ mod packages;
 mod passwords;
 mod portals;
 mod precedence;
+mod privileges;
 mod process;
 mod released;
 mod released_paths;

@@ -179,9 +179,9 @@ impl AdministrationPlan {
             result: result.clone(),
         });
         let namespace = Namespace { system, ..binder.namespace.clone() };
-        let parameters = std::mem::take(&mut binder.parameters);
-        let mut over = Binder::new(&namespace, binder.settings, binder.sql.clone(), parameters);
+        let mut over = binder.with_namespace(&namespace);
         let bound = over.bind_query(&query);
+        binder.require(over.take_requirements());
         binder.parameters = over.parameters;
         Ok(AdministrationPlan { function, arguments, query: QueryPlan::new(bound?), result })
     }

@@ -28,6 +28,7 @@ mod recall;
 mod backup;
 
 use cortex_functions::scalar;
+
 use cortex_shard_api::{Datum, MoveId, Oid, ShardId, SqlType, client::Row, ids::NodeId};
 
 use self::{
@@ -86,20 +87,21 @@ fn check_may_administrate(session: &Session, function: &Function) -> Result<(), 
         )
         .with_hint("Call it outside a transaction block: it cannot be rolled back."));
     }
-    if function.reads_only {
-        return Ok(());
-    }
-    if function.id != Administration::EndStandby {
+    if !function.reads_only && function.id != Administration::EndStandby {
         session.refuse_in_read_only(&format!("{name}()"))?;
     }
-    if session.catalog().role_by_name(session.functions.user()).is_some_and(|role| role.superuser) {
+    let catalog = session.catalog();
+    let authority = catalog.authority(session.settings.current_role());
+    if function.id.is_open_to(&authority, function.reads_only) {
         return Ok(());
     }
     Err(PgError::new(
         SqlState::INSUFFICIENT_PRIVILEGE,
         format!("permission denied for function {}", function.name),
     )
-    .with_hint("Connect as a superuser to administer or back up the cluster."))
+    .with_hint(
+        "Connect as a superuser. Backups also accept REPLICATION, and checks accept pg_monitor.",
+    ))
 }
 
 async fn call_administration(

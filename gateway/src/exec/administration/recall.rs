@@ -59,6 +59,11 @@ pub(super) async fn measure_recall(
             format!("column \"{column}\" of relation \"{name}\" does not exist"),
         ));
     };
+    if !catalog.authority(session.settings.current_role()).sees_all(table, Some(position)) {
+        let message = format!("permission denied for table {}", table.descriptor.name);
+        return Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, message)
+            .with_hint("measure_recall() needs SELECT on the column in all rows."));
+    }
     let mut rows = Vec::new();
     for (index, descriptor) in table.descriptor.indexes.iter().enumerate() {
         let mut used = BTreeSet::new();

@@ -71,6 +71,7 @@ pub(super) async fn copy_from(
     session.ensure_transaction().next_mark();
     share_table(session, &table.descriptor, false).await?;
     let catalog = session.catalog();
+    session.functions.begin_write(table.descriptor.oid);
     let related = related(&catalog, table);
     let run = WriteRun {
         table: written_as(session, table),
@@ -144,7 +145,10 @@ impl Sink {
                 continue;
             }
             self.rows += 1;
-            sender.push(&mut scope, &self.run, row).await?;
+            sender
+                .push(&mut scope, &self.run, row)
+                .await
+                .map_err(|it| self.functions.hide_values(it))?;
         }
         Ok(())
     }
@@ -167,7 +171,11 @@ impl CopySink for Sink {
         let Some(sender) = self.sender.take() else {
             return Err(PgError::internal("COPY ended twice"));
         };
-        match sender.finish(&mut self.lent.scope(), &self.run).await? {
+        match sender
+            .finish(&mut self.lent.scope(), &self.run)
+            .await
+            .map_err(|it| self.functions.hide_values(it))?
+        {
             Attempt::Done(_) => Ok(self.rows),
             Attempt::Retry => Err(PgError::internal("unexpected retry request during COPY")),
         }

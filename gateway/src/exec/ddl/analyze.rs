@@ -1,5 +1,6 @@
 //! ANALYZE and VACUUM ANALYZE: every shard of a table reads a new sample (docs/statistics.md).
 
+use crate::exec::session::privileges::may_maintain;
 use std::sync::Arc;
 
 use cortex_planner::catalog::{Namespace, Relation};
@@ -26,6 +27,9 @@ pub(crate) async fn run_analyze(
     if statement.tables.is_empty() {
         tables.extend(namespace.catalog.tables.values().map(|it| it.descriptor.clone()));
     }
+    tables.retain(|table| {
+        may_maintain(session, table.oid, if statement.is_vacuum { "vacuum" } else { "analyze" })
+    });
     for table in tables {
         let (name, refreshed) =
             (&table.name, session.gateway.statistics.refresh(&table, true).await);

@@ -3,15 +3,13 @@
 //!
 //! `cortex_cluster::catalog::databases` changes the catalog.
 
+use cortex_cluster::catalog::databases::authorize;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use cortex_planner::{
-    bind::ddl::DatabaseCommand,
-    catalog::edit::{DATABASE, SUPERUSER},
-};
+use cortex_planner::{bind::ddl::DatabaseCommand, catalog::edit::DATABASE};
 use cortex_shard_api::Oid;
 
 use crate::{
@@ -34,13 +32,15 @@ pub(crate) async fn change_databases(
         let message = format!("{tag} cannot run inside a transaction block");
         return Err(PgError::new(SqlState::ACTIVE_SQL_TRANSACTION, message));
     }
+    let role = session.settings.current_role();
+    // The check must precede FORCE, which terminates sessions.
+    authorize(&session.gateway.catalog(), command, role)?;
     match command {
         DatabaseCommand::Drop { name, force, .. } => await_unused(session, name, *force).await,
         DatabaseCommand::Rename { name, .. } => await_unused(session, name, false).await,
         DatabaseCommand::Create { .. } | DatabaseCommand::Owner { .. } => {}
     }
-    let catalog = session.shared_catalog();
-    let role = catalog.role_by_name(session.functions.user()).map_or(SUPERUSER, |role| role.oid);
+
     let in_use = |database| sessions_in(&session.gateway, database).len();
     session.gateway.store.change_databases(command, session.database, role, in_use).await?;
     if let DatabaseCommand::Create { options, .. } = command {
@@ -67,7 +67,9 @@ async fn await_unused(session: &Session, name: &str, force: bool) {
         }
         if force && let Some(connections) = session.gateway.connections() {
             for process_id in sessions {
-                connections.terminate(process_id);
+                if session.gateway.may_signal(session.settings.current_role(), process_id) {
+                    connections.terminate(process_id);
+                }
             }
         }
         tokio::time::sleep(LEAVE_STEP).await;

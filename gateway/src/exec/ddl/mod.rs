@@ -125,7 +125,17 @@ async fn run_ddl(
             return Err(PgError::internal("the materialized view is not in the catalog"));
         };
         let query = parse::parse_stored_query(&view.sql)?;
-        fill_table(session, view.oid, &query, &Arc::from(view.sql.as_str()), true).await?;
+        // The query runs as the owner, who has chosen what it calls. An error or a cancellation
+        // rolls the transaction back, and with it the role.
+        let (mark, catalog) = (session.settings.mark(), session.catalog());
+        session.settings.confine_to(&catalog, view.owner);
+        session.sync_settings();
+        let filled =
+            fill_table(session, view.oid, &query, &Arc::from(view.sql.as_str()), true).await;
+        session.functions.take_changes();
+        session.settings.return_to(mark);
+        session.sync_settings();
+        filled?;
     }
     if matches!(command, DdlCommand::CreateIndex(_)) {
         session.ensure_transaction().created_index = outcome.created;
@@ -195,7 +205,11 @@ fn with_query_columns(
     let settings = session.eval_context().settings;
     let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
     binder.describes_only = true;
+    binder.enforce(session.settings.principal());
     let (bound, domains) = binder.bind_query_with_domains(&query.query)?;
+    if query.with_data {
+        binder.take_requirements().check(&namespace.catalog)?;
+    }
     let columns = bound.columns.into_iter().map(|column| (column.name, column.ty));
     let columns: Vec<_> = columns.collect();
     let collations = derived_collations(&columns, &bound.collated, |name, ty| {
@@ -258,14 +272,17 @@ pub(crate) async fn change_schema(
     };
     let binder = StatementBinder { settings: &eval.settings };
     let setting = |name: &str| session.settings.get(name).unwrap_or_default();
-    let role = catalog.role_by_name(session.functions.user()).map_or(Oid::INVALID, |role| role.oid);
+    let whole_catalog = session.gateway.catalog();
     let environment = DdlEnvironment {
         search_path: &namespace.search_path,
         keyspace: &namespace.keyspace,
         system: &namespace.system,
         binder: &binder,
         eval: &eval,
-        current_role: role,
+        current_role: session.settings.current_role(),
+        session_role: session.settings.session_role(),
+        creates_superusers: session.settings.is_on("cortex.create_superusers"),
+        whole_catalog: &whole_catalog,
         shards: &shards,
         version: session.gateway.store.cluster().members().version,
         default_shard_by: match setting("cortex.default_shard_by").as_str() {
@@ -313,13 +330,16 @@ async fn fill_table(
     let settings = session.eval_context().settings;
     let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
     binder.is_stored_query = is_stored_query;
+    binder.enforce(session.settings.principal());
     let bound = binder.bind_query(query)?;
+    binder.take_requirements().check(&namespace.catalog)?;
     let row = bound.columns.iter().enumerate();
     let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });
     let insert = BoundInsert {
         table,
         source: InsertSource::Query { row: row.collect(), query: Box::new(bound) },
         on_conflict: BoundConflict::Fail,
+        policy_check: None,
         returning: None,
     };
     let written = run_write(

@@ -2,6 +2,8 @@
 
 pub(crate) mod prepare;
 
+pub(crate) mod access;
+
 pub(crate) mod plan;
 
 pub(crate) mod prepared;

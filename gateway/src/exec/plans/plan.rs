@@ -1,5 +1,6 @@
 //! The plan of a statement that is bound to the catalog. Parse creates it, and Execute runs it.
 
+use cortex_planner::bind::security::Principal;
 use std::{
     collections::BTreeSet,
     sync::{Arc, OnceLock},
@@ -67,6 +68,8 @@ pub(crate) struct QueryPlan {
     pub costed: Option<CostedPlans>,
     pub columns: Arc<[OutputColumn]>,
     tables_read: OnceLock<BTreeSet<Oid>>,
+    /// Whether `optimized` has conditions with values of the session.
+    pub has_session_values: OnceLock<bool>,
 }
 
 impl QueryPlan {
@@ -81,6 +84,7 @@ impl QueryPlan {
             bound,
             optimized: OnceLock::new(),
             tables_read: OnceLock::new(),
+            has_session_values: OnceLock::new(),
         }
     }
 
@@ -120,13 +124,19 @@ pub(crate) struct SpareQuery {
     /// The catalog that the statement was described with. A later change is detected when the query
     /// runs.
     pub catalog: Arc<Catalog>,
+    principal: Principal,
     plan: OnceLock<Box<QueryPlan>>,
 }
 
 impl SpareQuery {
     /// Creates an unbound fallback query.
-    pub fn new(sql: Arc<str>, query: &Query, catalog: Arc<Catalog>) -> SpareQuery {
-        SpareQuery { sql, query: query.clone(), catalog, plan: OnceLock::new() }
+    pub fn new(
+        sql: Arc<str>,
+        query: &Query,
+        catalog: Arc<Catalog>,
+        principal: Principal,
+    ) -> SpareQuery {
+        SpareQuery { sql, query: query.clone(), catalog, principal, plan: OnceLock::new() }
     }
 
     /// Returns the query if it is already bound.
@@ -145,6 +155,7 @@ impl SpareQuery {
         let types = types.iter().map(|ty| Some(*ty)).collect();
         let mut binder = Binder::new(namespace, settings, self.sql.clone(), types);
         binder.uses_vector_indexes = false;
+        binder.enforce(self.principal);
         let plan = Box::new(QueryPlan::new(binder.bind_query(&self.query)?));
         Ok(self.plan.get_or_init(|| plan))
     }
@@ -194,6 +205,8 @@ pub(crate) struct PreparedPlan {
     pub in_ddl: bool,
     pub search_path: Arc<[String]>,
     pub keyspace: String,
+    pub principal: Principal,
+    pub access: super::access::Access,
 }
 
 impl Plan {

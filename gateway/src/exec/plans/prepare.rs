@@ -2,13 +2,15 @@
 //!
 //! `cortex_planner` resolves the names and types.
 
+use super::access::Access;
+use cortex_planner::bind::security::Principal;
 use std::sync::Arc;
 
 use cortex_limits::guard;
 use cortex_planner::{
     PlanError, PlanErrorKind,
     bind::{Binder, OutputColumn, write::is_write},
-    catalog::{Catalog, Namespace},
+    catalog::Namespace,
     cortexql::{self, Context, Lowered},
 };
 use cortex_shard_api::{SqlType, TypeMod};
@@ -32,8 +34,8 @@ use crate::{
     statement::Prepared,
 };
 
-/// A plan, and the types of its parameters.
-type Bound = (Plan, Vec<SqlType>);
+/// A plan, the types of its parameters, and the result of its privilege check.
+type Bound = (Plan, Vec<SqlType>, Access);
 
 /// Binds a statement against the current catalog.
 pub(crate) fn prepare_now(
@@ -82,6 +84,7 @@ pub(crate) fn is_current(session: &Session, plan: &PreparedPlan) -> bool {
         && plan.temporary == session.temporary.generation()
         && plan.search_path == *session.settings.search_path()
         && plan.keyspace == session.settings.keyspace()
+        && plan.principal == session.settings.principal()
 }
 
 fn bind(
@@ -102,24 +105,25 @@ fn bind_plan(
     parameters: Vec<Option<SqlType>>,
 ) -> Result<PreparedPlan, PgError> {
     let catalog = session.statement_catalog();
-    let (plan, parameters) = match ast {
+    let (plan, parameters, access) = match ast {
         Ast::Sql(statement) => {
             let namespace = session.namespace_of(&catalog);
             bind_sql(session, &namespace, &parsed.sql, statement, parameters)?
         }
         Ast::CortexQl(statement) => bind_cortexql(session, &parsed.sql, statement, parameters)?,
-        Ast::Ddl(command) => (Plan::Ddl(vec![(**command).clone()]), Vec::new()),
+        Ast::Ddl(command) => (Plan::Ddl(vec![(**command).clone()]), Vec::new(), Access::default()),
         Ast::Explain { statement, .. } => {
             let inner = bind_plan(session, parsed, statement, parameters)?;
-            let parameters = inner.parameters.clone();
-            (Plan::Explain(Box::new(inner)), parameters)
+            let (parameters, access) = (inner.parameters.clone(), inner.access.clone());
+            (Plan::Explain(Box::new(inner)), parameters, access)
         }
         Ast::DeclareCursor { .. } => {
             let query = bind_declared(session, ast, parameters)?;
             let parameters = query.parameters.clone();
-            (Plan::Declare(query), parameters)
+            // The query is checked when it runs.
+            (Plan::Declare(query), parameters, Access::default())
         }
-        _ => (Plan::Utility, Vec::new()),
+        _ => (Plan::Utility, Vec::new(), Access::default()),
     };
     Ok(PreparedPlan {
         parsed: parsed.clone(),
@@ -130,6 +134,8 @@ fn bind_plan(
         in_ddl: session.ddl.is_some(),
         search_path: session.settings.search_path().clone(),
         keyspace: session.settings.keyspace().to_owned(),
+        principal: session.settings.principal(),
+        access,
     })
 }
 
@@ -149,6 +155,7 @@ fn bind_sql(
     let fast_path = session.settings.fast_path();
     let settings = session.eval_context().settings;
     let mut binder = Binder::new(namespace, &settings, sql.clone(), parameters);
+    binder.enforce(session.settings.principal());
     binder.allows_views = session.settings.allows_views();
     binder.records_shapes = session.settings.row_executor() != RowExecutor::Off;
     let plan = match statement {
@@ -160,7 +167,7 @@ fn bind_sql(
         }
         Statement::Query(query) => {
             let fast = if fast_path {
-                bind_fast(&mut binder, sql, query, &namespace.catalog)
+                bind_fast(&mut binder, sql, query, session.settings.principal())
             } else {
                 None
             };
@@ -182,8 +189,11 @@ fn bind_sql(
             .into());
         }
     };
-    let types = binder.parameter_types();
-    Ok((plan, types))
+    Ok((
+        plan,
+        binder.parameter_types(),
+        Access::new(binder.take_requirements(), &namespace.catalog),
+    ))
 }
 
 /// Lowers a CortexQL statement to SQL and binds the result.
@@ -198,14 +208,15 @@ fn bind_cortexql(
     let context = Context { namespace: &namespace, keyspace, parameters: &parameters, source };
     Ok(match cortexql::lower(parsed, &context)? {
         Lowered::Sql(statement) => {
-            let (mut plan, types) = bind_sql(session, &namespace, source, &statement, parameters)?;
+            let (mut plan, types, access) =
+                bind_sql(session, &namespace, source, &statement, parameters)?;
             if let Plan::Write(write) = &mut plan {
                 write.verb = cortexql::verb(&parsed.statement.node);
             }
-            (plan, types)
+            (plan, types, access)
         }
-        Lowered::Ddl(commands) => (Plan::Ddl(commands), Vec::new()),
-        Lowered::Use(keyspace) => (Plan::Use(keyspace), Vec::new()),
+        Lowered::Ddl(commands) => (Plan::Ddl(commands), Vec::new(), Access::default()),
+        Lowered::Use(keyspace) => (Plan::Use(keyspace), Vec::new(), Access::default()),
     })
 }
 
@@ -227,7 +238,7 @@ fn bind_declared(
 /// Binds the query of COPY (query) TO.
 pub(crate) fn bind_copied(session: &Session, sql: &Arc<str>, query: &Ast) -> Result<Plan, PgError> {
     session.look_at_catalog();
-    let (plan, parameters) = match query {
+    let (plan, parameters, access) = match query {
         Ast::Sql(statement) => {
             let namespace = session.namespace_of(&session.statement_catalog());
             guard(|| bind_sql(session, &namespace, sql, statement, Vec::new()))??
@@ -240,6 +251,7 @@ pub(crate) fn bind_copied(session: &Session, sql: &Arc<str>, query: &Ast) -> Res
             PlanError::new(PlanErrorKind::UndefinedParameter, "there is no parameter $1").into()
         );
     }
+    access.check(session)?;
     Ok(plan)
 }
 
@@ -308,7 +320,7 @@ fn bind_fast(
     binder: &mut Binder<'_>,
     sql: &Arc<str>,
     query: &Query,
-    catalog: &Arc<Catalog>,
+    principal: Principal,
 ) -> Option<Plan> {
     if let Some(row) = binder.bind_fast_row(query) {
         return Some(Plan::FastRow(row));
@@ -317,6 +329,6 @@ fn bind_fast(
         return Some(Plan::FastSelect(select));
     }
     let fast = binder.bind_fast_search(query)?;
-    let sorted = SpareQuery::new(sql.clone(), query, catalog.clone());
+    let sorted = SpareQuery::new(sql.clone(), query, binder.namespace.catalog.clone(), principal);
     Some(Plan::FastSearch(Box::new(SearchPlan { fast, sorted })))
 }

@@ -4,6 +4,7 @@
 //! `BATCHES_AHEAD` batches connects them, so a slow client applies backpressure to the shards and a
 //! dropped stream stops them.
 
+use cortex_planner::query::session_values::{compute_session_values, has_session_values};
 use std::{
     collections::BTreeSet,
     future::Future,
@@ -343,10 +344,12 @@ async fn plan_query(
             query.optimized.get_or_init(|| plan).clone()
         }
     };
-    let bound = if parameters.is_empty() {
-        optimized
-    } else {
-        with_parameters(run, optimized, types, parameters)?
+    let asks_session = *query
+        .has_session_values
+        .get_or_init(|| !query.tables_read().is_empty() && has_session_values(&optimized));
+    let bound = match parameters.is_empty() && !asks_session {
+        true => optimized,
+        false => with_parameters(run, optimized, types, parameters, asks_session)?,
     };
     let bound = compute_row_counts(bound, RowCounts::All, &run.state)?;
     let budget = run.monitor.budget();
@@ -370,6 +373,7 @@ fn with_parameters(
     plan: LogicalPlan,
     types: &[SqlType],
     parameters: &[Datum],
+    asks_session: bool,
 ) -> Result<LogicalPlan, PgError> {
     let values = param_values(parameters, types)?;
     let plan = plan.replace_params_with_values(&ParamValues::from(values)).map_err(query_error)?;
@@ -378,6 +382,7 @@ fn with_parameters(
     if tables_read(&plan).is_empty() {
         return Ok(plan);
     }
+    let plan = if asks_session { compute_session_values(plan, &run.state)? } else { plan };
     optimize(plan, &run.state).map_err(query_error)
 }
 

@@ -1,6 +1,7 @@
 //! SQL functions about sessions: cancelling and terminating backends, connection details, and the
 //! current transaction and statement.
 
+use crate::system_catalog::session_info::SessionInfo;
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -51,6 +52,12 @@ impl SessionHandle {
             "pg_postmaster_start_time" => Ok(Datum::Timestamptz(gateway.started_micros)),
             "pg_conf_load_time" => {
                 Ok(Datum::Timestamptz(control::reloaded_micros().max(gateway.started_micros)))
+            }
+            "pg_reload_conf" if !self.catalog().is_superuser(self.current_role()) => {
+                Err(ValueError::new(
+                    ValueErrorKind::InsufficientPrivilege,
+                    "permission denied for function pg_reload_conf",
+                ))
             }
             "pg_reload_conf" => {
                 let reloaded = in_place(control::reload);
@@ -161,6 +168,25 @@ impl SessionHandle {
 
     /// Signals a session of any gateway, and returns whether it exists.
     fn signal(&self, process_id: i32, kind: SignalKind) -> Result<bool, ValueError> {
+        let role = self.current_role();
+        if matches!(kind, SignalKind::Cancel | SignalKind::Terminate)
+            && !self.catalog().is_superuser(role)
+            && !self.signal(process_id, SignalKind::IsOpenTo(role.0))?
+        {
+            if !self.signal(process_id, SignalKind::Probe)? {
+                return Ok(false);
+            }
+            let action = if matches!(kind, SignalKind::Cancel) {
+                "query is being canceled"
+            } else {
+                "process is being terminated"
+            };
+            let message = format!(
+                "must be a member of the role whose {action} or member of pg_signal_backend"
+            );
+            return Err(ValueError::new(ValueErrorKind::InsufficientPrivilege, message)
+                .with_hint("Only a superuser can signal the session of a superuser."));
+        }
         let gateway = self.gateway.clone();
         let sent = async move { gateway.signal(BackendSignal { process_id, kind }).await };
         let found = wait_for(sent, None, &Stop::default()).unwrap_or(Ok(false));

@@ -4,6 +4,8 @@
 //! settings, the last sequence values, and the session's immutable properties.
 //! `crate::system_catalog` has the functions that need only the catalog.
 
+use crate::error::SqlState;
+use cortex_planner::catalog::security::Privileges;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
@@ -59,6 +61,8 @@ struct State {
     notices: Vec<Notice>,
     /// The transaction's snapshot, if all its statements share one.
     snapshot: Weak<Snapshot>,
+    /// The table that the running statement writes.
+    written: Option<Oid>,
 }
 
 impl SessionHandle {
@@ -80,6 +84,7 @@ impl SessionHandle {
             changes: Vec::new(),
             notices: Vec::new(),
             snapshot: Weak::new(),
+            written: None,
         };
         SessionHandle {
             gateway,
@@ -101,9 +106,40 @@ impl SessionHandle {
         self.running.lock()
     }
 
-    /// Returns the session user.
-    pub fn user(&self) -> &str {
-        &self.user
+    /// Lets the running statement use the sequences of the identity columns of a table.
+    pub fn begin_write(&self, table: Oid) {
+        self.state().written = Some(table);
+    }
+
+    pub fn hide_values(&self, error: PgError) -> PgError {
+        let state = self.state();
+        super::privileges::hide_values(error, &state.catalog, state.settings.current_role())
+    }
+
+    /// Fails with 42501 if the role may not call a function on a sequence.
+    pub(crate) fn check_sequence_privilege(
+        &self,
+        function: &str,
+        sequence: Oid,
+    ) -> Result<(), ValueError> {
+        let any_of = match function {
+            "nextval" => Privileges::USAGE | Privileges::UPDATE,
+            "setval" => Privileges::UPDATE,
+            "cortex_sequence_state" => Privileges::SELECT,
+            _ => Privileges::USAGE | Privileges::SELECT,
+        };
+        let state = self.state();
+        let Some(found) = state.catalog.sequences.get(&sequence) else { return Ok(()) };
+        let is_identity = |(table, column): (Oid, usize)| {
+            let table = state.catalog.tables.get(&table).filter(|_| state.written == Some(table));
+            table.and_then(|it| it.columns.get(column)).is_some_and(|it| it.identity.is_some())
+        };
+        match state.catalog.authority(state.settings.current_role()).require(sequence, any_of) {
+            Err(error) if function != "nextval" || !found.owned_by.is_some_and(is_identity) => {
+                Err(ValueError::new(ValueErrorKind::InsufficientPrivilege, error.message))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Queues a function's notice for the client.
@@ -140,7 +176,8 @@ impl SessionHandle {
 
     /// Sets the catalog that functions use.
     pub fn set_catalog(&self, catalog: Arc<Catalog>) {
-        self.state().catalog = catalog;
+        let mut state = self.state();
+        (state.catalog, state.written) = (catalog, None);
     }
 
     /// The relations of pg_catalog and information_schema over a version of the catalog.
@@ -216,10 +253,19 @@ impl SessionFunctions for SessionHandle {
         args: &[Datum],
         stop: &Stop,
     ) -> Result<Datum, ValueError> {
-        if let (Some((name @ ("nextval" | "setval"), _)), Some(Datum::Oid(sequence))) =
-            (signature.split_once('('), args.first())
-        {
-            self.check_sequence_write(name, Oid(*sequence))?;
+        match (signature.split_once('(').map_or(signature, |it| it.0), args.first()) {
+            (name @ ("nextval" | "setval"), Some(Datum::Oid(sequence))) => {
+                self.check_sequence_privilege(name, Oid(*sequence))?;
+                self.check_sequence_write(name, Oid(*sequence))?;
+            }
+            (
+                name @ ("currval" | "pg_sequence_last_value" | "cortex_sequence_state"),
+                Some(Datum::Oid(sequence)),
+            ) => self.check_sequence_privilege(name, Oid(*sequence))?,
+            ("lastval", _) => self
+                .last_sequence()
+                .map_or(Ok(()), |it| self.check_sequence_privilege("lastval", it))?,
+            _ => {}
         }
         let lock_timeout = || self.state().settings.lock_timeout();
         advisory::call(&self.advisory, self.database, lock_timeout, signature, args, stop)
@@ -240,16 +286,29 @@ impl SessionInfo for SessionHandle {
         self.gateway.statistics.clone()
     }
 
+    fn current_role(&self) -> Oid {
+        self.state().settings.current_role()
+    }
+
     fn current_user(&self) -> String {
-        self.user.clone()
+        let state = self.state();
+        state
+            .catalog
+            .role(state.settings.current_role())
+            .map_or_else(|| state.settings.current_user(), |it| it.name.clone())
     }
 
     fn session_user(&self) -> String {
-        self.user.clone()
+        let state = self.state();
+        state.catalog.role(state.settings.session_role()).map_or(&self.user, |it| &it.name).clone()
     }
 
     fn search_path(&self) -> Vec<String> {
-        self.state().settings.search_path().to_vec()
+        let state = self.state();
+        state
+            .catalog
+            .authority(state.settings.current_role())
+            .usable_schemas(state.settings.search_path())
     }
 
     fn temporary_schema_position(&self) -> Option<usize> {
@@ -270,9 +329,15 @@ impl SessionInfo for SessionHandle {
 
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String, ValueError> {
         let mut state = self.state();
-        let set = state.settings.set(name, Some(value), local);
-        set.map_err(|error| {
-            ValueError::new(ValueErrorKind::InvalidParameter, error.message.clone())
+        let catalog = state.catalog.clone();
+        state.settings.set_in(&catalog, name, Some(value), local).map_err(|error| {
+            let is_denied = error.code == SqlState::INSUFFICIENT_PRIVILEGE;
+            let kind = if is_denied {
+                ValueErrorKind::InsufficientPrivilege
+            } else {
+                ValueErrorKind::InvalidParameter
+            };
+            ValueError::new(kind, error.message.clone())
         })?;
         state.changes.push((name.to_owned(), value.to_owned(), local));
         Ok(state.settings.get(name).unwrap_or_default())

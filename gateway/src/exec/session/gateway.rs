@@ -1,12 +1,10 @@
 //! The service that the wire layer calls: checks logins and opens a session for each connection.
 
+use crate::wire::auth::scram_verifier;
+use cortex_cluster::clock::now_micros;
+use cortex_planner::catalog::{Catalog, Role, security::Privileges};
 use std::sync::Arc;
-
-use async_trait::async_trait;
-use cortex_shard_api::{
-    Oid,
-    backend::{BackendSignal, SignalKind},
-};
+use std::sync::LazyLock;
 
 use super::Session;
 pub use super::shared::Gateway;
@@ -15,6 +13,8 @@ use crate::{
     exec::settings::Settings,
     statement::{Connections, LoginRole, SqlService, SqlSession},
 };
+use async_trait::async_trait;
+use cortex_shard_api::backend::{BackendSignal, SignalKind};
 
 /// The default database, which always exists.
 pub const DATABASE: &str = "postgres";
@@ -40,16 +40,24 @@ impl SqlService for Service {
         }
     }
 
-    /// Every role is a superuser so far, so only the bootstrap role may use the reserved
-    /// connections.
     fn may_use_reserve(&self, user: &str) -> bool {
-        user == "postgres"
+        self.0.catalog().role_by_name(user).is_some_and(|role| role.superuser)
+    }
+
+    fn is_member(&self, user: &str, group: &str) -> bool {
+        let catalog = self.0.catalog();
+        let roles = catalog.role_by_name(user).zip(catalog.role_by_name(group));
+        // Being a superuser does not count, as in PostgreSQL's login rules.
+        roles.is_some_and(|(user, group)| catalog.memberships(user.oid, false).contains(&group.oid))
     }
 
     fn login(&self, user: &str) -> Option<LoginRole> {
         let catalog = self.0.catalog();
-        let role = catalog.role_by_name(user).filter(|role| role.can_login)?;
-        Some(LoginRole { password: role.password.clone() })
+        let role = catalog.role_by_name(user)?;
+        let has_expired = role.attributes().valid_until.is_some_and(|until| until < now_micros());
+        let password =
+            role.password.as_ref().map(|it| if has_expired { EXPIRED.clone() } else { it.clone() });
+        Some(LoginRole { password })
     }
 
     async fn open(
@@ -68,8 +76,8 @@ impl SqlService for Service {
             .with_hint(format!("Connect to \"{DATABASE}\" and run CREATE DATABASE.")));
         };
         let catalog = self.0.catalog_of(database);
-        let role = catalog.role_by_name(user).map_or(Oid::INVALID, |role| role.oid);
-        let mut settings = Settings::over(user, catalog.defaults_of(role), options)?;
+        let role = admitted_role(&catalog, user)?;
+        let mut settings = Settings::for_login(&catalog, role, options)?;
         let (collate, ctype) = whole.database_locale(database);
         settings.tell("lc_collate", collate.to_owned());
         settings.tell("lc_ctype", ctype.to_owned());
@@ -81,6 +89,42 @@ impl SqlService for Service {
         if self.0.store.cluster().is_standby() {
             settings.stand_by();
         }
-        Ok(Box::new(Session::new(self.0.clone(), user, database, process_id, settings)))
+        // The session registers itself first, so that concurrent logins count each other.
+        let session = Session::new(self.0.clone(), user, database, process_id, settings);
+        if let Ok(limit) = usize::try_from(role.attributes().connection_limit)
+            && !role.superuser
+            && self.0.activities.list().iter().filter(|it| it.user == user).count() > limit
+        {
+            return Err(PgError::fatal(
+                SqlState::TOO_MANY_CONNECTIONS,
+                format!("too many connections for role \"{user}\""),
+            ));
+        }
+        Ok(Box::new(session))
     }
+}
+
+/// The verifier of a random password. It stands for a password that has expired.
+static EXPIRED: LazyLock<String> =
+    LazyLock::new(|| scram_verifier(&rand::random::<u128>().to_string()));
+
+/// Returns an authenticated role if it may use the database of the catalog.
+fn admitted_role<'c>(catalog: &'c Catalog, user: &str) -> Result<&'c Role, PgError> {
+    let refused = |problem: &str| {
+        PgError::fatal(SqlState::INVALID_AUTHORIZATION, format!("role \"{user}\" {problem}"))
+    };
+    let role = catalog.role_by_name(user).ok_or_else(|| refused("does not exist"))?;
+    if !role.can_login {
+        return Err(refused("is not permitted to log in"));
+    }
+    let database = catalog.current_database();
+    if catalog.authority(role.oid).require(database, Privileges::CONNECT).is_err() {
+        let message = format!(
+            "permission denied for database \"{}\"",
+            catalog.database_name(database).unwrap_or_default()
+        );
+        return Err(PgError::fatal(SqlState::INSUFFICIENT_PRIVILEGE, message)
+            .with_detail("User does not have CONNECT privilege."));
+    }
+    Ok(role)
 }

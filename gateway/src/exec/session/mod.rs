@@ -16,6 +16,8 @@ pub(crate) mod backends;
 
 pub(crate) mod signals;
 
+pub(crate) mod privileges;
+
 pub(crate) mod scope;
 
 use std::sync::Arc;
@@ -201,7 +203,9 @@ impl Session {
     pub fn namespace_of(&self, catalog: &Arc<Catalog>) -> Namespace {
         Namespace {
             catalog: catalog.clone(),
-            search_path: self.settings.search_path().to_vec(),
+            search_path: catalog
+                .authority(self.settings.current_role())
+                .usable_schemas(self.settings.search_path()),
             keyspace: self.settings.keyspace().to_owned(),
             system: self.functions.system_relations(catalog),
         }
@@ -272,7 +276,7 @@ impl Session {
             changed.set(name, value, local)?;
             self.check_modes(changed.chosen_modes())?;
         }
-        self.settings.set(name, value, local)?;
+        self.settings.set_in(&self.shared_catalog(), name, value, local)?;
         if let (Some(_), Some(why)) = (value, without_effect(name)) {
             self.notice(format!("parameter \"{name}\" has no effect"), why, None);
         }

@@ -1,5 +1,7 @@
 //! Delivers cancel and terminate requests to a session of this gateway or of another one.
 
+use cortex_planner::catalog::security::predefined;
+use cortex_shard_api::Oid;
 use std::{sync::Arc, time::Duration};
 
 use cortex_shard_api::{
@@ -35,12 +37,25 @@ impl Gateway {
         cluster.meta().signal_backend(signal).await
     }
 
+    /// Returns true if a role may cancel or terminate a session of this gateway.
+    pub(crate) fn may_signal(&self, role: Oid, process_id: i32) -> bool {
+        let catalog = self.catalog();
+        let authority = catalog.authority(role);
+        let session = self.activities.list().into_iter().find(|it| it.process_id == process_id);
+        let user = session.and_then(|it| catalog.role_by_name(&it.user)).filter(|it| !it.superuser);
+        authority.is_superuser
+            || user.is_some_and(|it| {
+                authority.acts_as(it.oid) || authority.acts_as(predefined::SIGNAL_BACKEND)
+            })
+    }
+
     fn signal_own(&self, BackendSignal { process_id, kind }: BackendSignal) -> bool {
         self.connections().is_some_and(|connections| match kind {
             SignalKind::Probe => connections.exists(process_id),
             SignalKind::Cancel => connections.cancel(process_id),
             SignalKind::CancelWithKey(secret) => connections.cancel_with_key(process_id, secret),
             SignalKind::Terminate => connections.terminate(process_id),
+            SignalKind::IsOpenTo(role) => self.may_signal(Oid(role), process_id),
         })
     }
 

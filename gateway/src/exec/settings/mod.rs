@@ -5,6 +5,8 @@
 
 mod definitions;
 mod modes;
+mod roles;
+
 mod rows;
 mod values;
 mod vector;
@@ -101,6 +103,7 @@ struct Cached {
     reads_replicas: bool,
     reads_quorum: bool,
     log: LogSettings,
+    principal: cortex_planner::bind::security::Principal,
 }
 
 /// `cortex.row_executor`: which statements the row executor tries before DataFusion.
@@ -194,6 +197,10 @@ impl Settings {
 
     /// Rejects a value that is not valid as a default for new sessions.
     pub fn check_default(&self, name: &str, value: &str) -> Result<(), PgError> {
+        // The membership is checked at each login.
+        if name.eq_ignore_ascii_case("role") {
+            return Ok(());
+        }
         if let Some(Definition { kind: Kind::Mode(_) | Kind::OwnRole(_), name, .. }) =
             Settings::definition(name)
         {
@@ -289,14 +296,18 @@ impl Settings {
             self.set_mode(*mode, accepted.as_deref());
             return Ok(());
         }
-        if local {
-            let before = self.values.get(&lower).cloned();
-            self.before_local.entry(lower.clone()).or_insert(before);
-        } else {
-            self.before_local.remove(&lower);
-        }
-        self.store(&lower, accepted);
+        self.assign(&lower, accepted, local);
         Ok(())
+    }
+
+    fn assign(&mut self, lower: &str, value: Option<String>, local: bool) {
+        if local {
+            let before = self.values.get(lower).cloned();
+            self.before_local.entry(lower.to_owned()).or_insert(before);
+        } else {
+            self.before_local.remove(lower);
+        }
+        self.store(lower, value);
     }
 
     /// Registers the name of a custom setting for the rest of the session.
@@ -352,9 +363,13 @@ impl Settings {
         self.refresh();
     }
 
-    /// RESET ALL.
+    /// RESET ALL, which keeps the roles.
     pub fn reset_all(&mut self) {
-        let (values, before_local) = (self.initial.clone(), BTreeMap::new());
+        let is_kept = |name: &String| roles::KEPT_BY_RESET.contains(&name.as_str());
+        let (mut values, mut before_local) = (self.initial.clone(), self.before_local.clone());
+        values.retain(|name, _| !is_kept(name));
+        values.extend(self.values.clone().into_iter().filter(|(name, _)| is_kept(name)));
+        before_local.retain(|name, _| is_kept(name));
         self.return_to(Mark { values, before_local, modes: self.running });
     }
 
@@ -568,7 +583,7 @@ impl Settings {
     }
 
     fn read_search_path(&self) -> Arc<[String]> {
-        let user = self.get("session_authorization").unwrap_or_default();
+        let user = self.current_user();
         let listed = split_list(&self.get("search_path").unwrap_or_default());
         let implied = !listed.iter().any(|schema| schema == TEMPORARY_SCHEMA);
         let implied = implied.then(|| TEMPORARY_SCHEMA.to_owned());
@@ -645,6 +660,7 @@ impl Settings {
                 _ => Preference::Auto,
             },
             vector: VectorSettings::of(self),
+            principal: self.read_principal(),
             is_replica_role: self.get("session_replication_role").as_deref() == Some("replica"),
             modes: Modes::defaults(self),
             standbys: Standbys::of(

@@ -42,7 +42,14 @@ impl Settings {
             unit: unit(definition).map(str::to_owned),
             category: "CortexDB".to_owned(),
             description: definition.description.to_owned(),
-            context: if is_internal { "internal" } else { "user" }.to_owned(),
+            context: if is_internal {
+                "internal"
+            } else if super::roles::is_for_superusers(definition.name) {
+                "superuser"
+            } else {
+                "user"
+            }
+            .to_owned(),
             kind: type_name(definition).to_owned(),
             source: source.to_owned(),
             min,

@@ -2,6 +2,7 @@
 //!
 //! `definitions` lists the settings and their accepted values.
 
+use cortex_planner::{bind::ddl::DefaultsOf, catalog::Catalog};
 use std::sync::Arc;
 
 use cortex_planner::bind::ddl::{AlterDefaults, DdlCommand, DefaultsChange};
@@ -49,6 +50,12 @@ pub(crate) fn with_good_default(
         // `check_default` rejects names that are not valid custom settings.
         None => session.settings.check_default(name, "").map(|()| name.to_owned()),
     };
+    let catalog = session.shared_catalog();
+    let changed: Vec<&String> = match &alter.change {
+        DefaultsChange::Set { name, .. } | DefaultsChange::Reset(name) => vec![name],
+        DefaultsChange::ResetAll => stored_defaults(&catalog, session, alter).collect(),
+    };
+    changed.into_iter().try_for_each(|name| session.settings.check_privilege(&catalog, name))?;
     let change = match &alter.change {
         DefaultsChange::Set { name, values } => {
             let name = shown(name)?;
@@ -115,4 +122,24 @@ fn joined(name: &str, values: &[String]) -> String {
 fn quote_if_needed(name: &str) -> String {
     let plain = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     if plain && !name.is_empty() { name.to_owned() } else { format!("\"{name}\"") }
+}
+
+/// Returns the names of the defaults that RESET ALL would remove from a role or database.
+fn stored_defaults<'c>(
+    catalog: &'c Catalog,
+    session: &Session,
+    alter: &AlterDefaults,
+) -> impl Iterator<Item = &'c String> {
+    let of = match &alter.of {
+        DefaultsOf::Role(name) if name == "session_user" => Some(session.settings.session_role()),
+        DefaultsOf::Role(name) => {
+            Some(catalog.role_by_name(name).map_or(session.settings.current_role(), |it| it.oid))
+        }
+        DefaultsOf::Database => alter.database.as_ref().and_then(|it| catalog.database_by_name(it)),
+        DefaultsOf::EveryRole | DefaultsOf::System => None,
+    };
+    of.and_then(|of| catalog.session_defaults.get(&of))
+        .into_iter()
+        .flat_map(|it| &it.values)
+        .map(|it| &it.0)
 }

@@ -4,6 +4,7 @@
 //! The locks of writers and schema changes conflict with the lock modes as in PostgreSQL. Readers
 //! take no locks, so ACCESS EXCLUSIVE does not block them. They see the previously committed data.
 
+use cortex_planner::catalog::security::Privileges;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use cortex_planner::catalog::{Relation, Table};
@@ -36,6 +37,7 @@ pub(crate) async fn run_lock_table(
     }
     for name in &lock.tables {
         session.shared_catalog().check_database_of(name)?;
+        require_lock(session, name, lock.mode)?;
         match view_named(session, name) {
             Some(view) => lock_view(session, view, lock).await?,
             None => lock_table(session, name, lock).await?,
@@ -47,15 +49,23 @@ pub(crate) async fn run_lock_table(
 /// Locks a view and, as in PostgreSQL, every view and table below it.
 async fn lock_view(session: &mut Session, view: Oid, lock: &LockTable) -> Result<(), PgError> {
     let catalog = session.catalog();
-    let (mut pending, mut seen) = (vec![view], BTreeSet::new());
-    while let Some(oid) = pending.pop() {
+    let current = session.settings.current_role();
+    let (mut pending, mut seen) = (vec![(view, current)], BTreeSet::new());
+    while let Some((oid, role)) = pending.pop() {
+        catalog.authority(role).require(oid, privileges_for(lock.mode))?;
         if !seen.insert(oid) {
             continue;
         }
         match (catalog.views.get(&oid), catalog.tables.get(&oid)) {
             (Some(view), None) => {
                 lock_in_gateway(session, oid, &view.name, lock).await?;
-                pending.extend(&view.depends_on);
+                let role = if view.is_invoker == Some(true) { current } else { view.owner };
+                pending.extend(
+                    view.depends_on
+                        .iter()
+                        .filter(|it| !catalog.sequences.contains_key(it))
+                        .map(|it| (*it, role)),
+                );
             }
             (None, Some(table)) => {
                 let name = [table.descriptor.schema.clone(), table.descriptor.name.clone()];
@@ -200,4 +210,25 @@ fn not_at_once(name: &str) -> PgError {
         SqlState::LOCK_NOT_AVAILABLE,
         format!("could not obtain lock on relation \"{name}\""),
     )
+}
+
+/// Returns the privileges of which one is needed for a lock mode.
+fn privileges_for(mode: TableMode) -> Privileges {
+    let writing = Privileges::UPDATE | Privileges::DELETE | Privileges::TRUNCATE;
+    match mode {
+        TableMode::AccessShare => Privileges::SELECT,
+        TableMode::RowExclusive => writing | Privileges::INSERT,
+        _ => writing,
+    }
+}
+
+fn require_lock(session: &Session, parts: &[String], mode: TableMode) -> Result<(), PgError> {
+    let namespace = session.namespace();
+    let authority = namespace.catalog.authority(session.settings.current_role());
+    let Some((name, qualifiers)) = parts.split_last() else { return Ok(()) };
+    let schema = qualifiers.last().map(String::as_str);
+    schema.map_or(Ok(()), |it| authority.require_usage(it))?;
+    Ok(namespace
+        .relation_oid(schema, name)
+        .map_or(Ok(()), |oid| authority.require(oid, privileges_for(mode)))?)
 }

@@ -70,6 +70,10 @@ impl CheckedRows<'_> {
         });
         let detail = format!("Failing row contains ({}).", values.collect::<Vec<_>>().join(", "));
         let message = format!("new row violates check option for view \"{view}\"");
-        Err(PgError::new(SqlState::WITH_CHECK_OPTION_VIOLATION, message).with_detail(detail))
+        let mut error =
+            PgError::new(SqlState::WITH_CHECK_OPTION_VIOLATION, message).with_detail(detail);
+        // `hide_values` needs the source of the values.
+        error.table = Some(self.run.table.name.clone());
+        Err(error)
     }
 }

@@ -49,6 +49,7 @@ impl RowMaker {
             if !(2..=RESERVE_MAX).contains(&count) || sequence.spec.cycle {
                 continue;
             }
+            functions.check_sequence_privilege("nextval", oid)?;
             functions.check_sequence_write("nextval", oid)?;
             if let Ok(values) = reserve(functions, sequence, count).await {
                 let increment = sequence.spec.increment;

@@ -43,24 +43,49 @@ pub(super) async fn attempt_insert(
         InsertSource::Values(exprs) => {
             let mut maker =
                 RowMaker::new(&session.functions, exprs.iter().map(Vec::as_slice)).await?;
-            for exprs in exprs {
-                let row = maker.row(exprs, &[], &run.parameters, &run.eval)?;
-                sender.push(&mut session.scope(), run, row).await?;
-            }
+            let rows = exprs.iter().map(|exprs| maker.row(exprs, &[], &run.parameters, &run.eval));
+            push_rows(session, insert, run, &mut sender, rows).await?;
         }
         InsertSource::Query { row, .. } => {
             let mut found = source(session, plan.read()?, run, false).await?;
             while let Some(rows) = found.next_rows().await? {
                 let exprs = std::iter::repeat_n(row.as_slice(), rows.len());
                 let mut maker = RowMaker::new(&session.functions, exprs).await?;
-                for source in rows {
-                    let made = maker.row(row, &source, &run.parameters, &run.eval)?;
-                    sender.push(&mut session.scope(), run, made).await?;
-                }
+                let made = rows
+                    .into_iter()
+                    .map(|source| maker.row(row, &source, &run.parameters, &run.eval));
+                push_rows(session, insert, run, &mut sender, made).await?;
             }
         }
     }
     sender.finish(&mut session.scope(), run).await
+}
+
+/// Computes rows and passes them to the sender, after the check of the policies if there is one.
+async fn push_rows(
+    session: &mut Session,
+    insert: &BoundInsert,
+    run: &WriteRun,
+    sender: &mut InsertSender,
+    rows: impl Iterator<Item = Result<Row, PgError>> + Send,
+) -> Result<(), PgError> {
+    let (checked, rest) = match &insert.policy_check {
+        None => (Vec::new(), Some(rows)),
+        Some(check) => {
+            let rows: Vec<Row> = rows.collect::<Result<_, _>>()?;
+            Box::pin(super::policy::check_rows(session, check, run, rows.clone())).await?;
+            (rows, None)
+        }
+    };
+    for row in checked {
+        sender.push(&mut session.scope(), run, row).await?;
+    }
+    if let Some(rows) = rest {
+        for row in rows {
+            sender.push(&mut session.scope(), run, row?).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Groups rows by shard and sends them in requests of bounded size, which the shards process in

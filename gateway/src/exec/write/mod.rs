@@ -13,6 +13,8 @@ mod insert;
 
 mod outgoing;
 
+mod policy;
+
 mod reference;
 
 mod related;
@@ -88,6 +90,7 @@ pub(crate) async fn run_write(
     let guard = share_table(session, &table.descriptor, autocommit).await?;
     let catalog = session.catalog();
     let related = related(&catalog, table);
+    session.functions.begin_write(table.descriptor.oid);
     let run = WriteRun {
         table: written_as(session, table),
         deferred: deferred(session, &catalog, table, &related),

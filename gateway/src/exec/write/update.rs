@@ -1,6 +1,7 @@
 //! UPDATE and DELETE. If the key is known, the shard runs the statement under the row lock.
 //! Otherwise a query finds the rows.
 
+use cortex_planner::bind::write::Returning;
 use std::collections::BTreeMap;
 
 use cortex_planner::{
@@ -90,7 +91,7 @@ pub(super) async fn attempt_update(
         }
         RowUpdate { key, seen, row }
     };
-    write_found(session, plan.read()?, run, to_update, to_op).await
+    write_found(session, plan.read()?, update.policy_check.as_ref(), run, to_update, to_op).await
 }
 
 pub(super) async fn attempt_delete(
@@ -99,7 +100,7 @@ pub(super) async fn attempt_delete(
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
     let to_op = |rows| WriteOp::Delete { rows };
-    write_found(session, plan.read()?, run, |key, seen, _| (key, seen), to_op).await
+    write_found(session, plan.read()?, None, run, |key, seen, _| (key, seen), to_op).await
 }
 
 /// Sends the rows that a query found to their shards, in bounded requests. A row that a join
@@ -107,6 +108,7 @@ pub(super) async fn attempt_delete(
 async fn write_found<T: Item>(
     session: &mut Session,
     query: &QueryPlan,
+    policy_check: Option<&Returning>,
     run: &WriteRun,
     to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
     to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
@@ -116,6 +118,9 @@ async fn write_found<T: Item>(
     let mut seen_keys = std::collections::HashSet::new();
     let mut written = Written::default();
     while let Some(rows) = source.next_rows().await? {
+        if let Some(check) = policy_check {
+            Box::pin(super::policy::check_updated(session, check, run, &rows)).await?;
+        }
         for mut values in rows {
             let (key, version) = identity(&values)?;
             values.drain(..IDENTITY_COLUMNS);

@@ -35,7 +35,7 @@ impl Call<'_> {
         };
         let oid = self.oid(1).unwrap_or_default();
         let catalog = self.session.catalog();
-        let name = catalog.roles.get(&oid);
+        let name = catalog.role(oid);
         let name = name.map_or_else(|| oid.to_string(), |role| deparse::quote(&role.name));
         let items = [("", *everybody), (&*name, *owner)].into_iter();
         let items = items.filter(|(_, rights)| !rights.is_empty());

@@ -148,7 +148,8 @@ impl Call<'_> {
             "pg_database_size" | "pg_tablespace_size" => self.database_size(),
             "pg_relation_filenode" => self.relation_filenode(),
             "pg_tablespace_location" => Ok(text("")),
-            "pg_relation_is_publishable" | "row_security_active" => Ok(Datum::Bool(false)),
+            "pg_relation_is_publishable" => Ok(Datum::Bool(false)),
+            "row_security_active" => self.row_security_active(),
             "pg_relation_is_updatable" => Ok(self.relation_is_updatable()),
             "pg_column_is_updatable" => Ok(self.column_is_updatable()),
             "pg_is_other_temp_schema" => Ok(Datum::Bool(false)),
@@ -254,7 +255,7 @@ impl Call<'_> {
     fn user_by_id(&self) -> Result<Datum> {
         let oid = self.oid(0).unwrap_or_default();
         let catalog = self.session.catalog();
-        Ok(match catalog.roles.get(&oid) {
+        Ok(match catalog.role(oid) {
             Some(role) => text(&role.name),
             None => text(format!("unknown (OID={oid})")),
         })

@@ -53,6 +53,10 @@ pub fn relation_by_name(session: &dyn SessionInfo, parts: &[String]) -> Result<O
                     format!("schema \"{schema}\" does not exist"),
                 ));
             }
+            catalog
+                .authority(session.current_role())
+                .require_usage(schema)
+                .map_err(|it| ValueError::new(ValueErrorKind::InsufficientPrivilege, it.message))?;
             Ok(in_schema(schema, name))
         }
         [] => Ok(None),
@@ -162,7 +166,7 @@ impl Call<'_> {
         Ok(maybe_text(match ty {
             "regclass" => relation_name(self.session, &catalog, oid),
             "regnamespace" => catalog.schemas.get(&oid).map(|schema| deparse::quote(&schema.name)),
-            "regrole" => catalog.roles.get(&oid).map(|role| deparse::quote(&role.name)),
+            "regrole" => catalog.role(oid).map(|role| deparse::quote(&role.name)),
             "regcollation" => procedures::collation_name(oid),
             // Text search is not supported, so no such objects exist.
             "regconfig" | "regdictionary" => None,
@@ -293,7 +297,7 @@ impl Call<'_> {
             object,
         ));
         Ok(maybe_text(match class {
-            class::ROLE => catalog.roles.get(&object).map(|role| format!("role {}", role.name)),
+            class::ROLE => catalog.role(object).map(|role| format!("role {}", role.name)),
             class::TYPE => SqlType::from_oid(object.0).map(|ty| format!("type {}", ty.sql_name())),
             class::REWRITE => system.map(|(_, name)| format!("rule _RETURN on view {name}")),
             class::RELATION => system.map(|(facts, name)| {

@@ -1,5 +1,6 @@
 //! Builds the rows of pg_class, pg_attribute, pg_attrdef and pg_sequence.
 
+use super::privileges::{acl_items, acl_of};
 use std::{collections::HashMap, sync::LazyLock};
 
 use cortex_functions::collation::Collation;
@@ -93,14 +94,10 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relnamespace", oid(view.schema)),
             ("reltype", oid(row_types::of(view.oid))),
             ("relowner", oid(view.owner)),
+            ("relacl", acl_of(source.catalog, view.oid)),
             ("reltuples", Datum::Float4(-1.0)),
             ("relkind", letter('v')),
-            (
-                "reloptions",
-                view.check_option.map_or(Datum::Null, |level| {
-                    text_array([format!("check_option={}", level.name())])
-                }),
-            ),
+            ("reloptions", view_options(view)),
             ("relpersistence", persistence(source.catalog, view.schema, false)),
             ("relnatts", Datum::Int2(view.columns.len() as i16)),
             ("relhasrules", Datum::Bool(true)),
@@ -114,6 +111,7 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relname", text(&sequence.name)),
             ("relnamespace", oid(sequence.schema)),
             ("relowner", oid(sequence.owner)),
+            ("relacl", acl_of(source.catalog, sequence.oid)),
             ("relfilenode", Datum::Oid(sequence.spec.storage.0)),
             ("relpages", Datum::Int4(1)),
             ("reltuples", Datum::Float4(1.0)),
@@ -175,6 +173,9 @@ fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
         ("reltype", oid(row_types::of(descriptor.oid))),
         ("relowner", oid(table.owner)),
         ("relam", oid(HEAP)),
+        ("relacl", acl_of(catalog, descriptor.oid)),
+        ("relrowsecurity", Datum::Bool(table.row_security.is_enabled)),
+        ("relforcerowsecurity", Datum::Bool(table.row_security.is_forced)),
         ("relfilenode", Datum::Oid(descriptor.storage.0)),
         ("reltuples", Datum::Float4(-1.0)),
         ("relhasindex", Datum::Bool(names.len() > 1)),
@@ -211,6 +212,14 @@ fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
     }
 }
 
+fn view_options(view: &cortex_planner::catalog::View) -> Datum {
+    let flags = [("security_barrier", view.is_barrier), ("security_invoker", view.is_invoker)];
+    let flags =
+        flags.into_iter().filter_map(|(name, is_on)| Some((name.to_owned(), is_on?.to_string())));
+    let level = view.check_option.map(|it| ("check_option".to_owned(), it.name().to_owned()));
+    options_array(Some(&flags.chain(level).collect()))
+}
+
 /// `{name=value, ...}`, or NULL without any.
 fn options_array(options: Option<&Vec<(String, String)>>) -> Datum {
     match options {
@@ -238,6 +247,7 @@ struct Attribute<'a> {
     domain: Option<Oid>,
     collation: u32,
     dropped: bool,
+    acl: Datum,
 }
 
 impl<'a> Attribute<'a> {
@@ -256,6 +266,7 @@ impl<'a> Attribute<'a> {
             domain: None,
             collation: collation_of(ty.ty, None),
             dropped: false,
+            acl: Datum::Null,
         }
     }
 
@@ -295,6 +306,7 @@ impl<'a> Attribute<'a> {
                 },
             ),
             ("attgenerated", text(if self.is_generated { "s" } else { "" })),
+            ("attacl", self.acl.clone()),
             ("attisdropped", Datum::Bool(self.dropped)),
             ("attislocal", Datum::Bool(true)),
             ("attcollation", Datum::Oid(self.collation)),
@@ -314,13 +326,18 @@ fn as_array_text(value: &Datum, ty: SqlType) -> Datum {
 
 fn pg_attribute(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for table in source.catalog.tables.values() {
-        table_attributes(table, rows);
+        table_attributes(source.catalog, table, rows);
     }
     for view in source.catalog.plain_views() {
         for (position, (name, ty)) in view.columns.iter().enumerate() {
             let declared = view.collations.get(position).copied().flatten();
             let attribute = Attribute::plain(view.oid, position + 1, name, *ty);
-            Attribute { collation: collation_of(ty.ty, declared), ..attribute }.push(rows);
+            let acl = view
+                .grants
+                .columns
+                .get(&position)
+                .map_or(Datum::Null, |it| acl_items(source.catalog, it));
+            Attribute { collation: collation_of(ty.ty, declared), acl, ..attribute }.push(rows);
         }
     }
     const SEQUENCE: [(&str, SqlType); 3] =
@@ -343,7 +360,7 @@ fn pg_attribute(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
     Ok(())
 }
 
-fn table_attributes(table: &Table, rows: &mut Rows) {
+fn table_attributes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
     let descriptor = &table.descriptor;
     for (position, column) in descriptor.columns.iter().enumerate() {
         let extra = table.columns.get(position);
@@ -365,6 +382,11 @@ fn table_attributes(table: &Table, rows: &mut Rows) {
             domain: extra.and_then(|extra| extra.domain),
             collation: collation_of(column.ty.ty, extra.and_then(|extra| extra.collation)),
             dropped: column.dropped,
+            acl: table
+                .grants
+                .columns
+                .get(&position)
+                .map_or(Datum::Null, |it| acl_items(catalog, it)),
         }
         .push(rows);
     }

@@ -44,6 +44,7 @@ fn address(catalog: &Catalog, object: Object) -> Option<(Oid, Oid, i32)> {
         Object::Schema(oid) => (class::SCHEMA, oid, 0),
         Object::Relation(oid) => (class::RELATION, oid, 0),
         Object::Column(oid, position) => (class::RELATION, oid, position as i32 + 1),
+        Object::Policy(_, oid) => (class::POLICY, oid, 0),
         Object::Type(oid) => (class::TYPE, oid, 0),
         Object::Constraint(_, oid) => (class::CONSTRAINT, oid, 0),
         Object::Default(table, position) => {

@@ -1,24 +1,24 @@
 //! Builds the system relations for schemas, roles, databases and tablespaces.
 
-use cortex_functions::quoting::quote_identifier;
-use cortex_planner::catalog::{
-    Role,
-    edit::{CLUSTER, EVERYBODY, SUPERUSER},
-};
-use cortex_shard_api::{Datum, Oid, SqlType, ValueError};
+use super::privileges::{acl_items, acl_of};
 
 use super::{
     Source,
-    rows::{Rows, array, letter, oid, text, text_array},
+    rows::{Rows, letter, oid, text, text_array},
     source::Fill,
 };
+use cortex_planner::catalog::{
+    Role,
+    edit::{CLUSTER, EVERYBODY},
+};
+use cortex_shard_api::{Datum, Oid, ValueError};
 
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_namespace", pg_namespace),
     ("pg_database", pg_database),
     ("pg_tablespace", |_, rows| rows.push_text(include_str!("facts/pg_tablespace.tsv"), |_| true)),
-    ("pg_authid", pg_authid),
-    ("pg_roles", pg_roles),
+    ("pg_authid", |source, rows| roles(source, rows, false)),
+    ("pg_roles", |source, rows| roles(source, rows, true)),
     ("pg_db_role_setting", pg_db_role_setting),
     ("pg_shadow", |source, rows| login_roles(source, rows, false)),
     ("pg_user", |source, rows| login_roles(source, rows, true)),
@@ -35,47 +35,17 @@ fn pg_namespace(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
             ("nspowner", oid(schema.owner)),
             (
                 "nspacl",
-                if schema.name == "public" {
-                    open_to_all(source, schema.owner)
-                } else {
-                    Datum::Null
+                match source.catalog.securable(schema.oid) {
+                    // PostgreSQL stores the default list of `public`, which differs from that of other schemas.
+                    Some(object) if schema.name == "public" => {
+                        acl_items(source.catalog, &object.acl())
+                    }
+                    _ => acl_of(source.catalog, schema.oid),
                 },
             ),
         ]);
     }
     Ok(())
-}
-
-/// Returns the ACL of schema `public`, which grants all roles more than the default does.
-fn open_to_all(source: &Source<'_>, owner: Oid) -> Datum {
-    let owner = source.catalog.roles.get(&owner);
-    let owner = owner.map_or_else(String::new, |role| quote_identifier(&role.name));
-    let items = [format!("{owner}=UC/{owner}"), format!("=U/{owner}")];
-    array(SqlType::Aclitem, items.map(text).into())
-}
-
-fn pg_database(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for (database, name) in source.catalog.all_databases() {
-        let owner = source.catalog.databases.get(&database).map_or(SUPERUSER, |it| it.owner);
-        push_database(rows, database, name, owner, source.catalog.database_locale(database));
-    }
-    Ok(())
-}
-
-fn push_database(rows: &mut Rows, database: Oid, name: &str, owner: Oid, locale: (&str, &str)) {
-    let (collate, ctype) = locale;
-    rows.push([
-        ("oid", oid(database)),
-        ("datname", text(name)),
-        ("datdba", oid(owner)),
-        ("encoding", Datum::Int4(UTF8)),
-        ("datlocprovider", letter('c')),
-        ("datallowconn", Datum::Bool(true)),
-        ("datconnlimit", Datum::Int4(-1)),
-        ("dattablespace", Datum::Oid(DEFAULT_TABLESPACE)),
-        ("datcollate", text(collate)),
-        ("datctype", text(ctype)),
-    ]);
 }
 
 /// Returns NULL for a role without a password. Masks the password where PostgreSQL does.
@@ -106,43 +76,49 @@ fn pg_db_role_setting(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueE
     Ok(())
 }
 
-fn pg_authid(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for role in source.catalog.roles.values() {
-        let all = Datum::Bool(role.superuser);
+fn pg_database(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    for (database, name) in source.catalog.all_databases() {
+        let (collate, ctype) = source.catalog.database_locale(database);
         rows.push([
-            ("oid", oid(role.oid)),
-            ("rolname", text(&role.name)),
-            ("rolsuper", all.clone()),
-            ("rolinherit", Datum::Bool(true)),
-            ("rolcreaterole", all.clone()),
-            ("rolcreatedb", all.clone()),
-            ("rolcanlogin", Datum::Bool(role.can_login)),
-            ("rolreplication", all.clone()),
-            ("rolbypassrls", all),
-            ("rolconnlimit", Datum::Int4(-1)),
-            ("rolpassword", role_password(role, false)),
+            ("oid", oid(database)),
+            ("datname", text(name)),
+            ("datdba", oid(source.catalog.database_owner(database))),
+            ("encoding", Datum::Int4(UTF8)),
+            ("datlocprovider", letter('c')),
+            ("datallowconn", Datum::Bool(true)),
+            ("datconnlimit", Datum::Int4(-1)),
+            ("dattablespace", Datum::Oid(DEFAULT_TABLESPACE)),
+            ("datcollate", text(collate)),
+            ("datctype", text(ctype)),
+            ("datacl", acl_of(source.catalog, database)),
         ]);
     }
     Ok(())
 }
 
-fn pg_roles(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for role in source.catalog.roles.values() {
-        let all = Datum::Bool(role.superuser);
-        rows.push([
-            ("rolname", text(&role.name)),
-            ("rolsuper", all.clone()),
-            ("rolinherit", Datum::Bool(true)),
-            ("rolcreaterole", all.clone()),
-            ("rolcreatedb", all.clone()),
-            ("rolcanlogin", Datum::Bool(role.can_login)),
-            ("rolreplication", all.clone()),
-            ("rolconnlimit", Datum::Int4(-1)),
-            ("rolpassword", role_password(role, true)),
-            ("rolbypassrls", all),
-            ("rolconfig", session_defaults(source, role.oid)),
+/// pg_authid, or with `masked` pg_roles.
+fn roles(source: &Source<'_>, rows: &mut Rows, masked: bool) -> Result<(), ValueError> {
+    for role in source.catalog.all_roles() {
+        let attributes = role.attributes();
+        let values = [
             ("oid", oid(role.oid)),
-        ]);
+            ("rolname", text(&role.name)),
+            ("rolsuper", Datum::Bool(role.superuser)),
+            ("rolinherit", Datum::Bool(attributes.inherit)),
+            ("rolcreaterole", Datum::Bool(attributes.create_role)),
+            ("rolcreatedb", Datum::Bool(attributes.create_db)),
+            ("rolcanlogin", Datum::Bool(role.can_login)),
+            ("rolreplication", Datum::Bool(attributes.replication)),
+            ("rolbypassrls", Datum::Bool(attributes.bypass_rls)),
+            ("rolconnlimit", Datum::Int4(attributes.connection_limit)),
+            ("rolvaliduntil", attributes.valid_until.map_or(Datum::Null, Datum::Timestamptz)),
+            ("rolpassword", role_password(role, masked)),
+        ];
+        rows.push(
+            values
+                .into_iter()
+                .chain(masked.then(|| ("rolconfig", session_defaults(source, role.oid)))),
+        );
     }
     Ok(())
 }
@@ -150,15 +126,16 @@ fn pg_roles(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 /// pg_shadow and pg_user: the roles that can log in, with their passwords, or without.
 fn login_roles(source: &Source<'_>, rows: &mut Rows, masked: bool) -> Result<(), ValueError> {
     for role in source.catalog.roles.values().filter(|role| role.can_login) {
-        let all = Datum::Bool(role.superuser);
+        let attributes = role.attributes();
         rows.push([
             ("usename", text(&role.name)),
             ("usesysid", oid(role.oid)),
-            ("usecreatedb", all.clone()),
-            ("usesuper", all.clone()),
-            ("userepl", all.clone()),
-            ("usebypassrls", all),
+            ("usecreatedb", Datum::Bool(attributes.create_db)),
+            ("usesuper", Datum::Bool(role.superuser)),
+            ("userepl", Datum::Bool(attributes.replication)),
+            ("usebypassrls", Datum::Bool(attributes.bypass_rls)),
             ("passwd", role_password(role, masked)),
+            ("valuntil", attributes.valid_until.map_or(Datum::Null, Datum::Timestamptz)),
             ("useconfig", session_defaults(source, role.oid)),
         ]);
     }

@@ -16,7 +16,7 @@ use super::{
     facts,
     rows::{Rows, maybe_text, text, yes_no},
     source::Fill,
-    standard_types::{column_name, described, domain_name, domain_of},
+    standard_types::{described, domain_name, domain_of},
     views::{describing_namespace, schema_name},
 };
 
@@ -39,17 +39,12 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("character_sets", character_sets),
     ("collations", collations),
     ("collation_character_set_applicability", collation_character_sets),
-    ("enabled_roles", enabled_roles),
-    ("table_privileges", privileges),
-    ("role_table_grants", privileges),
-    ("column_privileges", column_privileges),
-    ("role_column_grants", column_privileges),
     ("view_table_usage", view_table_usage),
 ];
 
 fn schemata(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for schema in source.catalog.schemas.values() {
-        let owner = source.catalog.roles.get(&schema.owner);
+        let owner = source.catalog.role(schema.owner);
         rows.push([
             ("catalog_name", rows.database()),
             ("schema_name", text(&schema.name)),
@@ -489,54 +484,6 @@ fn collation_character_sets(_: &Source<'_>, rows: &mut Rows) -> Result<(), Value
     for collation in Collation::all() {
         let [catalog, schema, name] = collation_columns(rows, Some(collation));
         rows.push([catalog, schema, name, ("character_set_name", text("UTF8"))]);
-    }
-    Ok(())
-}
-
-fn enabled_roles(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for role in source.catalog.roles.values() {
-        rows.push([("role_name", text(&role.name))]);
-    }
-    Ok(())
-}
-
-/// Lists the owner's privileges on each table. `role_table_grants` has the same columns.
-fn privileges(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    const ALL: &[&str] =
-        &["INSERT", "SELECT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
-    for table in source.catalog.tables.values() {
-        let owner = maybe_text(source.catalog.roles.get(&table.owner).map(|role| &role.name));
-        for privilege in ALL {
-            rows.push([
-                ("grantor", owner.clone()),
-                ("grantee", owner.clone()),
-                ("table_catalog", rows.database()),
-                ("table_schema", schema_name(source.catalog, table.schema)),
-                ("table_name", text(&table.descriptor.name)),
-                ("privilege_type", text(privilege)),
-                ("is_grantable", yes_no(true)),
-                ("with_hierarchy", yes_no(*privilege == "SELECT")),
-            ]);
-        }
-    }
-    Ok(())
-}
-
-/// Lists the owner's privileges on each column.
-fn column_privileges(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for (table, position) in live_columns(source.catalog) {
-        let owner = maybe_text(source.catalog.roles.get(&table.owner).map(|role| &role.name));
-        for privilege in ["INSERT", "SELECT", "UPDATE", "REFERENCES"] {
-            let granted = [
-                ("grantor", owner.clone()),
-                ("grantee", owner.clone()),
-                ("privilege_type", text(privilege)),
-                ("is_grantable", yes_no(true)),
-            ];
-            rows.push(
-                column_name(source.catalog, rows, table, position).into_iter().chain(granted),
-            );
-        }
     }
     Ok(())
 }

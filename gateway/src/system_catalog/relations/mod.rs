@@ -58,6 +58,10 @@ pub(crate) mod views;
 
 mod sessions;
 
+mod privileges;
+
+mod visibility;
+
 mod locks;
 
 mod information_schema;
@@ -106,7 +110,9 @@ enum Content {
 
 static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = LazyLock::new(|| {
     let mut contents = HashMap::new();
-    let lists: [(&str, &[(&str, Fill)]); 13] = [
+    let lists: [(&str, &[(&str, Fill)]); 15] = [
+        ("pg_catalog", privileges::RELATIONS),
+        ("information_schema", privileges::STANDARD_RELATIONS),
         ("pg_catalog", classes::RELATIONS),
         ("pg_catalog", indexes::RELATIONS),
         ("pg_catalog", user_types::RELATIONS),
@@ -131,6 +137,9 @@ static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = Lazy
     }
     for (name, fill) in placement::LIVE_RELATIONS {
         contents.insert(("cortex", *name), Content::Session(*fill));
+    }
+    for (name, fill) in privileges::SESSION_RELATIONS {
+        contents.insert(("information_schema", *name), Content::Session(*fill));
     }
     for view in live::VIEWS {
         contents.insert((view.schema, view.name), Content::Live(view));
@@ -277,6 +286,11 @@ impl TableProvider for SystemTable {
             .batch(filters)
             .await
             .map_err(|error| DataFusionError::External(Box::new(error)))?;
+        batch = visibility::visible_rows(
+            batch,
+            self.facts,
+            &self.catalog.authority(self.session.current_role()),
+        )?;
         let is_size =
             |at: &usize| class_sizes::COLUMNS.contains(&self.schema.field(*at).name().as_str());
         if self.facts.name == "pg_class" && projection.is_none_or(|it| it.iter().any(is_size)) {

@@ -3,6 +3,7 @@
 
 use chrono::{DateTime, Offset};
 use chrono_tz::{OffsetComponents, TZ_VARIANTS};
+use cortex_planner::catalog::security::predefined;
 use cortex_shard_api::{Datum, SqlType, ValueError, value::Interval};
 
 use super::{
@@ -77,8 +78,23 @@ fn pg_cursors(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
 }
 
 fn pg_stat_activity(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let authority = source.authority();
     for activity in source.session.activities() {
         let role = source.catalog.role_by_name(&activity.user);
+        if !authority.acts_as(predefined::READ_ALL_STATS)
+            && !role.is_some_and(|it| authority.acts_as(it.oid))
+        {
+            rows.push([
+                ("datid", oid(activity.database)),
+                ("datname", maybe_text(source.catalog.database_name(activity.database))),
+                ("pid", Datum::Int4(activity.process_id)),
+                ("usesysid", role.map_or(Datum::Null, |role| oid(role.oid))),
+                ("usename", text(activity.user)),
+                ("application_name", text(activity.application_name)),
+                ("query", text("<insufficient privilege>")),
+            ]);
+            continue;
+        }
         rows.push([
             ("datid", oid(activity.database)),
             ("datname", maybe_text(source.catalog.database_name(activity.database))),

@@ -1,6 +1,7 @@
 //! The inputs from which the rows of system relations are built.
 
 use cortex_planner::catalog::Catalog;
+use cortex_planner::catalog::security::Authority;
 use cortex_shard_api::ValueError;
 
 use super::rows::Rows;
@@ -14,3 +15,9 @@ pub struct Source<'a> {
 
 /// A function that builds the rows of a relation.
 pub(super) type Fill = fn(&Source<'_>, &mut Rows) -> Result<(), ValueError>;
+
+impl Source<'_> {
+    pub fn authority(&self) -> Authority<'_> {
+        self.catalog.authority(self.session.current_role())
+    }
+}

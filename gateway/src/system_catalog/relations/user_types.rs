@@ -68,6 +68,7 @@ fn push(catalog: &Catalog, ty: &UserType, rows: &mut Rows, shape: Shape) {
         ("typname", text(shape.name)),
         ("typnamespace", oid(ty.schema)),
         ("typowner", oid(ty.owner)),
+        ("typacl", super::privileges::acl_of(catalog, shape.oid)),
         ("typlen", Datum::Int2(facts.len)),
         ("typbyval", Datum::Bool(facts.by_value)),
         ("typtype", letter(shape.kind)),

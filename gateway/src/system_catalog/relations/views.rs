@@ -55,7 +55,7 @@ pub fn describing_namespace(catalog: Arc<Catalog>, search_path: Vec<String>) -> 
 
 /// True if a relation has definitions of views that other sessions would see differently.
 pub(super) fn depends_on_search_path(relation: &str, source: &Source<'_>) -> bool {
-    if !matches!(relation, "pg_views" | "pg_matviews" | "views") {
+    if !matches!(relation, "pg_views" | "pg_matviews" | "views" | "pg_policy" | "pg_policies") {
         return false;
     }
     let mut path = source.session.search_path();
@@ -76,7 +76,7 @@ pub fn schema_name(catalog: &Catalog, oid: Oid) -> Datum {
 }
 
 pub fn role_name(catalog: &Catalog, oid: Oid) -> Datum {
-    catalog.roles.get(&oid).map_or(Datum::Null, |role| text(&role.name))
+    catalog.role(oid).map_or(Datum::Null, |role| text(&role.name))
 }
 
 fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
@@ -93,7 +93,7 @@ fn pg_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("hasindexes", Datum::Bool(table.relation_names().len() > 1)),
             ("hasrules", Datum::Bool(false)),
             ("hastriggers", Datum::Bool(refers)),
-            ("rowsecurity", Datum::Bool(false)),
+            ("rowsecurity", Datum::Bool(table.row_security.is_enabled)),
         ]);
     }
     for facts in facts::listed().filter(|facts| facts.kind == 'r') {

@@ -13,6 +13,8 @@
 
 mod course;
 
+use crate::query::expr::lower;
+use cortex_functions::lower::is_leakproof;
 use std::sync::Arc;
 
 use cortex_functions::{registry, scalar};
@@ -38,6 +40,8 @@ pub struct TableRows {
     pub conditions: Vec<TypedExpr>,
     /// Its columns by position, over the table's row. `None` means the table's own columns.
     pub columns: Option<Vec<TypedExpr>>,
+    /// For each security barrier: the number of conditions below it.
+    pub(crate) barriers: Vec<usize>,
 }
 
 /// A search of a vector index.
@@ -81,6 +85,7 @@ impl TableRows {
             table: table.clone(),
             conditions: Vec::new(),
             columns: None,
+            barriers: Vec::new(),
         })
     }
 
@@ -104,6 +109,12 @@ impl TableRows {
         Some(self)
     }
 
+    /// Keeps later conditions from the rows that the present ones exclude.
+    pub(crate) fn behind_barrier(mut self) -> TableRows {
+        self.barriers.push(self.conditions.len());
+        self
+    }
+
     /// Applies a select list over the relation.
     pub(crate) fn projected<'e>(
         &self,
@@ -114,7 +125,7 @@ impl TableRows {
             is_value.then(|| self.over_table(item))?
         });
         let columns = Some(columns.collect::<Option<Vec<_>>>()?);
-        Some(TableRows { table: self.table.clone(), conditions: self.conditions.clone(), columns })
+        Some(TableRows { columns, ..self.clone() })
     }
 
     /// Returns the search for the first rows in the order of `key`, if an index provides that
@@ -163,8 +174,21 @@ impl TableRows {
             may_lack_vector: may_be_null(&spec.vector, &self.table.descriptor),
         };
         let mut terms = Terms::default();
-        for condition in &self.conditions {
+        let (mut n_hiding, mut hides_by_radius) = (0, false);
+        for (position, condition) in self.conditions.iter().enumerate() {
+            let n_before = terms.filter.len();
+            if self.barriers.contains(&position) {
+                (n_hiding, hides_by_radius) = (n_before, !terms.radius.is_empty());
+            }
             search.take(condition, spec, &mut terms)?;
+            let is_exposed = terms.filter.len() > n_before && (n_hiding > 0 || hides_by_radius);
+            if is_exposed && !lower(condition).is_ok_and(|it| is_leakproof(&it)) {
+                // The radius is checked only after the filter.
+                let visible =
+                    all_of(terms.filter[..n_hiding].to_vec()).filter(|_| !hides_by_radius)?;
+                let branches = vec![(visible, terms.filter.pop()?)];
+                terms.filter.push(ScalarExpr::Case { branches, otherwise: None, ty: condition.ty });
+            }
         }
         let follows = match course {
             Monotonicity::Grows => key.ascending,

@@ -1,5 +1,10 @@
 //! Binds INSERT: the source of each column's value, and the ON CONFLICT action.
 
+use crate::catalog::{
+    expressions::index_expressions,
+    security::{PolicyCommand, Privileges},
+};
+use cortex_shard_api::client::Arbiter;
 use std::sync::Arc;
 
 use cortex_functions::scalar::runs_in_shard;
@@ -83,9 +88,17 @@ impl Binder<'_> {
                 None => self.bind_insert_query(into, query)?,
             },
         };
-        let on_conflict = self.bind_on_conflict(&target, insert)?;
+        let n_values = match (&source, insert.source.as_deref().map(plain_values)) {
+            (_, Some(Some(values))) => values.rows.first().map_or(0, |row| row.len()),
+            (InsertSource::Query { query, .. }, _) => query.columns.len(),
+            (InsertSource::Values(_), _) => 0,
+        };
+        self.note_written(&target, Privileges::INSERT, &targets[..n_values.min(targets.len())]);
+        let mut on_conflict = self.bind_on_conflict(&target, insert)?;
+        self.secure_conflict(&target, &mut on_conflict)?;
+        let policy_check = self.policy_check(&target, PolicyCommand::Insert)?;
         let returning = self.bind_returning(insert.returning.as_deref(), &target)?;
-        Ok(BoundInsert { table, source, on_conflict, returning })
+        Ok(BoundInsert { table, source, on_conflict, policy_check, returning })
     }
 
     /// Returns the positions of the columns in the column list.
@@ -319,6 +332,10 @@ impl Binder<'_> {
             }
         };
         let arbiter = self.arbiter(target, conflict, IndexTarget::of(insert))?;
+        self.note_compared(
+            target,
+            &arbiter.map(|it| arbiter_columns(&target.table, it)).unwrap_or_default(),
+        );
         let update = match &conflict.action {
             OnConflictAction::DoNothing => return Ok(BoundConflict::DoNothing { arbiter }),
             OnConflictAction::DoUpdate(update) => update,
@@ -330,7 +347,8 @@ impl Binder<'_> {
             )
             .with_hint("For example, ON CONFLICT (column_name)."));
         };
-        self.assigned_positions(target, &update.assignments)?;
+        let assigned = self.assigned_positions(target, &update.assignments)?;
+        self.note_written(target, Privileges::UPDATE, &assigned);
         let scope = self.conflict_scope(target)?;
         let mut assignments = Vec::new();
         for (position, value) in
@@ -473,4 +491,12 @@ fn replace_parameter(expr: &mut ScalarExpr, value: &ScalarExpr) {
         }
         _ => {}
     }
+}
+
+/// Returns the columns that the unique index of a conflict target reads.
+fn arbiter_columns(table: &Table, arbiter: Arbiter) -> Vec<usize> {
+    let Arbiter::Index(position) = arbiter else { return table.descriptor.primary_key.clone() };
+    let index = &table.descriptor.indexes[position];
+    let computed = index_expressions(index).flat_map(cortex_functions::scalar::columns_of);
+    index.columns.iter().filter_map(|it| it.column).chain(computed).collect()
 }

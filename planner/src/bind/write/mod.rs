@@ -46,12 +46,12 @@ impl Binder<'_> {
         statement: &Statement,
         by_key: bool,
     ) -> Result<BoundWrite, PlanError> {
-        match statement {
-            Statement::Insert(insert) => Ok(BoundWrite::Insert(self.bind_insert(insert)?)),
-            Statement::Update(update) => self.bind_update(update, by_key),
-            Statement::Delete(delete) => self.bind_delete(delete, by_key),
+        self.bind_secured(|binder| match statement {
+            Statement::Insert(insert) => Ok(BoundWrite::Insert(binder.bind_insert(insert)?)),
+            Statement::Update(update) => binder.bind_update(update, by_key),
+            Statement::Delete(delete) => binder.bind_delete(delete, by_key),
             _ => Err(PlanError::new(PlanErrorKind::Internal, "not a write statement")),
-        }
+        })
     }
 
     /// Binds a write preceded by WITH queries, which are visible in the whole statement.
@@ -155,6 +155,8 @@ pub struct BoundInsert {
     pub table: Arc<Table>,
     pub source: InsertSource,
     pub on_conflict: BoundConflict,
+    /// The conditions of policies on new rows. Its `checked_views` are the error messages.
+    pub policy_check: Option<Returning>,
     pub returning: Option<Returning>,
 }
 
@@ -196,6 +198,8 @@ pub struct BoundUpdate {
     pub table: Arc<Table>,
     /// Positions of assigned columns.
     pub assigned: Vec<usize>,
+    /// See `BoundInsert::policy_check`.
+    pub policy_check: Option<Returning>,
     /// Yields row key, version, then the new value of each live column in order.
     pub query: Box<BoundQuery>,
     pub direct: Option<Direct>,

@@ -39,7 +39,7 @@ impl Binder<'_> {
     /// Binds RETURNING over the scope of a write's query: the written table (`width` columns,
     /// including dropped ones), then the joined tables. Also returns the joined values that the
     /// query must compute, in order.
-    pub(super) fn bind_joined_returning(
+    pub(in crate::bind) fn bind_joined_returning(
         &mut self,
         items: Option<&[SelectItem]>,
         checks: &[ScopeColumn],
@@ -97,6 +97,7 @@ impl Binder<'_> {
                 SelectItem::UnnamedExpr(expr) => (column_name(expr), expr),
                 SelectItem::ExprWithAlias { expr, alias } => (fold_ident(alias), expr),
                 SelectItem::Wildcard(options) if is_plain(options) => {
+                    self.note_reads(&scope.visible);
                     returned.extend(scope.visible.iter().cloned());
                     continue;
                 }

@@ -91,6 +91,7 @@ impl Binder<'_> {
     ) -> Result<WriteTarget, PlanError> {
         let (schema, relation) = split_name(name)?;
         let position = name_position(self, name);
+        self.check_schema(schema.as_deref()).map_err(|error| error.at(position))?;
         let Some(named) = self.namespace.relation(schema.as_deref(), &relation) else {
             let shown = match &schema {
                 Some(schema) => format!("{schema}.{relation}"),
@@ -119,7 +120,11 @@ impl Binder<'_> {
                 .with_hint("Use REFRESH MATERIALIZED VIEW.")
                 .at(position))
             }
-            Relation::Table(table) => Ok(WriteTarget { table, alias, views, verb }),
+            Relation::Table(table) => {
+                let target = WriteTarget { table, alias, views, verb };
+                self.note_target(&target);
+                Ok(target)
+            }
             Relation::View(view) => Err(verb.not_updatable(&view, reason.unwrap_or_default())),
             Relation::Sequence(_) => Err(PlanError::new(
                 PlanErrorKind::WrongObjectType,

@@ -40,7 +40,10 @@ impl Binder<'_> {
     /// Returns the scope of ON CONFLICT DO UPDATE: the existing row, then `excluded`.
     pub(super) fn conflict_scope(&mut self, target: &WriteTarget) -> Result<Scope, PlanError> {
         if target.views.is_empty() {
-            return Ok(Scope::with_excluded(&target.table, target.alias.as_deref()));
+            let mut scope = Scope::with_excluded(&target.table, target.alias.as_deref());
+            scope.relations.iter_mut().for_each(|relation| self.mark_target(relation, 0));
+            scope.visible.clone_from(&scope.relations[0].columns);
+            return Ok(scope);
         }
         let mut scope = self.target_row(target)?.scope;
         scope.relations.extend(self.row_at(target, Some("excluded"), 1, true)?.scope.relations);
@@ -73,9 +76,13 @@ impl Binder<'_> {
     ) -> Result<TargetRow, PlanError> {
         let (mut relation, mut conditions) = (table, Vec::new());
         let mut checks = Vec::new();
+        self.mark_target(&mut relation, views.len());
         for (level, simple) in views.iter().enumerate().rev() {
             let first = conditions.len();
-            relation = self.apart(|binder| binder.view_row(simple, relation, &mut conditions))?;
+            relation = self.inside_view(&simple.view, |it| {
+                it.apart(|it| it.view_row(simple, relation, &mut conditions))
+            })?;
+            self.mark_target(&mut relation, level);
             let mut above = views[..level].iter().map(|it| it.view.check_option);
             let is_checked = simple.view.check_option.is_some()
                 || above.any(|option| option == Some(CheckOption::Cascaded));

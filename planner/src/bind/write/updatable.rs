@@ -55,7 +55,10 @@ pub(super) struct ViewChain {
 
 /// Follows a column of the outermost view to its position in the table. Fails with the view and
 /// the position at which the column is computed.
-pub(super) fn table_position(views: &[SimpleView], column: usize) -> Result<usize, (&View, usize)> {
+pub(in crate::bind) fn table_position(
+    views: &[SimpleView],
+    column: usize,
+) -> Result<usize, (&View, usize)> {
     views.iter().try_fold(column, |column, simple| {
         simple.sources.get(column).copied().flatten().ok_or((&*simple.view, column))
     })
@@ -121,7 +124,8 @@ impl Binder<'_> {
             Ok(found) => found,
             Err(reason) => return Ok(Err(reason)),
         };
-        let stage = self.apart(|binder| binder.bind_select(select, order_by, Identity::Without))?;
+        let stage = self
+            .unchecked(|it| it.apart(|it| it.bind_select(select, order_by, Identity::Without)))?;
         if let Some(feature) = stage.unlockable {
             return Ok(Err(if feature.starts_with("window") {
                 "Views that return window functions are not automatically updatable."

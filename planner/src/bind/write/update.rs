@@ -1,5 +1,6 @@
 //! UPDATE and DELETE: by primary key where the predicate gives it, through a query otherwise.
 
+use crate::catalog::security::{PolicyCommand, Privileges};
 use cortex_shard_api::{Datum, ScalarExpr};
 use sqlparser::ast::{
     Assignment, AssignmentTarget, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr,
@@ -47,8 +48,10 @@ impl Binder<'_> {
         };
         self.note_whole_rows(from, update);
         let row = self.target_row(&target)?;
+        let by_key = by_key && !self.hides_rows(&target)?;
         // Report invalid statements before unsupported ones.
         let assigned = self.assigned_positions(&target, &update.assignments)?;
+        self.note_written(&target, Privileges::UPDATE, &assigned);
         for assignment in &update.assignments {
             let is_value = !is_default(&assignment.value)
                 && !matches!(assignment.value, Expr::Tuple(_) | Expr::Subquery(_));
@@ -86,7 +89,15 @@ impl Binder<'_> {
             Ok(outputs)
         })?;
         let query = Box::new(query);
-        Ok(BoundWrite::Update(BoundUpdate { table, assigned, query, direct, returning }))
+        let policy_check = self.policy_check(&target, PolicyCommand::Update)?;
+        Ok(BoundWrite::Update(BoundUpdate {
+            table,
+            assigned,
+            policy_check,
+            query,
+            direct,
+            returning,
+        }))
     }
 
     /// The fast form, if the predicate fixes the primary key and nothing needs a query.
@@ -159,6 +170,8 @@ impl Binder<'_> {
             return Err(no_limit("DELETE"));
         }
         let target = self.target_of(target, Verb::Delete)?;
+        self.note_written(&target, Privileges::DELETE, &[]);
+        let by_key = by_key && !self.hides_rows(&target)?;
         let table = target.table.clone();
         let row = self.target_row(&target)?;
         let using = delete.using.as_deref().unwrap_or_default();

@@ -372,6 +372,8 @@ impl Binder<'_> {
             let left_column = using_column(&left.scope, name, "left")?;
             let right_column = using_column(&right.scope, name, "right")?;
             let (left_expr, right_expr) = (left_column.expr.clone(), right_column.expr.clone());
+            self.note_read(&left_expr);
+            self.note_read(&right_expr);
             terms.push(self.compare("=", left_expr.clone(), right_expr.clone(), None)?);
             let (pair, ty) = self.unify(vec![left_expr, right_expr], "JOIN/USING")?;
             let expr = match (join_type, pair.as_slice()) {

@@ -15,6 +15,7 @@ mod record_columns;
 mod sample;
 mod sequences;
 
+use crate::bind::search::TableRows;
 use std::sync::Arc;
 
 use cortex_shard_api::Oid;
@@ -231,6 +232,7 @@ impl Binder<'_> {
         alias: &TableAlias,
     ) -> Result<FromItem, PlanError> {
         let (mut exprs, mut columns) = (Vec::new(), Vec::new());
+        let origins: Vec<_> = joined.scope.visible.iter().map(|it| it.expr.origin).collect();
         for ScopeColumn { name, expr } in joined.scope.visible {
             let own = self.fresh(&name);
             exprs.push(lower(&expr)?.alias(&own));
@@ -250,7 +252,12 @@ impl Binder<'_> {
             constants: None,
             shape: None,
         };
-        self.derived_item(rows, &fold_ident(&alias.name), Some(alias), None)
+        let mut item = self.derived_item(rows, &fold_ident(&alias.name), Some(alias), None)?;
+        let relations = item.scope.relations.iter_mut().map(|it| &mut it.columns);
+        for columns in relations.chain([&mut item.scope.visible]) {
+            columns.iter_mut().zip(&origins).for_each(|(it, origin)| it.expr.origin = *origin);
+        }
+        Ok(item)
     }
 
     /// `cortexql('...')`, as the subquery that it is.
@@ -301,6 +308,7 @@ impl Binder<'_> {
             let relational = self.cte_plan(&cte, shown)?;
             return self.derived_item(relational, shown, alias, None);
         }
+        self.check_schema(schema).map_err(|error| error.at(position))?;
         match self.namespace.relation(schema, relation) {
             Some(Relation::Table(table)) => {
                 let definition = self.namespace.catalog.materialized(table.descriptor.oid);
@@ -311,12 +319,14 @@ impl Binder<'_> {
                     )
                     .with_hint("Use the REFRESH MATERIALIZED VIEW command."));
                 }
-                self.scan_table(&table, alias_name.as_deref(), alias, identity)
+                let item = self.scan_table(&table, alias_name.as_deref(), alias, identity)?;
+                self.secure_scan(item, &table)
             }
             Some(Relation::View(view)) => {
                 let relational = self.bind_view(&view).map_err(|error| error.at(position))?;
                 let aliased = plan_alias(self, relational, shown)?;
                 let mut item = self.derived_item(aliased, shown, alias, None)?;
+                self.note_relation(view.oid, &mut item.scope);
                 for relation in &mut item.scope.relations {
                     relation.oid = None;
                     relation.table_name = alias.map(|_| view.name.clone());
@@ -332,6 +342,7 @@ impl Binder<'_> {
                 Ok(item)
             }
             Some(Relation::System(system)) => {
+                self.note_system_relation(&system);
                 let qualifier = self.qualifier(shown);
                 let keys = self.namespace.system.keys(&system).into_iter();
                 let keys = keys.map(|key| key.into_iter().map(str::to_owned).collect()).collect();
@@ -376,7 +387,11 @@ impl Binder<'_> {
                 Ok(item)
             }
             Some(Relation::Sequence(sequence)) => {
-                self.bind_sequence(&sequence, shown, alias).map_err(|error| error.at(position))
+                let mut item = self
+                    .bind_sequence(&sequence, shown, alias)
+                    .map_err(|error| error.at(position))?;
+                self.note_relation(sequence.oid, &mut item.scope);
+                Ok(item)
             }
             None => {
                 let name = match schema {
@@ -474,7 +489,12 @@ impl Binder<'_> {
     /// A view is its query.
     fn bind_view(&mut self, view: &View) -> Result<Relational, PlanError> {
         self.check_view_access(view)?;
-        let mut relational = self.bind_apart(&view.sql, &view.name)?;
+        let mut relational = self.inside_view(view, |it| it.bind_apart(&view.sql, &view.name))?;
+        if view.is_barrier == Some(true) {
+            relational.plan = self.barrier(computed_once(relational.plan));
+            relational.rows =
+                relational.rows.map(|rows| TableRows::clone(&rows).behind_barrier().into());
+        }
         for (column, (name, _)) in relational.columns.iter_mut().zip(&view.columns) {
             column.name.clone_from(name);
             column.source = (0, 0);
@@ -545,7 +565,7 @@ impl Binder<'_> {
     }
 
     /// `AS t (a, b)`
-    fn rename_columns(
+    pub(crate) fn rename_columns(
         &self,
         relation: &mut ScopeRelation,
         alias: Option<&TableAlias>,

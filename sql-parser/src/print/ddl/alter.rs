@@ -68,6 +68,12 @@ impl Printer {
             AlterAction::AddNotValid { constraint } => {
                 self.text("ADD ").table_constraint(constraint).text(" NOT VALID")
             }
+            AlterAction::SetRowSecurity(is_on) => {
+                self.text(if *is_on { "ENABLE" } else { "DISABLE" }).text(" ROW LEVEL SECURITY")
+            }
+            AlterAction::ForceRowSecurity(is_on) => {
+                self.text_if(!is_on, "NO ").text("FORCE ROW LEVEL SECURITY")
+            }
             AlterAction::AlreadySo => self.text("SET WITHOUT OIDS"),
             AlterAction::DropConstraint { name, if_exists, cascade } => {
                 self.text("DROP CONSTRAINT ").if_exists(*if_exists).label(name).cascade(*cascade)

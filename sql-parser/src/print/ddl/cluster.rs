@@ -1,7 +1,7 @@
-//! Prints the statements for databases, roles, grants and session defaults.
+//! Prints the statements for databases, roles and session defaults.
 
 use super::Printer;
-use crate::ddl::{AlterDefaults, DatabaseCommand, DefaultsChange, DefaultsOf, Grant, RoleOptions};
+use crate::ddl::{AlterDefaults, DatabaseCommand, DefaultsChange, DefaultsOf, RoleOptions};
 
 impl Printer {
     pub(super) fn database(&mut self, command: &DatabaseCommand) -> &mut Self {
@@ -39,21 +39,20 @@ impl Printer {
     }
 
     pub(super) fn role_options(&mut self, options: &RoleOptions) -> &mut Self {
-        let RoleOptions { superuser, login, password, unsupported, if_exists: _ } = options;
-        for (word, value) in [("SUPERUSER", superuser), ("LOGIN", login)] {
+        for (word, value) in options.clone().flags_mut() {
             self.optional(" ", value, |it, value| it.text_if(!value, "NO").text(word));
         }
-        self.optional(" PASSWORD ", password, |it, password| {
+        self.optional(" PASSWORD ", &options.password, |it, password| {
             it.string_or_null(password.as_deref())
         });
-        // The tree has only the names of these options. The values are the most restrictive ones.
-        self.separated(unsupported, "", |it, option| {
-            it.text(" ").text(option).text(match option.as_str() {
-                "CONNECTION LIMIT" => " 0",
-                "VALID UNTIL" => " '-infinity'",
-                _ => "",
-            })
-        })
+        self.optional(" CONNECTION LIMIT ", &options.connection_limit, |it, limit| {
+            it.display(limit)
+        });
+        self.optional(" VALID UNTIL ", &options.valid_until, |it, time| it.string(time));
+        self.optional(" SYSID ", &options.sysid, |it, id| it.display(id));
+        self.roles(" IN ROLE ", &options.in_roles)
+            .roles(" ROLE ", &options.members)
+            .roles(" ADMIN ", &options.admins)
     }
 
     pub(super) fn alter_defaults(&mut self, defaults: &AlterDefaults) -> &mut Self {
@@ -77,16 +76,5 @@ impl Printer {
             DefaultsChange::Reset(name) => self.text(" RESET ").setting_name(name),
             DefaultsChange::ResetAll => self.text(" RESET ALL"),
         }
-    }
-
-    pub(super) fn grant(&mut self, grant: &Grant) -> &mut Self {
-        let Grant { revoke, grantees, relations, roles } = grant;
-        self.text(if *revoke { "REVOKE " } else { "GRANT " });
-        match (roles.is_empty(), relations.is_empty()) {
-            (false, _) => self.list(roles, |it, role| it.label(role)),
-            (true, false) => self.text("ALL ON TABLE ").list(relations, Self::qualified),
-            (true, true) => self.text("USAGE ON SCHEMA public"),
-        };
-        self.text(if *revoke { " FROM " } else { " TO " }).list(grantees, |it, role| it.role(role))
     }
 }

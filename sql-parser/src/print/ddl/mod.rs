@@ -1,9 +1,10 @@
 //! Prints schema changes.
 //!
 //! Every name is quoted, because the DDL grammar gives many unreserved words a meaning. The tree
-//! lacks the clauses that have no effect in CortexDB, such as the privileges of GRANT. Where the
+//! lacks the clauses that have no effect in CortexDB, such as the version of an extension. Where the
 //! grammar requires such a clause, the printer writes a fixed one.
 
+mod access;
 mod alter;
 
 mod cluster;
@@ -84,7 +85,8 @@ impl Printer {
                 self.text("COMMENT ON ").comment_target(target).text(" IS ");
                 self.string_or_null(text.as_deref())
             }
-            DdlCommand::Grant(grant) => self.grant(grant),
+            DdlCommand::Grant(grant) => self.access_command(&grant.clone().into()),
+            DdlCommand::Access(command) => self.access_command(command),
             DdlCommand::InDatabase { names, command } => {
                 self.database_names.clone_from(names);
                 self.ddl(command)
@@ -93,12 +95,11 @@ impl Printer {
     }
 
     fn create_view(&mut self, view: &CreateView) -> &mut Self {
-        let CreateView { check_option, name, or_replace, columns, query, sql: _ } = view;
+        let CreateView { check_option, options, name, or_replace, columns, query, sql: _ } = view;
         self.text("CREATE ").text_if(*or_replace, "OR REPLACE ").text("VIEW ").qualified(name);
         self.labels_clause(" ", columns);
-        self.optional(" WITH (check_option = ", check_option, |it, level| {
-            it.string(level).text(")")
-        });
+        let level = check_option.iter().map(|level| ("check_option".to_owned(), level.clone()));
+        self.options(" WITH ", &options.iter().cloned().chain(level).collect::<Vec<_>>());
         self.text(" AS ").query(query)
     }
 
@@ -132,6 +133,9 @@ impl Printer {
             }
             CommentTarget::DomainConstraint(name, domain) => {
                 self.text("CONSTRAINT ").label(name).text(" ON DOMAIN ").qualified(domain)
+            }
+            CommentTarget::Policy(name, table) => {
+                self.text("POLICY ").label(name).text(" ON ").qualified(table)
             }
             CommentTarget::Type(name) => self.text("TYPE ").qualified(name),
             CommentTarget::Schema(name) => self.text("SCHEMA ").label(name),

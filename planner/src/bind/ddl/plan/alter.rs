@@ -111,6 +111,15 @@ impl Ddl<'_> {
             AlterAction::RenameColumn { name, to } if kind == ObjectKind::MaterializedView => {
                 return self.rename_column(oid, name, to);
             }
+            AlterAction::SetOptions(options) if kind == ObjectKind::View => {
+                return self.set_view_options(
+                    oid,
+                    options.iter().map(|(name, value)| (&**name, Some(&**value))),
+                );
+            }
+            AlterAction::ResetOptions(names) if kind == ObjectKind::View => {
+                return self.set_view_options(oid, names.iter().map(|name| (&**name, None)));
+            }
             AlterAction::SetLogged(is_logged) if kind == ObjectKind::Sequence => {
                 return self.set_logged(oid, *is_logged);
             }
@@ -170,6 +179,12 @@ impl Ddl<'_> {
             }
             AlterAction::SetLogged(is_logged) => self.set_logged(oid, *is_logged),
             AlterAction::AlreadySo => Ok(()),
+            AlterAction::SetRowSecurity(is_on) => {
+                self.edit_row_security(oid, |it| it.is_enabled = *is_on)
+            }
+            AlterAction::ForceRowSecurity(is_on) => {
+                self.edit_row_security(oid, |it| it.is_forced = *is_on)
+            }
             AlterAction::AddNotValid { constraint } => self.add_not_valid(oid, constraint),
             AlterAction::AddConstraint { constraint } => self.add_constraint(oid, constraint),
             AlterAction::DropConstraint { name, if_exists, cascade } => {
@@ -469,19 +484,8 @@ impl Ddl<'_> {
 
     fn set_owner(&mut self, oid: Oid, role: &str) -> Result<(), PlanError> {
         let owner = self.role(role)?;
-        if let Some(table) = self.catalog.tables.get(&oid) {
-            let table = Table { owner, ..Table::clone(table) };
-            self.catalog.put_table(table);
-            for sequence in self.owned_sequences(oid) {
-                self.set_owner(sequence, role)?;
-            }
-        }
-        if let Some(view) = self.catalog.views.get(&oid) {
-            let view = View { owner, ..View::clone(view) };
-            self.catalog.put_view(view);
-        } else if let Some(sequence) = self.catalog.sequences.get(&oid) {
-            let sequence = Sequence { owner, ..Sequence::clone(sequence) };
-            self.catalog.put_sequence(sequence);
+        for oid in self.owned_sequences(oid).into_iter().chain([oid]) {
+            self.catalog.set_owner(oid, owner);
         }
         Ok(())
     }

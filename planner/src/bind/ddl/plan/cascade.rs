@@ -173,6 +173,9 @@ impl Ddl<'_> {
                 let Some(name) = table.constraint_name(oid) else { return Ok(()) };
                 return self.drop_constraint(owner, name, true, true);
             }
+            Object::Policy(_, oid) => {
+                return self.edit_row_security(owner, |it| it.policies.retain(|it| it.oid != oid));
+            }
             Object::Default(_, position) => table.columns[position].default = None,
             Object::Relation(oid) => {
                 if let Some((_, Some(position))) = self.catalog.index(oid) {

@@ -102,6 +102,7 @@ impl Ddl<'_> {
             owner: Oid::INVALID,
             home: cortex_shard_api::ShardId::HOME,
             database: Oid::INVALID,
+            grants: Default::default(),
         };
         let mut table = empty_table(Oid::INVALID, &schema, "domain", StorageId(0), Oid::INVALID);
         Arc::make_mut(&mut table.descriptor).columns.push(ColumnDescriptor {

@@ -30,6 +30,7 @@ impl Ddl<'_> {
         if changed.is_empty() {
             return Ok(());
         }
+        self.follow_in_policies(&namespace, |oid| changed.contains(&oid))?;
         let is_affected = |uses: &[Object]| uses.iter().any(|it| changed.contains(&it.owner()));
         let mut affected = Vec::new();
         for old in before.views.values() {

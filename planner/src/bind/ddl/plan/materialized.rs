@@ -31,7 +31,7 @@ impl Ddl<'_> {
             depends_on: bound.relations,
             uses: self.recorded(bound.uses).filter(|_| !bound.has_unresolved_names),
             is_populated: definition.with_data,
-            check_option: None,
+            ..View::default()
         });
         Ok(())
     }

@@ -78,7 +78,10 @@ mod rename_value;
 /// Views.
 mod view;
 
-/// Schemas, roles, comments, grants.
+/// Roles, privileges and policies.
+mod access;
+
+/// Schemas and comments.
 mod other;
 
 /// Extensions.
@@ -211,6 +214,11 @@ pub struct DdlEnvironment<'a> {
     pub binder: &'a (dyn DdlBinder + Sync),
     pub eval: &'a EvalContext,
     pub current_role: Oid,
+    pub session_role: Oid,
+    /// The setting `cortex.create_superusers`.
+    pub creates_superusers: bool,
+    /// The published objects of all databases, which may depend on a role.
+    pub whole_catalog: &'a Catalog,
     /// Data shards, ascending.
     pub shards: &'a [ShardId],
     /// The version that every process of the cluster supports (`Members::version`). The catalog
@@ -323,6 +331,8 @@ pub fn plan(
     ddl.command(command)?;
     ddl.drop_obsolete_indexes(catalog);
     ddl.follow_changes(catalog)?;
+    ddl.follow_privileges(catalog);
+    ddl.authorize_result(command, catalog)?;
     Ok(DdlPlan {
         catalog: Arc::new(ddl.catalog),
         work: ddl.work,
@@ -334,6 +344,7 @@ pub fn plan(
 
 impl Ddl<'_> {
     fn command(&mut self, command: &DdlCommand) -> Result<(), PlanError> {
+        self.authorize(command)?;
         match command {
             DdlCommand::CreateTable(table) => self.create_table(table),
             DdlCommand::CreateIndex(index) => self.create_index(index),
@@ -379,7 +390,8 @@ impl Ddl<'_> {
                 self.truncate(tables, *restart_identity, *cascade)
             }
             DdlCommand::Comment { target, text } => self.comment(target, text.as_deref()),
-            DdlCommand::Grant(grant) => self.grant(grant),
+            DdlCommand::Grant(grant) => self.change_access(&grant.clone().into()),
+            DdlCommand::Access(command) => self.change_access(command),
             DdlCommand::InDatabase { names, command } => {
                 self.catalog.check_database_names(names)?;
                 self.command(command)
@@ -429,6 +441,7 @@ impl Ddl<'_> {
             )
             .with_detail("System catalog modifications are currently disallowed."));
         }
+        self.require_creation(&schema).map_err(|error| error.at(name.position))?;
         Ok(schema)
     }
 
@@ -555,8 +568,10 @@ impl Ddl<'_> {
 
     /// The OID of a role by name or `current_user`.
     fn role(&self, name: &str) -> Result<Oid, PlanError> {
-        if matches!(name, "current_user" | "current_role" | "session_user") {
-            return Ok(self.env.current_role);
+        match name {
+            "current_user" | "current_role" => return Ok(self.env.current_role),
+            "session_user" => return Ok(self.env.session_role),
+            _ => {}
         }
         self.catalog.role_by_name(name).map(|role| role.oid).ok_or_else(|| {
             PlanError::new(

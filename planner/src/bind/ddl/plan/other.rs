@@ -1,4 +1,4 @@
-//! Schemas, roles, comments, grants, extensions.
+//! Plans the statements for schemas and comments.
 
 use std::sync::Arc;
 
@@ -7,13 +7,10 @@ use cortex_shard_api::{Oid, ids::ShardId};
 use super::{Ddl, DdlEnvironment, SchemaPlacement, is_system_schema, table::column_position};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::ddl::{
-        AlterAction, CommentTarget, CreateSchema, DdlCommand, Grant, ObjectKind, QualifiedName,
-        RoleOptions,
-    },
+    bind::ddl::{AlterAction, CommentTarget, CreateSchema, DdlCommand, ObjectKind, QualifiedName},
     catalog::{
-        CommentKey, Role, Schema,
-        edit::{DATABASE, PUBLIC, SUPERUSER, class, extension},
+        CommentKey, Schema,
+        edit::{DATABASE, PUBLIC, class, extension},
     },
 };
 
@@ -69,6 +66,7 @@ impl Ddl<'_> {
             owner,
             home,
             database: self.catalog.current_database(),
+            grants: Default::default(),
         });
         self.create_schema_elements(name, owner, &command.elements)
     }
@@ -164,116 +162,8 @@ impl Ddl<'_> {
         for action in actions {
             if let AlterAction::OwnerTo(role) = action {
                 let owner = self.role(role)?;
-                self.catalog.put_schema(Schema { owner, ..Schema::clone(&schema) });
+                self.catalog.set_owner(schema.oid, owner);
             }
-        }
-        Ok(())
-    }
-
-    pub(super) fn create_role(
-        &mut self,
-        name: &str,
-        options: &RoleOptions,
-    ) -> Result<(), PlanError> {
-        if self.catalog.role_by_name(name).is_some() {
-            return Err(PlanError::new(
-                PlanErrorKind::DuplicateObject,
-                format!("role \"{name}\" already exists"),
-            ));
-        }
-        if name == "public" || name == "none" || name.starts_with("pg_") {
-            return Err(PlanError::new(
-                PlanErrorKind::InvalidParameterValue,
-                format!("role name \"{name}\" is reserved"),
-            ));
-        }
-        self.check_role_options(options)?;
-        if options.superuser.is_none() {
-            self.notice(
-                "00000",
-                format!("role \"{name}\" has all privileges: roles are not restricted yet"),
-            );
-        }
-        let role = Role {
-            oid: self.catalog.ids.oid()?,
-            name: name.to_owned(),
-            superuser: true,
-            can_login: options.login.unwrap_or(false),
-            password: self.verifier(options).flatten(),
-        };
-        self.catalog.roles.insert(role.oid, Arc::new(role));
-        Ok(())
-    }
-
-    pub(super) fn alter_role(
-        &mut self,
-        name: &str,
-        options: &RoleOptions,
-    ) -> Result<(), PlanError> {
-        let oid = match self.role(name) {
-            Ok(oid) => oid,
-            Err(error) if options.if_exists => {
-                self.notice("00000", format!("{}, skipping", error.message));
-                return Ok(());
-            }
-            Err(error) => return Err(error),
-        };
-        self.check_role_options(options)?;
-        let Some(role) = self.catalog.roles.get(&oid) else { return Ok(()) };
-        let mut role = Role::clone(role);
-        if let Some(login) = options.login {
-            if oid == SUPERUSER && !login {
-                return Err(PlanError::unsupported(
-                    "role \"postgres\" must be able to log in",
-                    "Give it a password instead.",
-                ));
-            }
-            role.can_login = login;
-        }
-        if let Some(password) = self.verifier(options) {
-            role.password = password;
-        }
-        self.catalog.roles.insert(oid, Arc::new(role));
-        Ok(())
-    }
-
-    fn verifier(&self, options: &RoleOptions) -> Option<Option<String>> {
-        let password = options.password.as_ref()?;
-        Some(password.as_ref().map(|password| (self.env.password_verifier)(password)))
-    }
-
-    /// Rejects role options that would not be enforced.
-    fn check_role_options(&self, options: &RoleOptions) -> Result<(), PlanError> {
-        let refused = match options.superuser {
-            Some(false) => Some("NOSUPERUSER"),
-            _ => options.unsupported.first().map(String::as_str),
-        };
-        match refused {
-            None => Ok(()),
-            Some(option) => Err(PlanError::unsupported(
-                format!("role option {option} is not supported"),
-                "Privileges are not restricted yet; every role has superuser privileges.",
-            )),
-        }
-    }
-
-    pub(super) fn rename_role(&mut self, name: &str, to: &str) -> Result<(), PlanError> {
-        let oid = self.role(name)?;
-        if self.catalog.role_by_name(to).is_some() {
-            return Err(PlanError::new(
-                PlanErrorKind::DuplicateObject,
-                format!("role \"{to}\" already exists"),
-            ));
-        }
-        if oid == self.env.current_role || oid == SUPERUSER {
-            return Err(PlanError::new(
-                PlanErrorKind::Unsupported,
-                "session user cannot be renamed",
-            ));
-        }
-        if let Some(role) = self.catalog.roles.get(&oid) {
-            let role = Role { name: to.to_owned(), ..Role::clone(role) };
-            self.catalog.roles.insert(oid, Arc::new(role));
         }
         Ok(())
     }
@@ -326,6 +216,9 @@ impl Ddl<'_> {
                 })?;
                 key(class::CONSTRAINT, check.oid)
             }
+            CommentTarget::Policy(name, table) => {
+                key(class::POLICY, self.policy(name, table)?.1.oid)
+            }
             CommentTarget::Type(name) => key(class::TYPE, self.user_type(name)?.oid),
             CommentTarget::Schema(name) => key(class::SCHEMA, self.schema(name)?.oid),
             CommentTarget::Role(name) => key(class::ROLE, self.role(name)?),
@@ -373,36 +266,6 @@ impl Ddl<'_> {
             }
             None => Err(super::undefined_relation(name)),
         }
-    }
-
-    /// Every role has all privileges, so GRANT changes nothing, and REVOKE would not be enforced.
-    pub(super) fn grant(&mut self, grant: &Grant) -> Result<(), PlanError> {
-        for relation in &grant.relations {
-            if self.lookup(relation)?.is_none() {
-                return Err(super::undefined_relation(relation));
-            }
-        }
-        if !grant.roles.is_empty() {
-            return Err(PlanError::unsupported(
-                "role memberships are not supported",
-                "Every role has superuser privileges.",
-            ));
-        }
-        for grantee in &grant.grantees {
-            if grantee != "public" {
-                let role = self.role(grantee)?;
-                if role == SUPERUSER {
-                    continue;
-                }
-            }
-            if grant.revoke {
-                return Err(PlanError::unsupported(
-                    "REVOKE is not supported",
-                    "Privileges are not restricted yet; every role has superuser privileges.",
-                ));
-            }
-        }
-        Ok(())
     }
 }
 

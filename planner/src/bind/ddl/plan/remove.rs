@@ -9,7 +9,7 @@ use super::{Ddl, Work};
 use crate::{
     PlanError, PlanErrorKind,
     bind::ddl::{Drop, ObjectKind, QualifiedName},
-    catalog::{Table, dependencies::Object, edit::SUPERUSER},
+    catalog::{Table, dependencies::Object},
 };
 
 impl Ddl<'_> {
@@ -186,70 +186,6 @@ impl Ddl<'_> {
             targets.push(Object::Schema(schema.oid));
         }
         self.drop_with_dependents(&targets, command.cascade)
-    }
-
-    fn drop_roles(&mut self, command: &Drop) -> Result<(), PlanError> {
-        for name in &command.names {
-            let Some(role) = self.catalog.role_by_name(&name.name).cloned() else {
-                if command.if_exists {
-                    self.notice(
-                        "00000",
-                        format!("role \"{}\" does not exist, skipping", name.name),
-                    );
-                    continue;
-                }
-                return Err(PlanError::new(
-                    PlanErrorKind::UndefinedObject,
-                    format!("role \"{}\" does not exist", name.name),
-                ));
-            };
-            if role.oid == self.env.current_role {
-                return Err(PlanError::new(
-                    PlanErrorKind::Unsupported,
-                    "current user cannot be dropped",
-                ));
-            }
-            let owned = self.owned_by_role(role.oid);
-            if role.oid == SUPERUSER || !owned.is_empty() {
-                let detail = if role.oid == SUPERUSER {
-                    "It is required by the database system.".to_owned()
-                } else {
-                    owned.join("\n")
-                };
-                return Err(PlanError::new(
-                    PlanErrorKind::DependentObjects,
-                    format!(
-                        "role \"{}\" cannot be dropped because some objects depend on it",
-                        role.name
-                    ),
-                )
-                .with_detail(detail));
-            }
-            self.catalog.roles.remove(&role.oid);
-            self.catalog.session_defaults.remove(&role.oid);
-            self.catalog.comments.retain(|key, _| key.object != role.oid);
-        }
-        Ok(())
-    }
-
-    fn owned_by_role(&self, role: Oid) -> Vec<String> {
-        let catalog = &self.catalog;
-        let relations = catalog
-            .tables
-            .values()
-            .filter(|table| table.owner == role)
-            .map(|table| table.descriptor.oid)
-            .chain(catalog.plain_views().filter(|view| view.owner == role).map(|view| view.oid))
-            .chain(catalog.sequences.values().filter(|s| s.owner == role).map(|s| s.oid));
-        let schemas = catalog
-            .schemas
-            .values()
-            .filter(|schema| schema.owner == role)
-            .map(|schema| format!("owner of schema {}", schema.name));
-        relations
-            .map(|oid| format!("owner of {}", self.describe_relation(oid)))
-            .chain(schemas)
-            .collect()
     }
 }
 

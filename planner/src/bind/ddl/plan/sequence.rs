@@ -228,6 +228,7 @@ impl Ddl<'_> {
             owned_by,
             restart_at: None,
             unlogged: false,
+            grants: Default::default(),
         })
     }
 }

@@ -466,5 +466,7 @@ pub(super) fn empty_table(
         no_inherit: Default::default(),
         index_collations: BTreeMap::new(),
         written_predicates: BTreeMap::new(),
+        grants: Default::default(),
+        row_security: Default::default(),
     }
 }

@@ -134,6 +134,7 @@ impl Fixture {
             owner: SUPERUSER,
             home: ShardId(1),
             database: Oid(5),
+            grants: Default::default(),
         });
         let role = Role {
             oid: SUPERUSER,
@@ -141,6 +142,8 @@ impl Fixture {
             superuser: true,
             can_login: true,
             password: None,
+            attributes: Default::default(),
+            member_of: Default::default(),
         };
         catalog.roles.insert(SUPERUSER, Arc::new(role));
         Fixture {
@@ -169,6 +172,9 @@ impl Fixture {
             default_shard_by: self.default_shard_by,
             schema_placement: SchemaPlacement::Home,
             password_verifier: &|password| format!("SCRAM-SHA-256${password}"),
+            creates_superusers: false,
+            session_role: SUPERUSER,
+            whole_catalog: &Catalog::default(),
         };
         let plan = plan(&command, &self.catalog, &env)?;
         self.catalog = plan.catalog;
@@ -430,8 +436,9 @@ fn sequences_schemas_roles_and_comments() {
     f.ok("CREATE USER bob PASSWORD 'secret'");
     let role = f.catalog.role_by_name("bob").expect("made");
     assert!(role.can_login && role.password.as_deref() == Some("SCRAM-SHA-256$secret"));
-    assert_eq!(f.error("ALTER ROLE bob NOSUPERUSER").kind, PlanErrorKind::Unsupported);
+    assert_eq!(f.error("ALTER ROLE postgres NOSUPERUSER").kind, PlanErrorKind::Unsupported);
     f.ok("GRANT SELECT ON ALL TABLES IN SCHEMA public TO bob");
+    f.ok("DROP OWNED BY bob");
     f.ok("DROP ROLE IF EXISTS bob, eve");
     assert_eq!(f.error("CREATE EXTENSION postgis").kind, PlanErrorKind::Unsupported);
 }

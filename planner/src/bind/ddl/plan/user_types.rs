@@ -52,7 +52,15 @@ impl Ddl<'_> {
         let oid = self.catalog.ids.type_oid()?;
         let (schema, name) = (schema.oid, name.name.clone());
         let sort_orders = Vec::new();
-        self.catalog.put_type(UserType { oid, schema, owner, name, definition, sort_orders });
+        self.catalog.put_type(UserType {
+            oid,
+            schema,
+            owner,
+            name,
+            definition,
+            sort_orders,
+            grants: Default::default(),
+        });
         Ok(())
     }
 
@@ -114,7 +122,10 @@ impl Ddl<'_> {
                 self.check_type_name(&schema, &ty.name)?;
                 ty.schema = schema.oid;
             }
-            TypeChange::OwnerTo(role) => ty.owner = self.role(role)?,
+            TypeChange::OwnerTo(role) => {
+                self.catalog.set_owner(ty.oid, self.role(role)?);
+                return Ok(());
+            }
             TypeChange::AddValue { label, if_not_exists, neighbour } => {
                 return self.add_value(ty, label, *if_not_exists, neighbour.as_ref());
             }

@@ -1,7 +1,10 @@
 //! CREATE VIEW, and the changes that a view prevents. `follow` handles the changes that it allows.
 
 use cortex_functions::collation::Collation;
+use cortex_shard_api::Oid;
+use cortex_shard_api::{Datum, value::text};
 use cortex_shard_api::{SqlType, TypeMod, ValueErrorKind};
+use cortex_sql_parser::ddl::unknown_parameter;
 
 use super::Ddl;
 use crate::{
@@ -76,24 +79,62 @@ impl Ddl<'_> {
         if !self.keeps_collations() {
             collations.clear();
         }
-        let check_option = command.check_option.as_deref().map(|it| self.check_option(it));
-        let check_option = check_option.transpose()?;
+        let replaced = self.catalog.views.get(&oid).map(|it| (it.owner, it.grants.clone()));
+        let (owner, grants) = replaced.unwrap_or((self.env.current_role, Default::default()));
         self.catalog.put_view(View {
             oid,
             schema: schema.oid,
-            owner: self.env.current_role,
+            owner,
             name: name.clone(),
             sql: bound.sql,
             columns,
             collations,
             depends_on: bound.relations,
             uses: self.recorded(bound.uses).filter(|_| !bound.has_unresolved_names),
-            is_populated: false,
-            check_option,
+            grants,
+            ..View::default()
         });
-        if check_option.is_some()
-            && let Some(reason) = update_obstacle(&self.namespace(), oid)?
-        {
+        let level = command.check_option.as_deref().map(|level| ("check_option", Some(level)));
+        self.set_view_options(
+            oid,
+            command.options.iter().map(|(name, value)| (&**name, Some(&**value))).chain(level),
+        )
+    }
+
+    /// Sets the options of a view. `None` resets an option.
+    pub(super) fn set_view_options<'o>(
+        &mut self,
+        oid: Oid,
+        options: impl Iterator<Item = (&'o str, Option<&'o str>)>,
+    ) -> Result<(), PlanError> {
+        let Some(mut view) = self.catalog.views.get(&oid).map(|it| View::clone(it)) else {
+            return Ok(());
+        };
+        for (name, value) in options {
+            let flag = || {
+                value.map(|value| {
+                    self.require_enforcement(name)?;
+                    match text::parse(SqlType::Bool, value, &self.env.eval.settings) {
+                        Ok(Datum::Bool(is_on)) => Ok(is_on),
+                        _ => Err(PlanError::new(
+                            PlanErrorKind::InvalidParameterValue,
+                            format!("invalid value for boolean option \"{name}\": {value}"),
+                        )),
+                    }
+                })
+            };
+            match name {
+                "check_option" => {
+                    view.check_option = value.map(|it| self.check_option(it)).transpose()?
+                }
+                "security_barrier" => view.is_barrier = flag().transpose()?,
+                "security_invoker" => view.is_invoker = flag().transpose()?,
+                _ => return Err(unknown_parameter(name).into()),
+            }
+        }
+        let is_checked = view.check_option.is_some();
+        self.catalog.put_view(view);
+        if is_checked && let Some(reason) = update_obstacle(&self.namespace(), oid)? {
             return Err(PlanError::unsupported(
                 "WITH CHECK OPTION is supported only on automatically updatable views",
                 reason,
@@ -134,14 +175,16 @@ impl Ddl<'_> {
         let column = Object::Column(table.descriptor.oid, position);
         let graph = self.dependency_graph(&[column]);
         let mut dependents = graph.dependents(column);
-        let Some(edge) = dependents.find(|edge| matches!(edge.dependent, Object::Rule(_))) else {
+        let Some(edge) =
+            dependents.find(|edge| matches!(edge.dependent, Object::Rule(_) | Object::Policy(..)))
+        else {
             return Ok(());
         };
         let (rule, name) =
             (self.describe(edge.dependent), &table.descriptor.columns[position].name);
         Err(PlanError::new(PlanErrorKind::Unsupported, message)
             .with_detail(format!("{rule} depends on column \"{name}\""))
-            .with_hint("Drop the view, change the column, and create the view again."))
+            .with_hint("Drop the view or policy, change the column, and create it again."))
     }
 }
 

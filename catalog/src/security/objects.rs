@@ -1,0 +1,269 @@
+//! One interface to the owners and privileges of all kinds of objects.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use cortex_shard_api::Oid;
+use serde::{Deserialize, Serialize};
+
+use super::{Acl, AclItem, Privileges};
+use crate::{
+    Catalog,
+    edit::{CORTEX, EVERYBODY, INFORMATION_SCHEMA, PG_CATALOG, SUPERUSER, TEMPORARY_SCHEMA},
+};
+
+/// The privileges that were granted on an object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grants {
+    /// `None` stands for `Securable::default_acl`.
+    pub acl: Option<Acl>,
+    /// By column position.
+    pub columns: BTreeMap<usize, Acl>,
+}
+
+static NO_GRANTS: Grants = Grants { acl: None, columns: BTreeMap::new() };
+
+impl Grants {
+    pub fn is_default(&self) -> bool {
+        *self == NO_GRANTS
+    }
+
+    pub fn lists_mut(&mut self) -> impl Iterator<Item = &mut Acl> {
+        self.acl.iter_mut().chain(self.columns.values_mut())
+    }
+}
+
+/// The privileges of a database. Unlike `Database`, it changes inside transactions, and exists for
+/// the first database too.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct DatabaseAccess {
+    pub grants: Grants,
+    pub defaults: Vec<DefaultPrivileges>,
+}
+
+/// A result of ALTER DEFAULT PRIVILEGES.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DefaultPrivileges {
+    pub oid: Oid,
+    /// The owner of the future objects.
+    pub role: Oid,
+    /// With a schema, `acl` adds to the list for all schemas.
+    pub schema: Option<Oid>,
+    pub kind: SecurableKind,
+    pub acl: Acl,
+}
+
+/// The kinds of objects, by the privileges that they have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SecurableKind {
+    /// A table, view or materialized view.
+    Table,
+    Sequence,
+    Schema,
+    Type,
+    Database,
+    /// Only default privileges have this kind.
+    Function,
+}
+
+impl SecurableKind {
+    /// Returns ALL PRIVILEGES.
+    pub fn privileges(self) -> Privileges {
+        match self {
+            SecurableKind::Table => Privileges::OF_TABLE,
+            SecurableKind::Sequence => Privileges::SELECT | Privileges::UPDATE | Privileges::USAGE,
+            SecurableKind::Schema => Privileges::USAGE | Privileges::CREATE,
+            SecurableKind::Type => Privileges::USAGE,
+            SecurableKind::Database => {
+                Privileges::CREATE | Privileges::TEMPORARY | Privileges::CONNECT
+            }
+            SecurableKind::Function => Privileges::EXECUTE,
+        }
+    }
+
+    /// Returns the word for the kind in messages.
+    pub fn word(self) -> &'static str {
+        match self {
+            SecurableKind::Table => "relation",
+            SecurableKind::Sequence => "sequence",
+            SecurableKind::Schema => "schema",
+            SecurableKind::Type => "type",
+            SecurableKind::Database => "database",
+            SecurableKind::Function => "function",
+        }
+    }
+
+    /// Returns the list of a new object: PostgreSQL's `acldefault`.
+    pub fn default_acl(self, owner: Oid) -> Acl {
+        let public = match self {
+            SecurableKind::Table | SecurableKind::Sequence | SecurableKind::Schema => {
+                Privileges::NONE
+            }
+            SecurableKind::Type | SecurableKind::Function => self.privileges(),
+            SecurableKind::Database => Privileges::TEMPORARY | Privileges::CONNECT,
+        };
+        let mut acl = Acl::default();
+        for (grantee, privileges) in [(EVERYBODY, public), (owner, self.privileges())] {
+            acl.grant(AclItem { grantee, grantor: owner, privileges, grantable: Privileges::NONE });
+        }
+        acl
+    }
+}
+
+/// An object that has an owner and privileges.
+#[derive(Clone, Copy, Debug)]
+pub struct Securable<'a> {
+    pub oid: Oid,
+    pub kind: SecurableKind,
+    /// The word in messages, such as `materialized view`.
+    pub word: &'static str,
+    pub name: &'a str,
+    /// The schema of a relation or type.
+    pub schema: Option<Oid>,
+    pub owner: Oid,
+    pub grants: &'a Grants,
+}
+
+impl<'a> Securable<'a> {
+    /// Returns the list that applies to the whole object.
+    pub fn acl(&self) -> Cow<'a, Acl> {
+        self.grants.acl.as_ref().map_or_else(|| Cow::Owned(self.default_acl()), Cow::Borrowed)
+    }
+
+    /// Returns the list that applies before the first GRANT or REVOKE.
+    pub fn default_acl(&self) -> Acl {
+        let mut acl = self.kind.default_acl(self.owner);
+        let is_open = matches!(self.oid, PG_CATALOG | INFORMATION_SCHEMA | CORTEX)
+            || matches!(self.name, "public" | TEMPORARY_SCHEMA);
+        if self.kind == SecurableKind::Schema && is_open {
+            let (privileges, grantable) = (Privileges::USAGE, Privileges::NONE);
+            acl.grant(AclItem { grantee: EVERYBODY, grantor: self.owner, privileges, grantable });
+        }
+        acl
+    }
+
+    /// Returns the roles that the lists of the object and of its columns name.
+    pub fn listed_roles(&self) -> impl Iterator<Item = Oid> + use<'a> {
+        self.grants.acl.iter().chain(self.grants.columns.values()).flat_map(Acl::roles)
+    }
+}
+
+impl Catalog {
+    /// Returns a user relation other than an index, a schema, a user type or a database.
+    pub fn securable(&self, oid: Oid) -> Option<Securable<'_>> {
+        use SecurableKind::{Database, Schema, Sequence, Table, Type};
+        let (kind, word, name, schema, owner, grants) = if let Some(it) = self.tables.get(&oid) {
+            let word = if self.views.contains_key(&oid) { "materialized view" } else { "table" };
+            (Table, word, &*it.descriptor.name, Some(it.schema), it.owner, &it.grants)
+        } else if let Some(it) = self.views.get(&oid) {
+            (Table, "view", &*it.name, Some(it.schema), it.owner, &it.grants)
+        } else if let Some(it) = self.sequences.get(&oid) {
+            (Sequence, "sequence", &*it.name, Some(it.schema), it.owner, &it.grants)
+        } else if let Some(it) = self.schemas.get(&oid) {
+            (Schema, "schema", &*it.name, None, it.owner, &it.grants)
+        } else if let Some(it) = self.types.get(&oid) {
+            (Type, "type", &*it.name, Some(it.schema), it.owner, &it.grants)
+        } else {
+            let grants = self.database_access.get(&oid).map_or(&NO_GRANTS, |it| &it.grants);
+            (Database, "database", self.database_name(oid)?, None, self.database_owner(oid), grants)
+        };
+        Some(Securable { oid, kind, word, name, schema, owner, grants })
+    }
+
+    pub fn securables(&self) -> impl Iterator<Item = Securable<'_>> {
+        let stored = self.schemas.keys().chain(self.tables.keys()).chain(self.sequences.keys());
+        let oids =
+            stored.chain(self.types.keys()).copied().chain(self.plain_views().map(|it| it.oid));
+        oids.chain(self.all_databases().map(|it| it.0)).filter_map(|oid| self.securable(oid))
+    }
+
+    /// Returns the objects whose owner, privileges or policies may differ in `before`.
+    pub fn changed_securables(&self, before: &Catalog) -> BTreeSet<Oid> {
+        let mut changed: BTreeSet<Oid> =
+            before.tables.changes(&self.tables).map(|it| *it.0).collect();
+        changed.extend(before.views.changes(&self.views).map(|it| *it.0));
+        changed.extend(before.sequences.changes(&self.sequences).map(|it| *it.0));
+        changed.extend(before.schemas.changes(&self.schemas).map(|it| *it.0));
+        changed.extend(before.types.changes(&self.types).map(|it| *it.0));
+        changed.extend(before.database_access.changes(&self.database_access).map(|it| *it.0));
+        changed
+    }
+
+    /// Replaces the privileges of an object.
+    pub fn set_grants(&mut self, oid: Oid, grants: Grants) {
+        if let Some(it) = self.tables.get_mut(&oid) {
+            Arc::make_mut(it).grants = grants;
+        } else if let Some(it) = self.views.get_mut(&oid) {
+            Arc::make_mut(it).grants = grants;
+        } else if let Some(it) = self.sequences.get_mut(&oid) {
+            Arc::make_mut(it).grants = grants;
+        } else if let Some(it) = self.schemas.get_mut(&oid) {
+            Arc::make_mut(it).grants = grants;
+        } else if let Some(it) = self.types.get_mut(&oid) {
+            Arc::make_mut(it).grants = grants;
+        } else if self.database_name(oid).is_some() {
+            let defaults = self.default_privileges(oid).to_vec();
+            self.database_access.insert(oid, Arc::new(DatabaseAccess { grants, defaults }));
+        }
+    }
+
+    /// Gives an object to another role, with the privileges of the previous owner. The first
+    /// database keeps its owner.
+    pub fn set_owner(&mut self, oid: Oid, owner: Oid) {
+        let Some(object) = self.securable(oid).filter(|it| it.owner != owner) else { return };
+        let (mut grants, previous) = (object.grants.clone(), object.owner);
+        grants.lists_mut().for_each(|acl| acl.change_owner(previous, owner));
+        if !grants.is_default() {
+            self.set_grants(oid, grants);
+        }
+        if let Some(it) = self.tables.get_mut(&oid) {
+            let table = Arc::make_mut(it);
+            table.owner = owner;
+            // Shards then reject a gateway that still trusts the previous owner.
+            Arc::make_mut(&mut table.descriptor).version += 1;
+        }
+        if let Some(it) = self.views.get_mut(&oid) {
+            Arc::make_mut(it).owner = owner;
+        } else if let Some(it) = self.sequences.get_mut(&oid) {
+            Arc::make_mut(it).owner = owner;
+        } else if let Some(it) = self.schemas.get_mut(&oid) {
+            Arc::make_mut(it).owner = owner;
+        } else if let Some(it) = self.types.get_mut(&oid) {
+            Arc::make_mut(it).owner = owner;
+        } else if let Some(it) = self.databases.get_mut(&oid) {
+            Arc::make_mut(it).owner = owner;
+        }
+    }
+
+    pub fn database_owner(&self, database: Oid) -> Oid {
+        self.databases.get(&database).map_or(SUPERUSER, |it| it.owner)
+    }
+
+    pub fn default_privileges(&self, database: Oid) -> &[DefaultPrivileges] {
+        self.database_access.get(&database).map_or(&[], |it| &it.defaults)
+    }
+
+    /// Replaces the default privileges of the current database.
+    pub fn set_default_privileges(&mut self, defaults: Vec<DefaultPrivileges>) {
+        let database = self.current_database();
+        let grants =
+            self.database_access.get(&database).map(|it| it.grants.clone()).unwrap_or_default();
+        self.database_access.insert(database, Arc::new(DatabaseAccess { grants, defaults }));
+    }
+
+    /// Returns the roles that must exist as long as an object does.
+    pub fn roles_of(&self, object: &Securable<'_>) -> BTreeSet<Oid> {
+        let mut roles: BTreeSet<Oid> = object.listed_roles().chain([object.owner]).collect();
+        let policies =
+            self.tables.get(&object.oid).into_iter().flat_map(|it| &it.row_security.policies);
+        roles.extend(policies.flat_map(|policy| &policy.roles));
+        for defaults in self.default_privileges(object.oid) {
+            roles.extend(defaults.acl.roles().chain([defaults.role]));
+        }
+        roles.remove(&EVERYBODY);
+        roles
+    }
+}

@@ -1,0 +1,38 @@
+//! The privilege check of a bound statement.
+//!
+//! A plan is valid for one role and one catalog version, so the check runs once, at bind time. Its
+//! error is raised at each execution, because PostgreSQL prepares and describes such statements.
+
+use std::sync::Arc;
+
+use cortex_planner::{bind::security::Requirements, catalog::Catalog};
+
+use crate::{error::PgError, exec::session::Session};
+
+/// The privileges that a plan needs, and the result of their check.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Access {
+    requirements: Arc<Requirements>,
+    denial: Option<PgError>,
+}
+
+impl Access {
+    pub fn new(requirements: Requirements, catalog: &Catalog) -> Access {
+        Access {
+            denial: requirements.check(catalog).err().map(PgError::from),
+            requirements: Arc::new(requirements),
+        }
+    }
+
+    /// Fails with 42501 if the statement may not run now.
+    pub fn check(&self, session: &Session) -> Result<(), PgError> {
+        if let Some(denial) = &self.denial {
+            return Err(denial.clone());
+        }
+        // A snapshot transaction keeps its catalog version, but must not keep a revoked privilege.
+        if session.snapshot().is_some() && session.ddl.is_none() {
+            self.requirements.check(&session.gateway.catalog_of(session.database))?;
+        }
+        Ok(())
+    }
+}

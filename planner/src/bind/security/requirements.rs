@@ -1,0 +1,96 @@
+//! The privileges that a bound statement needs, and their check.
+
+use std::collections::BTreeSet;
+
+use cortex_shard_api::Oid;
+
+use crate::{
+    PlanError,
+    catalog::{
+        Catalog,
+        security::{Authority, Privileges, Securable, denied},
+    },
+};
+
+/// The privileges that a bound statement needs.
+#[derive(Clone, Debug, Default)]
+pub struct Requirements(pub(super) Vec<RelationUse>);
+
+/// One occurrence of a relation in a statement.
+#[derive(Clone, Debug)]
+pub(super) struct RelationUse {
+    pub relation: Oid,
+    /// The current role, or the owner of the view that names the relation.
+    pub role: Oid,
+    /// The schema and name of a system relation.
+    pub system: Option<(&'static str, &'static str)>,
+    /// True if SELECT is needed on `selected`, or on any column if that set is empty.
+    pub is_read: bool,
+    pub selected: BTreeSet<usize>,
+    /// The other privileges, each with its columns.
+    pub writes: Vec<(Privileges, Vec<usize>)>,
+}
+
+impl RelationUse {
+    pub fn new(relation: Oid, role: Oid) -> RelationUse {
+        RelationUse {
+            relation,
+            role,
+            system: None,
+            is_read: false,
+            selected: BTreeSet::new(),
+            writes: Vec::new(),
+        }
+    }
+
+    fn check(&self, authority: &Authority<'_>) -> Result<(), PlanError> {
+        if let Some((schema, name)) =
+            self.system.filter(|(schema, name)| !authority.may_read_system(schema, name))
+        {
+            return Err(match schema {
+                "cortex" => denied(format!("permission denied for view {name}"))
+                    .with_hint("Grant the role pg_monitor to read the views of the cluster."),
+                _ => denied(format!("permission denied for table {name}")),
+            });
+        }
+        let Some(object) =
+            authority.catalog.securable(self.relation).filter(|_| self.system.is_none())
+        else {
+            return Ok(());
+        };
+        let selected: Vec<usize> = self.selected.iter().copied().collect();
+        let may_read = !self.is_read || holds(authority, &object, Privileges::SELECT, &selected);
+        match may_read
+            && self
+                .writes
+                .iter()
+                .all(|(privilege, columns)| holds(authority, &object, *privilege, columns))
+        {
+            true => Ok(()),
+            false => Err(object.denied()),
+        }
+    }
+}
+
+fn holds(
+    authority: &Authority<'_>,
+    object: &Securable<'_>,
+    privilege: Privileges,
+    columns: &[usize],
+) -> bool {
+    authority.privileges(object, None).contains(privilege)
+        || match columns {
+            [] => authority.any_column_privileges(object).contains(privilege),
+            _ => {
+                columns.iter().all(|it| authority.privileges(object, Some(*it)).contains(privilege))
+            }
+        }
+}
+
+impl Requirements {
+    /// Fails with 42501 for the first relation on which a privilege is missing.
+    pub fn check(&self, catalog: &Catalog) -> Result<(), PlanError> {
+        let mut restricted = self.0.iter().filter(|it| !catalog.is_superuser(it.role));
+        restricted.try_for_each(|it| it.check(&catalog.authority(it.role)))
+    }
+}

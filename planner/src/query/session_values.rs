@@ -1,0 +1,54 @@
+//! Replaces calls such as `current_setting('app.tenant')` in conditions by their present values.
+//!
+//! A shard cannot evaluate these calls. As constants they prune shards and select indexes, which
+//! the policy of a tenant depends on.
+
+use cortex_functions::lower::runs_in_shard;
+use datafusion::{
+    common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion},
+    execution::SessionState,
+    logical_expr::{Expr, LogicalPlan},
+};
+
+use super::{engine_error, is_volatile_plan, optimizer::is_subquery, row_count::constant};
+use crate::PlanError;
+
+fn asks_session(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if !runs_in_shard(&call.func))
+        && !expr.exists(|it| Ok(needs_row(it))).unwrap_or(true)
+}
+
+fn needs_row(expr: &Expr) -> bool {
+    matches!(expr, Expr::Column(_) | Expr::OuterReferenceColumn(..)) || is_subquery(expr)
+}
+
+/// Returns true if a condition has such a call, and the statement cannot change its value.
+pub fn has_session_values(plan: &LogicalPlan) -> bool {
+    let mut found = false;
+    let visited = plan.apply_with_subqueries(|plan| {
+        if let LogicalPlan::Filter(filter) = plan {
+            found = filter.predicate.exists(|expr| Ok(asks_session(expr)))?;
+        }
+        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    visited.is_ok() && found && is_volatile_plan(plan).is_ok_and(|is_volatile| !is_volatile)
+}
+
+/// Computes the calls. A call that fails stays, because no row may reach it.
+pub fn compute_session_values(
+    plan: LogicalPlan,
+    state: &SessionState,
+) -> Result<LogicalPlan, PlanError> {
+    let computed = plan.transform_down_with_subqueries(|plan| {
+        let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
+        let predicate = filter.predicate.transform_down(|expr| {
+            Ok(match asks_session(&expr).then(|| constant(&expr, state)) {
+                Some(Ok(value)) => Transformed::yes(Expr::Literal(value, None)),
+                Some(Err(_)) | None => Transformed::no(expr),
+            })
+        })?;
+        filter.predicate = predicate.data;
+        Ok(Transformed::yes(LogicalPlan::Filter(filter)))
+    });
+    computed.data().map_err(engine_error)
+}

@@ -1,0 +1,179 @@
+//! Tests the checks that PostgreSQL cannot confirm: logins, the cluster, CortexQL and vectors.
+
+use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::{
+    Client, ClientError, CortexServer,
+    client::{DbError, Target},
+};
+
+use super::{outcome, statements};
+
+fn run(client: &mut Client, script: &str) -> Result<()> {
+    statements(script)
+        .try_for_each(|sql| client.simple(sql).map(drop).with_context(|| sql.to_owned()))
+}
+
+fn value(client: &mut Client, sql: &str) -> Result<String> {
+    Ok(client
+        .simple(sql)
+        .with_context(|| sql.to_owned())?
+        .text()
+        .concat()
+        .into_iter()
+        .flatten()
+        .collect::<Vec<_>>()
+        .join("\n"))
+}
+
+fn failure<T>(result: Result<T, ClientError>) -> Result<DbError> {
+    match result {
+        Err(ClientError::Db(error)) => Ok(error),
+        _ => anyhow::bail!("the request did not fail with a SQLSTATE"),
+    }
+}
+
+fn log_in(server: &CortexServer, user: &str) -> Result<Client, ClientError> {
+    Client::connect(&Target { user: user.to_owned(), ..server.target.clone() })
+}
+
+#[test]
+fn login_obeys_nologin_connect_and_the_connection_limit() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut admin = server.connect()?;
+    run(&mut admin, "CREATE ROLE team\nCREATE USER app CONNECTION LIMIT 1")?;
+    assert_eq!(failure(log_in(&server, "team"))?.code, "28000");
+    let _first = log_in(&server, "app")?;
+    assert_eq!(failure(log_in(&server, "app"))?.code, "53300");
+    run(&mut admin, "CREATE USER guest\nREVOKE CONNECT ON DATABASE postgres FROM PUBLIC")?;
+    assert_eq!(failure(log_in(&server, "guest"))?.code, "42501");
+    Ok(())
+}
+
+#[test]
+fn ordinary_role_cannot_reach_the_cluster_or_other_sessions() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut admin = server.connect()?;
+    run(
+        &mut admin,
+        "CREATE USER app\nPUT \"k\" '1'\nCREATE TABLE t (id int PRIMARY KEY, e vector(2))",
+    )?;
+    let pid = value(&mut admin, "SELECT pg_backend_pid()")?;
+    let mut app = log_in(&server, "app")?;
+    let script = format!(
+        "
+        SELECT pg_terminate_backend({pid})
+        SELECT pg_cancel_backend({pid})
+        SET SESSION AUTHORIZATION postgres
+        SET cortex.create_superusers = on
+        SELECT * FROM cortex.backup_begin()
+        SELECT cortex.rebalance_start()
+        SELECT * FROM cortex.nodes
+        SELECT * FROM cortex.measure_recall('t', 'e')
+        SELECT create_distributed_table('t', 'id')
+        SELECT * FROM cortex.position() WHERE EXISTS (SELECT FROM t)
+        GET \"k\"
+        PUT \"k\" '2'
+        SELECT * FROM cortexql('GET \"k\"')
+        COPY t FROM STDIN"
+    );
+    for sql in statements(&script) {
+        assert_eq!(outcome(app.simple(sql))?, "error 42501", "{sql}");
+    }
+    assert_eq!(
+        value(&mut app, &format!("SELECT query FROM pg_stat_activity WHERE pid = {pid}"))?,
+        "<insufficient privilege>"
+    );
+    assert_eq!(value(&mut app, "SELECT count(*) FROM cortex.tables")?, "0");
+    run(&mut admin, "GRANT pg_monitor TO app")?;
+    run(&mut app, "SELECT * FROM cortex.nodes")
+}
+
+#[test]
+fn revoke_stops_prepared_statements_and_snapshot_transactions() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut admin = server.connect()?;
+    run(
+        &mut admin,
+        "CREATE USER app\nCREATE TABLE t (id int PRIMARY KEY)\nGRANT SELECT ON t TO app",
+    )?;
+    let (mut prepared, mut in_snapshot) = (log_in(&server, "app")?, log_in(&server, "app")?);
+    run(&mut prepared, "PREPARE p AS SELECT * FROM t WHERE id = 1\nEXECUTE p")?;
+    run(&mut in_snapshot, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY\nSELECT * FROM t")?;
+    run(&mut admin, "REVOKE SELECT ON t FROM app")?;
+    assert_eq!(failure(prepared.simple("EXECUTE p"))?.code, "42501");
+    assert_eq!(failure(in_snapshot.simple("SELECT * FROM t"))?.code, "42501");
+    Ok(())
+}
+
+#[test]
+fn constraint_errors_omit_values_that_the_role_cannot_read() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    run(
+        &mut client,
+        "
+        CREATE ROLE app
+        CREATE TABLE t (id int PRIMARY KEY, n int CHECK (n > 0), secret text)
+        INSERT INTO t VALUES (1, 1, 'hidden')
+        GRANT UPDATE (n) ON t TO app
+        SET ROLE app",
+    )?;
+    let error = failure(client.simple("UPDATE t SET n = 0"))?;
+    assert_eq!((&*error.code, error.detail), ("23514", None));
+    run(&mut client, "RESET ROLE\nGRANT SELECT ON t TO app\nSET ROLE app")?;
+    assert!(
+        failure(client.simple("UPDATE t SET n = 0"))?
+            .detail
+            .is_some_and(|it| it.contains("hidden"))
+    );
+    Ok(())
+}
+
+#[test]
+fn tenant_policy_prunes_shards_and_keeps_the_vector_index() -> Result<()> {
+    let server = CortexServer::start(4)?;
+    let mut client = server.connect()?;
+    run(&mut client, "
+        CREATE ROLE app
+        CREATE TABLE items (tenant int, id int, label text, e vector(2), PRIMARY KEY (tenant, id)) WITH (shard_by = 'hash(tenant)')
+        INSERT INTO items SELECT i % 20, i, CASE i % 20 WHEN 7 THEN i::text ELSE 'secret' END, ARRAY[i, 0]::vector FROM generate_series(1, 1000) i
+        CREATE INDEX items_e ON items USING hnsw (e vector_l2_ops)
+        ALTER TABLE items ENABLE ROW LEVEL SECURITY
+        CREATE POLICY own ON items USING (tenant = current_setting('app.tenant')::int)
+        GRANT SELECT ON items TO app
+        SET ROLE app
+        SET app.tenant = 7
+        SET cortex.row_executor = off")?;
+    for filter in ["", "WHERE label::int > 0"] {
+        let plan = value(&mut client, &format!("EXPLAIN SELECT count(*) FROM items {filter}"))?;
+        ensure!(plan.contains("1 of 4"), "the scan is not pruned:\n{plan}");
+        let search = format!("SELECT id FROM items {filter} ORDER BY e <-> '[0,0]' LIMIT 3");
+        assert_eq!(value(&mut client, &search)?, "7\n27\n47");
+        let plan = value(&mut client, &format!("EXPLAIN {search}"))?;
+        ensure!(plan.contains("items_e"), "the index is not used:\n{plan}");
+    }
+    Ok(())
+}
+
+#[test]
+fn create_superusers_setting_restores_the_earlier_behavior() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    run(
+        &mut client,
+        "CREATE ROLE a\nSET cortex.create_superusers = on\nCREATE ROLE b\nCREATE ROLE c NOSUPERUSER",
+    )?;
+    assert_eq!(
+        value(&mut client, "SELECT rolname FROM pg_roles WHERE rolsuper ORDER BY 1")?,
+        "b\npostgres"
+    );
+    run(&mut client, "ALTER ROLE b NOSUPERUSER")?;
+    assert_eq!(
+        value(
+            &mut client,
+            "SELECT rolcreaterole OR rolbypassrls FROM pg_roles WHERE rolname = 'b'"
+        )?,
+        "f"
+    );
+    Ok(())
+}
