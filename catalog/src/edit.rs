@@ -32,6 +32,7 @@ pub mod class {
     pub const SESSION_DEFAULTS: Oid = Oid(2964);
     pub const EXTENSION: Oid = Oid(3079);
     pub const POLICY: Oid = Oid(3256);
+    pub const DEFAULT_ACL: Oid = Oid(826);
 }
 
 /// Extensions, whose objects are part of every database.

@@ -78,7 +78,7 @@ fn refused(word: &str) -> Option<ParseError> {
         "load" => "Extensions in shared libraries cannot be loaded.",
         "security" => "Use COMMENT ON to attach text to an object.",
         "import" => "Create the tables, and COPY their rows.",
-        "reassign" => "Use ALTER ... OWNER TO for each object.",
+
         _ => return None,
     };
     Some(

@@ -40,6 +40,7 @@ impl Binder<'_> {
             _ => return Err(error),
         };
         let (schema, name) = split_name(name)?;
+        self.check_schema(schema.as_deref())?;
         let Some(found) = self.namespace.user_type(schema.as_deref(), &name) else {
             return Err(error);
         };

@@ -207,6 +207,11 @@ fn examples_of_the_readme_run() -> Result<()> {
 }
 
 #[test]
+fn privilege_examples_match_their_output() -> Result<()> {
+    examples_run("docs/privileges.md")
+}
+
+#[test]
 fn examples_of_the_settings_run() -> Result<()> {
     examples_run("docs/settings.md")
 }
@@ -449,6 +454,7 @@ fn commands_have_flags_that_exist() -> Result<()> {
         "CHANGELOG.md",
         "docs/operations.md",
         "docs/logins.md",
+        "docs/privileges.md",
         "docs/recovery.md",
         "docs/migrating.md",
         "docs/settings.md",

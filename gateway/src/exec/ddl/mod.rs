@@ -339,6 +339,7 @@ async fn fill_table(
         table,
         source: InsertSource::Query { row: row.collect(), query: Box::new(bound) },
         on_conflict: BoundConflict::Fail,
+        conflict_values: None,
         policy_check: None,
         returning: None,
     };

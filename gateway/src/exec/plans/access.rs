@@ -30,9 +30,19 @@ impl Access {
             return Err(denial.clone());
         }
         // A snapshot transaction keeps its catalog version, but must not keep a revoked privilege.
-        if session.snapshot().is_some() && session.ddl.is_none() {
-            self.requirements.check(&session.gateway.catalog_of(session.database))?;
+        if let Some(snapshot) = session.snapshot() {
+            let newest = session.gateway.catalog_of(session.database);
+            self.requirements.check(&newest)?;
+            if !self.requirements.has_same_policies(&snapshot.catalog, &newest) {
+                return Err(PgError::schema_changed(
+                    "The row-level security policies of a table have changed.",
+                ));
+            }
         }
         Ok(())
+    }
+
+    pub fn hides_rows(&self, catalog: &Catalog) -> bool {
+        self.requirements.hides_rows(catalog)
     }
 }

@@ -307,8 +307,15 @@ impl<'p> Matcher<'p> {
     }
 
     fn inserts(&mut self, left: &'p BoundInsert, right: &'p BoundInsert) -> Option<()> {
-        // The policy check has no constants of the statement.
-        let BoundInsert { table: _, source, on_conflict, policy_check: _, returning: _ } = left;
+        // Policies have no constants of the statement.
+        let BoundInsert {
+            table: _,
+            source,
+            on_conflict,
+            conflict_values: _,
+            policy_check: _,
+            returning: _,
+        } = left;
         match (source, &right.source) {
             (InsertSource::Values(rows), InsertSource::Values(others)) => {
                 self.all(rows.iter().flatten(), others.iter().flatten())?;

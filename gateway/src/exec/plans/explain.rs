@@ -89,9 +89,9 @@ pub(crate) fn run_explain<'a>(
         }
         let shows_costs = options.costs != Some(false);
         let tables = match inner.plan.query().filter(|_| shows_costs) {
-            Some(query) => explained_statistics(session, query.tables_read()).await,
+            Some(query) => explained_statistics(session, inner, query.tables_read()).await,
             None if shows_costs && matches!(*inner.plan, Plan::FastSearch(_)) => {
-                explained_statistics(session, &inner.plan.tables_read()).await
+                explained_statistics(session, inner, &inner.plan.tables_read()).await
             }
             None => Statistics::new(),
         };
@@ -174,7 +174,13 @@ pub(crate) fn run_explain<'a>(
 
 /// Returns the cached statistics of some tables with their current row counts. Tools estimate
 /// the size of a result by EXPLAIN, so the counts must not wait for a sample.
-async fn explained_statistics(session: &Session, tables: &BTreeSet<Oid>) -> Statistics {
+async fn explained_statistics(
+    session: &Session,
+    plan: &PreparedPlan,
+    tables: &BTreeSet<Oid>,
+) -> Statistics {
+    // An estimate from the values of all rows would reveal the hidden ones.
+    let shows_values = !plan.access.hides_rows(&session.catalog());
     let (catalog, store) = (session.catalog(), &session.gateway.store);
     let tables = tables.iter().filter_map(|oid| catalog.tables.get(oid));
     let statistics = tables.map(|table| async move {
@@ -187,6 +193,7 @@ async fn explained_statistics(session: &Session, tables: &BTreeSet<Oid>) -> Stat
             Ok(Ok(counts)) => counts.iter().sum::<u64>() as f64,
             _ => cached.n_rows,
         };
+        let cached = if shows_values { cached } else { Arc::default() };
         (table.storage, Arc::new(TableStatistics { n_rows, ..TableStatistics::clone(&cached) }))
     });
     join_all(statistics.collect::<Vec<_>>()).await.into_iter().collect()

@@ -34,10 +34,17 @@ pub(super) async fn attempt_insert(
     plan: &WritePlan,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
-    let on_conflict = conflict(&insert.on_conflict, run);
+    let completed = match &insert.conflict_values {
+        Some(values) => Some(
+            Box::pin(super::policy::with_values(session, &insert.on_conflict, values, run)).await?,
+        ),
+        None => None,
+    };
+    let bound = completed.as_ref().unwrap_or(&insert.on_conflict);
+    let on_conflict = conflict(bound, run);
     let mut sender = InsertSender::new(on_conflict);
     if is_volatile(&insert.on_conflict) && !super::is_fast(&plan.bound) {
-        sender.for_each_row = Some(insert.on_conflict.clone());
+        sender.for_each_row = Some(bound.clone());
     }
     match &insert.source {
         InsertSource::Values(exprs) => {

@@ -2,7 +2,10 @@
 //!
 //! The check must come first: a unique violation would reveal a row that the policies hide.
 
-use arrow::array::{Array, AsArray};
+use crate::exec::read::rows::BatchRows;
+use cortex_planner::bind::write::BoundConflict;
+use cortex_shard_api::ScalarExpr;
+
 use cortex_functions::scalar;
 use cortex_planner::{bind::write::Returning, query::target::IDENTITY_COLUMNS};
 use cortex_shard_api::{Datum, client::Row};
@@ -33,21 +36,9 @@ pub(super) async fn check_rows(
             check.exprs.iter().map(|it| scalar::evaluate(it, &row, &run.parameters, &run.eval));
         lists.push(values.collect::<Result<Row, _>>()?);
     }
-    let violated = match check.query.as_ref().zip(open_returning(session, Some(check)).await?) {
-        None => lists
-            .iter()
-            .find_map(|list| list.iter().position(|it| !matches!(it, Datum::Bool(true)))),
-        Some((query, subqueries)) => {
-            let (n_rows, query) = (lists.len(), Box::new(QueryPlan::new(query.over(lists)?)));
-            let physical =
-                Box::pin(physical_plan(&subqueries, &query, &run.types, &run.parameters)).await?;
-            let batches = collect(subqueries.stream(physical), n_rows).await?;
-            let holds = |column: &dyn Array| {
-                column.as_boolean_opt().is_some_and(|it| it.true_count() == it.len())
-            };
-            batches.iter().find_map(|batch| batch.columns().iter().position(|it| !holds(it)))
-        }
-    };
+    let lists = with_subqueries(session, check, run, lists).await?;
+    let violated =
+        lists.iter().find_map(|list| list.iter().position(|it| !matches!(it, Datum::Bool(true))));
     match violated {
         Some(position) => {
             Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, &check.checked_views[position]))
@@ -71,4 +62,56 @@ pub(super) async fn check_updated(
         row
     });
     check_rows(session, check, run, rows.collect()).await
+}
+
+/// Computes a list from its inputs, if it has subqueries. Otherwise the inputs are the list.
+async fn with_subqueries(
+    session: &mut Session,
+    list: &Returning,
+    run: &WriteRun,
+    inputs: Vec<Row>,
+) -> Result<Vec<Row>, PgError> {
+    let Some((query, subqueries)) =
+        list.query.as_ref().zip(open_returning(session, Some(list)).await?)
+    else {
+        return Ok(inputs);
+    };
+    let (n_rows, query) = (inputs.len(), Box::new(QueryPlan::new(query.over(inputs)?)));
+    let types: Vec<_> = query.columns.iter().map(|column| column.ty.ty).collect();
+    let physical =
+        Box::pin(physical_plan(&subqueries, &query, &run.types, &run.parameters)).await?;
+    let mut lists = Vec::with_capacity(n_rows);
+    for batch in collect(subqueries.stream(physical), n_rows).await? {
+        let rows = BatchRows::new(&batch, &types);
+        for index in 0..batch.num_rows() {
+            lists.push(rows.row(index)?);
+        }
+    }
+    match lists.len() == n_rows {
+        true => Ok(lists),
+        false => Err(PgError::internal("the check of a policy has lost a row")),
+    }
+}
+
+/// Returns ON CONFLICT with the values of the policies' subqueries in its predicate.
+pub(super) async fn with_values(
+    session: &mut Session,
+    conflict: &BoundConflict,
+    subqueries: &Returning,
+    run: &WriteRun,
+) -> Result<BoundConflict, PgError> {
+    fn substitute(expr: &mut ScalarExpr, first: usize, values: &[Datum]) {
+        if let ScalarExpr::Column { position, ty } = *expr
+            && let Some(value) = position.checked_sub(first).and_then(|it| values.get(it))
+        {
+            *expr = ScalarExpr::Literal { value: value.clone(), ty };
+        }
+        scalar::children_mut(expr).into_iter().for_each(|child| substitute(child, first, values));
+    }
+    let values = with_subqueries(session, subqueries, run, vec![Vec::new()]).await?.concat();
+    let mut conflict = conflict.clone();
+    if let BoundConflict::DoUpdate { predicate: Some(predicate), .. } = &mut conflict {
+        substitute(predicate, 2 * run.table.columns.len(), &values);
+    }
+    Ok(conflict)
 }

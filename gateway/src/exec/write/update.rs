@@ -91,7 +91,7 @@ pub(super) async fn attempt_update(
         }
         RowUpdate { key, seen, row }
     };
-    write_found(session, plan.read()?, update.policy_check.as_ref(), run, to_update, to_op).await
+    write_found(session, plan.read()?, update.policy_check.as_deref(), run, to_update, to_op).await
 }
 
 pub(super) async fn attempt_delete(

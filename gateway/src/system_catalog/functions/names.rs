@@ -188,7 +188,14 @@ impl Call<'_> {
         }
         match self.object_of_name(ty) {
             Ok(oid) => Ok(Datum::Oid(oid.0)),
-            Err(error) if error.kind == ValueErrorKind::InvalidName => Err(error),
+            Err(error)
+                if matches!(
+                    error.kind,
+                    ValueErrorKind::InvalidName | ValueErrorKind::InsufficientPrivilege
+                ) =>
+            {
+                Err(error)
+            }
             Err(_) => Ok(Datum::Null),
         }
     }

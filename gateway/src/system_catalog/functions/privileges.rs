@@ -100,6 +100,29 @@ impl Call<'_> {
             .ok_or_else(|| undefined(ValueErrorKind::UndefinedTable, "relation", name))
     }
 
+    /// Resolves the name or number of a column. Returns `None` for a dropped or unknown number.
+    fn column_argument(
+        &self,
+        position: usize,
+        relation: &str,
+        columns: &[(usize, &str)],
+    ) -> Result<Option<usize>> {
+        let Some(name) = self.text(position).filter(|it| !it.starts_with("........pg.dropped."))
+        else {
+            return Ok(columns
+                .iter()
+                .map(|it| it.0)
+                .find(|it| Some(*it as i64 + 1) == self.integer(position)));
+        };
+        let missing = || {
+            ValueError::new(
+                ValueErrorKind::UndefinedColumn,
+                format!("column \"{name}\" of relation \"{relation}\" does not exist"),
+            )
+        };
+        Ok(Some(columns.iter().find(|it| it.1 == name).ok_or_else(missing)?.0))
+    }
+
     /// Returns the privileges and the grant options on an object, or `None` for an unknown OID.
     fn held(
         &self,
@@ -146,6 +169,14 @@ impl Call<'_> {
         };
         let is_relation = !matches!(kind, "schema" | "database" | "type");
         if let Some(system) = facts::relation_by_oid(oid).filter(|_| is_relation) {
+            let names = system.columns.iter().map(|it| it.name).enumerate();
+            if kind == "column"
+                && self
+                    .column_argument(position + 1, system.name, &names.collect::<Vec<_>>())?
+                    .is_none()
+            {
+                return Ok(None);
+            }
             return built_in(
                 Privileges::OF_TABLE,
                 if authority.may_read_system(system.schema, system.name) {
@@ -192,24 +223,9 @@ impl Call<'_> {
                     .map(|it| on(Some(it.0)))
                     .fold(on(None), |all, it| (all.0 | it.0, all.1 | it.1)),
             ),
-            "column" => match (self.text(position + 1), self.integer(position + 1)) {
-                (Some(name), _) => {
-                    let missing = || {
-                        ValueError::new(
-                            ValueErrorKind::UndefinedColumn,
-                            format!(
-                                "column \"{name}\" of relation \"{}\" does not exist",
-                                object.name
-                            ),
-                        )
-                    };
-                    Some(on(Some(columns.iter().find(|it| it.1 == name).ok_or_else(missing)?.0)))
-                }
-                (None, number) => columns
-                    .iter()
-                    .find(|it| Some(it.0 as i64 + 1) == number)
-                    .map(|it| on(Some(it.0))),
-            },
+            "column" => {
+                self.column_argument(position + 1, object.name, &columns)?.map(|it| on(Some(it)))
+            }
             _ => Some(on(None)),
         })
     }

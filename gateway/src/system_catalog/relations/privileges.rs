@@ -1,5 +1,7 @@
 //! Builds the ACL columns, and the system relations for memberships, privileges and policies.
 
+use cortex_planner::catalog::edit::class;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cortex_planner::{
@@ -24,6 +26,7 @@ use super::{
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_auth_members", pg_auth_members),
     ("pg_group", pg_group),
+    ("pg_shdepend", pg_shdepend),
     ("pg_default_acl", pg_default_acl),
     ("pg_policy", |source, rows| policies(source, rows, false)),
     ("pg_policies", |source, rows| policies(source, rows, true)),
@@ -104,6 +107,50 @@ fn pg_group(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
+/// Lists the dependencies of the current database's objects, and of databases, on roles.
+fn pg_shdepend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    let catalog = source.catalog;
+    let mut push = |class: Oid, object: Oid, column: usize, roles: BTreeSet<Oid>, kind: char| {
+        let database =
+            if class == class::DATABASE { Oid::INVALID } else { catalog.current_database() };
+        // PostgreSQL records no dependency on a role that cannot be dropped.
+        for role in roles.into_iter().filter(|it| *it >= Oid::FIRST_USER) {
+            rows.push([
+                ("dbid", oid(database)),
+                ("classid", oid(class)),
+                ("objid", oid(object)),
+                ("objsubid", Datum::Int4(column as i32)),
+                ("refclassid", oid(class::ROLE)),
+                ("refobjid", oid(role)),
+                ("deptype", letter(kind)),
+            ]);
+        }
+    };
+    let others = |acl: &Acl, owner: Oid| acl.roles().filter(|it| *it != owner).collect();
+    for object in catalog.securables() {
+        let class = match object.kind {
+            SecurableKind::Table | SecurableKind::Sequence => class::RELATION,
+            SecurableKind::Schema => class::SCHEMA,
+            SecurableKind::Type => class::TYPE,
+            SecurableKind::Database => class::DATABASE,
+            SecurableKind::Function => class::PROC,
+        };
+        push(class, object.oid, 0, [object.owner].into(), 'o');
+        push(class, object.oid, 0, others(&object.acl(), object.owner), 'a');
+        for (position, acl) in &object.grants.columns {
+            push(class, object.oid, position + 1, others(acl, object.owner), 'a');
+        }
+    }
+    for policy in catalog.tables.values().flat_map(|it| &it.row_security.policies) {
+        push(class::POLICY, policy.oid, 0, policy.roles.iter().copied().collect(), 'r');
+    }
+    for it in catalog.default_privileges(catalog.current_database()) {
+        push(class::DEFAULT_ACL, it.oid, 0, [it.role].into(), 'o');
+        push(class::DEFAULT_ACL, it.oid, 0, others(&it.acl, it.role), 'a');
+    }
+    Ok(())
+}
+
 fn pg_default_acl(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for it in source.catalog.default_privileges(source.catalog.current_database()) {
         let kind = match it.kind {
@@ -144,8 +191,41 @@ fn condition_text(
     }
     let printed =
         deparse::print_view(namespace, settings, &condition.as_view(table), ViewFormat::default());
-    let printed = printed.split_once("\n  WHERE ").map(|it| it.1.trim_end_matches(';').to_owned());
+    let printed = printed
+        .split_once("\n  WHERE ")
+        .map(|it| as_condition(it.1.trim_end_matches(';'), &table.descriptor.name));
     printed.or_else(|| Some(format!("({})", cortex_sql_parser::print_expr(selection))))
+}
+
+/// Converts the WHERE clause of a view to a condition of its own: it loses one level of
+/// indentation, and outside of subqueries the name of the table.
+fn as_condition(clause: &str, table: &str) -> String {
+    let (prefix, mut rest, mut text) =
+        (format!("{}.", deparse::quote(table)), clause, String::new());
+    // For each open parenthesis: whether it begins a subquery.
+    let mut open: Vec<bool> = Vec::new();
+    while let Some(next) = rest.chars().next() {
+        if text.ends_with(['(', ' ', '['])
+            && !open.contains(&true)
+            && let Some(column) = rest.strip_prefix(&prefix)
+        {
+            rest = column;
+        } else if let Some(line) = rest.strip_prefix("\n        ") {
+            text.push('\n');
+            rest = line;
+        } else {
+            let quoted = matches!(next, '\'' | '"').then(|| rest[1..].find(next)).flatten();
+            let (token, after) = rest.split_at(quoted.map_or(next.len_utf8(), |end| end + 2));
+            match next {
+                '(' => open.push(after.starts_with(' ')),
+                ')' => _ = open.pop(),
+                _ => {}
+            }
+            text += token;
+            rest = after;
+        }
+    }
+    text
 }
 
 /// Builds pg_policy, or with `has_names` pg_policies.
@@ -330,6 +410,14 @@ fn applicable_roles(
     only_admins: bool,
 ) -> Result<(), ValueError> {
     let authority = source.authority();
+    let owner = source.catalog.database_owner(source.catalog.current_database());
+    if authority.acts_as(owner) && !only_admins {
+        rows.push([
+            ("grantee", role_name(source.catalog, owner)),
+            ("role_name", text("pg_database_owner")),
+            ("is_grantable", yes_no(false)),
+        ]);
+    }
     for member in source.catalog.all_roles().filter(|it| authority.acts_as(it.oid)) {
         for it in member.member_of.iter().filter(|it| it.is_admin || !only_admins) {
             rows.push([

@@ -121,6 +121,14 @@ pub(super) fn visible_rows(
                 })
             }),
         ),
+        ("information_schema", "views") => {
+            let is_own =
+                rows_where(&|row| row.relation().is_some_and(|it| authority.acts_as(it.owner)));
+            filter_record_batch(
+                &shown_where("view_definition", is_own)?,
+                &rows_where(&|row| row.is_accessible()),
+            )
+        }
         ("information_schema", _) => {
             filter_record_batch(&batch, &rows_where(&|row| row.is_accessible()))
         }

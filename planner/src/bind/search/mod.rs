@@ -348,7 +348,8 @@ pub(crate) fn is_constant(expr: &TypedExpr) -> bool {
     let depends = |expr: &TypedExpr| match &expr.kind {
         Kind::Column { level, .. } => *level == 0,
         Kind::Subquery(subquery) => {
-            !subquery.outer.is_empty() || !matches!(subquery.kind, SubqueryKind::Scalar)
+            !subquery.outer.is_empty()
+                || !matches!(subquery.kind, SubqueryKind::Scalar | SubqueryKind::Array)
         }
         Kind::Plan(_) | Kind::Aggregate(_) | Kind::Window(_) | Kind::Grouping(_) | Kind::Row(_) => {
             true

@@ -58,6 +58,8 @@ pub(crate) struct Security {
     pub has_barriers: bool,
     /// The uses of a write's target: the views, outermost first, then the table.
     target: Vec<usize>,
+    /// True while `IN (subquery)` of a policy is bound as a comparison with an array.
+    prefers_arrays: bool,
     /// True once a write is known to read no column of its target.
     is_blind_write: bool,
 }

@@ -1,5 +1,8 @@
 //! Binds the policies of a table, and hides rows behind a barrier.
 
+use cortex_sql_parser::{parse_expr, print_expr, print_query};
+use sqlparser::ast;
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use cortex_shard_api::Oid;
@@ -46,6 +49,25 @@ impl Visitor for FindQuery {
     fn pre_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
         ControlFlow::Break(())
     }
+}
+
+/// Replaces each `x IN (subquery)` by `x = ANY (ARRAY(subquery))`.
+fn with_arrays(condition: &ast::Expr) -> ast::Expr {
+    let mut condition = condition.clone();
+    let ControlFlow::Continue(()) = ast::visit_expressions_mut(&mut condition, |expr| {
+        if let ast::Expr::InSubquery { expr: value, subquery, negated: false } = expr
+            && !matches!(**value, ast::Expr::Tuple(_))
+            && let Ok(parsed) = parse_expr(&format!(
+                "(({}) = ANY (ARRAY({})))",
+                print_expr(value),
+                print_query(subquery)
+            ))
+        {
+            *expr = parsed;
+        }
+        ControlFlow::<Infallible>::Continue(())
+    });
+    condition
 }
 
 impl Binder<'_> {
@@ -157,7 +179,9 @@ impl Binder<'_> {
         let scope =
             Scope { visible: row.columns.clone(), relations: vec![row], ..Scope::default() };
         self.security.expanding.push(descriptor.oid);
-        let bound = self.bind_predicate(selection, &scope, Clause::Where);
+        let rewritten = self.security.prefers_arrays.then(|| with_arrays(selection));
+        let bound =
+            self.bind_predicate(rewritten.as_ref().unwrap_or(selection), &scope, Clause::Where);
         self.security.expanding.pop();
         bound.map_err(|error| PlanError { position: None, ..error })
     }
@@ -173,9 +197,28 @@ impl Binder<'_> {
         let wanted = [(PolicyCommand::Select, Side::Using), (PolicyCommand::Update, Side::Using)];
         let wanted = if self.is_locked(&relation.name) { &wanted[..] } else { &wanted[..1] };
         let terms = self.policy_terms(relation, self.acting_role(), wanted)?;
+        let searchable =
+            relation.rows.clone().filter(|_| terms.iter().any(|it| it.expr.has_subquery()));
         item.plan =
             self.hide_rows(item.plan, relation, terms.into_iter().map(|it| it.expr).collect())?;
+        if let Some(rows) = searchable
+            && let Ok(terms) =
+                self.preferring_arrays(|it| it.policy_terms(relation, it.acting_role(), wanted))
+        {
+            let rows = (*rows)
+                .clone()
+                .filtered(&TypedExpr::and(terms.into_iter().map(|it| it.expr).collect()));
+            relation.rows = rows.map(|rows| rows.behind_barrier().into());
+        }
         Ok(item)
+    }
+
+    /// Binds policies in a form whose subqueries are values that can be sent to a shard.
+    pub(super) fn preferring_arrays<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let before = std::mem::replace(&mut self.security.prefers_arrays, true);
+        let bound = work(self);
+        self.security.prefers_arrays = before;
+        bound
     }
 
     /// Restricts the scan of a relation by conditions that precede all others.

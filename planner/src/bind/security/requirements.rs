@@ -1,5 +1,6 @@
 //! The privileges that a bound statement needs, and their check.
 
+use crate::catalog::security::Policy;
 use std::collections::BTreeSet;
 
 use cortex_shard_api::Oid;
@@ -41,6 +42,21 @@ impl RelationUse {
             selected: BTreeSet::new(),
             writes: Vec::new(),
         }
+    }
+
+    /// Returns the policies for the role, or `None` if the role sees all rows.
+    fn policies<'c>(&self, catalog: &'c Catalog) -> Option<Vec<&'c Policy>> {
+        let table = catalog.tables.get(&self.relation).filter(|it| it.row_security.is_enabled)?;
+        let authority =
+            Some(catalog.authority(self.role)).filter(|it| it.is_under_policies(table))?;
+        Some(
+            table
+                .row_security
+                .policies
+                .iter()
+                .filter(|it| it.roles.iter().any(|role| authority.acts_as(*role)))
+                .collect(),
+        )
     }
 
     fn check(&self, authority: &Authority<'_>) -> Result<(), PlanError> {
@@ -88,6 +104,21 @@ fn holds(
 }
 
 impl Requirements {
+    /// Returns true if a policy or a security-barrier view hides rows from the statement.
+    pub fn hides_rows(&self, catalog: &Catalog) -> bool {
+        let is_barrier = |it: &RelationUse| {
+            catalog.views.get(&it.relation).is_some_and(|it| it.is_barrier == Some(true))
+        };
+        self.0.iter().any(|it| it.policies(catalog).is_some() || is_barrier(it))
+    }
+
+    /// Returns true if the same policies apply to the statement in both versions.
+    pub fn has_same_policies(&self, old: &Catalog, new: &Catalog) -> bool {
+        self.0.iter().all(|it| {
+            !new.tables.contains_key(&it.relation) || it.policies(old) == it.policies(new)
+        })
+    }
+
     /// Fails with 42501 for the first relation on which a privilege is missing.
     pub fn check(&self, catalog: &Catalog) -> Result<(), PlanError> {
         let mut restricted = self.0.iter().filter(|it| !catalog.is_superuser(it.role));

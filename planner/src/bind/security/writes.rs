@@ -1,5 +1,6 @@
 //! The privileges and policies of the target of INSERT, UPDATE and DELETE.
 
+use crate::bind::{names::stand_in, typed::Kind};
 use cortex_functions::{registry, scalar};
 use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
 
@@ -30,7 +31,7 @@ fn violation(table: &Table, term: &PolicyTerm, clause: &str) -> String {
 
 fn unsupported_upsert() -> PlanError {
     PlanError::unsupported(
-        "ON CONFLICT DO UPDATE is not supported under a policy that needs a subquery, the catalog or a volatile value",
+        "ON CONFLICT DO UPDATE is not supported under a policy that needs a correlated subquery, the catalog or a volatile value",
         "Run UPDATE, and INSERT ... ON CONFLICT DO NOTHING if no row was updated.",
     )
 }
@@ -152,7 +153,7 @@ impl Binder<'_> {
         &mut self,
         target: &WriteTarget,
         command: PolicyCommand,
-    ) -> Result<Option<Returning>, PlanError> {
+    ) -> Result<Option<Box<Returning>>, PlanError> {
         if !target.table.row_security.is_enabled {
             return Ok(None);
         }
@@ -164,25 +165,29 @@ impl Binder<'_> {
             .collect();
         Ok(self
             .bind_joined_returning(None, &checks, &Scope::empty(), Some(0), usize::MAX)?
-            .map(|it| it.0))
+            .map(|it| Box::new(it.0)))
     }
 
     /// Adds the policies for UPDATE to the predicate of ON CONFLICT DO UPDATE. Only the shard sees
     /// the conflicting row, so the predicate itself raises the errors.
+    ///
+    /// Returns the subqueries of the policies. The predicate reads their values as columns after the
+    /// existing and the proposed row.
     pub(in crate::bind) fn secure_conflict(
         &mut self,
         target: &WriteTarget,
         conflict: &mut BoundConflict,
-    ) -> Result<(), PlanError> {
+    ) -> Result<Option<Box<Returning>>, PlanError> {
         let (BoundConflict::DoUpdate { assignments, predicate, .. }, table) =
             (conflict, &target.table)
         else {
-            return Ok(());
+            return Ok(None);
         };
         if !self.is_under_policies(table, self.target_role())? {
-            return Ok(());
+            return Ok(None);
         }
         let descriptor = &table.descriptor;
+        let (width, mut subqueries) = (descriptor.columns.len(), Vec::new());
         let assigned = |position: usize| match assignments.iter().find(|it| it.0 == position) {
             Some((_, value)) => value.clone(),
             None => ScalarExpr::Column { position, ty: descriptor.columns[position].ty },
@@ -198,11 +203,14 @@ impl Binder<'_> {
         let relation = table_relation(table, None, 0, 0, None);
         let mut required = |side: Side| -> Result<ScalarExpr, PlanError> {
             let mut calls = Vec::new();
-            for term in self.target_terms(&relation, PolicyCommand::Update, side)? {
+            for mut term in self
+                .preferring_arrays(|it| it.target_terms(&relation, PolicyCommand::Update, side))?
+            {
+                take_subqueries(&mut term.expr, 2 * width, &mut subqueries);
                 let condition = term.expr.to_row_scalar().ok_or_else(unsupported_upsert)?;
                 let (condition, clause) = match side {
                     Side::Using => (condition, " (USING expression)"),
-                    Side::Check => (scalar::replace_columns(&condition, &updated), ""),
+                    Side::Check => (with_columns(&condition, width, &updated), ""),
                 };
                 if scalar::is_volatile(&condition) || !scalar::runs_in_shard(&condition) {
                     return Err(unsupported_upsert());
@@ -225,7 +233,9 @@ impl Binder<'_> {
             None => may_write,
         };
         *predicate = Some(only_if(may_find, wanted));
-        Ok(())
+        Ok(self
+            .bind_joined_returning(None, &subqueries, &Scope::empty(), Some(0), usize::MAX)?
+            .map(|it| Box::new(it.0)))
     }
 }
 
@@ -236,4 +246,36 @@ fn columns_at(target: &WriteTarget, level: usize, positions: &[usize]) -> Vec<us
         table_position(&target.views[level..], *column).is_ok_and(|it| positions.contains(&it))
     };
     (0..simple.view.columns.len()).filter(is_one).collect()
+}
+
+/// Moves the uncorrelated subqueries into `found`, and leaves columns from position `first` on.
+fn take_subqueries(expr: &mut TypedExpr, first: usize, found: &mut Vec<ScopeColumn>) {
+    let is_value = matches!(&expr.kind, Kind::Subquery(it) if it.outer.is_empty())
+        && expr.children().is_empty();
+    if !is_value {
+        return expr
+            .children_mut()
+            .into_iter()
+            .for_each(|child| take_subqueries(child, first, found));
+    }
+    let column = stand_in(first + found.len(), expr.ty);
+    found.push(ScopeColumn { name: String::new(), expr: std::mem::replace(expr, column) });
+}
+
+/// Replaces the columns before position `width`.
+fn with_columns(
+    expr: &ScalarExpr,
+    width: usize,
+    value: &dyn Fn(usize) -> ScalarExpr,
+) -> ScalarExpr {
+    if let ScalarExpr::Column { position, .. } = expr
+        && *position < width
+    {
+        return value(*position);
+    }
+    let mut replaced = expr.clone();
+    scalar::children_mut(&mut replaced)
+        .into_iter()
+        .for_each(|it| *it = with_columns(it, width, value));
+    replaced
 }

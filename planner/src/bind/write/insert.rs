@@ -95,10 +95,10 @@ impl Binder<'_> {
         };
         self.note_written(&target, Privileges::INSERT, &targets[..n_values.min(targets.len())]);
         let mut on_conflict = self.bind_on_conflict(&target, insert)?;
-        self.secure_conflict(&target, &mut on_conflict)?;
+        let conflict_values = self.secure_conflict(&target, &mut on_conflict)?;
         let policy_check = self.policy_check(&target, PolicyCommand::Insert)?;
         let returning = self.bind_returning(insert.returning.as_deref(), &target)?;
-        Ok(BoundInsert { table, source, on_conflict, policy_check, returning })
+        Ok(BoundInsert { table, source, on_conflict, conflict_values, policy_check, returning })
     }
 
     /// Returns the positions of the columns in the column list.

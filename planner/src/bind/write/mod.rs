@@ -155,8 +155,11 @@ pub struct BoundInsert {
     pub table: Arc<Table>,
     pub source: InsertSource,
     pub on_conflict: BoundConflict,
+    /// The subqueries that policies add to the predicate of DO UPDATE. Their values are its columns
+    /// after the proposed row.
+    pub conflict_values: Option<Box<Returning>>,
     /// The conditions of policies on new rows. Its `checked_views` are the error messages.
-    pub policy_check: Option<Returning>,
+    pub policy_check: Option<Box<Returning>>,
     pub returning: Option<Returning>,
 }
 
@@ -199,7 +202,7 @@ pub struct BoundUpdate {
     /// Positions of assigned columns.
     pub assigned: Vec<usize>,
     /// See `BoundInsert::policy_check`.
-    pub policy_check: Option<Returning>,
+    pub policy_check: Option<Box<Returning>>,
     /// Yields row key, version, then the new value of each live column in order.
     pub query: Box<BoundQuery>,
     pub direct: Option<Direct>,

@@ -68,7 +68,7 @@ fn ordinary_role_cannot_reach_the_cluster_or_other_sessions() -> Result<()> {
         SELECT * FROM cortex.backup_begin()
         SELECT cortex.rebalance_start()
         SELECT * FROM cortex.nodes
-        SELECT * FROM cortex.measure_recall('t', 'e')
+        SELECT * FROM measure_recall('t', 'e')
         SELECT create_distributed_table('t', 'id')
         SELECT * FROM cortex.position() WHERE EXISTS (SELECT FROM t)
         GET \"k\"
@@ -146,12 +146,23 @@ fn tenant_policy_prunes_shards_and_keeps_the_vector_index() -> Result<()> {
         SET cortex.row_executor = off")?;
     for filter in ["", "WHERE label::int > 0"] {
         let plan = value(&mut client, &format!("EXPLAIN SELECT count(*) FROM items {filter}"))?;
-        ensure!(plan.contains("1 of 4"), "the scan is not pruned:\n{plan}");
+        ensure!(plan.contains("pruned 3"), "the scan is not pruned:\n{plan}");
         let search = format!("SELECT id FROM items {filter} ORDER BY e <-> '[0,0]' LIMIT 3");
         assert_eq!(value(&mut client, &search)?, "7\n27\n47");
         let plan = value(&mut client, &format!("EXPLAIN {search}"))?;
         ensure!(plan.contains("items_e"), "the index is not used:\n{plan}");
     }
+    run(&mut client, "
+        RESET ROLE
+        CREATE TABLE members (name text, tenant int)
+        INSERT INTO members VALUES ('app', 7), ('other', 8)
+        GRANT SELECT ON members TO app
+        ALTER POLICY own ON items USING (tenant IN (SELECT tenant FROM members WHERE name = current_user))
+        SET ROLE app")?;
+    let search = "SELECT id FROM items ORDER BY e <-> '[0,0]' LIMIT 3";
+    assert_eq!(value(&mut client, search)?, "7\n27\n47");
+    let plan = value(&mut client, &format!("EXPLAIN {search}"))?;
+    ensure!(plan.contains("items_e"), "the index is not used under a subquery:\n{plan}");
     Ok(())
 }
 
@@ -175,5 +186,41 @@ fn create_superusers_setting_restores_the_earlier_behavior() -> Result<()> {
         )?,
         "f"
     );
+    Ok(())
+}
+
+#[test]
+fn snapshot_transaction_does_not_outlive_a_change_of_its_policies() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut admin = server.connect()?;
+    run(
+        &mut admin,
+        "CREATE USER app BYPASSRLS\nCREATE TABLE t (id int)\nGRANT SELECT ON t TO app\nALTER TABLE t ENABLE ROW LEVEL SECURITY",
+    )?;
+    let mut app = log_in(&server, "app")?;
+    run(&mut app, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY\nSELECT * FROM t")?;
+    run(&mut admin, "ALTER ROLE app NOBYPASSRLS")?;
+    assert_eq!(failure(app.simple("SELECT * FROM t"))?.code, "40001");
+    Ok(())
+}
+
+#[test]
+fn estimates_do_not_depend_on_hidden_values() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    run(&mut client, "
+        CREATE ROLE app
+        CREATE TABLE t (id int PRIMARY KEY, s text)
+        INSERT INTO t SELECT i, CASE WHEN i < 900 THEN 'secret' ELSE i::text END FROM generate_series(1, 1000) i
+        ALTER TABLE t ENABLE ROW LEVEL SECURITY
+        CREATE POLICY p ON t USING (id > 950)
+        GRANT SELECT ON t TO app
+        ANALYZE t
+        SET ROLE app")?;
+    for condition in ["s LIKE 'secret%'", "s = 'secret'"] {
+        let query = format!("EXPLAIN SELECT * FROM t WHERE {condition}");
+        let other = value(&mut client, &query.replace("secret", "sacred"))?;
+        assert_eq!(value(&mut client, &query)?.replace("secret", "sacred"), other);
+    }
     Ok(())
 }

@@ -20,7 +20,7 @@ const STATE: &str = "
     SELECT relname, relowner::regrole::text, relacl::text, relrowsecurity, relforcerowsecurity, reloptions::text FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'v')
     SELECT attname, attacl::text FROM pg_attribute WHERE attrelid = 'notes'::regclass AND attnum > 0
     SELECT rolname, rolsuper, rolcreatedb, rolconnlimit, pg_has_role(oid, 'tenant', 'usage') FROM pg_roles
-    SELECT defaclacl::text FROM pg_default_acl
+    SELECT unnest(defaclacl)::text FROM pg_default_acl
     SELECT tablename, policyname, permissive, cmd FROM pg_policies
     SELECT has_schema_privilege('ann', 'public', 'create')
     SET app.tenant = 1

@@ -10,7 +10,7 @@ SELECT rolname, rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, r
 SELECT roleid::regrole::text, member::regrole::text, admin_option FROM pg_auth_members
 GRANT bob TO staff
 GRANT pg_read_all_data TO staff
-GRANT pg_database_owner TO bob
+SELECT grantee, role_name, is_grantable FROM information_schema.applicable_roles
 SELECT pg_has_role('bob', 'pg_read_all_data', 'member'), pg_has_role('bob', 'pg_read_all_data', 'usage'), pg_has_role('bob', 'carl', 'member with admin option')
 GRANT CREATE ON SCHEMA public TO ann
 SET SESSION AUTHORIZATION ann
@@ -77,6 +77,9 @@ ALTER TABLE t RENAME a TO amount
 ALTER TABLE t ALTER amount TYPE bigint
 ALTER TABLE t DROP amount
 SELECT policyname, permissive, roles::text, cmd, qual, with_check FROM pg_policies
+SELECT classid::regclass::text, objsubid, refobjid::regrole::text, deptype FROM pg_shdepend
+CREATE POLICY listed ON t USING (id IN (SELECT x.id FROM t x WHERE x.b = 't.b') AND amount > (SELECT 1))
+SELECT qual FROM pg_policies WHERE policyname = 'listed'
 DROP ROLE bob
 DROP ROLE ann
 REASSIGN OWNED BY ann TO dan

@@ -78,6 +78,9 @@ const QUERIES_AND_WRITES: &str = "
 
 const OTHERS: &str = "
     COPY s.t TO STDOUT
+    SELECT 'ok'::s.mood
+    SELECT to_regclass('s.t')::text
+    SELECT table_name, view_definition IS NULL FROM information_schema.views WHERE table_schema = 's'
     COPY s.t (id) TO STDOUT
     COPY (SELECT a FROM s.t) TO STDOUT
     DECLARE c CURSOR FOR SELECT secret FROM s.t

@@ -351,14 +351,12 @@ impl Ddl<'_> {
         change: &MembershipChange,
     ) -> Result<(), PlanError> {
         let members = self.roles(&change.members)?;
-        let grantor =
-            change.granted_by.as_ref().map_or(Ok(self.env.current_role), |it| self.role(it))?;
+        // REVOKE removes a membership whoever granted it.
+        let grantor = change.granted_by.as_ref().filter(|_| !change.is_revoke);
+        let grantor = grantor.map_or(Ok(self.env.current_role), |it| self.role(it))?;
         for role in self.roles(&change.roles)? {
             self.require_admin(role)?;
-            if !change.is_revoke
-                && grantor != self.env.current_role
-                && !self.authority().is_superuser
-            {
+            if grantor != self.env.current_role && !self.authority().is_superuser {
                 return Err(denied("must be superuser to set grantor"));
             }
             for member in &members {
