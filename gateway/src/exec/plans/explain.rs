@@ -98,15 +98,7 @@ pub(crate) fn run_explain<'a>(
         let begun = Instant::now();
         let mut shown = match &*inner.plan {
             Plan::Query(query) => {
-                explain_query(
-                    session,
-                    query,
-                    &inner.parameters,
-                    &parameters,
-                    options.analyze,
-                    &tables,
-                )
-                .await?
+                explain_query(session, query, inner, &parameters, options.analyze, &tables).await?
             }
             Plan::FastRow(_) => ExplainedPlan {
                 plan: Explain::one_row(),
@@ -126,8 +118,7 @@ pub(crate) fn run_explain<'a>(
                     .await?
             }
             Plan::Write(write) => {
-                let plan =
-                    explain_write(session, write, &inner.parameters, &parameters, &tables).await?;
+                let plan = explain_write(session, write, inner, &parameters, &tables).await?;
                 ExplainedPlan { plan, planning: begun.elapsed(), execution: None }
             }
             Plan::Ddl(_)
@@ -202,17 +193,20 @@ async fn explained_statistics(
 async fn explain_query(
     session: &mut Session,
     query: &QueryPlan,
-    types: &[SqlType],
+    inner: &PreparedPlan,
     parameters: &[Datum],
     analyze: bool,
     tables: &Statistics,
 ) -> Result<ExplainedPlan, PgError> {
     let begun = Instant::now();
-    if let Some(plan) = explain_row_plan(session, query, parameters, analyze, tables).await? {
+    let hides_rows = inner.access.hides_rows(&session.catalog());
+    if let Some(plan) =
+        explain_row_plan(session, query, parameters, analyze, tables, hides_rows).await?
+    {
         let execution = analyze.then(|| begun.elapsed());
         return Ok(ExplainedPlan { plan, planning: Duration::ZERO, execution });
     }
-    let (plan, execution) = planned(session, query, types, parameters, analyze).await?;
+    let (plan, execution) = planned(session, query, &inner.parameters, parameters, analyze).await?;
     let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
     Ok(ExplainedPlan { plan: explain::explain(&plan, analyze), planning, execution })
 }
@@ -235,8 +229,7 @@ async fn explain_search(
             || search_rows(session, &search.fast, parameters, &mut asked).await?.is_some());
     let Some(prepared) = prepared.filter(|_| is_answered) else {
         let sorted = spare_query(session, &search.sorted, &inner.parameters)?;
-        return explain_query(session, sorted, &inner.parameters, parameters, analyze, tables)
-            .await;
+        return explain_query(session, sorted, inner, parameters, analyze, tables).await;
     };
     let execution = analyze.then(|| running.elapsed());
     let (table, filter) = (&search.fast.table.descriptor, search.fast.filter.as_ref());
@@ -289,7 +282,7 @@ fn explain_key(
 async fn explain_write(
     session: &mut Session,
     write: &WritePlan,
-    types: &[SqlType],
+    inner: &PreparedPlan,
     parameters: &[Datum],
     tables: &Statistics,
 ) -> Result<Explain, PgError> {
@@ -318,7 +311,7 @@ async fn explain_write(
         BoundWrite::Update(_) => "Update",
         BoundWrite::Delete(_) => "Delete",
     };
-    let shown = explain_query(session, write.read()?, types, parameters, false, tables).await?;
+    let shown = explain_query(session, write.read()?, inner, parameters, false, tables).await?;
     Ok(shown.plan.below(stage, name))
 }
 

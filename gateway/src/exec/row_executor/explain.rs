@@ -15,15 +15,17 @@ use crate::{
 };
 
 /// Explains a query, or returns `None` if DataFusion would run it. `tables` are the statistics
-/// for the estimates of a fixed plan.
+/// for the estimates of a fixed plan. If `hides_rows`, no plan is chosen by other statistics.
 pub(in crate::exec) async fn explain_row_plan(
     session: &mut Session,
     query: &QueryPlan,
     parameters: &[Datum],
     analyze: bool,
     tables: &Statistics,
+    hides_rows: bool,
 ) -> Result<Option<Explain>, PgError> {
-    let Some(attempts) = row_attempts(session, query, parameters) else { return Ok(None) };
+    let Some(mut attempts) = row_attempts(session, query, parameters) else { return Ok(None) };
+    attempts.costed.take_if(|_| hides_rows);
     let (mut attempt, mut actual) = (0, None);
     if analyze {
         let answer = run_variants(session, &attempts, parameters, true).await?;

@@ -85,8 +85,8 @@ DROP ROLE ann
 REASSIGN OWNED BY ann TO dan
 SELECT relname, relowner::regrole::text, relacl::text FROM pg_class WHERE relname IN ('t', 't_id_seq')
 DROP OWNED BY ann, bob
-DROP ROLE ann, bob
+DROP ROLE ann
 SELECT roles::text FROM pg_policies
 DROP OWNED BY dan
 SELECT count(*) FROM pg_class WHERE relname = 't'
-DROP ROLE dan, carl, staff
+DROP ROLE bob, dan, carl, staff
