@@ -35,6 +35,10 @@ pub(crate) const SCHEMA: &str = "
     CREATE INDEX ON hashed (v);
     CREATE VIEW sums AS SELECT h.name, sum(v) AS v FROM home h JOIN hashed ON home = h.id GROUP BY h.name;
     CREATE ROLE reader LOGIN PASSWORD 'read';
+    GRANT SELECT (name) ON home TO reader;
+    ALTER TABLE home ENABLE ROW LEVEL SECURITY;
+    CREATE POLICY few ON home TO reader USING (id < 4);
+    REVOKE TEMPORARY ON DATABASE postgres FROM PUBLIC;
     INSERT INTO home (name) SELECT 'name ' || g FROM generate_series(1, 40) g;
     INSERT INTO hashed SELECT g, g % 40 + 1, g / 7.0 FROM generate_series(1, 2000) g;
     INSERT INTO ranged SELECT date '2026-01-01' + g, g FROM generate_series(1, 300) g;
@@ -42,7 +46,7 @@ pub(crate) const SCHEMA: &str = "
     INSERT INTO items SELECT g, ARRAY[g, g % 5, 1]::vector FROM generate_series(1, 500) g;
     PUT \"user:1\" {\"name\": \"Ann\"};";
 
-pub(crate) const QUESTIONS: [&str; 9] = [
+pub(crate) const QUESTIONS: [&str; 11] = [
     "SELECT * FROM home ORDER BY id",
     "SELECT * FROM hashed ORDER BY id",
     "SELECT * FROM ranged ORDER BY at",
@@ -52,6 +56,9 @@ pub(crate) const QUESTIONS: [&str; 9] = [
     "SELECT key, value FROM kv",
     "SELECT v FROM hashed WHERE id = 777",
     "SELECT rolname FROM pg_roles WHERE rolname = 'reader'",
+    "SELECT policyname, roles, qual, row_security_active('home') FROM pg_policies",
+    "SELECT has_column_privilege('reader', 'home', 'name', 'SELECT'), has_table_privilege('reader', 'home', 'SELECT'), \
+     has_database_privilege('reader', 'postgres', 'TEMPORARY'), current_setting('cortex.create_superusers')",
 ];
 
 pub(crate) fn answers(client: &mut Client) -> Result<Vec<Vec<Vec<Option<String>>>>> {

@@ -103,6 +103,8 @@ fn ask_other_logins(target: &Target) -> Result<()> {
         ("select count(*) from kid", "101"),
         ("update app.t set v = 'w' where id = 1 returning v", "w"),
         ("select * from made_by_worker", "1"),
+        ("show is_superuser", "on"),
+        ("show cortex.create_superusers", "on"),
     ] {
         let found = ask_with_password(&worker, "w0rker", sql)?;
         ensure!(found.as_deref() == Some(expected), "{sql}: {found:?}");

@@ -98,3 +98,34 @@ fn writes_go_on_while_the_other_gateway_changes_the_table() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn revoke_and_policy_apply_to_the_next_statement_on_another_gateway() -> Result<()> {
+    let _alone = super::alone();
+    let cluster = ClusterServer::start(2, 2)?;
+    let (mut admin, mut app) = (cluster.connect(1)?, cluster.connect(2)?);
+    admin.simple("CREATE TABLE t (id int PRIMARY KEY) WITH (shard_by = 'hash(id)')")?;
+    admin.simple("INSERT INTO t VALUES (1)")?;
+    admin.simple("CREATE ROLE team; CREATE ROLE app IN ROLE team; GRANT SELECT ON t TO team")?;
+    app.simple("SET ROLE app; PREPARE by_key AS SELECT id FROM t WHERE id = 1")?;
+    for (change, undo, expected) in [
+        ("REVOKE SELECT ON t FROM team", "GRANT SELECT ON t TO team", Err("42501")),
+        ("REVOKE team FROM app", "GRANT team TO app", Err("42501")),
+        (
+            "ALTER TABLE t ENABLE ROW LEVEL SECURITY",
+            "ALTER TABLE t DISABLE ROW LEVEL SECURITY",
+            Ok(0),
+        ),
+    ] {
+        for sql in ["EXECUTE by_key", "SELECT * FROM t"] {
+            assert_eq!(app.simple(sql)?.rows.len(), 1, "{sql} before {change}");
+            admin.simple(change)?;
+            let reply = app.simple(sql);
+            let found =
+                reply.as_ref().map(|it| it.rows.len()).map_err(|it| it.code().unwrap_or(""));
+            assert_eq!(found, expected, "{sql} after {change}");
+            admin.simple(undo)?;
+        }
+    }
+    Ok(())
+}
