@@ -86,9 +86,12 @@ pub(crate) async fn requirement(
 ) -> Result<Requirement, PgError> {
     let Attempt { user, database, peer, is_tls } = attempt;
     let role = service.login(user);
+    let bootstrap = service.login(BOOTSTRAP_ROLE);
+    // Every gateway has this verifier, and no client does.
+    let secret = bootstrap.as_ref().and_then(|it| it.password.as_deref());
     let Some(rules) = rules else {
-        let is_unsecured = service.login(BOOTSTRAP_ROLE).is_some_and(|it| it.password.is_none());
-        return by_default(role, user, peer, is_unsecured);
+        let is_unsecured = bootstrap.is_some() && secret.is_none();
+        return by_default(role, user, peer, is_unsecured, secret);
     };
     let method = rules.method(attempt, |group| service.is_member(user, group));
     let method =
@@ -102,8 +105,8 @@ pub(crate) async fn requirement(
         Some(Method::Reject) => {
             Err(refusal(format!("pg_hba.conf rejects connection for {}", described())))
         }
-        Some(Method::Scram) => Ok(Requirement::Scram(verifier(role, user))),
-        Some(Method::Password) => Ok(Requirement::Password(verifier(role, user))),
+        Some(Method::Scram) => Ok(Requirement::Scram(verifier(role, user, secret))),
+        Some(Method::Password) => Ok(Requirement::Password(verifier(role, user, secret))),
         Some(Method::Peer) if !is_system_user(peer, user).await => {
             Err(refusal(format!("Peer authentication failed for user \"{user}\"")))
         }
@@ -118,6 +121,7 @@ fn by_default(
     user: &str,
     peer: Peer,
     is_unsecured: bool,
+    secret: Option<&str>,
 ) -> Result<Requirement, PgError> {
     let has_password = role.as_ref().is_some_and(|role| role.password.is_some());
     if is_unsecured && !has_password {
@@ -134,7 +138,7 @@ fn by_default(
             ));
         }
     }
-    Ok(Requirement::Scram(verifier(role, user)))
+    Ok(Requirement::Scram(verifier(role, user, secret)))
 }
 
 fn trust(role: Option<LoginRole>, user: &str) -> Result<Requirement, PgError> {
@@ -146,11 +150,13 @@ fn trust(role: Option<LoginRole>, user: &str) -> Result<Requirement, PgError> {
 
 /// Returns the role's verifier. An unknown role and a role without a password get a mock, so that
 /// the client cannot distinguish them from a wrong password.
-fn verifier(role: Option<LoginRole>, user: &str) -> Verifier {
-    let Some(stored) = role.and_then(|role| role.password) else { return Verifier::fake(user) };
+fn verifier(role: Option<LoginRole>, user: &str, secret: Option<&str>) -> Verifier {
+    let Some(stored) = role.and_then(|role| role.password) else {
+        return Verifier::fake(user, secret);
+    };
     Verifier::parse(&stored).unwrap_or_else(|| {
         tracing::error!(user, "the role's stored password is not a SCRAM verifier");
-        Verifier::fake(user)
+        Verifier::fake(user, secret)
     })
 }
 
@@ -180,7 +186,7 @@ mod tests {
     fn outcomes(peer: Peer, is_unsecured: bool) -> [&'static str; 3] {
         let role = |password| Some(LoginRole { password });
         [role(None), role(Some(scram_verifier("x"))), None].map(|role| {
-            match by_default(role, "u", peer, is_unsecured) {
+            match by_default(role, "u", peer, is_unsecured, None) {
                 Ok(Requirement::Nothing) => "trust",
                 Ok(Requirement::Scram(_)) => "scram",
                 Ok(Requirement::Password(_)) => "password",

@@ -68,10 +68,11 @@ impl Verifier {
     }
 
     /// Returns a mock verifier. Its salt is stable per name, or a second attempt would reveal that
-    /// the role does not exist.
-    pub(crate) fn fake(user: &str) -> Verifier {
-        static SECRET: LazyLock<[u8; KEY_BYTES]> = LazyLock::new(rand::random);
-        let salt = hmac_sha256(SECRET.as_slice(), user.as_bytes());
+    /// the role does not exist. A `secret` of the cluster makes it stable across gateways too.
+    pub(crate) fn fake(user: &str, secret: Option<&str>) -> Verifier {
+        static OF_PROCESS: LazyLock<[u8; KEY_BYTES]> = LazyLock::new(rand::random);
+        let salt =
+            hmac_sha256(secret.map_or(OF_PROCESS.as_slice(), str::as_bytes), user.as_bytes());
         Verifier {
             iterations: ITERATIONS,
             salt: BASE64.encode(&salt[..SALT_BYTES]),
@@ -364,6 +365,9 @@ mod tests {
         let verifier = Verifier::from_password("a\u{a0}b", b"salt");
         assert!(verifier.matches("a\u{a0}b".as_bytes()) && verifier.matches(b"a b"));
         assert!(!verifier.matches(b"ab") && !verifier.matches(b"\xff"));
-        assert!(!Verifier::fake("u").matches(b""));
+        assert!(!Verifier::fake("u", None).matches(b""));
+        let salt = |user, secret| Verifier::fake(user, Some(secret)).salt;
+        assert_eq!(salt("u", "a"), salt("u", "a"));
+        assert!(salt("u", "a") != salt("v", "a") && salt("u", "a") != salt("u", "b"));
     }
 }
