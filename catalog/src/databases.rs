@@ -3,6 +3,8 @@
 //! One catalog version contains all databases. A session works with a view that omits the objects
 //! of other databases. `merge` applies its changes to the whole catalog.
 
+use crate::{CommentKey, edit::class};
+use std::{cell::LazyCell, collections::HashSet};
 use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_errors::PlanError;
@@ -78,6 +80,32 @@ impl Catalog {
     pub fn all_databases(&self) -> impl Iterator<Item = (Oid, &str)> {
         let others = self.databases.values().map(|it| (it.oid, it.name.as_str()));
         std::iter::once((DATABASE, DATABASE_NAME)).chain(others)
+    }
+
+    /// Returns the wanted comments, without those on the objects of other databases.
+    pub fn own_comments(
+        &self,
+        is_wanted: impl Fn(&CommentKey) -> bool,
+    ) -> impl Iterator<Item = (&CommentKey, &Arc<str>)> {
+        let parts: LazyCell<HashSet<Oid>, _> = LazyCell::new(|| {
+            let constraints = self.tables.values().flat_map(|it| it.constraint_oids());
+            let policies = self.tables.values().flat_map(|it| &it.row_security.policies);
+            let checks = self.types.values().filter_map(|it| it.domain()).flat_map(|it| &it.checks);
+            constraints.chain(policies.map(|it| it.oid)).chain(checks.map(|it| it.oid)).collect()
+        });
+        let is_own = move |&CommentKey { class, object, .. }: &CommentKey| match class {
+            class::SCHEMA => self.schemas.contains_key(&object),
+            _ if object < Oid::FIRST_USER => true,
+            class::RELATION => {
+                self.relation_by_oid(object).is_some() || self.index(object).is_some()
+            }
+            class::TYPE => {
+                Oid::EXTENSIONS.contains(&object.0) || self.type_by_oid(object).is_some()
+            }
+            class::CONSTRAINT | class::POLICY => parts.contains(&object),
+            _ => true,
+        };
+        self.comments.iter().filter(move |(key, _)| is_wanted(key) && is_own(key))
     }
 
     /// Returns the view for sessions of a database. It has only the system schemas if the database

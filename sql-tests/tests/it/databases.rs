@@ -162,3 +162,25 @@ fn database_locale_is_reported_after_a_restart() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn comments_are_visible_only_in_their_database() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut first = server.connect()?;
+    first.simple("CREATE DATABASE other")?;
+    first.simple(
+        "CREATE TABLE t (id int PRIMARY KEY); CREATE POLICY p ON t; CREATE DOMAIN d AS int;
+         COMMENT ON TABLE t IS 'mine'; COMMENT ON COLUMN t.id IS 'mine';
+         COMMENT ON INDEX t_pkey IS 'mine'; COMMENT ON CONSTRAINT t_pkey ON t IS 'mine';
+         COMMENT ON POLICY p ON t IS 'mine'; COMMENT ON DOMAIN d IS 'mine';
+         COMMENT ON SCHEMA public IS 'mine'",
+    )?;
+    let table = value(&mut first, "SELECT 't'::regclass::oid")?;
+    let count = format!(
+        "SELECT count(*) + num_nonnulls(obj_description({table}), col_description({table}, 1))
+         FROM pg_description WHERE description = 'mine'"
+    );
+    assert_eq!(value(&mut first, &count)?, "9");
+    assert_eq!(value(&mut in_database(&server, "other")?, &count)?, "0");
+    Ok(())
+}

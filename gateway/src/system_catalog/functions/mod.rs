@@ -273,12 +273,12 @@ impl Call<'_> {
             None => None,
         };
         let catalog = self.session.catalog();
-        let found = catalog.comments.iter().find(|(key, _)| {
+        let mut found = catalog.own_comments(|key| {
             key.object == object
                 && key.column == column
                 && wanted.is_none_or(|class| class == key.class)
         });
-        if let Some((_, comment)) = found {
+        if let Some((_, comment)) = found.next() {
             return Ok(text(comment));
         }
         Ok(maybe_text(names::builtin_description(object, wanted)))
@@ -288,10 +288,10 @@ impl Call<'_> {
         let object = self.oid(0).unwrap_or_default();
         let column = self.integer(1).unwrap_or_default() as i32;
         let catalog = self.session.catalog();
-        let found = catalog.comments.iter().find(|(key, _)| {
+        let mut found = catalog.own_comments(|key| {
             key.class == class::RELATION && key.object == object && key.column == column
         });
-        Ok(maybe_text(found.map(|(_, comment)| comment)))
+        Ok(maybe_text(found.next().map(|(_, comment)| comment)))
     }
 }
 

@@ -107,15 +107,13 @@ fn pg_description(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError
         }
     }
     let shared = [class::ROLE, class::DATABASE];
-    for (key, comment) in &source.catalog.comments {
-        if !shared.contains(&key.class) {
-            rows.push([
-                ("objoid", oid(key.object)),
-                ("classoid", oid(key.class)),
-                ("objsubid", Datum::Int4(key.column)),
-                ("description", text(comment)),
-            ]);
-        }
+    for (key, comment) in source.catalog.own_comments(|key| !shared.contains(&key.class)) {
+        rows.push([
+            ("objoid", oid(key.object)),
+            ("classoid", oid(key.class)),
+            ("objsubid", Datum::Int4(key.column)),
+            ("description", text(comment)),
+        ]);
     }
     Ok(())
 }
