@@ -34,11 +34,15 @@ use crate::{
     tls::TlsConfig,
 };
 
+mod dispatch;
 mod flight;
+mod fragments;
 mod handshake;
 mod lanes;
 mod requests;
+mod response;
 mod session;
+mod tables;
 
 use handshake::Handshakes;
 use lanes::Lanes;

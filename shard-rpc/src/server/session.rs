@@ -37,7 +37,9 @@ use tonic::{Status, Streaming, server::StreamingService};
 
 use super::{
     SESSIONS_MAX, Shared,
-    requests::{self, Started, Tables},
+    requests::{self, Started},
+    response,
+    tables::Tables,
 };
 use crate::protocol::{
     BEFORE_VERSIONS, Hello, Refusal, Welcome,
@@ -152,7 +154,7 @@ impl Session {
             Ok(())
         });
         if pushed.is_err() {
-            let error = requests::too_large();
+            let error = response::too_large();
             // A short error fits.
             let _ = out
                 .frames
@@ -543,7 +545,7 @@ impl SessionStream {
         let call: Call = match frame::decode(self.session.version, body) {
             Ok(call) => call,
             Err(_) => {
-                self.refuse(id, &requests::unreadable(self.session.shard.id()));
+                self.refuse(id, &response::unreadable(self.session.shard.id()));
                 return Ok(());
             }
         };

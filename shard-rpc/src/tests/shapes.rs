@@ -424,7 +424,7 @@ fn check(name: &str, found: &str, may_grow: bool) {
         assert_eq!(
             parts, now,
             "{name}: {ty} is not what it was. See \"Versions\" in docs/format/wire.md. The file of a \
-             version that no release has yet is made anew with UPDATE_EXPECT=1"
+             version that no release has yet is rewritten with UPDATE_EXPECT=1"
         );
     }
     let new: Vec<&str> = found_types.into_keys().collect();

@@ -1,0 +1,240 @@
+//! Maps each request to its call of the shard.
+
+use std::{sync::Arc, time::Duration};
+
+use cortex_shard_api::{
+    LogIndex, MoveId, ShardError, ShardId, StorageId, TableDescriptor,
+    client::{
+        CheckDeferredRequest, Fragment, FragmentRequest, GetRequest, LockRowsRequest,
+        ProgramRequest, RequestContext, ScanRowsRequest, ShardClient, WriteOutcome, WriteRequest,
+    },
+    copies::ChangesRequest,
+    ids::{NodeId, Term},
+    moves::{ApplyMoving, HoldRanges, MovingFrom, MovingRequest, TableRanges},
+    replica::{ConfirmRequest, LogRequest, PageRequest, VoteRequest},
+    shard_requests,
+    statistics::SampleRequest,
+    vector::NearestRequest,
+};
+use serde::Serialize;
+
+use super::{
+    fragments,
+    response::{Answering, Work, body, lost_snapshot},
+    session::Session,
+    tables::Tables,
+};
+use crate::protocol::{
+    call::Call,
+    check::{self, Wrong},
+    plain::{Argument, Plain},
+};
+
+type TableList = Vec<Arc<TableDescriptor>>;
+
+/// The reason why a request was not started.
+pub(super) enum NotStarted {
+    Wrong(Wrong),
+    Refused(ShardError),
+}
+
+impl From<Wrong> for NotStarted {
+    fn from(wrong: Wrong) -> NotStarted {
+        NotStarted::Wrong(wrong)
+    }
+}
+
+/// Calls the shard and encodes its response.
+fn ask<T, F>(session: &Session, call: impl FnOnce(Arc<dyn ShardClient>) -> F) -> Work
+where
+    T: Serialize + 'static,
+    F: Future<Output = Result<T, ShardError>> + Send + 'static,
+{
+    let from = Answering::of(session);
+    let answer = call(session.shard.clone());
+    Box::pin(async move { body(from, &answer.await) })
+}
+
+macro_rules! answer {
+    (
+        $($(#[$_doc:meta])* fn $_name:ident($($_arg:ident: $_ty:ty),*) -> $_answer:ty;)*
+        plain {
+            $(
+                $(#[$_plain_doc:meta])*
+                $variant:ident = $_pace:ident
+                fn $plain:ident($($arg:ident: $ty:ty),*) -> $_plain_answer:ty;
+            )*
+        }
+    ) => {
+        /// Runs a request that consists only of its arguments.
+        fn answer(
+            session: &Session,
+            tables: &Tables,
+            request: Plain,
+        ) -> Result<Work, Wrong> {
+            Ok(match request {
+                $(Plain::$variant($($arg),*) => {
+                    $(let $arg = <$ty as Argument>::receive($arg, tables)?;)*
+                    ask(session, move |shard| async move { shard.$plain($($arg),*).await })
+                })*
+            })
+        }
+    };
+}
+
+shard_requests!(answer);
+
+/// Validates a request and returns its call of the shard.
+pub(super) fn work(
+    session: &Arc<Session>,
+    tables: &Tables,
+    id: u64,
+    call: Call,
+) -> Result<Work, NotStarted> {
+    // The arguments are evaluated at once, so an invalid one fails the request before it waits.
+    macro_rules! shard {
+        ($method:ident($($name:ident $(= $value:expr)?),*)) => {{
+            $($(let $name = $value;)?)*
+            ask(session, move |shard| async move { shard.$method($($name),*).await })
+        }};
+        ($method:ident(&$first:ident $(, $name:ident $(= $value:expr)?)*)) => {{
+            $($(let $name = $value;)?)*
+            ask(session, move |shard| async move { shard.$method(&$first $(, $name)*).await })
+        }};
+    }
+    validate(session, tables, &call)?;
+    Ok(match call {
+        Call::Plain(request) => answer(session, tables, request)?,
+        Call::OpenSnapshot { context, tables: read } => {
+            open_snapshot(session, context, tables.receive(read)?)
+        }
+        Call::Get { context, table, keys } => {
+            shard!(get(it = GetRequest { context, table: tables.get(table)?, keys }))
+        }
+        Call::ScanRows { context, scan, reverse } => {
+            shard!(scan_rows(it = ScanRowsRequest { context, spec: tables.scan(scan)?, reverse }))
+        }
+        Call::Execute { context, version, fragment, report, column_memory, .. } => {
+            let fragment = Fragment::Bytes { version, bytes: fragment };
+            let report = report.then(Arc::default);
+            let request = FragmentRequest { context, fragment, report, column_memory };
+            ask(session, |_| fragments::execute(session.clone(), id, request))
+        }
+        Call::RunProgram { context, tables: read, call } => {
+            let tables = tables.receive(read)?;
+            shard!(run_program(it = ProgramRequest { context, tables, call }))
+        }
+        Call::Nearest { context, table, search } => {
+            shard!(nearest(it = NearestRequest { context, table: tables.get(table)?, search }))
+        }
+        Call::VectorIndex { table, index } => {
+            shard!(vector_index(table = tables.get(table)?, index))
+        }
+        Call::LockRows { context, table, rows, lock, wait } => {
+            let table = tables.get(table)?;
+            shard!(lock_rows(it = LockRowsRequest { context, table, rows, lock, wait }))
+        }
+        Call::LockTable { context, table, lock } => shard!(lock_table(&context, table, lock)),
+        Call::Write { context, table, related, op, commit, returning, more, deferred } => {
+            let (table, related) =
+                (tables.get(table)?, tables.receive::<TableList>(related)?.into());
+            write(
+                session,
+                WriteRequest { context, table, related, op, commit, returning, more, deferred },
+            )?
+        }
+        Call::CheckDeferred { context, tables: read, constraints } => {
+            let tables = tables.receive::<TableList>(read)?.into();
+            shard!(check_deferred(it = CheckDeferredRequest { context, tables, constraints }))
+        }
+        Call::RollbackTo { txn, mark } => shard!(rollback_to(txn, mark)),
+        Call::Validate(txn) => shard!(validate(txn)),
+        Call::Commit(txn) => shard!(commit(txn)),
+        Call::Rollback(txn) => shard!(rollback(txn)),
+        Call::Fence { context, fences } => shard!(fence(&context, fences)),
+        Call::BuildIndex { context, table, index } => {
+            shard!(build_index(&context, table = tables.get(table)?, index))
+        }
+        Call::RewriteTable { context, from, to } => {
+            shard!(rewrite_table(&context, from = tables.get(from)?, to = tables.get(to)?))
+        }
+        Call::ReadChanges(request) => shard!(read_changes(request)),
+        Call::ReadMoving { id, tables: moving, from } => {
+            shard!(read_moving(it = MovingRequest { id, tables: tables.receive(moving)?, from }))
+        }
+        Call::ApplyMoving { id, tables: moving, page, rows, from, to } => {
+            let tables = tables.receive(moving)?;
+            shard!(apply_moving(it = ApplyMoving { id, tables, page, rows, from, to }))
+        }
+        Call::ChecksumRanges { context, tables: moving } => {
+            shard!(checksum_ranges(&context, ranges = tables.receive(moving)?))
+        }
+        Call::SequenceNext { spec, count } => shard!(sequence_next(&spec, count)),
+        Call::SequenceSet { spec, state } => shard!(sequence_set(&spec, state)),
+        Call::SequenceGet(spec) => shard!(sequence_get(&spec)),
+        Call::MetaScan(prefix) => meta_scan(session, prefix),
+        Call::MetaWrite { guard, writes } => shard!(meta_write(guard, writes)),
+    })
+}
+
+/// Rejects arguments that the shard would trust, and snapshots that the connection cannot use.
+fn validate(session: &Session, tables: &Tables, call: &Call) -> Result<(), NotStarted> {
+    match call {
+        Call::Get { keys, .. } => check::keys(keys)?,
+        Call::LockRows { rows, .. } => check::keys(rows.iter().map(|(key, _)| key))?,
+        Call::ApplyMoving { rows, .. } => check::keys(rows.iter().map(|row| &row.key))?,
+        Call::Nearest { table, search, .. } => check::nearest(&*tables.get(*table)?, search)?,
+        Call::VectorIndex { table, index } | Call::BuildIndex { table, index, .. } => {
+            check::index(&*tables.get(*table)?, *index)?
+        }
+        Call::OpenSnapshot { .. } if !session.has_room() => {
+            return Err(NotStarted::Refused(ShardError::LimitExceeded {
+                what: "number of open snapshots".to_owned(),
+                limit: "a connection's".to_owned(),
+            }));
+        }
+        Call::ReadChanges(ChangesRequest::Snapshot { snapshot, .. })
+        | Call::ReadMoving { from: MovingFrom::Snapshot { snapshot, .. }, .. }
+            if !session.has_snapshot(*snapshot) =>
+        {
+            return Err(NotStarted::Refused(lost_snapshot(session.shard.id())));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn open_snapshot(session: &Arc<Session>, context: RequestContext, tables: TableList) -> Work {
+    let owner = session.clone();
+    ask(session, |shard| async move {
+        let snapshot = shard.open_snapshot(&context, &tables).await?;
+        owner.keep_snapshot(snapshot);
+        Ok(snapshot)
+    })
+}
+
+fn write(session: &Arc<Session>, request: WriteRequest) -> Result<Work, Wrong> {
+    check::write(&request)?;
+    let (owner, ends) = (session.clone(), request.context.txn.filter(|_| request.commit));
+    Ok(ask(session, move |shard| async move {
+        let outcome = shard.write(request).await?;
+        if let (Some(txn), WriteOutcome::Done { .. }) = (ends, &outcome) {
+            owner.end_txn(txn);
+        }
+        Ok(outcome)
+    }))
+}
+
+fn meta_scan(session: &Session, prefix: Vec<u8>) -> Work {
+    // Before version 11, a gateway that looks up the outcome of a schema change retries only
+    // `Unavailable`. It would report `NotLeader` as a rollback.
+    let is_older = session.version < 11;
+    ask(session, move |shard| async move {
+        shard.meta_scan(&prefix).await.map_err(|error| match error {
+            ShardError::NotLeader { shard } if is_older => {
+                ShardError::Unavailable { shard, reason: error.to_string() }
+            }
+            other => other,
+        })
+    })
+}
