@@ -5,6 +5,7 @@
 //! their durable defaults. These measurements are quick to repeat; docs/benchmarks.md has the
 //! results.
 
+use crate::results::{self, Better};
 use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -220,6 +221,7 @@ fn copied_table(copies: u32) -> Result<(String, u64)> {
 /// Prints the medians of both sides and the ratio of the second to the first.
 pub fn ratio(what: &str, names: [&str; 2], rates: &mut [Vec<f64>; 2]) {
     let [first, second] = rates.each_mut().map(|rates| median(rates));
+    results::compare(what, names, [first, second], Better::Higher);
     let [one, other] = names;
     println!("{what}: {other} {second:.0}, {one} {first:.0}, ratio {:.2}", second / first);
 }

@@ -4,6 +4,7 @@
 //! The same release binary runs embedded and as a loopback cluster, in alternating runs, and
 //! medians are reported. Both have three data shards, so only the transport differs.
 
+use crate::results::{self, Better};
 use std::{
     path::Path,
     process::{Command, Stdio},
@@ -24,6 +25,7 @@ use cortex_sql_tests::{
 use crate::measure::median;
 
 const SHARDS: usize = 3;
+const SIDES: [&str; 2] = ["embedded shards", "shard processes"];
 /// Client counts and query protocols of the point reads. Concurrent requests are batched, so the
 /// ratio grows with the clients.
 const POINT_READS: [(&str, &str); 5] =
@@ -81,6 +83,8 @@ fn point_reads(program: &Path, both: &Both, plan: &Plan) -> Result<()> {
             }
         }
         let [embedded, processes] = rates.each_mut().map(|rates| median(rates));
+        let what = format!("point SELECT, {clients} clients, {protocol} (transactions/s)");
+        results::compare(&what, SIDES, [embedded, processes], Better::Higher);
         println!(
             "point SELECT, {clients} clients, {protocol}: embedded {embedded:.0}, processes {processes:.0}, ratio {:.2}",
             processes / embedded
@@ -130,6 +134,12 @@ fn aggregation(both: &Both, plan: &Plan) -> Result<()> {
         }
     }
     let [embedded, processes] = times.each_mut().map(|times| median(times));
+    results::compare(
+        "GROUP BY with 1,000 groups (ms)",
+        SIDES,
+        [embedded * 1e3, processes * 1e3],
+        Better::Lower,
+    );
     println!(
         "GROUP BY over {} rows, {GROUPS} groups: embedded {embedded:.3} s, processes {processes:.3} s, rate {:.2} of embedded",
         plan.rows,

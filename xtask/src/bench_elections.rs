@@ -3,6 +3,7 @@
 //!
 //! The shard has three replicas, each in its own process on loopback.
 
+use crate::results;
 use std::{
     path::Path,
     thread,
@@ -91,10 +92,13 @@ fn start(binary: &Path, n_shards: u32) -> Result<(ClusterServer, Target)> {
     Ok((cluster, target))
 }
 
-fn summary(times: &[Duration]) -> String {
+/// Records some times, and returns their median and maximum as text.
+fn summary(what: &str, times: &[Duration]) -> String {
     let mut seconds: Vec<f64> = times.iter().map(Duration::as_secs_f64).collect();
     let maximum = seconds.iter().copied().fold(0.0, f64::max);
-    format!("median {:.2} s, maximum {maximum:.2} s of {}", median(&mut seconds), times.len())
+    let median = median(&mut seconds);
+    results::duration(what, median, maximum);
+    format!("median {median:.2} s, maximum {maximum:.2} s of {}", times.len())
 }
 
 fn failovers(raft: &mut RaftCluster, plan: &Plan) -> Result<()> {
@@ -107,7 +111,7 @@ fn failovers(raft: &mut RaftCluster, plan: &Plan) -> Result<()> {
         let waits = (0..n_times).map(|_| raft.fail_over(fault, with_meta));
         let waits = waits.collect::<Result<Vec<_>>>().context(name)?;
         if !waits.is_empty() {
-            println!("{name}, until the next acknowledged write: {}", summary(&waits));
+            println!("{name}, until the next acknowledged write: {}", summary(name, &waits));
         }
     }
     Ok(())
@@ -119,7 +123,7 @@ fn rejoins(raft: &mut RaftCluster, plan: &Plan) -> Result<()> {
     println!(
         "rejoin of a loaded leader with {} MB: {}; {} full copies",
         plan.megabytes,
-        summary(&rejoins.times),
+        summary("rejoin of a killed leader under load", &rejoins.times),
         rejoins.n_full_copies
     );
     Ok(())
@@ -166,6 +170,12 @@ fn transactions(binary: &Path, pgbench: &Path, plan: &Plan) -> Result<()> {
         }
     }
     let [alone, together] = rates.each_mut().map(|rates| median(rates));
+    results::compare(
+        "TPC-B (transactions/s)",
+        ["one replica", "three replicas"],
+        [alone, together],
+        results::Better::Higher,
+    );
     println!(
         "TPC-B, {} clients: {alone:.0}/s without replicas, {together:.0}/s with {REPLICAS}; ratio {:.2}",
         plan.clients,

@@ -4,6 +4,7 @@
 //! One shard has a follower in another process, on loopback. Runs with and without the follower
 //! alternate, and medians are reported.
 
+use crate::results::{self, Better};
 use std::{
     path::Path,
     thread,
@@ -55,6 +56,11 @@ fn commits(target: &Target, plan: &Plan) -> Result<()> {
             }
         }
         let [local, confirmed] = rates.each_mut().map(|rates| median(rates));
+        let (what, sides) = (
+            format!("INSERT, {n_clients} clients (commits/s)"),
+            ["local commits", "replicated commits"],
+        );
+        results::compare(&what, sides, [local, confirmed], Better::Higher);
         println!(
             "commits of {n_clients} clients: {local:.0}/s on the leader's disk, {confirmed:.0}/s on \
              a follower's, too; ratio {:.2}",

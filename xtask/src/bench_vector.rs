@@ -136,7 +136,7 @@ fn in_turns(
     truth: &[Vec<u64>],
     seconds: f64,
 ) -> Result<()> {
-    let what = format!("{}, recall {HIGH_RECALL} (1/s)", describe(filter));
+    let what = format!("{}, recall {HIGH_RECALL} (searches/s)", describe(filter));
     let tuned = (sides[0].tuned(data, filter, truth)?, sides[1].tuned(data, filter, truth)?);
     let (Some(first), Some(second)) = tuned else {
         println!("{what}: not both reach the recall");

@@ -28,11 +28,15 @@ mod bench_cortexql;
 mod bench_elections;
 mod bench_replicas;
 mod bench_vector;
+mod chart;
 mod cluster;
 mod measure;
 mod package;
 #[cfg(test)]
 mod pages;
+mod results;
+
+use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -51,6 +55,9 @@ enum Command {
     Bench {
         #[command(subcommand)]
         against: Against,
+        /// Draws the results into this SVG file, and prints them as a Markdown table
+        #[arg(long, global = true, value_name = "FILE")]
+        chart: Option<PathBuf>,
     },
     /// Runs a cluster of processes on loopback
     Cluster {
@@ -185,37 +192,10 @@ enum Against {
 
 fn main() -> Result<()> {
     match Cli::parse().command {
-        Command::Bench { against: Against::Analytics(plan) } => bench::of_analytics(&plan),
-        Command::Bench { against: Against::Transactions(plan) } => bench::of_transactions(&plan),
-        Command::Bench { against: Against::Bulk(plan) } => bench::of_bulk_writes(&plan),
-        Command::Bench { against: Against::Pg { seconds, runs, scale, copies } } => {
-            bench::against_postgres(&bench::Plan { seconds, runs, scale, copies })
+        Command::Bench { against, chart } => {
+            measure(against)?;
+            chart.map_or(Ok(()), |path| results::publish(&path))
         }
-        Command::Bench { against: Against::Pgbench { seconds, clients, scale } } => {
-            bench::over_placements(&Load { seconds, clients, scale })
-        }
-        Command::Bench { against: Against::Cluster { seconds, runs, scale, rows, moves } } => {
-            bench::over_processes(&bench_cluster::Plan { seconds, runs, scale, rows, moves })
-        }
-        Command::Bench { against: Against::Replicas { seconds, runs, megabytes, promotions } } => {
-            let plan = bench_replicas::Plan { seconds, runs, megabytes, promotions };
-            bench::of_replicas(&plan)
-        }
-        Command::Bench { against: Against::Micro { name } } => bench::of_internals(&name),
-        Command::Bench { against: Against::Elections(plan) } => bench::of_elections(&plan),
-        Command::Bench { against: Against::Cortexql { seconds, runs, clients } } => {
-            bench::of_languages(&bench_cortexql::Plan { seconds, runs, clients })
-        }
-        Command::Bench {
-            against: Against::Vector { rows, shards, seconds, unfiltered, compare_only, pgvector },
-        } => bench::of_vectors(&bench_vector::Plan {
-            rows,
-            shards,
-            seconds,
-            unfiltered,
-            compare_only,
-            pgvector,
-        }),
         Command::Cluster { command: ClusterCommand::Up(up) } => cluster::up(up),
         Command::Cluster { command: ClusterCommand::Status(of) } => cluster::status(of),
         Command::Cluster { command: ClusterCommand::Down(of) } => cluster::down(of),
@@ -225,6 +205,42 @@ fn main() -> Result<()> {
                 server::build(false)?;
             }
             kill9::run(rounds)
+        }
+    }
+}
+
+fn measure(against: Against) -> Result<()> {
+    match against {
+        Against::Analytics(plan) => bench::of_analytics(&plan),
+        Against::Transactions(plan) => bench::of_transactions(&plan),
+        Against::Bulk(plan) => bench::of_bulk_writes(&plan),
+        Against::Pg { seconds, runs, scale, copies } => {
+            bench::against_postgres(&bench::Plan { seconds, runs, scale, copies })
+        }
+        Against::Pgbench { seconds, clients, scale } => {
+            bench::over_placements(&Load { seconds, clients, scale })
+        }
+        Against::Cluster { seconds, runs, scale, rows, moves } => {
+            bench::over_processes(&bench_cluster::Plan { seconds, runs, scale, rows, moves })
+        }
+        Against::Replicas { seconds, runs, megabytes, promotions } => {
+            let plan = bench_replicas::Plan { seconds, runs, megabytes, promotions };
+            bench::of_replicas(&plan)
+        }
+        Against::Micro { name } => bench::of_internals(&name),
+        Against::Elections(plan) => bench::of_elections(&plan),
+        Against::Cortexql { seconds, runs, clients } => {
+            bench::of_languages(&bench_cortexql::Plan { seconds, runs, clients })
+        }
+        Against::Vector { rows, shards, seconds, unfiltered, compare_only, pgvector } => {
+            bench::of_vectors(&bench_vector::Plan {
+                rows,
+                shards,
+                seconds,
+                unfiltered,
+                compare_only,
+                pgvector,
+            })
         }
     }
 }

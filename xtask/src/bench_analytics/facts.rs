@@ -49,11 +49,11 @@ pub fn run(sides: &mut [Side; 2], place: &str, plan: &Plan) -> Result<()> {
         ("first scan", Some(&forget)),
         ("after a start", Some(&Side::restart)),
         ("warm", None),
-        ("right after updates of 1 %", Some(&update)),
-        ("a second after them", Some(&update_and_pause)),
+        ("just after updates of 1 %", Some(&update)),
+        ("1 s after updates of 1 %", Some(&update_and_pause)),
     ];
     for (state, before) in states {
-        let what = format!("{} rows on {place}, {state}", plan.rows);
+        let what = format!("scans on {place}, {state}");
         let mut figures = Figures::new(what, plan.runs);
         for (name, query) in QUERIES {
             figures.measure(sides, name, &query.into(), before);

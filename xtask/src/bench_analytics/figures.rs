@@ -1,6 +1,7 @@
 //! Measures a group of queries on both databases, and prints each query, the totals and the
 //! failures.
 
+use crate::results::{self, Better};
 use anyhow::{Context, Result};
 use cortex_sql_tests::tpch::Query;
 
@@ -83,6 +84,8 @@ impl Figures {
     pub fn finish(self, sides: &[Side; 2]) {
         let n = self.n_measured as usize + self.failures.len();
         println!("{}, {} of {n} queries: {}", self.what, self.n_measured, line(sides, &self.sums));
+        let (what, names) = (format!("{} (s of CPU)", self.what), [sides[0].name, sides[1].name]);
+        results::compare(&what, names, self.sums.each_ref().map(|it| it.cpu), Better::Lower);
         if !self.failures.is_empty() {
             println!("{}, without a figure: {}", self.what, self.failures.join(", "));
         }

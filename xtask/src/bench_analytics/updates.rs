@@ -35,9 +35,9 @@ pub fn run(bin: &Path, sides: &[Side; 2], place: &str, plan: &Plan) -> Result<()
             scans[i].push(n_scans * 60.0 / f64::from(plan.seconds));
         }
     }
-    ratio(&format!("updates by key on {place} (1/s)"), POSTGRES_AND_US, &mut alone);
-    ratio(&format!("updates beside scans on {place} (1/s)"), POSTGRES_AND_US, &mut beside);
-    ratio(&format!("these scans on {place} (1/minute)"), POSTGRES_AND_US, &mut scans);
+    ratio(&format!("updates by key on {place} (per second)"), POSTGRES_AND_US, &mut alone);
+    ratio(&format!("updates beside scans on {place} (per second)"), POSTGRES_AND_US, &mut beside);
+    ratio(&format!("scans beside updates on {place} (per minute)"), POSTGRES_AND_US, &mut scans);
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Prints the runs of a workload, their medians and the ratios between the servers.
 
+use crate::results::{self, Better};
 use crate::{bench::POSTGRES_AND_US, measure::median};
 
 /// Result of one run on one server.
@@ -63,11 +64,13 @@ impl Report {
         self.samples.each_ref().map(|runs| median(&mut runs.iter().map(figure).collect::<Vec<_>>()))
     }
 
-    /// Returns one line. In every ratio, more than 1 means that CortexDB is faster.
+    /// Records the CPU times and returns one line. A ratio above 1 means that CortexDB is faster.
     pub fn summary(&self) -> String {
         let [their_cpu, our_cpu] = self.medians(Sample::cpu_us);
         let [their_foreground, our_foreground] = self.medians(Sample::foreground_cpu_us);
         let [their_wall, our_wall] = self.medians(Sample::wall_us);
+        let what = format!("{} (µs of CPU per {})", self.title, self.unit);
+        results::compare(&what, POSTGRES_AND_US, [their_cpu, our_cpu], Better::Lower);
         format!(
             "{}: CPU ratio {:.2} (PostgreSQL {their_cpu:.2} us, CortexDB {our_cpu:.2} us per {}), \
              without background work {:.2}, throughput ratio {:.2} ({:.0}/s, {:.0}/s)",
