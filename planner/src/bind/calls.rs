@@ -32,6 +32,9 @@ struct Arguments<'a> {
     order_by: &'a [OrderByExpr],
 }
 
+/// The arguments, the sort keys and the filter of an aggregate call.
+type AggregateInputs = (Vec<TypedExpr>, Vec<SortKey>, Option<TypedExpr>);
+
 impl Binder<'_> {
     pub(super) fn bind_function(
         &mut self,
@@ -385,7 +388,6 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
-        let windowed = function.over.is_some();
         check_aggregate_call(name, function, position, clause)?;
         let check_within_group = |binder: &Self| {
             let has_order_by = !arguments.order_by.is_empty();
@@ -394,28 +396,8 @@ impl Binder<'_> {
             checked.map_err(|error| error.at(position))
         };
         let ordered_set = !function.within_group.is_empty();
-        // Aggregates of aggregates are for windows only: sum(sum(x)) OVER ().
-        let inner = if windowed { Clause::Window } else { Clause::Filter };
-        let mut args = Vec::new();
-        for arg in &arguments.args {
-            let bound = self.aggregate_arg(arg, windowed, scope, clause, position)?;
-            if args.is_empty() && name.ends_with("object_agg") && !self.is_in_view() {
-                check_json_key(&bound)?;
-            }
-            args.push(self.json_argument(name, bound)?);
-        }
-        let keys = if ordered_set { &function.within_group[..] } else { arguments.order_by };
-        let mut order_by = Vec::new();
-        for key in keys {
-            order_by.push(self.sort_key(key, scope, inner)?);
-        }
-        let filter = match &function.filter {
-            Some(filter) => Some(self.bind_predicate(filter, scope, Clause::Filter)?),
-            None => None,
-        };
-        if ordered_set && !self.is_in_view() {
-            check_direct_level(&args, &order_by, filter.as_ref())?;
-        }
+        let (mut args, mut order_by, filter) =
+            self.aggregate_inputs(name, function, arguments, position, scope, clause)?;
         if ordered_set && is_hypothetical(name) {
             check_within_group(self)?;
             let value = self.hypothetical(name, args, order_by, filter);
@@ -451,35 +433,80 @@ impl Binder<'_> {
             sort_distinct(name, &args, &mut order_by)?;
         }
         let order_by = sort_keys(order_by)?;
-        let typmod = passed_modifier(call.returns, &args).unwrap_or(-1);
-        let ty = TypeMod { ty: call.returns, typmod };
-        let call = Arc::new(call);
-        let kind = match &function.over {
-            None => Kind::Aggregate(Box::new(AggregateCall {
-                call,
-                args,
-                direct,
-                distinct: arguments.distinct,
-                filter,
-                order_by,
-            })),
-            Some(over) => {
-                if arguments.distinct || !order_by.is_empty() {
-                    let what = if arguments.distinct { "DISTINCT" } else { "aggregate ORDER BY" };
-                    return Err(PlanError::new(
-                        PlanErrorKind::Unsupported,
-                        format!("{what} is not implemented for window functions"),
-                    )
-                    .at(position));
-                }
-                Kind::Window(Box::new(self.bind_over(over, call, args, filter, scope)?))
-            }
+        let aggregate = AggregateCall {
+            call: Arc::new(call),
+            args,
+            direct,
+            distinct: arguments.distinct,
+            filter,
+            order_by,
         };
-        let value = TypedExpr::new(kind, ty).at(position);
+        let value = self.finish_aggregate(aggregate, function, position, scope)?;
         match key_of {
             Some(ty) => Ok(of_key(value, ty)?.with_collation(collated)),
             None => Ok(value),
         }
+    }
+
+    /// Binds the arguments, the sort keys and the filter of an aggregate call.
+    fn aggregate_inputs(
+        &mut self,
+        name: &str,
+        function: &Function,
+        arguments: &Arguments<'_>,
+        position: Option<usize>,
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<AggregateInputs, PlanError> {
+        let (windowed, ordered_set) = (function.over.is_some(), !function.within_group.is_empty());
+        // Aggregates of aggregates are for windows only: sum(sum(x)) OVER ().
+        let inner = if windowed { Clause::Window } else { Clause::Filter };
+        let mut args = Vec::new();
+        for arg in &arguments.args {
+            let bound = self.aggregate_arg(arg, windowed, scope, clause, position)?;
+            if args.is_empty() && name.ends_with("object_agg") && !self.is_in_view() {
+                check_json_key(&bound)?;
+            }
+            args.push(self.json_argument(name, bound)?);
+        }
+        let keys = if ordered_set { &function.within_group[..] } else { arguments.order_by };
+        let mut order_by = Vec::new();
+        for key in keys {
+            order_by.push(self.sort_key(key, scope, inner)?);
+        }
+        let filter = match &function.filter {
+            Some(filter) => Some(self.bind_predicate(filter, scope, Clause::Filter)?),
+            None => None,
+        };
+        if ordered_set && !self.is_in_view() {
+            check_direct_level(&args, &order_by, filter.as_ref())?;
+        }
+        Ok((args, order_by, filter))
+    }
+
+    /// Returns the expression of an aggregate, which is a window function if it has OVER.
+    fn finish_aggregate(
+        &mut self,
+        aggregate: AggregateCall,
+        function: &Function,
+        position: Option<usize>,
+        scope: &Scope,
+    ) -> Result<TypedExpr, PlanError> {
+        let ty = aggregate.call.returns;
+        let typmod = passed_modifier(ty, &aggregate.args).unwrap_or(-1);
+        let kind = match &function.over {
+            None => Kind::Aggregate(Box::new(aggregate)),
+            Some(_) if aggregate.distinct || !aggregate.order_by.is_empty() => {
+                let what = if aggregate.distinct { "DISTINCT" } else { "aggregate ORDER BY" };
+                let message = format!("{what} is not implemented for window functions");
+                return Err(PlanError::new(PlanErrorKind::Unsupported, message).at(position));
+            }
+            Some(over) => {
+                let AggregateCall { call, args, filter, .. } = aggregate;
+                Kind::Window(Box::new(self.bind_over(over, call, args, filter, scope)?))
+            }
+        };
+        Ok(TypedExpr::new(kind, TypeMod { ty, typmod }).at(position))
     }
 
     fn aggregate_arg(

@@ -25,7 +25,7 @@ use self::{
     scan::{array_length, decodable, element, extract_path, kind, member, slice_text, wrap_slice},
 };
 use super::{
-    call::{Call, Result},
+    call::{Call, Kernel, Result},
     table::{Entry, scalar},
     values::{array, int4, make_text, text},
 };
@@ -39,53 +39,32 @@ const fn accessors<const CHECKS: bool>() -> [Entry; 12] {
     fn source<const CHECKS: bool>(args: &[Datum]) -> Result<&str> {
         if CHECKS { decodable(&args[0]) } else { text(&args[0]) }
     }
+    let field: Kernel =
+        |call, args| Ok(wrap_slice(call, member(source::<CHECKS>(args)?, text(&args[1])?)));
+    let field_text: Kernel =
+        |_, args| Ok(slice_text(member(source::<CHECKS>(args)?, text(&args[1])?)));
+    let item: Kernel =
+        |call, args| Ok(wrap_slice(call, element(source::<CHECKS>(args)?, int4(&args[1])?)));
+    let item_text: Kernel =
+        |_, args| Ok(slice_text(element(source::<CHECKS>(args)?, int4(&args[1])?)));
+    let path: Kernel =
+        |call, args| source::<CHECKS>(args).and_then(|_| Ok(wrap_slice(call, extract_path(args)?)));
+    let path_text: Kernel =
+        |_, args| source::<CHECKS>(args).and_then(|_| Ok(slice_text(extract_path(args)?)));
+    // A json value may hold an escape that cannot be decoded, but a jsonb value cannot.
     [
-        scalar(&["json_object_field"], |call, args| {
-            Ok(wrap_slice(call, member(source::<CHECKS>(args)?, text(&args[1])?)))
-        }),
-        scalar(&["jsonb_object_field"], |call, args| {
-            Ok(wrap_slice(call, member(source::<CHECKS>(args)?, text(&args[1])?)))
-        })
-        .total(),
-        scalar(&["json_object_field_text"], |_, args| {
-            Ok(slice_text(member(source::<CHECKS>(args)?, text(&args[1])?)))
-        }),
-        scalar(&["jsonb_object_field_text"], |_, args| {
-            Ok(slice_text(member(source::<CHECKS>(args)?, text(&args[1])?)))
-        })
-        .total(),
-        scalar(&["json_array_element"], |call, args| {
-            Ok(wrap_slice(call, element(source::<CHECKS>(args)?, int4(&args[1])?)))
-        }),
-        scalar(&["jsonb_array_element"], |call, args| {
-            Ok(wrap_slice(call, element(source::<CHECKS>(args)?, int4(&args[1])?)))
-        })
-        .total(),
-        scalar(&["json_array_element_text"], |_, args| {
-            Ok(slice_text(element(source::<CHECKS>(args)?, int4(&args[1])?)))
-        }),
-        scalar(&["jsonb_array_element_text"], |_, args| {
-            Ok(slice_text(element(source::<CHECKS>(args)?, int4(&args[1])?)))
-        })
-        .total(),
-        scalar(&["json_extract_path"], |call, args| {
-            source::<CHECKS>(args)?;
-            Ok(wrap_slice(call, extract_path(args)?))
-        }),
-        scalar(&["jsonb_extract_path"], |call, args| {
-            source::<CHECKS>(args)?;
-            Ok(wrap_slice(call, extract_path(args)?))
-        })
-        .total(),
-        scalar(&["json_extract_path_text"], |_, args| {
-            source::<CHECKS>(args)?;
-            Ok(slice_text(extract_path(args)?))
-        }),
-        scalar(&["jsonb_extract_path_text"], |_, args| {
-            source::<CHECKS>(args)?;
-            Ok(slice_text(extract_path(args)?))
-        })
-        .total(),
+        scalar(&["json_object_field"], field),
+        scalar(&["jsonb_object_field"], field).total(),
+        scalar(&["json_object_field_text"], field_text),
+        scalar(&["jsonb_object_field_text"], field_text).total(),
+        scalar(&["json_array_element"], item),
+        scalar(&["jsonb_array_element"], item).total(),
+        scalar(&["json_array_element_text"], item_text),
+        scalar(&["jsonb_array_element_text"], item_text).total(),
+        scalar(&["json_extract_path"], path),
+        scalar(&["jsonb_extract_path"], path).total(),
+        scalar(&["json_extract_path_text"], path_text),
+        scalar(&["jsonb_extract_path_text"], path_text).total(),
     ]
 }
 

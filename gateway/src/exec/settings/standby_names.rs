@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn names_are_read_as_postgresql_writes_them() {
-        let of = |text| Standbys::parse(text).expect("accepted").expect("somebody");
+        let of = |text| Standbys::parse(text).expect("accepted").expect("the list is not empty");
         let (node, any) = (|n| Standby::Node(NodeId(n)), Standby::Any);
         let expected = |count, is_first, names: &[Standby]| Standbys {
             count,
