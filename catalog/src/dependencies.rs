@@ -153,12 +153,7 @@ impl Graph {
         let (this, rule) = (Object::Relation(view.oid), Object::Rule(view.oid));
         self.add(this, Kind::Normal, [Object::Schema(view.schema)]);
         self.add(rule, Kind::Internal, [this]);
-        // An edge to a column implies the edge to its relation.
-        let by_column: BTreeSet<Object> = (uses.iter())
-            .filter(|it| matches!(it, Object::Column(..)))
-            .map(|it| Object::Relation(it.owner()))
-            .collect();
-        self.add(rule, Kind::Normal, uses.into_iter().filter(|it| !by_column.contains(it)));
+        self.add(rule, Kind::Normal, without_implied(uses));
     }
 
     pub fn edges(&self) -> &[Dependency] {
@@ -207,7 +202,8 @@ impl Graph {
         for policy in &table.row_security.policies {
             let this = Object::Policy(oid, policy.oid);
             self.add(this, Kind::Automatic, [Object::Relation(oid)]);
-            let uses = policy.conditions().flat_map(|condition| &condition.uses).copied();
+            let uses =
+                without_implied(policy.conditions().flat_map(|it| &it.uses).copied().collect());
             self.add(this, Kind::Normal, uses.filter(|it| *it != Object::Relation(oid)));
         }
         for check in table.own_checks() {
@@ -356,6 +352,15 @@ impl Graph {
         }
         found
     }
+}
+
+/// Omits the relations of which a column is used. An edge to a column implies one to its relation.
+fn without_implied(uses: Vec<Object>) -> impl Iterator<Item = Object> {
+    let by_column: BTreeSet<Object> = (uses.iter())
+        .filter(|it| matches!(it, Object::Column(..)))
+        .map(|it| Object::Relation(it.owner()))
+        .collect();
+    uses.into_iter().filter(move |it| !by_column.contains(it))
 }
 
 /// Returns the enum type of a value or of the elements of an array.

@@ -138,6 +138,7 @@ pub const SESSION_FUNCTIONS: &[&str] = &[
     "inet_server_addr",
     "inet_server_port",
     "lastval",
+    "makeaclitem",
     "nextval",
     "obj_description",
     "pg_advisory_lock",

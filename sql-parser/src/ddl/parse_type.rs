@@ -46,6 +46,14 @@ impl Cursor<'_, '_> {
             let from = self.string()?;
             self.expect("to")?;
             TypeChange::RenameValue { from, to: self.string()? }
+        } else if ["add", "drop", "alter", "rename"]
+            .iter()
+            .any(|verb| self.eat(&format!("{verb} attribute")))
+        {
+            return Err(ParseError::unsupported(
+                "composite types are not supported",
+                "Use columns of a table, or jsonb.",
+            ));
         } else {
             self.change_of_name()?
         };

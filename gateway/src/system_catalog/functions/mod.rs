@@ -79,6 +79,7 @@ impl Call<'_> {
                 self.object_if_any(name.trim_start_matches("to_"))
             }
             "acldefault" => self.default_rights(),
+            "makeaclitem" => self.make_acl_item(),
             "nextval" => self.nextval(),
             "currval" => self.currval(),
             "lastval" => self.lastval(),

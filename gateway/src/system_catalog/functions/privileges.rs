@@ -1,9 +1,9 @@
-//! Implements `has_*_privilege`, `pg_has_role` and `row_security_active`.
+//! Implements `has_*_privilege`, `pg_has_role`, `makeaclitem` and `row_security_active`.
 
 use cortex_planner::catalog::{
     Catalog,
     edit::EVERYBODY,
-    security::{Authority, Privileges, SecurableKind},
+    security::{AclItem, Authority, Privileges, SecurableKind},
 };
 use cortex_shard_api::{Datum, Oid, ValueError, ValueErrorKind};
 
@@ -11,7 +11,10 @@ use super::{
     Call, Result,
     names::{relation_by_name, split_name},
 };
-use crate::system_catalog::{administration, relations::facts};
+use crate::system_catalog::{
+    administration,
+    relations::{facts, privileges::acl_item},
+};
 
 /// One item of a list such as `'SELECT, UPDATE WITH GRANT OPTION'`: its name in upper case, and
 /// whether it asks for the option.
@@ -38,6 +41,15 @@ fn undefined(kind: ValueErrorKind, word: &str, name: &str) -> ValueError {
 }
 
 impl Call<'_> {
+    /// `makeaclitem(grantee, grantor, privilege, is_grantable)`
+    pub(super) fn make_acl_item(&self) -> Result<Datum> {
+        let name = self.text(2).unwrap_or_default();
+        let privileges = Privileges::named(name).ok_or_else(|| unrecognized(name))?;
+        let grantable = if self.boolean(3) { privileges } else { Privileges::NONE };
+        let [grantee, grantor] = [0, 1].map(|position| self.oid(position).unwrap_or_default());
+        Ok(acl_item(&self.session.catalog(), &AclItem { grantee, grantor, privileges, grantable }))
+    }
+
     /// Evaluates a function with the arguments `[role,] object, [column,] privileges`.
     pub(super) fn privilege(&self, name: &str) -> Result<Datum> {
         let kind = name.trim_start_matches("has_").trim_end_matches("_privilege");

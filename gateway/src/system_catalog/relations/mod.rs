@@ -58,7 +58,7 @@ pub(crate) mod views;
 
 mod sessions;
 
-mod privileges;
+pub(super) mod privileges;
 
 mod visibility;
 

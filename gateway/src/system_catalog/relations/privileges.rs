@@ -1,6 +1,7 @@
 //! Builds the ACL columns, and the system relations for memberships, privileges and policies.
 
 use cortex_planner::catalog::edit::class;
+use cortex_planner::catalog::security::AclItem;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -48,26 +49,28 @@ pub const SESSION_RELATIONS: &[(&str, Fill)] = &[
     ("administrable_role_authorizations", |source, rows| applicable_roles(source, rows, true)),
 ];
 
-/// Returns a list as `aclitem[]`.
-pub fn acl_items(catalog: &Catalog, acl: &Acl) -> Datum {
+/// Returns an `aclitem`.
+pub fn acl_item(catalog: &Catalog, item: &AclItem) -> Datum {
     let name =
         |role: Oid| match if role == EVERYBODY { String::new() } else { catalog.role_name(role) } {
             name if name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_') => name,
             name => format!("\"{}\"", name.replace('"', "\"\"")),
         };
-    let items = acl.0.iter().map(|item| {
-        let letters = item
-            .privileges
-            .each()
-            .flat_map(|(it, _, letter)| [Some(letter), item.grantable.contains(it).then_some('*')]);
-        text(format!(
-            "{}={}/{}",
-            name(item.grantee),
-            letters.flatten().collect::<String>(),
-            name(item.grantor)
-        ))
-    });
-    array(SqlType::Aclitem, items.collect())
+    let letters = item
+        .privileges
+        .each()
+        .flat_map(|(it, _, letter)| [Some(letter), item.grantable.contains(it).then_some('*')]);
+    text(format!(
+        "{}={}/{}",
+        name(item.grantee),
+        letters.flatten().collect::<String>(),
+        name(item.grantor)
+    ))
+}
+
+/// Returns a list as `aclitem[]`.
+pub fn acl_items(catalog: &Catalog, acl: &Acl) -> Datum {
+    array(SqlType::Aclitem, acl.0.iter().map(|item| acl_item(catalog, item)).collect())
 }
 
 /// Returns the ACL column of an object, which is NULL until its first GRANT or REVOKE.

@@ -87,6 +87,8 @@ SELECT relname, relowner::regrole::text, relacl::text FROM pg_class WHERE relnam
 DROP OWNED BY ann, bob
 DROP ROLE ann
 SELECT roles::text FROM pg_policies
+SELECT makeaclitem('bob'::regrole, 'dan'::regrole, 'select', true), makeaclitem(0, 'dan'::regrole, 'USAGE', false)
+SELECT makeaclitem(0, 'dan'::regrole, 'FLY', false)
 DROP OWNED BY dan
 SELECT count(*) FROM pg_class WHERE relname = 't'
 DROP ROLE bob, dan, carl, staff
