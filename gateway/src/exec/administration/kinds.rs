@@ -70,6 +70,13 @@ async fn change_kind(
             format!("relation with OID {table} does not exist"),
         ));
     };
+    if catalog.views.contains_key(&table) {
+        return Err(PgError::new(
+            SqlState::FEATURE_NOT_SUPPORTED,
+            format!("cannot change the placement of view \"{name}\""),
+        )
+        .with_hint("Change the placement of the tables that the view reads."));
+    }
     let schema = catalog.schemas.get(&schema).map(|schema| schema.name.clone());
     let command = DdlCommand::AlterTable(AlterTable {
         kind: ObjectKind::Table,
