@@ -1,0 +1,5 @@
+//! Parsers for values as people and programs write them.
+
+pub mod datetime;
+pub mod number;
+pub mod vector;

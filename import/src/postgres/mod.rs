@@ -1,0 +1,188 @@
+//! Copies a PostgreSQL database: checks its definitions, then copies the rows of one snapshot.
+
+mod copy;
+mod dump;
+mod schema;
+mod snapshot;
+mod url;
+
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail, ensure};
+use tokio_postgres::Client;
+
+pub use self::url::is_url;
+use self::{
+    copy::Copies,
+    dump::Object,
+    schema::Schema,
+    snapshot::{Kind, Relation, Snapshot},
+    url::Origin,
+};
+use crate::{
+    Options,
+    connect::Target,
+    counted,
+    error::{describe, server},
+    interrupt::Interrupts,
+    progress::{Progress, Unit},
+    say,
+    sql::literal,
+};
+
+pub async fn import(url: &str, options: &Options, target: &Target) -> Result<()> {
+    let (since, origin) = (Instant::now(), Origin::parse(url)?);
+    let client = target.connect().await?;
+    // pg_dump qualifies every name, and expects that no schema is searched.
+    client.batch_execute("SET search_path = ''").await.map_err(server)?;
+    let snapshot = Snapshot::take(&origin).await?;
+    let schema = check(&origin, &snapshot, &client, options).await?;
+    if options.check {
+        return Ok(());
+    }
+    let n_tables = snapshot.relations.iter().filter(|it| it.kind == Kind::Table).count();
+    let mut pairs = Vec::new();
+    while pairs.len() < n_tables.min(options.jobs.into()) {
+        pairs.push((origin.begin(Some(&snapshot.id)).await?, target.connect().await?));
+    }
+    schema.create(&client).await?;
+
+    let empty = "the tables were created and are empty";
+    let created = schema::existing(&client, &snapshot.relations).await.context(empty)?;
+    let copies = Copies::new(created.iter().copied().filter(|it| it.kind == Kind::Table));
+    let mut interrupts = Interrupts::catch().context(empty)?;
+    let progress = Progress::new("Copying", Unit::Rows, None);
+    tokio::select! {
+        () = copies.run(&pairs, &progress) => {}
+        () = interrupts.next() => say!("The import was interrupted."),
+    }
+    progress.finish();
+    let mut states: Vec<_> =
+        copies.tables.iter().map(|(it, state)| (&it.name, state.lock().clone())).collect();
+    states.sort_by_key(|(name, _)| *name);
+    states.iter().for_each(|(name, state)| say!("{name}: {state}"));
+    let n_rows = copies.total().context(
+        "the copy is incomplete, and the list above gives the content of each table. Indexes, \
+         constraints other than primary keys, and sequence values are missing: drop the copied \
+         objects before you import again",
+    )?;
+
+    let steps = last_steps(&snapshot, &schema, &created).await;
+    let steps =
+        steps.context("all rows were copied, but no index, foreign key or sequence value")?;
+    finish(&client, &steps, &mut interrupts).await?;
+    let (rows, tables) = (counted(n_rows, "row"), counted(states.len() as u64, "table"));
+    say!("Copied {rows} of {tables} in {:.1} s.", since.elapsed().as_secs_f64());
+    Ok(())
+}
+
+/// Lists what CortexDB refuses, and returns the other definitions. Changes nothing.
+async fn check(
+    origin: &Origin,
+    snapshot: &Snapshot,
+    client: &Client,
+    options: &Options,
+) -> Result<Schema> {
+    dump::check_version(snapshot.major_version).await?;
+    let placements = options.shard_by.iter().map(|it| schema::placement(it, &snapshot.relations));
+    let placements = placements.collect::<Result<_>>()?;
+    // Rows must never be added to a table that this import did not create.
+    let taken = schema::existing(client, &snapshot.relations).await?;
+    if let Some(first) = taken.first() {
+        bail!(
+            "the target already has {} of the source, such as {}: drop them, or choose an empty \
+             database with --database",
+            counted(taken.len() as u64, "relation"),
+            first.name
+        );
+    }
+    let section = |name| dump::section(origin, &snapshot.id, name);
+    let mut schema =
+        Schema::new(section("pre-data").await?, section("post-data").await?, placements);
+    let refused = schema.remove_refused(client).await?;
+    refused.iter().for_each(|(object, reason)| say!("Refused: {object}: {reason}"));
+    if snapshot.n_large_objects > 0 {
+        let objects = counted(snapshot.n_large_objects.unsigned_abs(), "large object");
+        say!("Refused: {objects}: only the rows of tables are copied. HINT: Use a bytea column.");
+    }
+    say!("Note: roles, owners, privileges and database settings are not copied.");
+    if !["C", "POSIX", "C.UTF-8", "C.utf8"].contains(&snapshot.collation.as_str()) {
+        say!("Note: the source orders text by {}, and CortexDB by code point.", snapshot.collation);
+    }
+    let n_refused = refused.len() as u64 + snapshot.n_large_objects.unsigned_abs();
+    let accepted = counted((schema.before.len() + schema.after.len()) as u64, "object");
+    say!("Checked the definitions: {accepted} accepted, {n_refused} refused.");
+    ensure!(
+        !refused.iter().any(|(object, _)| object.kind == "PLACEMENT"),
+        "a placement of --shard-by was refused, and nothing was changed"
+    );
+    ensure!(
+        n_refused == 0 || options.skip_refused,
+        "CortexDB refuses {}, and nothing was changed: change the source, or copy the rest with \
+         --skip-refused",
+        counted(n_refused, "object")
+    );
+    Ok(schema)
+}
+
+/// Returns the statements that follow the rows: sequence values, indexes, constraints, and the rows
+/// of materialized views.
+async fn last_steps(
+    snapshot: &Snapshot,
+    schema: &Schema,
+    created: &[&Relation],
+) -> Result<Vec<Object>> {
+    let step =
+        |kind: &str, of: &Relation, sql| Object { kind: kind.into(), name: of.name.clone(), sql };
+    let mut steps = Vec::new();
+    // Sequences ignore snapshots. Their current values are at least those of the copied rows.
+    for sequence in created.iter().filter(|it| it.kind == Kind::Sequence) {
+        let sql = format!("SELECT last_value, is_called FROM {}", sequence.quoted);
+        let row = snapshot.client.query_one(&sql, &[]).await.map_err(server)?;
+        let (value, is_called): (i64, bool) = (row.try_get(0)?, row.try_get(1)?);
+        let sql = format!(
+            "SELECT pg_catalog.setval({}, {value}, {is_called})",
+            literal(&sequence.quoted)
+        );
+        steps.push(step("SEQUENCE VALUE", sequence, sql));
+    }
+    steps.extend(schema.after.iter().cloned());
+    // The order of the definitions refreshes a view after the views that it reads.
+    let definitions = schema.before.iter().chain(&schema.after);
+    for view in definitions.filter(|it| it.kind == "MATERIALIZED VIEW") {
+        if let Some(view) =
+            created.iter().find(|it| it.kind == Kind::FilledView && it.name == view.name)
+        {
+            steps.push(step("REFRESH", view, format!("REFRESH MATERIALIZED VIEW {}", view.quoted)));
+        }
+    }
+    Ok(steps)
+}
+
+/// Runs each step in a transaction of its own, and prints the statements that remain to be run.
+async fn finish(client: &Client, steps: &[Object], interrupts: &mut Interrupts) -> Result<()> {
+    say!("Creating indexes and constraints, and setting sequences.");
+    let (mut n_missing, mut is_interrupted) = (0, false);
+    for step in steps {
+        let outcome = match is_interrupted {
+            true => Err("not started".to_owned()),
+            false => tokio::select! {
+                result = client.batch_execute(&step.sql) => result.map_err(|it| describe(&it)),
+                () = interrupts.next() => {
+                    is_interrupted = true;
+                    Err("interrupted; the server may still complete it".to_owned())
+                }
+            },
+        };
+        if let Err(reason) = outcome {
+            n_missing += 1;
+            say!("Failed: {step}: {reason}\n{};", step.sql.trim_end_matches(';'));
+        }
+    }
+    ensure!(
+        n_missing == 0,
+        "all rows were copied, but {} failed: correct and run the statements above",
+        counted(n_missing, "later step")
+    );
+    Ok(())
+}
