@@ -5,7 +5,6 @@
 //! their durable defaults. These measurements are quick to repeat; docs/benchmarks.md has the
 //! results.
 
-use crate::results::{self, Better};
 use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -26,6 +25,7 @@ use crate::{
     bench_applications::{bulk, transactions},
     bench_cluster, bench_cortexql, bench_elections, bench_replicas, bench_vector,
     measure::{ServerProcesses, median},
+    results::{self, Better},
 };
 
 pub const POSTGRES_AND_US: [&str; 2] = ["PostgreSQL", "CortexDB"];

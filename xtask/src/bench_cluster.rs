@@ -4,7 +4,6 @@
 //! The same release binary runs embedded and as a loopback cluster, in alternating runs, and
 //! medians are reported. Both have three data shards, so only the transport differs.
 
-use crate::results::{self, Better};
 use std::{
     path::Path,
     process::{Command, Stdio},
@@ -22,7 +21,10 @@ use cortex_sql_tests::{
     transfers::{Bank, Ledger},
 };
 
-use crate::measure::median;
+use crate::{
+    measure::median,
+    results::{self, Better},
+};
 
 const SHARDS: usize = 3;
 const SIDES: [&str; 2] = ["embedded shards", "shard processes"];

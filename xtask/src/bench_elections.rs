@@ -3,7 +3,6 @@
 //!
 //! The shard has three replicas, each in its own process on loopback.
 
-use crate::results;
 use std::{
     path::Path,
     thread,
@@ -19,7 +18,10 @@ use cortex_sql_tests::{
     raft::{Fault, REPLICAS, RaftCluster, replicate},
 };
 
-use crate::measure::{Times, median};
+use crate::{
+    measure::{Times, median},
+    results,
+};
 
 #[derive(clap::Args)]
 pub struct Plan {

@@ -4,7 +4,6 @@
 //! One shard has a follower in another process, on loopback. Runs with and without the follower
 //! alternate, and medians are reported.
 
-use crate::results::{self, Better};
 use std::{
     path::Path,
     thread,
@@ -18,7 +17,10 @@ use cortex_sql_tests::{
     cluster::{ClusterOptions, Node},
 };
 
-use crate::measure::median;
+use crate::{
+    measure::median,
+    results::{self, Better},
+};
 
 /// Clients that commit at the same time.
 const CLIENTS: [usize; 2] = [1, 16];

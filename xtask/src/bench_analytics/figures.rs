@@ -1,7 +1,6 @@
 //! Measures a group of queries on both databases, and prints each query, the totals and the
 //! failures.
 
-use crate::results::{self, Better};
 use anyhow::{Context, Result};
 use cortex_sql_tests::tpch::Query;
 
@@ -9,7 +8,10 @@ use super::{
     answers,
     side::{Cost, Side},
 };
-use crate::measure::median;
+use crate::{
+    measure::median,
+    results::{self, Better},
+};
 
 /// Untimed preparation before each run of a query.
 pub type Before<'a> = &'a dyn Fn(&mut Side) -> Result<()>;

@@ -1,7 +1,10 @@
 //! Prints the runs of a workload, their medians and the ratios between the servers.
 
-use crate::results::{self, Better};
-use crate::{bench::POSTGRES_AND_US, measure::median};
+use crate::{
+    bench::POSTGRES_AND_US,
+    measure::median,
+    results::{self, Better},
+};
 
 /// Result of one run on one server.
 #[derive(Clone, Copy)]
