@@ -3,9 +3,11 @@
 //! One catalog version contains all databases. A session works with a view that omits the objects
 //! of other databases. `merge` applies its changes to the whole catalog.
 
-use crate::{CommentKey, edit::class};
-use std::{cell::LazyCell, collections::HashSet};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
 
 use cortex_errors::PlanError;
 use cortex_shard_api::{Oid, ShardId};
@@ -17,6 +19,7 @@ use super::{
     edit::{CORTEX, DATABASE, DATABASE_NAME, Grouped, INFORMATION_SCHEMA, PG_CATALOG},
     links::Link,
 };
+use crate::{CommentKey, edit::class};
 
 /// An additional database. The first database has no entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]

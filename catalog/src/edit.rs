@@ -36,30 +36,37 @@ pub mod class {
 }
 
 /// Extensions, whose objects are part of every database.
-pub const EXTENSIONS: [(&str, Oid); 7] = [
+pub const EXTENSIONS: [(&str, Oid); 8] = [
     ("plpgsql", Oid(13_559)),
     ("vector", Oid(Oid::EXTENSIONS.start)),
     ("citext", Oid(9_010_000)),
     ("pgcrypto", Oid(9_020_000)),
     ("uuid-ossp", Oid(9_030_000)),
     ("hstore", Oid(9_040_000)),
+    ("pg_stat_statements", Oid(9_050_000)),
     ("cortex", Oid(9_100)),
 ];
 
 /// The version and description of each extension.
-pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 7] = [
+pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 8] = [
     ("plpgsql", "1.0", "PL/pgSQL procedural language"),
     ("vector", "0.8.7", "vector data type and hnsw access method"),
     ("citext", "1.6", "data type for case-insensitive character strings"),
     ("pgcrypto", "1.3", "cryptographic functions"),
     ("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)"),
     ("hstore", "1.8", "data type for storing sets of (key, value) pairs"),
+    (
+        "pg_stat_statements",
+        "1.10",
+        "track planning and execution statistics of all SQL statements executed",
+    ),
     ("cortex", "1.0", "views and functions of the cluster"),
 ];
 
 /// Extensions that the catalogs list only once they are created or used. Dump tools record every
 /// listed extension and require it on the target server.
-pub const OPTIONAL_EXTENSIONS: [&str; 4] = ["citext", "pgcrypto", "uuid-ossp", "hstore"];
+pub const OPTIONAL_EXTENSIONS: [&str; 5] =
+    ["citext", "pgcrypto", "uuid-ossp", "hstore", "pg_stat_statements"];
 
 /// Returns the key of an extension's comment. CREATE EXTENSION stores the description there, as in
 /// PostgreSQL, so the comment shows that the extension was created.

@@ -63,7 +63,6 @@ pub mod merge;
 
 pub use cortex_shard_api::vector_classes;
 pub use cortex_sql_parser::ddl::{Deferral, Identity};
-
 pub use databases::Database;
 pub use earlier_releases::is_restore_path;
 pub use ids::IdSource;

@@ -1,6 +1,5 @@
 //! User-defined types: enum types and domains.
 
-use crate::security::Grants;
 use std::sync::Arc;
 
 use cortex_errors::PlanError;
@@ -15,6 +14,7 @@ use cortex_shard_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, ColumnDefault, Namespace, require_upgrade};
+use crate::security::Grants;
 
 /// A user-defined type. Its array type has the next OID.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use cortex_shard_api::{
     ShardError, ShardId,
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
-    backend::{BackendSignal, QueuedSignal},
+    backend::{BackendSignal, QueuedSignal, SignalAnswer},
     cluster::{
         ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, ReplicaChange, Report,
     },
@@ -228,7 +228,7 @@ pub fn serve_seat(seat: Seat) -> Service {
     let methods = method!(
         without_lease: methods,
         "take_signals",
-        (Vec<(u64, bool)>, Duration),
+        (Vec<(u64, SignalAnswer)>, Duration),
         |session, ask| session.take_signals(ask.0, ask.1.min(WAIT_MAX)).await
     );
     let methods = method!(methods, "set_draining", (ShardId, bool), |session, ask| {
@@ -475,13 +475,13 @@ impl MetaClient for RemoteMeta {
         self.ask("lock_advisory", (lease, request, wait), longest).await
     }
 
-    async fn signal_backend(&self, signal: BackendSignal) -> Result<bool, ClusterError> {
+    async fn signal_backend(&self, signal: BackendSignal) -> Result<SignalAnswer, ClusterError> {
         self.ask("signal_backend", signal, Duration::ZERO).await
     }
 
     async fn take_signals(
         &self,
-        answers: Vec<(u64, bool)>,
+        answers: Vec<(u64, SignalAnswer)>,
         wait: Duration,
     ) -> Result<Vec<QueuedSignal>, ClusterError> {
         self.ask("take_signals", (answers, wait), wait).await

@@ -52,7 +52,7 @@ pub async fn open(request: OpenRequest) -> Result<Opened> {
     if let Some(password) = &request.initial_verifier {
         set_initial_password(&service, password).await?;
     }
-    control::report_health(Subject::Gateway(service.0.store.clone()));
+    control::report_health(Subject::Gateway(service.0.monitoring.clone()));
     let data_dir = request.data_dir;
     let close = move || {
         async move {

@@ -47,6 +47,12 @@ pub mod wire;
 
 pub mod system_catalog;
 
+pub mod monitoring;
+
+pub mod telemetry;
+
+mod http;
+
 pub mod process;
 
 pub use cortex_cluster as cluster;

@@ -15,16 +15,18 @@ use futures::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream, lookup_host},
+    sync::mpsc,
     task::JoinSet,
 };
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    error::{PgError, SqlState},
     login::{Peer, hba::Rules, throttle::Throttle},
     statement::SqlService,
     unix_socket::UnixSocket,
-    wire::{self, framing::Stream, registry::Registry},
+    wire::{self, framing::Stream, registry::Registry, startup::Parameters},
 };
 
 /// Number of connections above the limit that may be in startup. Cancel requests must get through
@@ -68,18 +70,30 @@ pub(crate) struct Shared {
     pub(crate) throttle: Throttle,
     /// Cancelled at shutdown, after which no new client is admitted.
     pub(crate) stopping: CancellationToken,
+    /// Passes the sessions of the HTTP API to `Server::serve`, which waits for them at shutdown.
+    pub(crate) local: mpsc::Sender<(Stream, Peer, Parameters)>,
+}
+
+impl Shared {
+    /// Returns the SQL service. Fails with 57P03 while the shards are opening.
+    pub(crate) fn service(&self) -> Result<&dyn SqlService, PgError> {
+        let starting =
+            || PgError::fatal(SqlState::CANNOT_CONNECT_NOW, "the database system is starting up");
+        self.service.get().map(|it| &**it).ok_or_else(starting)
+    }
 }
 
 /// A server that is bound to its addresses.
 pub struct Server {
     listeners: Vec<TcpListener>,
     socket: Option<UnixSocket>,
+    local: mpsc::Receiver<(Stream, Peer, Parameters)>,
     shared: Arc<Shared>,
 }
 
 /// Handle for installing the SQL service once it is ready, while `serve` is already running.
 #[derive(Clone)]
-pub struct Gate(Arc<Shared>);
+pub struct Gate(pub(crate) Arc<Shared>);
 
 impl Gate {
     pub(crate) fn configure(&self, settings: PortSettings) {
@@ -126,13 +140,15 @@ impl Server {
             grace,
             rules: None,
         };
+        let (sender, local) = mpsc::channel(1);
         let shared = Arc::new(Shared {
+            local: sender,
             service: OnceLock::new(),
             registry: Arc::new(Registry::new(settings)),
             throttle: Throttle::default(),
             stopping: CancellationToken::new(),
         });
-        Ok(Server { listeners, socket: None, shared })
+        Ok(Server { listeners, socket: None, local, shared })
     }
 
     /// Also listens on a Unix socket in `directory`, which is named after the TCP port.
@@ -161,7 +177,7 @@ impl Server {
     /// Accepts connections until `stop`. Then gives running statements the grace period, terminates
     /// the remaining sessions and returns.
     pub async fn serve(self, stop: CancellationToken) {
-        let Server { listeners, socket, shared } = self;
+        let Server { listeners, socket, mut local, shared } = self;
         let sockets_max = || shared.registry.settings().connections_max + STARTUP_EXTRA;
         let mut connections = JoinSet::new();
         loop {
@@ -169,7 +185,7 @@ impl Server {
                 () = stop.cancelled() => break,
                 accepted = accept(&listeners, socket.as_ref()) => match accepted {
                     Ok((stream, peer)) if connections.len() < sockets_max() => {
-                        connections.spawn(wire::run(stream, peer, shared.clone()));
+                        connections.spawn(wire::run(stream, peer, None, shared.clone()));
                     }
                     // Close without an error message: the extra startup slots are used up too.
                     Ok((stream, _)) => drop(stream),
@@ -178,10 +194,13 @@ impl Server {
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 },
+                Some((stream, peer, login)) = local.recv() => {
+                    connections.spawn(wire::run(stream, peer, Some(login), shared.clone()));
+                }
                 Some(_) = connections.join_next() => {}
             }
         }
-        drop((listeners, socket));
+        drop((listeners, socket, local));
         shared.stopping.cancel();
         shared.registry.drain();
         let grace = shared.registry.settings().grace;
@@ -198,7 +217,7 @@ impl Server {
 }
 
 /// Sets the socket options. Errors are ignored, because they only make the connection slower.
-fn set_up(stream: &TcpStream) {
+pub(crate) fn set_up(stream: &TcpStream) {
     // A small response must not wait for the ACK of the previous one.
     let _ = stream.set_nodelay(true);
     // Keepalives release the slot and the locks of a client whose machine has vanished.

@@ -1,6 +1,6 @@
 //! The `cortexdb` binary: parses the flags, loads the configuration and runs a command.
 
-use std::{io::IsTerminal, process::ExitCode, time::Duration};
+use std::{process::ExitCode, time::Duration};
 
 use anyhow::Result;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -8,9 +8,9 @@ use cortex_functions::version;
 use cortex_gateway::{
     backup,
     config::{
-        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, Config, GatewayConfig, MetaFlags,
-        NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags, RecoverFlags, RestoreConfig,
-        RestoreFlags, SessionFlags, ShardFlags, StartFlags, with_short_help,
+        AllGatewayFlags, BackupConfig, BackupFlags, CertsFlags, Config, DemoFlags, GatewayConfig,
+        MetaFlags, NodeConfig, NodeFlags, ProcessConfig, ReadyConfig, ReadyFlags, RecoverFlags,
+        RestoreConfig, RestoreFlags, SessionFlags, ShardFlags, StartFlags, with_short_help,
         without_empty_variables, wrong_variable,
     },
     embedded,
@@ -19,8 +19,8 @@ use cortex_gateway::{
         control::{self, Settings},
     },
     run::{self, say},
+    telemetry,
 };
-use tracing_subscriber::EnvFilter;
 
 /// Maximum wait for stuck threads at exit, for example on a hung disk.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,10 +50,14 @@ enum Command {
     Shard(NodeFlags<ShardFlags>),
     /// Starts a gateway process, which accepts client connections
     Gateway(AllGatewayFlags),
+    /// Starts a temporary replicated cluster with sample data and a light load
+    Demo(DemoFlags),
     /// Exits with 0 if the process at an address is ready
     Ready(ReadyFlags),
     /// Creates a cluster CA and certificates for the processes
     Certs(CertsFlags),
+    /// Loads a CSV, JSON Lines or Parquet file, or copies a PostgreSQL database
+    Import(Box<cortex_import::Options>),
     /// Backs up a running cluster into a directory
     Backup(BackupFlags),
     /// Creates a new cluster from a backup
@@ -77,14 +81,13 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let filter = EnvFilter::try_from_default_env()
-        .unwrap_or_else(|_| EnvFilter::new("warn,connections=info"));
-    let out = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // Use colours only on a terminal.
-    out.with_ansi(std::io::stderr().is_terminal()).init();
     let command = cli.command.unwrap_or(Command::Start(cli.flags));
-    match run_command(command) {
+    match telemetry::init().and_then(|()| run_command(command)) {
         Ok(code) => code,
+        Err(error) if telemetry::is_json() => {
+            tracing::error!("{error:#}");
+            ExitCode::FAILURE
+        }
         Err(error) => {
             say(format_args!("cortexdb: {error:#}"));
             ExitCode::FAILURE
@@ -100,7 +103,9 @@ fn run_command(command: Command) -> Result<ExitCode> {
         Command::Meta(flags) => serve(controlled(flags, load_meta, process::meta::run))?,
         Command::Shard(flags) => serve(controlled(flags, load_shard, process::shard::run))?,
         Command::Gateway(flags) => serve(controlled(flags, load_gateway, process::gateway::run))?,
+        Command::Demo(flags) => serve(process::demo::run(flags))?,
         Command::Certs(flags) => process::certs::run(&flags)?,
+        Command::Import(options) => serve(cortex_import::run(*options))?,
         Command::Backup(flags) => serve(backup::save::run(BackupConfig::load(flags)?))?,
         Command::Restore(flags) => serve(backup::restore::run(RestoreConfig::new(flags)))?,
         Command::Recover(flags) => serve(process::recover::run(flags))?,
@@ -143,7 +148,7 @@ fn load_meta(flags: NodeFlags<MetaFlags>) -> Result<(NodeConfig, Settings)> {
     let process = ProcessConfig::load(flags.process, health, SessionFlags::default(), file)?;
     let is_insecure = flags.insecure.load(file)?;
     let config = NodeConfig::meta(flags.own)?;
-    Ok((config.clone(), Settings::of_node(&config, process).with_insecure(is_insecure)))
+    Ok((config.clone(), Settings::of_node(&config, process).of_meta().with_insecure(is_insecure)))
 }
 
 fn load_shard(flags: NodeFlags<ShardFlags>) -> Result<(NodeConfig, Settings)> {

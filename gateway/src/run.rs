@@ -9,7 +9,7 @@ use std::{
     fmt::Display,
     future::Future,
     io::{self, Write},
-    net::{IpAddr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -30,7 +30,7 @@ use crate::{
     process::control,
     simulation,
     statement::SqlService,
-    tls,
+    telemetry, tls,
     wire::auth::scram_verifier,
 };
 
@@ -57,6 +57,7 @@ pub struct Opened {
 pub fn say(line: impl Display) {
     match simulation::system() {
         Some(system) => system.say(&line.to_string()),
+        None if telemetry::is_json() => telemetry::log_progress(line.to_string().trim()),
         None => drop(writeln!(io::stderr(), "{line}")),
     }
 }
@@ -141,7 +142,9 @@ where
     };
     gate.open(opened.service);
     say(format_args!("ready in {:.1} s on {address}", begun.elapsed().as_secs_f64()));
-    say(format_args!("\n  {}\n", psql_line(address)));
+    let console = control::http_address()
+        .map(|it| format!("\n  console: {}", console_url(it, port.tls.is_some())));
+    say(format_args!("\n  {}{}\n", psql_line(address), console.unwrap_or_default()));
 
     signals.shutdown().await;
     say("stopping: no new connections, running statements may finish (repeat to stop now)");
@@ -164,12 +167,23 @@ where
 
 /// Returns a psql command that connects to the server.
 fn psql_line(address: SocketAddr) -> String {
-    let host = match address.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => "127.0.0.1".to_owned(),
-        IpAddr::V6(ip) if ip.is_unspecified() => "::1".to_owned(),
-        ip => ip.to_string(),
-    };
-    format!("psql -h {host} -p {} -U postgres", address.port())
+    format!("psql -h {} -p {} -U postgres", reachable(address).ip(), address.port())
+}
+
+pub(crate) fn console_url(address: SocketAddr, has_tls: bool) -> String {
+    format!("{}://{}/", if has_tls { "https" } else { "http" }, reachable(address))
+}
+
+/// Returns the address at which this machine reaches a listener.
+pub(crate) fn reachable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    address
 }
 
 fn cannot_listen(listen: &str, error: io::Error) -> anyhow::Error {

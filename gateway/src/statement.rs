@@ -14,9 +14,11 @@ use cortex_planner::bind::OutputColumn;
 use cortex_shard_api::{Datum, SqlType, client::Row, value::ValueSettings};
 use futures::Stream;
 
-pub use crate::cluster::shield::{CommitShield, RaisedShield, Shielded};
 use crate::error::PgError;
-pub use crate::names::Names;
+pub use crate::{
+    cluster::shield::{CommitShield, RaisedShield, Shielded},
+    names::Names,
+};
 
 /// One parsed, unbound statement of a query string.
 #[derive(Clone, Debug)]
@@ -174,6 +176,12 @@ pub trait SqlSession: Send {
         parameters: Vec<Datum>,
         autocommit: bool,
     ) -> Result<Execution, PgError>;
+
+    /// Reports that the client has received the result of `execute`, or a part of its rows.
+    fn completed(&mut self, _prepared: &Prepared, _rows: u64) {}
+
+    /// Reports an error for the statistics, before `failed`.
+    fn count_error(&mut self, _error: &PgError) {}
 
     /// Marks the statements up to `sync` as one implicit transaction block: they came in one
     /// simple query.

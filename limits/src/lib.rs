@@ -10,6 +10,7 @@ mod interrupt;
 mod monitor;
 mod scope;
 
+pub mod footprint;
 pub mod machine;
 pub mod process;
 pub mod spill;

@@ -14,7 +14,7 @@ use std::{
 use futures::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::{Interrupt, Monitored, clock, process, scope};
+use crate::{Interrupt, Monitored, clock, footprint::Footprint, process, scope};
 
 /// The stop reason, deadline and memory account of a statement.
 #[derive(Debug)]
@@ -31,6 +31,7 @@ pub struct Monitor {
     /// Set once `process` has the monitor in its list.
     pub(crate) is_listed: AtomicBool,
     waker: AtomicWaker,
+    pub footprint: Arc<Footprint>,
 }
 
 /// The memory that the operators of a statement have reserved.
@@ -47,6 +48,18 @@ impl Monitor {
     pub const DEFAULT_BUDGET: usize = 1 << 30;
 
     pub fn new(budget: usize) -> Arc<Monitor> {
+        Monitor::with_footprint(budget, Arc::default())
+    }
+
+    /// Creates the monitor of a query that belongs to the current statement, but has its own budget.
+    pub fn for_query(budget: usize) -> Arc<Monitor> {
+        Monitor::with_footprint(
+            budget,
+            scope::with_current(|it| it.footprint.clone()).unwrap_or_default(),
+        )
+    }
+
+    fn with_footprint(budget: usize, footprint: Arc<Footprint>) -> Arc<Monitor> {
         Arc::new(Monitor {
             stop: AtomicU8::new(0),
             deadline: AtomicU64::new(u64::MAX),
@@ -56,6 +69,7 @@ impl Monitor {
             reserved: Mutex::default(),
             is_listed: AtomicBool::new(false),
             waker: AtomicWaker::new(),
+            footprint,
         })
     }
 

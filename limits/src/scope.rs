@@ -65,6 +65,10 @@ pub(crate) fn current() -> Option<Arc<Monitor>> {
     MONITOR.with_borrow(Clone::clone)
 }
 
+pub(crate) fn with_current<T>(read: impl FnOnce(&Monitor) -> T) -> Option<T> {
+    MONITOR.with_borrow(|monitor| monitor.as_deref().map(read))
+}
+
 /// Adds the thread's allocations to its monitor.
 pub(crate) fn flush() {
     let allocated = ALLOCATED.get();

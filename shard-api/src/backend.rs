@@ -1,9 +1,13 @@
 //! Process IDs of sessions, and the signals that gateways forward to each other's sessions.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The low bits of a process ID identify the session, and the high bits identify the gateway.
 pub const SESSION_BITS: u32 = 17;
+
+/// The protocol version from which the meta process forwards signals.
+pub const SIGNALS_VERSION: u32 = 13;
 
 const N_PREFIXES: u32 = 1 << (i32::BITS - 1 - SESSION_BITS);
 
@@ -34,7 +38,12 @@ pub enum SignalKind {
     Terminate,
     /// Asks whether the role with this OID may signal the session.
     IsOpenTo(u32),
+    /// Asks the gateway for a report of all its sessions. Only the prefix of the ID counts.
+    Report,
 }
 
 /// A signal with the ID under which its answer is returned.
 pub type QueuedSignal = (u64, BackendSignal);
+
+/// The answer to a signal: `None` for no, and otherwise the requested report or no bytes.
+pub type SignalAnswer = Option<Bytes>;

@@ -28,6 +28,7 @@ use crate::{
     expr::ScalarExpr,
     ids::{LogIndex, Oid, SnapshotId, StorageId, TxnId},
     report::FragmentReport,
+    trace::TraceIds,
     value::{Datum, check_settings::CheckSettings},
     version::Since,
 };
@@ -70,6 +71,12 @@ pub struct RequestContext {
     /// The session's settings for CHECK constraints; `None` for the defaults.
     #[serde(default, with = "Since::<11>")]
     pub check_settings: Option<Box<CheckSettings>>,
+    /// The trace of the statement. Only requests to other processes carry it.
+    #[serde(default, with = "Since::<13>")]
+    pub trace: Option<Box<TraceIds>>,
+    /// The session of a write without a transaction, or 0. Reports of lock waits name it.
+    #[serde(default, with = "Since::<13>")]
+    pub process_id: i32,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.
@@ -78,6 +85,11 @@ pub struct RequestContext {
 }
 
 impl RequestContext {
+    #[inline]
+    pub fn sent_trace(&self) -> Option<TraceIds> {
+        self.trace.as_deref().copied()
+    }
+
     /// Runs a step after which the request can still be aborted. Fails with `ShardError::Canceled`
     /// if the request is cancelled during the step.
     pub async fn until_canceled<T>(&self, step: impl Future<Output = T>) -> Result<T, ShardError> {

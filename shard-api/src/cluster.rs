@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
-    backend::{BackendSignal, QueuedSignal},
+    backend::{BackendSignal, QueuedSignal, SignalAnswer},
     error::ShardError,
     ids::{NodeId, ShardId, Term},
     position::{LogPosition, PositionReport},
@@ -387,16 +387,16 @@ pub trait MetaClient: Send + Sync + fmt::Debug {
         Err(no_advisory_locks())
     }
 
-    /// Forwards a signal to the gateway of its session. Returns false if there is no such session.
-    async fn signal_backend(&self, _signal: BackendSignal) -> Result<bool, ClusterError> {
-        Ok(false)
+    /// Forwards a signal to the gateway of its session. Returns `None` if there is no such session.
+    async fn signal_backend(&self, _signal: BackendSignal) -> Result<SignalAnswer, ClusterError> {
+        Ok(None)
     }
 
-    /// Reports for earlier signals whether their sessions exist, and returns the next signals for
+    /// Delivers the answers to earlier signals, and returns the next signals for
     /// this gateway, or none after `wait`. Since version 13.
     async fn take_signals(
         &self,
-        _answers: Vec<(u64, bool)>,
+        _answers: Vec<(u64, SignalAnswer)>,
         _wait: Duration,
     ) -> Result<Vec<QueuedSignal>, ClusterError> {
         Err(ClusterError::Refused { message: "meta process does not forward signals".to_owned() })

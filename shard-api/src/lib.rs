@@ -10,6 +10,12 @@ pub mod descriptor;
 
 pub mod expr;
 
+pub mod histogram;
+
+pub mod trace;
+
+pub mod usage;
+
 pub mod revision;
 
 pub mod key;

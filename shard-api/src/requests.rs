@@ -235,6 +235,18 @@ macro_rules! shard_requests {
                 /// Returns the summary of a sample of the table, or `None` if the caller has it
                 /// already. The shard reads a new sample if its cached one is outdated.
                 TableSample = long fn table_sample(table: Arc<TableDescriptor>, request: SampleRequest) -> Option<TableSample>;
+
+                /// Returns the load of this replica.
+                Usage = quick fn usage() -> ShardUsage;
+
+                /// Returns the reads and writes of each table and index that has any.
+                StorageUsage = quick fn storage_usage() -> Vec<(StorageId, StorageUsage)>;
+
+                /// Sets the counters of these tables and indexes to zero.
+                ResetUsage = quick fn reset_usage(storages: Vec<StorageId>) -> ();
+
+                /// Returns the transactions that wait for a lock.
+                LockWaits = quick fn lock_waits() -> Vec<LockWait>;
             }
         }
     };

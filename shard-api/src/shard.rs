@@ -28,6 +28,7 @@ use crate::{
     },
     shard_requests,
     statistics::{SampleRequest, TableSample},
+    usage::{LockWait, ShardUsage, StorageUsage},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 

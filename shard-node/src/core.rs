@@ -32,6 +32,7 @@ use crate::{
     stats::Counters,
     storage::{Storage, StorageError, storage_error},
     txn::{locks::LockManager, snapshot::Readers},
+    usage::Usage,
 };
 
 /// The data shared by all parts of a shard.
@@ -43,6 +44,7 @@ pub(crate) struct Core {
     pub locks: LockManager,
     pub counters: Mutex<Counters>,
     pub samples: Samples,
+    pub usage: Arc<Usage>,
     pub fences: Fences,
     pub dropped: DroppedStorages,
     pub openings: Openings,

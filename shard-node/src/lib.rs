@@ -75,6 +75,8 @@ mod storage;
 /// Exact counts by storage id.
 mod stats;
 
+mod usage;
+
 /// Samples of tables for the planner.
 mod statistics;
 
@@ -91,8 +93,6 @@ mod tests;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub use crate::blocking::blocking;
-pub use crate::reference_copies::follow::Follower;
 pub use columns::ColumnConfig;
 pub use expiry::sweeper::Sweeper;
 pub use recovery::{FORMAT_VERSION, OpenError, OpenReport, ShardConfig, StorageKind};
@@ -103,6 +103,8 @@ pub use replica::{
     },
 };
 pub use shard::{OpenWork, Shard};
+
+pub use crate::{blocking::blocking, reference_copies::follow::Follower};
 
 /// Microseconds since 1970-01-01 UTC.
 fn now_micros() -> i64 {

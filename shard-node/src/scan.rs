@@ -28,6 +28,7 @@ use crate::{
     fences::Fences,
     storage::{KeyRange, after, storage_error},
     txn::snapshot::{MergedEntry, ReadView},
+    usage,
 };
 
 /// Rows per batch if the plan does not specify it.
@@ -429,13 +430,17 @@ impl ScanSource for ShardScan {
         copied: &Arc<AtomicU64>,
     ) -> Result<BatchStream, ShardError> {
         self.check(spec)?;
-        match &spec.access {
+        let batches = match &spec.access {
             Access::IndexRanges { .. } if spec.limit.is_some() => self.read(spec, copied),
             Access::IndexRanges { index, ranges } | Access::IndexLookups { index, ranges } => {
                 Ok(index_probe::scan(self.clone(), spec, (*index, ranges), copied.clone()))
             }
             _ => self.read(spec, copied),
-        }
+        }?;
+        Ok(match self.core.upgrade() {
+            Some(core) => usage::counted(&core.usage, spec, batches),
+            None => batches,
+        })
     }
 
     fn count_rows(&self, table: &TableDescriptor) -> Option<u64> {

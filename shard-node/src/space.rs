@@ -82,6 +82,15 @@ impl Space {
         }
     }
 
+    /// Returns the free and total bytes of the volume with the least free space.
+    pub(crate) fn fullest_volume(&self) -> Option<(u64, u64)> {
+        let found = self.volumes.iter().filter_map(|it| rustix::fs::statvfs(&it.path).ok());
+        found
+            .filter(|it| it.f_blocks > 0)
+            .map(|it| (it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize))
+            .min()
+    }
+
     /// Rejects a write that would use the reserve.
     pub(crate) fn check(&self, storage: &dyn Storage, need: Need) -> Result<(), ShardError> {
         if self.has_room(storage, need) {

@@ -37,6 +37,8 @@ mod lexing;
 
 mod constants;
 
+pub mod fingerprint;
+
 mod cursor;
 
 mod unicode_escapes;
@@ -64,8 +66,6 @@ use std::sync::Arc;
 use ::cortexql::{Language, Piece, Preference, begins_as_sql};
 pub use cortex_shard_api::quoting::{in_quotes, quote_identifier, quote_literal};
 
-pub use crate::identifiers::fold_ident;
-
 pub use self::{
     ast::{Ast, Parsed, ParsedText},
     constants::{Constant, Template, template},
@@ -80,14 +80,15 @@ pub use self::{
         parse_statements, parse_stored_expr, parse_stored_query, parse_type, statement_from_tokens,
     },
 };
-pub use crate::copy_ast::{CopyDirection, CopyFormat, CopyOptions, CopySource, CopyStatement};
-pub use crate::tokens::tokenize;
-pub use crate::utility_ast::LockTable;
-pub use crate::utility_ast::{ALL_ROWS, CursorOptions, FetchDirection};
-pub use crate::utility_ast::{Analyze, AnalyzedTable};
-pub use crate::utility_ast::{
-    DiscardTarget, ExplainFormat, ExplainOptions, IsolationLevel, SetScope, SetValue,
-    TransactionModes, TransactionStatement,
+pub use crate::{
+    copy_ast::{CopyDirection, CopyFormat, CopyOptions, CopySource, CopyStatement},
+    identifiers::fold_ident,
+    tokens::tokenize,
+    utility_ast::{
+        ALL_ROWS, Analyze, AnalyzedTable, CursorOptions, DiscardTarget, ExplainFormat,
+        ExplainOptions, FetchDirection, IsolationLevel, LockTable, SetScope, SetValue,
+        TransactionModes, TransactionStatement,
+    },
 };
 
 /// Parses every statement of a query text, in either language. Returns none for only whitespace and

@@ -82,6 +82,23 @@ impl CortexServer {
         self.child.id()
     }
 
+    /// Returns the HTTP address that the server has printed, such as `127.0.0.1:8432`.
+    pub fn http_address(&self) -> Result<String> {
+        let since = Instant::now();
+        // The server accepts connections just before it prints the address.
+        while since.elapsed() < STOP_TIMEOUT {
+            let log = self.log();
+            let address = log
+                .rsplit_once("console: ")
+                .and_then(|it| it.1.split_once("://")?.1.split_once('/'));
+            if let Some((address, _)) = address {
+                return Ok(address.to_owned());
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+        bail!("cortexdb has printed no HTTP address: {}", self.log())
+    }
+
     /// Returns the data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.data.path().join("data")

@@ -2,10 +2,9 @@
 //!
 //! As in PostgreSQL, database commands run outside of transactions. Each publishes its own version.
 
-use cortex_catalog::{Schema, security::denied};
 use std::{collections::BTreeMap, sync::Arc};
 
-use cortex_catalog::{Catalog, Database, edit::DATABASE, merge::merge};
+use cortex_catalog::{Catalog, Database, Schema, edit::DATABASE, merge::merge, security::denied};
 use cortex_errors::{PgError, SqlState};
 use cortex_shard_api::{Oid, ShardId};
 use cortex_sql_parser::ddl::DatabaseCommand;

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use cortex_shard_api::{
     ShardId,
     advisory::{AdvisoryAnswer, AdvisoryEntry, AdvisoryRequest, LeaseAnswer, LeaseRenewal},
-    backend::{BackendSignal, QueuedSignal},
+    backend::{BackendSignal, QueuedSignal, SignalAnswer},
     client::ShardClient,
     cluster::{
         ClusterError, ClusterLock, Identity, Join, Joined, LockId, MemberState, Members,
@@ -572,13 +572,13 @@ impl MetaClient for MetaSession {
         Ok(self.service.advisory.lock(self.caller()?, lease, request, wait).await)
     }
 
-    async fn signal_backend(&self, signal: BackendSignal) -> Result<bool, ClusterError> {
+    async fn signal_backend(&self, signal: BackendSignal) -> Result<SignalAnswer, ClusterError> {
         self.forward(signal).await
     }
 
     async fn take_signals(
         &self,
-        answers: Vec<(u64, bool)>,
+        answers: Vec<(u64, SignalAnswer)>,
         wait: Duration,
     ) -> Result<Vec<QueuedSignal>, ClusterError> {
         Ok(self.next_signals(answers, wait).await)

@@ -1,9 +1,9 @@
-//! Forwards cancel and terminate requests between gateways, which have no port for each other.
+//! Forwards signals and their answers between gateways, which have no port for each other.
 
 use std::{collections::HashMap, time::Duration};
 
 use cortex_shard_api::{
-    backend::{BackendSignal, QueuedSignal, prefix_of, process_prefix},
+    backend::{BackendSignal, QueuedSignal, SignalAnswer, prefix_of, process_prefix},
     cluster::{ClusterError, MemberState, Role},
 };
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ pub(super) struct Signals {
 struct Pending {
     signal: BackendSignal,
     is_taken: bool,
-    answer: oneshot::Sender<bool>,
+    answer: oneshot::Sender<SignalAnswer>,
 }
 
 /// Removes a signal whose sender has stopped waiting.
@@ -49,9 +49,12 @@ impl MetaSession {
         })
     }
 
-    pub(super) async fn forward(&self, signal: BackendSignal) -> Result<bool, ClusterError> {
+    pub(super) async fn forward(
+        &self,
+        signal: BackendSignal,
+    ) -> Result<SignalAnswer, ClusterError> {
         if !self.has_gateway_with(prefix_of(signal.process_id)) {
-            return Ok(false);
+            return Ok(None);
         }
         let unavailable = |reason: &str| ClusterError::Unavailable { reason: reason.to_owned() };
         let (signals, id) = (&self.service.signals, rand::random());
@@ -68,14 +71,14 @@ impl MetaSession {
 
     pub(super) async fn next_signals(
         &self,
-        answers: Vec<(u64, bool)>,
+        answers: Vec<(u64, SignalAnswer)>,
         wait: Duration,
     ) -> Vec<QueuedSignal> {
         let signals = &self.service.signals;
-        for (id, is_found) in answers {
+        for (id, answer) in answers {
             if let Some(pending) = signals.pending.lock().remove(&id) {
                 // The sender may have stopped waiting.
-                let _ = pending.answer.send(is_found);
+                let _ = pending.answer.send(answer);
             }
         }
         let prefix = self.service.state.lock().members.iter().find_map(|((role, id), known)| {

@@ -70,9 +70,9 @@ pub use scalar::scalar;
 pub use single_value::single_value;
 pub use udf::value_error;
 pub(crate) use udf::{Columns, KernelUdf, list_array};
+pub use window::{WindowSpec, window};
 
 pub(crate) use crate::failure::external;
-pub use window::{WindowSpec, window};
 
 /// The function types that `codec` encodes by name.
 pub(crate) mod parts {

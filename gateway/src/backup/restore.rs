@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Instant};
 
 use anyhow::{Context, Result, bail};
+use cortex_import::progress::{Progress, Unit};
 use cortex_shard_api::{
     ShardError, ShardId,
     client::{SequenceState, ShardClient},
@@ -41,6 +42,11 @@ pub async fn run(config: RestoreConfig) -> Result<()> {
         false => Some(Restoring::begin(target)?),
     };
     let mut processes = Vec::new();
+    let progress = Progress::new(
+        "restore",
+        Unit::Bytes,
+        Some(manifest.shards.iter().map(|it| it.bytes).sum()),
+    );
     let mut renewed = Renewed { cluster: Identity(rand::random()), shards: BTreeMap::new() };
     for file in &manifest.shards {
         let shard = file.shard;
@@ -57,7 +63,7 @@ pub async fn run(config: RestoreConfig) -> Result<()> {
             }
             false => home,
         };
-        let opened = open(shard, &directory, &folder.join(&file.file)).await;
+        let opened = open(shard, &directory, &folder.join(&file.file), progress.clone()).await;
         let opened = opened.with_context(|| format!("could not restore {}", file.file))?;
         if shard == ShardId::META {
             renew(opened.clone(), &renewed).await.context("could not restore the catalog")?;
@@ -66,6 +72,7 @@ pub async fn run(config: RestoreConfig) -> Result<()> {
         }
         opened.shutdown().await?;
     }
+    progress.finish();
     if let Some(whole) = whole {
         whole.finish(manifest.shards.len() as u32 - 1)?;
     }
@@ -123,12 +130,23 @@ fn check_shards(shards: &[ShardFile], as_cluster: bool) -> Result<()> {
 }
 
 /// Creates a shard from its file and opens it as the leader of a new term.
-async fn open(shard: ShardId, directory: &Path, file: &Path) -> Result<Arc<Shard>> {
+async fn open(
+    shard: ShardId,
+    directory: &Path,
+    file: &Path,
+    progress: Progress,
+) -> Result<Arc<Shard>> {
     let (config, file) = (ShardConfig::new(shard, directory), file.to_owned());
     let opening = tokio::task::spawn_blocking(move || {
         let mut reader = Reader::open(&file)?;
         let start = reader.start.copy();
-        restore_shard(&config, &start, &mut |part| reader.next_page(part))?;
+        restore_shard(&config, &start, &mut |part| {
+            let page = reader.next_page(part)?;
+            progress.advance(
+                page.iter().flatten().map(|(key, value)| (key.len() + value.len()) as u64).sum(),
+            );
+            Ok(page)
+        })?;
         if !reader.is_at_end() {
             bail!("{} has parts that this release cannot read", file.display());
         }

@@ -5,6 +5,7 @@ use std::{fs::File, io::Write, path::Path, time::Instant};
 
 use anyhow::{Context, Result};
 use chrono::{SecondsFormat, Utc};
+use cortex_import::progress::{Progress, Unit};
 use cortex_shard_api::ShardId;
 use futures::future::try_join_all;
 use xxhash_rust::xxh3::Xxh3;
@@ -30,7 +31,11 @@ pub async fn run(config: BackupConfig) -> Result<()> {
     let taken_at = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
     make_durably(folder).with_context(|| format!("could not create {}", folder.display()))?;
     // Copy concurrently: a state stays pinned only while it is being read.
-    let files = try_join_all(begun.iter().map(|begun| save(&source, begun, folder))).await?;
+    let progress = Progress::new("backup", Unit::Bytes, None);
+    let files =
+        try_join_all(begun.iter().map(|begun| save(&source, begun, folder, &progress))).await;
+    progress.finish();
+    let files = files?;
     let n_bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let n_shards = files.len() - 1;
     Manifest::new(taken_at, files).write(folder)?;
@@ -45,7 +50,12 @@ pub async fn run(config: BackupConfig) -> Result<()> {
     Ok(())
 }
 
-async fn save(source: &Source, begun: &PinnedState, folder: &Path) -> Result<ShardFile> {
+async fn save(
+    source: &Source,
+    begun: &PinnedState,
+    folder: &Path,
+    progress: &Progress,
+) -> Result<ShardFile> {
     let shard = begun.shard;
     let name = match shard {
         ShardId::META => "meta.pages".to_owned(),
@@ -62,6 +72,7 @@ async fn save(source: &Source, begun: &PinnedState, folder: &Path) -> Result<Sha
         let read = source.read(begun, &from).await;
         let (pages, behind) = read.with_context(|| format!("could not copy shard {shard}"))?;
         file.write(&pages).with_context(describe)?;
+        progress.advance(pages.len() as u64);
         next = behind;
     }
     file.write(&[pages::END]).with_context(describe)?;

@@ -9,16 +9,6 @@ mod backup;
 
 mod process;
 
-pub use backup::{BackupConfig, BackupFlags, Login, Reached, RestoreConfig, RestoreFlags};
-pub use node::{
-    CertsFlags, GatewayConfig, GatewayFlags, MetaFlags, NodeConfig, NodeTls, ReadyConfig,
-    ReadyFlags, RecoverFlags, ShardFlags, addresses,
-};
-pub use process::{
-    AllGatewayFlags, HealthFlag, InsecureFlag, NodeFlags, ProcessConfig, ProcessFlags,
-    SessionFlags, StartFlags,
-};
-
 use std::{
     error::Error as _,
     fmt::Display,
@@ -29,7 +19,16 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
+pub use backup::{BackupConfig, BackupFlags, Login, Reached, RestoreConfig, RestoreFlags};
 use clap::error::{ContextKind, ContextValue};
+pub use node::{
+    CertsFlags, GatewayConfig, GatewayFlags, MetaFlags, NodeConfig, NodeTls, ReadyConfig,
+    ReadyFlags, RecoverFlags, ShardFlags, addresses,
+};
+pub use process::{
+    AllGatewayFlags, DemoFlags, HealthFlag, InsecureFlag, NodeFlags, ProcessConfig, ProcessFlags,
+    SessionFlags, StartFlags,
+};
 use serde::Deserialize;
 
 /// Loopback only, so that a first start needs no password.
@@ -114,6 +113,7 @@ struct File {
     memory: Option<String>,
     temp_dir: Option<PathBuf>,
     health: Option<String>,
+    http: Option<String>,
     drain_delay: Option<u64>,
     drain_timeout: Option<u64>,
     reserved_slots: Option<usize>,

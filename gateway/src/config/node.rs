@@ -103,8 +103,8 @@ pub struct GatewayFlags {
     /// Runs as a standby: reads from followers and rejects writes
     #[arg(long, env = "CORTEX_READ_ONLY")]
     pub read_only: bool,
-    /// Address for HTTP health checks, with Patroni's paths
-    #[arg(long, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
+    /// Address for health checks alone. The help omits it in favor of --http
+    #[arg(long, hide = true, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
     pub health: Option<String>,
     /// Maximum number of connections [default: 500]
     #[arg(long, env = "CORTEX_MAX_CONNECTIONS", value_name = "N", value_parser = number::<usize>)]

@@ -19,13 +19,16 @@ const SECONDS_MAX: u64 = 24 * 60 * 60;
 /// Flags of `start`, `meta`, `shard` and `gateway`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ProcessFlags {
+    /// Address of metrics, health checks and the console, or "off"
+    #[arg(long, env = "CORTEX_HTTP", value_name = "HOST:PORT")]
+    pub http: Option<String>,
     /// Memory limit, such as 8GB [default: the cgroup's or the machine's]
     #[arg(long, env = "CORTEX_MEMORY", value_name = "SIZE")]
     pub memory: Option<String>,
     /// Directory of spill files [default: the data directory, or TMPDIR]
     #[arg(long, env = "CORTEX_TEMP_DIR", value_name = "DIR")]
     pub temp_dir: Option<PathBuf>,
-    /// Pause between SIGTERM and draining [default: 0; with --health 3]
+    /// Pause between SIGTERM and draining [default: 0; with --http 3]
     #[arg(long, env = "CORTEX_DRAIN_DELAY", value_name = "SECS", value_parser = number::<u64>)]
     pub drain_delay: Option<u64>,
 }
@@ -33,8 +36,8 @@ pub struct ProcessFlags {
 /// The health check flag. `GatewayFlags` declares its own.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct HealthFlag {
-    /// Address for HTTP health checks, with Patroni's paths
-    #[arg(long, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
+    /// Address for health checks alone. The help omits it in favor of --http
+    #[arg(long, hide = true, env = "CORTEX_HEALTH", value_name = "HOST:PORT")]
     pub health: Option<String>,
 }
 
@@ -108,12 +111,25 @@ pub struct AllGatewayFlags {
     pub process: ProcessFlags,
 }
 
+/// Flags of `cortexdb demo`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct DemoFlags {
+    /// Address for clients [default: 127.0.0.1:5432, or a free port]
+    #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
+    pub listen: Option<String>,
+    /// Address of the console [default: 127.0.0.1:8432, or a free port]
+    #[arg(long, env = "CORTEX_HTTP", value_name = "HOST:PORT")]
+    pub http: Option<String>,
+}
+
 /// The settings of these flags, completed from the configuration file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessConfig {
     pub memory: Option<usize>,
     pub temp_dir: Option<PathBuf>,
     pub health: Option<String>,
+    /// The value of `--http`, which may be `off`.
+    pub http: Option<String>,
     pub drain_delay: Duration,
     pub drain_timeout: Option<Duration>,
     pub reserved_slots: Option<usize>,
@@ -132,21 +148,28 @@ impl ProcessConfig {
         file: Option<&Path>,
     ) -> Result<ProcessConfig> {
         let file = read_file(file)?;
-        let health = health.or(file.health);
+        let (health, http) = (health.or(file.health), flags.http.or(file.http));
+        let is_checked = health.is_some() || http.as_deref().is_some_and(|it| !is_off(it));
         let delay = seconds("drain_delay", flags.drain_delay.or(file.drain_delay))?;
         let timeout = sessions.drain_timeout.or(file.drain_timeout);
         Ok(ProcessConfig {
             memory: flags.memory.or(file.memory).as_deref().map(memory).transpose()?,
             temp_dir: flags.temp_dir.or(file.temp_dir),
             drain_delay: delay
-                .or(health.as_ref().map(|_| Self::DELAY_WITH_HEALTH))
+                .or(is_checked.then_some(Self::DELAY_WITH_HEALTH))
                 .unwrap_or_default(),
             drain_timeout: seconds("drain_timeout", timeout)?,
             reserved_slots: sessions.reserved_slots.or(file.reserved_slots),
             hba_file: sessions.hba_file.or(file.hba_file),
             unix_socket_dir: sessions.unix_socket_dir.or(file.unix_socket_dir),
             health,
+            http,
         })
+    }
+
+    /// Returns the address of the HTTP port, unless it is off.
+    pub fn http_or<'a>(&'a self, default: Option<&'a str>) -> Option<&'a str> {
+        self.http.as_deref().or(default).filter(|it| !is_off(it))
     }
 
     /// Returns how many of the connections are reserved. The default leaves a small limit usable.
@@ -158,6 +181,10 @@ impl ProcessConfig {
             n => Ok(n.unwrap_or((connections_max / 4).min(3))),
         }
     }
+}
+
+fn is_off(address: &str) -> bool {
+    address.eq_ignore_ascii_case("off")
 }
 
 fn seconds(name: &str, value: Option<u64>) -> Result<Option<Duration>> {

@@ -6,7 +6,7 @@
 
 mod run;
 
-mod session;
+pub(crate) mod session;
 
 pub mod settings;
 

@@ -19,7 +19,6 @@
 //! 4. The wire layer encodes the rows while the shards are still sending (`crate::encode`).
 //! 5. `sync` ends the implicit transaction. After an error, `failed` runs first and rolls it back.
 
-use super::session::privileges::hide_values;
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
@@ -53,7 +52,7 @@ use super::{
         election::{Rerun, awaited_leader, run_when_led, take_back},
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
-    session::Session,
+    session::{Session, privileges::hide_values},
     settings::PlanCache,
     transaction::{
         Block,
@@ -152,10 +151,23 @@ impl SqlSession for Session {
         autocommit: bool,
     ) -> Result<Execution, PgError> {
         self.reclaim();
+        self.recorder.begin(PreparedPlan::of(prepared)?, self.settings.current_role());
         let execution =
             self.run(prepared, parameters, autocommit).await.map_err(|it| self.hide_values(it))?;
         await_followers(self).await?;
         Ok(execution)
+    }
+
+    fn completed(&mut self, prepared: &Prepared, rows: u64) {
+        self.reclaim();
+        if let Ok(plan) = PreparedPlan::of(prepared) {
+            self.recorder.complete(plan, rows, self.transaction.is_some());
+        }
+    }
+
+    fn count_error(&mut self, error: &PgError) {
+        self.reclaim();
+        self.recorder.fail(error, self.transaction.is_some());
     }
 
     fn repeated(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
@@ -187,6 +199,9 @@ impl SqlSession for Session {
         if self.transaction.is_none() {
             // A read-only statement has no transaction, but may have taken transaction-level locks.
             self.advisory().end_transaction().await;
+        }
+        if result.is_ok() {
+            self.recorder.end_request();
         }
         let state = match self.transaction_status() {
             TransactionStatus::Idle => "idle",

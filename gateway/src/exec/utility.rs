@@ -1,6 +1,5 @@
 //! Dispatches the statements that run from their AST, and implements DISCARD, VACUUM and REINDEX.
 
-use super::session::privileges::{may_maintain, require_checkpoint};
 use std::sync::Arc;
 
 use cortex_planner::catalog::Relation;
@@ -10,7 +9,10 @@ use super::{
     ddl::{analyze::run_analyze, reindex::renew_indexes},
     plans::prepared::{run_deallocate, run_prepare},
     read::cursor::run_close,
-    session::Session,
+    session::{
+        Session,
+        privileges::{may_maintain, require_checkpoint},
+    },
     settings::statements::{run_reset, run_set, run_show},
     transaction::{
         block::run_transaction, constraints::run_set_constraints, lock_table::run_lock_table,

@@ -37,7 +37,7 @@ pub(crate) enum Peer {
 }
 
 impl Peer {
-    fn is_on_this_host(self) -> bool {
+    pub fn is_on_this_host(self) -> bool {
         match self {
             Peer::Tcp { client, .. } => client.ip().to_canonical().is_loopback(),
             Peer::Unix { .. } => true,

@@ -50,7 +50,7 @@ pub async fn open(config: GatewayConfig, listening: SocketAddr) -> Result<Opened
     }
     let signals = AbortOnDropHandle::new(tokio::spawn(service.0.clone().receive_signals()));
     retry_at_start(|| cluster.report(Report::Up)).await?;
-    control::report_health(Subject::Gateway(service.0.store.clone()));
+    control::report_health(Subject::Gateway(service.0.monitoring.clone()));
     let stopping = move || {
         async move {
             if let Err(error) = cluster.report(Report::Leaving).await {

@@ -24,6 +24,8 @@ pub mod recover;
 
 pub mod certs;
 
+pub mod demo;
+
 pub(crate) mod visitor;
 
 pub mod control;

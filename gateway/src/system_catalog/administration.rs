@@ -5,8 +5,10 @@
 //! own statement, which the session executes. This module has the names, arguments and results that
 //! pg_proc shows. `exec::administration` recognizes and executes calls.
 
-use cortex_planner::catalog::edit::{CORTEX, PG_CATALOG};
-use cortex_planner::catalog::security::{Authority, predefined};
+use cortex_planner::catalog::{
+    edit::{CORTEX, PG_CATALOG},
+    security::{Authority, predefined},
+};
 use cortex_shard_api::{Oid, SqlType, TypeMod, value::text::type_name};
 
 /// The operation of an administration function. `exec::administration` handles each variant.

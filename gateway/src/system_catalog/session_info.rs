@@ -1,12 +1,16 @@
 //! The interface through which system relations and functions access their session.
 
-use std::{fmt, net::SocketAddr, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use cortex_planner::catalog::Catalog;
-use cortex_shard_api::{Oid, TxnId, ValueError, advisory::AdvisoryEntry, value::ValueSettings};
+use cortex_shard_api::{Oid, ValueError, advisory::AdvisoryEntry, value::ValueSettings};
 use futures::future::BoxFuture;
 
-use crate::{catalog::statistics::StatisticsCache, cluster::catalog::CatalogStore, names::Names};
+pub use crate::monitoring::sessions::ActivityRow;
+use crate::{
+    catalog::statistics::StatisticsCache, cluster::catalog::CatalogStore, monitoring::Monitoring,
+    names::Names,
+};
 
 /// The session state that `pg_settings`, `pg_stat_activity` and functions read. The session
 /// implements it. Running plans call it, so no method may wait for the session itself.
@@ -52,6 +56,14 @@ pub trait SessionInfo: Send + Sync + fmt::Debug {
 
     fn activities(&self) -> Vec<ActivityRow>;
 
+    /// Returns the statistics of the session's gateway, if it has one.
+    fn monitoring(&self) -> Option<&Arc<Monitoring>> {
+        None
+    }
+
+    /// Sends a WARNING to the client.
+    fn warn(&self, _message: String) {}
+
     /// Prepared statements and portals.
     fn names(&self) -> &Names;
 
@@ -96,29 +108,4 @@ pub struct SettingRow {
     pub choices: Option<Vec<String>>,
     pub boot: Option<String>,
     pub reset: Option<String>,
-}
-
-/// A row of `pg_stat_activity`. Times are microseconds since 1970-01-01 UTC.
-#[derive(Clone, Debug, Default)]
-pub struct ActivityRow {
-    pub process_id: i32,
-    pub user: String,
-    pub application_name: String,
-    pub started_micros: i64,
-    pub query_started_micros: i64,
-    pub database: Oid,
-    /// `None` between transactions.
-    pub txn_started_micros: Option<i64>,
-    pub state_changed_micros: i64,
-    pub state: String,
-    pub query: String,
-    /// The vector index that the session is waiting for.
-    pub index: Option<Oid>,
-    /// The current or most recent transaction.
-    pub txn: Option<TxnId>,
-    /// True while the session waits for followers to receive its commit.
-    pub awaits_followers: bool,
-    /// The client's address, or `None` on a Unix socket.
-    pub client: Option<SocketAddr>,
-    pub encryption: Option<crate::statement::Encryption>,
 }

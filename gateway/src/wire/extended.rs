@@ -182,7 +182,7 @@ impl Connection {
                         Completion::Copied(self.copy_out(format, data).await?)
                     }
                 };
-                self.complete(&done);
+                self.complete(portal, &done);
                 return Ok(());
             }
             PortalState::Open(cursor) => cursor,
@@ -207,10 +207,11 @@ impl Connection {
             Progress::Finished(n) => {
                 let tag = cursor.tag;
                 portal.state = PortalState::after_rows(cursor);
-                self.complete(&Completion::Rows(tag, n));
+                self.complete(portal, &Completion::Rows(tag, n));
             }
             Progress::Suspended => {
                 portal.state = PortalState::Open(cursor);
+                portal.prepared.as_ref().inspect(|prepared| self.sql.completed(prepared, rows_max));
                 self.tell();
                 encode::bare(&mut self.wire.out, EmptyMessage::PortalSuspended);
             }
@@ -218,7 +219,8 @@ impl Connection {
         Ok(())
     }
 
-    fn complete(&mut self, done: &Completion) {
+    fn complete(&mut self, portal: &Portal, done: &Completion) {
+        portal.prepared.as_ref().inspect(|prepared| self.sql.completed(prepared, done.n_rows()));
         self.tell();
         done.write(&mut self.wire.out);
     }

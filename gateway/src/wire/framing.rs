@@ -13,13 +13,16 @@ use std::{
 use bytes::{Buf, Bytes, BytesMut};
 use cortex_functions::encoding::Encoding;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf},
     net::{TcpStream, UnixStream},
 };
 use tokio_rustls::server::TlsStream;
 
 use super::encoding::{self, Columns, Unconvertible};
-use crate::error::{PgError, SqlState};
+use crate::{
+    error::{PgError, SqlState},
+    statement::Encryption,
+};
 
 /// Message size limit before authentication, as in PostgreSQL (`MAX_STARTUP_PACKET_LENGTH`).
 pub(crate) const STARTUP_BYTES_MAX: usize = 10_000;
@@ -45,6 +48,8 @@ pub(crate) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
     Unix(UnixStream),
+    /// A request to the HTTP API, with the encryption of its own connection.
+    Local(DuplexStream, Option<Encryption>),
     /// During the TLS handshake, and after the close.
     Closed,
 }
@@ -59,6 +64,7 @@ impl AsyncRead for Stream {
             Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
             Stream::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
             Stream::Unix(stream) => Pin::new(stream).poll_read(cx, buf),
+            Stream::Local(stream, _) => Pin::new(stream).poll_read(cx, buf),
             Stream::Closed => Poll::Ready(Ok(())),
         }
     }
@@ -74,6 +80,7 @@ impl AsyncWrite for Stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
             Stream::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
             Stream::Unix(stream) => Pin::new(stream).poll_write(cx, buf),
+            Stream::Local(stream, _) => Pin::new(stream).poll_write(cx, buf),
             Stream::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
         }
     }
@@ -83,6 +90,7 @@ impl AsyncWrite for Stream {
             Stream::Plain(stream) => Pin::new(stream).poll_flush(cx),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(cx),
             Stream::Unix(stream) => Pin::new(stream).poll_flush(cx),
+            Stream::Local(stream, _) => Pin::new(stream).poll_flush(cx),
             Stream::Closed => Poll::Ready(Ok(())),
         }
     }
@@ -92,6 +100,7 @@ impl AsyncWrite for Stream {
             Stream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
             Stream::Unix(stream) => Pin::new(stream).poll_shutdown(cx),
+            Stream::Local(stream, _) => Pin::new(stream).poll_shutdown(cx),
             Stream::Closed => Poll::Ready(Ok(())),
         }
     }
@@ -189,9 +198,12 @@ impl Wire {
         matches!(self.stream, Stream::Tls(_))
     }
 
-    pub(crate) fn encryption(&self) -> Option<crate::statement::Encryption> {
-        let Stream::Tls(stream) = &self.stream else { return None };
-        crate::tls::encryption(stream.get_ref().1)
+    pub(crate) fn encryption(&self) -> Option<Encryption> {
+        match &self.stream {
+            Stream::Tls(stream) => crate::tls::encryption(stream.get_ref().1),
+            Stream::Local(_, encryption) => encryption.clone(),
+            Stream::Plain(_) | Stream::Unix(_) | Stream::Closed => None,
+        }
     }
 
     /// Returns true if the input buffer holds unconsumed bytes.

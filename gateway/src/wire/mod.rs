@@ -46,7 +46,7 @@ pub(crate) mod registry;
 
 mod simple;
 
-mod startup;
+pub(crate) mod startup;
 
 use cancel::{Guard, Signal};
 use framing::{Frame, Phase, Stream, Wire};
@@ -89,10 +89,16 @@ enum Next {
     Close,
 }
 
-/// Serves one connection until it closes. Handles all errors itself.
-pub(crate) async fn run(stream: Stream, peer: Peer, shared: Arc<Shared>) {
+/// Serves one connection until it closes. Handles all errors itself. With `login`, the client is
+/// already authenticated and sends no startup packet.
+pub(crate) async fn run(
+    stream: Stream,
+    peer: Peer,
+    login: Option<Parameters>,
+    shared: Arc<Shared>,
+) {
     let mut wire = Wire::new(stream);
-    let result = AssertUnwindSafe(serve(&mut wire, peer, &shared)).catch_unwind().await;
+    let result = AssertUnwindSafe(serve(&mut wire, peer, login, &shared)).catch_unwind().await;
     let error = match result {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error),
@@ -143,8 +149,18 @@ fn panicked(panic: &(dyn std::any::Any + Send)) -> PgError {
 }
 
 /// Runs the startup with a timeout, then the session.
-async fn serve(wire: &mut Wire, peer: Peer, shared: &Arc<Shared>) -> Result<(), PgError> {
-    let startup = tokio::time::timeout(STARTUP_TIMEOUT, start(wire, peer, shared));
+async fn serve(
+    wire: &mut Wire,
+    peer: Peer,
+    login: Option<Parameters>,
+    shared: &Arc<Shared>,
+) -> Result<(), PgError> {
+    let startup = tokio::time::timeout(STARTUP_TIMEOUT, async {
+        match login {
+            Some(login) => open(wire, peer, shared, &login).await.map(Some),
+            None => start(wire, peer, shared).await,
+        }
+    });
     let started = tokio::select! {
         biased;
         started = startup => started.unwrap_or_else(|_| {
@@ -216,20 +232,25 @@ async fn start(
         }
         Start::Gone => return Ok(None),
     };
-    let Some(service) = shared.service.get() else {
-        return Err(PgError::fatal(
-            SqlState::CANNOT_CONNECT_NOW,
-            "the database system is starting up",
-        ));
-    };
+
     let end_point = settings.end_point.as_deref();
-    let service = service.as_ref();
-    startup::authenticate(wire, shared, service, &parameters, peer, end_point).await?;
+    startup::authenticate(wire, shared, shared.service()?, &parameters, peer, end_point).await?;
+    open(wire, peer, shared, &parameters).await.map(Some)
+}
+
+/// Opens the session of an authenticated client.
+async fn open(
+    wire: &mut Wire,
+    peer: Peer,
+    shared: &Arc<Shared>,
+    parameters: &Parameters,
+) -> Result<Started, PgError> {
+    let service = shared.service()?;
     // Take the slot after authentication, so that unauthenticated clients cannot use up slots.
     let may_use_reserve = service.may_use_reserve(&parameters.user);
     let client = Client { peer, encryption: wire.encryption(), may_use_reserve };
     let registration = shared.registry.register(service.process_prefix(), client)?;
-    let Parameters { user, database, options, .. } = &parameters;
+    let Parameters { user, database, options, .. } = parameters;
     let process_id = registration.process_id;
     let mut sql = service.open(user, database, process_id, options).await?;
     report_parameters(wire, sql.as_mut());
@@ -240,7 +261,7 @@ async fn start(
     encode::ready_for_query(&mut wire.out, sql.transaction_status());
     wire.flush().await;
     let log = SessionLog::new(user, database, peer, process_id);
-    Ok(Some(Started { sql, registration, log }))
+    Ok(Started { sql, registration, log })
 }
 
 /// Sends the changed settings. A new `client_encoding` takes effect from that point.
@@ -364,6 +385,7 @@ impl Connection {
     async fn report(&mut self, error: &PgError) {
         self.log.failed(self.sql.log_settings(), error);
         self.guard.end();
+        self.sql.count_error(error);
         self.sql.failed().await;
         self.drop_portals_outside_transaction();
         self.tell();

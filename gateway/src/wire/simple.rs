@@ -28,6 +28,19 @@ pub(super) enum Completion {
 }
 
 impl Completion {
+    /// Returns the number of rows that the statement has returned or written.
+    pub(super) fn n_rows(&self) -> u64 {
+        match self {
+            Completion::Rows(RowsTag::Counted(_, n), _)
+            | Completion::Rows(_, n)
+            | Completion::Copied(n) => *n,
+            Completion::Tag(tag) => {
+                tag.rsplit(' ').next().and_then(|it| it.parse().ok()).unwrap_or(0)
+            }
+            Completion::Empty => 0,
+        }
+    }
+
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Completion::Rows(RowsTag::Select, n) => {
@@ -122,6 +135,7 @@ impl Connection {
         let Connection { wire, guard, sql, .. } = self;
         let execution = guard.run(wire, sql.execute(prepared, values, autocommit)).await?;
         let done = self.deliver(execution, autocommit).await?;
+        self.sql.completed(prepared, done.n_rows());
         self.guard.end();
         self.forget_deallocated();
         Ok(done)

@@ -50,6 +50,12 @@ pub(crate) struct Parameters {
     minor: i32,
 }
 
+impl Parameters {
+    pub fn new(user: String, database: String, options: Vec<(String, String)>) -> Parameters {
+        Parameters { user, database, options, unknown: Vec::new(), minor: 0 }
+    }
+}
+
 /// Reads up to the startup packet, turning TLS on if the client asks for it.
 pub(crate) async fn negotiate(
     wire: &mut Wire,

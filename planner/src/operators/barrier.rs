@@ -7,7 +7,6 @@
 
 use std::{fmt, sync::Arc};
 
-use super::{once::Once, vector_top_k::VectorTopK};
 use cortex_functions::lower::is_leakproof;
 use datafusion::{
     common::{
@@ -20,6 +19,8 @@ use datafusion::{
         utils::{conjunction, split_conjunction},
     },
 };
+
+use super::{once::Once, vector_top_k::VectorTopK};
 
 /// Logical node above the conditions that hide rows. It runs as a `OnceExec`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Hash)]

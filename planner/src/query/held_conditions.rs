@@ -17,7 +17,6 @@
 //! scan, all conditions move together. There `functions::condition` prevents errors on rows that
 //! another condition excludes.
 
-use crate::operators::barrier::Barrier;
 use std::{collections::HashSet, sync::Arc};
 
 use cortex_functions::lower::{Mark, can_fail, marked, runs_in_shard, unmarked};
@@ -33,6 +32,8 @@ use datafusion::{
     },
     optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule},
 };
+
+use crate::operators::barrier::Barrier;
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 

@@ -140,10 +140,10 @@ mod equal_calls;
 /// Queries: ORDER BY, LIMIT, locking around a body.
 mod clauses;
 
-use crate::{bind::Binder, operators::barrier::without_barriers};
 use std::{collections::HashSet, sync::Arc};
 
 use cortex_functions::lower::balanced;
+pub use cortex_row_executor::plan::{LockStrength, LockWait};
 use cortex_shard_api::TypeMod;
 use datafusion::{
     common::{Column, Dependency, FunctionalDependence},
@@ -153,18 +153,16 @@ use datafusion::{
         utils::columnize_expr,
     },
 };
+pub use target::TargetQuery;
+pub use volatile::is_volatile_plan;
 
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{OutputColumn, TypedExpr, collation::Collated, search::TableRows},
+    bind::{Binder, OutputColumn, TypedExpr, collation::Collated, search::TableRows},
     catalog::Table,
+    operators::barrier::without_barriers,
     rows::Shape,
 };
-
-pub use cortex_row_executor::plan::{LockStrength, LockWait};
-
-pub use target::TargetQuery;
-pub use volatile::is_volatile_plan;
 
 /// A SELECT that DataFusion can optimize and run.
 #[derive(Clone, Debug)]

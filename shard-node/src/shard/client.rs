@@ -29,17 +29,22 @@ use cortex_shard_api::{
         ReplicaStatus, StateChecksum, VoteRequest,
     },
     statistics::{SampleRequest, TableSample},
+    trace::request_span,
+    usage::{LockWait, ShardUsage, StorageUsage},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
+use futures::StreamExt;
 
 use super::{FENCES_MAX, SNAPSHOTS_MAX, Shard, gate::Admitted, program, reads};
 use crate::{
+    core::Core,
     exec,
     fences::FenceKey,
     moves::{self, hold::Wanted},
     reference_copies,
     replica::{barrier, source},
     scan::ShardScan,
+    space::Need,
     statistics,
     storage::{KeyRange, Keyspace, Op},
     txn::{
@@ -252,6 +257,32 @@ impl Admitted<'_> {
         Ok(self.core.vectors.all())
     }
 
+    pub(super) async fn usage(&self) -> Result<ShardUsage, ShardError> {
+        let Core { usage, locks, space, storage, .. } = &*self.core;
+        let (n_waiting, n_waits) = locks.wait_counts();
+        Ok(ShardUsage {
+            total: usage.total(),
+            n_waiting,
+            n_waits,
+            commit_times: usage.commit_times.read(),
+            disk: space.fullest_volume(),
+            has_room: space.has_room(&**storage, Need::Rows),
+        })
+    }
+
+    pub(super) async fn storage_usage(&self) -> Result<Vec<(StorageId, StorageUsage)>, ShardError> {
+        Ok(self.core.usage.by_storage())
+    }
+
+    pub(super) async fn reset_usage(&self, storages: Vec<StorageId>) -> Result<(), ShardError> {
+        self.core.usage.reset(&storages);
+        Ok(())
+    }
+
+    pub(super) async fn lock_waits(&self) -> Result<Vec<LockWait>, ShardError> {
+        Ok(self.core.locks.waits())
+    }
+
     pub(super) async fn column_copies(&self) -> Result<Vec<ColumnCopyStatus>, ShardError> {
         Ok(self.core.columns.status(&self.core))
     }
@@ -313,7 +344,16 @@ impl Admitted<'_> {
         let plan = exec::plan_of(&request.fragment)?;
         // Check all scans now: a plan may reach a scan only after it has returned rows.
         exec::each_scan(&plan, &mut |spec| source.check(spec))?;
-        self.fragments.run(plan, source, request.report)
+        let batches = self.fragments.run(plan, source, request.report)?;
+        // The span of the request ends here, but the fragment runs while its batches are read.
+        let Some(span) =
+            request_span("shard", "fragment", self.core.id, request.context.sent_trace())
+        else {
+            return Ok(batches);
+        };
+        Ok(Box::pin(batches.inspect(move |_| {
+            let _ = &span;
+        })))
     }
 
     pub(super) async fn nearest(
@@ -321,7 +361,11 @@ impl Admitted<'_> {
         request: NearestRequest,
     ) -> Result<Vec<NearestRows>, ShardError> {
         self.check_open()?;
-        crate::index::vector::nearest(self, request).await
+        let index = request.table.indexes.get(request.search.index).map(|it| it.storage);
+        let found = crate::index::vector::nearest(self, request).await?;
+        let n_rows = found.iter().map(|it| it.rows.len()).sum();
+        index.inspect(|index| self.core.usage.count_lookups(*index, found.len(), n_rows));
+        Ok(found)
     }
 
     pub(super) async fn vector_index(
@@ -538,6 +582,7 @@ impl Admitted<'_> {
         }
         let to_log = storages.clone();
         self.ask(|reply| Request::Drop { storages: to_log, reply }).await?;
+        self.core.usage.reset(&storages);
         storages.into_iter().for_each(|storage| self.sequences.forget(storage));
         Ok(())
     }

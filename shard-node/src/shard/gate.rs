@@ -34,8 +34,10 @@ use cortex_shard_api::{
         BACKUP, ConfirmRequest, CopyStart, LogAnswer, LogRequest, Page, PageRequest, ReplicaRole,
         ReplicaStatus, StateChecksum, VoteRequest,
     },
-    shard_requests,
+    sent_trace, shard_requests,
     statistics::{SampleRequest, TableSample},
+    trace::request_span,
+    usage::{LockWait, ShardUsage, StorageUsage},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 use tokio::time::Instant;
@@ -150,6 +152,18 @@ macro_rules! access {
         Access::AnyReplica
     };
     (expiry $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (usage) => {
+        Access::AnyReplica
+    };
+    (storage_usage) => {
+        Access::AnyReplica
+    };
+    (reset_usage $($_:ident)*) => {
+        Access::AnyReplica
+    };
+    (lock_waits) => {
         Access::AnyReplica
     };
     (column_copies) => {
@@ -316,6 +330,8 @@ macro_rules! gated_shard {
             }
 
             $(async fn $name(&self, $($arg: $ty),*) -> Result<$answer, ShardError> {
+                let _span = sent_trace!($name $($arg)*)
+                    .and_then(|sent| request_span("shard", stringify!($name), self.core.id, sent));
                 let admitted = self.admit(access!($name $($arg)*)).await?;
                 // A path, so that a missing handler does not resolve to this method by `Deref`.
                 let request = pin!(Admitted::$name(&admitted, $($arg),*));

@@ -29,6 +29,7 @@ use cortex_shard_api::{
     client::{RequestContext, WaitPolicy},
     ids::{NodeId, Term},
     replica::ReplicaRole,
+    usage::own_txn,
 };
 use crossbeam_channel::Sender;
 use hashbrown::HashMap;
@@ -78,9 +79,6 @@ const SNAPSHOTS_MAX: usize = 1 << 16;
 /// Maximum fences of one request or transaction: more tables than a schema change or move is
 /// designed for.
 const FENCES_MAX: usize = 1 << 17;
-
-/// Set in the ids of transactions that live for one request; those of sessions never have it.
-const OWN_TXN_BIT: u64 = 1 << 63;
 
 /// Resources that a shard holds for its clients. None remain once all clients have finished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -183,6 +181,7 @@ impl Shard {
             locks: LockManager::default(),
             counters: Mutex::new(recovered.counters),
             samples: Default::default(),
+            usage: Arc::default(),
             fences,
             dropped: DroppedStorages::default(),
             openings,
@@ -405,7 +404,12 @@ impl Shard {
     /// Begins a transaction that lives for one request or one step of a background task. Those
     /// tasks do not pass the gate, and must not read the state of a leader that has not settled.
     pub(crate) fn own_transaction(&self) -> Result<Arc<Txn>, ShardError> {
-        let id = TxnId(OWN_TXN_BIT | self.next_id.fetch_add(1, Ordering::Relaxed));
+        self.own_transaction_of(0)
+    }
+
+    /// Like `own_transaction`, for the session with this process ID.
+    pub(crate) fn own_transaction_of(&self, process_id: i32) -> Result<Arc<Txn>, ShardError> {
+        let id = own_txn(process_id, self.next_id.fetch_add(1, Ordering::Relaxed));
         let txn = Arc::new(self.new_txn(id));
         self.core.check_readable()?;
         Ok(txn)

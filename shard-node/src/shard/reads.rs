@@ -21,6 +21,7 @@ pub(super) fn get(
         let row = if is_owned(table, key, core.id) { view.row(table, key) } else { Ok(None) };
         rows.push(row.map_err(|error| core.storage_error(error))?);
     }
+    core.usage.count_lookups(table.storage, keys.len(), rows.iter().flatten().count());
     Ok(rows)
 }
 
@@ -39,5 +40,6 @@ pub(super) fn scan_rows(
         }
         found.push(row);
     }
+    core.usage.count_scan(spec, found.len());
     Ok(found)
 }

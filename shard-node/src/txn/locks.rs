@@ -10,21 +10,27 @@
 use std::{
     collections::VecDeque,
     sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
 use cortex_shard_api::{
     Oid, ShardError, TableMode, TxnId,
     client::{RowLock, WaitPolicy},
+    usage::{LockTarget, LockWait},
 };
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::stats::storage_of;
+
 /// Locks one transaction may hold in a shard: about 1 GiB of memory. Bulk writes escalate to a table lock long before.
 const LOCKS_PER_TRANSACTION_MAX: usize = 4_000_000;
+
+/// Each waiter on a hot row is blocked by all earlier ones, so a full report would be quadratic.
+const BLOCKERS_REPORTED_MAX: usize = 64;
 
 /// What is locked.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -127,6 +133,7 @@ struct Waiter {
     mode: LockMode,
     schema_changed: bool,
     grant: oneshot::Sender<Granted>,
+    since: SystemTime,
 }
 
 /// One step by which a transaction took a lock or made it stronger.
@@ -374,6 +381,29 @@ impl LockManager {
         }
     }
 
+    /// Returns the number of waiting transactions, and the number of waits so far.
+    pub(crate) fn wait_counts(&self) -> (u64, u64) {
+        let inner = self.inner.lock();
+        (inner.waiting.len() as u64, inner.next_waiter)
+    }
+
+    /// Describes each waiting transaction.
+    pub(crate) fn waits(&self) -> Vec<LockWait> {
+        let inner = self.inner.lock();
+        let describe = |(txn, key): (&TxnId, &LockKey)| {
+            let waiter = inner.locks.get(key)?.queue.iter().find(|it| it.txn == *txn)?;
+            let since_micros = waiter.since.duration_since(UNIX_EPOCH).ok()?.as_micros() as i64;
+            let target = match key {
+                LockKey::Table(table) => LockTarget::Table(*table),
+                LockKey::Row(key) => LockTarget::Row(storage_of(key)),
+            };
+            let mut blockers = inner.blockers(*txn);
+            blockers.truncate(BLOCKERS_REPORTED_MAX);
+            Some(LockWait { txn: *txn, blockers, target, since_micros })
+        };
+        inner.waiting.iter().filter_map(describe).collect()
+    }
+
     /// Transactions that hold locks.
     pub(crate) fn n_holders(&self) -> usize {
         self.inner.lock().held.len()
@@ -426,7 +456,15 @@ impl Inner {
         let id = self.next_waiter;
         self.next_waiter += 1;
         let (sender, grant) = oneshot::channel();
-        let waiter = Waiter { id, txn, mark, mode, schema_changed: false, grant: sender };
+        let waiter = Waiter {
+            id,
+            txn,
+            mark,
+            mode,
+            schema_changed: false,
+            grant: sender,
+            since: SystemTime::now(),
+        };
         if held.is_some() {
             state.queue.push_front(waiter);
         } else {

@@ -101,7 +101,7 @@ impl Statement<'_> {
             self.put_batch(table, &mut new_rows)?;
         }
         let follows = !table.foreign_keys.is_empty();
-        let mut affected = 0;
+        let (mut affected, mut n_updated) = (0, 0);
         let mut returned = Vec::new();
         for new in new_rows {
             let placed = match is_batch {
@@ -119,6 +119,7 @@ impl Statement<'_> {
                 Placed::Updated { old, new } => Some((old, new)),
             };
             affected += 1;
+            n_updated += u64::from(stored.is_some());
             let (old, new) = match stored {
                 Some((old, new)) => (Some(old), new),
                 None => (None, new.row),
@@ -130,6 +131,10 @@ impl Statement<'_> {
                 effects.push(Effect { table: table.clone(), old, new: Some(new) });
             }
         }
+        self.shard.core.usage.count(table.storage, |it| {
+            it.inserted += affected - n_updated;
+            it.updated += n_updated;
+        });
         Ok(WriteOutcome::Done { affected, rows: returned })
     }
 

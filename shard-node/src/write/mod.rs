@@ -105,7 +105,7 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     }
     let (txn, is_own) = match context.txn {
         Some(id) => (shard.transaction(id)?, false),
-        None if commit => (shard.own_transaction()?, true),
+        None if commit => (shard.own_transaction_of(context.process_id)?, true),
         None => return Err(internal(shard, "a write outside of a transaction must commit itself")),
     };
     let is_all = commit && txn.state.lock().used.is_empty();
@@ -114,6 +114,9 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
     shard.hold_for_writing(&txn, &table, &context).await?;
     shard.note_copied(&txn, &table)?;
     let mut effects = Vec::new();
+    let is_by_key = matches!(op, WriteOp::UpdateByKey { .. } | WriteOp::DeleteByKey { .. });
+    let updates = matches!(op, WriteOp::Update { .. } | WriteOp::UpdateByKey { .. });
+    let deletes = matches!(op, WriteOp::Delete { .. } | WriteOp::DeleteByKey { .. });
     let outcome = match op {
         WriteOp::Insert { rows, on_conflict } => {
             statement.insert(&table, rows, &on_conflict, returning, &mut effects).await?
@@ -139,6 +142,17 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
                 .await?
         }
     };
+    if let WriteOutcome::Done { affected, .. } = outcome
+        && (updates || deletes)
+    {
+        shard.core.usage.count(table.storage, |it| {
+            *(if updates { &mut it.updated } else { &mut it.deleted }) += affected;
+            if is_by_key {
+                it.key_scans += 1;
+                it.key_scan_rows += affected;
+            }
+        });
+    }
     if matches!(outcome, WriteOutcome::Retry) {
         return Ok(Changed { outcome, commit: None });
     }

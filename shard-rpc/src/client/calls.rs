@@ -29,8 +29,10 @@ use cortex_shard_api::{
         ConfirmRequest, CopyStart, LogAnswer, LogRequest, Page, PageRequest, ReplicaStatus,
         StateChecksum, VoteRequest,
     },
-    shard_requests,
+    sent_trace, shard_requests,
     statistics::{SampleRequest, TableSample},
+    trace::request_span,
+    usage::{LockWait, ShardUsage, StorageUsage},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 
@@ -83,6 +85,8 @@ macro_rules! remote_shard {
             }
 
             $(async fn $name(&self, $($arg: $ty),*) -> Result<$answer, ShardError> {
+                let _span = sent_trace!($name $($arg)*)
+                    .and_then(|sent| request_span("gateway", stringify!($name), self.id(), sent));
                 by_hand::$name(&self.shared, $($arg),*).await
             })*
 

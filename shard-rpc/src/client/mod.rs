@@ -35,11 +35,9 @@ mod link;
 mod refused;
 
 use connection::Connection;
-
-pub use refused::refused;
-
 pub(crate) use connection::reason_of;
 pub(crate) use link::{chain, connector, endpoint};
+pub use refused::refused;
 
 /// Identifies the shard, its address and the caller.
 #[derive(Clone, Debug)]
@@ -298,6 +296,7 @@ impl Shared {
     /// The context as the server knows it: snapshots by its own numbers.
     fn context(&self, context: &RequestContext, epoch: u64) -> Result<RequestContext, ShardError> {
         let mut context = context.clone();
+        context.trace = cortex_limits::footprint::current_trace().map(Box::new);
         if let Some(snapshot) = context.snapshot {
             context.snapshot = Some(match self.snapshot(snapshot, epoch) {
                 Ok(remote) => remote,

@@ -119,7 +119,7 @@ impl Argument for HoldRanges {
 
 /// The number of requests in each earlier protocol version. New requests are appended, and the
 /// newest version has all.
-const REQUESTS: [(u32, usize); 3] = [(9, 23), (10, 25), (11, 25)];
+const REQUESTS: [(u32, usize); 4] = [(9, 23), (10, 25), (11, 25), (12, 26)];
 
 /// Whether a version has the request with this number, counted from 0.
 pub(crate) fn is_known(version: u32, number: usize) -> bool {

@@ -43,6 +43,8 @@ fn context() -> RequestContext {
         lock_timeout: Some(Duration::from_millis(7)),
         timeout: Some(Duration::from_secs(60)),
         check_settings: None,
+        trace: None,
+        process_id: 0,
         cancel: None,
     }
 }

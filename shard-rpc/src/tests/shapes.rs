@@ -22,6 +22,7 @@ use cortex_shard_api::{
     replica::{CopyStart, LogAnswer, Page, ReplicaStatus, StateChecksum},
     shard_requests,
     statistics::TableSample,
+    usage::{LockWait, ShardUsage, StorageUsage},
     vector::{NearestRows, VectorIndexStatus},
     version::{VERSION, VERSION_MIN, in_version},
 };

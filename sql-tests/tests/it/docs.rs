@@ -28,8 +28,8 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use cortex_gateway::config::{
-    AllGatewayFlags, BackupFlags, CertsFlags, MetaFlags, NodeFlags, ReadyFlags, RecoverFlags,
-    RestoreFlags, ShardFlags, StartFlags,
+    AllGatewayFlags, BackupFlags, CertsFlags, DemoFlags, MetaFlags, NodeFlags, ReadyFlags,
+    RecoverFlags, RestoreFlags, ShardFlags, StartFlags,
 };
 use cortex_sql_tests::{Client, ClientError, CortexServer, KillAtEnd, client::Target};
 
@@ -45,11 +45,12 @@ const EXAMPLES_TIMEOUT: Duration = Duration::from_secs(300);
 type GivesFlags = fn(clap::Command) -> clap::Command;
 
 /// The program's subcommands, each with the function that adds its flags.
-pub(crate) const COMMANDS: [(&str, GivesFlags); 9] = [
+pub(crate) const COMMANDS: [(&str, GivesFlags); 10] = [
     ("start", StartFlags::augment_args),
     ("meta", NodeFlags::<MetaFlags>::augment_args),
     ("shard", NodeFlags::<ShardFlags>::augment_args),
     ("gateway", AllGatewayFlags::augment_args),
+    ("demo", DemoFlags::augment_args),
     ("ready", ReadyFlags::augment_args),
     ("certs", CertsFlags::augment_args),
     ("backup", BackupFlags::augment_args),
@@ -209,6 +210,11 @@ fn examples_of_the_readme_run() -> Result<()> {
 #[test]
 fn privilege_examples_match_their_output() -> Result<()> {
     examples_run("docs/privileges.md")
+}
+
+#[test]
+fn monitoring_examples_match_their_output() -> Result<()> {
+    examples_run("docs/monitoring.md")
 }
 
 #[test]
@@ -455,6 +461,8 @@ fn commands_have_flags_that_exist() -> Result<()> {
         "docs/operations.md",
         "docs/logins.md",
         "docs/privileges.md",
+        "docs/monitoring.md",
+        "docs/http.md",
         "docs/recovery.md",
         "docs/migrating.md",
         "docs/settings.md",

@@ -22,6 +22,8 @@ pub enum Kit {
     Dbt,
     /// node-postgres and the ORMs over it.
     Node,
+    /// Playwright, which drives the system's Chromium.
+    Browser,
     /// Debian's package of the JDBC driver.
     Jdbc,
 }
@@ -33,6 +35,7 @@ impl Kit {
             Self::Python => Some("requirements.txt"),
             Self::Dbt => Some("dbt_project/requirements.txt"),
             Self::Node => Some("node/package.json"),
+            Self::Browser => Some("browser/package.json"),
             Self::Jdbc => None,
         }
     }
@@ -43,7 +46,7 @@ impl Kit {
             Self::Python | Self::Dbt => {
                 "python3 -m venv . && bin/python -m pip install --quiet -r requirements.txt"
             }
-            Self::Node => "npm install --no-audit --no-fund --ignore-scripts",
+            Self::Node | Self::Browser => "npm install --no-audit --no-fund --ignore-scripts",
             Self::Jdbc => "apt-get download libpostgresql-jdbc-java && dpkg-deb -x *.deb .",
         }
     }
@@ -52,7 +55,7 @@ impl Kit {
     fn used(self) -> &'static str {
         match self {
             Self::Python | Self::Dbt => "bin/python",
-            Self::Node => "node_modules",
+            Self::Node | Self::Browser => "node_modules",
             Self::Jdbc => "usr/share/java/postgresql.jar",
         }
     }

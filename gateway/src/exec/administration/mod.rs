@@ -28,9 +28,9 @@ mod recall;
 mod backup;
 
 use cortex_functions::scalar;
-
 use cortex_shard_api::{Datum, MoveId, Oid, ShardId, SqlType, client::Row, ids::NodeId};
 
+pub(super) use self::bind::{AdministrationPlan, Call};
 use self::{
     backup::{backup_begin, backup_read},
     kinds::{create_distributed_table, create_reference_table, undistribute_table},
@@ -56,8 +56,6 @@ use crate::{
     statement::Execution,
     system_catalog::administration::{Administration, Function},
 };
-
-pub(super) use self::bind::{AdministrationPlan, Call};
 
 pub(crate) async fn run_administration(
     session: &mut Session,

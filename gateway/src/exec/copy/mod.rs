@@ -7,7 +7,6 @@ mod options;
 mod reader;
 mod to;
 
-use super::session::privileges::require_copy;
 use std::sync::Arc;
 
 use cortex_planner::{
@@ -22,7 +21,10 @@ use self::{
     from::copy_from,
     to::{copy_query_to, copy_table_to},
 };
-use super::{retry::schema_change::RERUNS_MAX, session::Session};
+use super::{
+    retry::schema_change::RERUNS_MAX,
+    session::{Session, privileges::require_copy},
+};
 use crate::{
     error::{PgError, SqlState},
     parse::{CopyDirection, CopySource, CopyStatement, Parsed},

@@ -1,6 +1,5 @@
 //! ANALYZE and VACUUM ANALYZE: every shard of a table reads a new sample (docs/statistics.md).
 
-use crate::exec::session::privileges::may_maintain;
 use std::sync::Arc;
 
 use cortex_planner::catalog::{Namespace, Relation};
@@ -8,7 +7,7 @@ use cortex_shard_api::TableDescriptor;
 
 use crate::{
     error::{PgError, SqlState},
-    exec::session::Session,
+    exec::session::{Session, privileges::may_maintain},
     parse::{Analyze, AnalyzedTable},
     statement::Execution,
 };

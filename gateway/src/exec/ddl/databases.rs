@@ -3,12 +3,12 @@
 //!
 //! `cortex_cluster::catalog::databases` changes the catalog.
 
-use cortex_cluster::catalog::databases::authorize;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use cortex_cluster::catalog::databases::authorize;
 use cortex_planner::{bind::ddl::DatabaseCommand, catalog::edit::DATABASE};
 use cortex_shard_api::Oid;
 

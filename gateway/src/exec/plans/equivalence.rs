@@ -8,15 +8,18 @@
 use std::borrow::Cow;
 
 use cortex_functions::{lower, registry::compared_with_any, scalar, session::EvalContext};
-use cortex_planner::bind::{
-    OutputColumn,
-    fast::{FastRow, FastSelect},
-    fast_search::{FastSearch, FurtherKey},
-    write::{
-        BoundConflict, BoundDeleteByKey, BoundInsert, BoundUpdateByKey, BoundWrite, InsertSource,
+use cortex_planner::{
+    bind::{
+        OutputColumn,
+        fast::{FastRow, FastSelect},
+        fast_search::{FastSearch, FurtherKey},
+        write::{
+            BoundConflict, BoundDeleteByKey, BoundInsert, BoundUpdateByKey, BoundWrite,
+            InsertSource,
+        },
     },
+    explain::{Detail, Observed, explain_rows},
 };
-use cortex_planner::explain::{Detail, Observed, explain_rows};
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TypeMod,
     value::{ArrayValue, text},

@@ -1,6 +1,5 @@
 //! The plan of a statement that is bound to the catalog. Parse creates it, and Execute runs it.
 
-use cortex_planner::bind::security::Principal;
 use std::{
     collections::BTreeSet,
     sync::{Arc, OnceLock},
@@ -12,6 +11,7 @@ use cortex_planner::{
         ddl::DdlCommand,
         fast::{FastRow, FastSelect},
         fast_search::FastSearch,
+        security::Principal,
         write::BoundWrite,
     },
     catalog::{Catalog, Namespace},
@@ -28,6 +28,7 @@ use crate::{
         administration::AdministrationPlan,
         row_executor::{CostedPlans, compiled::Compiled},
     },
+    monitoring::statements::Entry,
     parse::{Ast, DiscardTarget, Parsed, TransactionStatement},
     statement::Prepared,
 };
@@ -207,6 +208,8 @@ pub(crate) struct PreparedPlan {
     pub keyspace: String,
     pub principal: Principal,
     pub access: super::access::Access,
+    /// The entry in `pg_stat_statements`, from the first execution on. Copies share it.
+    pub statistics: Arc<OnceLock<Arc<Entry>>>,
 }
 
 impl Plan {

@@ -2,14 +2,12 @@
 //!
 //! `cortex_planner` resolves the names and types.
 
-use super::access::Access;
-use cortex_planner::bind::security::Principal;
 use std::sync::Arc;
 
 use cortex_limits::guard;
 use cortex_planner::{
     PlanError, PlanErrorKind,
-    bind::{Binder, OutputColumn, write::is_write},
+    bind::{Binder, OutputColumn, security::Principal, write::is_write},
     catalog::Namespace,
     cortexql::{self, Context, Lowered},
 };
@@ -18,6 +16,7 @@ use cortex_sql_parser::database_names::{may_name_database, take_database_names};
 use sqlparser::ast::{Query, Statement};
 
 use super::{
+    access::Access,
     explain,
     plan::{Plan, PreparedPlan, QueryPlan, SearchPlan, SpareQuery, WritePlan},
 };
@@ -132,6 +131,7 @@ fn bind_plan(
         catalog_version: catalog.version,
         temporary: session.temporary.generation(),
         in_ddl: session.ddl.is_some(),
+        statistics: Arc::default(),
         search_path: session.settings.search_path().clone(),
         keyspace: session.settings.keyspace().to_owned(),
         principal: session.settings.principal(),

@@ -4,7 +4,6 @@
 //! `BATCHES_AHEAD` batches connects them, so a slow client applies backpressure to the shards and a
 //! dropped stream stops them.
 
-use cortex_planner::query::session_values::{compute_session_values, has_session_values};
 use std::{
     collections::BTreeSet,
     future::Future,
@@ -27,6 +26,7 @@ use cortex_planner::{
         distinct_groups::group_distinct_values,
         optimizer::{optimize, verify},
         row_count::{RowCounts, compute_row_counts},
+        session_values::{compute_session_values, has_session_values},
     },
 };
 use cortex_shard_api::{Datum, ShardId, SqlType, client::RequestContext};
@@ -95,7 +95,7 @@ impl QueryRun {
             .with_effort(Arc::new(settings.search_efforts()));
         let context = Arc::new(context);
         let batch_rows = usize::try_from(settings.integer("cortex.batch_rows")).unwrap_or(8192);
-        let monitor = Monitor::new(settings.query_memory());
+        let monitor = Monitor::for_query(settings.query_memory());
         let mut config = operators::session_config(batch_rows, monitor.budget());
         let stop = eval.stop.clone();
         eval_context::install(config.options_mut(), eval);

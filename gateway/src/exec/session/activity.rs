@@ -42,6 +42,11 @@ impl Activities {
         work(&mut self.0.lock())
     }
 
+    /// Returns true if the session belongs to this gateway and runs no statement.
+    pub(crate) fn is_idle(&self, process_id: i32) -> bool {
+        self.with(|sessions| sessions.get(&process_id).is_some_and(|it| it.state != "active"))
+    }
+
     pub fn list(&self) -> Vec<Activity> {
         self.with(|sessions| sessions.values().cloned().collect())
     }
@@ -51,7 +56,7 @@ impl Activities {
 #[derive(Debug)]
 pub struct ActivityHandle {
     activities: Arc<Activities>,
-    process_id: i32,
+    pub(crate) process_id: i32,
 }
 
 impl ActivityHandle {

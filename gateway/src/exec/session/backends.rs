@@ -1,7 +1,6 @@
 //! SQL functions about sessions: cancelling and terminating backends, connection details, and the
 //! current transaction and statement.
 
-use crate::system_catalog::session_info::SessionInfo;
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -16,8 +15,12 @@ use cortex_shard_api::{
 
 use super::functions::SessionHandle;
 use crate::{
-    catalog::lsn_text, cluster::clock::ANSWER_WAIT, in_place::in_place, process::control,
-    statement::Notice, system_catalog::functions::wait_for,
+    catalog::lsn_text,
+    cluster::clock::ANSWER_WAIT,
+    in_place::in_place,
+    monitoring::waits::{ClusterActivity, Gateways},
+    process::control,
+    system_catalog::{functions::wait_for, session_info::SessionInfo},
 };
 
 /// Polling interval while waiting for a terminated session to exit.
@@ -133,37 +136,17 @@ impl SessionHandle {
         })
     }
 
-    /// Returns the sessions that block a session of this gateway on a table, a catalog object or an
-    /// advisory lock.
+    /// Returns the sessions of any gateway that block a session on a lock.
     fn blocking(&self, process_id: i32) -> BTreeSet<i32> {
-        let sessions = self.gateway.activities.list();
-        let of =
-            |txn: TxnId| sessions.iter().find(|it| it.txn == Some(txn)).map(|it| it.process_id);
-        let waits = self.gateway.store.locks().waits().into_iter();
-        let mine = waits.filter(|(waiter, _)| of(*waiter) == Some(process_id));
-        let mut found: BTreeSet<i32> = mine.flat_map(|(_, others)| others).filter_map(of).collect();
-        let (advisory, gateway) =
-            (self.gateway.advisory.clone(), self.gateway.store.cluster().number());
-        let entries = async move { advisory.entries(ANSWER_WAIT).await };
-        let entries = wait_for(entries, Some(ANSWER_WAIT), &Stop::default()).unwrap_or_default();
-        for (position, waiter) in entries.iter().enumerate() {
-            if waiter.is_granted
-                || waiter.gateway != gateway
-                || waiter.request.process_id != process_id
-            {
-                continue;
-            }
-            // Lock holders come first, then earlier waiters.
-            found.extend(entries[..position].iter().filter_map(|other| {
-                let (wanted, has) = (waiter.request.lock, other.request.lock);
-                let is_same = (other.gateway, other.request.session)
-                    == (waiter.gateway, waiter.request.session);
-                let is_in_the_way =
-                    wanted.key == has.key && !is_same && !(wanted.is_shared && has.is_shared);
-                is_in_the_way.then_some(other.request.process_id)
-            }));
+        // Monitoring queries call this for every session, and most sessions are idle.
+        if self.gateway.activities.is_idle(process_id) {
+            return BTreeSet::new();
         }
-        found
+        let monitoring = self.gateway.monitoring.clone();
+        let found = async move { ClusterActivity::collect(&monitoring, Gateways::All).await };
+        let found = wait_for(found, None, &Stop::default()).unwrap_or_default();
+        found.warnings.iter().for_each(|warning| self.warn(warning.clone()));
+        found.blockers_of(process_id)
     }
 
     /// Signals a session of any gateway, and returns whether it exists.
@@ -237,10 +220,5 @@ impl SessionHandle {
             ));
         }
         Ok(Datum::Bool(has_ended))
-    }
-
-    fn warn(&self, message: String) {
-        let (severity, code) = ("WARNING", "01000");
-        self.keep_notice(Notice { severity, code, message, detail: None, hint: None });
     }
 }

@@ -4,15 +4,13 @@
 //! settings, the last sequence values, and the session's immutable properties.
 //! `crate::system_catalog` has the functions that need only the catalog.
 
-use crate::error::SqlState;
-use cortex_planner::catalog::security::Privileges;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
 };
 
 use cortex_functions::session::{SessionFunctions, Stop};
-use cortex_planner::catalog::{Catalog, Sequence, SystemRelations};
+use cortex_planner::catalog::{Catalog, Sequence, SystemRelations, security::Privileges};
 use cortex_shard_api::{
     Datum, Oid, ShardId, SqlType, ValueError, ValueErrorKind, advisory::AdvisoryEntry,
     value::ValueSettings,
@@ -20,15 +18,13 @@ use cortex_shard_api::{
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{
-    activity::{Activity, Running},
-    shared::Gateway,
-};
+use super::{activity::Running, shared::Gateway};
 use crate::{
     catalog::{ActivityRow, SessionInfo, SettingRow, SystemCatalog, statistics::StatisticsCache},
     cluster::{advisory_client::session::SessionLocks, catalog::CatalogStore, clock::ANSWER_WAIT},
-    error::PgError,
+    error::{PgError, SqlState},
     exec::{settings::Settings, transaction::exported::Snapshot},
+    monitoring::Monitoring,
     names::Names,
     statement::{CommitShield, Notice},
     system_catalog::functions::{self, advisory},
@@ -348,32 +344,16 @@ impl SessionInfo for SessionHandle {
     }
 
     fn activities(&self) -> Vec<ActivityRow> {
-        let row = |activity: Activity| ActivityRow {
-            process_id: activity.process_id,
-            user: activity.user,
-            application_name: activity.application_name,
-            started_micros: activity.started_micros,
-            query_started_micros: activity.query_started_micros,
-            database: activity.database,
-            txn_started_micros: Some(activity.txn_started_micros)
-                .filter(|_| activity.state != "idle"),
-            state_changed_micros: activity.state_changed_micros,
-            state: activity.state.to_owned(),
-            query: activity.query,
-            index: activity.index,
-            txn: activity.txn,
-            awaits_followers: activity.awaits_followers,
-            encryption: self
-                .gateway
-                .connections()
-                .and_then(|it| it.encryption(activity.process_id)),
-            client: self
-                .gateway
-                .connections()
-                .and_then(|it| it.addresses(activity.process_id))
-                .map(|it| it.0),
-        };
-        self.gateway.activities.list().into_iter().map(row).collect()
+        self.gateway.monitoring.sessions()
+    }
+
+    fn monitoring(&self) -> Option<&Arc<Monitoring>> {
+        Some(&self.gateway.monitoring)
+    }
+
+    fn warn(&self, message: String) {
+        let (severity, code) = ("WARNING", "01000");
+        self.keep_notice(Notice { severity, code, message, detail: None, hint: None });
     }
 
     fn names(&self) -> &Names {

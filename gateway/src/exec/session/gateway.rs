@@ -1,10 +1,11 @@
 //! The service that the wire layer calls: checks logins and opens a session for each connection.
 
-use crate::wire::auth::scram_verifier;
+use std::sync::{Arc, LazyLock};
+
+use async_trait::async_trait;
 use cortex_cluster::clock::now_micros;
 use cortex_planner::catalog::{Catalog, Role, security::Privileges};
-use std::sync::Arc;
-use std::sync::LazyLock;
+use cortex_shard_api::backend::{BackendSignal, SignalKind};
 
 use super::Session;
 pub use super::shared::Gateway;
@@ -12,9 +13,8 @@ use crate::{
     error::{PgError, SqlState},
     exec::settings::Settings,
     statement::{Connections, LoginRole, SqlService, SqlSession},
+    wire::auth::scram_verifier,
 };
-use async_trait::async_trait;
-use cortex_shard_api::backend::{BackendSignal, SignalKind};
 
 /// The default database, which always exists.
 pub const DATABASE: &str = "postgres";

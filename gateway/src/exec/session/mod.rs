@@ -18,6 +18,8 @@ pub(crate) mod signals;
 
 pub(crate) mod privileges;
 
+pub(crate) mod recorder;
+
 pub(crate) mod scope;
 
 use std::sync::Arc;
@@ -33,6 +35,7 @@ use cortex_shard_api::{
 use self::{
     activity::{Activity, ActivityHandle},
     functions::SessionHandle,
+    recorder::Recorder,
     scope::{LentScope, Returned, Scope, Unconfirmed, request_base},
     shared::Gateway,
 };
@@ -69,6 +72,7 @@ pub(crate) struct Session {
     pub(super) functions: Arc<SessionHandle>,
     /// Signals to the wire layer that the statement must not be dropped.
     pub(super) shield: Arc<CommitShield>,
+    pub(super) recorder: Recorder,
     pub(super) recent: RecentStatements,
     pub(super) repeated: RepeatedQueries,
     notices: Vec<Notice>,
@@ -117,6 +121,7 @@ impl Session {
             activity: Arc::new(ActivityHandle::new(gateway.activities.clone(), activity)),
             functions: Arc::new(functions),
             temporary: TemporaryObjects::new(gateway.store.clone()),
+            recorder: Recorder::new(gateway.monitoring.clone(), shield.monitor().clone(), database),
             gateway,
             database,
             settings,

@@ -126,6 +126,8 @@ pub(crate) fn request_base(
         lock_timeout: settings.lock_timeout(),
         timeout: settings.statement_timeout(),
         check_settings: CheckSettings::of(settings.value_settings()),
+        trace: None,
+        process_id: 0,
         cancel: None,
     }
 }

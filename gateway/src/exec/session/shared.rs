@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -25,6 +25,7 @@ use crate::{
         moves::{Moves, driver::Timing},
     },
     exec::{plans::counters::Counters, read::copies::Copies, transaction::exported::Exported},
+    monitoring::Monitoring,
     statement::Connections,
 };
 
@@ -44,7 +45,7 @@ pub struct Gateway {
     pub counters: Arc<Counters>,
     /// When the process began to serve, in microseconds since 1970-01-01 UTC.
     pub(crate) started_micros: i64,
-    connections: OnceLock<Arc<dyn Connections>>,
+    pub(crate) monitoring: Arc<Monitoring>,
     next_txn: AtomicU64,
     /// Cached rows of system relations for the published catalog version, by database.
     made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
@@ -73,7 +74,9 @@ impl Gateway {
                 "indexes use functions whose behavior has changed and are ignored until REINDEX"
             );
         }
+        let activities = Arc::<Activities>::default();
         Gateway {
+            monitoring: Arc::new(Monitoring::new(store.clone(), activities.clone())),
             moves: Moves::start(store.clone(), timing),
             copies: Arc::new(Copies::new(store.clone())),
             advisory: store.advisory().clone(),
@@ -83,25 +86,24 @@ impl Gateway {
             // These IDs are unique across gateways and restarts.
             next_txn: AtomicU64::new(cluster.first_txn()),
             store,
-            activities: Arc::default(),
+            activities,
             queries,
             counters: Arc::default(),
             made: Mutex::default(),
             snapshots: Exported::default(),
             catalog_txn: Mutex::default(),
             started_micros: now_micros(),
-            connections: OnceLock::new(),
         }
     }
 
     /// Registers the connections of the server. A gateway has only one server.
     pub(crate) fn attach(&self, connections: Arc<dyn Connections>) {
-        let _ = self.connections.set(connections);
+        let _ = self.monitoring.connections.set(connections);
     }
 
     /// Returns the server's connections, or `None` if no server is attached.
     pub(crate) fn connections(&self) -> Option<&Arc<dyn Connections>> {
-        self.connections.get()
+        self.monitoring.connections.get()
     }
 
     /// Returns the cached system relation rows of a catalog version. A transaction's own version

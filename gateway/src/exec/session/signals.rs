@@ -1,18 +1,19 @@
 //! Delivers cancel and terminate requests to a session of this gateway or of another one.
 
-use cortex_planner::catalog::security::predefined;
-use cortex_shard_api::Oid;
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
+use cortex_planner::catalog::security::predefined;
 use cortex_shard_api::{
-    backend::{BackendSignal, SignalKind, prefix_of, process_prefix},
+    Oid,
+    backend::{
+        BackendSignal, SIGNALS_VERSION, SignalAnswer, SignalKind, prefix_of, process_prefix,
+    },
     cluster::ClusterError,
 };
 
 use super::shared::Gateway;
-
-/// The protocol version from which the meta process forwards signals.
-const SIGNALS_VERSION: u32 = 13;
+use crate::monitoring::waits;
 
 /// Long-poll timeout of a request for signals at the meta process.
 const POLL_WAIT: Duration = Duration::from_secs(30);
@@ -32,9 +33,9 @@ impl Gateway {
         if prefix_of(signal.process_id) == self.process_prefix()
             || cluster.members().version < SIGNALS_VERSION
         {
-            return Ok(self.signal_own(signal));
+            return Ok(self.signal_own(signal).is_some());
         }
-        cluster.meta().signal_backend(signal).await
+        Ok(cluster.meta().signal_backend(signal).await?.is_some())
     }
 
     /// Returns true if a role may cancel or terminate a session of this gateway.
@@ -49,14 +50,17 @@ impl Gateway {
             })
     }
 
-    fn signal_own(&self, BackendSignal { process_id, kind }: BackendSignal) -> bool {
-        self.connections().is_some_and(|connections| match kind {
+    fn signal_own(&self, BackendSignal { process_id, kind }: BackendSignal) -> SignalAnswer {
+        let connections = self.connections()?;
+        let is_found = match kind {
+            SignalKind::Report => return waits::report(&self.monitoring),
             SignalKind::Probe => connections.exists(process_id),
             SignalKind::Cancel => connections.cancel(process_id),
             SignalKind::CancelWithKey(secret) => connections.cancel_with_key(process_id, secret),
             SignalKind::Terminate => connections.terminate(process_id),
             SignalKind::IsOpenTo(role) => self.may_signal(Oid(role), process_id),
-        })
+        };
+        is_found.then(Bytes::new)
     }
 
     /// Delivers the signals that other gateways send, until the future is dropped.

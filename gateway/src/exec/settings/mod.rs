@@ -22,6 +22,7 @@ use std::{
 };
 
 use cortex_functions::encoding::Encoding;
+pub use cortex_functions::version::SERVER_VERSION;
 use cortex_limits::Monitor;
 use cortex_planner::catalog::{
     SessionDefaults,
@@ -34,15 +35,15 @@ use cortex_shard_api::value::{
 };
 use cortexql::Preference;
 
-pub use cortex_functions::version::SERVER_VERSION;
-
-pub use self::definitions::{DEFINITIONS, Definition, Kind};
-pub use self::modes::{Mode, Modes, check_isolation};
-use self::standby_names::Standbys;
 use self::{
     definitions::MESSAGE_LEVELS,
+    standby_names::Standbys,
     values::{accept, parse_milliseconds, split_list},
     vector::VectorSettings,
+};
+pub use self::{
+    definitions::{DEFINITIONS, Definition, Kind},
+    modes::{Mode, Modes, check_isolation},
 };
 pub(crate) use self::{values::parse_bytes, vector::without_effect};
 use crate::{

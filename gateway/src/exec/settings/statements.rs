@@ -2,10 +2,12 @@
 //!
 //! `definitions` lists the settings and their accepted values.
 
-use cortex_planner::{bind::ddl::DefaultsOf, catalog::Catalog};
 use std::sync::Arc;
 
-use cortex_planner::bind::ddl::{AlterDefaults, DdlCommand, DefaultsChange};
+use cortex_planner::{
+    bind::ddl::{AlterDefaults, DdlCommand, DefaultsChange, DefaultsOf},
+    catalog::Catalog,
+};
 use cortex_shard_api::Datum;
 
 use super::{DEFINITIONS, Definition, Settings, unrecognized};

@@ -66,6 +66,7 @@ impl Session {
         let unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
         let result = self.commit_everywhere(transaction, ddl).await;
         self.names().end_transaction(result.is_ok());
+        self.recorder.end_transaction(result.is_ok());
         if has_written && result.is_ok() {
             self.shield.settle();
             self.unconfirmed.extend(unconfirmed);
@@ -140,6 +141,7 @@ impl Session {
         // locks. The rollback takes at most a second.
         let _shield = self.shield.raise();
         self.names().end_transaction(false);
+        self.recorder.end_transaction(false);
         self.release(&transaction).await;
         self.settings.end_transaction(false);
         self.sync_settings();

@@ -4,10 +4,9 @@
 //! The locks of writers and schema changes conflict with the lock modes as in PostgreSQL. Readers
 //! take no locks, so ACCESS EXCLUSIVE does not block them. They see the previously committed data.
 
-use cortex_planner::catalog::security::Privileges;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use cortex_planner::catalog::{Relation, Table};
+use cortex_planner::catalog::{Relation, Table, security::Privileges};
 use cortex_shard_api::{Oid, ShardError, ShardId, TableMode, client::TableLock};
 
 use super::snapshots::schema_changed;

@@ -41,6 +41,11 @@ use cortex_planner::{
 };
 use cortex_shard_api::{Datum, ShardId, SqlType, TableDescriptor};
 
+pub(super) use self::{
+    insert::InsertSender,
+    related::related,
+    request::{Attempt, WriteRun},
+};
 use self::{
     insert::attempt_insert,
     request::Written,
@@ -52,12 +57,6 @@ use super::{plans::plan::WritePlan, session::Session, transaction::constraints::
 use crate::{
     error::{PgError, SqlState},
     statement::Execution,
-};
-
-pub(super) use self::{
-    insert::InsertSender,
-    related::related,
-    request::{Attempt, WriteRun},
 };
 
 /// Maximum number of retries after concurrent row changes, before the statement fails with 40001.

@@ -2,20 +2,22 @@
 //!
 //! The check must come first: a unique violation would reveal a row that the policies hide.
 
-use crate::exec::read::rows::BatchRows;
-use cortex_planner::bind::write::BoundConflict;
-use cortex_shard_api::ScalarExpr;
-
 use cortex_functions::scalar;
-use cortex_planner::{bind::write::Returning, query::target::IDENTITY_COLUMNS};
-use cortex_shard_api::{Datum, client::Row};
+use cortex_planner::{
+    bind::write::{BoundConflict, Returning},
+    query::target::IDENTITY_COLUMNS,
+};
+use cortex_shard_api::{Datum, ScalarExpr, client::Row};
 
 use super::{WriteRun, returning::open_returning};
 use crate::{
     error::{PgError, SqlState},
     exec::{
         plans::plan::QueryPlan,
-        read::query::{collect, physical_plan},
+        read::{
+            query::{collect, physical_plan},
+            rows::BatchRows,
+        },
         session::Session,
     },
 };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, SqlType, TableDescriptor,
-    client::{Row, WriteOp, WriteOutcome, WriteRequest},
+    client::{RequestContext, Row, WriteOp, WriteOutcome, WriteRequest},
 };
 
 use crate::{
@@ -121,7 +121,10 @@ impl Scope<'_> {
     ) -> Result<WriteRequest, PgError> {
         self.before_write(run, shard, &op).await?;
         let commit = part == Part::Only && run.autocommit && self.transaction.is_none();
-        let context = if commit { self.request_base() } else { self.write_context(shard)? };
+        let context = match commit {
+            true => RequestContext { process_id: self.activity.process_id, ..self.request_base() },
+            false => self.write_context(shard)?,
+        };
         let deferred = match part {
             _ if commit => Arc::default(),
             Part::More => run.deferred.but_last.clone(),

@@ -1,11 +1,10 @@
 //! UPDATE and DELETE. If the key is known, the shard runs the statement under the row lock.
 //! Otherwise a query finds the rows.
 
-use cortex_planner::bind::write::Returning;
 use std::collections::BTreeMap;
 
 use cortex_planner::{
-    bind::write::{BoundDeleteByKey, BoundUpdate, BoundUpdateByKey},
+    bind::write::{BoundDeleteByKey, BoundUpdate, BoundUpdateByKey, Returning},
     query::target::IDENTITY_COLUMNS,
 };
 use cortex_row_executor::identity;

@@ -3,12 +3,11 @@
 //! The binary calls `start` once. Without it, as in tests and simulations, the other functions do
 //! nothing.
 
-mod health;
-
 use std::{
+    net::SocketAddr,
     path::PathBuf,
     sync::{
-        Arc, OnceLock,
+        Arc, LazyLock, OnceLock,
         atomic::{AtomicI64, Ordering},
     },
 };
@@ -17,16 +16,20 @@ use anyhow::{Context, Result, anyhow, bail};
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::health::Health;
-pub(crate) use self::health::Subject;
+pub(crate) use crate::http::health::Subject;
 use crate::{
     cluster::clock::now_micros,
     config::{Config, GatewayConfig, NodeConfig, NodeTls, ProcessConfig},
+    http::{demo::Demo, port::Site},
     listener::{Gate, PortSettings},
     login::hba::Rules,
+    monitoring::metrics::STARTED_MICROS,
     run::{SqlPort, say},
     tls,
 };
+
+/// The HTTP address of `cortexdb start` and `cortexdb demo`.
+pub(crate) const HTTP_DEFAULT: &str = "127.0.0.1:8432";
 
 /// The configuration of a process, as far as this module applies or compares it.
 pub struct Settings {
@@ -35,6 +38,10 @@ pub struct Settings {
     port: Option<SqlPort>,
     cluster_tls: Option<NodeTls>,
     is_insecure: bool,
+    /// The type of the process, as the metrics name it.
+    kind: &'static str,
+    /// The HTTP address without `--http`.
+    http_default: Option<&'static str>,
     /// The settings that only a restart changes, by name.
     fixed: Vec<(&'static str, String)>,
 }
@@ -44,7 +51,17 @@ impl Settings {
         let fixed =
             vec![("listen", config.listen.clone()), ("shards", format!("{:?}", config.shards))];
         let (data_dir, port) = (Some(config.data_dir.clone()), Some(config.into()));
-        Settings { process, data_dir, port, cluster_tls: None, is_insecure: false, fixed }
+        let (kind, http_default) = ("gateway", Some(HTTP_DEFAULT));
+        Settings {
+            process,
+            data_dir,
+            port,
+            cluster_tls: None,
+            is_insecure: false,
+            kind,
+            http_default,
+            fixed,
+        }
     }
 
     pub fn of_gateway(config: &GatewayConfig, process: ProcessConfig) -> Settings {
@@ -54,7 +71,16 @@ impl Settings {
             ("advertise", format!("{:?}", config.advertise)),
         ];
         let (port, cluster_tls) = (Some(config.into()), config.node_tls.clone());
-        Settings { process, data_dir: None, port, cluster_tls, is_insecure: false, fixed }
+        Settings {
+            process,
+            data_dir: None,
+            port,
+            cluster_tls,
+            is_insecure: false,
+            kind: "gateway",
+            http_default: None,
+            fixed,
+        }
     }
 
     pub fn of_node(config: &NodeConfig, process: ProcessConfig) -> Settings {
@@ -64,7 +90,16 @@ impl Settings {
             ("advertise", format!("{:?}", config.advertise)),
         ];
         let (data_dir, cluster_tls) = (Some(config.data_dir.clone()), config.tls.clone());
-        Settings { process, data_dir, port: None, cluster_tls, is_insecure: false, fixed }
+        Settings {
+            process,
+            data_dir,
+            port: None,
+            cluster_tls,
+            is_insecure: false,
+            kind: "shard",
+            http_default: None,
+            fixed,
+        }
     }
 
     /// Sets `--insecure`, for a meta or shard process.
@@ -72,13 +107,19 @@ impl Settings {
         Settings { is_insecure, ..self }
     }
 
+    /// Marks the settings as those of a meta process.
+    pub fn of_meta(self) -> Settings {
+        Settings { kind: "meta", ..self }
+    }
+
     fn needing_restart(&self) -> Vec<(&'static str, String)> {
-        let ProcessConfig { memory, temp_dir, health, unix_socket_dir, .. } = &self.process;
+        let ProcessConfig { memory, temp_dir, health, http, unix_socket_dir, .. } = &self.process;
         let common = [
             ("data_dir", format!("{:?}", self.data_dir)),
             ("memory", format!("{memory:?}")),
             ("temp_dir", format!("{temp_dir:?}")),
             ("health", format!("{health:?}")),
+            ("http", format!("{http:?}")),
             ("unix_socket_dir", format!("{unix_socket_dir:?}")),
             ("insecure", self.is_insecure.to_string()),
             ("cluster_ca", self.cluster_tls.is_some().to_string()),
@@ -106,14 +147,14 @@ struct Process {
     started_with: Settings,
     /// The last configuration that was applied. Its lock serializes reloads.
     current: Mutex<ProcessConfig>,
-    gate: OnceLock<Gate>,
-    health: Arc<Health>,
+    site: Arc<Site>,
+    http_address: Option<SocketAddr>,
     reloaded_micros: AtomicI64,
 }
 
 static PROCESS: OnceLock<Process> = OnceLock::new();
 
-/// Applies the limits, serves health checks, and calls `load` again on each SIGHUP.
+/// Applies the limits, opens the HTTP port, and calls `load` again on each SIGHUP.
 pub async fn start(load: impl Fn() -> Result<Settings> + Send + Sync + 'static) -> Result<()> {
     let mut hangups = signal(SignalKind::hangup()).context("could not install signal handlers")?;
     let settings = load()?;
@@ -127,14 +168,32 @@ pub async fn start(load: impl Fn() -> Result<Settings> + Send + Sync + 'static) 
     if let Some(path) = settings.process.temp_dir.as_ref().or(settings.data_dir.as_ref()) {
         cortex_limits::spill::set_directory(path.clone());
     }
-    let health = Arc::<Health>::default();
-    if let Some(listen) = &settings.process.health {
-        health.serve(listen).await?;
+    LazyLock::force(&STARTED_MICROS);
+    let site = Arc::new(Site { process: settings.kind, ..Site::default() });
+    let http = settings.process.http_or(settings.http_default);
+    // An address that both flags name serves all routes.
+    let health = settings
+        .process
+        .health
+        .as_deref()
+        .filter(|it| settings.process.http.as_deref() != Some(it));
+    if let Some(listen) = health {
+        site.serve_health(listen).await?;
     }
+    let http_address = match http {
+        Some(listen) if settings.process.http.is_some() => site.serve(listen).await?,
+        // The operator has not asked for the default port, so no error of it stops the start.
+        Some(listen) => site
+            .serve(listen)
+            .await
+            .inspect_err(|error| say(format_args!("{error:#}")))
+            .unwrap_or_default(),
+        None => None,
+    };
     let current = Mutex::new(settings.process.clone());
-    let (load, gate, reloaded_micros) = (Box::new(load), OnceLock::new(), AtomicI64::new(0));
+    let (load, reloaded_micros) = (Box::new(load), AtomicI64::new(0));
     if PROCESS
-        .set(Process { load, started_with: settings, current, gate, health, reloaded_micros })
+        .set(Process { load, started_with: settings, current, site, http_address, reloaded_micros })
         .is_err()
     {
         bail!("the process is already running");
@@ -158,7 +217,7 @@ pub(crate) fn reload() -> Result<()> {
         if let Some(tls) = &settings.cluster_tls {
             tls.clone().renew_process().map_err(|error| anyhow!(error))?;
         }
-        if let Some((gate, port)) = process.gate.get().zip(port) {
+        if let Some((gate, port)) = process.site.gate.get().zip(port) {
             gate.configure(port);
         }
         Ok(settings)
@@ -181,6 +240,18 @@ pub(crate) fn reloaded_micros() -> i64 {
     PROCESS.get().map_or(0, |process| process.reloaded_micros.load(Ordering::Relaxed))
 }
 
+/// Returns the address of the HTTP port, if it is open.
+pub(crate) fn http_address() -> Option<SocketAddr> {
+    PROCESS.get()?.http_address
+}
+
+/// Adds the routes of the demo to the HTTP port.
+pub(crate) fn offer_demo(demo: Arc<dyn Demo>) {
+    PROCESS.get().inspect(|process| {
+        process.site.demo.get_or_init(|| demo);
+    });
+}
+
 /// Returns the directory of `--temp-dir`.
 pub(crate) fn temp_dir() -> Option<PathBuf> {
     PROCESS.get()?.started_with.process.temp_dir.clone()
@@ -201,20 +272,20 @@ pub(crate) fn control_port(gate: &Gate) -> Result<()> {
     if let Some(process) = PROCESS.get()
         && let Some(port) = process.started_with.port_settings()?
     {
-        process.gate.get_or_init(|| gate.clone()).configure(port);
+        process.site.gate.get_or_init(|| gate.clone()).configure(port);
     }
     Ok(())
 }
 
 /// Makes the health checks describe a process that has finished starting.
 pub(crate) fn report_health(subject: Subject) {
-    PROCESS.get().inspect(|process| process.health.set(Some(subject)));
+    PROCESS.get().inspect(|process| process.site.health.set(Some(subject)));
 }
 
 /// Makes the health checks fail. With `waits`, also gives load balancers time to notice.
 pub(crate) async fn announce_shutdown(waits: bool) {
     let Some(process) = PROCESS.get() else { return };
-    process.health.set(None);
+    process.site.health.set(None);
     let delay = process.current.lock().drain_delay;
     if waits && !delay.is_zero() {
         say(format_args!("health checks fail from now on; stopping in {} s", delay.as_secs()));

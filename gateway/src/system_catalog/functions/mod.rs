@@ -31,6 +31,8 @@ mod sequences;
 
 mod sizes;
 
+mod statistics;
+
 mod updatable;
 
 mod waiting;
@@ -79,6 +81,9 @@ impl Call<'_> {
                 self.object_if_any(name.trim_start_matches("to_"))
             }
             "acldefault" => self.default_rights(),
+            // Statistics are read again by every scan.
+            "pg_stat_clear_snapshot" => Ok(Datum::Text("".into())),
+            "pg_stat_reset" | "pg_stat_statements_reset" => self.reset_statistics(name),
             "makeaclitem" => self.make_acl_item(),
             "nextval" => self.nextval(),
             "currval" => self.currval(),

@@ -1,6 +1,5 @@
 //! Builds the rows of pg_class, pg_attribute, pg_attrdef and pg_sequence.
 
-use super::privileges::{acl_items, acl_of};
 use std::{collections::HashMap, sync::LazyLock};
 
 use cortex_functions::collation::Collation;
@@ -18,6 +17,7 @@ use super::{
     Source,
     facts::RELATIONS as FACTS,
     indexes::{BTREE, key_collations, method_oid},
+    privileges::{acl_items, acl_of},
     rows::{Rows, letter, oid, text, text_array},
     source::Fill,
 };

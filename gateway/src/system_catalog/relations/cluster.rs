@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cortex_planner::catalog::{Catalog, Table};
 use cortex_shard_api::{
     Datum, ShardId, ValueError,
-    cluster::{Member, MemberState, Members},
+    cluster::{Member, MemberState},
     descriptor::Placement,
 };
 use futures::future::join_all;
@@ -17,19 +17,12 @@ use tokio::time::timeout;
 use super::{
     held::{TableSizes, rows_and_bytes},
     placement::placement_of,
-    replicas::{lag_bytes, leaders},
     rows::{Rows, count, maybe_text, oid, text},
 };
-use crate::cluster::{catalog::CatalogStore, clock::ANSWER_WAIT};
-
-pub(super) async fn members(store: &CatalogStore) -> Arc<Members> {
-    let cluster = store.cluster();
-    match timeout(ANSWER_WAIT, cluster.fresh_members()).await {
-        Ok(Ok(members)) => members,
-        // The meta process is unreachable, so use the cached membership.
-        Ok(Err(_)) | Err(_) => cluster.members(),
-    }
-}
+use crate::{
+    cluster::{catalog::CatalogStore, clock::ANSWER_WAIT},
+    monitoring::cluster::{lag_bytes, leaders, members},
+};
 
 fn seen(member: Option<&Member>) -> Datum {
     let micros = member.map(|member| member.seen_micros).filter(|micros| *micros != 0);

@@ -34,12 +34,13 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 /// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
 /// An extension reports its second, built-in OID until an object needs it. A dump without vectors
 /// can then be restored where pgvector is not installed.
-const OPTIONAL: [(&str, Oid, &[&str]); 5] = [
+const OPTIONAL: [(&str, Oid, &[&str]); 6] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
     ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
     ("uuid-ossp", Oid(9_096), &["uuid_generate_", "uuid_ns_", "uuid_nil("]),
     ("hstore", Oid(9_095), &["hstore"]),
+    ("pg_stat_statements", Oid(9_094), &["pg_stat_statements"]),
 ];
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);

@@ -1,17 +1,17 @@
 //! Builds the system relations for schemas, roles, databases and tablespaces.
 
-use super::privileges::{acl_items, acl_of};
-
-use super::{
-    Source,
-    rows::{Rows, letter, oid, text, text_array},
-    source::Fill,
-};
 use cortex_planner::catalog::{
     Role,
     edit::{CLUSTER, EVERYBODY},
 };
 use cortex_shard_api::{Datum, Oid, ValueError};
+
+use super::{
+    Source,
+    privileges::{acl_items, acl_of},
+    rows::{Rows, letter, oid, text, text_array},
+    source::Fill,
+};
 
 pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_namespace", pg_namespace),

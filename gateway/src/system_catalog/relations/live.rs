@@ -14,8 +14,8 @@ use futures::{FutureExt, future::BoxFuture};
 
 use self::Filters::{TableName, TableOid, Unused};
 use super::{
-    Source, cluster, collections, column_statistics, columns, locks, placement, progress, replicas,
-    rows::Rows, ttl, views,
+    Source, activity, cluster, collections, column_statistics, columns, locks, placement, progress,
+    replicas, rows::Rows, statistics, ttl,
 };
 use crate::catalog::CatalogStore;
 
@@ -47,11 +47,31 @@ pub(super) const VIEWS: &[LiveView] = &[
         replicas::pg_stat_replication(it.source.session, rows).boxed()
     }),
     view("pg_catalog", "pg_stat_user_tables", Unused, |it, rows| {
-        views::pg_stat_user_tables(it.source, rows).map(Ok).boxed()
+        statistics::pg_stat_user_tables(it.source, rows).map(Ok).boxed()
     }),
     view("pg_catalog", "pg_stat_all_tables", Unused, |it, rows| {
-        views::pg_stat_user_tables(it.source, rows).map(Ok).boxed()
+        statistics::pg_stat_user_tables(it.source, rows).map(Ok).boxed()
     }),
+    view("pg_catalog", "pg_stat_user_indexes", Unused, |it, rows| {
+        statistics::pg_stat_user_indexes(it.source, rows).map(Ok).boxed()
+    }),
+    view("pg_catalog", "pg_stat_all_indexes", Unused, |it, rows| {
+        statistics::pg_stat_user_indexes(it.source, rows).map(Ok).boxed()
+    }),
+    view("pg_catalog", "pg_stat_database", Unused, |it, rows| {
+        statistics::pg_stat_database(it.source, rows).map(Ok).boxed()
+    }),
+    view("pg_catalog", "pg_stat_activity", Unused, |it, rows| {
+        activity::pg_stat_activity(it.source, rows).map(Ok).boxed()
+    }),
+    view("cortex", "activity", Unused, |it, rows| {
+        activity::activity(it.source, rows).map(Ok).boxed()
+    }),
+    view("cortex", "lock_waits", Unused, |it, rows| {
+        activity::lock_waits(it.source, rows).map(Ok).boxed()
+    }),
+    view("cortex", "problems", Unused, |it, rows| statistics::problems(it.source, rows).boxed()),
+    view("cortex", "metrics", Unused, |it, rows| statistics::metrics(it.source, rows).boxed()),
     view("pg_catalog", "pg_stats", TableName, |it, rows| {
         column_statistics::pg_stats(it.source, it.filters, rows).map(Ok).boxed()
     }),

@@ -1,11 +1,20 @@
-//! Builds pg_locks: the table locks of this gateway, and the advisory and catalog object locks of
+//! Builds pg_locks: the table locks and the waits of this gateway, and the advisory and catalog object locks of
 //! all gateways.
 
 use cortex_planner::catalog::edit::DATABASE;
-use cortex_shard_api::{Datum, Oid, TxnId, ValueError, advisory::AdvisoryEntry, client::TableLock};
+use cortex_shard_api::{
+    Datum, Oid, TxnId, ValueError, advisory::AdvisoryEntry, client::TableLock, usage::LockTarget,
+};
 
 use super::rows::{Rows, oid, text};
-use crate::{catalog::SessionInfo, cluster::catalog::objects};
+use crate::{
+    catalog::SessionInfo,
+    cluster::catalog::objects,
+    monitoring::{
+        sessions::ActivityRow,
+        waits::{Awaited, ClusterActivity, Gateways},
+    },
+};
 
 pub async fn pg_locks(session: &dyn SessionInfo, rows: &mut Rows) -> Result<(), ValueError> {
     let sessions = session.activities();
@@ -30,6 +39,33 @@ pub async fn pg_locks(session: &dyn SessionInfo, rows: &mut Rows) -> Result<(), 
             ("granted", Datum::Bool(granted)),
             ("fastpath", Datum::Bool(false)),
         ]);
+    }
+    let is_busy = |it: &ActivityRow| it.state == "active" && it.process_id != session.process_id();
+    if let Some(monitoring) = session.monitoring().filter(|_| sessions.iter().any(is_busy)) {
+        let found = ClusterActivity::collect(monitoring, Gateways::This).await;
+        for wait in found
+            .waits
+            .iter()
+            .filter(|it| it.shard.is_some() && found.session(it.process_id).is_some())
+        {
+            // As in PostgreSQL, a wait for a row is a wait for the transaction that holds it.
+            let (database, relation, mode) = match wait.awaited {
+                Awaited::Data(LockTarget::Table(table)) => {
+                    (database.clone(), oid(table), Datum::Null)
+                }
+                _ => (Datum::Null, Datum::Null, text("ShareLock")),
+            };
+            rows.push([
+                ("locktype", text(wait.awaited.event())),
+                ("database", database),
+                ("relation", relation),
+                ("pid", Datum::Int4(wait.process_id)),
+                ("mode", mode),
+                ("granted", Datum::Bool(false)),
+                ("fastpath", Datum::Bool(false)),
+                ("waitstart", wait.since_micros.map_or(Datum::Null, Datum::Timestamptz)),
+            ]);
+        }
     }
     for AdvisoryEntry { gateway, request, is_granted } in session.advisory_locks().await {
         let key = request.lock.key;

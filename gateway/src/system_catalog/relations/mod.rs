@@ -58,6 +58,10 @@ pub(crate) mod views;
 
 mod sessions;
 
+mod activity;
+
+mod statistics;
+
 pub(super) mod privileges;
 
 mod visibility;

@@ -1,17 +1,16 @@
 //! Builds the ACL columns, and the system relations for memberships, privileges and policies.
 
-use cortex_planner::catalog::edit::class;
-use cortex_planner::catalog::security::AclItem;
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use cortex_planner::{
     bind::{ddl::plan::DdlBinder, ddl_binder::StatementBinder},
     catalog::{
         Catalog, Namespace, Table,
         deparse::{self, ViewFormat},
-        edit::EVERYBODY,
-        security::{Acl, PolicyCommand, PolicyCondition, Privileges, Securable, SecurableKind},
+        edit::{EVERYBODY, class},
+        security::{
+            Acl, AclItem, PolicyCommand, PolicyCondition, Privileges, Securable, SecurableKind,
+        },
     },
 };
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, value::ValueSettings};

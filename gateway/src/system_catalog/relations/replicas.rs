@@ -3,39 +3,23 @@
 //! Each scan queries the leaders. If a leader does not answer, its shard's rows use only the
 //! membership.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::net::IpAddr;
 
 use cortex_shard_api::{
-    Datum, ShardId, ValueError,
+    Datum, ValueError,
     cluster::Replica,
     ids::Lsn,
-    replica::{FollowerStatus, ReplicaRole, ReplicaStatus},
+    replica::{FollowerStatus, ReplicaRole},
     value::Interval,
 };
-use futures::future::join_all;
-use tokio::time::timeout;
 
-use super::{
-    cluster::members,
-    rows::{Rows, address, count, maybe_text, text},
-};
+use super::rows::{Rows, address, count, maybe_text, text};
 use crate::{
-    cluster::{catalog::CatalogStore, clock::ANSWER_WAIT},
+    cluster::catalog::CatalogStore,
     exec::settings::standby_names::sync_state,
+    monitoring::cluster::{Leaders, lag_bytes, leaders, members},
     system_catalog::session_info::SessionInfo,
 };
-
-/// The status of each leader that answered.
-type Leaders = BTreeMap<ShardId, ReplicaStatus>;
-
-pub(super) async fn leaders(store: &CatalogStore) -> Leaders {
-    let shards = std::iter::once(ShardId::META).chain(store.data_shards());
-    let asked = shards.map(async |id| {
-        let status = async { store.shard(id).ok()?.replica_status().await.ok() };
-        Some((id, timeout(ANSWER_WAIT, status).await.ok()??))
-    });
-    join_all(asked).await.into_iter().flatten().collect()
-}
 
 /// Formats an LSN as PostgreSQL does.
 pub(crate) fn lsn_text(lsn: Lsn) -> String {
@@ -45,11 +29,6 @@ pub(crate) fn lsn_text(lsn: Lsn) -> String {
 fn follower<'a>(leaders: &'a Leaders, replica: &Replica) -> Option<&'a FollowerStatus> {
     let followers = &leaders.get(&replica.shard)?.followers;
     followers.iter().find(|follower| follower.node == replica.node)
-}
-
-/// Returns the bytes of the leader's log that a follower has not applied.
-pub(super) fn lag_bytes(leader: &ReplicaStatus, follower: &FollowerStatus) -> u64 {
-    leader.progress.applied.lsn.0.saturating_sub(follower.progress.applied.lsn.0)
 }
 
 /// Builds the rows of cortex.replicas.

@@ -1,15 +1,15 @@
 //! Builds the views that change without a new catalog version: pg_settings, pg_prepared_statements,
-//! pg_cursors, pg_stat_activity, pg_stat_database, pg_stat_bgwriter and pg_timezone_names.
+//! pg_cursors, pg_stat_ssl, pg_stat_bgwriter and pg_timezone_names.
 
 use chrono::{DateTime, Offset};
 use chrono_tz::{OffsetComponents, TZ_VARIANTS};
-use cortex_planner::catalog::security::predefined;
 use cortex_shard_api::{Datum, SqlType, ValueError, value::Interval};
 
 use super::{
     Source,
-    rows::{Rows, address, array, maybe_text, oid, text, text_array},
+    rows::{Rows, array, maybe_text, text, text_array},
     source::Fill,
+    statistics,
 };
 use crate::{cluster::clock::now_micros, encode::visible_type};
 
@@ -17,8 +17,8 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_settings", pg_settings),
     ("pg_prepared_statements", pg_prepared_statements),
     ("pg_cursors", pg_cursors),
-    ("pg_stat_activity", pg_stat_activity),
-    ("pg_stat_database", pg_stat_database),
+    ("pg_stat_statements", statistics::pg_stat_statements),
+    ("pg_stat_statements_info", statistics::pg_stat_statements_info),
     ("pg_stat_ssl", pg_stat_ssl),
     ("pg_stat_bgwriter", pg_stat_bgwriter),
     ("pg_timezone_names", pg_timezone_names),
@@ -72,61 +72,6 @@ fn pg_cursors(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("is_binary", Datum::Bool(portal.is_binary)),
             ("is_scrollable", Datum::Bool(portal.is_scrollable)),
             ("creation_time", Datum::Timestamptz(portal.created_micros)),
-        ]);
-    }
-    Ok(())
-}
-
-fn pg_stat_activity(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    let authority = source.authority();
-    for activity in source.session.activities() {
-        let role = source.catalog.role_by_name(&activity.user);
-        if !authority.acts_as(predefined::READ_ALL_STATS)
-            && !role.is_some_and(|it| authority.acts_as(it.oid))
-        {
-            rows.push([
-                ("datid", oid(activity.database)),
-                ("datname", maybe_text(source.catalog.database_name(activity.database))),
-                ("pid", Datum::Int4(activity.process_id)),
-                ("usesysid", role.map_or(Datum::Null, |role| oid(role.oid))),
-                ("usename", text(activity.user)),
-                ("application_name", text(activity.application_name)),
-                ("query", text("<insufficient privilege>")),
-            ]);
-            continue;
-        }
-        rows.push([
-            ("datid", oid(activity.database)),
-            ("datname", maybe_text(source.catalog.database_name(activity.database))),
-            ("pid", Datum::Int4(activity.process_id)),
-            ("usesysid", role.map_or(Datum::Null, |role| oid(role.oid))),
-            ("usename", text(activity.user)),
-            ("application_name", text(activity.application_name)),
-            ("client_addr", activity.client.map_or(Datum::Null, |it| address(it.ip()))),
-            // PostgreSQL shows -1 for a Unix socket.
-            ("client_port", Datum::Int4(activity.client.map_or(-1, |it| it.port().into()))),
-            ("backend_start", Datum::Timestamptz(activity.started_micros)),
-            ("query_start", Datum::Timestamptz(activity.query_started_micros)),
-            ("xact_start", activity.txn_started_micros.map_or(Datum::Null, Datum::Timestamptz)),
-            ("state_change", Datum::Timestamptz(activity.state_changed_micros)),
-            ("wait_event_type", maybe_text(activity.awaits_followers.then_some("IPC"))),
-            ("wait_event", maybe_text(activity.awaits_followers.then_some("SyncRep"))),
-            ("state", text(activity.state)),
-            ("query", text(activity.query)),
-            ("backend_type", text("client backend")),
-        ]);
-    }
-    Ok(())
-}
-
-fn pg_stat_database(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    let activities = source.session.activities();
-    for (database, name) in source.catalog.all_databases() {
-        let n_sessions = activities.iter().filter(|it| it.database == database).count();
-        rows.push([
-            ("datid", oid(database)),
-            ("datname", text(name)),
-            ("numbackends", Datum::Int4(n_sessions as i32)),
         ]);
     }
     Ok(())

@@ -1,7 +1,6 @@
 //! The inputs from which the rows of system relations are built.
 
-use cortex_planner::catalog::Catalog;
-use cortex_planner::catalog::security::Authority;
+use cortex_planner::catalog::{Catalog, security::Authority};
 use cortex_shard_api::ValueError;
 
 use super::rows::Rows;

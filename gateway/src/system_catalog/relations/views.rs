@@ -1,4 +1,4 @@
-//! Builds pg_tables, pg_views, pg_indexes, pg_rewrite and the table and index statistics views.
+//! Builds pg_tables, pg_views, pg_indexes, pg_rewrite and the I/O statistics views.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use datafusion::datasource::empty::EmptyTable;
 
 use super::{
     Source, facts,
-    held::{TableSizes, rows_and_bytes},
     rows::{Rows, letter, text},
     source::Fill,
 };
@@ -24,10 +23,8 @@ pub const RELATIONS: &[(&str, Fill)] = &[
     ("pg_rewrite", pg_rewrite),
     ("pg_statio_user_tables", pg_statio_user_tables),
     ("pg_statio_all_tables", pg_statio_user_tables),
-    ("pg_stat_user_indexes", pg_stat_user_indexes),
-    ("pg_stat_all_indexes", pg_stat_user_indexes),
-    ("pg_statio_user_indexes", pg_stat_user_indexes),
-    ("pg_statio_all_indexes", pg_stat_user_indexes),
+    ("pg_statio_user_indexes", pg_statio_user_indexes),
+    ("pg_statio_all_indexes", pg_statio_user_indexes),
 ];
 
 /// The system relations without their rows.
@@ -156,20 +153,6 @@ fn pg_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// Builds pg_stat_user_tables with the current row counts. Scans and writes are not counted.
-pub async fn pg_stat_user_tables(source: &Source<'_>, rows: &mut Rows) {
-    let tables: Vec<_> = source.catalog.tables.values().collect();
-    let held = TableSizes::by(&tables, source.session.store()).await;
-    for table in tables {
-        rows.push([
-            ("relid", Datum::Oid(table.descriptor.oid.0)),
-            ("schemaname", schema_name(source.catalog, table.schema)),
-            ("relname", text(&table.descriptor.name)),
-            ("n_live_tup", rows_and_bytes(held.in_all(table)).0),
-        ]);
-    }
-}
-
 /// Names only: nothing is counted.
 fn pg_statio_user_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for table in source.catalog.tables.values() {
@@ -183,7 +166,7 @@ fn pg_statio_user_tables(source: &Source<'_>, rows: &mut Rows) -> Result<(), Val
 }
 
 /// Names only: nothing is counted.
-fn pg_stat_user_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+fn pg_statio_user_indexes(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for table in source.catalog.tables.values() {
         for (index, name) in table.relation_names().into_iter().skip(1) {
             rows.push([

@@ -13,11 +13,9 @@
 
 mod course;
 
-use crate::query::expr::lower;
-use cortex_functions::lower::is_leakproof;
 use std::sync::Arc;
 
-use cortex_functions::{registry, scalar};
+use cortex_functions::{lower::is_leakproof, registry, scalar};
 use cortex_shard_api::{
     ScalarExpr, SqlType, TableDescriptor, TypeMod,
     descriptor::{ColumnDescriptor, IndexState},
@@ -30,7 +28,7 @@ use super::{
     typed::{Kind, SubqueryKind, TypedExpr},
     write::is_stable,
 };
-use crate::{catalog::Table, operators::vector_top_k::Output};
+use crate::{catalog::Table, operators::vector_top_k::Output, query::expr::lower};
 
 /// A relation whose rows are rows of one table: the table, or a view or subquery that only filters and projects it.
 #[derive(Clone, Debug)]

@@ -1,13 +1,14 @@
 //! Binds the policies of a table, and hides rows behind a barrier.
 
-use cortex_sql_parser::{parse_expr, print_expr, print_query};
-use sqlparser::ast;
-use std::convert::Infallible;
-use std::ops::ControlFlow;
+use std::{convert::Infallible, ops::ControlFlow};
 
 use cortex_shard_api::Oid;
+use cortex_sql_parser::{parse_expr, print_expr, print_query};
 use datafusion::logical_expr::{Expr, LogicalPlan};
-use sqlparser::ast::{Query, SetExpr, Visit, Visitor};
+use sqlparser::{
+    ast,
+    ast::{Query, SetExpr, Visit, Visitor},
+};
 
 use crate::{
     PlanError, PlanErrorKind,

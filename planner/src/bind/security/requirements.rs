@@ -1,6 +1,5 @@
 //! The privileges that a bound statement needs, and their check.
 
-use crate::catalog::security::Policy;
 use std::collections::BTreeSet;
 
 use cortex_shard_api::Oid;
@@ -9,7 +8,7 @@ use crate::{
     PlanError,
     catalog::{
         Catalog,
-        security::{Authority, Privileges, Securable, denied},
+        security::{Authority, Policy, Privileges, Securable, denied},
     },
 };
 

@@ -1,6 +1,5 @@
 //! The privileges and policies of the target of INSERT, UPDATE and DELETE.
 
-use crate::bind::{names::stand_in, typed::Kind};
 use cortex_functions::{registry, scalar};
 use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod};
 
@@ -12,7 +11,8 @@ use crate::{
     PlanError,
     bind::{
         Binder, Scope, TypedExpr,
-        names::{ScopeColumn, ScopeRelation, table_relation},
+        names::{ScopeColumn, ScopeRelation, stand_in, table_relation},
+        typed::Kind,
         write::{BoundConflict, BoundWrite, Returning, WriteTarget, updatable::table_position},
     },
     catalog::{

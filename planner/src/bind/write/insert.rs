@@ -1,14 +1,9 @@
 //! Binds INSERT: the source of each column's value, and the ON CONFLICT action.
 
-use crate::catalog::{
-    expressions::index_expressions,
-    security::{PolicyCommand, Privileges},
-};
-use cortex_shard_api::client::Arbiter;
 use std::sync::Arc;
 
 use cortex_functions::scalar::runs_in_shard;
-use cortex_shard_api::{Datum, ScalarExpr, TypeMod};
+use cortex_shard_api::{Datum, ScalarExpr, TypeMod, client::Arbiter};
 use cortex_sql_parser::marks::target_subscripts;
 use sqlparser::ast::{
     Expr, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject, Values,
@@ -30,7 +25,11 @@ use crate::{
         typed::Kind,
         types::{Target, has_interval_fields},
     },
-    catalog::{Identity, Table},
+    catalog::{
+        Identity, Table,
+        expressions::index_expressions,
+        security::{PolicyCommand, Privileges},
+    },
     query::BoundQuery,
 };
 

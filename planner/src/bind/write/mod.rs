@@ -25,9 +25,8 @@ use sqlparser::ast::{Query, SetExpr, Statement};
 
 pub use self::{insert::column_default, target::key_of, updatable::updatable_columns};
 pub(crate) use self::{target::WriteTarget, through_view::TargetRow};
-pub(crate) use super::object_names::split_name;
-pub(crate) use super::typed::is_stable;
 use super::{Binder, OutputColumn};
+pub(crate) use super::{object_names::split_name, typed::is_stable};
 use crate::{
     PlanError, PlanErrorKind,
     catalog::Table,

@@ -1,6 +1,5 @@
 //! UPDATE and DELETE: by primary key where the predicate gives it, through a query otherwise.
 
-use crate::catalog::security::{PolicyCommand, Privileges};
 use cortex_shard_api::{Datum, ScalarExpr};
 use sqlparser::ast::{
     Assignment, AssignmentTarget, Delete, Expr, FromTable, FunctionArg, FunctionArgExpr,
@@ -26,7 +25,11 @@ use crate::{
         types::Target,
         user_types::parsed,
     },
-    catalog::{Identity, Namespace, Table, deparse::Deparser},
+    catalog::{
+        Identity, Namespace, Table,
+        deparse::Deparser,
+        security::{PolicyCommand, Privileges},
+    },
     query::{
         TargetQuery,
         target::{Outputs, TableRow},

@@ -15,7 +15,6 @@ mod record_columns;
 mod sample;
 mod sequences;
 
-use crate::bind::search::TableRows;
 use std::sync::Arc;
 
 use cortex_shard_api::Oid;
@@ -40,6 +39,7 @@ use crate::{
         Binder, Scope,
         collation::Collated,
         names::{ScopeColumn, ScopeRelation, fold_ident, plan_column, table_relation},
+        search::TableRows,
         typed::{ColumnRef, Kind, TypedExpr},
     },
     catalog::{Relation, SystemRelation, Table, View},

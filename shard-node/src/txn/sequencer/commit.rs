@@ -62,10 +62,12 @@ impl Sequencer {
             self.log().inspect(LogWriter::offer).map_err(|_| unknown.clone())?;
             simulation::await_sync().await;
         }
+        let begun = std::time::Instant::now();
         let is_synced = self.log().and_then(|mut log| log.sync()).is_ok();
         if !is_synced || !core.await_quorum(last.index, self.tenure).await {
             return Err(unknown);
         }
+        core.usage.commit_times.add(begun.elapsed());
         self.log().map_err(|_| unknown)?.commit(last.index);
         Ok(last)
     }

@@ -17,6 +17,7 @@ mod led_moves;
 mod limits;
 mod manual;
 mod meta_elections;
+mod monitoring;
 mod network;
 mod open_ports;
 mod promotions;

@@ -110,10 +110,9 @@ mod generated;
 
 mod hidden_indexes;
 
-pub use hidden_indexes::{can_omit_slot, needs_conversion};
-
 pub use constraint::columns_of;
 pub use create_table::table_for_query;
+pub use hidden_indexes::{can_omit_slot, needs_conversion};
 pub use sequence::{check_counter, nextval_sequence};
 pub use vector_index::columns_of_index;
 pub use view::derived_collations;

@@ -14,7 +14,6 @@ use cortex_shard_api::{
     },
     version::is_spoken_by_all,
 };
-
 use cortex_sql_parser::parse_fragment;
 use sqlparser::ast::Expr;
 

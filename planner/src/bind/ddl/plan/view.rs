@@ -1,9 +1,7 @@
 //! CREATE VIEW, and the changes that a view prevents. `follow` handles the changes that it allows.
 
 use cortex_functions::collation::Collation;
-use cortex_shard_api::Oid;
-use cortex_shard_api::{Datum, value::text};
-use cortex_shard_api::{SqlType, TypeMod, ValueErrorKind};
+use cortex_shard_api::{Datum, Oid, SqlType, TypeMod, ValueErrorKind, value::text};
 use cortex_sql_parser::ddl::unknown_parameter;
 
 use super::Ddl;

@@ -3,31 +3,21 @@
 //! The answer is 200 or 503 with one line of JSON. While the process starts or stops, only
 //! `/liveness` and `/patroni` answer 200.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use anyhow::{Context, Result};
 use cortex_shard_api::{ShardId, client::ShardClient, replica::ReplicaRole};
 use futures::future::join_all;
-use http_body_util::Full;
-use hyper::{
-    Method, Request, Response, StatusCode,
-    body::{Bytes, Incoming},
-    server::conn::http1,
-    service::service_fn,
-};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::{Method, Request, StatusCode, body::Incoming};
 use parking_lot::Mutex;
-use tokio::{net::TcpListener, sync::Semaphore};
 
+use super::reply::{self, Reply};
 use crate::{
     cluster::{catalog::CatalogStore, clock::now_micros},
     exec::settings::parse_bytes,
+    monitoring::Monitoring,
 };
 
-/// Maximum number of concurrent requests. Load balancers poll every few seconds.
-const CONNECTIONS_MAX: usize = 64;
-
-/// Timeout for the request header and for responses from shards.
+/// Timeout for responses from shards.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A follower that has not heard from its leader for this long does not count as a standby.
@@ -39,12 +29,12 @@ pub(crate) type Replicas = dyn Fn() -> Vec<Arc<dyn ShardClient>> + Send + Sync;
 /// The running process that the checks describe.
 #[derive(Clone)]
 pub(crate) enum Subject {
-    Gateway(Arc<CatalogStore>),
+    Gateway(Arc<Monitoring>),
     Node(Arc<Replicas>),
 }
 
 #[derive(Default)]
-pub(super) struct Health(Mutex<Option<Subject>>);
+pub(crate) struct Health(Mutex<Option<Subject>>);
 
 #[derive(Default)]
 struct Status {
@@ -64,47 +54,18 @@ impl Health {
         *self.0.lock() = subject;
     }
 
-    /// Serves until the process ends.
-    pub async fn serve(self: &Arc<Self>, listen: &str) -> Result<()> {
-        let listener = TcpListener::bind(listen)
-            .await
-            .with_context(|| format!("could not listen on {listen} for health checks"))?;
-        tokio::spawn(self.clone().accept(listener));
-        Ok(())
+    pub fn subject(&self) -> Option<Subject> {
+        self.0.lock().clone()
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        while let Ok(slot) = slots.clone().acquire_owned().await {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(WAIT_MAX).await;
-                continue;
-            };
-            let health = self.clone();
-            tokio::spawn(async move {
-                let _slot = slot;
-                let answer = service_fn(|request| health.answer(request));
-                let mut http = http1::Builder::new();
-                http.timer(TokioTimer::new()).header_read_timeout(WAIT_MAX).keep_alive(false);
-                if let Err(error) = http.serve_connection(TokioIo::new(stream), answer).await {
-                    tracing::debug!(%error, "a health check ended early");
-                }
-            });
-        }
-    }
-
-    async fn answer(
-        &self,
-        request: Request<Incoming>,
-    ) -> Result<Response<Full<Bytes>>, Infallible> {
+    pub(super) async fn answer(&self, request: Request<Incoming>) -> Reply {
         let (path, query) = (request.uri().path(), request.uri().query());
         // Liveness must not wait for shards.
-        let subject = self.0.lock().clone();
-        let status = match subject {
-            Some(Subject::Gateway(store)) if path == "/liveness" => {
-                Status { is_standby: store.cluster().is_standby(), ..Status::default() }
+        let status = match self.subject() {
+            Some(Subject::Gateway(gateway)) if path == "/liveness" => {
+                Status { is_standby: gateway.store.cluster().is_standby(), ..Status::default() }
             }
-            Some(Subject::Gateway(store)) => gateway_status(&store).await,
+            Some(Subject::Gateway(gateway)) => gateway_status(&gateway.store).await,
             Some(Subject::Node(replicas)) => node_status(replicas()).await,
             None => Status::default(),
         };
@@ -114,9 +75,7 @@ impl Health {
         let is_running = code == StatusCode::OK && (status.is_running || path != "/patroni");
         let state = if is_running { "running" } else { "unavailable" };
         let body = format!("{{\"state\": \"{state}\", \"role\": \"{role}\"}}\n");
-        let mut response = Response::new(Full::new(Bytes::from(body)));
-        *response.status_mut() = code;
-        Ok(response)
+        reply::whole(code, reply::JSON, body)
     }
 }
 

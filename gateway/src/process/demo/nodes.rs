@@ -1,0 +1,144 @@
+//! The child processes of the demo.
+
+use std::{
+    fs::File,
+    net::TcpListener,
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::mpsc,
+    thread::{self, JoinHandle},
+};
+
+use anyhow::{Context, Result};
+use parking_lot::Mutex;
+
+use crate::run::say;
+
+pub(super) const N_SHARDS: usize = 3;
+
+enum Order {
+    Start(usize),
+    Kill(usize),
+    StopAll,
+}
+
+/// The meta process, which has position 0, and the shard processes.
+pub(super) struct Nodes {
+    directory: PathBuf,
+    addresses: Vec<String>,
+    orders: mpsc::Sender<Order>,
+    parent: Mutex<Option<JoinHandle<()>>>,
+}
+
+pub(super) fn free_address() -> Result<String> {
+    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string())
+}
+
+impl Nodes {
+    pub fn start() -> Result<Nodes> {
+        let files = tempfile::Builder::new()
+            .prefix("cortexdb-demo-")
+            .tempdir()
+            .context("could not create a temporary directory")?;
+        let addresses = (0..=N_SHARDS).map(|_| free_address()).collect::<Result<Vec<_>>>()?;
+        let (directory, known) = (files.path().to_owned(), addresses.clone());
+        let (orders, received) = mpsc::channel();
+        // A child is killed when the thread that started it ends, so one thread starts them all.
+        let parent = thread::Builder::new().name("demo".to_owned()).spawn(move || {
+            let mut children: Vec<Option<Child>> = known.iter().map(|_| None).collect();
+            for order in (0..known.len()).map(Order::Start).chain(received) {
+                match order {
+                    Order::Start(node) => {
+                        let started = spawn(files.path(), &known, node);
+                        children[node] = started
+                            .inspect_err(|error| {
+                                say(format_args!("could not start a process: {error:#}"))
+                            })
+                            .ok();
+                    }
+                    Order::Kill(node) => kill(&mut children[node]),
+                    Order::StopAll => break,
+                }
+            }
+            children.iter_mut().for_each(kill);
+        })?;
+        Ok(Nodes { directory, addresses, orders, parent: Mutex::new(Some(parent)) })
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    pub fn meta_address(&self) -> &str {
+        &self.addresses[0]
+    }
+
+    /// Returns the position of the shard process at an address.
+    pub fn find(&self, address: &str) -> Option<usize> {
+        self.addresses.iter().position(|it| it == address).filter(|it| *it > 0)
+    }
+
+    pub fn kill(&self, node: usize) {
+        let _ = self.orders.send(Order::Kill(node));
+    }
+
+    pub fn restart(&self, node: usize) {
+        let _ = self.orders.send(Order::Start(node));
+    }
+
+    /// Kills all processes and deletes their data.
+    pub fn stop(&self) {
+        let _ = self.orders.send(Order::StopAll);
+        let _ = self.parent.lock().take().map(JoinHandle::join);
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+fn kill(child: &mut Option<Child>) {
+    if let Some(mut child) = child.take() {
+        // It may have exited already.
+        let _ = child.kill().and_then(|()| child.wait());
+    }
+}
+
+fn spawn(directory: &Path, addresses: &[String], node: usize) -> Result<Child> {
+    let name = if node == 0 { "meta".to_owned() } else { format!("shard-{node}") };
+    let log =
+        File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
+    let mut command = Command::new(std::env::current_exe()?);
+    match node {
+        0 => command.arg("meta"),
+        _ => command.args(["shard", "--join", &addresses[0]]),
+    };
+    command.args(["--listen", &addresses[node], "--data-dir", &name]).current_dir(directory);
+    for (name, _) in
+        std::env::vars_os().filter(|it| it.0.as_encoded_bytes().starts_with(b"CORTEX_"))
+    {
+        command.env_remove(name);
+    }
+    // In a group of its own, a child does not receive the Ctrl-C of the terminal.
+    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    end_with_parent(&mut command);
+    Ok(command.spawn()?)
+}
+
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "the standard library has no parent-death signal")]
+fn end_with_parent(command: &mut Command) {
+    // SAFETY: `prctl` is async-signal-safe, and the closure allocates nothing.
+    unsafe {
+        command.pre_exec(|| {
+            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
+            Ok(())
+        })
+    };
+}
+
+#[cfg(not(target_os = "linux"))]
+fn end_with_parent(_: &mut Command) {}
