@@ -17,8 +17,6 @@ mod manifest;
 
 mod source;
 
-mod verifier;
-
 pub mod save;
 
 pub mod restore;

@@ -3,7 +3,7 @@
 //! The command is either a client of a gateway, with user and password, or a process of the
 //! cluster, with cluster certificates. Both read the same data (`copy`).
 
-use std::{error::Error as _, io::ErrorKind, path::Path, sync::Arc, time::Duration};
+use std::{error::Error as _, io::ErrorKind, path::Path, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
 use cortex_shard_api::{ShardId, cluster::Report};
@@ -14,7 +14,6 @@ use tokio_postgres::{
     tls::{MakeTlsConnect, TlsConnect},
     types::Type,
 };
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::copy;
 use crate::{
@@ -141,16 +140,9 @@ fn tls(
     address: &str,
     ca: &Path,
 ) -> Result<impl TlsConnect<TcpStream, Stream: Send + 'static> + use<>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = super::verifier::Verifier::read(ca, provider.clone())?;
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let mut connector = MakeRustlsConnect::new(config);
+    let mut connector = cortex_import::tls::connector(Some(ca))?;
     Ok(MakeTlsConnect::<TcpStream>::make_tls_connect(&mut connector, host)?)
 }
 
