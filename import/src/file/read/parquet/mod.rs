@@ -8,9 +8,11 @@ mod nested;
 mod scalar;
 
 use std::{
+    cell::Cell,
     fs::File,
     os::unix::fs::FileExt,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook},
+    sync::Once,
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -39,7 +41,20 @@ pub struct Rows {
 
 /// Runs library code, which panics on some damaged files.
 fn guarded<T>(read: impl FnOnce() -> Result<T>) -> Result<T> {
+    thread_local!(static IS_GUARDED: Cell<bool> = const { Cell::new(false) });
+    static HOOK: Once = Once::new();
+    // Such a panic becomes an error, so its message and backtrace are not printed.
+    HOOK.call_once(|| {
+        let print = take_hook();
+        set_hook(Box::new(move |panic| {
+            if !IS_GUARDED.get() {
+                print(panic);
+            }
+        }));
+    });
+    let was_guarded = IS_GUARDED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(read));
+    IS_GUARDED.set(was_guarded);
     result.unwrap_or_else(|_| Err(anyhow!("the Parquet data is damaged")))
 }
 
