@@ -139,7 +139,7 @@ impl ClusterActivity {
         let session = |txn: &TxnId| sessions.get(txn).copied().or_else(|| session_of(*txn));
         self.waits.extend(waits.into_iter().filter_map(|(shard, wait)| {
             Some(Wait {
-                process_id: *session(&wait.txn)?,
+                process_id: session(&wait.txn)?,
                 blockers: wait.blockers.iter().filter_map(session).collect(),
                 awaited: Awaited::Data(wait.target),
                 shard,
