@@ -54,7 +54,7 @@ impl ConfirmedLeader {
             if self.has_silent_replicas {
                 let shard = self.leader.id();
                 return unavailable(format!(
-                    "its replicas do not vote, so they cannot confirm reads: see \
+                    "quorum reads need Raft: run \
                      cortex.set_replication({shard}, 'raft')"
                 ));
             }

@@ -130,7 +130,7 @@ pub fn serve_seat(seat: Seat) -> Service {
         let sessions = sessions.clone();
         move |number: u64| -> Result<Arc<MetaSession>, ClusterError> {
             let found = sessions.lock().get(&number).cloned();
-            found.ok_or_else(|| unavailable("it does not know this session"))
+            found.ok_or_else(|| unavailable("unknown session"))
         }
     };
     // Every method checks the lease, unless it is marked `without_lease`.
@@ -168,7 +168,7 @@ pub fn serve_seat(seat: Seat) -> Service {
                 return (Err(error), None);
             }
             if sessions.lock().len() >= SESSIONS_MAX {
-                return (Err(unavailable("it has too many members")), None);
+                return (Err(unavailable("the cluster has reached its member limit")), None);
             }
             let session = service.connect_remote();
             let joined = match session.join(join).await {
@@ -353,7 +353,7 @@ impl RemoteMeta {
     ) -> Result<A, ClusterError> {
         let mut session = self.shared.session.subscribe();
         let open = session.borrow_and_update().clone();
-        let open = open.ok_or_else(|| unavailable("there is no connection to it"))?;
+        let open = open.ok_or_else(|| unavailable("not connected"))?;
         tokio::select! {
             biased;
             answer = open.ask(method, ask, wait) => answer,

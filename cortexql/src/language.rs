@@ -52,7 +52,7 @@ const CORTEXQL_WORDS: &[Keyword] = &[
     Keyword::Stats,
 ];
 
-/// First words of Postgres's statements: a near miss of one of these is left to SQL.
+/// First words of PostgreSQL's statements: a near miss of one of these is left to SQL.
 const SQL_WORDS: &[&str] = &[
     "ABORT",
     "ALTER",

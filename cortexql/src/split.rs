@@ -37,7 +37,7 @@ pub fn split(text: &str, preference: Preference) -> Result<Vec<Piece>, SyntaxErr
         Err(SyntaxError::new(Problem::LimitExceeded { what, max }, Span::new(at, at)))
     };
     if text.len() > TEXT_BYTES_MAX {
-        return limit("bytes of a text", TEXT_BYTES_MAX, 0);
+        return limit("bytes in a query string", TEXT_BYTES_MAX, 0);
     }
     let mut pieces = Vec::new();
     let mut position = 0;
@@ -58,7 +58,7 @@ pub fn split(text: &str, preference: Preference) -> Result<Vec<Piece>, SyntaxErr
         };
         let piece = text.get(start..end).unwrap_or_default().trim_end();
         if pieces.len() == STATEMENTS_MAX {
-            return limit("statements in a text", STATEMENTS_MAX, start);
+            return limit("statements in a query string", STATEMENTS_MAX, start);
         }
         pieces.push(Piece { language, span: Span::new(start, start + piece.len()) });
         position = end;
@@ -288,6 +288,6 @@ mod tests {
         assert!(split(&"a;".repeat(STATEMENTS_MAX), Preference::Auto).is_ok());
         let error =
             split(&"a;".repeat(STATEMENTS_MAX + 1), Preference::Auto).expect_err("too many");
-        assert_eq!(error.to_string(), "statements in a text: at most 10000");
+        assert_eq!(error.to_string(), "statements in a query string: at most 10000");
     }
 }

@@ -335,7 +335,7 @@ impl PgError {
         self
     }
 
-    /// Names the routine that raises it in Postgres.
+    /// Names the routine that raises it in PostgreSQL.
     pub fn with_routine(mut self, routine: &'static str) -> PgError {
         self.routine = Some(routine);
         self

@@ -17,7 +17,7 @@ use datafusion::config::{ConfigEntry, ConfigExtension, ConfigOptions, ExtensionO
 /// Signatures: those of `SESSION_FUNCTIONS` with the call's argument types, such as
 /// `pg_get_indexdef(oid,int4,bool)`, `nextval(regclass)`, `current_setting(text,bool)`, `current_user()`; and the casts
 /// `regclass(text)`, `regtype(text)` and those to all other types that name objects (the argument
-/// is a name as written, maybe quoted or qualified; answer `Datum::Oid` or Postgres's error) and
+/// is a name as written, maybe quoted or qualified; answer `Datum::Oid` or PostgreSQL's error) and
 /// back `text(regclass)`, ... (answer `Datum::Text`, or `Null` where there is no such object).
 /// Arguments are never NULL where the function is strict.
 pub trait SessionFunctions: Send + Sync + fmt::Debug {

@@ -98,7 +98,7 @@ where
         say(format_args!(
             "CortexDB {}: {} {n_shards} {} in {shown}",
             version::program(),
-            if data_dir.is_new { "making" } else { "opening" },
+            if data_dir.is_new { "creating" } else { "opening" },
             if n_shards == 1 { "shard" } else { "shards" }
         ));
         let initial_verifier = config.initial_password.as_deref().map(scram_verifier);

@@ -40,7 +40,7 @@ pub enum ScalarExpr {
         args: Vec<ScalarExpr>,
         ty: TypeMod,
     },
-    /// Conversion with Postgres's meaning of the cast (assignment and explicit casts differ in char(n) overflow).
+    /// Conversion with PostgreSQL's meaning of the cast (assignment and explicit casts differ in char(n) overflow).
     Cast {
         arg: Box<ScalarExpr>,
         to: TypeMod,

@@ -1,7 +1,7 @@
 //! Sequences and hidden row IDs: monotonic counters that are logged ahead of their use.
 //!
 //! A sequence's log entry reserves several values ahead, so that most calls log nothing. After a
-//! crash, the unused values are a gap, as in Postgres. Sequence values and row IDs are handed out
+//! crash, the unused values are a gap, as in PostgreSQL. Sequence values and row IDs are handed out
 //! only after a committed entry covers them.
 
 use std::{collections::HashMap, sync::Arc};
@@ -21,7 +21,7 @@ use crate::{
     txn::request::Request,
 };
 
-/// Values logged ahead, as many as Postgres.
+/// Values logged ahead, as many as PostgreSQL.
 const LOG_AHEAD: i128 = 32;
 
 /// Row ids reserved by one entry.
@@ -242,7 +242,7 @@ struct Step {
     has_turned: bool,
 }
 
-/// Postgres's nextval, several at once.
+/// PostgreSQL's nextval, several at once.
 fn advance(
     spec: &SequenceSpec,
     state: Option<SequenceState>,

@@ -1,4 +1,4 @@
-//! COPY with both of Postgres's option syntaxes.
+//! COPY with both of PostgreSQL's option syntaxes.
 
 use cortex_shard_api::encoding::Encoding;
 use cortexql::Span;
@@ -237,7 +237,7 @@ pub(crate) fn encoding(name: &str) -> Result<Encoding, ParseError> {
     }
 }
 
-/// `WITH CSV HEADER DELIMITER ',' NULL AS ''`, as before Postgres 9.0.
+/// `WITH CSV HEADER DELIMITER ',' NULL AS ''`, as before PostgreSQL 9.0.
 fn legacy_options(
     cursor: &mut Cursor<'_>,
     options: &mut CopyOptions,

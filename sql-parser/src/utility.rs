@@ -67,7 +67,7 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
     parse(&mut cursor).map(Some)
 }
 
-/// Statements that Postgres has and we do not, by their first word.
+/// Statements that PostgreSQL has and we do not, by their first word.
 fn refused(word: &str) -> Option<ParseError> {
     let hint = match word {
         "listen" | "notify" => "CortexDB has no notification channels; poll a table instead.",

@@ -1,4 +1,4 @@
-//! A blocking client of the Postgres wire protocol, version 3.
+//! A blocking client of the PostgreSQL wire protocol, version 3.
 //!
 //! Supports startup without a password, the simple and extended protocols, and COPY. Drivers hide
 //! what a comparison needs (type OIDs, raw bytes in both formats, notices, every error field), so

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[error("{message}")]
 pub struct ValueError {
     pub kind: ValueErrorKind,
-    /// Postgres's own wording, without "ERROR:".
+    /// PostgreSQL's own wording, without "ERROR:".
     pub message: String,
     pub detail: Option<String>,
     pub hint: Option<String>,

@@ -89,7 +89,7 @@ impl ShardId {
 }
 
 impl Oid {
-    /// The first OID given to objects that users create; smaller ones belong to Postgres's own catalog.
+    /// The first OID given to objects that users create; smaller ones belong to PostgreSQL's own catalog.
     pub const FIRST_USER: Oid = Oid(16384);
     /// OIDs of the types, functions and operators of extensions that are built in: the same in every database, and never a
     /// user's.

@@ -62,7 +62,7 @@ impl MetaSession {
             }
             Some((id, _)) if join.member.is_some_and(|member| member != id.0) => {
                 return Err(refused(format!(
-                    "the data directory is for shard {}, but the cluster knows it as shard {id}",
+                    "the data directory is for shard {}, but it is registered as shard {id}",
                     join.member.unwrap_or_default()
                 )));
             }

@@ -119,7 +119,8 @@ pub(crate) struct Parser<'a> {
 impl<'a> Parser<'a> {
     fn new(source: &'a str, start: usize) -> Result<Parser<'a>, SyntaxError> {
         if source.len() > TEXT_BYTES_MAX {
-            let problem = Problem::LimitExceeded { what: "bytes of a text", max: TEXT_BYTES_MAX };
+            let problem =
+                Problem::LimitExceeded { what: "bytes in a query string", max: TEXT_BYTES_MAX };
             return Err(SyntaxError::new(problem, Span::new(0, 0)));
         }
         Ok(Parser {

@@ -202,5 +202,8 @@ fn depth_is_refused_and_not_run_into() {
         let _ = language_of(&text);
     }
     let big = "-".repeat(cortexql::limits::TEXT_BYTES_MAX + 1);
-    assert_eq!(parse(&big).expect_err("too long").to_string(), "bytes of a text: at most 67108864");
+    assert_eq!(
+        parse(&big).expect_err("too long").to_string(),
+        "bytes in a query string: at most 67108864"
+    );
 }

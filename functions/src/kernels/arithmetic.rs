@@ -1,4 +1,4 @@
-//! `+ - * / %`, signs and bit operators on numbers. Results as Postgres: checked, truncating division.
+//! `+ - * / %`, signs and bit operators on numbers. Results as PostgreSQL: checked, truncating division.
 
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::Numeric};
 
@@ -186,7 +186,7 @@ fn bit_not(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     make_int(!int(&args[0])?, call.returns)
 }
 
-/// Shift counts are taken modulo the machine's width (int2 is shifted as an int4), as C on x86 and so Postgres does.
+/// Shift counts are taken modulo the machine's width (int2 is shifted as an int4), as C on x86 and so PostgreSQL does.
 fn shift_left(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let count = int(&args[1])? as u32;
     Ok(match &args[0] {

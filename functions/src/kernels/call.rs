@@ -20,7 +20,7 @@ pub(crate) type Kernel = fn(&Call<'_>, &[Datum]) -> Result<Datum>;
 /// A set-returning function's body.
 pub(crate) type SetKernel = fn(&Call<'_>, &[Datum]) -> Result<Vec<Row>>;
 
-/// Longest string a function may make, as in Postgres.
+/// Longest string a function may make, as in PostgreSQL.
 pub(crate) const STRING_BYTES_MAX: usize = 0x3fff_ffff;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Order and equality of values, as Postgres's btree classes define them; strings in C collation.
+//! Order and equality of values, as PostgreSQL's btree classes define them; strings in C collation.
 
 use std::cmp::Ordering;
 

@@ -297,7 +297,7 @@ fn lcm(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     in_range((left / gcd_i128(left, right) * right).abs(), call.returns)
 }
 
-/// Above this Postgres itself would run for hours.
+/// Above this PostgreSQL itself would run for hours.
 const FACTORIAL_MAX: i64 = 32_177;
 
 fn factorial(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {

@@ -133,7 +133,7 @@ fn format_type(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(make_text(name))
 }
 
-/// 10 kB from 10240 bytes on; halves round away from zero, as Postgres's shifts do.
+/// 10 kB from 10240 bytes on; halves round away from zero, as PostgreSQL's shifts do.
 fn size_pretty(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let size = match &args[0] {
         Datum::Numeric(value) => value.round(0).to_i64()?,

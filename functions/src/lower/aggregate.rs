@@ -263,7 +263,7 @@ pub(super) fn lower(
     single(place.part_with(function, args, false))
 }
 
-/// Types whose Arrow order is Postgres's, so that native min and max agree.
+/// Types whose Arrow order is PostgreSQL's, so that native min and max agree.
 fn native_extremes(ty: SqlType) -> bool {
     ty.is_integer()
         || ty.is_oid_like()

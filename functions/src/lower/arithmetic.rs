@@ -1,4 +1,4 @@
-//! Integer and float arithmetic over whole columns: checked, with Postgres's errors.
+//! Integer and float arithmetic over whole columns: checked, with PostgreSQL's errors.
 
 use std::{
     hash::{Hash, Hasher},

@@ -210,7 +210,7 @@ fn operator(comparison: Comparison) -> Operator {
     }
 }
 
-/// The native form of a comparison, where Arrow orders values (or their keys) as Postgres does.
+/// The native form of a comparison, where Arrow orders values (or their keys) as PostgreSQL does.
 fn native_comparison(
     comparison: Comparison,
     call: &BoundCall,
@@ -246,7 +246,7 @@ fn both_text(left: SqlType, right: SqlType) -> bool {
     plain(left) && plain(right)
 }
 
-/// LIKE and ILIKE with a constant pattern that Arrow reads as Postgres does.
+/// LIKE and ILIKE with a constant pattern that Arrow reads as PostgreSQL does.
 fn native_like(call: &BoundCall, args: &[Expr]) -> Option<Expr> {
     let (negated, case_insensitive) = match call.name {
         "textlike" | "namelike" | "bpcharlike" => (false, false),

@@ -1,4 +1,4 @@
-//! Window functions with Postgres's result types.
+//! Window functions with PostgreSQL's result types.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Which casts exist, in which context, and by which pathway: `find_coercion_pathway` of Postgres.
+//! Finds the cast between two types and its context, like PostgreSQL's `find_coercion_pathway`.
 
 use std::collections::HashMap;
 

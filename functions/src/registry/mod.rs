@@ -92,7 +92,7 @@ pub enum ResolveError {
 }
 
 impl ResolveError {
-    /// Postgres's HINT for this error.
+    /// PostgreSQL's HINT for this error.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             ResolveError::Undefined(message) if message.starts_with("operator") => Some(

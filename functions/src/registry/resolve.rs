@@ -1,6 +1,7 @@
-//! How Postgres chooses among overloaded functions and operators: `func_get_detail`, `oper`, `func_select_candidate`.
+//! Resolves overloaded functions and operators as PostgreSQL does in `func_get_detail`,
+//! `oper`, `func_select_candidate`.
 //!
-//! Everything is pure; the messages are Postgres's.
+//! Everything is pure; the messages are PostgreSQL's.
 
 use cortex_shard_api::{Oid, SqlType};
 

@@ -1,4 +1,4 @@
-//! Evaluates `ScalarExpr` over one row, with Postgres's meaning: the fast path, checks, defaults and constant folding.
+//! Evaluates `ScalarExpr` over one row, with PostgreSQL's meaning: the fast path, checks, defaults and constant folding.
 
 use std::cmp::Ordering;
 

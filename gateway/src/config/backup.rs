@@ -19,7 +19,7 @@ pub struct BackupFlags {
     /// Address of `cortexdb start` or of a gateway [default: 127.0.0.1:5432]
     #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
     pub connect: Option<String>,
-    /// Superuser; password from PGPASSWORD [default: PGUSER or postgres]
+    /// Role; password from PGPASSWORD [default: PGUSER or postgres]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
     /// PEM file with the CA of the gateway's certificate; enables TLS

@@ -66,7 +66,7 @@ pub struct SessionFlags {
     /// Directory in which to listen on a Unix socket too
     #[arg(long, env = "CORTEX_UNIX_SOCKET_DIR", value_name = "DIR")]
     pub unix_socket_dir: Option<PathBuf>,
-    /// Connections that only role postgres may use [default: 3]
+    /// Connections that only superusers may use [default: 3]
     #[arg(long, env = "CORTEX_RESERVED_SLOTS", value_name = "N", value_parser = number::<usize>)]
     pub reserved_slots: Option<usize>,
     /// Time that running statements get at shutdown [default: 20]

@@ -10,7 +10,7 @@ use memchr::{memchr, memchr2, memchr3};
 use super::format::{CopyTarget, bad_format};
 use crate::error::{PgError, SqlState};
 
-/// Maximum size of a line in bytes, as in Postgres.
+/// Maximum size of a line in bytes, as in PostgreSQL.
 pub(super) const LINE_BYTES_MAX: usize = (1 << 30) - 1;
 
 /// The buffer is compacted when this many bytes are consumed, or when it is empty.

@@ -89,7 +89,8 @@ impl KeptRows {
             None => self.first,
         };
         let place = row.checked_sub(start).and_then(|place| usize::try_from(place).ok());
-        let place = place.ok_or_else(|| PgError::internal("a cursor went back before its rows"))?;
+        let place = place
+            .ok_or_else(|| PgError::internal("the cursor position precedes its stored rows"))?;
         Ok(Some((self.load(index)?, place)))
     }
 
@@ -115,7 +116,8 @@ impl KeptRows {
         let mut end = range.end;
         while end > range.start {
             let found = self.behind(end - 1)?;
-            let (batch, last) = found.ok_or_else(|| PgError::internal("a cursor lost its rows"))?;
+            let (batch, last) =
+                found.ok_or_else(|| PgError::internal("a stored row of the cursor is missing"))?;
             let wanted = usize::try_from(end - range.start).unwrap_or(usize::MAX);
             let n = wanted.min(last + 1);
             let reversed = (last + 1 - n..=last).rev().map(|index| index as u64);

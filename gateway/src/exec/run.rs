@@ -108,7 +108,7 @@ impl SqlSession for Session {
         parameter_oids: &[u32],
     ) -> Result<Arc<Prepared>, PgError> {
         let Some(parsed) = statement.ast.downcast_ref::<Parsed>() else {
-            return Err(PgError::internal("a statement of another parser"));
+            return Err(PgError::internal("unexpected type of parse result"));
         };
         self.check_not_failed(&parsed.ast)?;
         self.see_published()?;

@@ -58,9 +58,7 @@ pub(crate) async fn run_utility(
         | Ast::DeclareCursor { .. }
         | Ast::Explain { .. }
         | Ast::Execute { .. }
-        | Ast::Fetch { .. } => {
-            Err(PgError::internal("a statement of `run` came to the utility path"))
-        }
+        | Ast::Fetch { .. } => Err(PgError::internal("the statement is not a utility statement")),
     }
 }
 

@@ -123,7 +123,7 @@ pub(super) async fn authenticate(
     let rules = shared.registry.settings().rules.clone();
     let attempt = Attempt { user, database, peer, is_tls };
     let logged = |error: PgError| {
-        tracing::warn!(target: "connections", code = error.code.0, error = error.message, client = %peer, "refused");
+        tracing::warn!(target: "connections", code = error.code.0, error = error.message, client = %peer, "refused an HTTP login");
         error
     };
     let verifier = match login::requirement(rules.as_deref(), shared.service()?, attempt)

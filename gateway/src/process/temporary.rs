@@ -56,7 +56,7 @@ pub fn below(parent: PathBuf) -> OpenTemporary {
 fn open(parent: &Path) -> Result<TemporaryShard> {
     remove_left_behind(parent);
     let path = parent.join(format!("{PREFIX}{:016x}", rand::random::<u64>()));
-    fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
+    fs::create_dir_all(&path).with_context(|| format!("could not create {}", path.display()))?;
     let lock = File::create(path.join(LOCK))?;
     lock.lock()?;
     let folder = Folder { path, _lock: lock };

@@ -20,7 +20,7 @@ pub(crate) const MECHANISM: &str = "SCRAM-SHA-256";
 pub(crate) const MECHANISM_PLUS: &str = "SCRAM-SHA-256-PLUS";
 /// The only supported channel binding type, which binds to the server's certificate.
 const BINDING: &str = "p=tls-server-end-point";
-/// Postgres's default.
+/// PostgreSQL's default.
 const ITERATIONS: u32 = 4096;
 /// An imported verifier may have more iterations. The client bears their cost.
 const ITERATIONS_MAX: u32 = 10_000_000;

@@ -111,7 +111,7 @@ pub(crate) async fn run(
     };
     if let Some(error) = error.as_ref().filter(is_worth_a_word) {
         let (code, why) = (error.code.0, error.message.as_str());
-        tracing::warn!(target: "connections", code, error = why, client = %peer, "refused");
+        tracing::warn!(target: "connections", code, error = why, client = %peer, "refused a connection");
     }
     end(&mut wire, error).await;
 }

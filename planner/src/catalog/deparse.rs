@@ -1,4 +1,4 @@
-//! Typed expressions and definitions as SQL text, the way Postgres prints them.
+//! Typed expressions and definitions as SQL text, the way PostgreSQL prints them.
 
 use std::{borrow::Cow, cell::Cell, collections::HashMap, sync::LazyLock};
 

@@ -102,7 +102,7 @@ impl Value {
     }
 }
 
-/// A path as Postgres's `#>` takes it: the text of an array of text.
+/// A path as PostgreSQL's `#>` takes it: the text of an array of text.
 pub(super) fn path_text(path: &[Step]) -> String {
     let steps = path.iter().map(|step| match step {
         Step::Field(name) if is_bare(name) => name.clone(),

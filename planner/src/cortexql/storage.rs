@@ -243,7 +243,7 @@ pub(super) fn key(key: &Spanned<Key>, context: &Context<'_>) -> Sql {
     }
 }
 
-/// As Postgres prints bytea.
+/// As PostgreSQL prints bytea.
 pub(super) fn printed_bytes(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 + 2 * bytes.len());
     text.push_str("\\x");

@@ -61,7 +61,7 @@ impl Default for Detail {
 struct Node {
     /// Our name of it: `ShardFragment`, `TopK`.
     name: String,
-    /// The nearest of Postgres's node types, for plan viewers.
+    /// The nearest of PostgreSQL's node types, for plan viewers.
     node_type: &'static str,
     /// The details in order. A value with an empty key is printed without a label.
     details: Vec<(&'static str, String)>,
@@ -182,7 +182,7 @@ impl Explain {
     }
 }
 
-/// Milliseconds with three digits, as Postgres prints times.
+/// Milliseconds with three digits, as PostgreSQL prints times.
 fn millis(time: Duration) -> f64 {
     (time.as_secs_f64() * 1e6).round() / 1e3
 }

@@ -1,4 +1,4 @@
-//! Names of output columns, as Postgres's `FigureColname` chooses them.
+//! Names of output columns, as PostgreSQL's `FigureColname` chooses them.
 
 use sqlparser::ast::{
     AccessExpr, ArrayElemTypeDef, DataType, Expr, FunctionArguments, SelectItem, SetExpr, Subscript,

@@ -208,7 +208,7 @@ impl Inner {
     /// Poisons the log for the rest of the process's life. Waiters wake up with the error.
     pub(super) fn poison(&self, context: impl Into<String>, error: io::Error) -> LogError {
         let error = LogError::io(context, error);
-        tracing::error!(%error, location = %self.files.location(), "the shard log is poisoned");
+        tracing::error!(%error, location = %self.files.location(), "the shard log failed and rejects further writes");
         let _ = self.poison.set(error.to_string().into());
         // Notify under the lock, so that no waiter misses the wakeup.
         let _commit = self.commit.lock();

@@ -306,7 +306,7 @@ impl Core {
             }
             let silence = clock.since(answered.map_or(advanced, |it| it.max(advanced)));
             if silence >= CONFIRM_WAIT || clock.since(advanced) >= STALL_MAX {
-                tracing::warn!(shard = %self.id, %index, %stored, "no quorum stores the log; this replica steps down");
+                tracing::warn!(shard = %self.id, %index, %stored, "could not replicate the log to a quorum; stepping down");
                 self.standing.follow(self.standing.term());
                 break;
             }

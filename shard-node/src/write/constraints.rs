@@ -1,7 +1,7 @@
 //! Single-row constraints, and the messages for their violations.
 //!
 //! This module covers generated columns, NOT NULL, CHECK, the columns that a constraint depends on,
-//! a row's index entries, and error details in Postgres's wording. `insert` and `update` check for
+//! a row's index entries, and error details in PostgreSQL's wording. `insert` and `update` check for
 //! duplicates.
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use cortex_shard_api::{
     value::{ValueSettings, text},
 };
 
-/// Longer values are cut in "Failing row contains", as Postgres does.
+/// Longer values are cut in "Failing row contains", as PostgreSQL does.
 const FAILING_VALUE_BYTES_MAX: usize = 64;
 
 /// Computes the generated columns.

@@ -642,7 +642,7 @@ enum Lookup<'t> {
     Rows(KeyRange),
 }
 
-/// Returns `None` if only a full table scan finds them, as in Postgres.
+/// Returns `None` if only a full table scan finds them, as in PostgreSQL.
 fn lookup<'t>(
     table: &'t TableDescriptor,
     columns: &[usize],

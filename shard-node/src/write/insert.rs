@@ -201,7 +201,7 @@ impl Statement<'_> {
                 return Err(ShardError::CardinalityViolation);
             }
         }
-        let what = "a row kept vanishing under ON CONFLICT DO UPDATE".to_owned();
+        let what = "the conflicting row of ON CONFLICT DO UPDATE was deleted repeatedly".to_owned();
         Err(ShardError::Conflict { reason: what })
     }
 

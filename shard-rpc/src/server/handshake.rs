@@ -57,7 +57,8 @@ impl Handshakes {
         let handshakes = incoming.map(move |accepted| {
             let this = self.clone();
             async move {
-                let stream = accepted.inspect_err(|error| tracing::warn!(%error, "accepting"));
+                let stream = accepted
+                    .inspect_err(|error| tracing::warn!(%error, "could not accept a connection"));
                 this.one(stream.ok()?).await.map(Ok)
             }
         });

@@ -66,7 +66,7 @@ impl Cursor<'_, '_> {
         }
     }
 
-    /// `[]`, `[3]`, `ARRAY`, `ARRAY[4]`; the number of dimensions does not matter, as in Postgres, but we have one.
+    /// `[]`, `[3]`, `ARRAY`, `ARRAY[4]`; the number of dimensions does not matter, as in PostgreSQL, but we have one.
     fn array_suffix(&mut self) -> Parsed<bool> {
         let mut dimensions = 0;
         if self.eat("array") {

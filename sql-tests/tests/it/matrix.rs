@@ -5,8 +5,12 @@
 //! `CORTEX_TEST_SEED` rotates. `CORTEX_SLT_CONFIGURATIONS` chooses those with one label, or
 //! `all` seven, which is the default with each variable below.
 //!
-//! `CORTEX_SLT_FILE=part-of-a-path` narrows a run. `CORTEX_SLT=rewrite` writes the expectations of `pg_compat` as PostgreSQL
-//! answers, `=record` those of the other files as CortexDB answers (to be read before they land), `=mark` marks what CortexDB answers wrongly today, `=unmark` takes the marks off what is right now.
+//! `CORTEX_SLT_FILE=part-of-a-path` narrows a run. `CORTEX_SLT` edits the files:
+//!
+//! - `rewrite` stores PostgreSQL's results in the files of `pg_compat`.
+//! - `record` stores CortexDB's results in the other files. Review them before you commit.
+//! - `mark` marks the records that CortexDB answers wrongly.
+//! - `unmark` removes the marks from records that now pass.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

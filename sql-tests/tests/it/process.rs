@@ -212,7 +212,7 @@ fn flags_win_over_the_environment_and_that_over_the_file() -> Result<()> {
     child.wait()?;
     shards.context("it does not listen where the flag says")?;
     let said = lines.join("\n");
-    ensure!(said.contains("making 2 shards in from-environment"), "{said}");
+    ensure!(said.contains("creating 2 shards in from-environment"), "{said}");
     ensure!(said.contains(&format!("psql -h 127.0.0.1 -p {port} -U postgres")), "{said}");
     ensure!(here.join("from-environment").exists() && !here.join("from-file").exists());
     Ok(())

@@ -1,6 +1,6 @@
-//! The bytes of a jsonb value in a key, in Postgres's btree order of jsonb.
+//! The bytes of a jsonb value in a key, in PostgreSQL's btree order of jsonb.
 //!
-//! Object > array > boolean > number > string > null; longer containers above shorter ones; then by elements. Postgres
+//! Object > array > boolean > number > string > null; longer containers above shorter ones; then by elements. PostgreSQL
 //! has one exception, kept here: an empty array at the top is below every scalar.
 
 use super::{

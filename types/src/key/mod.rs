@@ -17,7 +17,7 @@ mod vector;
 pub(crate) use self::floats::ordered_f32;
 pub use datum::{NOT_NULL_MARKERS, datum_len, decode_datum, encode_datum, is_null};
 
-/// How a column of a key is ordered. The default is Postgres's: ascending, NULLs last.
+/// How a column of a key is ordered. The default is PostgreSQL's: ascending, NULLs last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyOrder {
     pub descending: bool,

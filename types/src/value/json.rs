@@ -74,7 +74,7 @@ impl std::fmt::Display for Json {
     }
 }
 
-/// Writes a string as a JSON literal, escaped as Postgres does.
+/// Writes a string as a JSON literal, escaped as PostgreSQL does.
 pub fn write_string(out: &mut dyn Write, text: &str) -> std::fmt::Result {
     out.write_char('"')?;
     let mut plain = 0;

@@ -35,7 +35,7 @@ const RULE_YEARS: i64 = 28;
 static NAMES: LazyLock<HashMap<String, Tz>> =
     LazyLock::new(|| TZ_VARIANTS.iter().map(|tz| (tz.name().to_ascii_lowercase(), *tz)).collect());
 
-/// Abbreviations that Postgres reads by default, with minutes east of UTC.
+/// Abbreviations that PostgreSQL reads by default, with minutes east of UTC.
 const ABBREVIATIONS: &[(&str, i32)] = &[
     ("acdt", 630),
     ("acsst", 630),

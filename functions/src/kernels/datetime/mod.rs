@@ -25,7 +25,7 @@ use super::{
 pub(super) use self::fields::{date_part, extract};
 pub(crate) use self::intervals::{add_intervals, divide_interval, multiply_interval};
 
-/// Microseconds since 1970 below which timestamps stay: Postgres allows 30 years more than an i64 counted from 1970.
+/// Microseconds since 1970 below which timestamps stay: PostgreSQL allows 30 years more than an i64 counted from 1970.
 pub(crate) const TIMESTAMP_END: i64 = i64::MAX;
 /// The first timestamp: 4714-11-24 BC.
 pub(crate) const TIMESTAMP_MIN: i64 = -210_866_803_200_000_000;

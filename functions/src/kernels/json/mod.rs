@@ -133,7 +133,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["jsonb_strip_nulls"], |_, args| make(strip(tree(&args[0])?))),
 ];
 
-/// Orders two jsonb values as Postgres's btree does.
+/// Orders two jsonb values as PostgreSQL's btree does.
 pub(crate) fn compare(left: &str, right: &str) -> Ordering {
     if left == right {
         return Ordering::Equal;

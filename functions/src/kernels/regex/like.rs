@@ -59,7 +59,7 @@ pub(in crate::kernels) const FIRST_REVISIONS: &[Entry] = &[
 ];
 
 /// LIKE with backslash as the escape. A trailing escape is an error once matching gets there, as in
-/// Postgres.
+/// PostgreSQL.
 fn like<C: Copy + Into<char>>(value: &[C], pattern: &[C]) -> Result<bool> {
     let (mut v, mut p) = (0, 0);
     // Where to go on after the last %, with one more character swallowed.

@@ -31,7 +31,7 @@ pub(super) fn sha<D: sha2::Digest>(_call: &Call<'_>, args: &[Datum]) -> Result<D
 
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/// Postgres breaks base64 lines as MIME does.
+/// PostgreSQL breaks base64 lines as MIME does.
 const BASE64_LINE: usize = 76;
 
 pub(super) fn encode(_call: &Call<'_>, args: &[Datum]) -> Result<Datum> {

@@ -98,7 +98,7 @@ fn check_may_administrate(session: &Session, function: &Function) -> Result<(), 
         format!("permission denied for function {}", function.name),
     )
     .with_hint(
-        "Connect as a superuser. Backups also accept REPLICATION, and checks accept pg_monitor.",
+        "Connect as a superuser. REPLICATION suffices for backups, and pg_monitor for checks.",
     ))
 }
 

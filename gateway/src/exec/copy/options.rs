@@ -6,7 +6,7 @@ use crate::{
     parse,
 };
 
-/// Returns the codec's format and options. Fails with 22023 or 0A000 as Postgres does.
+/// Returns the codec's format and options. Fails with 22023 or 0A000 as PostgreSQL does.
 pub(super) fn resolve(
     given: &parse::CopyOptions,
     target: &CopyTarget,

@@ -318,7 +318,7 @@ fn targets(locking: &Locking, batch: &RecordBatch) -> Result<Vec<Target>, PgErro
     let keys = batch.column(locking.key_column).as_any().downcast_ref::<BinaryArray>();
     let versions = batch.column(locking.version_column).as_any().downcast_ref::<UInt64Array>();
     let (Some(keys), Some(versions)) = (keys, versions) else {
-        return Err(PgError::internal("a locking query lost the identity of its rows"));
+        return Err(PgError::internal("the query result lacks row keys and versions"));
     };
     let valid = (0..batch.num_rows()).filter(|row| keys.is_valid(*row) && versions.is_valid(*row));
     Ok(valid

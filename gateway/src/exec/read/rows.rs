@@ -43,7 +43,7 @@ impl<'a> BatchRows<'a> {
             (Some(key), Some(version)) if key.is_valid(index) && version.is_valid(index) => {
                 Ok((Key::copy_from_slice(key.value(index)), LogIndex(version.value(index))))
             }
-            _ => Err(PgError::internal("a write's query lost the identity of its rows")),
+            _ => Err(PgError::internal("the query result lacks row keys and versions")),
         }
     }
 }

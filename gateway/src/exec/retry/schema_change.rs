@@ -1,6 +1,6 @@
 //! Decides how long a statement waits after a concurrent schema change before it is rebound.
 //!
-//! Postgres also waits for the table lock and then plans. A stale statement has no effects: `write`
+//! PostgreSQL also waits for the table lock and then plans. A stale statement has no effects: `write`
 //! has rolled back its writes, and its rows reach the client only after it ends. If another gateway
 //! made the change, this gateway's catalog may be old. That gateway may also be between the shard
 //! commit and the catalog commit, or may have crashed there.

@@ -30,7 +30,7 @@ pub struct Activity {
     pub awaits_followers: bool,
 }
 
-/// Maximum stored length of a statement, like Postgres's `track_activity_query_size`.
+/// Maximum stored length of a statement, like PostgreSQL's `track_activity_query_size`.
 const QUERY_BYTES_MAX: usize = 1024;
 
 /// All sessions of this gateway, by process id.
@@ -98,7 +98,7 @@ impl Drop for ActivityHandle {
 pub(crate) struct Running {
     query: Arc<str>,
     txn: Option<TxnId>,
-    /// True once the transaction has written or its ID was requested. Postgres assigns no ID before
+    /// True once the transaction has written or its ID was requested. PostgreSQL assigns no ID before
     /// that.
     is_assigned: bool,
 }

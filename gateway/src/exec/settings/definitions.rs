@@ -1,6 +1,6 @@
 //! The table of settings: names, defaults, accepted values, and which are reported to the client.
 //!
-//! A Postgres setting that would have no effect accepts only the values that describe CortexDB's
+//! A PostgreSQL setting that would have no effect accepts only the values that describe CortexDB's
 //! behavior.
 
 use cortex_functions::version::{SERVER_VERSION, SERVER_VERSION_NUM};
@@ -15,11 +15,11 @@ pub enum Kind {
     Integer(i64, i64),
     /// Inclusive range.
     Real(f64, f64),
-    /// Milliseconds, with Postgres's units (`5s`, `1min`); inclusive range.
+    /// Milliseconds, with PostgreSQL's units (`5s`, `1min`); inclusive range.
     Milliseconds(i64, i64),
     /// Milliseconds with a fraction (`900us`), from 0 to this maximum.
     FractionalMilliseconds(f64),
-    /// Bytes with Postgres's units (`64MB`). The fields are the unit of a bare number (`B`, `kB` or
+    /// Bytes with PostgreSQL's units (`64MB`). The fields are the unit of a bare number (`B`, `kB` or
     /// `8kB`) and the minimum.
     Bytes(&'static str, usize),
     Text,

@@ -144,7 +144,7 @@ impl Settings {
     }
 
     /// Applies the role and database defaults in order, then the startup packet's options. An
-    /// unknown or invalid startup option ends the connection, as in Postgres.
+    /// unknown or invalid startup option ends the connection, as in PostgreSQL.
     pub fn over<'a>(
         user: &str,
         defaults: impl Iterator<Item = &'a SessionDefaults>,
@@ -191,7 +191,9 @@ impl Settings {
                     self.sources.insert(name.to_ascii_lowercase(), source);
                 }
                 // The value was valid when it was stored. It must not prevent logins.
-                Err(error) => tracing::warn!(name, value, source, %error, "ignoring bad default"),
+                Err(error) => {
+                    tracing::warn!(name, value, source, %error, "ignoring an invalid stored setting")
+                }
             }
         }
     }

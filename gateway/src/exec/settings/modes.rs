@@ -113,7 +113,7 @@ impl Settings {
     }
 }
 
-/// Returns the name of a level. READ UNCOMMITTED is READ COMMITTED, as in Postgres, and keeps its
+/// Returns the name of a level. READ UNCOMMITTED is READ COMMITTED, as in PostgreSQL, and keeps its
 /// name. Levels above READ COMMITTED are accepted here; `check_writes` rejects writes under them.
 pub(super) fn isolation(definition: &Definition, value: &str) -> Result<String, PgError> {
     let level = IsolationLevel::by_name(&value.to_ascii_lowercase()).ok_or_else(|| {

@@ -68,7 +68,7 @@ impl Settings {
         if let Some((name, value)) = default_role
             && let Err(error) = settings.set_in(catalog, &name, Some(&value), false)
         {
-            tracing::warn!(name, value, %error, "ignoring bad default");
+            tracing::warn!(name, value, %error, "ignoring an invalid stored setting");
         }
         given_roles
             .iter()

@@ -166,7 +166,7 @@ pub(super) fn parse_fractional_milliseconds(text: &str) -> Option<f64> {
     Some(value * factor)
 }
 
-/// Formats a duration in the largest unit that divides it, as Postgres does.
+/// Formats a duration in the largest unit that divides it, as PostgreSQL does.
 fn print_milliseconds(value: i64) -> String {
     const UNITS: [(i64, &str); 4] =
         [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s")];

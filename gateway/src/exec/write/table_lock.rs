@@ -61,7 +61,7 @@ pub(in crate::exec) async fn share_table(
     Ok(guard)
 }
 
-/// Takes shared locks on the tables that a transaction reads. As in Postgres, a schema change
+/// Takes shared locks on the tables that a transaction reads. As in PostgreSQL, a schema change
 /// waits for such transactions. A change on another gateway also waits, if they last more than
 /// a moment. Readers never wait: during a change they see the old table.
 pub(in crate::exec) fn share_read_tables(session: &Session, plan: &Plan) {

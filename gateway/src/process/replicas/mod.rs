@@ -232,7 +232,7 @@ impl Host {
                 self.set_voters(shard, voters);
                 self.begin_term(shard, term).await?;
                 if followers.is_empty() {
-                    tracing::info!(shard = %id, %term, "leads");
+                    tracing::info!(shard = %id, %term, "this replica became the leader");
                 } else {
                     say(format_args!("this process leads shard {id} in term {term}"));
                 }

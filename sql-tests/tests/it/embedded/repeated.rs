@@ -19,7 +19,7 @@ fn start() -> Result<(Database, Client)> {
     Ok((database, client))
 }
 
-/// The first row, in Postgres' way of printing rows.
+/// The first row, in PostgreSQL' way of printing rows.
 fn first(client: &mut Client, sql: &str, oid: u32, value: &str) -> Result<String> {
     let parameter = Parameter { oid, ..Parameter::text(Some(value)) };
     let rows = client.extended_with(sql, &[parameter], false)?.text();

@@ -16,7 +16,7 @@ use crate::{
     types::SqlType,
 };
 
-/// Postgres counts from 2000-01-01; we count from 1970-01-01.
+/// PostgreSQL counts from 2000-01-01; we count from 1970-01-01.
 const EPOCH_2000_DAYS: i32 = 10_957;
 const EPOCH_2000_MICROS: i64 = 946_684_800_000_000;
 

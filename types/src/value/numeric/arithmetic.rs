@@ -1,4 +1,4 @@
-//! The four operations, remainder and rounding, with the result scales of Postgres.
+//! The four operations, remainder and rounding, with the result scales of PostgreSQL.
 
 use num_bigint::BigInt;
 use num_traits::{Signed, Zero};
@@ -106,7 +106,7 @@ impl Numeric {
         self.quotient(other, scale, Cut::HalfAwayFromZero).checked()
     }
 
-    /// `trunc(self / other)`, scale 0: Postgres's `div(numeric, numeric)`.
+    /// `trunc(self / other)`, scale 0: PostgreSQL's `div(numeric, numeric)`.
     pub fn div_trunc(&self, other: &Numeric) -> Result<Numeric, ValueError> {
         if !self.is_finite() || !other.is_finite() || other.is_zero() {
             return self.div(other);
@@ -141,7 +141,7 @@ impl Numeric {
         Numeric::from_bigint(divide_rounded(a, &b, cut), scale)
     }
 
-    /// Postgres's choice of a quotient's scale, in its base-10000 terms.
+    /// PostgreSQL's choice of a quotient's scale, in its base-10000 terms.
     pub(super) fn div_scale(&self, other: &Numeric) -> u16 {
         let (weight1, first1) = self.leading_digit();
         let (weight2, first2) = other.leading_digit();
@@ -281,12 +281,12 @@ impl Numeric {
         }
     }
 
-    /// Rounds to numeric(p, s); 22003 "numeric field overflow" with Postgres's DETAIL.
+    /// Rounds to numeric(p, s); 22003 "numeric field overflow" with PostgreSQL's DETAIL.
     pub fn with_limits(&self, precision: u16, scale: u16) -> Result<Numeric, ValueError> {
         self.with_signed_limits(precision, i32::from(scale))
     }
 
-    /// numeric(p, s) with s below zero or above p, which Postgres 15 allows.
+    /// numeric(p, s) with s below zero or above p, which PostgreSQL 15 allows.
     pub fn with_signed_limits(&self, precision: u16, scale: i32) -> Result<Numeric, ValueError> {
         let field_overflow = |what: &str| {
             ValueError::new(ValueErrorKind::OutOfRange, "numeric field overflow")

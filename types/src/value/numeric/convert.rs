@@ -14,12 +14,12 @@ impl Numeric {
         Numeric::from_i128(i128::from(value), 0)
     }
 
-    /// 15 significant digits for float8 (6 for float4), as Postgres's cast.
+    /// 15 significant digits for float8 (6 for float4), as PostgreSQL's cast.
     pub fn from_f64(value: f64) -> Numeric {
         from_float(value, 15)
     }
 
-    /// 6 significant digits, as Postgres's cast.
+    /// 6 significant digits, as PostgreSQL's cast.
     pub fn from_f32(value: f32) -> Numeric {
         from_float(f64::from(value), 6)
     }

@@ -16,7 +16,7 @@ use crate::error::{ValueError, ValueErrorKind};
 /// Beyond this the result of `exp` overflows or is zero: three times `NUMERIC_MAX_RESULT_SCALE`.
 const EXP_MAX: f64 = 6000.0;
 
-/// Postgres's bound of an estimated result weight.
+/// PostgreSQL's bound of an estimated result weight.
 const WEIGHT_MAX: f64 = 2000.0;
 
 /// Digits computed beyond those shown.
@@ -259,7 +259,7 @@ impl Numeric {
         leading.to_f64().unwrap_or(1.0).log10() + shift as f64 - f64::from(self.scale())
     }
 
-    /// The decimal weight of the natural logarithm, as Postgres estimates it.
+    /// The decimal weight of the natural logarithm, as PostgreSQL estimates it.
     fn ln_weight(&self) -> i32 {
         let near_one = Numeric::from_i128(9, 1) <= *self && *self <= Numeric::from_i128(11, 1);
         if near_one {

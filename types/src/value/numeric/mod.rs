@@ -206,7 +206,7 @@ impl Numeric {
         }
     }
 
-    /// Refuses what Postgres's format cannot hold.
+    /// Refuses what PostgreSQL's format cannot hold.
     fn checked(self) -> Result<Numeric, ValueError> {
         match &self.0 {
             Repr::Big { unscaled, scale } => {

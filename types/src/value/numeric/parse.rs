@@ -1,4 +1,4 @@
-//! Reading a `numeric` from text, as Postgres's `numeric_in`.
+//! Reading a `numeric` from text, as PostgreSQL's `numeric_in`.
 
 use num_bigint::BigInt;
 

@@ -10,7 +10,7 @@ const FIXED_MAX_F64: i32 = 15;
 const FIXED_MAX_F32: i32 = 6;
 const FIXED_MIN: i32 = -4;
 
-/// With so many digits the value may lie half-way between two shortest forms: Postgres takes the even one, Rust the
+/// With so many digits the value may lie half-way between two shortest forms: PostgreSQL takes the even one, Rust the
 /// upper; with fewer digits the two would read as different floats.
 const TIE_DIGITS_F64: usize = 16;
 const TIE_DIGITS_F32: usize = 7;
@@ -57,7 +57,7 @@ fn check_range(infinite: bool, zero: bool, body: &str, type_name: &str) -> Resul
     Ok(())
 }
 
-/// Appends a float8 as Postgres prints it.
+/// Appends a float8 as PostgreSQL prints it.
 pub fn format_f64(value: f64, extra_float_digits: i32, out: &mut String) {
     if special(value, out) {
         return;
@@ -80,7 +80,7 @@ pub fn format_f64(value: f64, extra_float_digits: i32, out: &mut String) {
     }
 }
 
-/// Appends a float4 as Postgres prints it.
+/// Appends a float4 as PostgreSQL prints it.
 pub fn format_f32(value: f32, extra_float_digits: i32, out: &mut String) {
     if extra_float_digits >= 1 && has_one_plain_form(value) {
         out.push_str(zmij::Buffer::new().format_finite(value));
@@ -150,7 +150,7 @@ fn format_g(value: f64, significant: i32, out: &mut String) {
     write_digits(&format!("{mantissa}e{exponent}"), significant, out);
 }
 
-/// Turns `-1.25e-7` into Postgres's form: fixed for exponents in `FIXED_MIN .. fixed_max`.
+/// Turns `-1.25e-7` into PostgreSQL's form: fixed for exponents in `FIXED_MIN .. fixed_max`.
 fn write_digits(scientific: &str, fixed_max: i32, out: &mut String) {
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -218,7 +218,7 @@ impl Write for Digits {
     }
 }
 
-/// Postgres's shortest form never uses a decimal that lies exactly half-way between two floats, though reading it would
+/// PostgreSQL's shortest form never uses a decimal that lies exactly half-way between two floats, though reading it would
 /// round to this one (1e23 prints as 9.999999999999999e+22). Rust's does; `None` where they agree.
 fn exclusive_shortest_f64(value: f64, shortest: &str) -> Option<Digits> {
     let bits = value.to_bits();

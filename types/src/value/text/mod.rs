@@ -43,7 +43,7 @@ mod vector;
 /// Maximum bytes of a `name`, without its terminator: `NAMEDATALEN - 1`.
 pub const NAME_LEN_MAX: usize = 63;
 
-/// Parses a type's text form, as the type's input function in Postgres does. No modifier is applied.
+/// Parses a type's text form, as the type's input function in PostgreSQL does. No modifier is applied.
 pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
     cortex_limits::poll();
     Ok(match ty {

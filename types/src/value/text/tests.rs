@@ -7,7 +7,7 @@
 use super::*;
 use crate::error::ValueErrorKind;
 
-/// Inputs whose result is another than Postgres's, and why.
+/// Inputs whose result is another than PostgreSQL's, and why.
 const KNOWN: &[(&str, &str, &str)] = &[
     // Units as labels of numbers: PostgreSQL 16 dropped them too.
     ("date", "y2024m1d2", "!22007 invalid input syntax for type date: \"y2024m1d2\""),

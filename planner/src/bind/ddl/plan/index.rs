@@ -277,7 +277,7 @@ pub(super) fn set_null_treatment(
     Ok(())
 }
 
-/// The name of an expression's column in an index, as Postgres chooses it.
+/// The name of an expression's column in an index, as PostgreSQL chooses it.
 fn expression_name(expr: &Expr) -> String {
     match column_name(expr).as_str() {
         "?column?" => "expr".to_owned(),

@@ -282,7 +282,7 @@ pub(super) fn check_cache(cache: i64) -> Result<i64, PlanError> {
     Ok(cache)
 }
 
-/// Postgres's checks of a sequence's numbers.
+/// PostgreSQL's checks of a sequence's numbers.
 pub(super) fn check_spec(spec: &SequenceSpec, ty: SqlType) -> Result<(), PlanError> {
     if spec.increment == 0 {
         return Err(bad("INCREMENT must not be zero".to_owned()));

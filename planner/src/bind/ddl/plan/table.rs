@@ -34,7 +34,7 @@ pub const COLUMNS_MAX: usize = 1600;
 /// Maximum number of columns of a key or an index.
 pub const KEY_COLUMNS_MAX: usize = 32;
 
-/// Names that every table of Postgres has already.
+/// Names that every table of PostgreSQL has already.
 pub(super) const SYSTEM_COLUMNS: &[&str] =
     &["tableoid", "cmax", "xmax", "cmin", "xmin", "ctid", "cortex_key", "cortex_version"];
 
@@ -277,7 +277,7 @@ impl Ddl<'_> {
         self.sequence_default(table, position, &options)
     }
 
-    /// Positions of named columns, with Postgres's errors for keys.
+    /// Positions of named columns, with PostgreSQL's errors for keys.
     pub(super) fn key_columns(
         &self,
         table: &Table,

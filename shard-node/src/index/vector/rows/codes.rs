@@ -3,7 +3,7 @@
 //!
 //! A comparison with a constant becomes a lookup and a scan over 16-bit codes. Any other condition
 //! on one column is evaluated once per distinct value. The encoding is an Arrow dictionary whose
-//! values are sorted by their bytes, which is how Postgres orders these types.
+//! values are sorted by their bytes, which is how PostgreSQL orders these types.
 
 use std::sync::Arc;
 

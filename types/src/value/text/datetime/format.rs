@@ -1,4 +1,4 @@
-//! Dates, times and intervals as text: ISO for dates, Postgres's own style for intervals.
+//! Dates, times and intervals as text: ISO for dates, PostgreSQL's own style for intervals.
 
 use std::fmt::Write;
 
