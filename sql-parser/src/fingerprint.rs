@@ -39,7 +39,8 @@ enum Token {
 
 /// Returns the fingerprint of one statement in SQL or CortexQL.
 pub fn fingerprint(sql: &str) -> Fingerprint {
-    let all = || tokens(sql, language_of(sql) == Language::CortexQl);
+    let is_cortexql = language_of(sql) == Language::CortexQl;
+    let all = || tokens(sql, is_cortexql).filter(|it| *it != (Token::Symbol, ";"));
     let parameters = all().filter(|it| it.0 == Token::Parameter);
     let mut number =
         parameters.filter_map(|it| it.1[1..].parse::<u32>().ok()).max().map_or(0, u64::from);
@@ -262,6 +263,7 @@ mod tests {
             shape("INSERT INTO t VALUES (1, 'a')"),
             shape("INSERT INTO t VALUES (2, 'b'), (3, 'c')")
         );
+        assert_eq!(shape("SELECT 1"), shape("SELECT 2 ;"));
         assert_ne!(shape("SELECT 1"), shape("SELECT 1, 2"));
         assert_ne!(shape("SELECT \"A\""), shape("SELECT \"a\""));
         assert_ne!(shape("SELECT a, b ORDER BY 1"), shape("SELECT a, b ORDER BY 2"));

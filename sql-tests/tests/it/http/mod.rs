@@ -92,6 +92,9 @@ fn values_keep_their_type_and_precision_in_both_directions() -> Result<()> {
     assert_eq!(rows(&server, &json!({"query": query, "params": params}))?, expected);
     rows(&server, &json!({"query": "PUT $1 $2", "params": ["user:1", {"name": "Ann"}]}))?;
     let read = json!({"query": "GET \"user:1\"", "row_mode": "array"});
+    // GET returns text, and the column of the table is jsonb.
+    assert_eq!(rows(&server, &read)?, json!([[r#"{"name": "Ann"}"#]]));
+    let read = json!({"query": "SELECT value FROM kv", "row_mode": "array"});
     assert_eq!(rows(&server, &read)?, json!([[{"name": "Ann"}]]));
     Ok(())
 }
@@ -111,7 +114,8 @@ fn list_commits_completely_or_not_at_all() -> Result<()> {
     );
     for (body, expected) in [
         (json!({"queries": [insert(3), {"query": "/* */ COMMIT"}, insert(1)]}), "400 22023"),
-        (json!({"queries": [{"query": "INSERT INTO t VALUES (4); COMMIT"}]}), "400 42601"),
+        (json!({"queries": [{"query": "INSERT INTO t VALUES (4); COMMIT"}]}), "400 22023"),
+        (json!({"queries": [{"query": "INSERT INTO t VALUES (4); SELECT 1"}]}), "400 42601"),
         (json!({"query": "BEGIN; INSERT INTO t VALUES (5)"}), "400 25001"),
         (json!({"query": "INSERT INTO t VALUES ($1)", "params": [6, 7]}), "400 22023"),
         (json!({"query": "INSERT INTO t VALUES (8)", "parameters": []}), "400 22023"),
