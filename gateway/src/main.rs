@@ -82,7 +82,12 @@ fn main() -> ExitCode {
         }
     };
     let command = cli.command.unwrap_or(Command::Start(cli.flags));
-    match telemetry::init().and_then(|()| run_command(command)) {
+    let log_filter = match command {
+        // The demo stops and kills processes on purpose, and its console shows the effects.
+        Command::Demo(_) => "error",
+        _ => "warn,connections=info",
+    };
+    match telemetry::init(log_filter).and_then(|()| run_command(command)) {
         Ok(code) => code,
         Err(error) if telemetry::is_json() => {
             tracing::error!("{error:#}");

@@ -27,8 +27,8 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|it| !it.is_empty())
 }
 
-/// Installs the subscriber of the process.
-pub fn init() -> Result<()> {
+/// Installs the subscriber of the process. `default_filter` applies unless `RUST_LOG` is set.
+pub fn init(default_filter: &str) -> Result<()> {
     let is_json = match variable("CORTEX_LOG_FORMAT").map(|it| it.to_ascii_lowercase()).as_deref() {
         None | Some("text") => false,
         Some("json") => true,
@@ -36,8 +36,8 @@ pub fn init() -> Result<()> {
     };
     let ratio = variable("OTEL_TRACES_SAMPLER_ARG")
         .map_or(Some(1.0), |it| it.parse().ok().filter(|it| (0.0..=1.0).contains(it)));
-    let filter = EnvFilter::try_from_default_env()
-        .unwrap_or_else(|_| EnvFilter::new("warn,connections=info"));
+    let filter =
+        EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_filter));
     let filter = filter.add_directive(format!("{PROGRESS}=info").parse()?);
     let log = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
