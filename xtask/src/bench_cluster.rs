@@ -85,7 +85,8 @@ fn point_reads(program: &Path, both: &Both, plan: &Plan) -> Result<()> {
             }
         }
         let [embedded, processes] = rates.each_mut().map(|rates| median(rates));
-        let what = format!("point SELECT, {clients} clients, {protocol} (transactions/s)");
+        let what =
+            format!("point SELECT, {}, {protocol} (transactions/s)", results::clients(clients));
         results::compare(&what, SIDES, [embedded, processes], Better::Higher);
         println!(
             "point SELECT, {clients} clients, {protocol}: embedded {embedded:.0}, processes {processes:.0}, ratio {:.2}",

@@ -59,7 +59,7 @@ fn commits(target: &Target, plan: &Plan) -> Result<()> {
         }
         let [local, confirmed] = rates.each_mut().map(|rates| median(rates));
         let (what, sides) = (
-            format!("INSERT, {n_clients} clients (commits/s)"),
+            format!("INSERT, {} (commits/s)", results::clients(n_clients)),
             ["local commits", "replicated commits"],
         );
         results::compare(&what, sides, [local, confirmed], Better::Higher);

@@ -1,6 +1,11 @@
 //! Collects the results of a benchmark for its table and its chart.
 
-use std::{fmt::Write, fs, path::Path, sync::Mutex};
+use std::{
+    fmt::{Display, Write},
+    fs,
+    path::Path,
+    sync::Mutex,
+};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
@@ -41,6 +46,14 @@ pub fn duration(label: &str, median: f64, maximum: f64) {
     let cells = [("median", median), ("maximum", maximum)];
     let cells = cells.map(|(name, seconds)| (name.to_owned(), format!("{seconds:.2} s"))).into();
     record(Measurement { label: label.to_owned(), axis: Axis::Seconds, cells, value: median });
+}
+
+/// Formats a number of clients for a label.
+pub fn clients(n: impl Display) -> String {
+    match n.to_string().as_str() {
+        "1" => "1 client".to_owned(),
+        n => format!("{n} clients"),
+    }
 }
 
 fn record(measurement: Measurement) {
