@@ -83,8 +83,9 @@ impl Site {
     }
 
     /// Serves all routes until the process ends, and returns the address. A taken port does not
-    /// stop the database: on loopback a free port replaces it.
-    pub async fn serve(self: &Arc<Self>, listen: &str) -> Result<Option<SocketAddr>> {
+    /// stop the database: on loopback a free port replaces it, with a message if the operator
+    /// `chose` the port.
+    pub async fn serve(self: &Arc<Self>, listen: &str, chose: bool) -> Result<Option<SocketAddr>> {
         let failed = || format!("could not listen on {listen} for HTTP");
         let listener = match TcpListener::bind(listen).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -96,7 +97,9 @@ impl Site {
                     return Ok(None);
                 };
                 let listener = TcpListener::bind((address.ip(), 0)).await.with_context(failed)?;
-                say(format_args!("{listen} is taken, so HTTP uses {}", listener.local_addr()?));
+                if chose {
+                    say(format_args!("{listen} is taken, so HTTP uses {}", listener.local_addr()?));
+                }
                 listener
             }
             bound => bound.with_context(failed)?,

@@ -181,10 +181,10 @@ pub async fn start(load: impl Fn() -> Result<Settings> + Send + Sync + 'static) 
         site.serve_health(listen).await?;
     }
     let http_address = match http {
-        Some(listen) if settings.process.http.is_some() => site.serve(listen).await?,
+        Some(listen) if settings.process.http.is_some() => site.serve(listen, true).await?,
         // The operator has not asked for the default port, so no error of it stops the start.
         Some(listen) => site
-            .serve(listen)
+            .serve(listen, false)
             .await
             .inspect_err(|error| say(format_args!("{error:#}")))
             .unwrap_or_default(),
