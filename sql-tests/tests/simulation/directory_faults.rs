@@ -70,7 +70,7 @@ pub async fn damage_and_repair() -> Result<()> {
     for &shard in shards {
         let repair = async || match is_new_node {
             true => replace_node(&mut client, victim, shard, node).await,
-            false => copy_again(&mut client, shard, node).await,
+            false => copy_again(&mut client, victim, shard, node).await,
         };
         eventually("repair the replica", repair).await?;
     }
@@ -129,12 +129,22 @@ async fn replace_node(
 }
 
 /// Removes and adds a replica if it has stopped. An outdated follower may just catch up.
-async fn copy_again(client: &mut Client, shard: ShardId, node: i64) -> Result<()> {
+async fn copy_again(
+    client: &mut Client,
+    victim: &Process,
+    shard: ShardId,
+    node: i64,
+) -> Result<()> {
     let stopped = format!("shard_id = {shard} AND state <> 'up'");
     if cluster::nodes(client, &stopped).await?.contains(&node) {
         client.run(format!("SELECT cortex.remove_replica({shard}, {node})")).await?;
     }
     if !holds(client, shard, node).await? {
+        // A meta process that was removed joins again by itself, as a new node.
+        if shard == ShardId::META {
+            replace_node(client, victim, shard, node).await?;
+            return check_converged(shard);
+        }
         client.run(format!("SELECT cortex.add_replica({shard}, {node})")).await?;
     }
     sleep(Duration::from_secs(1)).await;

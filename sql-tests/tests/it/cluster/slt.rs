@@ -32,6 +32,9 @@ const DISTURBED_MAX: u32 = 3;
 /// Errors that indicate an interrupted statement, or its consequences later in the file.
 const INTERRUPTIONS: [&str; 4] = ["40001", "40003", "58000", "57P01"];
 
+/// A sequence skips values after a failover, without an error. Files with these words may see that.
+const SEQUENCE_WORDS: [&str; 4] = ["serial", "identity", "nextval", "sequence"];
+
 #[test]
 #[ignore = "ten minutes: part of .ci/nightly"]
 fn files_answer_alike_while_leaders_die() -> Result<()> {
@@ -56,7 +59,7 @@ fn files_answer_alike_while_leaders_die() -> Result<()> {
         });
         let answered = files.iter().try_for_each(|file| {
             ensure!(!is_over.load(Ordering::Relaxed), "leaders are not killed any more");
-            answer(file, &target, &calm)
+            answer(file, &target, &calm, &n_killed)
         });
         is_over.store(true, Ordering::Relaxed);
         killing.join().map_err(|_| anyhow!("killing panicked"))?.and(answered)
@@ -95,11 +98,14 @@ fn kill(
 }
 
 /// Runs a file until nothing interrupts it.
-fn answer(file: &Path, target: &Target, calm: &RwLock<()>) -> Result<()> {
+fn answer(file: &Path, target: &Target, calm: &RwLock<()>, n_killed: &AtomicU32) -> Result<()> {
+    let text = std::fs::read_to_string(file)?.to_lowercase();
+    let uses_sequences = SEQUENCE_WORDS.iter().any(|word| text.contains(word));
     let case = cortex_case(target, Protocol::Extended, &["sharded", "extended", "processes"]);
     for n in 0.. {
         let is_calm = n >= DISTURBED_MAX;
         let _calm = is_calm.then(|| calm.read());
+        let n_killed_before = n_killed.load(Ordering::Relaxed);
         let outcome = in_schema(target, file, &case, |case| slt::run_file(file, case));
         let error = match outcome {
             Ok(outcome) => match wrong(outcome) {
@@ -113,7 +119,12 @@ fn answer(file: &Path, target: &Target, calm: &RwLock<()>) -> Result<()> {
         };
         let text = format!("{error:#}");
         let is_interrupted = INTERRUPTIONS.iter().any(|code| text.contains(code));
-        ensure!(is_interrupted && !is_calm, "{}: {text}", file.display());
+        // Taking the lock waits for a kill in progress, which is counted at its end.
+        let may_have_gaps = uses_sequences && !is_calm && {
+            let _calm = calm.read();
+            n_killed.load(Ordering::Relaxed) != n_killed_before
+        };
+        ensure!((is_interrupted || may_have_gaps) && !is_calm, "{}: {text}", file.display());
     }
     Ok(())
 }
