@@ -83,6 +83,12 @@ impl CrashDisk {
 
     /// The disk after a power loss now. This disk is not changed and goes on.
     pub fn image(&self, seed: u64) -> CrashDisk {
+        self.image_with(seed, || ()).0
+    }
+
+    /// Like `image`. `other` runs while this disk cannot change, so that it can take the image of
+    /// another disk at the same moment.
+    pub fn image_with<T>(&self, seed: u64, other: impl FnOnce() -> T) -> (CrashDisk, T) {
         let disk = self.disk.lock();
         let mut random = Random(seed);
         let mut image = Disk::default();
@@ -98,17 +104,22 @@ impl CrashDisk {
                 Directory { durable: names.clone(), current: names, ..Directory::default() };
             image.directories.insert(directory_name.clone(), directory);
         }
-        image.into()
+        (image.into(), other())
     }
 
     /// The disk after `kill -9`: the page cache survives. It is still not durable: an image of this one may lose it.
     pub fn image_after_kill(&self) -> CrashDisk {
+        self.image_after_kill_with(|| ()).0
+    }
+
+    /// Like `image_after_kill`, with `other` as in `image_with`.
+    pub fn image_after_kill_with<T>(&self, other: impl FnOnce() -> T) -> (CrashDisk, T) {
         let disk = self.disk.lock();
         let directories = disk.directories.iter().map(|(name, directory)| {
             (name.clone(), Directory { is_locked: false, ..directory.clone() })
         });
         let directories = directories.collect();
-        Disk { inodes: disk.inodes.clone(), directories, ..Disk::default() }.into()
+        (Disk { inodes: disk.inodes.clone(), directories, ..Disk::default() }.into(), other())
     }
 
     /// How many operations changed this disk so far (writes, syncs, names).

@@ -278,6 +278,8 @@ impl Core {
             let voters = voters.as_ref()?;
             (voters.others.clone(), voters.since)
         };
+        // The log may have been truncated since. An idle shard would never reach its old end.
+        let since = since.min(self.tail.flushed().place.index);
         let have = ConfirmRequest::quorum(others.clone(), Duration::ZERO);
         let is_complete =
             quorum.is_settled.load(Ordering::Acquire) && self.followers.have(since, &have);

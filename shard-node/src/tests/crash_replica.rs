@@ -62,14 +62,14 @@ impl CrashReplica {
 
     /// kill -9: what was written is still there, and not yet durable.
     pub fn kill(&mut self) {
-        let log = self.disks.log.image_after_kill();
-        self.end(Disks { log, storage: self.disks.storage.crash(0) });
+        let (log, storage) = self.disks.log.image_after_kill_with(|| self.disks.storage.crash(0));
+        self.end(Disks { log, storage });
     }
 
     /// Simulates a power loss. The seed decides which unsynced data survives.
     pub fn lose_power(&mut self, seed: u64) {
-        let log = self.disks.log.image(seed);
-        self.end(Disks { log, storage: self.disks.storage.crash(seed) });
+        let (log, storage) = self.disks.log.image_with(seed, || self.disks.storage.crash(seed));
+        self.end(Disks { log, storage });
     }
 
     /// The previous process's threads continue on detached disks until they end.

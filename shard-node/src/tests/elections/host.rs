@@ -82,6 +82,7 @@ impl fmt::Display for Host {
         write!(f, "node {node}: {role} in term {term}, led in {led}, log {last:?}, ")?;
         write!(f, "flushed {flushed}, applied {applied}, settled {}, ", shard.is_settled())?;
         write!(f, "poisoned {:?}, silence {silence:?}, new {}, ", shard.core.poison, self.is_new)?;
+        write!(f, "readable {}, voters {:?}, ", shard.is_readable(), shard.core.voters())?;
         let doing = [is_busy(&self.follows), is_busy(&self.copies), is_busy(&self.takes_office)];
         write!(f, "follows, copies, takes office: {doing:?}")
     }

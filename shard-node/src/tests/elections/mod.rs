@@ -58,9 +58,9 @@ const NIGHTLY_SEEDS: Range<u64> = 0..20_000;
 const ROUNDS: usize = 120;
 
 /// Seeds that found bugs: a hung disk that also blocked status requests for the log (5), two
-/// replicas that deposed each other forever (16), and a replica that voted based on data it had
-/// before it was deleted (55).
-const FOUND: [u64; 3] = [5, 16, 55];
+/// replicas that deposed each other forever (16), a replica that voted based on data it had before
+/// it was deleted (55), and an idle leader that admitted no voter (1798429791).
+const FOUND: [u64; 4] = [5, 16, 55, 1_798_429_791];
 
 /// Fault-free rounds after which the replicas must have a leader and be equal.
 const HEALING_ROUNDS: usize = 600;
