@@ -9,7 +9,8 @@
 //!
 //! - `membership`, `shards`: the gateway's view of the members, and its shard clients.
 //! - `elections`, `promotion`: waiting for a leader, and choosing a new one.
-//! - `followers`, `quorum_reads`, `snapshot_reads`: shard clients for the read modes.
+//! - `followers`, `quorum_reads`, `snapshot_reads`, `statement_reads`, `observed_reads`: shard
+//!   clients for the read modes.
 //! - `catalog`: loading, locking and publishing catalog versions.
 //! - `advisory_client`, `shield`: the locks of sessions, and ending a session that lost them.
 //! - `moves`: moving rows between shards.
@@ -40,6 +41,10 @@ pub mod followers;
 pub mod quorum_reads;
 
 pub mod snapshot_reads;
+
+pub mod observed_reads;
+
+pub mod statement_reads;
 
 pub mod promotion;
 

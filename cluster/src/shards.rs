@@ -98,10 +98,9 @@ impl Shards {
     pub fn client(&self, shard: ShardId) -> Result<Arc<dyn ShardClient>, ShardError> {
         let missing =
             || ShardError::Unavailable { shard, reason: "it is not registered".to_owned() };
-        if shard == ShardId::TEMPORARY {
-            return self.temporary.shard.get().map(|it| it.client.clone()).ok_or_else(missing);
-        }
-        self.clients.load().get(&shard).cloned().ok_or_else(missing)
+        let temporary = || self.temporary.shard.get().filter(|_| shard == ShardId::TEMPORARY);
+        let known = self.clients.load().get(&shard).cloned();
+        known.or_else(|| Some(temporary()?.client.clone())).ok_or_else(missing)
     }
 
     /// Ids of the shards that hold rows, ascending.

@@ -4,7 +4,7 @@
 //! cluster-wide snapshot. The shards' snapshots are opened together, but a multi-shard commit may
 //! be visible in only some of them.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use cortex_shard_api::{
@@ -13,6 +13,7 @@ use cortex_shard_api::{
         BatchStream, FragmentRequest, GetRequest, ProgramOutcome, ProgramRequest, RequestContext,
         ScanRowsRequest, ShardClient, StoredRow,
     },
+    isolation::Base,
     vector::{NearestRequest, NearestRows},
 };
 use futures::future::join_all;
@@ -28,6 +29,7 @@ const TABLES_MAX: usize = 1000;
 struct SnapshotShard {
     shard: Arc<dyn ShardClient>,
     snapshot: SnapshotId,
+    shows_writes: bool,
 }
 
 impl Drop for SnapshotShard {
@@ -36,31 +38,74 @@ impl Drop for SnapshotShard {
     }
 }
 
-/// Opens a snapshot on each data shard. Fails with `ShardError::StaleEpoch` if a table's descriptor
-/// is outdated.
+/// The snapshots of a transaction.
+#[derive(Debug)]
+pub struct Held {
+    /// Clients that read the snapshots, and keep them open.
+    pub shards: Shards,
+    pub ids: BTreeMap<ShardId, SnapshotId>,
+}
+
+/// Opens a snapshot on each data shard, for a transaction that does not write.
 pub async fn held(
     shards: &Shards,
     context: &RequestContext,
     tables: &[Arc<TableDescriptor>],
 ) -> Result<Shards, ShardError> {
+    Ok(open(shards, context, tables, false).await?.shards)
+}
+
+/// Opens a snapshot on each data shard. With `shows_writes`, a read that names a transaction also
+/// sees its writes, which needs the protocol version `isolation::SINCE`. Fails with
+/// `ShardError::StaleEpoch` if a table's descriptor is outdated.
+pub async fn open(
+    shards: &Shards,
+    context: &RequestContext,
+    tables: &[Arc<TableDescriptor>],
+    shows_writes: bool,
+) -> Result<Held, ShardError> {
     let all = shards.all();
-    // Wait for every answer, or a snapshot could stay open.
-    let opened = join_all(all.iter().map(async |(id, shard)| -> Result<_, ShardError> {
-        if *id == ShardId::META {
-            return Ok(shard.clone());
+    let mut checked: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+    for table in tables {
+        for shard in table.shards() {
+            let tables = checked.entry(shard).or_default();
+            tables.extend((tables.len() < TABLES_MAX).then(|| table.clone()));
         }
-        let tables = tables.iter().filter(|table| table.shards().contains(id));
-        let tables: Vec<_> = tables.take(TABLES_MAX).cloned().collect();
-        let snapshot = shard.open_snapshot(context, &tables).await?;
-        let held: Arc<dyn ShardClient> = Arc::new(SnapshotShard { shard: shard.clone(), snapshot });
-        Ok(held)
+    }
+    let data = all.iter().filter(|(id, _)| **id != ShardId::META);
+    // Wait for every answer, or a snapshot could stay open.
+    let opened = join_all(data.map(async |(id, shard)| -> Result<_, ShardError> {
+        let tables = checked.get(id).map_or(&[][..], Vec::as_slice);
+        let snapshot = shard.open_snapshot(context, tables).await?;
+        Ok(SnapshotShard { shard: shard.clone(), snapshot, shows_writes })
     }));
-    Ok(Shards::new(opened.await.into_iter().collect::<Result<Vec<_>, _>>()?))
+    let opened = opened.await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let ids = opened.iter().map(|it| (it.id(), it.snapshot)).collect();
+    let clients = opened.into_iter().map(|it| -> Arc<dyn ShardClient> { Arc::new(it) });
+    Ok(Held { shards: shards.reached_by(clients.chain(all.get(&ShardId::META).cloned())), ids })
 }
 
 impl SnapshotShard {
+    fn has_writes(&self, context: &RequestContext) -> bool {
+        self.shows_writes && context.txn.is_some()
+    }
+
     fn at_snapshot(&self, context: RequestContext) -> RequestContext {
+        if self.has_writes(&context) {
+            let base = Some(Base { snapshot: self.snapshot, validates: false });
+            return RequestContext { base, ..context };
+        }
         RequestContext { snapshot: Some(self.snapshot), ..context }
+    }
+
+    /// The snapshot ends with its connection, so only a new transaction can succeed.
+    fn explain<T>(&self, answer: Result<T, ShardError>) -> Result<T, ShardError> {
+        answer.map_err(|error| match error {
+            ShardError::Unavailable { shard, .. } | ShardError::NotLeader { shard } => {
+                ShardError::TransactionLost { shard }
+            }
+            other => other,
+        })
     }
 }
 
@@ -74,39 +119,46 @@ impl ShardClient for SnapshotShard {
         Some(&*self.shard)
     }
 
+    /// A statement needs a snapshot of its own only to pin the transaction's writes so far.
     async fn open_snapshot(
         &self,
-        _context: &RequestContext,
-        _tables: &[Arc<TableDescriptor>],
+        context: &RequestContext,
+        tables: &[Arc<TableDescriptor>],
     ) -> Result<SnapshotId, ShardError> {
-        Ok(self.snapshot)
+        if !self.has_writes(context) {
+            return Ok(self.snapshot);
+        }
+        self.explain(self.shard.open_snapshot(&self.at_snapshot(context.clone()), tables).await)
     }
 
-    /// Does nothing, because the snapshot outlives the statement.
-    fn close_snapshot(&self, _snapshot: SnapshotId) {}
+    fn close_snapshot(&self, snapshot: SnapshotId) {
+        if snapshot != self.snapshot {
+            self.shard.close_snapshot(snapshot);
+        }
+    }
 
     async fn get(&self, request: GetRequest) -> Result<Vec<Option<StoredRow>>, ShardError> {
         let context = self.at_snapshot(request.context);
-        self.shard.get(GetRequest { context, ..request }).await
+        self.explain(self.shard.get(GetRequest { context, ..request }).await)
     }
 
     async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
         let context = self.at_snapshot(request.context);
-        self.shard.scan_rows(ScanRowsRequest { context, ..request }).await
+        self.explain(self.shard.scan_rows(ScanRowsRequest { context, ..request }).await)
     }
 
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {
         let context = self.at_snapshot(request.context);
-        self.shard.execute(FragmentRequest { context, ..request }).await
+        self.explain(self.shard.execute(FragmentRequest { context, ..request }).await)
     }
 
     async fn run_program(&self, request: ProgramRequest) -> Result<ProgramOutcome, ShardError> {
         let context = self.at_snapshot(request.context);
-        self.shard.run_program(ProgramRequest { context, ..request }).await
+        self.explain(self.shard.run_program(ProgramRequest { context, ..request }).await)
     }
 
     async fn nearest(&self, request: NearestRequest) -> Result<Vec<NearestRows>, ShardError> {
         let context = self.at_snapshot(request.context);
-        self.shard.nearest(NearestRequest { context, ..request }).await
+        self.explain(self.shard.nearest(NearestRequest { context, ..request }).await)
     }
 }

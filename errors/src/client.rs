@@ -563,6 +563,14 @@ impl From<ShardError> for PgError {
             ShardError::LockNotAvailable { message: _ } => with(SqlState::LOCK_NOT_AVAILABLE),
             ShardError::Conflict { reason: _ } => with(SqlState::SERIALIZATION_FAILURE)
                 .with_hint("The transaction might succeed if retried."),
+            ShardError::ReadConflict { table } => {
+                let what = table.map_or("rows".to_owned(), |it| format!("rows of table {it}"));
+                with(SqlState::SERIALIZATION_FAILURE)
+                    .with_detail(format!(
+                        "Another transaction changed {what} that this one had read."
+                    ))
+                    .with_hint("The transaction might succeed if retried.")
+            }
             ShardError::StaleEpoch { shard, current: _ } => {
                 let detail =
                     format!("Shard {shard} has a different version of a table or shard map.");

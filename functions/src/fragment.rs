@@ -7,10 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use cortex_shard_api::{ShardError, client::FragmentPlan};
+use cortex_shard_api::{ShardError, TableDescriptor, client::FragmentPlan};
 use datafusion::physical_plan::ExecutionPlan;
 
-use crate::{codec, session::EvalContext};
+use crate::{codec, session::EvalContext, table_scan::TableScanExec};
 
 /// A plan of one partition whose leaves are `TableScanExec`s of one shard.
 pub struct PlanFragment {
@@ -47,5 +47,16 @@ impl FragmentPlan for PlanFragment {
 
     fn as_any(&self) -> &dyn Any {
         self
+    }
+
+    fn tables(&self) -> Option<Vec<Arc<TableDescriptor>>> {
+        let (mut tables, mut left) = (Vec::new(), vec![&self.plan]);
+        while let Some(operator) = left.pop() {
+            if let Some(scan) = operator.downcast_ref::<TableScanExec>() {
+                tables.extend(scan.partitions().iter().map(|it| it.spec.table.clone()));
+            }
+            left.extend(operator.children());
+        }
+        Some(tables)
     }
 }

@@ -11,7 +11,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cortex_limits::Monitor;
 use cortex_planner::bind::OutputColumn;
-use cortex_shard_api::{Datum, SqlType, client::Row, value::ValueSettings};
+use cortex_shard_api::{
+    Datum, SqlType, client::Row, notifications::Notification, value::ValueSettings,
+};
 use futures::Stream;
 
 use crate::error::PgError;
@@ -237,6 +239,14 @@ pub trait SqlSession: Send {
 
     fn log_settings(&self) -> LogSettings {
         LogSettings::default()
+    }
+
+    /// Takes the notifications that may be sent to the client now. An error ends the session.
+    fn poll_notifications(
+        &mut self,
+        _cx: &mut std::task::Context<'_>,
+    ) -> std::task::Poll<Result<Vec<Arc<Notification>>, PgError>> {
+        std::task::Poll::Pending
     }
 
     /// Returns the notices raised since the last call.

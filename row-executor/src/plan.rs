@@ -7,7 +7,9 @@
 
 use std::{ops::Range, sync::Arc};
 
-use cortex_shard_api::{ScalarExpr, ShardId, SqlType, TableDescriptor, key::KeyOrder};
+use cortex_shard_api::{
+    ScalarExpr, ShardId, SqlType, TableDescriptor, client::RowLock, key::KeyOrder,
+};
 use serde::{Deserialize, Serialize};
 
 /// One SELECT: nested loops over its relations, then grouping, sorting, locking and projection.
@@ -280,6 +282,31 @@ pub struct Lock {
 pub enum LockStrength {
     Update,
     Share,
+    NoKeyUpdate,
+    KeyShare,
+}
+
+impl LockStrength {
+    /// Returns the keywords of the locking clause.
+    pub fn clause(self) -> &'static str {
+        match self {
+            LockStrength::Update => "FOR UPDATE",
+            LockStrength::NoKeyUpdate => "FOR NO KEY UPDATE",
+            LockStrength::Share => "FOR SHARE",
+            LockStrength::KeyShare => "FOR KEY SHARE",
+        }
+    }
+}
+
+impl From<LockStrength> for RowLock {
+    fn from(strength: LockStrength) -> RowLock {
+        match strength {
+            LockStrength::Update => RowLock::Update,
+            LockStrength::NoKeyUpdate => RowLock::NoKeyUpdate,
+            LockStrength::Share => RowLock::Share,
+            LockStrength::KeyShare => RowLock::KeyShare,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

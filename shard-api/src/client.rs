@@ -27,6 +27,7 @@ use crate::{
     error::ShardError,
     expr::ScalarExpr,
     ids::{LogIndex, Oid, SnapshotId, StorageId, TxnId},
+    isolation::Base,
     report::FragmentReport,
     trace::TraceIds,
     value::{Datum, check_settings::CheckSettings},
@@ -77,11 +78,34 @@ pub struct RequestContext {
     /// The session of a write without a transaction, or 0. Reports of lock waits name it.
     #[serde(default, with = "Since::<13>")]
     pub process_id: i32,
+    /// The transaction's snapshot above READ COMMITTED. It replaces the newest state wherever
+    /// `snapshot` is `None`.
+    #[serde(default, with = "Since::<13>")]
+    pub base: Option<Base>,
+    /// Makes `open_snapshot` record all reads of the snapshot, for `Base::validates`.
+    #[serde(default, with = "Since::<13>")]
+    pub tracks_reads: bool,
+    /// Set for the writes of a statement that changes several tables, or one in several ways.
+    #[serde(default, with = "Since::<13>")]
+    pub part: Option<StatementPart>,
     /// Cancels an autocommit write. The write then fails with `ShardError::Canceled` and changes
     /// nothing, or returns its outcome if it is too late to stop. A caller that drops the future
     /// instead does not learn the outcome.
     #[serde(skip)]
     pub cancel: Option<CancellationToken>,
+}
+
+/// The place of a write in a statement whose foreign keys are followed only at its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StatementPart {
+    More,
+    /// `WriteRequest::related` must cover the tables of all the statement's requests.
+    Last,
+}
+
+impl StatementPart {
+    /// First protocol version with this field.
+    pub const SINCE: u32 = 13;
 }
 
 impl RequestContext {
@@ -324,6 +348,11 @@ pub trait FragmentPlan: Any + Send + Sync {
 
     /// Lets a shard in the same process downcast the plan.
     fn as_any(&self) -> &dyn Any;
+
+    /// Returns the tables that the plan scans, or `None` if they are unknown.
+    fn tables(&self) -> Option<Vec<Arc<TableDescriptor>>> {
+        None
+    }
 }
 
 impl fmt::Debug for FragmentRequest {

@@ -129,6 +129,11 @@ pub enum ShardError {
     /// SQLSTATE 40001: another replica is the leader or is about to be. Nothing was written.
     #[error("this replica is not the leader of shard {shard}")]
     NotLeader { shard: ShardId },
+
+    /// SQLSTATE 40001: something that a SERIALIZABLE transaction read has changed since its
+    /// snapshot.
+    #[error("could not serialize access due to read/write dependencies among transactions")]
+    ReadConflict { table: Option<String> },
 }
 
 impl ShardError {
@@ -138,6 +143,7 @@ impl ShardError {
             self,
             ShardError::Deadlock { .. }
                 | ShardError::Conflict { .. }
+                | ShardError::ReadConflict { .. }
                 | ShardError::StaleEpoch { .. }
                 | ShardError::TransactionLost { .. }
                 | ShardError::MetaConflict

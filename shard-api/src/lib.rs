@@ -48,6 +48,10 @@ pub mod position;
 
 pub mod moves;
 
+pub mod isolation;
+
+pub mod notifications;
+
 pub mod cluster;
 
 pub mod advisory;

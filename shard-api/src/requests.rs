@@ -56,6 +56,9 @@ macro_rules! shard_requests {
             /// `ShardError::ForeignKeyViolation` or `UniqueViolation`.
             fn check_deferred(request: CheckDeferredRequest) -> Vec<Oid>;
 
+            /// Adds notifications to the transaction, which logs them with its commit.
+            fn notify(context: &RequestContext, notifications: Vec<Notification>) -> ();
+
             /// Undoes everything the transaction wrote here with a mark of `mark` or higher. Locks
             /// stay.
             fn rollback_to(txn: TxnId, mark: u32) -> ();
@@ -247,6 +250,14 @@ macro_rules! shard_requests {
 
                 /// Returns the transactions that wait for a lock.
                 LockWaits = quick fn lock_waits() -> Vec<LockWait>;
+
+                /// Returns the version of the reference tables of `source` in a snapshot. If the
+                /// snapshot tracks its reads, all rows of `tables` count as read.
+                ReadCopies = quick fn read_copies(snapshot: SnapshotId, source: ShardId, tables: Vec<Arc<TableDescriptor>>) -> CopyVersion;
+
+                /// Returns the notifications after a position, and waits up to `wait` if there are
+                /// none. Without a position, returns the end of the queue at once.
+                ReadNotifications = quick fn read_notifications(after: Option<QueuePosition>, wait: Duration) -> QueuePage;
             }
         }
     };

@@ -18,10 +18,12 @@ use crate::{
     error::ShardError,
     expiry::ExpiryStatus,
     ids::{LogIndex, MoveId, NodeId, Oid, ShardId, SnapshotId, StorageId, Term, TxnId},
+    isolation::CopyVersion,
     moves::{
         ApplyMoving, HoldRanges, MovePosition, MovingRequest, MovingRows, RangeChecksum,
         TableRanges,
     },
+    notifications::{Notification, QueuePage, QueuePosition},
     replica::{
         ConfirmRequest, CopyStart, LogAnswer, LogRequest, Page, PageRequest, ReplicaStatus,
         StateChecksum, VoteRequest,

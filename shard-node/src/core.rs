@@ -31,7 +31,7 @@ use crate::{
     statistics::Samples,
     stats::Counters,
     storage::{Storage, StorageError, storage_error},
-    txn::{locks::LockManager, snapshot::Readers},
+    txn::{history::History, locks::LockManager, snapshot::Readers},
     usage::Usage,
 };
 
@@ -42,6 +42,7 @@ pub(crate) struct Core {
     pub log: Arc<dyn ShardLog>,
     pub published: Readers,
     pub locks: LockManager,
+    pub history: History,
     pub counters: Mutex<Counters>,
     pub samples: Samples,
     pub usage: Arc<Usage>,
@@ -69,6 +70,8 @@ pub(crate) struct Core {
     pub purged_link: AtomicU64,
     /// The newest entry that changed keys written by `meta_write`, or a later one.
     pub meta_changed: watch::Sender<LogIndex>,
+    /// Signals that notifications were published.
+    pub notified: watch::Sender<()>,
     /// The reason why the shard rejects writes, if it does.
     pub poison: OnceLock<String>,
     /// Bytes logged since the last checkpoint.

@@ -10,7 +10,7 @@ use crate::{
     core::Core,
     fences::{Raised, raised},
     moves::{MoveChange, change_of},
-    openings,
+    notifications, openings,
     reference_copies::{Link, position_of},
     storage::{Keyspace, Op, StorageError},
 };
@@ -26,6 +26,7 @@ pub(crate) struct Effects {
     /// The newest change of keys written by `meta_write`.
     meta: Option<LogIndex>,
     openings: Vec<Op>,
+    has_notifications: bool,
     /// Storages that are to be deleted.
     pub dropped: Vec<(StorageId, LogIndex)>,
     error: Option<StorageError>,
@@ -60,6 +61,8 @@ impl Effects {
             self.copies.push(position);
         } else if op.key.starts_with(openings::PREFIX) {
             self.openings.push(op.clone());
+        } else if op.key == notifications::HEAD_KEY {
+            self.has_notifications = true;
         }
         Ok(())
     }
@@ -86,6 +89,9 @@ impl Effects {
         let linked = self.linked.map(|index| (core.id, index));
         if linked.is_some() || !self.copies.is_empty() {
             core.copies.send_modify(|copies| copies.extend(self.copies.into_iter().chain(linked)));
+        }
+        if self.has_notifications {
+            core.notified.send_replace(());
         }
         if let Some(index) = self.meta {
             core.meta_changed.send_replace(index);

@@ -22,6 +22,8 @@ mod apply;
 mod effects;
 
 /// Which leader incarnation wrote which part of the log.
+mod notifications;
+
 mod openings;
 
 /// Reads on one snapshot: by key, by range, by index.

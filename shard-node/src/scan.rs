@@ -96,7 +96,7 @@ fn check(
     if let Some(index) = spec.access.index().and_then(|index| spec.table.indexes.get(index)) {
         dropped.check(view, &spec.table, index.storage, shard)?;
     }
-    Ok(())
+    view.begin_reading(&spec.table)
 }
 
 /// The rows that `spec` names, at most `spec.limit`.
@@ -402,7 +402,15 @@ impl ShardScan {
     ) -> Option<CopyScan> {
         let core = self.core.upgrade()?;
         let scan = |spec: &ScanSpec| {
-            ColumnCopies::scan(&core, &self.view, spec, self.column_memory, copied)
+            let scan = ColumnCopies::scan(&core, &self.view, spec, self.column_memory, copied)?;
+            match &spec.access {
+                Access::KeyRanges(ranges) => ranges.iter().for_each(|(start, end)| {
+                    self.view
+                        .note_range(|| KeyRange { start: start.clone(), end: Some(end.clone()) });
+                }),
+                _ => self.view.note_table(&spec.table),
+            }
+            Some(scan)
         };
         match &spec.access {
             Access::Full if n_rows == 0 => scan(spec),

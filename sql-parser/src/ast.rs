@@ -83,8 +83,14 @@ pub enum Ast {
     CloseCursor {
         name: Option<String>,
     },
-    /// UNLISTEN: harmless, since LISTEN is refused.
+    /// `UNLISTEN *`
     Unlisten,
+    UnlistenChannel(String),
+    Listen(String),
+    Notify {
+        channel: String,
+        payload: String,
+    },
 }
 
 /// A statement inside another one, with its own text.

@@ -49,6 +49,8 @@ mod copy;
 
 mod lock;
 
+mod notify;
+
 mod analyze;
 
 mod sql_cursor;

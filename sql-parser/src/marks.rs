@@ -7,8 +7,8 @@ use std::borrow::Cow;
 
 use sqlparser::ast::{
     AccessExpr, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
-    GroupByWithModifier, Ident, Insert, ObjectName, ObjectNamePart, Query, SetExpr, Setting,
-    TableSample, Value, WindowSpec,
+    GroupByWithModifier, Ident, Insert, LockClause, LockType, ObjectName, ObjectNamePart, Query,
+    SetExpr, Setting, TableSample, Value, WindowSpec,
 };
 
 /// Name of the call that stands for `SET a[2] = 5`. No SQL string produces this name.
@@ -210,3 +210,54 @@ pub fn executed(query: &Query) -> Option<(String, Vec<Expr>)> {
 
 /// A first token that selects sqlparser's grammar for the query and all of its subqueries.
 pub(crate) const LEGACY: &str = "$ legacy";
+
+/// First part of `LockClause::of` in FOR NO KEY UPDATE and FOR KEY SHARE, which sqlparser lacks. The
+/// table's name follows, if the clause has one.
+const WEAK_LOCK: &str = "$ weak lock";
+
+/// Returns `LockClause::of` for a table, with the mark of the weaker lock mode if `is_weak`.
+pub(crate) fn lock_target(is_weak: bool, table: Option<ObjectName>) -> Option<ObjectName> {
+    let mark = is_weak.then(|| ObjectNamePart::Identifier(Ident::new(WEAK_LOCK)));
+    let parts: Vec<_> = mark.into_iter().chain(table.into_iter().flat_map(|it| it.0)).collect();
+    (!parts.is_empty()).then_some(ObjectName(parts))
+}
+
+/// True for FOR NO KEY UPDATE and FOR KEY SHARE.
+pub fn is_weak_lock(lock: &LockClause) -> bool {
+    lock.of.iter().flat_map(|it| it.0.first()).any(|part| is_mark(part, WEAK_LOCK))
+}
+
+/// Returns the table after OF.
+pub fn locked_table(lock: &LockClause) -> Option<ObjectName> {
+    let parts = &lock.of.as_ref()?.0[usize::from(is_weak_lock(lock))..];
+    (!parts.is_empty()).then(|| ObjectName(parts.to_vec()))
+}
+
+/// Replaces the table after OF.
+pub fn set_locked_table(lock: &mut LockClause, table: ObjectName) {
+    lock.of = lock_target(is_weak_lock(lock), Some(table));
+}
+
+/// Returns the keywords of a locking clause, such as `FOR KEY SHARE`.
+pub fn lock_keywords(lock: &LockClause) -> &'static str {
+    match (lock.lock_type, is_weak_lock(lock)) {
+        (LockType::Update, false) => "FOR UPDATE",
+        (LockType::Update, true) => "FOR NO KEY UPDATE",
+        (LockType::Share, false) => "FOR SHARE",
+        (LockType::Share, true) => "FOR KEY SHARE",
+    }
+}
+
+/// Qualifier of the cursor's name in the condition that stands for WHERE CURRENT OF.
+const CURRENT_OF: &str = "$ current of";
+
+pub(crate) fn current_of_mark(cursor: &Ident) -> Expr {
+    Expr::CompoundIdentifier(vec![Ident::new(CURRENT_OF), cursor.clone()])
+}
+
+/// Returns the cursor if the condition is WHERE CURRENT OF.
+pub fn current_of(condition: &Expr) -> Option<&Ident> {
+    let Expr::CompoundIdentifier(parts) = condition else { return None };
+    let [mark, cursor] = &parts[..] else { return None };
+    (mark.quote_style.is_none() && mark.value == CURRENT_OF).then_some(cursor)
+}

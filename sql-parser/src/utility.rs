@@ -3,6 +3,7 @@
 //!
 //! Unsupported PostgreSQL syntax is named in an error, never skipped.
 
+use super::notify;
 use cortexql::Span;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -52,7 +53,9 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
             "fetch" => |cursor| sql_cursor::fetch(cursor, false),
             "move" => |cursor| sql_cursor::fetch(cursor, true),
             "close" => sql_cursor::close,
-            "unlisten" => unlisten,
+            "listen" => notify::listen,
+            "notify" => notify::notify,
+            "unlisten" => notify::unlisten,
             _ => {
                 return match refused(&first.value.to_ascii_lowercase()) {
                     Some(error) => Err(error),
@@ -70,10 +73,9 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
 /// Statements that PostgreSQL has and we do not, by their first word.
 fn refused(word: &str) -> Option<ParseError> {
     let hint = match word {
-        "listen" | "notify" => "CortexDB has no notification channels; poll a table instead.",
         "do" => "Run the statements directly; procedural code is not supported.",
         "call" => "Procedures are not supported.",
-        "merge" => "Use INSERT ... ON CONFLICT DO UPDATE.",
+
         "cluster" => "Rows are always stored in primary key order.",
         "load" => "Extensions in shared libraries cannot be loaded.",
         "security" => "Use COMMENT ON to attach text to an object.",
@@ -576,12 +578,4 @@ fn deallocate(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
     let name = if cursor.take_word("all") { None } else { Some(cursor.identifier()?) };
     cursor.expect_end()?;
     Ok(Ast::Deallocate { name })
-}
-
-fn unlisten(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
-    if !cursor.take(&Token::Mul) {
-        cursor.identifier()?;
-    }
-    cursor.expect_end()?;
-    Ok(Ast::Unlisten)
 }

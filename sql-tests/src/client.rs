@@ -216,6 +216,8 @@ pub struct Client {
     context: DecodeContext,
     /// Notice messages received since the caller last took them.
     pub notices: Vec<String>,
+    /// The notifications received since the caller last took them.
+    pub notifications: Vec<Notification>,
     pub cancel_key: CancelKey,
 }
 
@@ -231,6 +233,7 @@ impl Client {
             unsent: BytesMut::new(),
             context: DecodeContext::new(ProtocolVersion::PROTOCOL3_0),
             notices: Vec::new(),
+            notifications: Vec::new(),
             cancel_key: CancelKey { address, ..CancelKey::default() },
         };
         let mut startup = Startup::new();
@@ -456,6 +459,27 @@ impl Client {
         self.until_ready()
     }
 
+    /// Returns the next notification, and waits for it while the session is idle.
+    pub fn await_notification(&mut self) -> Result<Notification> {
+        if !self.notifications.is_empty() {
+            return Ok(self.notifications.remove(0));
+        }
+        match self.receive()? {
+            Answer::NotificationResponse(it) => Ok(it.into()),
+            Answer::ErrorResponse(found) => Err(ClientError::Db(db_error(found.fields))),
+            other => Err(broken(format!("unexpected message {other:?}"))),
+        }
+    }
+
+    /// True if the server sends nothing for this long.
+    pub fn is_silent_for(&mut self, time: Duration) -> Result<bool> {
+        let before = self.stream.read_timeout()?;
+        self.stream.set_read_timeout(Some(time))?;
+        let is_silent = self.received.is_empty() && self.stream.peek(&mut [0]).is_err();
+        self.stream.set_read_timeout(before)?;
+        Ok(is_silent)
+    }
+
     fn put(&mut self, message: impl Message) -> Result<()> {
         Ok(message.encode(&mut self.unsent)?)
     }
@@ -522,6 +546,7 @@ impl Client {
                 Answer::NoticeResponse(notice) => {
                     self.notices.push(db_error(notice.fields).message);
                 }
+                Answer::NotificationResponse(it) => self.notifications.push(it.into()),
                 Answer::BackendKeyData(key) => {
                     self.cancel_key.process_id = key.pid;
                     self.cancel_key.secret = key.secret_key;
@@ -540,6 +565,20 @@ impl Client {
                 other => return Err(broken(format!("unexpected message {other:?}"))),
             }
         }
+    }
+}
+
+/// A message of NOTIFY.
+#[derive(Clone, Debug)]
+pub struct Notification {
+    pub process_id: i32,
+    pub channel: String,
+    pub payload: String,
+}
+
+impl From<pgwire::messages::response::NotificationResponse> for Notification {
+    fn from(it: pgwire::messages::response::NotificationResponse) -> Self {
+        Self { process_id: it.pid, channel: it.channel, payload: it.payload }
     }
 }
 

@@ -25,6 +25,8 @@ pub mod transfers;
 
 pub mod histories;
 
+pub mod cycles;
+
 pub mod slt;
 
 pub mod packages;

@@ -83,8 +83,10 @@ pub(super) const SET_FUNCTIONS: &[Entry] = &[
         };
         array(&args[0])?.elements.iter().map(row).collect()
     }),
-    // No session listens on any channel.
-    set(&["pg_listening_channels"], |_, _| Ok(Vec::new())),
+    set(&["pg_listening_channels"], |call, _| {
+        let channels = ask(call, "pg_listening_channels()", Datum::Null)?;
+        Ok(text(&channels)?.split_terminator('\0').map(|it| vec![make_text(it)]).collect())
+    }),
 ];
 
 /// Calls a session function, for information that only the gateway has.

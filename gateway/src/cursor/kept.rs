@@ -150,7 +150,7 @@ fn bytes_of(batch: &RecordBatch) -> usize {
 }
 
 /// Converts rows of the fast path to a batch.
-pub(super) fn batch_of(
+pub(crate) fn batch_of(
     columns: &[OutputColumn],
     mut rows: Vec<Row>,
 ) -> Result<RecordBatch, PgError> {

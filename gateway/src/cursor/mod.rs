@@ -22,7 +22,7 @@ use crate::{
 
 mod kept;
 
-pub(crate) use kept::KeptRows;
+pub(crate) use kept::{KeptRows, batch_of};
 
 /// Whether a cursor can scan backward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,19 +48,48 @@ pub(crate) struct Cursor {
     scroll: Scroll,
     /// Rows already read from the source, if they may be needed again.
     pub kept: Option<Box<KeptRows>>,
+    /// The last row that FETCH or MOVE has passed, if it is not in `kept`.
+    last: Option<RecordBatch>,
+    /// For each table that the query locks, the key of each row.
+    pub locked_keys: Vec<(cortex_shard_api::Oid, Vec<Option<cortex_shard_api::client::Key>>)>,
 }
 
 impl Cursor {
     /// Creates a forward-only cursor.
     pub fn new(columns: Arc<[OutputColumn]>, source: RowSource, tag: RowsTag) -> Cursor {
         let scroll = Scroll::Never;
-        Cursor { columns, tag, source, batch: None, row: 0, is_past_end: false, scroll, kept: None }
+        Cursor {
+            columns,
+            tag,
+            source,
+            batch: None,
+            row: 0,
+            is_past_end: false,
+            scroll,
+            kept: None,
+            last: None,
+            locked_keys: Vec::new(),
+        }
     }
 
     /// Sets the scroll mode. The cursor must be before its first row.
     pub fn scrolling(self, scroll: Scroll) -> Cursor {
         let kept = (scroll != Scroll::Never).then(Box::default);
         Cursor { scroll, kept, ..self }
+    }
+
+    /// Returns the index of the row that the cursor is on, counted from 0.
+    pub fn current_index(&self) -> Option<u64> {
+        self.row.checked_sub(1).filter(|_| !self.is_past_end)
+    }
+
+    /// Returns the row that the cursor is on.
+    pub fn current_row(&mut self) -> Result<Option<RecordBatch>, PgError> {
+        let Some(index) = self.current_index() else { return Ok(None) };
+        match &mut self.kept {
+            Some(kept) => Ok(kept.behind(index)?.map(|(batch, place)| batch.slice(place, 1))),
+            None => Ok(self.last.clone()),
+        }
     }
 
     pub fn can_go_back(&self) -> bool {
@@ -194,6 +223,9 @@ impl Cursor {
                 rows.push(batch.slice(*next, n))?;
             }
             *next += n;
+            if n > 0 && self.kept.is_none() {
+                self.last = Some(batch.slice(*next - 1, 1));
+            }
             if *next == batch.num_rows() {
                 self.batch = None;
             }

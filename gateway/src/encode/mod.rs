@@ -108,6 +108,17 @@ pub(crate) fn parameter_status(out: &mut Vec<u8>, name: &str, value: &str) {
     });
 }
 
+pub(crate) fn notification_response(
+    out: &mut Vec<u8>,
+    notification: &cortex_shard_api::notifications::Notification,
+) {
+    message(out, b'A', |out| {
+        out.extend_from_slice(&notification.process_id.to_be_bytes());
+        text(out, &notification.channel);
+        text(out, &notification.payload);
+    });
+}
+
 pub(crate) fn ready_for_query(out: &mut Vec<u8>, status: TransactionStatus) {
     let byte = match status {
         TransactionStatus::Idle => b'I',

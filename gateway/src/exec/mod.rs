@@ -24,6 +24,8 @@ mod administration;
 
 mod utility;
 
+pub(crate) mod notifications;
+
 pub(crate) mod plans;
 
 pub(crate) mod read;

@@ -19,11 +19,15 @@
 //! 4. The wire layer encodes the rows while the shards are still sending (`crate::encode`).
 //! 5. `sync` ends the implicit transaction. After an error, `failed` runs first and rolls it back.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use cortex_planner::catalog::{Catalog, is_restore_path};
-use cortex_shard_api::{Datum, Oid, SqlType, value::ValueSettings};
+use cortex_shard_api::{Datum, Oid, SqlType, notifications::Notification, value::ValueSettings};
 use futures::future::BoxFuture;
 
 use super::{
@@ -31,8 +35,10 @@ use super::{
     ddl::{
         index_build::await_index,
         keyspaces::{ensure_default_keyspace, run_use},
+        online_index::remove_unfinished_index,
         run_schema_changes,
     },
+    notifications::poll_delivery,
     plans::{
         explain::run_explain,
         plan::{Plan, PreparedPlan},
@@ -49,6 +55,7 @@ use super::{
         readers::choose_readers,
     },
     retry::{
+        conflict::{is_conflict, run_after_conflict},
         election::{Rerun, awaited_leader, run_when_led, take_back},
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
@@ -61,6 +68,7 @@ use super::{
     },
     utility::run_utility,
     write::{
+        parts::run_parts,
         run_write,
         table_lock::{await_tables, share_read_tables},
     },
@@ -190,6 +198,10 @@ impl SqlSession for Session {
         self.reclaim();
         self.is_implicit_block = false;
         self.take_setting_changes()?;
+        // A query has called `pg_notify`.
+        if !self.functions.outbox.is_empty() {
+            self.ensure_transaction();
+        }
         let implicit = self.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
         let mut result =
             if implicit { self.commit().await.map_err(|it| self.hide_values(it)) } else { Ok(()) };
@@ -224,12 +236,15 @@ impl SqlSession for Session {
             self.fail_block().await;
         } else {
             self.rollback().await;
+            Box::pin(remove_unfinished_index(self)).await;
         }
     }
 
     async fn close(&mut self) {
         self.reclaim();
         self.rollback().await;
+        self.subscription = None;
+        Box::pin(remove_unfinished_index(self)).await;
         self.advisory().close().await;
     }
 
@@ -280,6 +295,13 @@ impl SqlSession for Session {
             ),
         };
         Some((limit, PgError::fatal(code, format!("terminating connection due to {what} timeout"))))
+    }
+
+    fn poll_notifications(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Vec<Arc<Notification>>, PgError>> {
+        poll_delivery(self, cx)
     }
 
     fn take_notices(&mut self) -> Vec<Notice> {
@@ -347,6 +369,15 @@ impl Session {
                 let run = Rerun { prepared, parameters, autocommit, is_alone };
                 Box::pin(run_when_led(self, run, error)).await
             }
+            Err(error)
+                if is_alone
+                    && autocommit
+                    && is_conflict(self, &error)
+                    && PreparedPlan::of(prepared)?.plan.can_run_again() =>
+            {
+                let run = Rerun { prepared, parameters, autocommit, is_alone };
+                Box::pin(run_after_conflict(self, run, error)).await
+            }
             done => done,
         }
     }
@@ -413,6 +444,10 @@ impl Session {
             if !call.function.in_block && !call.function.reads_only);
         match &self.transaction {
             None if !autocommit && plan.wants_transaction() => self.begin(Block::Implicit),
+            // A write reads a transaction's snapshot, even if it is the only statement.
+            None if self.settings.modes().keeps_snapshot() && plan.writes_rows() => {
+                self.begin(Block::Implicit)
+            }
             // These functions refuse to run in a transaction, but SET may precede them.
             Some(open) if changes_cluster && open.block == Block::Implicit && !open.has_read => {
                 self.commit().await?;
@@ -499,6 +534,7 @@ impl Session {
             Plan::Write(write) => {
                 Box::pin(run_write(self, write, types, parameters, autocommit)).await
             }
+            Plan::Parts(parts) => run_parts(self, parts, types, parameters).await,
             Plan::Ddl(commands) => Box::pin(run_schema_changes(self, commands, &plan.parsed)).await,
             Plan::Use(keyspace) => run_use(self, keyspace),
             Plan::Administration(call) => {

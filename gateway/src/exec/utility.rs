@@ -7,6 +7,7 @@ use cortex_planner::catalog::Relation;
 use super::{
     copy::run_copy,
     ddl::{analyze::run_analyze, reindex::renew_indexes},
+    notifications::{run_listen, run_notify, run_unlisten},
     plans::prepared::{run_deallocate, run_prepare},
     read::cursor::run_close,
     session::{
@@ -50,7 +51,10 @@ pub(crate) async fn run_utility(
         }
         Ast::Deallocate { name } => run_deallocate(session, name.as_deref()),
         Ast::CloseCursor { name } => run_close(session, name.as_deref()),
-        Ast::Unlisten => Ok(Execution::command("UNLISTEN")),
+        Ast::Listen(channel) => run_listen(session, channel),
+        Ast::Notify { channel, payload } => run_notify(session, channel, payload),
+        Ast::Unlisten => run_unlisten(session, None),
+        Ast::UnlistenChannel(channel) => run_unlisten(session, Some(channel)),
         Ast::Copy(copy) => run_copy(session, copy, parsed, autocommit).await,
         Ast::Sql(_)
         | Ast::CortexQl(_)
@@ -78,6 +82,7 @@ async fn run_discard(session: &mut Session, target: DiscardTarget) -> Result<Exe
             session.names().drop_statements();
             session.functions.discard();
             session.advisory().unlock_all().await;
+            session.subscription = None;
             session.sync_settings();
             session.temporary.discard();
             session.temporary.commit();

@@ -51,6 +51,12 @@ pub(crate) fn translate(
             (b'T', _) => {
                 description(body, encoding, matches!(unfit, Unconvertible::Refuse(_)), out)
             }
+            // A process ID, then two strings.
+            (b'A', _) if let Some((process_id, strings)) = body.split_first_chunk::<4>() => {
+                out.extend_from_slice(process_id);
+                encoding.encode_lossy(&String::from_utf8_lossy(strings), out);
+                Ok(())
+            }
             // These hold only NUL-terminated strings and ASCII bytes.
             (b'E' | b'N' | b'S' | b'C', _) => {
                 encoding.encode_lossy(&String::from_utf8_lossy(body), out);

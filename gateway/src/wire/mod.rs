@@ -322,6 +322,10 @@ impl Connection {
                 {
                     return std::task::Poll::Ready(Err(error.clone()));
                 }
+                if self.is_ready && self.queue_notifications(cx)? {
+                    self.flushes_when_idle = true;
+                    return std::task::Poll::Ready(Ok(()));
+                }
                 self.wire.poll_fill(cx).map(Ok)
             })
             .await?;
@@ -425,9 +429,21 @@ impl Connection {
         }
     }
 
+    /// Adds the notifications of LISTEN to the output. Returns false if there are none.
+    fn queue_notifications(&mut self, cx: &mut std::task::Context<'_>) -> Result<bool, PgError> {
+        let std::task::Poll::Ready(notifications) = self.sql.poll_notifications(cx) else {
+            return Ok(false);
+        };
+        for notification in notifications? {
+            encode::notification_response(&mut self.wire.out, &notification);
+        }
+        Ok(true)
+    }
+
     /// Sends ReadyForQuery and flushes the output.
     async fn ready(&mut self) -> Result<(), PgError> {
         self.tell();
+        self.queue_notifications(&mut std::task::Context::from_waker(std::task::Waker::noop()))?;
         encode::ready_for_query(&mut self.wire.out, self.sql.transaction_status());
         self.flushes_when_idle = false;
         self.is_ready = true;

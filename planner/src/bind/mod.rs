@@ -191,6 +191,10 @@ pub struct Binder<'a> {
     /// Conditions of joins with correlated subqueries, which `Scope::joins` lacks.
     pub(crate) lateral_joins: Vec<names::Joined>,
     pub(crate) security: security::Security,
+    /// The lockable tables inside views and subqueries in FROM, by relation instance.
+    pub(crate) inner_tables: HashMap<usize, Vec<crate::query::locked_inside::Lockable>>,
+    /// The cursor of WHERE CURRENT OF.
+    pub(crate) cursor: Option<String>,
 }
 
 impl<'a> Binder<'a> {
@@ -230,6 +234,8 @@ impl<'a> Binder<'a> {
             shapes: HashMap::new(),
             lateral_joins: Vec::new(),
             security: security::Security::default(),
+            inner_tables: HashMap::new(),
+            cursor: None,
         }
     }
 

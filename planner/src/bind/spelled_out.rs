@@ -454,8 +454,12 @@ impl VisitorMut for Speller<'_> {
                 self.expand_values(body);
             }
         }
-        let locked = query.locks.iter_mut().filter_map(|lock| lock.of.as_mut());
-        locked.for_each(|name| self.rename_relation(name));
+        for lock in &mut query.locks {
+            if let Some(mut name) = cortex_sql_parser::marks::locked_table(lock) {
+                self.rename_relation(&mut name);
+                cortex_sql_parser::marks::set_locked_table(lock, name);
+            }
+        }
         ControlFlow::Continue(())
     }
 

@@ -136,6 +136,16 @@ impl Explain {
         }
     }
 
+    /// Explains plans that run one after another.
+    pub fn in_order(mut parts: Vec<Explain>) -> Explain {
+        if parts.len() == 1 {
+            return parts.remove(0);
+        }
+        let mut whole = Explain::stage("Parts", "one after another, on one snapshot");
+        whole.root.children = parts.into_iter().map(|part| part.root).collect();
+        whole
+    }
+
     /// Explains a single row that reads no table.
     pub fn one_row() -> Explain {
         let details = vec![("", "one row of values".to_owned())];

@@ -7,7 +7,7 @@ use cortex_shard_api::{ShardId, client::Access, descriptor::Placement};
 
 use super::{Actual, Explain, Node, costs::Known};
 use crate::{
-    query::{LockStrength, LockWait},
+    query::LockWait,
     route::{self, Route, ShardScan},
     rows::{Block, Direction, Estimate, Expr, Outputs, Path, Source, Step, TableAccess},
 };
@@ -83,7 +83,7 @@ impl Tree<'_> {
             self.add_subqueries(&mut top, block.sort.iter().map(|(key, _)| key));
         }
         for lock in &block.locks {
-            let strength = if lock.strength == LockStrength::Update { "update" } else { "share" };
+            let strength = lock.strength.clause().trim_start_matches("FOR ").to_lowercase();
             let wait = match lock.wait {
                 LockWait::Wait => "",
                 LockWait::Nowait => " nowait",

@@ -36,6 +36,8 @@ mod broadcast;
 /// Partial reads that skip unreachable shards.
 pub mod partial;
 
+pub mod part_rows;
+
 /// Opening of a plan's reads on all shards.
 mod open;
 

@@ -91,6 +91,8 @@ pub struct StatementContext {
     effort: Arc<Effort>,
     /// Rows found and requested by each search that stopped at a limit that the user set.
     cut_short: Mutex<Vec<(usize, usize)>>,
+    /// The results of earlier parts, in a statement with writes in WITH.
+    pub part_rows: std::sync::OnceLock<Arc<super::part_rows::PartRows>>,
 }
 
 /// A snapshot with the client that closes it.
@@ -125,6 +127,7 @@ impl StatementContext {
             column_memory: None,
             effort: Arc::new(|_, _| SearchEffort::default()),
             cut_short: Mutex::default(),
+            part_rows: std::sync::OnceLock::new(),
         }
     }
 

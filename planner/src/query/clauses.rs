@@ -1,7 +1,10 @@
 //! Binds the clauses around a query body: WITH, ORDER BY, LIMIT and locking.
 
+use std::sync::Arc;
+
 use cortex_functions::registry::CastContext;
-use cortex_shard_api::{Datum, SqlType, TypeMod, ValueErrorKind};
+use cortex_shard_api::{Datum, SqlType, TypeMod, ValueErrorKind, client::RowLock};
+use cortex_sql_parser::marks;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use sqlparser::ast::{
     Expr as AstExpr, LimitClause, LockClause, LockType, NonBlock, Query, Spanned,
@@ -11,6 +14,7 @@ use super::{
     BoundQuery, Identity, LockStrength, LockWait, Locking, Relational, engine_error,
     expr::{check_count, lower},
     from::mentioned::mentioned_names,
+    locked_inside::{UNLOCKABLE_CLAUSES, inner_tables},
     select::Stage,
     set_returning::limit_series,
     with_ties::with_ties,
@@ -23,6 +27,7 @@ use crate::{
         typed::{Kind, TypedExpr},
         types::Target,
     },
+    catalog::Table,
 };
 
 /// The LIMIT and OFFSET of a query.
@@ -117,24 +122,27 @@ impl Binder<'_> {
             ));
         }
         let in_sight = self.ctes.len();
-        let bound = self.bind_parts(query, targets);
+        let bound = self.bind_parts(query, targets, None);
         self.ctes.truncate(in_sight);
         bound
     }
 
-    fn bind_parts(
+    /// With `inner`, an outer query locks the rows, and it receives the tables that they come from.
+    pub(super) fn bind_parts(
         &mut self,
         query: &Query,
         targets: Option<&[Target<'_>]>,
+        inner: Option<&mut Vec<Arc<Table>>>,
     ) -> Result<(Relational, Vec<Locking>), PlanError> {
         if let Some(with) = &query.with {
             self.bind_with(with)?;
         }
-        let locks = !query.locks.is_empty();
+        let locks = !query.locks.is_empty() || inner.is_some();
         let identity = if locks { Identity::With } else { Identity::Without };
-        let name = |lock: &LockClause| lock.of.as_ref()?.0.last()?.as_ident().map(fold_ident);
-        let around =
-            std::mem::replace(&mut self.security.locked, query.locks.iter().map(name).collect());
+        let name =
+            |lock: &LockClause| marks::locked_table(lock)?.0.last()?.as_ident().map(fold_ident);
+        let locked = query.locks.iter().map(name).chain(inner.is_some().then_some(None));
+        let around = std::mem::replace(&mut self.security.locked, locked.collect());
         let stage = self.bind_body(&query.body, query.order_by.as_ref(), identity);
         self.security.locked = around;
         let mut stage = stage?;
@@ -148,11 +156,14 @@ impl Binder<'_> {
             .at(stage.items[targets.len()].expr.position));
         }
         let locking = self.bind_locks(&query.locks, &stage)?;
+        if let Some(inner) = inner {
+            *inner = inner_tables(&stage)?;
+        }
         let counts = self.bind_counts(query)?;
         let n_keys = stage.order_by.len();
         if counts.with_ties {
             check_ties(n_keys, &query.locks)?;
-        } else if locks && counts.has_subquery() {
+        } else if !query.locks.is_empty() && counts.has_subquery() {
             return Err(PlanError::unsupported(
                 "FOR UPDATE and FOR SHARE are not supported with a subquery in LIMIT or OFFSET",
                 "Run the subquery first and pass the number as a parameter.",
@@ -268,26 +279,17 @@ impl Binder<'_> {
     ) -> Result<Vec<Locking>, PlanError> {
         let mut found: Vec<Locking> = Vec::new();
         for lock in locks {
-            let strength = match lock.lock_type {
-                LockType::Update => LockStrength::Update,
-                LockType::Share => LockStrength::Share,
+            let strength = match (lock.lock_type, marks::is_weak_lock(lock)) {
+                (LockType::Update, false) => LockStrength::Update,
+                (LockType::Update, true) => LockStrength::NoKeyUpdate,
+                (LockType::Share, false) => LockStrength::Share,
+                (LockType::Share, true) => LockStrength::KeyShare,
             };
-            let clause = match strength {
-                LockStrength::Update => "FOR UPDATE",
-                LockStrength::Share => "FOR SHARE",
-            };
+            let clause = strength.clause();
             if let Some(reason) = stage.unlockable {
-                let message = match reason {
-                    "UNION/INTERSECT/EXCEPT"
-                    | "GROUP BY clause"
-                    | "HAVING clause"
-                    | "DISTINCT clause"
-                    | "aggregate functions"
-                    | "window functions"
-                    | "set-returning functions in the target list" => {
-                        format!("{clause} is not allowed with {reason}")
-                    }
-                    other => format!("{clause} cannot be applied to {other}"),
+                let message = match UNLOCKABLE_CLAUSES.contains(&reason) {
+                    true => format!("{clause} is not allowed with {reason}"),
+                    false => format!("{clause} cannot be applied to {reason}"),
                 };
                 return Err(PlanError::new(PlanErrorKind::Unsupported, message));
             }
@@ -296,7 +298,7 @@ impl Binder<'_> {
                 Some(NonBlock::Nowait) => LockWait::Nowait,
                 Some(NonBlock::SkipLocked) => LockWait::SkipLocked,
             };
-            let name = match &lock.of {
+            let name = match &marks::locked_table(lock) {
                 Some(name) => {
                     let folded = name
                         .0
@@ -329,7 +331,7 @@ impl Binder<'_> {
                 let key_column = stage.items.len() + 2 * index;
                 // The stronger clause wins where two name one table.
                 if let Some(known) = found.iter_mut().find(|known| known.key_column == key_column) {
-                    if strength == LockStrength::Update {
+                    if RowLock::from(strength) > RowLock::from(known.strength) {
                         known.strength = strength;
                     }
                     continue;

@@ -140,6 +140,12 @@ mod equal_calls;
 /// Queries: ORDER BY, LIMIT, locking around a body.
 mod clauses;
 
+pub(crate) mod locked_inside;
+
+pub(crate) mod merge_rows;
+
+pub mod parts;
+
 use std::{collections::HashSet, sync::Arc};
 
 use cortex_functions::lower::balanced;
@@ -330,6 +336,8 @@ pub struct Cte {
     pub(crate) level: usize,
     /// True while an aggregate of one of those queries is bound, which cannot read it.
     pub(crate) is_out_of_reach: bool,
+    /// True for a write without RETURNING.
+    pub(crate) has_no_rows: bool,
 }
 
 /// Selects whether scans include the identity columns.

@@ -122,6 +122,11 @@ fn trailing_clause(query: &Query) -> Option<&'static str> {
     }
 }
 
+/// Returns the number of FROM items in a query that read the WITH query `name`.
+pub(super) fn count_references(query: &Query, name: &str) -> usize {
+    references(query, name).len()
+}
+
 /// A FROM item that names a WITH query. The address identifies the item and is never read.
 struct Reference {
     item: *const TableFactor,

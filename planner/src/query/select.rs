@@ -25,7 +25,7 @@ use crate::{
     bind::{
         Binder, Clause, Scope,
         collation::key,
-        names::{ScopeRelation, fold_ident},
+        names::fold_ident,
         search::{TableRows, conjuncts},
         typed::{Kind, SortKey, TypedExpr},
     },
@@ -199,7 +199,7 @@ impl Binder<'_> {
         };
         let rows = rows.filter(|_| unlockable.is_none());
         let below = below.filter(|_| !has_sets);
-        let identities = identities(&scope);
+        let identities = self.identities(&scope);
         Ok(Stage {
             plan,
             items,
@@ -450,14 +450,6 @@ impl Binder<'_> {
 }
 
 /// Tables whose rows can be locked, with the columns that identify them.
-fn identities(scope: &Scope) -> Vec<(String, Arc<Table>, Column, Column)> {
-    let identity = |relation: &ScopeRelation| {
-        let (key, version) = relation.identity.clone()?;
-        Some((relation.name.clone(), relation.table.clone()?, key, version))
-    };
-    scope.relations.iter().filter_map(identity).collect()
-}
-
 /// Returns PostgreSQL's name for the grouping construct that prevents row locking.
 fn grouped_by(select: &Select) -> &'static str {
     match &select.group_by {

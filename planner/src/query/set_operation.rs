@@ -57,9 +57,8 @@ impl Binder<'_> {
             SetExpr::Table(table) => self.bind_table_body(table)?,
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
                 return Err(PlanError::unsupported(
-                    "data-modifying statements in WITH are not supported",
-                    "Run them as separate statements in one transaction; queries in WITH may \
-                     precede INSERT, UPDATE and DELETE.",
+                    "WITH clause containing a data-modifying statement must be at the top level",
+                    "Move it to the start of a SELECT, INSERT, UPDATE, DELETE or MERGE statement.",
                 ));
             }
         };

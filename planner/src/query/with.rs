@@ -34,41 +34,68 @@ impl Binder<'_> {
         let first = self.ctes.len();
         for index in self.binding_order(with)? {
             let cte = &with.cte_tables[index];
-            let name = fold_ident(&cte.alias.name);
-            if self.ctes[first..].iter().any(|other| other.name == name) {
-                return Err(PlanError::new(
-                    PlanErrorKind::DuplicateAlias,
-                    format!("WITH query name \"{name}\" specified more than once"),
-                )
-                .at(self.position(cte.alias.name.span)));
-            }
-            let names: Vec<&Ident> = cte.alias.columns.iter().map(|column| &column.name).collect();
-            let recursion = if with.recursive { self.recursion(&name, &cte.query)? } else { None };
-            let relational = match recursion {
-                Some(recursion) => {
-                    let in_sight = self.ctes.len();
-                    let bound = self.deeper(|it| it.bind_recursive(&name, &recursion, &names));
-                    self.ctes.truncate(in_sight);
-                    bound?
-                }
-                None => {
-                    let bound = self.bind_subselect(&cte.query)?;
-                    self.rename(bound, &names, &name)?
-                }
-            };
-            let plan = self.steady(relational.plan)?;
-            let relational = Relational { plan, ..relational };
+            let name = self.new_cte_name(cte, first)?;
+            let relational = self.bind_cte(cte, with.recursive)?;
             self.add_cte(name, relational);
         }
         Ok(())
     }
 
-    fn add_cte(&mut self, name: String, relational: Relational) {
-        let (relational, level) = (Arc::new(relational), self.outer.len());
-        self.ctes.push(Cte { name, relational, level, is_out_of_reach: false });
+    /// Returns the name of a WITH query. Fails if one of the queries from `first` on has it.
+    pub(super) fn new_cte_name(
+        &self,
+        cte: &sqlparser::ast::Cte,
+        first: usize,
+    ) -> Result<String, PlanError> {
+        let name = fold_ident(&cte.alias.name);
+        if self.ctes[first..].iter().any(|other| other.name == name) {
+            return Err(PlanError::new(
+                PlanErrorKind::DuplicateAlias,
+                format!("WITH query name \"{name}\" specified more than once"),
+            )
+            .at(self.position(cte.alias.name.span)));
+        }
+        Ok(name)
     }
 
-    fn rename(
+    pub(super) fn bind_cte(
+        &mut self,
+        cte: &sqlparser::ast::Cte,
+        is_recursive: bool,
+    ) -> Result<Relational, PlanError> {
+        let name = fold_ident(&cte.alias.name);
+        let names: Vec<&Ident> = cte.alias.columns.iter().map(|column| &column.name).collect();
+        let recursion = if is_recursive { self.recursion(&name, &cte.query)? } else { None };
+        let relational = match recursion {
+            Some(recursion) => {
+                let in_sight = self.ctes.len();
+                let bound = self.deeper(|it| it.bind_recursive(&name, &recursion, &names));
+                self.ctes.truncate(in_sight);
+                bound?
+            }
+            None => {
+                let bound = self.bind_subselect(&cte.query)?;
+                self.rename(bound, &names, &name)?
+            }
+        };
+        Ok(Relational { plan: self.steady(relational.plan)?, ..relational })
+    }
+
+    pub(super) fn add_cte(&mut self, name: String, relational: Relational) {
+        let (relational, level) = (Arc::new(relational), self.outer.len());
+        self.ctes.push(Cte { name, relational, level, is_out_of_reach: false, has_no_rows: false });
+    }
+
+    /// Adds a write without RETURNING, whose name hides a table but cannot be read.
+    pub(super) fn add_cte_without_rows(&mut self, name: String) -> Result<(), PlanError> {
+        let (plan, columns) =
+            (LogicalPlanBuilder::empty(false).build().map_err(engine_error)?, Vec::new());
+        self.add_cte(name, Relational { plan, columns, rows: None, constants: None, shape: None });
+        self.ctes.last_mut().into_iter().for_each(|cte| cte.has_no_rows = true);
+        Ok(())
+    }
+
+    pub(super) fn rename(
         &self,
         mut relational: Relational,
         names: &[&Ident],
@@ -219,6 +246,12 @@ impl Binder<'_> {
 
     /// A relation over a WITH query, under a new qualifier.
     pub(super) fn cte_plan(&mut self, cte: &Cte, alias: &str) -> Result<Relational, PlanError> {
+        if cte.has_no_rows {
+            return Err(PlanError::unsupported(
+                format!("WITH query \"{}\" does not have a RETURNING clause", cte.name),
+                "Add RETURNING to it.",
+            ));
+        }
         if cte.is_out_of_reach {
             return Err(PlanError::new(
                 PlanErrorKind::Unsupported,

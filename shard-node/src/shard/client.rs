@@ -20,10 +20,12 @@ use cortex_shard_api::{
     descriptor::Fence,
     expiry::{EXPIRING_TABLES_MAX, ExpiryStatus},
     ids::{NodeId, Term},
+    isolation::CopyVersion,
     moves::{
         ApplyMoving, HoldRanges, MovePosition, MovingRequest, MovingRows, RangeChecksum,
         TableRanges,
     },
+    notifications::{Notification, QueuePage, QueuePosition, TRANSACTION_BYTES_MAX},
     replica::{
         ConfirmRequest, CopyStart, LogAnswer, LogRequest, Page, PageRequest, ReplicaRole,
         ReplicaStatus, StateChecksum, VoteRequest,
@@ -35,7 +37,7 @@ use cortex_shard_api::{
 };
 use futures::StreamExt;
 
-use super::{FENCES_MAX, SNAPSHOTS_MAX, Shard, gate::Admitted, program, reads};
+use super::{FENCES_MAX, Shard, gate::Admitted, program, reads};
 use crate::{
     core::Core,
     exec,
@@ -48,9 +50,11 @@ use crate::{
     statistics,
     storage::{KeyRange, Keyspace, Op},
     txn::{
+        history::check_current,
         locks::{LockKey, LockMode, LockRequest},
         request::{Guard, Request},
     },
+    write::lock_changed_row,
 };
 
 /// How long a change of the meta shard waits for a recently active follower.
@@ -292,18 +296,49 @@ impl Admitted<'_> {
         context: &RequestContext,
         tables: &[Arc<TableDescriptor>],
     ) -> Result<SnapshotId, ShardError> {
-        let context = RequestContext { snapshot: None, ..context.clone() };
-        let view = self.view(&context)?;
-        for table in tables {
-            self.check_version(&view, table)?;
+        self.open_lease(context, tables)
+    }
+
+    pub(super) async fn read_copies(
+        &self,
+        snapshot: SnapshotId,
+        source: ShardId,
+        tables: Vec<Arc<TableDescriptor>>,
+    ) -> Result<CopyVersion, ShardError> {
+        self.copy_version(snapshot, source, &tables)
+    }
+
+    pub(super) async fn notify(
+        &self,
+        context: &RequestContext,
+        notifications: Vec<Notification>,
+    ) -> Result<(), ShardError> {
+        self.check_open()?;
+        self.core.check_writable()?;
+        let Some(id) = context.txn else {
+            let what = "notifications are sent outside of a transaction".to_owned();
+            return Err(ShardError::Internal { shard: self.core.id, what });
+        };
+        let txn = self.transaction(id)?;
+        let mut state = txn.state.lock();
+        let all = state.notifications.iter().chain(&notifications);
+        if all.map(Notification::size).sum::<usize>() > TRANSACTION_BYTES_MAX {
+            return Err(Shard::limit(
+                "size of a transaction's notifications",
+                TRANSACTION_BYTES_MAX,
+            ));
         }
-        let mut leases = self.leases.lock();
-        if leases.len() >= SNAPSHOTS_MAX {
-            return Err(Shard::limit("number of open snapshots", SNAPSHOTS_MAX));
-        }
-        let id = SnapshotId(self.next_id.fetch_add(1, Ordering::Relaxed));
-        leases.insert(id, view);
-        Ok(id)
+        state.notifications.extend(notifications);
+        Ok(())
+    }
+
+    pub(super) async fn read_notifications(
+        &self,
+        after: Option<QueuePosition>,
+        wait: Duration,
+    ) -> Result<QueuePage, ShardError> {
+        self.check_open()?;
+        crate::notifications::read(&self.core, after, wait).await
     }
 
     pub(super) async fn get(
@@ -404,6 +439,7 @@ impl Admitted<'_> {
             return Err(ShardError::Internal { shard: self.core.id, what });
         };
         let txn = self.transaction(id)?;
+        self.attach_base(&txn, request.context.base)?;
         let (context, table) = (&request.context, request.table.oid);
         let shared = LockMode::WRITER;
         let held = self.hold_table(&txn, table, shared, context, request.wait).await?;
@@ -430,6 +466,7 @@ impl Admitted<'_> {
             // A changed row is not locked: the lock would block the worker that has taken this job.
             // If the row still exists and is free, the gateway checks its conditions again.
             if matches!(request.wait, WaitPolicy::SkipLocked)
+                && txn.base.get().is_none()
                 && let version = current()?.map(|row| row.version)
                 && version != Some(*seen)
             {
@@ -455,8 +492,14 @@ impl Admitted<'_> {
             }
             self.core.locks.check_doomed(id)?;
             self.core.fences.check_now(self.core.id, &request.table)?;
-            let unchanged = current()?.filter(|row| row.version == *seen);
-            locked.push(unchanged.map_or(LockedRow::Changed, LockedRow::Same));
+            locked.push(match (current()?, txn.base.get()) {
+                (Some(row), _) if row.version == *seen => LockedRow::Same(row),
+                (_, None) => LockedRow::Changed,
+                (newest, Some(base)) => {
+                    let locked = (&*request.table, request.lock);
+                    LockedRow::Same(lock_changed_row(&self.core, &base.view, locked, key, newest)?)
+                }
+            });
         }
         Ok(locked)
     }
@@ -536,6 +579,9 @@ impl Admitted<'_> {
             return Ok(());
         }
         self.core.check_writable()?;
+        if let Some(reads) = transaction.validated_reads() {
+            check_current(&self.core, reads)?;
+        }
         self.core.fences.check_used(&transaction.state.lock().used)
     }
 

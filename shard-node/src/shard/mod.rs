@@ -11,6 +11,8 @@ mod program;
 
 mod reads;
 
+mod snapshots;
+
 mod tenure;
 
 use std::{
@@ -97,7 +99,7 @@ pub struct Shard {
     fragments: FragmentRunner,
     sequences: Sequences,
     transactions: Mutex<HashMap<TxnId, Arc<Txn>>>,
-    leases: Mutex<HashMap<SnapshotId, ReadView>>,
+    leases: Mutex<HashMap<SnapshotId, snapshots::Lease>>,
     next_id: AtomicU64,
     /// The state of all tenures before this one has been released.
     released_before: AtomicU64,
@@ -179,6 +181,8 @@ impl Shard {
             log: recovered.log,
             published: Readers::new(published),
             locks: LockManager::default(),
+            history: Default::default(),
+            notified: watch::Sender::new(()),
             counters: Mutex::new(recovered.counters),
             samples: Default::default(),
             usage: Arc::default(),
@@ -421,37 +425,6 @@ impl Shard {
 
     pub(crate) fn forget(&self, id: TxnId) -> Option<Arc<Txn>> {
         self.transactions.lock().remove(&id)
-    }
-
-    /// Returns the view that the request reads.
-    pub(crate) fn view(&self, context: &RequestContext) -> Result<ReadView, ShardError> {
-        self.check_open()?;
-        if context.any_replica {
-            self.core.check_consistent()?;
-        }
-        self.core.expiring.hear(context.statement_micros);
-        if let Some(id) = context.txn
-            && let Some(txn) = self.transactions.lock().get(&id)
-        {
-            txn.check_tenure(&self.core)?;
-        }
-        if let Some(id) = context.snapshot {
-            let leases = self.leases.lock();
-            return leases.get(&id).cloned().ok_or_else(|| ShardError::Internal {
-                shard: self.core.id,
-                what: format!("snapshot {id} is not open"),
-            });
-        }
-        // Do not register a transaction that only reads here, because nothing would end it.
-        let txn = match context.txn {
-            Some(id) => {
-                self.core.locks.check_doomed(id)?;
-                self.transactions.lock().get(&id).cloned()
-            }
-            None => None,
-        };
-        let (published, at_micros) = (self.core.published.load_full(), context.statement_micros);
-        Ok(ReadView::pin(published, txn.as_deref().and_then(Txn::written), at_micros))
     }
 
     /// Refuses a table that the view does not serve in this version.

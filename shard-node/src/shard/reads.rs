@@ -16,6 +16,7 @@ pub(super) fn get(
 ) -> Result<Vec<Option<StoredRow>>, ShardError> {
     core.fences.check_view(core.id, view.applied(), table)?;
     core.dropped.check(view, table, table.storage, core.id)?;
+    view.begin_reading(table)?;
     let mut rows = Vec::with_capacity(keys.len());
     for key in keys {
         let row = if is_owned(table, key, core.id) { view.row(table, key) } else { Ok(None) };

@@ -63,10 +63,9 @@ impl Node {
 
     /// Simulates a power loss and a restart.
     pub(super) fn crash(&mut self, rng: &mut StdRng) {
-        // In this order: background work may continue meanwhile, and a state is never ahead of its
-        // log.
-        self.storage = self.storage.crash(rng.random());
-        self.disk = self.disk.image(rng.random());
+        let (state_seed, disk_seed) = (rng.random(), rng.random());
+        (self.disk, self.storage) =
+            self.disk.image_with(disk_seed, || self.storage.crash(state_seed));
         let (scratch, storage) = (self.scratch.path(), self.storage.clone());
         self.shard = open_shard(self.id, &self.disk, scratch, storage).expect("opens again");
     }

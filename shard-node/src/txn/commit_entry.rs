@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cortex_shard_api::StorageId;
+use cortex_shard_api::{StorageId, notifications::Notification};
 use smallvec::SmallVec;
 
 use super::{Follows, Txn, write_set::FinalWrite};
@@ -27,6 +27,7 @@ pub(super) struct CommitMetadata {
     pub copied: BTreeSet<StorageId>,
     pub follows: Option<Follows>,
     pub moving: Option<Step>,
+    pub notifications: Vec<Notification>,
 }
 
 impl CommitMetadata {
@@ -45,6 +46,7 @@ impl CommitMetadata {
             copied: std::mem::take(&mut state.copied),
             follows: state.follows,
             moving: state.moving.take(),
+            notifications: std::mem::take(&mut state.notifications),
         }
     }
 }
@@ -53,8 +55,8 @@ impl CommitMetadata {
 pub(super) struct CommitEntry<'l> {
     linked: &'l Linked,
     left: &'l CommitMetadata,
-    /// The position of a move after this step.
-    reached: Option<Op>,
+    /// The position of a move after this step, or the changes to the queue of notifications.
+    others: Vec<Op>,
     sums: DeltaSum,
 }
 
@@ -62,9 +64,9 @@ impl CommitEntry<'_> {
     pub fn new<'l>(
         linked: &'l Linked,
         left: &'l CommitMetadata,
-        reached: Option<Op>,
+        others: Vec<Op>,
     ) -> CommitEntry<'l> {
-        CommitEntry { linked, left, reached, sums: DeltaSum::default() }
+        CommitEntry { linked, left, others, sums: DeltaSum::default() }
     }
 
     /// Writes the part before the first row: the link that followers of reference tables navigate
@@ -85,7 +87,7 @@ impl CommitEntry<'_> {
     /// Writes the part after the last row.
     pub fn end(&self, writer: &mut OpWriter) {
         fences::ops(&self.left.fences).for_each(|op| writer.put(&op));
-        self.reached.iter().for_each(|op| writer.put(op));
+        self.others.iter().for_each(|op| writer.put(op));
         if let Some(follows) = &self.left.follows {
             writer.put(&position_op(follows.source, follows.to, follows.opening));
         }

@@ -1,7 +1,8 @@
-//! Transactions in one shard, at READ COMMITTED.
+//! Transactions in one shard.
 //!
 //! `write_set` and `locks` hold a transaction's state, `snapshot` defines what a reader sees, and
 //! `sequencer` makes a commit durable and visible. The rules of SQL writes are in `write`.
+//! `read_set` and `history` validate the reads of SERIALIZABLE transactions.
 //!
 //! ```text
 //!  statement ─► locks ─► newest published snapshot ∪ own writes ─► write set
@@ -11,7 +12,11 @@
 /// Entries of a commit.
 mod commit_entry;
 
+pub(crate) mod history;
+
 pub(crate) mod locks;
+
+pub(crate) mod read_set;
 
 pub(crate) mod request;
 
@@ -28,14 +33,17 @@ pub(crate) mod write_set;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
-use cortex_shard_api::{LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId};
+use self::{read_set::ReadSet, snapshot::ReadView, write_set::WriteSet};
+use cortex_shard_api::{
+    LogIndex, Oid, ShardError, ShardId, StorageId, TableDescriptor, TxnId,
+    notifications::Notification,
+};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
-use write_set::WriteSet;
 
 use crate::{
     core::Core,
@@ -50,6 +58,15 @@ pub(crate) struct Txn {
     pub tenure: u64,
     pub writes: Arc<RwLock<WriteSet>>,
     pub state: Mutex<TxnState>,
+    /// Set above READ COMMITTED.
+    pub base: OnceLock<TxnBase>,
+}
+
+/// See `isolation::Base`.
+pub(crate) struct TxnBase {
+    /// The snapshot, and the transaction's writes as of each read.
+    pub view: ReadView,
+    pub validates: bool,
 }
 
 #[derive(Default)]
@@ -82,6 +99,9 @@ pub(crate) struct TxnState {
     pub follows: Option<Follows>,
     /// Set if the transaction is a step of a move on the target shard.
     pub moving: Option<Step>,
+    /// Tables that it has indexed or rewritten, from their newest rows.
+    pub rebuilt: Vec<Oid>,
+    pub notifications: Vec<Notification>,
     /// True after commit or rollback. A request that is still running must not write.
     pub is_over: bool,
     pub commit: CommitStep,
@@ -131,7 +151,13 @@ impl TxnState {
 impl Txn {
     pub(crate) fn new(id: TxnId, tenure: u64, spill_directory: &Path, budget: usize) -> Txn {
         let writes = WriteSet::new(spill_directory.to_owned(), budget);
-        Txn { id, tenure, writes: Arc::new(RwLock::new(writes)), state: Mutex::default() }
+        Txn {
+            id,
+            tenure,
+            writes: Arc::new(RwLock::new(writes)),
+            state: Mutex::default(),
+            base: OnceLock::new(),
+        }
     }
 
     /// Fails with 40001 if the replica has stepped down since the transaction began.
@@ -165,7 +191,16 @@ impl Txn {
 
     /// Whether its commit leaves anything in the log.
     pub(crate) fn is_writing(&self) -> bool {
-        self.has_written() || !self.state.lock().fences.is_empty()
+        self.has_written() || {
+            let state = self.state.lock();
+            !state.fences.is_empty() || !state.notifications.is_empty()
+        }
+    }
+
+    /// Returns the reads that must be unchanged at the commit. A transaction without writes takes
+    /// effect at its snapshot, so it has none.
+    pub(crate) fn validated_reads(&self) -> Option<&ReadSet> {
+        self.base.get().filter(|base| base.validates && self.has_written())?.view.reads()
     }
 
     /// Returns the write set, if the transaction has written.

@@ -11,10 +11,15 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::{Buf, Bytes};
-use cortex_shard_api::{LogIndex, TableDescriptor, client::StoredRow, ids::Lsn, replica::Place};
+use cortex_shard_api::{
+    LogIndex, Oid, ShardError, TableDescriptor, client::StoredRow, ids::Lsn, key, replica::Place,
+};
 use parking_lot::{Mutex, RwLock};
 
-use super::write_set::{NEWEST, WriteCursor, WriteSet};
+use super::{
+    read_set::{ReadSet, TrackedScan},
+    write_set::{NEWEST, WriteCursor, WriteSet},
+};
 use crate::{
     expiry::{Expiry, has_expired},
     now_micros,
@@ -125,6 +130,10 @@ pub(crate) struct ReadView {
     own: Option<(Arc<RwLock<WriteSet>>, u64)>,
     /// Rows that have expired by this time are invisible. Microseconds since 1970.
     at_micros: i64,
+    /// Receives the reads of a SERIALIZABLE transaction.
+    reads: Option<Arc<ReadSet>>,
+    /// Tables whose indexes or rows in the write set do not match this state.
+    excluded: Option<Arc<[Oid]>>,
 }
 
 impl ReadView {
@@ -135,12 +144,12 @@ impl ReadView {
         at_micros: i64,
     ) -> ReadView {
         let own = writes.map(|writes| (writes.clone(), writes.write().pin()));
-        ReadView { published, own, at_micros }
+        ReadView { own, at_micros, ..ReadView::of_state(published) }
     }
 
     /// Creates a view of the committed state in which no row has expired, for maintenance.
     pub(crate) fn of_state(published: Arc<Published>) -> ReadView {
-        ReadView { published, own: None, at_micros: i64::MIN }
+        ReadView { published, own: None, at_micros: i64::MIN, reads: None, excluded: None }
     }
 
     /// Creates a writer's view: the committed state, and the transaction's writes as of each read.
@@ -149,7 +158,59 @@ impl ReadView {
         writes: &Arc<RwLock<WriteSet>>,
         at_micros: i64,
     ) -> ReadView {
-        ReadView { published, own: Some((writes.clone(), NEWEST)), at_micros }
+        ReadView { at_micros, ..ReadView::of_state(published) }.with_live_writes(writes)
+    }
+
+    /// Replaces the view's own writes with those of a transaction so far.
+    pub(crate) fn with_writes_so_far(self, writes: Option<&Arc<RwLock<WriteSet>>>) -> ReadView {
+        ReadView { own: writes.map(|writes| (writes.clone(), writes.write().pin())), ..self }
+    }
+
+    /// Replaces the view's own writes with those of a transaction as of each read.
+    pub(crate) fn with_live_writes(self, writes: &Arc<RwLock<WriteSet>>) -> ReadView {
+        ReadView { own: Some((writes.clone(), NEWEST)), ..self }
+    }
+
+    /// Records the reads of this view and of all views that are derived from it.
+    pub(crate) fn tracked_in(self, reads: ReadSet) -> ReadView {
+        ReadView { reads: Some(Arc::new(reads)), ..self }
+    }
+
+    /// Returns the same view without recording its reads.
+    pub(crate) fn untracked(&self) -> ReadView {
+        ReadView { reads: None, ..self.clone() }
+    }
+
+    /// Makes `begin_reading` fail for these tables.
+    pub(crate) fn excluding(self, tables: Vec<Oid>) -> ReadView {
+        ReadView { excluded: (!tables.is_empty()).then(|| tables.into()), ..self }
+    }
+
+    pub(crate) fn reads(&self) -> Option<&ReadSet> {
+        self.reads.as_deref()
+    }
+
+    /// Called before a request reads a table.
+    pub(crate) fn begin_reading(&self, table: &Arc<TableDescriptor>) -> Result<(), ShardError> {
+        if self.excluded.as_ref().is_some_and(|tables| tables.contains(&table.oid)) {
+            let reason = format!(
+                "a concurrent update of table \"{}\", which this transaction has altered",
+                table.name
+            );
+            return Err(ShardError::Conflict { reason });
+        }
+        self.reads().inspect(|reads| reads.add_table(table));
+        Ok(())
+    }
+
+    /// Records a range that is read in another way than through this view.
+    pub(crate) fn note_range(&self, range: impl FnOnce() -> KeyRange) {
+        self.reads().inspect(|reads| reads.add_range(range()));
+    }
+
+    /// Like `note_range`, for all rows of a table.
+    pub(crate) fn note_table(&self, table: &TableDescriptor) {
+        self.note_range(|| KeyRange::prefix(&key::storage_prefix(table.storage)));
     }
 
     /// The last entry that it shows.
@@ -201,6 +262,7 @@ impl ReadView {
 
     /// The committed row, whatever the transaction did to it.
     pub(crate) fn committed_row(&self, key: &Bytes) -> Result<Option<StoredRow>, StorageError> {
+        self.reads().inspect(|reads| reads.add_key(key));
         let stored = self.published.snapshot.get(Keyspace::Rows, key)?;
         stored.map(|stored| split(key.clone(), stored)).transpose()
     }
@@ -302,6 +364,7 @@ impl ReadView {
         {
             return Ok(own);
         }
+        self.reads().inspect(|reads| reads.add_key(key));
         self.published.snapshot.get(Keyspace::Index, key)
     }
 
@@ -345,8 +408,9 @@ impl ReadView {
         let own = self.own.as_ref().map(|(set, epoch)| {
             WriteCursor::new(set.clone(), *epoch, keyspace, range.clone(), reverse)
         });
+        let tracked = self.reads.as_ref().map(|it| Box::new(it.begin_scan(range.clone(), reverse)));
         let committed = self.published.snapshot.range(keyspace, range, reverse);
-        Merged { committed, next_committed: None, own, reverse }
+        Merged { committed, next_committed: None, own, reverse, tracked }
     }
 }
 
@@ -394,10 +458,21 @@ pub(crate) struct Merged {
     next_committed: Option<(Bytes, Bytes)>,
     own: Option<WriteCursor>,
     reverse: bool,
+    tracked: Option<Box<TrackedScan>>,
 }
 
 impl Merged {
+    #[inline]
     fn read_next(&mut self) -> Result<Option<MergedEntry>, StorageError> {
+        let next = self.merge_next();
+        if let (Some(tracked), Ok(next)) = (&mut self.tracked, &next) {
+            tracked.advance(next.as_ref().map(|entry| &entry.key));
+        }
+        next
+    }
+
+    #[inline]
+    fn merge_next(&mut self) -> Result<Option<MergedEntry>, StorageError> {
         let Some(own) = &mut self.own else {
             let next = self.committed.next().transpose()?;
             return Ok(next.map(|(key, value)| MergedEntry { key, value, is_own: false }));

@@ -59,6 +59,7 @@ pub(crate) async fn build_index(
     shard.hold_for_writing(&txn, table, context).await?;
     enter_whole(shard, &txn, table).await?;
     shard.note_copied(&txn, table)?;
+    txn.state.lock().rebuilt.push(table.oid);
     statement.delete_expired_before_build(table, position).await?;
     let published = shard.core.published.load_full();
     let view = ReadView::pin(published, txn.written(), context.statement_micros);
@@ -166,6 +167,7 @@ pub(crate) async fn rewrite_table(
     shard.hold_for_writing(&txn, to, context).await?;
     enter_whole(shard, &txn, from).await?;
     shard.note_copied(&txn, to)?;
+    txn.state.lock().rebuilt.push(to.oid);
     let published = shard.core.published.load_full();
     let view = ReadView::pin(published, txn.written(), context.statement_micros);
     let live = statement.view();

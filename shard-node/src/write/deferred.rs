@@ -123,6 +123,7 @@ pub(crate) async fn check_deferred(
     let CheckDeferredRequest { context, tables, constraints } = request;
     let id = context.txn.ok_or_else(|| internal(shard, "a check outside of a transaction"))?;
     let txn = shard.transaction(id)?;
+    shard.attach_base(&txn, context.base)?;
     let mut sides: BTreeMap<Oid, Vec<(Side, Oid)>> = BTreeMap::new();
     for ((constraint, side), table) in txn.state.lock().put_off.waiting() {
         if constraints.as_ref().is_none_or(|wanted| wanted.contains(&constraint)) {

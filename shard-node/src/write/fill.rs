@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use cortex_shard_api::{Datum, ShardError, client::WriteOutcome, descriptor::IndexState};
 
-use super::{constraints::entry, statement::Statement};
+use super::{
+    constraints::{entry, index_violation},
+    statement::Statement,
+};
 use crate::txn::locks::LockMode;
 
 impl Statement<'_> {
@@ -24,19 +27,38 @@ impl Statement<'_> {
             }
         }
         self.lock_keys(table.oid, keys.clone(), mode).await?;
-        let (view, mut affected) = (self.view(), 0);
+        let (mut view, mut affected) = (self.view(), 0);
+        let is_alone = keys.len() == 1 && skipped.is_empty();
         for key in &keys {
             // An expired row has its entries until it is deleted.
             let Some(stored) = self.storage(view.stored_row(key))? else { continue };
             let row = self.decode(table, &stored)?;
             let pending =
                 table.stored_indexes().filter(|(_, it)| it.state == IndexState::WriteOnly);
-            for (position, _) in pending {
-                if let Some(entry) = entry(table, position, &row, key, &self.eval)?
-                    && self.storage(view.index_entry(&entry.key))?.is_none()
-                {
-                    self.put_entry(table, &entry)?;
-                    affected += 1;
+            for (position, index) in pending {
+                let Some(entry) = entry(table, position, &row, key, &self.eval)? else { continue };
+                if let Some(claim) = entry.claim.clone() {
+                    let (locks, claims) = (&self.shard.core.locks, vec![claim]);
+                    if !is_alone
+                        && !locks
+                            .acquire_free(self.txn.id, self.context.mark, mode, &claims)?
+                            .is_empty()
+                    {
+                        skipped.push(vec![Datum::Bytea(key[..].into())]);
+                        break;
+                    }
+                    self.lock_keys(table.oid, claims, mode).await?;
+                    view = self.view();
+                }
+                match self.storage(view.index_entry(&entry.key))? {
+                    Some(other) if entry.is_unique() && other != entry.value => {
+                        return Err(index_violation(table, index, &row, &self.eval));
+                    }
+                    Some(_) => {}
+                    None => {
+                        self.put_entry(table, &entry)?;
+                        affected += 1;
+                    }
                 }
             }
         }

@@ -440,7 +440,9 @@ impl Statement<'_> {
         self.shard.hold_for_writing(self.txn, parent, self.context).await?;
         let columns = &foreign_key.parent_columns[..];
         let mut wanted = Vec::with_capacity(orphans.len());
-        let view = self.view();
+        // Above READ COMMITTED, the parent must be in the snapshot. The locks keep it, so these
+        // reads need no validation.
+        let view = self.base().map_or_else(|| self.view(), ReadView::untracked);
         for (n, orphan) in orphans.iter().enumerate() {
             if n % STEP_ROWS == STEP_ROWS - 1 {
                 tokio::task::yield_now().await;
@@ -450,6 +452,10 @@ impl Statement<'_> {
             let found = match &values {
                 Some(values) => self.find_parent(&view, parent, columns, values)?,
                 None => None,
+            };
+            let found = match found {
+                Some(key) if self.base().is_some() => self.read(&view, parent, &key)?.map(|_| key),
+                found => found,
             };
             let Some((values, row_key)) = values.zip(found) else {
                 return Err(missing_parent(child, foreign_key, parent, &orphan.row));
@@ -473,6 +479,9 @@ impl Statement<'_> {
             let found = self.find_parent(&view, parent, columns, &values)?;
             let is_there =
                 found.as_ref() == Some(&row_key) && self.read(&view, parent, &row_key)?.is_some();
+            if !is_there && self.base().is_some() {
+                return Err(ShardError::Conflict { reason: "concurrent update".to_owned() });
+            }
             if !is_there {
                 return Err(missing_parent(child, foreign_key, parent, &orphan.row));
             }
@@ -581,12 +590,15 @@ impl Statement<'_> {
             return Ok(Vec::new());
         }
         let keys = found.iter().map(|(stored, _)| stored.key.clone()).collect();
-        self.lock_keys(child.oid, keys, LockMode::Update).await?;
+        let deletes = action == ReferentialAction::Cascade && new_parent.is_none();
+        let mode = if deletes { LockMode::Update } else { LockMode::NoKeyUpdate };
+        self.lock_keys(child.oid, keys, mode).await?;
         // The transaction that we waited for may have changed them. No new children can exist,
         // because we hold the parent's lock.
         let found = self.find_children(gone, foreign_key, usize::MAX)?;
+        found.iter().try_for_each(|(stored, _)| self.require_seen(stored))?;
         let mut effects = Vec::new();
-        if action == ReferentialAction::Cascade && new_parent.is_none() {
+        if deletes {
             let stored = found.into_iter().map(|(stored, _)| stored).collect();
             self.delete_stored(child, stored, false, &mut effects).await?;
             return Ok(effects);

@@ -78,7 +78,12 @@ impl Statement<'_> {
             }
             keys.extend(new.entries.iter().filter_map(|entry| entry.claim.clone()));
         }
-        self.lock_keys(table.oid, keys, LockMode::Update).await?;
+        // ON CONFLICT usually meets an existing row, whose children it must not block.
+        let mode = match on_conflict {
+            OnConflict::Fail => LockMode::Update,
+            OnConflict::DoNothing { .. } | OnConflict::DoUpdate { .. } => LockMode::NoKeyUpdate,
+        };
+        self.lock_keys(table.oid, keys, mode).await?;
         if table.ttl.is_some() {
             let free = self.free_ground(table, &self.view(), &new_rows)?;
             // No other row has the hidden key of a row without a primary key.
@@ -183,15 +188,20 @@ impl Statement<'_> {
             };
             let is_arbiter = wanted.is_none_or(|wanted| wanted == conflict.arbiter);
             match on_conflict {
-                OnConflict::DoNothing { .. } if is_arbiter => return Ok(Placed::Skipped),
+                OnConflict::DoNothing { .. } if is_arbiter => {
+                    self.require_key_seen(&view, table, &conflict.existing)?;
+                    return Ok(Placed::Skipped);
+                }
                 OnConflict::DoUpdate { .. } if is_arbiter => {}
                 OnConflict::Fail | OnConflict::DoNothing { .. } | OnConflict::DoUpdate { .. } => {
                     return Err(violation(table, conflict.arbiter, &new.row, &self.eval));
                 }
             }
-            self.lock_keys(table.oid, vec![conflict.existing.clone()], LockMode::Update).await?;
+            self.lock_keys(table.oid, vec![conflict.existing.clone()], LockMode::NoKeyUpdate)
+                .await?;
             view = self.view();
             if let Some(existing) = self.read(&view, table, &conflict.existing)? {
+                self.require_seen(&existing)?;
                 return self.update_instead(table, existing, new, on_conflict).await;
             }
             // The row was not deleted: this statement inserted it already expired.

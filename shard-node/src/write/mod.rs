@@ -8,6 +8,7 @@
 //! Under READ COMMITTED, a request takes its locks first and then reads the newest published state.
 //! If a row differs from what the statement saw, the whole request is undone and returns `Retry`.
 //! Its locks are kept, so those rows cannot change again before the retry.
+//! At higher levels such a row is an error (`isolation`).
 
 mod build;
 
@@ -27,6 +28,8 @@ mod foreign_keys;
 
 mod insert;
 
+mod isolation;
+
 mod statement;
 
 mod update;
@@ -45,6 +48,7 @@ pub(crate) use self::{
     constraints::{IndexEntry, entries},
     deferred::{PutOff, check_deferred},
     expired::sweep,
+    isolation::lock_changed_row,
     statement::{Deferred, eval_context},
 };
 use crate::{shard::Shard, space::Need, txn::Txn};
@@ -63,7 +67,8 @@ pub(crate) async fn run(
     let (context, current) = (request.context.clone(), request.table.epoch());
     let Changed { outcome, commit } = {
         let change = pin!(change(shard, request));
-        context.until_canceled(shard.core.during_tenure(tenure, change)).await??
+        let changed = context.until_canceled(shard.core.during_tenure(tenure, change)).await?;
+        changed.map_err(|error| isolation::explain_violation(shard, &context, error))?
     };
     if let Some(Commit { txn, is_all }) = commit {
         let committed = shard.commit_txn(txn, &context).await;
@@ -108,6 +113,7 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
         None if commit => (shard.own_transaction_of(context.process_id)?, true),
         None => return Err(internal(shard, "a write outside of a transaction must commit itself")),
     };
+    shard.attach_base(&txn, context.base)?;
     let is_all = commit && txn.state.lock().used.is_empty();
     let mut undo = Undo::new(shard, &txn, context.mark, is_own);
     let statement = Statement::new(shard, &txn, &context, &table, &related, &deferred);
@@ -121,8 +127,8 @@ async fn change(shard: &Shard, request: WriteRequest) -> Result<Changed, ShardEr
         WriteOp::Insert { rows, on_conflict } => {
             statement.insert(&table, rows, &on_conflict, returning, &mut effects).await?
         }
-        WriteOp::Update { rows, assigned } => {
-            statement.update(&table, rows, &assigned, returning, &mut effects).await?
+        WriteOp::Update { rows, .. } => {
+            statement.update(&table, rows, returning, &mut effects).await?
         }
         WriteOp::Delete { rows } => statement.delete(&table, rows, returning, &mut effects).await?,
         WriteOp::FillIndexes { keys } => statement.fill_indexes(keys).await?,

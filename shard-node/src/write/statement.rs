@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cortex_functions::session::EvalContext;
 use cortex_shard_api::{
     Datum, Oid, ShardError, TableDescriptor,
-    client::{RequestContext, Row, StoredRow, WaitPolicy},
+    client::{RequestContext, Row, StatementPart, StoredRow, WaitPolicy},
     descriptor::IndexState,
     key::is_owned,
     row,
@@ -116,6 +116,7 @@ impl Effect {
         let is_key = |position: usize| {
             let unique = table.indexes.iter().filter(|index| index.unique);
             table.primary_key.contains(&position)
+                || table.ttl == Some(position)
                 || table.foreign_keys.iter().any(|key| key.columns.contains(&position))
                 || unique.flat_map(|index| &index.columns).any(|it| it.column == Some(position))
         };
@@ -183,15 +184,18 @@ impl<'a> Statement<'a> {
 
     /// Returns the effects that foreign keys must process now. A statement's last request includes
     /// those of its earlier requests. For a self-referencing table, returns `None` until the last
-    /// request, because rows may reference rows of later requests.
+    /// request, because rows may reference rows of later requests. The same holds for a statement
+    /// of several parts.
     pub(super) fn effects_to_follow(
         &self,
         mut effects: Vec<Effect>,
         more: bool,
     ) -> Option<Vec<Effect>> {
-        if !self.table.refers_to_itself() {
-            return Some(effects);
-        }
+        let more = match self.context.part {
+            Some(part) => part == StatementPart::More,
+            None if self.table.refers_to_itself() => more,
+            None => return Some(effects),
+        };
         let mut state = self.txn.state.lock();
         let mark = self.context.mark;
         let mut all = match state.deferred.take() {
@@ -395,9 +399,12 @@ impl<'a> Statement<'a> {
         entry: IndexEntry,
     ) -> Result<(), ShardError> {
         let index = table.indexes.get(entry.index);
-        // An index that is still being built may not have it.
+        // An index that is still being built may not have it. If it is unique, the key may belong
+        // to a duplicate of this row.
         if index.is_none_or(|index| index.state != IndexState::Public)
-            && self.storage(self.view().index_entry(&entry.key))?.is_none()
+            && self
+                .storage(self.view().index_entry(&entry.key))?
+                .is_none_or(|it| entry.is_unique() && it != entry.value)
         {
             return Ok(());
         }

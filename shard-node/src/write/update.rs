@@ -17,9 +17,13 @@ use super::{
     constraints::{
         IndexEntry, check_changed_row, entries, generate, index_violation, primary_key_violation,
     },
+    isolation::concurrent_change,
     statement::{Effect, Statement},
 };
-use crate::{storage::Keyspace, txn::locks::LockMode};
+use crate::{
+    storage::Keyspace,
+    txn::{locks::LockMode, snapshot::ReadView},
+};
 
 /// A row and its new values. Its lock is held, and `old` is its newest state.
 pub(super) struct PlannedUpdate {
@@ -66,21 +70,14 @@ pub(super) fn assign(
     Ok(new)
 }
 
-/// Columns that others may refer to or that identify the row: their change needs the strongest lock.
-fn lock_mode(table: &TableDescriptor, assigned: impl IntoIterator<Item = usize>) -> LockMode {
-    let is_key = |position: usize| {
-        let mut unique = table.indexes.iter().filter(|index| index.unique);
-        table.primary_key.contains(&position)
-            || unique
-                .any(|index| index.columns.iter().any(|column| column.column == Some(position)))
-    };
-    // Whatever is assigned may change them.
-    let generated = table.generated.iter().map(|generated| generated.column);
-    if assigned.into_iter().chain(generated).any(is_key) {
-        LockMode::Update
-    } else {
-        LockMode::NoKeyUpdate
-    }
+/// True if an update changes a column that identifies the row or that others may refer to. Only
+/// such an update conflicts with FOR KEY SHARE, and so with the insert of a referencing row.
+pub(super) fn changes_key(table: &TableDescriptor, old: &[Datum], new: &[Datum]) -> bool {
+    let unique = table.indexes.iter().filter(|index| index.unique);
+    let indexed = unique.flat_map(|index| &index.columns).filter_map(|column| column.column);
+    table.primary_key.iter().copied().chain(indexed).any(|position| {
+        old.get(position).zip(new.get(position)).is_none_or(|(old, new)| !old.is_identical(new))
+    })
 }
 
 impl Statement<'_> {
@@ -88,14 +85,12 @@ impl Statement<'_> {
         &self,
         table: &Arc<TableDescriptor>,
         rows: Vec<RowUpdate>,
-        assigned: &[usize],
         returning: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
-        let mode = lock_mode(table, assigned.iter().copied());
         let keys = rows.iter().map(|row| (row.key.clone(), row.seen)).collect();
         let (rows, keys) = self.without_repeated(rows, keys)?;
-        let Seen::Rows(stored) = self.lock_seen(table, &keys, mode).await? else {
+        let Seen::Rows(stored) = self.lock_seen(table, &keys, LockMode::NoKeyUpdate).await? else {
             return Ok(WriteOutcome::Retry);
         };
         let mut planned = Vec::with_capacity(rows.len());
@@ -185,6 +180,7 @@ impl Statement<'_> {
         {
             match found {
                 Some(row) if row.version == *seen => stored.push(row),
+                newest if self.base().is_some() => return Err(concurrent_change(newest.as_ref())),
                 Some(_) | None => return Ok(Seen::Changed),
             }
         }
@@ -220,6 +216,9 @@ impl Statement<'_> {
                 added.iter().filter(|entry| removed.contains(entry)).cloned().collect();
             removed.retain(|entry| !same.contains(entry));
             added.retain(|entry| !same.contains(entry));
+            if changes_key(table, &update.old_row, &update.new_row) {
+                keys.push(update.old.key.clone());
+            }
             if new_key != update.old.key {
                 keys.push(new_key.clone());
             }
@@ -328,7 +327,7 @@ impl Statement<'_> {
         returning: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<WriteOutcome, ShardError> {
-        let mode = lock_mode(table, change.assignments.iter().map(|(position, _)| *position));
+        let mode = LockMode::NoKeyUpdate;
         let Some((old, old_row)) =
             self.lock_one(table, change.key, mode, change.predicate, change.parameters).await?
         else {
@@ -357,18 +356,51 @@ impl Statement<'_> {
         Ok(WriteOutcome::Done { affected: 1, rows })
     }
 
-    /// Locks a row and reads its newest state; `None` if it is not there or the predicate does not hold.
+    /// Locks a row and reads its newest state. Returns `None` if the row does not exist or the
+    /// predicate does not hold. Above READ COMMITTED, the snapshot decides that.
     async fn lock_one(
         &self,
-        table: &TableDescriptor,
+        table: &Arc<TableDescriptor>,
         key: Bytes,
         mode: LockMode,
         predicate: Option<&ScalarExpr>,
         parameters: &[Datum],
     ) -> Result<Option<(StoredRow, Row)>, ShardError> {
         self.check_owner(table, &key)?;
+        let Some(base) = self.base() else {
+            // As in PostgreSQL, a row that the statement does not select is neither awaited nor locked.
+            let before = self.view();
+            let Some(found) = self.read_if(&before, table, &key, predicate, parameters)? else {
+                // The row may be missing because it has just moved.
+                return self.shard.core.fences.check_now(self.shard.core.id, table).map(|()| None);
+            };
+            self.lock_keys(table.oid, vec![key.clone()], mode).await?;
+            if self.shard.core.published.load().applied == before.applied() {
+                return Ok(Some(found));
+            }
+            return self.read_if(&self.view(), table, &key, predicate, parameters);
+        };
+        base.begin_reading(table)?;
+        let Some((seen, row)) = self.read_if(base, table, &key, predicate, parameters)? else {
+            return Ok(None);
+        };
         self.lock_keys(table.oid, vec![key.clone()], mode).await?;
-        let Some(old) = self.read(&self.view(), table, &key)? else { return Ok(None) };
+        match self.read(&self.view(), table, &key)? {
+            Some(newest) if newest.version == seen.version => Ok(Some((seen, row))),
+            newest => Err(concurrent_change(newest.as_ref())),
+        }
+    }
+
+    /// Reads a row if it exists and the predicate holds.
+    fn read_if(
+        &self,
+        view: &ReadView,
+        table: &TableDescriptor,
+        key: &Bytes,
+        predicate: Option<&ScalarExpr>,
+        parameters: &[Datum],
+    ) -> Result<Option<(StoredRow, Row)>, ShardError> {
+        let Some(old) = self.read(view, table, key)? else { return Ok(None) };
         let row = self.decode(table, &old)?;
         if let Some(predicate) = predicate
             && !scalar::holds(predicate, &row, parameters, &self.eval)?

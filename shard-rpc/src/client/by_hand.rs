@@ -16,6 +16,7 @@ use cortex_shard_api::{
     copies::{Changes, ChangesRequest},
     descriptor::Fence,
     moves::{ApplyMoving, MovingFrom, MovingRequest, MovingRows, RangeChecksum, TableRanges},
+    notifications::Notification,
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 use serde::de::DeserializeOwned;
@@ -287,6 +288,17 @@ pub async fn fence(
 ) -> Result<LogIndex, ShardError> {
     let build = |tables: &mut Tables<'_>| {
         Ok(Call::Fence { context: shared.context(context, tables.epoch)?, fences })
+    };
+    shared.call(build).await
+}
+
+pub async fn notify(
+    shared: &Arc<Shared>,
+    context: &RequestContext,
+    notifications: Vec<Notification>,
+) -> Result<(), ShardError> {
+    let build = |tables: &mut Tables<'_>| {
+        Ok(Call::Notify { context: shared.context(context, tables.epoch)?, notifications })
     };
     shared.call(build).await
 }

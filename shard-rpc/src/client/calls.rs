@@ -21,10 +21,12 @@ use cortex_shard_api::{
     descriptor::Fence,
     expiry::ExpiryStatus,
     ids::{NodeId, Term},
+    isolation::CopyVersion,
     moves::{
         ApplyMoving, HoldRanges, MovePosition, MovingRequest, MovingRows, RangeChecksum,
         TableRanges,
     },
+    notifications::{Notification, QueuePage, QueuePosition},
     replica::{
         ConfirmRequest, CopyStart, LogAnswer, LogRequest, Page, PageRequest, ReplicaStatus,
         StateChecksum, VoteRequest,

@@ -117,6 +117,11 @@ pub(super) struct Tables<'a> {
 }
 
 impl Numbers for Tables<'_> {
+    fn snapshot(&self, snapshot: SnapshotId) -> Result<SnapshotId, ShardError> {
+        remote_snapshot(snapshot, self.epoch)
+            .ok_or(ShardError::TransactionLost { shard: self.shard })
+    }
+
     /// The number of a descriptor, which is sent if the server does not have it.
     fn number(&mut self, table: &Arc<TableDescriptor>) -> Result<TableNumber, ShardError> {
         let address = Arc::as_ptr(table) as usize;

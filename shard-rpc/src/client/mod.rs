@@ -306,6 +306,10 @@ impl Shared {
                 Err(error) => return Err(error),
             });
         }
+        if let Some(base) = &mut context.base {
+            let lost = ShardError::TransactionLost { shard: self.endpoint.shard };
+            base.snapshot = connection::remote_snapshot(base.snapshot, epoch).ok_or(lost)?;
+        }
         Ok(context)
     }
 

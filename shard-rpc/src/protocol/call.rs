@@ -13,6 +13,7 @@ use cortex_shard_api::{
     copies::ChangesRequest,
     descriptor::Fence,
     moves::{MovePosition, MovedRow, MovingFrom},
+    notifications::Notification,
     vector::NearestSearch,
     version::Since,
 };
@@ -168,6 +169,11 @@ pub(crate) enum Call {
         tables: Vec<TableNumber>,
         call: ProgramCall,
     },
+    /// From version 13 on.
+    Notify {
+        context: RequestContext,
+        notifications: Vec<Notification>,
+    },
 }
 
 /// The effect of a request on its transaction.
@@ -199,6 +205,7 @@ impl Call {
             | Call::ChecksumRanges { context, .. }
             | Call::CheckDeferred { context, .. }
             | Call::RunProgram { context, .. }
+            | Call::Notify { context, .. }
             | Call::Nearest { context, .. } => Some(context),
             Call::RollbackTo { .. }
             | Call::Validate(_)
@@ -277,6 +284,7 @@ impl Call {
             | Call::VectorIndex { .. } => false,
             Call::Execute { .. }
             | Call::Fence { .. }
+            | Call::Notify { .. }
             | Call::BuildIndex { .. }
             | Call::RewriteTable { .. }
             | Call::ReadChanges(_)

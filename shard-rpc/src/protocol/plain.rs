@@ -4,9 +4,10 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use cortex_shard_api::{
-    LogIndex, MoveId, ShardError, ShardId, StorageId, TableDescriptor,
+    LogIndex, MoveId, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor,
     ids::{NodeId, Term},
     moves::{HoldRanges, TableRanges},
+    notifications::QueuePosition,
     replica::{ConfirmRequest, LogRequest, PageRequest, VoteRequest},
     shard_requests,
     statistics::SampleRequest,
@@ -21,6 +22,9 @@ use super::{
 /// Gives descriptors numbers that the other side knows.
 pub(crate) trait Numbers {
     fn number(&mut self, table: &Arc<TableDescriptor>) -> Result<TableNumber, ShardError>;
+
+    /// Returns the server's number of a snapshot.
+    fn snapshot(&self, snapshot: SnapshotId) -> Result<SnapshotId, ShardError>;
 }
 
 /// Finds them again.
@@ -60,6 +64,7 @@ travel_as_they_are!(
     LogRequest,
     MoveId,
     NodeId,
+    Option<QueuePosition>,
     PageRequest,
     SampleRequest,
     ShardId,
@@ -89,6 +94,18 @@ impl Argument for Arc<TableDescriptor> {
 
     fn receive(sent: TableNumber, descriptors: &dyn Descriptors) -> Result<Self, Wrong> {
         descriptors.descriptor(sent)
+    }
+}
+
+impl Argument for SnapshotId {
+    type Sent = SnapshotId;
+
+    fn send(self, numbers: &mut dyn Numbers) -> Result<SnapshotId, ShardError> {
+        numbers.snapshot(self)
+    }
+
+    fn receive(sent: SnapshotId, _descriptors: &dyn Descriptors) -> Result<Self, Wrong> {
+        Ok(sent)
     }
 }
 

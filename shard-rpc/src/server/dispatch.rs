@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use cortex_shard_api::{
-    LogIndex, MoveId, ShardError, ShardId, StorageId, TableDescriptor,
+    LogIndex, MoveId, ShardError, ShardId, SnapshotId, StorageId, TableDescriptor,
     client::{
         CheckDeferredRequest, Fragment, FragmentRequest, GetRequest, LockRowsRequest,
         ProgramRequest, RequestContext, ScanRowsRequest, ShardClient, WriteOutcome, WriteRequest,
@@ -11,6 +11,7 @@ use cortex_shard_api::{
     copies::ChangesRequest,
     ids::{NodeId, Term},
     moves::{ApplyMoving, HoldRanges, MovingFrom, MovingRequest, TableRanges},
+    notifications::QueuePosition,
     replica::{ConfirmRequest, LogRequest, PageRequest, VoteRequest},
     shard_requests,
     statistics::SampleRequest,
@@ -152,6 +153,7 @@ pub(super) fn work(
         Call::Commit(txn) => shard!(commit(txn)),
         Call::Rollback(txn) => shard!(rollback(txn)),
         Call::Fence { context, fences } => shard!(fence(&context, fences)),
+        Call::Notify { context, notifications } => shard!(notify(&context, notifications)),
         Call::BuildIndex { context, table, index } => {
             shard!(build_index(&context, table = tables.get(table)?, index))
         }

@@ -48,7 +48,8 @@ pub(super) fn start(
     let mut timeout = None;
     if let Some(context) = call.context() {
         timeout = context.timeout;
-        if context.snapshot.is_some_and(|snapshot| !session.has_snapshot(snapshot)) {
+        let mut snapshots = context.snapshot.into_iter().chain(context.base.map(|it| it.snapshot));
+        if snapshots.any(|snapshot| !session.has_snapshot(snapshot)) {
             return Err(lost_snapshot(shard));
         }
     }

@@ -45,6 +45,9 @@ fn context() -> RequestContext {
         check_settings: None,
         trace: None,
         process_id: 0,
+        base: None,
+        tracks_reads: false,
+        part: None,
         cancel: None,
     }
 }

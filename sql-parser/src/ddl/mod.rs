@@ -92,6 +92,12 @@ pub enum ConversionStep {
     Begin,
     /// Lets queries use the indexes that were filled under this epoch of the shard map.
     Finish { filled: Vec<cortex_shard_api::StorageId>, epoch: u64 },
+    /// Adds the hidden index of CREATE INDEX CONCURRENTLY.
+    BeginIndex(Box<CreateIndex>),
+    /// Creates the index from the hidden one that was filled under this epoch.
+    FinishIndex { index: Box<CreateIndex>, filled: cortex_shard_api::Oid, epoch: u64 },
+    /// Removes the hidden index.
+    AbandonIndex,
 }
 
 /// A statement that changes the catalog.

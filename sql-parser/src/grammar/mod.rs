@@ -14,6 +14,7 @@ mod query;
 
 mod search_cycle;
 
+mod merge;
 mod write;
 
 use sqlparser::{

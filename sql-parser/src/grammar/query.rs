@@ -396,26 +396,30 @@ fn fetch(parser: &mut Parser) -> Parsing<Fetch> {
 
 /// Reads locking clauses. `OF a, b` becomes one clause for each table.
 fn locks(parser: &mut Parser) -> Parsing<Vec<LockClause>> {
-    // Rows have two lock modes; PostgreSQL's other two take the next stronger mode.
-    const MODES: [(&str, LockType); 4] = [
-        ("update", LockType::Update),
-        ("no key update", LockType::Update),
-        ("share", LockType::Share),
-        ("key share", LockType::Share),
+    const MODES: [(&str, (LockType, bool)); 4] = [
+        ("update", (LockType::Update, false)),
+        ("no key update", (LockType::Update, true)),
+        ("share", (LockType::Share, false)),
+        ("key share", (LockType::Share, true)),
     ];
     let mut locks = Vec::new();
     if parser.eat("for read only") {
         return Ok(locks);
     }
     while parser.eat("for") {
-        let Some(lock_type) = parser.choose(&MODES) else { return parser.fail() };
+        let Some((lock_type, is_weak)) = parser.choose(&MODES) else { return parser.fail() };
         let tables = parser.list_after("of", Words::name)?;
         let nonblock =
             parser.choose(&[("nowait", NonBlock::Nowait), ("skip locked", NonBlock::SkipLocked)]);
+        let clause = |table| LockClause {
+            lock_type,
+            of: crate::marks::lock_target(is_weak, table),
+            nonblock,
+        };
         if tables.is_empty() {
-            locks.push(LockClause { lock_type, of: None, nonblock });
+            locks.push(clause(None));
         }
-        locks.extend(tables.into_iter().map(|it| LockClause { lock_type, of: Some(it), nonblock }));
+        locks.extend(tables.into_iter().map(|it| clause(Some(it))));
     }
     Ok(locks)
 }

@@ -34,6 +34,7 @@ pub(super) fn as_body(parser: &mut Parser) -> Parsing<Option<SetExpr>> {
     Ok(write(parser)?.map(|statement| match statement {
         Statement::Insert(_) => SetExpr::Insert(statement),
         Statement::Update(_) => SetExpr::Update(statement),
+        Statement::Merge(_) => SetExpr::Merge(statement),
         _ => SetExpr::Delete(statement),
     }))
 }
@@ -46,8 +47,7 @@ fn write(parser: &mut Parser) -> Parsing<Option<Statement>> {
     } else if parser.at("delete") {
         delete
     } else if parser.at("merge") {
-        let hint = "Use INSERT ... ON CONFLICT DO UPDATE.";
-        return Err(unsupported("MERGE is not supported", hint, parser.ahead(0)));
+        super::merge::merge
     } else {
         return Ok(None);
     };
@@ -64,10 +64,7 @@ fn insert(parser: &mut Parser) -> Parsing<Statement> {
         false => Vec::new(),
     };
     let (columns, subscripts): (Vec<_>, Vec<_>) = targets.into_iter().unzip();
-    let overriding = parser.choose(&[
-        ("overriding system value", Overriding::SystemValue),
-        ("overriding user value", Overriding::UserValue),
-    ]);
+    let overriding = overriding(parser);
     let has_source = overriding.is_some() || !parser.eat("default values");
     let source = has_source.then(|| query(parser)).transpose()?;
     let (conflict, index) = parser.after("on", conflict)?.unzip();
@@ -110,6 +107,13 @@ fn insert(parser: &mut Parser) -> Parsing<Statement> {
         index.attach(&mut insert);
     }
     Ok(Statement::Insert(insert))
+}
+
+pub(super) fn overriding(parser: &mut Parser) -> Option<Overriding> {
+    parser.choose(&[
+        ("overriding system value", Overriding::SystemValue),
+        ("overriding user value", Overriding::UserValue),
+    ])
 }
 
 /// Reads the column that a value is assigned to, and its subscripts.
@@ -170,7 +174,7 @@ fn index_key(parser: &mut Parser) -> Parsing<Expr> {
     Ok(key)
 }
 
-fn assignment(parser: &mut Parser) -> Parsing<Assignment> {
+pub(super) fn assignment(parser: &mut Parser) -> Parsing<Assignment> {
     let start = parser.ahead(0).clone();
     let (target, access_chain) = if parser.is(0, &Token::LParen) {
         let columns = parser.parenthesized(|parser| parser.list(target_column))?;
@@ -204,12 +208,8 @@ fn target(parser: &mut Parser) -> Parsing<TableWithJoins> {
 }
 
 fn condition(parser: &mut Parser) -> Parsing<Option<Expr>> {
-    if parser.at("where current of") {
-        return Err(unsupported(
-            "WHERE CURRENT OF is not supported",
-            "Name the row that the cursor is on by its primary key.",
-            parser.ahead(1),
-        ));
+    if parser.eat("where current of") {
+        return Ok(Some(marks::current_of_mark(&parser.ident()?)));
     }
     parser.after("where", Parser::parse_expr)
 }

@@ -47,8 +47,8 @@ impl Printer {
     }
 
     fn lock(&mut self, lock: &LockClause) -> &mut Self {
-        self.text(" FOR ").display(lock.lock_type);
-        self.list_clause(" OF ", lock.of.as_slice(), Self::name);
+        self.text(" ").text(crate::marks::lock_keywords(lock));
+        self.list_clause(" OF ", crate::marks::locked_table(lock).as_slice(), Self::name);
         self.list_clause(" ", lock.nonblock.as_slice(), |printer, wait| printer.display(wait))
     }
 
@@ -79,8 +79,9 @@ impl Printer {
                 .list(&values.rows, |it, row| it.text("(").exprs(&row.content).text(")")),
             SetExpr::Insert(statement)
             | SetExpr::Update(statement)
-            | SetExpr::Delete(statement) => self.statement(statement),
-            SetExpr::Merge(_) | SetExpr::Table(_) => self.display(body),
+            | SetExpr::Delete(statement)
+            | SetExpr::Merge(statement) => self.statement(statement),
+            SetExpr::Table(_) => self.display(body),
         }
     }
 
@@ -164,7 +165,7 @@ impl Printer {
         }
     }
 
-    fn factor(&mut self, factor: &TableFactor) -> &mut Self {
+    pub(super) fn factor(&mut self, factor: &TableFactor) -> &mut Self {
         const ORDINALITY: &str = " WITH ORDINALITY";
         match factor {
             TableFactor::Table { name, alias, args, with_ordinality, sample, .. } => {

@@ -77,6 +77,11 @@ impl Printer {
                 self.text("CLOSE ").or_all(name, |it, name| it.label(name))
             }
             Ast::Unlisten => self.text("UNLISTEN *"),
+            Ast::UnlistenChannel(channel) => self.text("UNLISTEN ").label(channel),
+            Ast::Listen(channel) => self.text("LISTEN ").label(channel),
+            Ast::Notify { channel, payload } => {
+                self.text("NOTIFY ").label(channel).text(", ").string(payload)
+            }
         }
     }
 

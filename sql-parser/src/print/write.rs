@@ -1,8 +1,9 @@
-//! Prints INSERT, UPDATE and DELETE.
+//! Prints INSERT, UPDATE, DELETE and MERGE.
 
 use sqlparser::ast::{
-    Assignment, AssignmentTarget, ConflictTarget, Delete, FromTable, Insert, OnConflict,
-    OnConflictAction, OnInsert, SelectItem, Statement, TableObject, Update, UpdateTableFromKind,
+    Assignment, AssignmentTarget, ConflictTarget, Delete, Expr, FromTable, Insert, Merge,
+    MergeAction, MergeClause, MergeClauseKind, MergeInsertKind, OnConflict, OnConflictAction,
+    OnInsert, SelectItem, Statement, TableObject, Update, UpdateTableFromKind,
 };
 
 use super::Printer;
@@ -18,6 +19,7 @@ impl Printer {
             Statement::Insert(insert) => self.insert(insert),
             Statement::Update(update) => self.update(update),
             Statement::Delete(delete) => self.delete(delete),
+            Statement::Merge(merge) => self.merge(merge),
             _ => self.display(statement),
         }
     }
@@ -36,11 +38,7 @@ impl Printer {
             self.text(if index == 0 { " (" } else { ", " }).name(column);
             self.separated(subscripts, "", Self::access);
         }
-        self.text_if(!insert.columns.is_empty(), ")").text(match Overriding::of(insert) {
-            None => " ",
-            Some(Overriding::SystemValue) => " OVERRIDING SYSTEM VALUE ",
-            Some(Overriding::UserValue) => " OVERRIDING USER VALUE ",
-        });
+        self.text_if(!insert.columns.is_empty(), ")").overriding(Overriding::of(insert));
         match &insert.source {
             Some(source) => self.query(source),
             None => self.text("DEFAULT VALUES"),
@@ -89,7 +87,7 @@ impl Printer {
         {
             self.text(" FROM ").list(from, Self::joined_table);
         }
-        self.clause(" WHERE ", update.selection.as_ref());
+        self.row_condition(update.selection.as_ref());
         self.order_by(" ", &update.order_by).clause(" LIMIT ", update.limit.as_ref());
         self.returning(update.returning.as_deref())
     }
@@ -110,9 +108,52 @@ impl Printer {
         self.text("DELETE FROM ").list(from, Self::joined_table);
         let using = delete.using.as_deref().unwrap_or_default();
         self.list_clause(" USING ", using, Self::joined_table);
-        self.clause(" WHERE ", delete.selection.as_ref());
+        self.row_condition(delete.selection.as_ref());
         self.order_by(" ", &delete.order_by).clause(" LIMIT ", delete.limit.as_ref());
         self.returning(delete.returning.as_deref())
+    }
+
+    fn overriding(&mut self, clause: Option<Overriding>) -> &mut Self {
+        self.text(match clause {
+            None => " ",
+            Some(Overriding::SystemValue) => " OVERRIDING SYSTEM VALUE ",
+            Some(Overriding::UserValue) => " OVERRIDING USER VALUE ",
+        })
+    }
+
+    fn row_condition(&mut self, condition: Option<&Expr>) -> &mut Self {
+        match condition.and_then(marks::current_of) {
+            Some(cursor) => self.text(" WHERE CURRENT OF ").ident(cursor),
+            None => self.clause(" WHERE ", condition),
+        }
+    }
+
+    fn merge(&mut self, merge: &Merge) -> &mut Self {
+        self.text("MERGE INTO ").factor(&merge.table).text(" USING ").factor(&merge.source);
+        self.text(" ON ").expr(&merge.on).separated(&merge.clauses, "", Self::merge_clause)
+    }
+
+    fn merge_clause(&mut self, clause: &MergeClause) -> &mut Self {
+        self.text(" WHEN ").text_if(clause.clause_kind != MergeClauseKind::Matched, "NOT ");
+        self.text("MATCHED").clause(" AND ", clause.predicate.as_ref()).text(" THEN ");
+        let insert = match &clause.action {
+            MergeAction::Update(update) if update.assignments.is_empty() => {
+                return self.text("DO NOTHING");
+            }
+            MergeAction::Update(update) => {
+                return self.text("UPDATE SET ").list(&update.assignments, Self::assignment);
+            }
+            MergeAction::Delete { .. } => return self.text("DELETE"),
+            MergeAction::Insert(insert) => insert,
+        };
+        self.text("INSERT").list_clause(" (", &insert.columns, Self::name);
+        self.text_if(!insert.columns.is_empty(), ")").overriding(Overriding::of_merge(insert));
+        match &insert.kind {
+            MergeInsertKind::Values(values) => self
+                .text("VALUES ")
+                .list(&values.rows, |it, row| it.text("(").exprs(&row.content).text(")")),
+            MergeInsertKind::Row => self.text("DEFAULT VALUES"),
+        }
     }
 
     fn returning(&mut self, items: Option<&[SelectItem]>) -> &mut Self {

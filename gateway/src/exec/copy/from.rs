@@ -83,6 +83,8 @@ pub(super) async fn copy_from(
         returning: false,
         joined: 0,
         autocommit: false,
+        outbox: session.functions.outbox.clone(),
+        parts: None,
     };
     let width = table.descriptor.columns.len();
     let defaults = (0..width).filter(|position| !positions.contains(position));

@@ -36,7 +36,7 @@ use crate::{
         retry::schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of},
         session::{Session, functions::SessionHandle},
         transaction::snapshots::schema_changed,
-        write::run_write,
+        write::{parts::run_parts, run_write},
     },
     parse,
     statement::{CopyShape, CopyStream, Execution, RowSource},
@@ -149,6 +149,9 @@ async fn run_copied_once(
         Plan::Query(query) => run_select(session, &query, &[], &[]).await,
         Plan::Write(write) if write.bound.result_columns().is_some() => {
             run_write(session, &write, &[], Arc::from(Vec::new()), autocommit).await
+        }
+        Plan::Parts(plan) if plan.columns().is_some() => {
+            run_parts(session, &plan, &[], Arc::from(Vec::new())).await
         }
         _ => Err(PgError::new(
             SqlState::FEATURE_NOT_SUPPORTED,

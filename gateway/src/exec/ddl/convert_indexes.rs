@@ -80,7 +80,10 @@ async fn conversion_step(
     Ok(())
 }
 
-async fn fill_indexes(session: &mut Session, table: &Arc<TableDescriptor>) -> Result<(), PgError> {
+pub(super) async fn fill_indexes(
+    session: &mut Session,
+    table: &Arc<TableDescriptor>,
+) -> Result<(), PgError> {
     let filler = Filler { table, base: session.request_base() };
     for shard in table.written_shards() {
         filler.fill_shard(&*session.gateway.shards.get(shard)?).await?;

@@ -12,6 +12,8 @@ pub(crate) mod analyze;
 
 pub(crate) mod keyspaces;
 
+pub(crate) mod online_index;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
@@ -103,6 +105,12 @@ async fn run_ddl(
     if let DdlCommand::Database(change) = command {
         change_databases(session, change, command.tag()).await?;
         return Ok(Execution::command(command.tag()));
+    }
+    if let DdlCommand::CreateIndex(index) = command
+        && online_index::is_online(session, index)
+        && let Some(done) = Box::pin(online_index::create_online(session, index)).await?
+    {
+        return Ok(done);
     }
     let completed = match with_query_columns(session, command, sql)? {
         Some(completed) => Some(completed),

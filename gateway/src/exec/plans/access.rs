@@ -30,9 +30,10 @@ impl Access {
             return Err(denial.clone());
         }
         // A snapshot transaction keeps its catalog version, but must not keep a revoked privilege.
-        if let Some(snapshot) = session.snapshot() {
+        // After a schema change, it binds against the newest catalog.
+        if let Some(snapshot) = session.snapshot().filter(|_| session.ddl.is_none()) {
             let newest = session.gateway.catalog_of(session.database);
-            self.requirements.check(&newest)?;
+            self.requirements.check(&session.temporary.over(newest.clone()))?;
             if !self.requirements.has_same_policies(&snapshot.catalog, &newest) {
                 return Err(PgError::schema_changed(
                     "The row-level security policies of a table have changed.",

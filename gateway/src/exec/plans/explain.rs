@@ -44,7 +44,10 @@ use crate::{
         },
         row_executor::explain::explain_row_plan,
         session::Session,
-        write::run_write,
+        write::{
+            parts::{PartPlan, PartsPlan, run_parts},
+            run_write,
+        },
     },
     parse::{Ast, ExplainFormat, ExplainOptions},
     statement::{Execution, RowSource, RowsTag},
@@ -90,7 +93,7 @@ pub(crate) fn run_explain<'a>(
         let shows_costs = options.costs != Some(false);
         let tables = match inner.plan.query().filter(|_| shows_costs) {
             Some(query) => explained_statistics(session, inner, query.tables_read()).await,
-            None if shows_costs && matches!(*inner.plan, Plan::FastSearch(_)) => {
+            None if shows_costs && matches!(*inner.plan, Plan::FastSearch(_) | Plan::Parts(_)) => {
                 explained_statistics(session, inner, &inner.plan.tables_read()).await
             }
             None => Statistics::new(),
@@ -121,6 +124,10 @@ pub(crate) fn run_explain<'a>(
                 let plan = explain_write(session, write, inner, &parameters, &tables).await?;
                 ExplainedPlan { plan, planning: begun.elapsed(), execution: None }
             }
+            Plan::Parts(plan) => {
+                let plan = explain_parts(session, plan, inner, &parameters, &tables).await?;
+                ExplainedPlan { plan, planning: begun.elapsed(), execution: None }
+            }
             Plan::Ddl(_)
             | Plan::Use(_)
             | Plan::Administration(_)
@@ -129,7 +136,7 @@ pub(crate) fn run_explain<'a>(
             | Plan::Explain(_) => {
                 return Err(PgError::new(
                     SqlState::SYNTAX_ERROR,
-                    "EXPLAIN takes SELECT, INSERT, UPDATE or DELETE",
+                    "EXPLAIN takes SELECT, INSERT, UPDATE, DELETE or MERGE",
                 ));
             }
         };
@@ -140,6 +147,9 @@ pub(crate) fn run_explain<'a>(
                 Plan::FastSelect(fast) => drop(run_fast_select(session, fast, &parameters).await?),
                 Plan::Write(write) => {
                     drop(run_write(session, write, &inner.parameters, parameters, false).await?);
+                }
+                Plan::Parts(plan) => {
+                    drop(run_parts(session, plan, &inner.parameters, parameters).await?)
                 }
                 Plan::Query(_)
                 | Plan::FastSearch(_)
@@ -279,6 +289,28 @@ fn explain_key(
     Ok(explain::explain_fast(operation, table, &route, filter))
 }
 
+/// Explains the parts of a statement in the order in which they run.
+async fn explain_parts(
+    session: &mut Session,
+    plan: &PartsPlan,
+    inner: &PreparedPlan,
+    parameters: &[Datum],
+    tables: &Statistics,
+) -> Result<Explain, PgError> {
+    let mut parts = Vec::new();
+    for part in &plan.parts {
+        parts.push(match part {
+            PartPlan::Write(write) => {
+                explain_write(session, write, inner, parameters, tables).await?
+            }
+            PartPlan::Query(query) => {
+                explain_query(session, query, inner, parameters, false, tables).await?.plan
+            }
+        });
+    }
+    Ok(Explain::in_order(parts))
+}
+
 async fn explain_write(
     session: &mut Session,
     write: &WritePlan,
@@ -310,6 +342,7 @@ async fn explain_write(
         },
         BoundWrite::Update(_) => "Update",
         BoundWrite::Delete(_) => "Delete",
+        BoundWrite::Merge(_) => "Merge",
     };
     let shown = explain_query(session, write.read()?, inner, parameters, false, tables).await?;
     Ok(shown.plan.below(stage, name))

@@ -27,9 +27,10 @@ use crate::{
     exec::{
         administration::AdministrationPlan,
         row_executor::{CostedPlans, compiled::Compiled},
+        write::parts::{PartPlan, PartsPlan},
     },
     monitoring::statements::Entry,
-    parse::{Ast, DiscardTarget, Parsed, TransactionStatement},
+    parse::{Ast, CopyDirection, DiscardTarget, Parsed, TransactionStatement},
     statement::Prepared,
 };
 
@@ -41,6 +42,8 @@ pub(crate) enum Plan {
     FastSearch(Box<SearchPlan>),
     Query(Box<QueryPlan>),
     Write(WritePlan),
+    /// MERGE, or a statement with writes in WITH.
+    Parts(PartsPlan),
     /// The schema changes of one statement.
     Ddl(Vec<DdlCommand>),
     /// USE: sets the session's keyspace.
@@ -96,6 +99,15 @@ impl QueryPlan {
     /// Returns a copy of the query with another logical plan.
     pub fn with_plan(&self, plan: LogicalPlan) -> QueryPlan {
         QueryPlan::new(BoundQuery { plan, ..self.bound.clone() })
+    }
+
+    /// Returns a copy of a locking query whose batches keep the identity columns after `columns`.
+    pub fn with_identities(&self) -> QueryPlan {
+        let mut query = QueryPlan::new(BoundQuery { shape: None, ..self.bound.clone() });
+        let hidden =
+            OutputColumn { name: String::new(), ty: SqlType::Bytea.into(), source: (0, 0) };
+        query.bound.columns.resize(query.bound.plan.schema().fields().len(), hidden);
+        query
     }
 
     pub fn locks_rows(&self) -> bool {
@@ -169,6 +181,8 @@ pub(crate) struct WritePlan {
     read: Option<Box<QueryPlan>>,
     /// The statement's name in its command tag and in messages.
     pub verb: &'static str,
+    /// The cursor of WHERE CURRENT OF.
+    pub cursor: Option<String>,
 }
 
 impl WritePlan {
@@ -176,10 +190,11 @@ impl WritePlan {
         let read = bound.query().cloned().map(|query| Box::new(QueryPlan::new(query)));
         let verb = match bound {
             BoundWrite::Insert(_) => "INSERT",
+            BoundWrite::Merge(_) => "MERGE",
             BoundWrite::Update(_) | BoundWrite::UpdateByKey(_) => "UPDATE",
             BoundWrite::Delete(_) | BoundWrite::DeleteByKey(_) => "DELETE",
         };
-        WritePlan { bound, read, verb }
+        WritePlan { bound, read, verb, cursor: None }
     }
 
     /// Whether its query has FOR UPDATE or FOR SHARE.
@@ -220,7 +235,8 @@ impl Plan {
             | Plan::FastSelect(_)
             | Plan::FastSearch(_)
             | Plan::Query(_)
-            | Plan::Write(_) => true,
+            | Plan::Write(_)
+            | Plan::Parts(_) => true,
             Plan::Explain(inner) => inner.plan.can_run_again(),
             _ => false,
         }
@@ -233,6 +249,13 @@ impl Plan {
             Plan::FastSelect(fast) => [fast.table.descriptor.oid].into(),
             Plan::FastSearch(search) => [search.fast.table.descriptor.oid].into(),
             Plan::Explain(inner) => inner.plan.tables_read(),
+            Plan::Parts(plan) => plan
+                .parts
+                .iter()
+                .filter_map(PartPlan::query)
+                .flat_map(QueryPlan::tables_read)
+                .copied()
+                .collect(),
             _ => BTreeSet::new(),
         }
     }
@@ -278,9 +301,20 @@ impl PreparedPlan {
             | Plan::FastSearch(_)
             | Plan::Query(_)
             | Plan::Write(_)
+            | Plan::Parts(_)
             | Plan::Ddl(_)
             | Plan::Use(_)
             | Plan::Declare(_) => true,
+        }
+    }
+
+    /// True for INSERT, UPDATE, DELETE, MERGE and COPY FROM.
+    pub fn writes_rows(&self) -> bool {
+        match (&*self.plan, &*self.parsed.ast) {
+            (Plan::Write(_) | Plan::Parts(_), _) => true,
+            (Plan::Explain(inner), _) => matches!(*inner.plan, Plan::Write(_) | Plan::Parts(_)),
+            (_, Ast::Copy(copy)) => copy.direction != CopyDirection::ToStdout,
+            _ => false,
         }
     }
 

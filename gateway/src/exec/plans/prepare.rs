@@ -7,9 +7,11 @@ use std::sync::Arc;
 use cortex_limits::guard;
 use cortex_planner::{
     PlanError, PlanErrorKind,
+    bind::write::BoundWrite,
     bind::{Binder, OutputColumn, security::Principal, write::is_write},
     catalog::Namespace,
     cortexql::{self, Context, Lowered},
+    query::parts::{BoundPart, BoundParts, has_writes_in_with},
 };
 use cortex_shard_api::{SqlType, TypeMod};
 use cortex_sql_parser::database_names::{may_name_database, take_database_names};
@@ -28,6 +30,7 @@ use crate::{
         read::cursor::{check_declared, missing},
         session::Session,
         settings::{RowExecutor, Settings},
+        write::parts::PartsPlan,
     },
     parse::{Ast, Parsed},
     statement::Prepared,
@@ -159,11 +162,21 @@ fn bind_sql(
     binder.allows_views = session.settings.allows_views();
     binder.records_shapes = session.settings.row_executor() != RowExecutor::Off;
     let plan = match statement {
+        Statement::Query(query) if has_writes_in_with(query) => {
+            let parts = binder.bind_writes_in_with(query)?;
+            if binder.take_cursor().is_some() {
+                return Err(PgError::unsupported(
+                    "WHERE CURRENT OF is not supported together with writes in WITH",
+                    "Run the writes as separate statements.",
+                ));
+            }
+            Plan::Parts(PartsPlan::new(parts))
+        }
         Statement::Query(query) if let Some(call) = Call::find(query) => {
             Plan::Administration(Box::new(AdministrationPlan::bind(call, &mut binder)?))
         }
         Statement::Query(query) if is_write(query) => {
-            Plan::Write(WritePlan::new(binder.bind_with_write(query, fast_path)?))
+            write_plan(binder.bind_with_write(query, fast_path)?, &mut binder)
         }
         Statement::Query(query) => {
             let fast = if fast_path {
@@ -176,15 +189,16 @@ fn bind_sql(
                 None => Plan::Query(Box::new(QueryPlan::new(binder.bind_query(query)?))),
             }
         }
-        Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) => {
-            Plan::Write(WritePlan::new(binder.bind_write(statement, fast_path)?))
-        }
+        Statement::Insert(_)
+        | Statement::Update(_)
+        | Statement::Delete(_)
+        | Statement::Merge(_) => write_plan(binder.bind_write(statement, fast_path)?, &mut binder),
         other => {
             let words: Vec<String> =
                 other.to_string().split_whitespace().take(2).map(str::to_uppercase).collect();
             return Err(PlanError::unsupported(
                 format!("{} is not supported", words.join(" ")),
-                "Rows are read and written by SELECT, INSERT, UPDATE, DELETE and COPY.",
+                "Rows are read and written by SELECT, INSERT, UPDATE, DELETE, MERGE and COPY.",
             )
             .into());
         }
@@ -194,6 +208,16 @@ fn bind_sql(
         binder.parameter_types(),
         Access::new(binder.take_requirements(), &namespace.catalog),
     ))
+}
+
+fn write_plan(write: BoundWrite, binder: &mut Binder<'_>) -> Plan {
+    if let BoundWrite::Merge(_) = write {
+        let parts = vec![BoundPart::Write(Box::new(write))];
+        return Plan::Parts(PartsPlan::new(BoundParts { parts, main: 0 }));
+    }
+    let mut plan = WritePlan::new(write);
+    plan.cursor = binder.take_cursor();
+    Plan::Write(plan)
 }
 
 /// Lowers a CortexQL statement to SQL and binds the result.
@@ -231,8 +255,16 @@ fn bind_declared(
     };
     let parsed = Parsed { sql: query.sql.clone(), offset: 0, ast: Arc::new(query.ast.clone()) };
     let prepared = bind(session, &parsed, parameters)?;
-    check_declared(*options, PreparedPlan::of(&prepared)?)?;
-    Ok(Arc::new(prepared))
+    let plan = PreparedPlan::of(&prepared)?;
+    check_declared(*options, plan)?;
+    let Some(query) = plan.plan.query().filter(|query| !query.bound.locking.is_empty()) else {
+        return Ok(Arc::new(prepared));
+    };
+    let plan = PreparedPlan {
+        plan: Arc::new(Plan::Query(Box::new(query.with_identities()))),
+        ..plan.clone()
+    };
+    Ok(Arc::new(Prepared { plan: Arc::new(plan), ..prepared }))
 }
 
 /// Binds the query of COPY (query) TO.
@@ -276,6 +308,7 @@ fn columns(session: &Session, plan: &PreparedPlan) -> Result<Option<Arc<[OutputC
         Plan::FastSearch(search) => Some(search.fast.columns.clone()),
         Plan::Query(query) => Some(query.columns.clone()),
         Plan::Write(write) => write.bound.result_columns().cloned(),
+        Plan::Parts(plan) => plan.columns(),
         Plan::Administration(plan) => Some(plan.query.columns.clone()),
         Plan::Ddl(_) | Plan::Use(_) | Plan::Declare(_) => None,
         Plan::Explain(_) => match &*plan.parsed.ast {

@@ -201,7 +201,10 @@ fn computed_for_rows(plan: &Plan) -> Vec<&ScalarExpr> {
                 update.predicate.iter().chain(assigned).collect()
             }
             BoundWrite::DeleteByKey(delete) => delete.predicate.iter().collect(),
-            BoundWrite::Insert(_) | BoundWrite::Update(_) | BoundWrite::Delete(_) => Vec::new(),
+            BoundWrite::Merge(_)
+            | BoundWrite::Insert(_)
+            | BoundWrite::Update(_)
+            | BoundWrite::Delete(_) => Vec::new(),
         },
         _ => Vec::new(),
     }

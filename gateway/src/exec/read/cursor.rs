@@ -4,7 +4,10 @@
 
 use std::sync::Arc;
 
-use cortex_planner::query::LockStrength;
+use arrow::{array::AsArray, record_batch::RecordBatch};
+use cortex_planner::query::{LockStrength, Locking};
+use cortex_shard_api::client::Key;
+use futures::{TryStreamExt, stream};
 
 use crate::{
     cursor::{Cursor, KeptRows, Scroll},
@@ -15,7 +18,7 @@ use crate::{
     },
     names::{Lifetime, Portal, PortalState},
     parse::{Ast, CursorOptions, FetchDirection, Parsed},
-    statement::{Execution, Prepared, RowsTag},
+    statement::{Execution, Prepared, RowSource, RowsTag},
     wire::message::Formats,
 };
 
@@ -52,6 +55,11 @@ pub(crate) async fn open_cursor(
         None => Scroll::WhileSmall,
     };
     let mut cursor = opened(name, execution)?.scrolling(scroll);
+    if let Some(query) =
+        PreparedPlan::of(query)?.plan.query().filter(|it| !it.bound.locking.is_empty())
+    {
+        keep_locked_keys(&mut cursor, &query.bound.locking).await?;
+    }
     if options.hold && !session.in_block() {
         // Materialize now, because the commit at Sync cannot be cancelled.
         cursor.hold().await?;
@@ -64,6 +72,27 @@ pub(crate) async fn open_cursor(
     }
     session.names().open_portal(name, portal)?;
     Ok(Execution::command("DECLARE CURSOR"))
+}
+
+/// Moves the row keys out of the batches of `QueryPlan::with_identities`, for WHERE CURRENT OF.
+async fn keep_locked_keys(cursor: &mut Cursor, locking: &[Locking]) -> Result<(), PgError> {
+    let RowSource::Batches(batches) = &mut cursor.source else {
+        return Err(PgError::internal("a locking cursor without batches"));
+    };
+    let batches: Vec<RecordBatch> = batches.try_collect().await?;
+    for locked in locking {
+        let keys = batches
+            .iter()
+            .filter_map(|batch| batch.column(locked.key_column).as_binary_opt::<i32>());
+        let keys = keys.flatten().map(|key| key.map(Key::copy_from_slice));
+        cursor.locked_keys.push((locked.table.descriptor.oid, keys.collect()));
+    }
+    let shown: Vec<usize> = (0..cursor.columns.len()).collect();
+    let project = move |batch: RecordBatch| {
+        batch.project(&shown).map_err(|error| PgError::internal(error.to_string()))
+    };
+    cursor.source = RowSource::Batches(Box::pin(stream::iter(batches.into_iter().map(project))));
+    Ok(())
 }
 
 /// Materializes the remaining rows of cursors WITH HOLD before the transaction commits.
@@ -133,7 +162,12 @@ pub(crate) fn check_declared(options: CursorOptions, query: &PreparedPlan) -> Re
         | Plan::FastSearch(_)
         | Plan::Query(_)
         | Plan::Administration(_) => Ok(()),
-        Plan::Write(_)
+        Plan::Parts(plan) if plan.columns().is_some() => Err(PgError::unsupported(
+            "DECLARE CURSOR must not contain data-modifying statements in WITH",
+            "Run the statement without a cursor.",
+        )),
+        Plan::Parts(_)
+        | Plan::Write(_)
         | Plan::Ddl(_)
         | Plan::Use(_)
         | Plan::Utility
@@ -145,10 +179,7 @@ pub(crate) fn check_declared(options: CursorOptions, query: &PreparedPlan) -> Re
 /// Rejects options that conflict with row locks. Locked rows are read once, while their transaction
 /// is open.
 fn check_locking(options: CursorOptions, strength: LockStrength) -> Result<(), PgError> {
-    let clause = match strength {
-        LockStrength::Update => "FOR UPDATE",
-        LockStrength::Share => "FOR SHARE",
-    };
+    let clause = strength.clause();
     let unsupported = SqlState::FEATURE_NOT_SUPPORTED;
     let (code, message, detail) = if options.hold {
         let message = format!("DECLARE CURSOR WITH HOLD ... {clause} is not supported");

@@ -21,7 +21,7 @@ use cortex_planner::{
 };
 use cortex_shard_api::{
     Datum, LogIndex, ShardId, SqlType, TableDescriptor,
-    client::{Key, LockRowsRequest, LockedRow, RowLock, WaitPolicy},
+    client::{Key, LockRowsRequest, LockedRow, WaitPolicy},
     key,
 };
 use datafusion::{
@@ -267,19 +267,21 @@ pub(crate) async fn lock_rows(
         context: session.scope().write_context(shard)?,
         table: Arc::clone(table),
         rows,
-        lock: match strength {
-            LockStrength::Update => RowLock::Update,
-            LockStrength::Share => RowLock::Share,
-        },
+        lock: strength.into(),
         wait: match wait {
             LockWait::Wait => WaitPolicy::Wait,
             LockWait::Nowait => WaitPolicy::NoWait,
             LockWait::SkipLocked => WaitPolicy::SkipLocked,
         },
     };
-    let context = request.context.clone();
+    let (context, wait) = (request.context.clone(), request.wait);
     let locked = session.gateway.shards.get(shard)?.lock_rows(request).await;
-    locked.map_err(|error| lock_error(&session.settings, shard, &context, error))
+    let mut locked =
+        locked.map_err(|error| lock_error(&session.settings, shard, &context, error))?;
+    if let Some(parts) = &session.parts {
+        parts.check_locked(&mut locked, wait)?;
+    }
+    Ok(locked)
 }
 
 impl LimitAndOffset {

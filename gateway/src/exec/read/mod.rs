@@ -6,6 +6,8 @@ pub(crate) mod fast_search;
 
 pub(crate) mod query;
 
+mod one_shard;
+
 pub(crate) mod partial;
 
 pub(crate) mod locking;

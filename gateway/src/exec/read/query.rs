@@ -106,6 +106,14 @@ impl QueryRun {
         Ok(QueryRun { context, state, runtime, queries, counters, stop, monitor })
     }
 
+    /// Lets the query read the results of its statement's earlier parts.
+    pub fn with_parts_of(self, session: &Session) -> QueryRun {
+        if let Some(parts) = &session.parts {
+            self.context.part_rows.get_or_init(|| parts.rows.clone());
+        }
+        self
+    }
+
     /// Runs a physical plan up to its first rows. A schema change or a shard without a leader is
     /// reported before anything is sent, so that the statement can be retried. Other errors appear
     /// in order in the stream.
@@ -200,13 +208,15 @@ pub(crate) fn query_run_without(
 ) -> Result<QueryRun, PgError> {
     let eval = Arc::new(session.eval_context());
     let shards = (session.readers().clone(), left_out);
-    QueryRun::new(&session.gateway, &session.settings, eval, base, copy_use(session), shards)
+    let run =
+        QueryRun::new(&session.gateway, &session.settings, eval, base, copy_use(session), shards)?;
+    Ok(run.with_parts_of(session))
 }
 
 pub(crate) fn reads_primary_only(session: &Session) -> bool {
     let wrote = session.transaction.as_ref().is_some_and(|it| !it.references().is_empty());
     // In a snapshot, copies on other shards may lag the primary copy.
-    wrote || session.ddl.is_some() || session.snapshot().is_some()
+    wrote || session.ddl.is_some() || session.snapshot().is_some() || session.parts.is_some()
 }
 
 /// Chooses the copies to read. A transaction sees its own changes of reference tables only on

@@ -17,10 +17,12 @@ use std::{
 use cortex_shard_api::{Datum, LogIndex, ShardId, client::Row};
 use futures::future::join_all;
 
+use super::one_shard::OneShard;
 use crate::{
     cluster::{
         Shards,
         followers::{Position, Wanted},
+        observed_reads::{ReadObserver, observed},
         quorum_reads,
     },
     error::{PgError, SqlState},
@@ -39,7 +41,23 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// Chooses the replicas to read from, before the statement runs.
 pub(crate) async fn choose_readers(session: &mut Session, plan: &Plan, ast: &Ast) {
-    session.readers = session.snapshot().map(|snapshot| snapshot.shards.clone());
+    (session.observed, session.parts) = (None, None);
+    choose_replicas(session, plan, ast).await;
+    let footprint = session.transaction.as_ref().and_then(|it| it.footprint.clone());
+    if let Some(footprint) = footprint {
+        observe(session, footprint);
+    }
+    if session.settings.reads_one_shard() {
+        observe(session, Arc::<OneShard>::default());
+    }
+}
+
+fn observe(session: &mut Session, observer: Arc<dyn ReadObserver>) {
+    session.observed = Some(observed(session.readers(), &observer));
+}
+
+async fn choose_replicas(session: &mut Session, plan: &Plan, ast: &Ast) {
+    session.readers = session.snapshot().map(|snapshot| snapshot.held.shards.clone());
     if session.readers.is_some() {
         return;
     }
@@ -129,7 +147,9 @@ fn only_reads(plan: &Plan, ast: &Ast) -> bool {
         Plan::Utility => {
             matches!(ast, Ast::Copy(copy) if copy.direction == CopyDirection::ToStdout)
         }
-        Plan::Write(_) | Plan::Ddl(_) | Plan::Use(_) | Plan::Administration(_) => false,
+        Plan::Write(_) | Plan::Parts(_) | Plan::Ddl(_) | Plan::Use(_) | Plan::Administration(_) => {
+            false
+        }
     }
 }
 

@@ -143,13 +143,15 @@ pub(crate) fn tables_of(session: &Session, plan: &Plan) -> BTreeSet<Oid> {
 /// Returns the tables whose schema changes a statement waits for: the tables that it writes or
 /// locks, and those that it reads for foreign keys.
 pub(crate) fn tables_to_await(session: &Session, plan: &Plan) -> Vec<Oid> {
+    let written = |write: &crate::exec::plans::plan::WritePlan| -> Vec<Oid> {
+        let table = write.bound.table();
+        let related = related(&session.catalog(), table);
+        let related = related.iter().map(|table| table.oid);
+        std::iter::once(table.descriptor.oid).chain(related).collect()
+    };
     match plan {
-        Plan::Write(write) => {
-            let table = write.bound.table();
-            let related = related(&session.catalog(), table);
-            let related = related.iter().map(|table| table.oid);
-            std::iter::once(table.descriptor.oid).chain(related).collect()
-        }
+        Plan::Write(write) => written(write),
+        Plan::Parts(plan) => plan.writes().flat_map(written).collect(),
         Plan::Query(query) => query.tables_locked().collect(),
         Plan::FastSelect(fast) => vec![fast.table.descriptor.oid],
         Plan::FastSearch(search) => vec![search.fast.table.descriptor.oid],

@@ -48,6 +48,7 @@ impl SessionHandle {
         let gateway = &self.gateway;
         Some(match name {
             "cortex_catalog_xmin" => Ok(Datum::Oid(gateway.catalog_txn().0 as u32)),
+            "cortex_current_of" => self.current_of(args),
             "pg_export_snapshot" => self.export_snapshot(),
             "current_query" => Ok(Datum::Text(self.running().query().into())),
             "txid_current" => Ok(shown(self.running().transaction(|| gateway.next_txn()))),

@@ -23,7 +23,10 @@ use crate::{
     catalog::{ActivityRow, SessionInfo, SettingRow, SystemCatalog, statistics::StatisticsCache},
     cluster::{advisory_client::session::SessionLocks, catalog::CatalogStore, clock::ANSWER_WAIT},
     error::{PgError, SqlState},
-    exec::{settings::Settings, transaction::exported::Snapshot},
+    exec::{
+        notifications::outbox::Outbox, settings::Settings, transaction::exported::Snapshot,
+        write::current_of::CurrentRow,
+    },
     monitoring::Monitoring,
     names::Names,
     statement::{CommitShield, Notice},
@@ -35,8 +38,10 @@ use crate::{
 pub(crate) struct SessionHandle {
     pub(crate) gateway: Arc<Gateway>,
     user: String,
-    database: Oid,
+    pub(crate) database: Oid,
     pub(crate) process_id: i32,
+    pub outbox: Arc<Outbox>,
+    pub current_row: Mutex<Option<CurrentRow>>,
     pub names: Arc<Names>,
     running: Mutex<Running>,
     state: Mutex<State>,
@@ -88,6 +93,8 @@ impl SessionHandle {
             database,
             process_id,
             names: Arc::default(),
+            outbox: Arc::default(),
+            current_row: Mutex::default(),
             running: Mutex::default(),
             state: Mutex::new(state),
             advisory,
@@ -378,6 +385,6 @@ impl SessionInfo for SessionHandle {
 
     fn call_other(&self, signature: &str, args: &[Datum]) -> Option<Result<Datum, ValueError>> {
         let name = signature.split('(').next().unwrap_or(signature);
-        self.about_backends(name, args)
+        self.about_backends(name, args).or_else(|| self.about_notifications(name, args))
     }
 }

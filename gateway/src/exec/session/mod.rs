@@ -84,6 +84,14 @@ pub(crate) struct Session {
     pub(super) unconfirmed: Vec<Unconfirmed>,
     /// The replicas that the running statement reads from, if not the shards' leaders.
     pub(super) readers: Option<Shards>,
+    /// The clients for the running statement's reads, if a rule observes them. They wrap `readers`.
+    pub(super) observed: Option<Shards>,
+    /// Set while a statement of several parts runs.
+    pub(super) parts: Option<Arc<super::write::parts::Parts>>,
+    /// The table on which CREATE INDEX CONCURRENTLY has a hidden index.
+    pub(super) unfinished_index: Option<cortex_planner::bind::ddl::QualifiedName>,
+    /// Set while the session listens on any channel.
+    pub(super) subscription: Option<super::notifications::hub::Subscription>,
     /// The minimum log position that reads must see on each shard, from any replica.
     pub(super) at_least: Position,
     /// The slot in which a running COPY FROM returns the transaction.
@@ -135,6 +143,10 @@ impl Session {
             statement_micros: now,
             unconfirmed: Vec::new(),
             readers: None,
+            observed: None,
+            parts: None,
+            unfinished_index: None,
+            subscription: None,
             at_least: Position::new(),
             lent: None,
         }
@@ -326,9 +338,11 @@ impl Session {
     /// Fails with 25006 in a read-only transaction.
     pub fn refuse_in_read_only(&self, statement: &str) -> Result<(), PgError> {
         if !self.settings.modes().read_only {
-            return Ok(());
+            return match self.snapshot() {
+   Some(snapshot) if !snapshot.allows_writes => Err(PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, format!("cannot run {statement} above READ COMMITTED until the whole cluster is upgraded")).with_hint("Upgrade the processes that cortex.nodes lists with the earlier release.")),
+   Some(_) | None => Ok(()),
+ };
         }
-        self.settings.check_writes()?;
         Err(PgError::new(
             SqlState::READ_ONLY_SQL_TRANSACTION,
             format!("cannot execute {statement} in a read-only transaction"),
@@ -345,7 +359,8 @@ impl Session {
 
     /// Clients of the shards that the running statement reads from.
     pub fn readers(&self) -> &Shards {
-        self.readers.as_ref().unwrap_or(&self.gateway.shards)
+        let pinned = self.parts.as_ref().map(|parts| &parts.reads.shards);
+        pinned.or(self.observed.as_ref()).or(self.readers.as_ref()).unwrap_or(&self.gateway.shards)
     }
 
     /// Whether later statements share the transaction: after BEGIN, or in a simple query with

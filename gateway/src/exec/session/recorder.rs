@@ -135,6 +135,7 @@ fn kind_of(plan: &Plan) -> StatementKind {
         Plan::Write(write) if write.verb == "INSERT" => StatementKind::Insert,
         Plan::Write(write) if write.verb == "UPDATE" => StatementKind::Update,
         Plan::Write(_) => StatementKind::Delete,
+        Plan::Parts(_) => StatementKind::Update,
         Plan::Ddl(_) => StatementKind::Ddl,
         Plan::Use(_)
         | Plan::Administration(_)

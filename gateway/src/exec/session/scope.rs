@@ -81,11 +81,12 @@ impl<'s> Scope<'s> {
         if is_strict && crosses {
             return Err(several_shards());
         }
+        let base = transaction.base_on(shard)?;
         transaction.touch(shard);
         transaction.has_row_writes |= shard != ShardId::TEMPORARY;
         let (txn, mark) = (transaction.id, transaction.mark);
         let lock_timeout = self.settings.lock_limit(crosses);
-        Ok(RequestContext { txn: Some(txn), mark, lock_timeout, ..self.request_base() })
+        Ok(RequestContext { txn: Some(txn), mark, lock_timeout, base, ..self.request_base() })
     }
 
     /// Under `cortex.multi_shard_writes = 'strict'`, rejects a multi-shard write before any request
@@ -128,6 +129,9 @@ pub(crate) fn request_base(
         check_settings: CheckSettings::of(settings.value_settings()),
         trace: None,
         process_id: 0,
+        base: None,
+        tracks_reads: false,
+        part: None,
         cancel: None,
     }
 }

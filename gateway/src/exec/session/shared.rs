@@ -24,7 +24,10 @@ use crate::{
         followers::Followers,
         moves::{Moves, driver::Timing},
     },
-    exec::{plans::counters::Counters, read::copies::Copies, transaction::exported::Exported},
+    exec::{
+        notifications::hub::Hub, plans::counters::Counters, read::copies::Copies,
+        transaction::exported::Exported,
+    },
     monitoring::Monitoring,
     statement::Connections,
 };
@@ -51,6 +54,7 @@ pub struct Gateway {
     made: Mutex<(u64, BTreeMap<Oid, Arc<MadeRows>>)>,
     /// The snapshots that transactions have exported.
     pub(crate) snapshots: Exported,
+    pub(crate) listeners: Arc<Hub>,
     /// A catalog version, and the next transaction ID at the time of the first request for it.
     catalog_txn: Mutex<(u64, TxnId)>,
 }
@@ -81,6 +85,7 @@ impl Gateway {
             copies: Arc::new(Copies::new(store.clone())),
             advisory: store.advisory().clone(),
             shards: cluster.shards.clone(),
+            listeners: Arc::new(Hub::new(cluster.shards.clone())),
             followers: Followers::default(),
             statistics: StatisticsCache::new(cluster.shards.clone()),
             // These IDs are unique across gateways and restarts.
@@ -129,6 +134,13 @@ impl Gateway {
             *known = (version, TxnId(self.next_txn.load(Ordering::Relaxed)));
         }
         known.1
+    }
+
+    /// True if every process of the cluster supports this protocol version.
+    pub(crate) fn supports(&self, version: u32) -> bool {
+        let oldest = self.store.cluster().members().version;
+        // A single process has no members.
+        oldest == 0 || oldest >= version
     }
 
     pub(crate) fn next_txn(&self) -> TxnId {

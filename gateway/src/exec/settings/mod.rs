@@ -103,6 +103,7 @@ struct Cached {
     standbys: Option<Arc<Standbys>>,
     reads_replicas: bool,
     reads_quorum: bool,
+    reads_one_shard: bool,
     log: LogSettings,
     principal: cortex_planner::bind::security::Principal,
 }
@@ -505,6 +506,11 @@ impl Settings {
         Some(limit.map_or(cross, |limit| limit.min(cross)))
     }
 
+    /// Whether `cortex.multi_shard_reads` is `strict`.
+    pub fn reads_one_shard(&self) -> bool {
+        self.cached.reads_one_shard
+    }
+
     /// Whether `cortex.multi_shard_writes` is `strict`.
     pub fn refuses_several_shards(&self) -> bool {
         self.get("cortex.multi_shard_writes").as_deref() == Some("strict")
@@ -671,6 +677,7 @@ impl Settings {
                 &self.get("synchronous_commit").unwrap_or_default(),
             ),
             reads_replicas: self.get("cortex.read_from").as_deref() == Some("replica"),
+            reads_one_shard: self.get("cortex.multi_shard_reads").as_deref() == Some("strict"),
             reads_quorum: self.get("cortex.read_consistency").as_deref() == Some("quorum"),
             log: LogSettings {
                 failures: !["log", "fatal", "panic"]

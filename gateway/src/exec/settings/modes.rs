@@ -49,8 +49,7 @@ impl Modes {
         .to_owned()
     }
 
-    /// Whether all statements of the transaction share one snapshot. Only read-only transactions
-    /// can.
+    /// Whether all statements of the transaction share one snapshot.
     pub fn keeps_snapshot(self) -> bool {
         matches!(self.isolation, IsolationLevel::RepeatableRead | IsolationLevel::Serializable)
     }
@@ -67,22 +66,18 @@ impl Settings {
     /// The modes of the open transaction, or of the next one.
     pub fn modes(&self) -> Modes {
         let modes = self.chosen_modes();
-        let read_only = modes.read_only || self.is_standby || modes.keeps_snapshot();
+        let read_only = modes.read_only || self.is_standby;
         Modes { read_only, ..modes }
     }
 
-    /// The modes as the client chose them: `read_only` is not implied by the isolation level.
+    /// The modes as the client chose them: `read_only` is not implied by a standby.
     pub(crate) fn chosen_modes(&self) -> Modes {
         self.running.unwrap_or(self.cached.modes)
     }
 
-    /// Rejects a write if the open transaction's isolation level does not support writes.
+    /// Always succeeds, because every isolation level supports writes. Kept for users of this crate.
     pub fn check_writes(&self) -> Result<(), PgError> {
-        let modes = self.chosen_modes();
-        match modes.read_only || self.is_standby {
-            true => Ok(()),
-            false => check_isolation(Some(modes.isolation)),
-        }
+        Ok(())
     }
 
     /// Changes the open transaction's modes; outside of one there is nothing to change.
@@ -114,7 +109,7 @@ impl Settings {
 }
 
 /// Returns the name of a level. READ UNCOMMITTED is READ COMMITTED, as in PostgreSQL, and keeps its
-/// name. Levels above READ COMMITTED are accepted here; `check_writes` rejects writes under them.
+/// name.
 pub(super) fn isolation(definition: &Definition, value: &str) -> Result<String, PgError> {
     let level = IsolationLevel::by_name(&value.to_ascii_lowercase()).ok_or_else(|| {
         PgError::new(
@@ -128,18 +123,7 @@ pub(super) fn isolation(definition: &Definition, value: &str) -> Result<String, 
     Ok(level.name().to_owned())
 }
 
-/// Fails with 0A000 for the isolation levels that only read-only transactions support.
-pub fn check_isolation(level: Option<IsolationLevel>) -> Result<(), PgError> {
-    let name = match level {
-        None | Some(IsolationLevel::ReadUncommitted | IsolationLevel::ReadCommitted) => {
-            return Ok(());
-        }
-        Some(IsolationLevel::RepeatableRead) => "REPEATABLE READ",
-        Some(IsolationLevel::Serializable) => "SERIALIZABLE",
-    };
-    Err(PgError::unsupported(
-        format!("isolation level {name} is not supported for transactions that write"),
-        "Use this level in read-only transactions. Otherwise use READ COMMITTED and lock rows \
-         with SELECT ... FOR UPDATE.",
-    ))
+/// Always succeeds, because every isolation level is supported. Kept for users of this crate.
+pub fn check_isolation(_level: Option<IsolationLevel>) -> Result<(), PgError> {
+    Ok(())
 }

@@ -106,6 +106,7 @@ fn run_savepoint(session: &mut Session, name: &str) -> Result<Execution, PgError
             ddl: session.ddl.as_ref().map(|ddl| ddl.savepoint()),
             temporary: session.temporary.savepoint(),
             portals,
+            notifications: session.functions.outbox.len(),
         };
         transaction.savepoint(name, saved)?;
     }
@@ -120,6 +121,7 @@ async fn run_rollback_to(session: &mut Session, name: &str) -> Result<Execution,
     let (mark, saved) = transaction.rollback_to(name, &session.gateway.shards).await?;
     session.functions.advisory().return_to(mark).await;
     session.functions.names.close_portals_after(saved.portals);
+    session.functions.outbox.truncate(saved.notifications);
     session.settings.return_to(saved.settings);
     transaction.constraints = saved.constraints;
     session.temporary.rollback_to(saved.temporary);

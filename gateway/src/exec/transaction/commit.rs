@@ -9,7 +9,7 @@ use super::{Block, Transaction, constraints::check_deferred};
 use crate::{
     catalog::CatalogTransaction,
     error::{PgError, SqlState},
-    exec::{read::cursor::hold_cursors, session::Session},
+    exec::{notifications::Committing, read::cursor::hold_cursors, session::Session},
 };
 
 impl Session {
@@ -61,6 +61,15 @@ impl Session {
             self.abandon(transaction).await;
             return Err(error);
         }
+        let mut notifications = Committing::default();
+        if transaction.footprint.is_some() || !self.functions.outbox.is_empty() {
+            let finished = self.finish_requests(&mut transaction, &mut notifications);
+            if let Err(error) = Box::pin(finished).await {
+                self.abandon(transaction).await;
+                notifications.finish(self, false).await;
+                return Err(error);
+            }
+        }
         let has_written = !transaction.touched().is_empty();
         // Before SET LOCAL ends.
         let unconfirmed = self.scope().to_confirm(transaction.touched().iter().copied());
@@ -78,7 +87,28 @@ impl Session {
         self.advisory().end_transaction().await;
         self.settings.end_transaction(result.is_ok());
         self.sync_settings();
+        self.forget_snapshots();
+        if !notifications.is_empty() {
+            Box::pin(notifications.finish(self, result.is_ok())).await;
+        }
         result
+    }
+
+    /// Sends what the shards must know before they commit.
+    async fn finish_requests(
+        &mut self,
+        transaction: &mut Transaction,
+        notifications: &mut Committing,
+    ) -> Result<(), PgError> {
+        if let (Some(footprint), Some(snapshot)) = (&transaction.footprint, &transaction.snapshot) {
+            footprint.transfer_reads(&self.gateway.shards, snapshot).await?;
+        }
+        notifications.prepare(self, transaction).await
+    }
+
+    /// Closes the snapshots of a transaction that has ended. Shards keep old versions for them.
+    fn forget_snapshots(&mut self) {
+        (self.readers, self.observed, self.parts) = (None, None, None);
     }
 
     /// Runs the work that statements deferred to the end of the transaction.
@@ -130,6 +160,7 @@ impl Session {
     }
 
     pub(crate) async fn rollback(&mut self) {
+        self.functions.outbox.truncate(0);
         self.note_changed_shards();
         if let Some(transaction) = self.transaction.take() {
             self.abandon(transaction).await;
@@ -143,6 +174,8 @@ impl Session {
         self.names().end_transaction(false);
         self.recorder.end_transaction(false);
         self.release(&transaction).await;
+        self.functions.outbox.truncate(0);
+        self.forget_snapshots();
         self.settings.end_transaction(false);
         self.sync_settings();
     }

@@ -202,6 +202,7 @@ async fn check_deferred_once(
         reach_copies(session, &tables, shard).await?;
         let Some(transaction) = &session.transaction else { return Ok(waiting) };
         let context = RequestContext {
+            base: transaction.base_on(shard)?,
             txn: Some(transaction.id),
             lock_timeout: session.settings.lock_limit(transaction.touches_another(shard)),
             ..session.request_base()

@@ -6,15 +6,27 @@ use std::{
 };
 
 use cortex_planner::catalog::Catalog;
+use cortex_shard_api::{ShardId, SnapshotId};
 use parking_lot::Mutex;
 
-use crate::cluster::Shards;
+use crate::{cluster::snapshot_reads::Held, error::PgError};
 
 /// The shard snapshots and catalog version that a transaction reads from its first statement on.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub catalog: Arc<Catalog>,
-    pub shards: Shards,
+    pub held: Held,
+    /// False while a process of an earlier release runs.
+    pub allows_writes: bool,
+}
+
+impl Snapshot {
+    /// Fails with 40001 for a shard that was added later.
+    pub fn id_on(&self, shard: ShardId) -> Result<SnapshotId, PgError> {
+        let added =
+            || PgError::schema_changed(format!("Shard {shard} is newer than the snapshot."));
+        self.held.ids.get(&shard).copied().ok_or_else(added)
+    }
 }
 
 /// Snapshots of a gateway's transactions that other sessions may read, by name.

@@ -10,6 +10,8 @@ pub(crate) mod commit;
 
 pub(crate) mod constraints;
 
+pub(crate) mod serializable;
+
 pub(crate) mod snapshots;
 
 pub(crate) mod standbys;
@@ -24,11 +26,11 @@ use std::{
 };
 
 use cortex_planner::catalog::Deferral;
-use cortex_shard_api::{Oid, ShardError, ShardId, TxnId, client::ShardClient};
+use cortex_shard_api::{Oid, ShardError, ShardId, TxnId, client::ShardClient, isolation::Base};
 use futures::future::join_all;
 use tokio::task::JoinHandle;
 
-use self::exported::Snapshot;
+use self::{exported::Snapshot, serializable::Footprint};
 use super::settings::Mark;
 use crate::{
     catalog::{CatalogSavepoint, temporary::TemporarySavepoint},
@@ -81,6 +83,12 @@ pub(crate) struct Transaction {
     pub has_read: bool,
     /// The snapshot that all statements read, above READ COMMITTED.
     pub snapshot: Option<Arc<Snapshot>>,
+    /// Set if the transaction is SERIALIZABLE and may write.
+    pub footprint: Option<Arc<Footprint>>,
+    /// The last shard on which it wrote rows, other than temporary ones.
+    last_written: Option<ShardId>,
+    /// The shard that logs its notifications.
+    carrier: Option<ShardId>,
     /// A vector index that the transaction created. The shards build it after the commit.
     pub created_index: Option<Oid>,
 }
@@ -102,6 +110,8 @@ pub(crate) struct SavepointState {
     pub temporary: TemporarySavepoint,
     /// Portals that were open: later ones are closed.
     pub portals: u64,
+    /// The length of the outbox of notifications.
+    pub notifications: usize,
 }
 
 /// The modes that SET CONSTRAINTS has set in a transaction.
@@ -145,6 +155,9 @@ impl Transaction {
             put_off: BTreeSet::new(),
             has_read: false,
             snapshot: None,
+            footprint: None,
+            last_written: None,
+            carrier: None,
             created_index: None,
         }
     }
@@ -165,6 +178,33 @@ impl Transaction {
     /// Registers a shard. Called before the first write or lock on it.
     pub fn touch(&mut self, shard: ShardId) {
         self.touched.insert(shard);
+    }
+
+    /// Registers a write of rows. Fails if the isolation level forbids the shard.
+    pub fn write_on(&mut self, shard: ShardId) -> Result<(), PgError> {
+        if shard != ShardId::TEMPORARY {
+            self.footprint.as_ref().map_or(Ok(()), |it| it.before_write(shard))?;
+            self.last_written = Some(shard);
+        }
+        Ok(())
+    }
+
+    /// Returns the snapshot that writes and locks on a shard build on. No other transaction changes
+    /// temporary tables, so they need none.
+    pub fn base_on(&self, shard: ShardId) -> Result<Option<Base>, PgError> {
+        let snapshot =
+            self.snapshot.as_ref().filter(|it| it.allows_writes && shard != ShardId::TEMPORARY);
+        let validates = self.footprint.as_ref().is_some_and(|it| !it.is_imported);
+        snapshot.map(|it| Ok(Base { snapshot: it.id_on(shard)?, validates })).transpose()
+    }
+
+    /// Chooses and registers the shard that logs the notifications. On a shard that the transaction
+    /// wrote, they commit atomically with those rows.
+    pub fn choose_carrier(&mut self, otherwise: impl FnOnce() -> ShardId) -> ShardId {
+        let touched = self.touched.iter().copied().find(|it| *it != ShardId::TEMPORARY);
+        let shard = self.last_written.or(touched).unwrap_or_else(otherwise);
+        self.touch(shard);
+        *self.carrier.insert(shard)
     }
 
     /// Registers the primary copy's shard. Called before a write to a reference table.
@@ -190,6 +230,7 @@ impl Transaction {
         self.touched.clear();
         self.has_row_writes = false;
         self.references.clear();
+        self.last_written = None;
         self.put_off.clear();
         true
     }
@@ -321,17 +362,41 @@ impl Transaction {
             self.rollback(shards).await;
             return Err(error);
         }
-        let outcomes = join_all(clients.iter().map(|client| client.commit(self.id))).await;
-        let outcomes: Vec<(ShardId, Result<(), ShardError>)> = clients
-            .iter()
-            .zip(outcomes)
-            .map(|(client, outcome)| (client.id(), outcome.map(|_| ())))
-            .collect();
-        let result = report(&outcomes);
+        let result = report(&self.commit_in_stages(clients).await);
         if result.is_err() {
             self.rollback(shards).await;
         }
         result
+    }
+
+    /// Commits on all shards in parallel, with two exceptions. The shard that validates reads may
+    /// still refuse, so it goes first. Notifications announce the other shards' rows, so they go
+    /// last. After a failure, later stages do not commit.
+    async fn commit_in_stages(
+        &self,
+        mut clients: Vec<Arc<dyn ShardClient>>,
+    ) -> Vec<(ShardId, Result<(), ShardError>)> {
+        let validator = self.footprint.as_ref().and_then(|it| it.written());
+        let stage = |client: &Arc<dyn ShardClient>| {
+            let shard = Some(client.id());
+            (shard != validator, shard == self.carrier)
+        };
+        clients.sort_by_key(stage);
+        let stages: Vec<_> = clients.chunk_by(|left, right| stage(left) == stage(right)).collect();
+        let mut outcomes: Vec<(ShardId, Result<(), ShardError>)> = Vec::new();
+        for clients in stages {
+            let shards = clients.iter().map(|client| client.id());
+            if outcomes.iter().any(|(_, outcome)| outcome.is_err()) {
+                outcomes.extend(
+                    shards.map(|shard| (shard, Err(ShardError::TransactionLost { shard }))),
+                );
+                continue;
+            }
+            let shards: Vec<_> = shards.collect();
+            let results = join_all(clients.iter().map(|client| client.commit(self.id))).await;
+            outcomes.extend(shards.into_iter().zip(results.into_iter().map(|it| it.map(drop))));
+        }
+        outcomes
     }
 
     /// Rolls back on all shards. A shard that does not respond discards the transaction, because it

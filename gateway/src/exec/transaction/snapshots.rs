@@ -1,16 +1,18 @@
-//! REPEATABLE READ and SERIALIZABLE for read-only transactions. All statements see one snapshot of
-//! each shard and one catalog version.
+//! Opens the snapshots of REPEATABLE READ and SERIALIZABLE. All statements see one snapshot of each
+//! shard and one catalog version, with the transaction's own changes.
 
 use std::{sync::Arc, time::Duration};
 
-use cortex_shard_api::{Datum, ShardError, ValueError, ValueErrorKind};
+use cortex_shard_api::{
+    Datum, ShardError, ValueError, ValueErrorKind, client::RequestContext, isolation,
+};
 
-use super::exported::Snapshot;
+use super::{exported::Snapshot, serializable::Footprint};
 use crate::{
-    cluster::snapshot_reads,
+    cluster::{clock::now_micros, snapshot_reads},
     error::{PgError, SqlState},
     exec::session::{Session, functions::SessionHandle},
-    parse::Ast,
+    parse::{Ast, IsolationLevel},
 };
 
 /// Maximum number of attempts to open the snapshots while the schema changes.
@@ -24,23 +26,30 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
     session
         .functions
         .show_snapshot(session.transaction.as_ref().and_then(|it| it.snapshot.as_ref()));
-    let keeps_one = session.settings.modes().keeps_snapshot();
+    let modes = session.settings.modes();
     let Some(transaction) = session.transaction.as_mut().filter(|_| reads(ast)) else {
         return Ok(());
     };
     transaction.has_read = true;
-    if !keeps_one || transaction.snapshot.is_some() {
+    if !modes.keeps_snapshot() || transaction.snapshot.is_some() {
         return Ok(());
     }
     session.readers = None;
+    let allows_writes = session.gateway.supports(isolation::SINCE);
+    let tracks_reads = allows_writes && may_need_validation(session);
     for _ in 0..ATTEMPTS {
         let store = &session.gateway.store;
         let catalog = store.seen_from(session.database, store.refresh().await?);
         let tables: Vec<_> = catalog.tables.values().map(|it| it.descriptor.clone()).collect();
-        let context = session.read_base();
-        match snapshot_reads::held(&session.gateway.shards, &context, &tables).await {
-            Ok(shards) => {
-                keep_snapshot(session, Arc::new(Snapshot { catalog, shards }));
+        // Rows that have expired by now stay invisible.
+        let statement_micros = now_micros();
+        let context =
+            RequestContext { txn: None, tracks_reads, statement_micros, ..session.read_base() };
+        match snapshot_reads::open(&session.gateway.shards, &context, &tables, allows_writes).await
+        {
+            Ok(held) => {
+                let snapshot = Arc::new(Snapshot { catalog, held, allows_writes });
+                keep_snapshot(session, snapshot, tracks_reads.then(Footprint::default));
                 return Ok(());
             }
             Err(ShardError::StaleEpoch { .. }) => tokio::time::sleep(PAUSE).await,
@@ -50,11 +59,22 @@ pub(crate) async fn take_snapshots(session: &mut Session, ast: &Ast) -> Result<(
     Err(schema_changed())
 }
 
-fn keep_snapshot(session: &mut Session, snapshot: Arc<Snapshot>) {
+/// True for SERIALIZABLE, unless the transaction is read-only. That cannot change after its first
+/// query.
+fn may_need_validation(session: &Session) -> bool {
+    let modes = session.settings.modes();
+    // READ ONLY ends with the savepoint in which it was set.
+    let may_write =
+        !modes.read_only || session.transaction.as_ref().is_some_and(|it| it.has_savepoint());
+    modes.isolation == IsolationLevel::Serializable && may_write
+}
+
+fn keep_snapshot(session: &mut Session, snapshot: Arc<Snapshot>, footprint: Option<Footprint>) {
     session.functions.show_snapshot(Some(&snapshot));
     let transaction = session.ensure_transaction();
     transaction.has_read = true;
     transaction.snapshot = Some(snapshot);
+    transaction.footprint = footprint.map(Arc::new);
 }
 
 /// Runs SET TRANSACTION SNAPSHOT, which imports the snapshot of another open transaction.
@@ -80,7 +100,8 @@ pub(crate) fn import_snapshot(session: &mut Session, name: &str) -> Result<(), P
         )
         .with_hint("A snapshot lasts as long as its transaction, on the gateway that exported it.")
     })?;
-    keep_snapshot(session, snapshot);
+    let footprint = may_need_validation(session).then(Footprint::imported);
+    keep_snapshot(session, snapshot, footprint);
     Ok(())
 }
 
@@ -92,7 +113,7 @@ impl SessionHandle {
                 ValueErrorKind::NotInPrerequisiteState,
                 "only a transaction that keeps its snapshot can export it",
             )
-            .with_hint("Use BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY."));
+            .with_hint("Use BEGIN ISOLATION LEVEL REPEATABLE READ."));
         };
         Ok(Datum::Text(self.gateway.snapshots.export(&snapshot).into()))
     }
@@ -110,6 +131,10 @@ fn reads(ast: &Ast) -> bool {
             | Ast::LockTable(_)
             | Ast::Prepare { .. }
             | Ast::Deallocate { .. }
+            | Ast::Listen(_)
+            | Ast::Notify { .. }
+            | Ast::Unlisten
+            | Ast::UnlistenChannel(_)
     )
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use cortex_functions::scalar;
-use cortex_planner::bind::write::{BoundConflict, BoundInsert, InsertSource};
+use cortex_planner::bind::write::{BoundConflict, BoundInsert, InsertSource, Returning};
 use cortex_shard_api::{
     ShardError, ShardId,
     client::{OnConflict, RequestContext, Row, WriteOp, WriteOutcome},
@@ -51,7 +51,7 @@ pub(super) async fn attempt_insert(
             let mut maker =
                 RowMaker::new(&session.functions, exprs.iter().map(Vec::as_slice)).await?;
             let rows = exprs.iter().map(|exprs| maker.row(exprs, &[], &run.parameters, &run.eval));
-            push_rows(session, insert, run, &mut sender, rows).await?;
+            push_rows(session, insert.policy_check.as_deref(), run, &mut sender, rows).await?;
         }
         InsertSource::Query { row, .. } => {
             let mut found = source(session, plan.read()?, run, false).await?;
@@ -61,7 +61,7 @@ pub(super) async fn attempt_insert(
                 let made = rows
                     .into_iter()
                     .map(|source| maker.row(row, &source, &run.parameters, &run.eval));
-                push_rows(session, insert, run, &mut sender, made).await?;
+                push_rows(session, insert.policy_check.as_deref(), run, &mut sender, made).await?;
             }
         }
     }
@@ -69,14 +69,14 @@ pub(super) async fn attempt_insert(
 }
 
 /// Computes rows and passes them to the sender, after the check of the policies if there is one.
-async fn push_rows(
+pub(super) async fn push_rows(
     session: &mut Session,
-    insert: &BoundInsert,
+    policy_check: Option<&Returning>,
     run: &WriteRun,
     sender: &mut InsertSender,
     rows: impl Iterator<Item = Result<Row, PgError>> + Send,
 ) -> Result<(), PgError> {
-    let (checked, rest) = match &insert.policy_check {
+    let (checked, rest) = match policy_check {
         None => (Vec::new(), Some(rows)),
         Some(check) => {
             let rows: Vec<Row> = rows.collect::<Result<_, _>>()?;

@@ -9,7 +9,13 @@
 
 mod check_option;
 
+pub(crate) mod current_of;
+
 mod insert;
+
+mod merge;
+
+pub(crate) mod parts;
 
 mod outgoing;
 
@@ -50,8 +56,9 @@ use self::{
     insert::attempt_insert,
     request::Written,
     returning::{answer, open_returning},
+    source::source,
     table_lock::share_table,
-    update::{attempt_delete, attempt_delete_by_key, attempt_update, attempt_update_by_key},
+    update::{attempt_delete_by_key, attempt_update_by_key, delete_found, update_found},
 };
 use super::{plans::plan::WritePlan, session::Session, transaction::constraints::deferred};
 use crate::{
@@ -87,20 +94,12 @@ pub(crate) async fn run_write(
     let table = write.table();
     let autocommit = autocommit && session.transaction.is_none();
     let guard = share_table(session, &table.descriptor, autocommit).await?;
-    let catalog = session.catalog();
-    let related = related(&catalog, table);
-    session.functions.begin_write(table.descriptor.oid);
-    let run = WriteRun {
-        table: written_as(session, table),
-        deferred: deferred(session, &catalog, table, &related),
-        related,
-        parameters,
-        types: types.to_vec(),
-        eval: session.eval_context(),
-        returning: write.returning().is_some(),
-        joined: write.returning().map_or(0, |returning| returning.joined),
-        autocommit,
-    };
+    if let Some(cursor) = &plan.cursor {
+        Box::pin(current_of::find_current_row(session, cursor, &table.descriptor)).await?;
+    }
+    let related = related(&session.catalog(), table);
+    let mut run = new_run(session, plan, related, types, parameters);
+    run.autocommit = autocommit;
     let subqueries = open_returning(session, write.returning()).await?;
     let written = attempts(session, plan, &run).await?;
     drop(guard);
@@ -108,6 +107,31 @@ pub(crate) async fn run_write(
         // The statement is bound and run again.
         Err(error) if error.is_stale => undo_statement(session).await.and(Err(error)),
         answer => answer,
+    }
+}
+
+/// Returns the state for the requests of a write that does not commit by itself.
+fn new_run(
+    session: &Session,
+    plan: &WritePlan,
+    related: Arc<[Arc<TableDescriptor>]>,
+    types: &[SqlType],
+    parameters: Arc<[Datum]>,
+) -> WriteRun {
+    let (write, table) = (&plan.bound, plan.bound.table());
+    session.functions.begin_write(table.descriptor.oid);
+    WriteRun {
+        table: written_as(session, table),
+        deferred: deferred(session, &session.catalog(), table, &related),
+        related,
+        parameters,
+        types: types.to_vec(),
+        eval: session.eval_context(),
+        returning: write.returning().is_some(),
+        joined: write.returning().map_or(0, |returning| returning.joined),
+        autocommit: false,
+        outbox: session.functions.outbox.clone(),
+        parts: session.parts.clone(),
     }
 }
 
@@ -129,7 +153,9 @@ async fn attempts(
     plan: &WritePlan,
     run: &WriteRun,
 ) -> Result<Written, PgError> {
+    let n_notifications = run.outbox.len();
     for _ in 0..RETRIES_MAX {
+        run.outbox.truncate(n_notifications);
         if let Some(transaction) = &mut session.transaction {
             transaction.next_mark();
         }
@@ -143,11 +169,15 @@ async fn attempts(
             Err(error) => return Err(error),
         }
     }
-    Err(PgError::new(
+    Err(concurrent_update())
+}
+
+fn concurrent_update() -> PgError {
+    PgError::new(
         SqlState::SERIALIZATION_FAILURE,
         "could not serialize access due to concurrent update",
     )
-    .with_hint("Retry the transaction."))
+    .with_hint("Retry the transaction.")
 }
 
 /// Undoes an attempt's writes on all shards, and keeps its locks.
@@ -165,8 +195,16 @@ async fn attempt(
 ) -> Result<Attempt, PgError> {
     match &plan.bound {
         BoundWrite::Insert(insert) => attempt_insert(session, insert, plan, run).await,
-        BoundWrite::Update(update) => attempt_update(session, update, plan, run).await,
-        BoundWrite::Delete(_) => attempt_delete(session, plan, run).await,
+        BoundWrite::Update(update) => {
+            let found = source(session, plan.read()?, run, true).await?;
+            update_found(session, found, &update.assigned, update.policy_check.as_deref(), run)
+                .await
+        }
+        BoundWrite::Delete(_) => {
+            let found = source(session, plan.read()?, run, true).await?;
+            delete_found(session, found, run).await
+        }
+        BoundWrite::Merge(merge) => Box::pin(merge::attempt_merge(session, merge, plan, run)).await,
         BoundWrite::UpdateByKey(update) => attempt_update_by_key(session, update, run).await,
         BoundWrite::DeleteByKey(delete) => attempt_delete_by_key(session, delete, run).await,
     }
@@ -180,6 +218,6 @@ pub(super) fn is_fast(write: &BoundWrite) -> bool {
         BoundWrite::Insert(insert) => {
             matches!(&insert.source, InsertSource::Values(rows) if rows.len() == 1)
         }
-        BoundWrite::Update(_) | BoundWrite::Delete(_) => false,
+        BoundWrite::Merge(_) | BoundWrite::Update(_) | BoundWrite::Delete(_) => false,
     }
 }

@@ -12,7 +12,9 @@ use cortex_shard_api::{
 
 use crate::{
     error::PgError,
-    exec::{session::scope::Scope, transaction::constraints::Deferred},
+    exec::{
+        notifications::outbox::Outbox, session::scope::Scope, transaction::constraints::Deferred,
+    },
 };
 
 /// The state that all requests of one write statement share.
@@ -29,6 +31,10 @@ pub(in crate::exec) struct WriteRun {
     pub joined: usize,
     /// The write may commit with its only request.
     pub autocommit: bool,
+    /// The session's notifications, which must commit with the write.
+    pub outbox: Arc<Outbox>,
+    /// Set if the write is one of several in its statement.
+    pub parts: Option<Arc<super::parts::Parts>>,
 }
 
 impl WriteRun {
@@ -120,11 +126,20 @@ impl Scope<'_> {
         part: Part,
     ) -> Result<WriteRequest, PgError> {
         self.before_write(run, shard, &op).await?;
-        let commit = part == Part::Only && run.autocommit && self.transaction.is_none();
-        let context = match commit {
+        let commit = part == Part::Only
+            && run.autocommit
+            && self.transaction.is_none()
+            && run.outbox.is_empty();
+        if !commit {
+            self.ensure_transaction().write_on(shard)?;
+        }
+        let mut context = match commit {
             true => RequestContext { process_id: self.activity.process_id, ..self.request_base() },
             false => self.write_context(shard)?,
         };
+        if let Some(parts) = &run.parts {
+            context.part = Box::pin(parts.before_write(shard, &run.table)).await?;
+        }
         let deferred = match part {
             _ if commit => Arc::default(),
             Part::More => run.deferred.but_last.clone(),

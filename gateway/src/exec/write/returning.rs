@@ -51,7 +51,8 @@ pub(super) async fn open_returning(
         session.read_base(),
         CopyUse::PrimaryOnly,
         (session.readers().clone(), BTreeSet::new()),
-    )?;
+    )?
+    .with_parts_of(session);
     try_join_all(shards.into_iter().map(|shard| run.context.context(shard))).await?;
     Ok(Some(Box::new(run)))
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use cortex_planner::{
-    bind::write::{BoundDeleteByKey, BoundUpdate, BoundUpdateByKey, Returning},
+    bind::write::{BoundDeleteByKey, BoundUpdateByKey, Returning},
     query::target::IDENTITY_COLUMNS,
 };
 use cortex_row_executor::identity;
@@ -17,15 +17,11 @@ use cortex_shard_api::{
 use super::{
     outgoing::{Item, Outgoing},
     request::{Attempt, Part, WriteRun, Written},
-    source::source,
+    source::Source,
 };
 use crate::{
     error::PgError,
-    exec::{
-        plans::plan::{QueryPlan, WritePlan},
-        read::fast::primary_key,
-        session::Session,
-    },
+    exec::{read::fast::primary_key, session::Session},
 };
 
 pub(super) async fn attempt_update_by_key(
@@ -74,13 +70,15 @@ async fn one_request(
     Ok(if written.add(outcome) { Attempt::Done(written) } else { Attempt::Retry })
 }
 
-pub(super) async fn attempt_update(
+/// Updates rows that consist of a key, a version and the new value of each live column.
+pub(super) async fn update_found(
     session: &mut Session,
-    update: &BoundUpdate,
-    plan: &WritePlan,
+    found: Source,
+    assigned: &[usize],
+    policy_check: Option<&Returning>,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
-    let to_op = |rows: Vec<RowUpdate>| WriteOp::Update { rows, assigned: update.assigned.clone() };
+    let to_op = |rows: Vec<RowUpdate>| WriteOp::Update { rows, assigned: assigned.to_vec() };
     let positions: Vec<usize> = run.table.live_columns().map(|(position, _)| position).collect();
     let width = run.table.columns.len();
     let to_update = |key: Key, seen: LogIndex, values: Vec<Datum>| {
@@ -90,29 +88,29 @@ pub(super) async fn attempt_update(
         }
         RowUpdate { key, seen, row }
     };
-    write_found(session, plan.read()?, update.policy_check.as_deref(), run, to_update, to_op).await
+    write_found(session, found, policy_check, run, to_update, to_op).await
 }
 
-pub(super) async fn attempt_delete(
+/// Deletes rows that begin with a key and a version.
+pub(super) async fn delete_found(
     session: &mut Session,
-    plan: &WritePlan,
+    found: Source,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
     let to_op = |rows| WriteOp::Delete { rows };
-    write_found(session, plan.read()?, None, run, |key, seen, _| (key, seen), to_op).await
+    write_found(session, found, None, run, |key, seen, _| (key, seen), to_op).await
 }
 
 /// Sends the rows that a query found to their shards, in bounded requests. A row that a join
 /// finds twice is written once, with its first match.
 async fn write_found<T: Item>(
     session: &mut Session,
-    query: &QueryPlan,
+    mut source: Source,
     policy_check: Option<&Returning>,
     run: &WriteRun,
     to_item: impl Fn(Key, LogIndex, Vec<Datum>) -> T + Send + Sync,
     to_op: impl Fn(Vec<T>) -> WriteOp + Send + Sync,
 ) -> Result<Attempt, PgError> {
-    let mut source = source(session, query, run, true).await?;
     let mut pending: BTreeMap<ShardId, Outgoing<T>> = BTreeMap::new();
     let mut seen_keys = std::collections::HashSet::new();
     let mut written = Written::default();
@@ -124,7 +122,9 @@ async fn write_found<T: Item>(
             let (key, version) = identity(&values)?;
             values.drain(..IDENTITY_COLUMNS);
             // Shards skip repeated rows, but joined values need one answer for each row sent.
-            if run.joined > 0 && !seen_keys.insert(key.clone()) {
+            if run.joined > 0 && !seen_keys.insert(key.clone())
+                || run.parts.as_ref().is_some_and(|parts| !parts.claim(&key))
+            {
                 continue;
             }
             let shard = key::shard_of_key(&run.table, &key);
@@ -196,7 +196,12 @@ async fn send_found<T: Item>(
     let op = to_op(found.items);
     let mut outcome = session.scope().send_request(run, shard, op, part).await?;
     if let (WriteOutcome::Done { rows, .. }, true) = (&mut outcome, run.joined > 0) {
-        if rows.len() != found.joined.len() {
+        if rows.len() != found.joined.len() && run.parts.is_some() {
+            return Err(PgError::unsupported(
+                "a row was already changed by ON CONFLICT in another part of the statement",
+                "Change each row in only one part.",
+            ));
+        } else if rows.len() != found.joined.len() {
             return Err(PgError::internal("a shard returned other rows than it was sent"));
         }
         for (row, joined) in rows.iter_mut().zip(found.joined) {

@@ -143,7 +143,7 @@ impl<'a> Binder<'a> {
         self.security.uses.len() - 1
     }
 
-    fn is_locked(&self, name: &str) -> bool {
+    pub(crate) fn is_locked(&self, name: &str) -> bool {
         self.security.locked.iter().any(|of| of.as_deref().is_none_or(|of| of == name))
     }
 

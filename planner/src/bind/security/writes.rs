@@ -54,6 +54,7 @@ impl Binder<'_> {
         bind: impl Fn(&mut Self) -> Result<BoundWrite, PlanError>,
     ) -> Result<BoundWrite, PlanError> {
         let n_uses = self.security.uses.len();
+        self.security.is_blind_write = false;
         let mut bound = bind(self)?;
         let is_read = self
             .security
@@ -146,6 +147,45 @@ impl Binder<'_> {
             .into_iter()
             .map(|it| it.expr)
             .collect())
+    }
+
+    /// Returns the conditions on the target rows that MERGE may match.
+    pub(crate) fn readable_conditions(
+        &mut self,
+        relation: &ScopeRelation,
+    ) -> Result<Vec<TypedExpr>, PlanError> {
+        let wanted = [(PolicyCommand::Select, Side::Using)];
+        let terms = self.policy_terms(relation, self.target_role(), &wanted)?;
+        Ok(terms.into_iter().map(|it| it.expr).collect())
+    }
+
+    /// Returns the conditions that a matched row must satisfy for an action of MERGE, named by their
+    /// error messages.
+    pub(in crate::bind) fn changeable_conditions(
+        &mut self,
+        relation: &ScopeRelation,
+        command: PolicyCommand,
+    ) -> Result<Vec<ScopeColumn>, PlanError> {
+        let Some(table) = &relation.table else { return Ok(Vec::new()) };
+        let terms = self.policy_terms(relation, self.target_role(), &[(command, Side::Using)])?;
+        let named = |term: PolicyTerm| ScopeColumn {
+            name: violation(table, &term, " (USING expression)").replacen("new", "target", 1),
+            expr: term.expr,
+        };
+        Ok(terms.into_iter().map(named).collect())
+    }
+
+    /// Like `policy_check`. As in PostgreSQL, a row that MERGE inserts need not be readable.
+    pub(in crate::bind) fn merge_policy_check(
+        &mut self,
+        target: &WriteTarget,
+        command: PolicyCommand,
+    ) -> Result<Option<Box<Returning>>, PlanError> {
+        let is_blind = self.security.is_blind_write;
+        self.security.is_blind_write |= command == PolicyCommand::Insert;
+        let check = self.policy_check(target, command);
+        self.security.is_blind_write = is_blind;
+        check
     }
 
     /// Returns the conditions on new rows as a list whose `checked_views` are the error messages.

@@ -6,7 +6,8 @@ use cortex_functions::scalar::runs_in_shard;
 use cortex_shard_api::{Datum, ScalarExpr, TypeMod, client::Arbiter};
 use cortex_sql_parser::marks::target_subscripts;
 use sqlparser::ast::{
-    Expr, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject, Values,
+    Expr, Insert, MergeInsertExpr, MergeInsertKind, OnConflictAction, OnInsert, Query, SetExpr,
+    TableObject, Values,
 };
 
 use super::{
@@ -98,6 +99,50 @@ impl Binder<'_> {
         let policy_check = self.policy_check(&target, PolicyCommand::Insert)?;
         let returning = self.bind_returning(insert.returning.as_deref(), &target)?;
         Ok(BoundInsert { table, source, on_conflict, conflict_values, policy_check, returning })
+    }
+
+    /// Binds the INSERT action of MERGE. Returns the values of the columns that do not take their
+    /// defaults.
+    pub(super) fn bind_merge_insert(
+        &mut self,
+        target: &WriteTarget,
+        insert: &MergeInsertExpr,
+        scope: &Scope,
+    ) -> Result<Vec<(usize, TypedExpr)>, PlanError> {
+        let mut targets = Vec::new();
+        for name in &insert.columns {
+            let ident = last_ident(name)?;
+            let position = self.target_column(target, ident)?;
+            if targets.contains(&position) {
+                let message = format!("column \"{}\" specified more than once", fold_ident(ident));
+                return Err(PlanError::new(PlanErrorKind::DuplicateColumn, message)
+                    .at(self.position(ident.span)));
+            }
+            targets.push(position);
+        }
+        let is_implicit = targets.is_empty();
+        if is_implicit {
+            targets = implicit_targets(target).0;
+        }
+        let values = match &insert.kind {
+            MergeInsertKind::Values(values) => {
+                values.rows.first().map_or(&[][..], |row| &row.content)
+            }
+            MergeInsertKind::Row => &[],
+        };
+        let (table, overriding) = (&target.table, Overriding::of_merge(insert));
+        check_width(
+            Destination { table, targets: &targets, is_implicit, excess: None, overriding },
+            values.len(),
+        )?;
+        self.note_written(target, Privileges::INSERT, &targets[..values.len()]);
+        let mut bound = Vec::new();
+        for (position, expr) in targets.iter().zip(values).filter(|(_, it)| !is_default(it)) {
+            let is_taken = takes_value(table, *position, overriding)?;
+            let value = self.bind_value_for(table, *position, expr, scope, Clause::Values)?;
+            bound.extend(is_taken.then_some((*position, value)));
+        }
+        Ok(bound)
     }
 
     /// Returns the positions of the columns in the column list.

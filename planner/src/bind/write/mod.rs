@@ -1,4 +1,4 @@
-//! Binds INSERT, UPDATE and DELETE into a `BoundWrite`.
+//! Binds INSERT, UPDATE, DELETE and MERGE into a `BoundWrite`.
 //!
 //! A write that needs only the primary key to find and compute its row becomes a `…ByKey` form. The
 //! shard executes that form under the row lock, without DataFusion. Every other write reads its
@@ -7,7 +7,9 @@
 //! `gateway::exec::write` sends writes to the shards, which enforce the constraints.
 
 pub mod conflict_target;
+pub mod current_of;
 mod insert;
+pub mod merge;
 pub use cortex_sql_parser::overriding;
 
 /// Assignments to elements and members.
@@ -35,7 +37,10 @@ use crate::{
 
 /// True if a query is a write preceded by WITH. The parser represents both as a query.
 pub fn is_write(query: &Query) -> bool {
-    matches!(&*query.body, SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_))
+    matches!(
+        &*query.body,
+        SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_)
+    )
 }
 
 impl Binder<'_> {
@@ -49,6 +54,7 @@ impl Binder<'_> {
             Statement::Insert(insert) => Ok(BoundWrite::Insert(binder.bind_insert(insert)?)),
             Statement::Update(update) => binder.bind_update(update, by_key),
             Statement::Delete(delete) => binder.bind_delete(delete, by_key),
+            Statement::Merge(merge) => Ok(BoundWrite::Merge(binder.bind_merge(merge)?)),
             _ => Err(PlanError::new(PlanErrorKind::Internal, "not a write statement")),
         })
     }
@@ -59,16 +65,25 @@ impl Binder<'_> {
         query: &Query,
         by_key: bool,
     ) -> Result<BoundWrite, PlanError> {
-        let (SetExpr::Insert(write) | SetExpr::Update(write) | SetExpr::Delete(write)) =
-            &*query.body
+        let (SetExpr::Insert(write)
+        | SetExpr::Update(write)
+        | SetExpr::Delete(write)
+        | SetExpr::Merge(write)) = &*query.body
         else {
             return Err(PlanError::new(PlanErrorKind::Internal, "not a write statement"));
         };
+        let in_sight = self.ctes.len();
         if let Some(with) = &query.with {
+            if with.recursive && matches!(write, Statement::Merge(_)) {
+                return Err(PlanError::new(
+                    PlanErrorKind::Syntax,
+                    "WITH RECURSIVE is not supported for MERGE statement",
+                ));
+            }
             self.bind_with(with)?;
         }
         let bound = self.bind_write(write, by_key);
-        self.ctes.clear();
+        self.ctes.truncate(in_sight);
         bound
     }
 }
@@ -81,6 +96,7 @@ pub enum BoundWrite {
     Delete(BoundDelete),
     UpdateByKey(BoundUpdateByKey),
     DeleteByKey(BoundDeleteByKey),
+    Merge(merge::BoundMerge),
 }
 
 impl BoundWrite {
@@ -91,6 +107,7 @@ impl BoundWrite {
             BoundWrite::Delete(it) => &it.table,
             BoundWrite::UpdateByKey(it) => &it.table,
             BoundWrite::DeleteByKey(it) => &it.table,
+            BoundWrite::Merge(it) => &it.table,
         }
     }
 
@@ -101,6 +118,7 @@ impl BoundWrite {
             BoundWrite::Delete(it) => it.returning.as_ref(),
             BoundWrite::UpdateByKey(it) => it.returning.as_ref(),
             BoundWrite::DeleteByKey(it) => it.returning.as_ref(),
+            BoundWrite::Merge(_) => None,
         }
     }
 
@@ -118,6 +136,7 @@ impl BoundWrite {
             },
             BoundWrite::Update(it) => Some(&it.query),
             BoundWrite::Delete(it) => Some(&it.query),
+            BoundWrite::Merge(it) => Some(&it.query),
             BoundWrite::UpdateByKey(_) | BoundWrite::DeleteByKey(_) => None,
         }
     }
@@ -127,7 +146,10 @@ impl BoundWrite {
         match self {
             BoundWrite::Update(it) => it.direct.as_ref(),
             BoundWrite::Delete(it) => it.direct.as_ref(),
-            BoundWrite::Insert(_) | BoundWrite::UpdateByKey(_) | BoundWrite::DeleteByKey(_) => None,
+            BoundWrite::Merge(_)
+            | BoundWrite::Insert(_)
+            | BoundWrite::UpdateByKey(_)
+            | BoundWrite::DeleteByKey(_) => None,
         }
     }
 }

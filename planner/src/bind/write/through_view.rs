@@ -148,6 +148,9 @@ impl Binder<'_> {
         scope: &Scope,
         conditions: &[TypedExpr],
     ) -> Result<Option<TypedExpr>, PlanError> {
+        if let Some(cursor) = selection.and_then(cortex_sql_parser::marks::current_of) {
+            return self.bind_current_of(&fold_ident(cursor), scope).map(Some);
+        }
         let own = selection.map(|it| self.bind_predicate(it, scope, Clause::Where)).transpose()?;
         if conditions.is_empty() {
             return Ok(own);

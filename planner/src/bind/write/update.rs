@@ -52,6 +52,7 @@ impl Binder<'_> {
         self.note_whole_rows(from, update);
         let row = self.target_row(&target)?;
         let by_key = by_key && !self.hides_rows(&target)?;
+        let by_key = self.has_scalar_condition(&table, update.selection.as_ref()) && by_key;
         // Report invalid statements before unsupported ones.
         let assigned = self.assigned_positions(&target, &update.assignments)?;
         self.note_written(&target, Privileges::UPDATE, &assigned);
@@ -176,6 +177,7 @@ impl Binder<'_> {
         self.note_written(&target, Privileges::DELETE, &[]);
         let by_key = by_key && !self.hides_rows(&target)?;
         let table = target.table.clone();
+        let by_key = self.has_scalar_condition(&table, delete.selection.as_ref()) && by_key;
         let row = self.target_row(&target)?;
         let using = delete.using.as_deref().unwrap_or_default();
         self.note_whole_rows(using, delete);

@@ -7,14 +7,14 @@ use std::collections::HashSet;
 
 use cortex_shard_api::{SqlType, TypeMod, value::ValueSettings};
 use cortex_sql_parser::{
-    marks::{is_rows_from, using_columns},
+    marks::{self, is_rows_from, using_columns},
     print_ident,
 };
 use sqlparser::ast::{
     CteAsMaterialized, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
-    GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, LimitClause, LockType, NamedWindowExpr,
-    NonBlock, ObjectName, OrderByExpr, OrderByKind, Query, Select, SelectItem, SetExpr,
-    SetOperator, SetQuantifier, TableFactor, TableWithJoins, Value, Values, With,
+    GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, LimitClause, NamedWindowExpr, NonBlock,
+    ObjectName, OrderByExpr, OrderByKind, Query, Select, SelectItem, SetExpr, SetOperator,
+    SetQuantifier, TableFactor, TableWithJoins, Value, Values, With,
 };
 
 use super::{
@@ -156,12 +156,9 @@ impl QueryPrinter<'_> {
 
     fn locks(&self, mut text: Text, query: &Query) -> Option<Text> {
         for lock in &query.locks {
-            let keyword = match lock.lock_type {
-                LockType::Update => " FOR UPDATE",
-                LockType::Share => " FOR SHARE",
-            };
-            let of = lock.of.as_ref().and_then(|name| name_parts(name).pop());
-            text = text.clause(keyword, 0).then_some(" OF ", of.map(|it| quoted(&it).into()));
+            let keyword = format!(" {}", marks::lock_keywords(lock));
+            let of = marks::locked_table(lock).and_then(|name| name_parts(&name).pop());
+            text = text.clause(&keyword, 0).then_some(" OF ", of.map(|it| quoted(&it).into()));
             text = text.then(match lock.nonblock {
                 None => "",
                 Some(NonBlock::Nowait) => " NOWAIT",

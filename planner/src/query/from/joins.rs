@@ -66,6 +66,19 @@ impl Binder<'_> {
         self.bind_joined(left, &join.relation, (join_type, constraint), before, identity)
     }
 
+    /// Joins the target of MERGE with its source.
+    pub(crate) fn right_join(
+        &mut self,
+        left: FromItem,
+        factor: &TableFactor,
+        on: &Expr,
+    ) -> Result<FromItem, PlanError> {
+        let left = self.nullable_side(left)?;
+        let right = self.bind_factor(factor, Identity::Without)?;
+        self.check_aliases(&left.scope, &right.scope)?;
+        self.join_items(left, right, JoinType::Right, &JoinConstraint::On(on.clone()))
+    }
+
     /// The first item of a join that follows a comma.
     pub(super) fn bind_first(
         &mut self,

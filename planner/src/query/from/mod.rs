@@ -184,7 +184,10 @@ impl Binder<'_> {
                 self.bind_relation(name, alias.as_ref(), identity)
             }
             TableFactor::Derived { subquery, alias, sample: None, .. } => {
-                let relational = self.bind_subselect(subquery)?;
+                let is_locked = alias
+                    .as_ref()
+                    .is_some_and(|it| self.locks_relation(&fold_ident(&it.name), identity));
+                let (relational, tables) = self.bind_lockable(subquery, is_locked)?;
                 let Some(alias) = alias else {
                     return Err(PlanError::new(
                         PlanErrorKind::Syntax,
@@ -195,7 +198,9 @@ impl Binder<'_> {
                 };
                 let name = fold_ident(&alias.name);
                 let aliased = plan_alias(self, relational, &name)?;
-                self.derived_item(aliased, &name, Some(alias), None)
+                let item = self.derived_item(aliased, &name, Some(alias), None)?;
+                self.note_inner_tables(&item, tables);
+                Ok(item)
             }
             TableFactor::NestedJoin { table_with_joins, alias: None } => {
                 self.bind_joins(None, table_with_joins, identity)
@@ -323,9 +328,12 @@ impl Binder<'_> {
                 self.secure_scan(item, &table)
             }
             Some(Relation::View(view)) => {
-                let relational = self.bind_view(&view).map_err(|error| error.at(position))?;
+                let is_locked = self.locks_relation(shown, identity);
+                let (relational, tables) =
+                    self.bind_view(&view, is_locked).map_err(|error| error.at(position))?;
                 let aliased = plan_alias(self, relational, shown)?;
                 let mut item = self.derived_item(aliased, shown, alias, None)?;
+                self.note_inner_tables(&item, tables);
                 self.note_relation(view.oid, &mut item.scope);
                 for relation in &mut item.scope.relations {
                     relation.oid = None;
@@ -487,9 +495,15 @@ impl Binder<'_> {
     }
 
     /// A view is its query.
-    fn bind_view(&mut self, view: &View) -> Result<Relational, PlanError> {
+    fn bind_view(
+        &mut self,
+        view: &View,
+        is_locked: bool,
+    ) -> Result<(Relational, Vec<Arc<Table>>), PlanError> {
         self.check_view_access(view)?;
-        let mut relational = self.inside_view(view, |it| it.bind_apart(&view.sql, &view.name))?;
+        let query = stored_query(&view.sql, &view.name)?;
+        let (mut relational, tables) =
+            self.inside_view(view, |it| it.apart(|it| it.bind_lockable(&query, is_locked)))?;
         if view.is_barrier == Some(true) {
             relational.plan = self.barrier(computed_once(relational.plan));
             relational.rows =
@@ -499,17 +513,12 @@ impl Binder<'_> {
             column.name.clone_from(name);
             column.source = (0, 0);
         }
-        Ok(relational)
+        Ok((relational, tables))
     }
 
     /// Binds the query of a relation, with no name of this statement in scope.
     fn bind_apart(&mut self, sql: &str, relation: &str) -> Result<Relational, PlanError> {
-        let query = cortex_sql_parser::parse_stored_query(sql).map_err(|error| {
-            PlanError::new(
-                PlanErrorKind::Internal,
-                format!("the query of relation \"{relation}\" cannot be read: {error}"),
-            )
-        })?;
+        let query = stored_query(sql, relation)?;
         self.apart(|binder| binder.bind_subselect(&query))
     }
 
@@ -587,6 +596,15 @@ impl Binder<'_> {
         }
         Ok(())
     }
+}
+
+fn stored_query(sql: &str, relation: &str) -> Result<Box<sqlparser::ast::Query>, PlanError> {
+    cortex_sql_parser::parse_stored_query(sql).map_err(|error| {
+        PlanError::new(
+            PlanErrorKind::Internal,
+            format!("the query of relation \"{relation}\" cannot be read: {error}"),
+        )
+    })
 }
 
 /// True for LATERAL items. Functions are lateral even without the keyword; `cortexql(...)` never

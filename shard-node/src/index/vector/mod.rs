@@ -92,6 +92,9 @@ pub(crate) async fn nearest(
     let NearestRequest { context, table, search: asked } = request;
     let view = shard.view(&context)?;
     shard.check_version(&view, &table)?;
+    view.begin_reading(&table)?;
+    // A change of any row can change which rows are nearest.
+    view.note_table(&table);
     let spec = spec_of(shard, &table, asked.index)?;
     check(&asked)?;
     let index = if asked.effort.exact { None } else { index_of(shard, &table, asked.index) };

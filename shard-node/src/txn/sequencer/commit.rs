@@ -87,9 +87,11 @@ impl Sequencer {
             self.core.moves.holds.unseal();
         }
         let outcome = published.map(|effects| self.tell(effects));
+        let mut changes = group.changes.into_iter();
         for answer in group.answers {
             let (index, reply) = match answer {
                 Answer::Commit { txn, index, reply } => {
+                    self.core.history.record(&self.core.published, (&txn, index), changes.next());
                     self.core.locks.release_all(txn.id, outcome.is_ok());
                     (index, reply)
                 }

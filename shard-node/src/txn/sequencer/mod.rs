@@ -29,6 +29,7 @@ mod replicas;
 use super::{
     Follows, Txn,
     commit_entry::{CommitEntry, CommitMetadata},
+    history::{self, Changes},
     request::{CheckpointStart, Guard, Reply, Request},
     snapshot::Published,
     write_set::{FinalWrite, WriteSet},
@@ -41,6 +42,7 @@ use crate::{
     log::{Entry as LogEntry, LogId},
     maintenance::Task,
     moves::{self, MoveChange, Step},
+    notifications::Head,
     recovery::End,
     reference_copies::Linked,
     space::Need,
@@ -97,6 +99,10 @@ struct Group {
     fences: Vec<Raised>,
     /// The group's changes to the move state, for later requests in the group.
     moves: Vec<MoveChange>,
+    /// The changes of its first commits, which a later one has been validated against.
+    changes: Vec<Changes>,
+    /// The queue of notifications after its commits, if they add any.
+    queue: Option<Head>,
 }
 
 impl Sequencer {
@@ -245,25 +251,58 @@ impl Sequencer {
         self.core.locks.check_doomed(txn.id)?;
         let left = CommitMetadata::by(txn);
         self.check_used(group, &left.used)?;
-        let reached = match &left.moving {
-            Some(step) => Some(self.check_step(group, step)?),
-            None => None,
-        };
+        self.validate_reads(group, txn)?;
+        let mut others = Vec::new();
+        if let Some(step) = &left.moving {
+            others.push(self.check_step(group, step)?);
+        }
+        let queue = self.add_notifications(group, &left, &mut others)?;
         if let Some(follows) = &left.follows {
             self.check_position(follows)?;
         }
         self.open(group);
         let linked = std::mem::take(&mut self.linked);
-        let logged = self.log_writes(group, CommitEntry::new(&linked, &left, reached), txn);
+        let logged = self.log_writes(group, CommitEntry::new(&linked, &left, others), txn);
         self.linked = linked;
         let index = logged?;
         // It will be in the log with this group.
         self.linked.logged(&left.copied);
+        group.queue = queue;
         group.moves.extend(left.moving.map(|step| MoveChange::Reached(step.id, step.to)));
         let raised = left.fences.into_iter().chain(left.versions);
         let raised = raised.map(|(key, version)| Raised { key, version, index, excused: None });
         group.fences.extend(raised);
         Ok(index)
+    }
+
+    /// Fails if the reads of a SERIALIZABLE transaction are no longer current.
+    fn validate_reads(&self, group: &mut Group, txn: &Txn) -> Result<(), ShardError> {
+        let Some(reads) = txn.validated_reads() else { return Ok(()) };
+        let commits = group.answers.iter().filter_map(|answer| match answer {
+            Answer::Commit { txn, index, .. } => Some((txn, *index)),
+            Answer::Write { .. } => None,
+        });
+        let missing = commits.skip(group.changes.len());
+        group.changes.extend(missing.map(|(txn, index)| Changes::of(txn, index)));
+        history::validate(&self.core, reads, &group.changes, &group.fences)
+    }
+
+    /// Adds the operations that enqueue a commit's notifications. Returns the next `Group::queue`.
+    fn add_notifications(
+        &self,
+        group: &Group,
+        commit: &CommitMetadata,
+        ops: &mut Vec<Op>,
+    ) -> Result<Option<Head>, ShardError> {
+        if commit.notifications.is_empty() {
+            return Ok(group.queue);
+        }
+        let state = self.core.published.load().snapshot.clone();
+        let head = group.queue.map_or_else(|| Head::load(&*state), Ok);
+        let appended = head.and_then(|it| it.append(&*state, self.term, &commit.notifications));
+        let (head, added) = appended.map_err(|error| self.core.storage_error(error))?;
+        ops.extend(added);
+        Ok(Some(head))
     }
 
     fn log_writes(

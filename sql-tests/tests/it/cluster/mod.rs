@@ -12,6 +12,7 @@ mod failover;
 mod faults;
 mod fencing;
 mod gateways;
+mod isolation;
 mod kills;
 mod led_moves;
 mod limits;

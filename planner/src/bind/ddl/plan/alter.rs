@@ -55,7 +55,9 @@ impl Ddl<'_> {
         }
         if matches!(kind, ObjectKind::Table | ObjectKind::MaterializedView) {
             let table = self.table_by_oid(oid)?;
-            self.work.push(Work::Lock(table.descriptor.clone()));
+            if !self.only_validates(&table, &command.actions) {
+                self.work.push(Work::Lock(table.descriptor.clone()));
+            }
         }
         // Both ends of a foreign key may change in one statement, so it is checked at the end.
         let (mut converted, mut type_changes) = (Vec::new(), None);
@@ -72,6 +74,22 @@ impl Ddl<'_> {
             }
         }
         if converted.is_empty() { Ok(()) } else { self.revalidate_foreign_keys(oid, &converted) }
+    }
+
+    /// True if the actions can run beside writers. Those already enforce a NOT VALID constraint, so
+    /// one snapshot of each shard decides. A reference table may be read from another shard, though.
+    fn only_validates(&self, table: &Table, actions: &[AlterAction]) -> bool {
+        let is_copied = |parent: &Oid| {
+            self.catalog.tables.get(parent).is_some_and(|it| it.descriptor.primary_copy().is_some())
+        };
+        actions.iter().all(|action| match action {
+            AlterAction::ValidateConstraint { name, .. } => !table
+                .descriptor
+                .foreign_keys
+                .iter()
+                .any(|key| key.name == *name && is_copied(&key.parent)),
+            _ => false,
+        })
     }
 
     fn alter_action(

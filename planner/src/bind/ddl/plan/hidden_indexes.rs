@@ -73,9 +73,12 @@ impl Ddl<'_> {
         for table in before.tables.changes(&tables).filter_map(|(_, _, new)| new) {
             let descriptor = &table.descriptor;
             let positions = 0..descriptor.indexes.len();
-            for position in
-                positions.rev().filter(|at| is_obsolete(descriptor, &descriptor.indexes[*at]))
-            {
+            // CREATE INDEX CONCURRENTLY has just added the hidden index that it reports.
+            let created = self.created;
+            let is_dropped = |index: &IndexDescriptor| {
+                is_obsolete(descriptor, index) && created != Some(index.oid)
+            };
+            for position in positions.rev().filter(|at| is_dropped(&descriptor.indexes[*at])) {
                 let mut table = Table::clone(&self.catalog.tables[&descriptor.oid]);
                 remove_from_list(&mut table, position);
                 self.catalog.put_table(table);
@@ -89,19 +92,29 @@ impl Ddl<'_> {
         name: &QualifiedName,
         step: &ConversionStep,
     ) -> Result<(), PlanError> {
+        let finished = match step {
+            ConversionStep::BeginIndex(index) => return self.begin_index(index),
+            ConversionStep::FinishIndex { index, filled, epoch } => {
+                return self.finish_index(index, *filled, *epoch);
+            }
+            ConversionStep::AbandonIndex => return self.abandon_index(name),
+            ConversionStep::Begin => None,
+            ConversionStep::Finish { filled, epoch } => Some((filled, epoch)),
+        };
         let before = self.table(name)?.descriptor.clone();
         let mut table = self.next_version(before.oid)?;
-        match step {
-            ConversionStep::Begin => self.add_replacements(&before, &mut table)?,
+        match finished {
+            None => self.add_replacements(&before, &mut table)?,
             // Rows that moved during the fill may have been passed on neither shard.
-            ConversionStep::Finish { epoch, .. } if *epoch != before.epoch() => return Ok(()),
-            ConversionStep::Finish { filled, .. } => publish(&mut table, filled),
+            Some((_, epoch)) if *epoch != before.epoch() => return Ok(()),
+            Some((filled, _)) => publish(&mut table, filled),
         }
         // Another conversion may have taken this step. A new version would interrupt its fill.
         let states = |table: &TableDescriptor| -> Vec<_> {
             table.indexes.iter().map(|index| (index.storage, index.state)).collect()
         };
-        if states(&before) == states(&table.descriptor) {
+        let has_leftover = before.indexes.iter().any(|index| is_obsolete(&before, index));
+        if states(&before) == states(&table.descriptor) && !has_leftover {
             return Ok(());
         }
         self.work.push(Work::Lock(before));

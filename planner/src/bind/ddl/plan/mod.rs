@@ -110,6 +110,8 @@ mod generated;
 
 mod hidden_indexes;
 
+mod online_index;
+
 pub use constraint::columns_of;
 pub use create_table::table_for_query;
 pub use hidden_indexes::{can_omit_slot, needs_conversion};

@@ -1,0 +1,308 @@
+//! Runs a statement that consists of several writes: writes in WITH, and MERGE.
+//!
+//! The parts run one after another, and behave as one statement:
+//!
+//! - They read one snapshot of each shard, so none sees the changes of another.
+//! - They share one mark. A row that changed concurrently undoes and repeats all of them.
+//! - A row is changed at most once.
+//! - Foreign keys are checked, and their actions run, after the last part.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use arrow::record_batch::RecordBatch;
+use cortex_planner::{
+    bind::OutputColumn,
+    operators::part_rows::PartRows,
+    query::parts::{BoundPart, BoundParts},
+};
+use cortex_shard_api::{
+    Datum, Oid, ShardId, SqlType, TableDescriptor,
+    client::{Key, LockedRow, OnConflict, RequestContext, StatementPart, WaitPolicy, WriteOp},
+};
+use futures::{TryStreamExt, future::BoxFuture, stream};
+use parking_lot::Mutex;
+
+use super::{
+    RETRIES_MAX, attempt, concurrent_update, new_run, related,
+    request::{Attempt, Part, WriteRun},
+    returning::{answer, open_returning},
+    table_lock::share_table,
+    undo_statement,
+};
+use crate::{
+    cluster::statement_reads::StatementReads,
+    cursor::{KeptRows, batch_of},
+    error::{PgError, SqlState},
+    exec::{
+        plans::plan::{QueryPlan, WritePlan},
+        read::{locking::RECHECKS_MAX, query::run_select},
+        session::Session,
+    },
+    statement::{Execution, RowSource},
+};
+
+/// A bound statement of several parts, in the order in which they run.
+#[derive(Debug)]
+pub(crate) struct PartsPlan {
+    pub parts: Vec<PartPlan>,
+    /// The position of the part whose result the client receives.
+    pub main: usize,
+}
+
+#[derive(Debug)]
+pub(crate) enum PartPlan {
+    Write(Box<WritePlan>),
+    Query(Box<QueryPlan>),
+}
+
+impl PartsPlan {
+    pub fn new(bound: BoundParts) -> PartsPlan {
+        let plan = |part| match part {
+            BoundPart::Write(write) => PartPlan::Write(Box::new(WritePlan::new(*write))),
+            BoundPart::Query(query) => PartPlan::Query(Box::new(QueryPlan::new(*query))),
+        };
+        PartsPlan { parts: bound.parts.into_iter().map(plan).collect(), main: bound.main }
+    }
+
+    pub fn writes(&self) -> impl Iterator<Item = &WritePlan> {
+        self.parts.iter().filter_map(|part| match part {
+            PartPlan::Write(write) => Some(&**write),
+            PartPlan::Query(_) => None,
+        })
+    }
+
+    /// Returns the columns that the client receives.
+    pub fn columns(&self) -> Option<Arc<[OutputColumn]>> {
+        match &self.parts[self.main] {
+            PartPlan::Write(write) => write.bound.result_columns().cloned(),
+            PartPlan::Query(query) => Some(query.columns.clone()),
+        }
+    }
+}
+
+impl PartPlan {
+    pub fn query(&self) -> Option<&QueryPlan> {
+        match self {
+            PartPlan::Write(write) => write.read().ok(),
+            PartPlan::Query(query) => Some(query),
+        }
+    }
+}
+
+/// The state that the parts share during one attempt.
+#[derive(Debug)]
+pub(crate) struct Parts {
+    pub reads: StatementReads,
+    pub rows: Arc<PartRows>,
+    /// The rows that UPDATE and DELETE have changed. `None` for a statement of one part.
+    changed: Option<Mutex<HashSet<Key>>>,
+    /// The shards that hold back foreign keys, each with a table that was written there. `None` if
+    /// no written table has a foreign key in either direction.
+    held: Option<Mutex<BTreeMap<ShardId, Oid>>>,
+    is_ending: AtomicBool,
+    /// True once a row to lock has changed since the snapshot.
+    is_outdated: AtomicBool,
+    /// See `RECHECKS_MAX`.
+    skips_changed: bool,
+}
+
+impl Parts {
+    /// Returns false if an earlier part has changed the row.
+    pub fn claim(&self, key: &Key) -> bool {
+        self.changed.as_ref().is_none_or(|changed| changed.lock().insert(key.clone()))
+    }
+
+    /// Prepares a shard for a write request, and returns the request's place in the statement.
+    pub async fn before_write(
+        &self,
+        shard: ShardId,
+        table: &TableDescriptor,
+    ) -> Result<Option<StatementPart>, PgError> {
+        self.reads.pin(shard).await?;
+        let Some(held) = &self.held else { return Ok(None) };
+        held.lock().insert(shard, table.oid);
+        let is_ending = self.is_ending.load(Ordering::Relaxed);
+        Ok(Some(if is_ending { StatementPart::Last } else { StatementPart::More }))
+    }
+
+    /// Ends the attempt if a row to lock has changed. A query cannot repeat itself, because it
+    /// would read the same snapshot.
+    pub fn check_locked(&self, rows: &mut [LockedRow], wait: WaitPolicy) -> Result<(), PgError> {
+        for row in rows.iter_mut().filter(|row| matches!(row, LockedRow::Changed)) {
+            if wait != WaitPolicy::SkipLocked || !self.skips_changed {
+                self.is_outdated.store(true, Ordering::Relaxed);
+                return Err(concurrent_update());
+            }
+            *row = LockedRow::Skipped;
+        }
+        Ok(())
+    }
+}
+
+/// The inputs of a statement.
+struct Statement<'a> {
+    plan: &'a PartsPlan,
+    types: &'a [SqlType],
+    parameters: Arc<[Datum]>,
+    /// The written tables and all that their foreign keys reach.
+    related: Arc<[Arc<TableDescriptor>]>,
+}
+
+pub(crate) fn run_parts<'a>(
+    session: &'a mut Session,
+    plan: &'a PartsPlan,
+    types: &'a [SqlType],
+    parameters: Arc<[Datum]>,
+) -> BoxFuture<'a, Result<Execution, PgError>> {
+    // A `dyn` future keeps the compiler's `Send` check short.
+    Box::pin(async move {
+        let related = lock_tables(session, plan).await?;
+        let statement = Statement { plan, types, parameters, related };
+        let n_notifications = session.functions.outbox.len();
+        for number in 0..RETRIES_MAX {
+            session.functions.outbox.truncate(n_notifications);
+            let parts = begin_attempt(session, &statement, number);
+            session.parts = Some(parts.clone());
+            let result = run_attempt(session, &statement, &parts).await;
+            session.parts = None;
+            match result {
+                Ok(Some(execution)) => return Ok(execution),
+                Ok(None) => undo_statement(session).await?,
+                Err(_) if parts.is_outdated.load(Ordering::Relaxed) => {
+                    undo_statement(session).await?;
+                }
+                Err(error) if error.is_stale => {
+                    return undo_statement(session).await.and(Err(error));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(concurrent_update())
+    })
+}
+
+/// Locks the written tables for the transaction, and returns `Statement::related`.
+async fn lock_tables(
+    session: &mut Session,
+    plan: &PartsPlan,
+) -> Result<Arc<[Arc<TableDescriptor>]>, PgError> {
+    if !session.gateway.supports(StatementPart::SINCE) {
+        let message = "cannot run MERGE or writes in WITH until the whole cluster is upgraded";
+        return Err(PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
+            .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."));
+    }
+    let mut all = BTreeMap::new();
+    for write in plan.writes() {
+        let table = write.bound.table();
+        if table.descriptor.shards() != [ShardId::TEMPORARY] {
+            session.refuse_in_read_only(write.verb)?;
+        }
+        share_table(session, &table.descriptor, false).await?;
+        let reached = related(&session.catalog(), table);
+        if !reached.is_empty() || table.descriptor.refers_to_itself() {
+            let tables = reached.iter().cloned().chain([table.written_as()]);
+            all.extend(tables.map(|table| (table.oid, table)));
+        }
+    }
+    Ok(all.into_values().collect())
+}
+
+fn begin_attempt(session: &mut Session, statement: &Statement<'_>, number: usize) -> Arc<Parts> {
+    let transaction = session.ensure_transaction();
+    transaction.next_mark();
+    let txn = Some(transaction.id);
+    let context = RequestContext { txn, ..session.read_base() };
+    Arc::new(Parts {
+        reads: StatementReads::new(session.readers(), &context),
+        rows: Arc::default(),
+        changed: (statement.plan.parts.len() > 1).then(Mutex::default),
+        held: (!statement.related.is_empty()).then(Mutex::default),
+        is_ending: AtomicBool::new(false),
+        is_outdated: AtomicBool::new(false),
+        skips_changed: number >= RECHECKS_MAX,
+    })
+}
+
+/// Returns the result of the main part, or `None` if a row has changed concurrently.
+async fn run_attempt(
+    session: &mut Session,
+    statement: &Statement<'_>,
+    parts: &Parts,
+) -> Result<Option<Execution>, PgError> {
+    let Statement { plan, types, parameters, related } = statement;
+    let (mut result, mut runs) = (None, Vec::new());
+    for (position, part) in plan.parts.iter().enumerate() {
+        let execution = match part {
+            PartPlan::Query(query) => run_select(session, query, types, parameters).await?,
+            PartPlan::Write(write) => {
+                let run = new_run(session, write, related.clone(), types, parameters.clone());
+                let subqueries = open_returning(session, write.bound.returning()).await?;
+                let Attempt::Done(written) = Box::pin(attempt(session, write, &run)).await? else {
+                    return Ok(None);
+                };
+                let returning = write.bound.returning();
+                let execution = answer(write.verb, returning, &run, written, subqueries).await?;
+                runs.push(run);
+                execution
+            }
+        };
+        match execution {
+            // An error in a row must undo the writes, so all rows are computed before the commit.
+            Execution::Rows { columns, rows: RowSource::Batches(mut batches), tag }
+                if position == plan.main =>
+            {
+                let mut kept = KeptRows::default();
+                while let Some(batch) = batches.try_next().await? {
+                    kept.push(batch)?;
+                }
+                result = Some(Execution::Rows { columns, rows: kept.into_source(), tag });
+            }
+            execution if position == plan.main => result = Some(execution),
+            Execution::Rows { columns, rows, .. } => {
+                parts.rows.insert(position, batches_of(&columns, rows).await?);
+            }
+            _ => {}
+        }
+    }
+    follow_foreign_keys(session, parts, &runs).await?;
+    result.map(Some).ok_or_else(|| PgError::internal("a statement without its main part"))
+}
+
+async fn batches_of(
+    columns: &[OutputColumn],
+    rows: RowSource,
+) -> Result<Vec<RecordBatch>, PgError> {
+    /// Bounds the size of the arrays, whose offsets have 32 bits.
+    const BATCH_ROWS: usize = 1_024;
+    match rows {
+        RowSource::Batches(batches) => batches.try_collect().await,
+        RowSource::Rows(mut rows) => {
+            let next = || Some(rows.by_ref().take(BATCH_ROWS).collect::<Vec<_>>());
+            let chunks = std::iter::from_fn(next).take_while(|chunk| !chunk.is_empty());
+            stream::iter(chunks.map(|chunk| batch_of(columns, chunk))).try_collect().await
+        }
+    }
+}
+
+/// Sends each written shard the statement's last request, which has no rows.
+async fn follow_foreign_keys(
+    session: &mut Session,
+    parts: &Parts,
+    runs: &[WriteRun],
+) -> Result<(), PgError> {
+    let held = parts.held.as_ref().map(|held| held.lock().clone()).unwrap_or_default();
+    parts.is_ending.store(true, Ordering::Relaxed);
+    for (shard, table) in held {
+        let run = runs.iter().find(|run| run.table.oid == table);
+        let run = run.ok_or_else(|| PgError::internal("a shard was written by no part"))?;
+        let nothing = WriteOp::Insert { rows: Vec::new(), on_conflict: OnConflict::Fail };
+        session.scope().send_request(run, shard, nothing, Part::Last).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! Reads the result of an earlier part of a statement, such as the RETURNING rows of a write in
+//! WITH. The rows are found when the plan runs, so the optimized plan can be cached.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use async_trait::async_trait;
+use cortex_functions::leaf;
+use datafusion::{
+    arrow::{datatypes::SchemaRef, record_batch::RecordBatch},
+    catalog::{MemTable, Session, TableProvider},
+    error::Result,
+    logical_expr::{Expr, TableType},
+    physical_plan::ExecutionPlan,
+};
+use parking_lot::Mutex;
+
+use super::StatementContext;
+
+/// The results of the parts that have run, by their position in `BoundParts::parts`.
+#[derive(Debug, Default)]
+pub struct PartRows(Mutex<BTreeMap<usize, Vec<RecordBatch>>>);
+
+impl PartRows {
+    pub fn insert(&self, part: usize, rows: Vec<RecordBatch>) {
+        self.0.lock().insert(part, rows);
+    }
+}
+
+/// The table of one part's rows. It is empty under EXPLAIN, which runs no part.
+#[derive(Debug)]
+pub(crate) struct PartTable {
+    pub part: usize,
+    pub schema: SchemaRef,
+}
+
+#[async_trait]
+impl TableProvider for PartTable {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Temporary
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let context = state.config().get_extension::<StatementContext>();
+        let results = context.as_ref().and_then(|it| it.part_rows.get());
+        let rows = results.and_then(|it| it.0.lock().get(&self.part).cloned()).unwrap_or_default();
+        let rows = rows.iter().map(|batch| leaf::rename(batch, &self.schema));
+        let table = MemTable::try_new(self.schema.clone(), vec![rows.collect::<Result<_>>()?])?;
+        table.scan(state, projection, filters, limit).await
+    }
+}

@@ -1,0 +1,115 @@
+//! Plans the read half of MERGE: joins the source with the target, and picks each row's action.
+
+use datafusion::{
+    common::{Column, ScalarValue},
+    logical_expr::{Expr, LogicalPlan, lit, when},
+};
+use sqlparser::ast::Merge;
+
+use super::{
+    BoundQuery, Identity, engine_error, expr::lower, filtered, from::FromItem, project,
+    volatile::computed_once,
+};
+use crate::{
+    PlanError, PlanErrorKind,
+    bind::{
+        Binder, OutputColumn, Scope,
+        names::ScopeRelation,
+        typed::{Kind, TypedExpr},
+        write::WriteTarget,
+    },
+    operators::table::{IDENTITY_KEY, IDENTITY_VERSION},
+};
+use cortex_shard_api::SqlType;
+
+/// Each source row with its target rows, or with NULLs if it has none.
+pub(crate) struct MergeJoin {
+    plan: LogicalPlan,
+    identity: (Column, Column),
+    /// The column that `finish_merge` fills with each row's action.
+    action: Column,
+    pub target: ScopeRelation,
+    /// The names of WHEN MATCHED: the target, then the source.
+    pub matched: Scope,
+    /// The names of WHEN NOT MATCHED, which cannot read the target.
+    pub not_matched: Scope,
+}
+
+impl MergeJoin {
+    pub fn is_unmatched(&self) -> TypedExpr {
+        TypedExpr::boolean(Kind::Plan(Expr::Column(self.identity.0.clone()).is_null()))
+    }
+
+    /// Returns the condition that a row takes an action.
+    pub fn takes(&self, action: i32) -> TypedExpr {
+        TypedExpr::boolean(Kind::Plan(Expr::Column(self.action.clone()).eq(lit(action))))
+    }
+}
+
+impl Binder<'_> {
+    pub(crate) fn join_for_merge(
+        &mut self,
+        target: &WriteTarget,
+        merge: &Merge,
+    ) -> Result<MergeJoin, PlanError> {
+        let own = self.scan_table(&target.table, target.alias.as_deref(), None, Identity::With)?;
+        let FromItem { plan, mut scope } = own;
+        let Some((identity, mut stored)) =
+            scope.relations.pop().and_then(|it| Some((it.identity.clone()?, it)))
+        else {
+            return Err(PlanError::new(PlanErrorKind::Internal, "target without identity"));
+        };
+        let visible = self.readable_conditions(&stored)?;
+        let plan = self.hide_rows(plan, &mut stored, visible)?;
+        let scope = self.through_views(stored.clone(), &[], target.alias.as_deref())?.scope;
+        let n_own = scope.visible.len();
+        let FromItem { plan, scope } =
+            self.right_join(FromItem { plan, scope }, &merge.source, &merge.on)?;
+        let mut not_matched = scope.clone();
+        not_matched.relations.remove(0);
+        not_matched.visible.drain(..n_own);
+        let action = Column::from_name(self.fresh("action"));
+        Ok(MergeJoin { plan, identity, action, target: stored, matched: scope, not_matched })
+    }
+
+    /// Returns the query of the rows for which `action` is not NULL. It yields the key and version
+    /// of the target row, the action, and then `outputs`.
+    pub(crate) fn finish_merge(
+        &mut self,
+        join: MergeJoin,
+        mut action: TypedExpr,
+        keeps_unmatched: bool,
+        mut outputs: Vec<TypedExpr>,
+    ) -> Result<BoundQuery, PlanError> {
+        let (key, version) = (Expr::Column(join.identity.0), Expr::Column(join.identity.1));
+        let mut plan = join.plan;
+        if !keeps_unmatched {
+            // The optimizer turns this into an inner join.
+            plan = filtered(plan, vec![key.clone().is_not_null()])?;
+        }
+        let plan = self.mark_subqueries(plan, &mut [&mut action])?;
+        let columns = plan.schema().columns().into_iter().map(Expr::Column);
+        let columns: Vec<Expr> =
+            columns.chain([lower(&action)?.alias(&join.action.name)]).collect();
+        let chosen = Expr::Column(join.action);
+        let plan =
+            filtered(computed_once(project(plan, columns)?), vec![chosen.clone().is_not_null()])?;
+        outputs.insert(0, TypedExpr::new(Kind::Plan(chosen), SqlType::Int4));
+        let plan = self.mark_subqueries(plan, &mut outputs.iter_mut().collect::<Vec<_>>())?;
+        let or = |value: Expr, otherwise: ScalarValue| {
+            when(value.clone().is_null(), lit(otherwise)).otherwise(value).map_err(engine_error)
+        };
+        let mut projection = vec![
+            or(key, ScalarValue::Binary(Some(Vec::new())))?.alias(IDENTITY_KEY),
+            or(version, ScalarValue::UInt64(Some(0)))?.alias(IDENTITY_VERSION),
+        ];
+        let mut columns = Vec::new();
+        for output in &outputs {
+            let name = self.fresh("merged");
+            projection.push(lower(output)?.alias(&name));
+            columns.push(OutputColumn { name, ty: output.ty, source: (0, 0) });
+        }
+        let (plan, collated, locking) = (project(plan, projection)?, Vec::new(), Vec::new());
+        self.settle_barriers(BoundQuery { plan, columns, collated, locking, shape: None })
+    }
+}

@@ -1,0 +1,92 @@
+//! The checks that a write adds above READ COMMITTED: it may only build on rows as its
+//! transaction's snapshot shows them. The rows are locked before each check, so the first
+//! transaction to change a row wins.
+
+use bytes::Bytes;
+use cortex_shard_api::{
+    ShardError, TableDescriptor,
+    client::{RequestContext, RowLock, StoredRow},
+    row,
+};
+
+use super::{statement::Statement, update::changes_key};
+use crate::{
+    core::Core,
+    shard::Shard,
+    txn::{history::check_current, snapshot::ReadView},
+};
+
+/// Returns the 40001 error for a row that changed after the snapshot. `newest` is its state now.
+pub(super) fn concurrent_change(newest: Option<&StoredRow>) -> ShardError {
+    let reason = if newest.is_some() { "concurrent update" } else { "concurrent delete" };
+    ShardError::Conflict { reason: reason.to_owned() }
+}
+
+impl Statement<'_> {
+    /// Returns the transaction's snapshot with its writes, or `None` under READ COMMITTED.
+    pub(super) fn base(&self) -> Option<&ReadView> {
+        self.txn.base.get().map(|base| &base.view)
+    }
+
+    /// Fails unless the snapshot shows the newest version of an existing row.
+    pub(super) fn require_seen(&self, newest: &StoredRow) -> Result<(), ShardError> {
+        let Some(base) = self.base() else { return Ok(()) };
+        match self.storage(base.stored_row(&newest.key))? {
+            Some(seen) if seen.version == newest.version => Ok(()),
+            Some(_) | None => Err(concurrent_change(Some(newest))),
+        }
+    }
+
+    /// Like `require_seen`, for the row with this key if there is one.
+    pub(super) fn require_key_seen(
+        &self,
+        view: &ReadView,
+        table: &TableDescriptor,
+        key: &Bytes,
+    ) -> Result<(), ShardError> {
+        if self.base().is_none() {
+            return Ok(());
+        }
+        self.read(view, table, key)?.map_or(Ok(()), |newest| self.require_seen(&newest))
+    }
+}
+
+/// Decides a row lock on a row that has changed since the snapshot. As in PostgreSQL, FOR KEY SHARE
+/// passes a change that keeps the row's keys. Returns the row in the snapshot.
+pub(crate) fn lock_changed_row(
+    core: &Core,
+    base: &ReadView,
+    (table, lock): (&TableDescriptor, RowLock),
+    key: &Bytes,
+    newest: Option<StoredRow>,
+) -> Result<StoredRow, ShardError> {
+    if let (RowLock::KeyShare, Some(newest)) = (lock, &newest)
+        && let Some(seen) = base.stored_row(key).map_err(|error| core.storage_error(error))?
+        && !changes_key(
+            table,
+            &row::decode(table, &seen.value)?,
+            &row::decode(table, &newest.value)?,
+        )
+    {
+        return Ok(seen);
+    }
+    // PostgreSQL reports a deleted row in this way too.
+    Err(ShardError::Conflict { reason: "concurrent update".to_owned() })
+}
+
+/// Reports a violated constraint as 40001 if a SERIALIZABLE transaction's reads are outdated. It
+/// may have checked the constraint itself, and a retry would then take another path.
+pub(super) fn explain_violation(
+    shard: &Shard,
+    context: &RequestContext,
+    error: ShardError,
+) -> ShardError {
+    let is_violation = matches!(
+        error,
+        ShardError::UniqueViolation { .. } | ShardError::ForeignKeyViolation { .. }
+    );
+    let id = context.txn.filter(|_| is_violation && context.base.is_some_and(|it| it.validates));
+    let txn = id.and_then(|id| shard.transaction(id).ok());
+    let reads = txn.as_ref().and_then(|txn| txn.base.get()?.view.reads());
+    reads.and_then(|reads| check_current(&shard.core, reads).err()).unwrap_or(error)
+}
