@@ -289,6 +289,7 @@ impl Statement<'_> {
 
     /// Writes rows that cannot conflict with any other, and takes their index entries.
     fn put_batch(&self, table: &TableDescriptor, rows: &mut [NewRow]) -> Result<(), ShardError> {
+        rows.iter().try_for_each(|new| self.require_free_in_snapshot(Some(&new.key), &[]))?;
         let encoded = rows.iter().map(|new| Ok((new.key.clone(), encode_row(table, &new.row)?)));
         self.put_sorted(Keyspace::Rows, encoded.collect::<Result<_, ShardError>>()?)?;
         let entries = rows.iter_mut().flat_map(|new| std::mem::take(&mut new.entries));
@@ -296,6 +297,8 @@ impl Statement<'_> {
     }
 
     fn put_new(&self, table: &Arc<TableDescriptor>, new: &NewRow) -> Result<(), ShardError> {
+        let key = (!table.primary_key.is_empty()).then_some(&new.key);
+        self.require_free_in_snapshot(key, &new.entries)?;
         self.put_row(table, new.key.clone(), &new.row, None)?;
         new.entries.iter().try_for_each(|entry| self.put_entry(table, entry))
     }

@@ -9,7 +9,7 @@ use cortex_shard_api::{
     row,
 };
 
-use super::{statement::Statement, update::changes_key};
+use super::{constraints::IndexEntry, statement::Statement, update::changes_key};
 use crate::{
     core::Core,
     shard::Shard,
@@ -35,6 +35,28 @@ impl Statement<'_> {
             Some(seen) if seen.version == newest.version => Ok(()),
             Some(_) | None => Err(concurrent_change(Some(newest))),
         }
+    }
+
+    /// Fails if the snapshot shows another row under a free key that this statement takes. Reads
+    /// merge the snapshot with the transaction's writes by key, so the two rows would be confused.
+    pub(super) fn require_free_in_snapshot(
+        &self,
+        row_key: Option<&Bytes>,
+        entries: &[IndexEntry],
+    ) -> Result<(), ShardError> {
+        // The key is locked and written, so this read needs no validation.
+        let Some(base) = self.base().map(ReadView::untracked) else { return Ok(()) };
+        if let Some(key) = row_key
+            && self.storage(base.stored_row(key))?.is_some()
+        {
+            return Err(concurrent_change(None));
+        }
+        for entry in entries.iter().filter(|entry| entry.is_unique()) {
+            if self.storage(base.index_entry(&entry.key))?.is_some() {
+                return Err(ShardError::Conflict { reason: "concurrent update".to_owned() });
+            }
+        }
+        Ok(())
     }
 
     /// Like `require_seen`, for the row with this key if there is one.

@@ -258,6 +258,7 @@ impl Statement<'_> {
                     return Err(index_violation(table, index, new_row, &self.eval));
                 }
             }
+            self.require_free_in_snapshot(is_moved.then_some(&change.new_key), &change.added)?;
             self.put_row(table, change.new_key, new_row, (!is_moved).then_some(old))?;
             change.added.iter().try_for_each(|entry| self.put_entry(table, entry))?;
         }

@@ -66,6 +66,43 @@ fn repeatable_read_writes_on_its_snapshot() -> Result<()> {
     )
 }
 
+#[test]
+fn a_key_of_the_snapshot_is_not_given_to_another_row() -> Result<()> {
+    let setup = "
+        z: CREATE TABLE t (id int PRIMARY KEY, v int UNIQUE); INSERT INTO t VALUES (1, 3), (7, 7)
+        z: CREATE TABLE plain (id int PRIMARY KEY); INSERT INTO plain VALUES (1)
+        a: BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1; SAVEPOINT s";
+    check(
+        setup,
+        &[
+            "z: DELETE FROM t WHERE id = 1; DELETE FROM plain
+             a: INSERT INTO t VALUES (1, 5) => 40001 | INSERT 0 1
+             a: ROLLBACK TO s; INSERT INTO t VALUES (1, 5) ON CONFLICT DO NOTHING => 40001 | INSERT 0 1
+             a: ROLLBACK TO s; UPDATE t SET id = 1 WHERE id = 7 => 40001 | UPDATE 1
+             a: ROLLBACK TO s; INSERT INTO plain SELECT generate_series(1, 40) => 40001 | INSERT 0 40
+             a: ROLLBACK TO s; SELECT * FROM t WHERE v = 3 => 1 3",
+            "z: UPDATE t SET v = 4 WHERE id = 1
+             a: INSERT INTO t VALUES (2, 3) => 40001 | INSERT 0 1
+             a: ROLLBACK TO s; UPDATE t SET v = 3 WHERE id = 7 => 40001 | UPDATE 1
+             a: ROLLBACK TO s; SELECT * FROM t WHERE v = 3 => 1 3",
+            // The transaction may reuse the keys that it has freed itself.
+            "a: DELETE FROM t WHERE id = 1; UPDATE t SET v = 3 WHERE id = 7
+             a: INSERT INTO t VALUES (1, 7); SELECT * FROM t ORDER BY v => 7 3, 1 7",
+        ],
+    )
+}
+
+#[test]
+fn merge_that_does_nothing_needs_a_privilege() -> Result<()> {
+    check_sharded(
+        "z: CREATE TABLE t (id int); CREATE ROLE reader
+         a: SET ROLE reader
+         a: MERGE INTO t USING (SELECT 1) s ON true WHEN MATCHED THEN DO NOTHING => 42501
+         z: GRANT SELECT ON t TO reader
+         a: MERGE INTO t USING (SELECT 1) s ON true WHEN MATCHED THEN DO NOTHING => MERGE 0",
+    )
+}
+
 /// Each transaction reads what the other then changes.
 fn skew(read: [&str; 2], write: [&str; 2], result: &str) -> String {
     let ([read_a, read_b], [write_a, write_b]) = (read, write);
