@@ -21,9 +21,10 @@ mod apply;
 /// Effects of entries on in-memory metadata.
 mod effects;
 
-/// Which leader incarnation wrote which part of the log.
+/// The queue of NOTIFY.
 mod notifications;
 
+/// Which leader incarnation wrote which part of the log.
 mod openings;
 
 /// Reads on one snapshot: by key, by range, by index.

@@ -75,7 +75,6 @@ fn refused(word: &str) -> Option<ParseError> {
     let hint = match word {
         "do" => "Run the statements directly; procedural code is not supported.",
         "call" => "Procedures are not supported.",
-
         "cluster" => "Rows are always stored in primary key order.",
         "load" => "Extensions in shared libraries cannot be loaded.",
         "security" => "Use COMMENT ON to attach text to an object.",

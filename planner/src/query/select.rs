@@ -449,7 +449,6 @@ impl Binder<'_> {
     }
 }
 
-/// Tables whose rows can be locked, with the columns that identify them.
 /// Returns PostgreSQL's name for the grouping construct that prevents row locking.
 fn grouped_by(select: &Select) -> &'static str {
     match &select.group_by {

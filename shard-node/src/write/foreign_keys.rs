@@ -480,7 +480,7 @@ impl Statement<'_> {
             let is_there =
                 found.as_ref() == Some(&row_key) && self.read(&view, parent, &row_key)?.is_some();
             if !is_there && self.base().is_some() {
-                return Err(ShardError::Conflict { reason: "concurrent update".to_owned() });
+                return Err(super::isolation::concurrent_update());
             }
             if !is_there {
                 return Err(missing_parent(child, foreign_key, parent, &orphan.row));

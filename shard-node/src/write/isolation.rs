@@ -18,8 +18,14 @@ use crate::{
 
 /// Returns the 40001 error for a row that changed after the snapshot. `newest` is its state now.
 pub(super) fn concurrent_change(newest: Option<&StoredRow>) -> ShardError {
-    let reason = if newest.is_some() { "concurrent update" } else { "concurrent delete" };
-    ShardError::Conflict { reason: reason.to_owned() }
+    match newest {
+        Some(_) => concurrent_update(),
+        None => ShardError::Conflict { reason: "concurrent delete".to_owned() },
+    }
+}
+
+pub(super) fn concurrent_update() -> ShardError {
+    ShardError::Conflict { reason: "concurrent update".to_owned() }
 }
 
 impl Statement<'_> {
@@ -33,7 +39,7 @@ impl Statement<'_> {
         let Some(base) = self.base() else { return Ok(()) };
         match self.storage(base.stored_row(&newest.key))? {
             Some(seen) if seen.version == newest.version => Ok(()),
-            Some(_) | None => Err(concurrent_change(Some(newest))),
+            Some(_) | None => Err(concurrent_update()),
         }
     }
 
@@ -53,7 +59,7 @@ impl Statement<'_> {
         }
         for entry in entries.iter().filter(|entry| entry.is_unique()) {
             if self.storage(base.index_entry(&entry.key))?.is_some() {
-                return Err(ShardError::Conflict { reason: "concurrent update".to_owned() });
+                return Err(concurrent_update());
             }
         }
         Ok(())
@@ -93,7 +99,7 @@ pub(crate) fn lock_changed_row(
         return Ok(seen);
     }
     // PostgreSQL reports a deleted row in this way too.
-    Err(ShardError::Conflict { reason: "concurrent update".to_owned() })
+    Err(concurrent_update())
 }
 
 /// Reports a violated constraint as 40001 if a SERIALIZABLE transaction's reads are outdated. It

@@ -60,7 +60,7 @@ use super::{
 use crate::{
     catalog::{CatalogTransaction, DdlContext, DdlHost, DdlOutcome, SessionInfo},
     cluster::catalog::objects,
-    error::{PgError, SqlState},
+    error::PgError,
     parse::{self, Ast, Parsed},
     statement::{Execution, Notice},
     wire::auth::scram_verifier,
@@ -190,15 +190,10 @@ fn as_temporary(
 /// Rejects the command while processes of the previous release run. They would drop the unknown
 /// fields of a catalog record.
 fn refuse_before_upgrade(gateway: &Arc<Gateway>, command: &DdlCommand) -> Result<(), PgError> {
-    let version = gateway.store.cluster().members().version;
-    if version == 0 || version >= TYPES_SINCE || !needs_new_records(command) {
+    if gateway.supports(TYPES_SINCE) || !needs_new_records(command) {
         return Ok(());
     }
-    Err(PgError::new(
-        SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
-        format!("cannot run {} until the whole cluster is upgraded", command.tag()),
-    )
-    .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."))
+    Err(super::session::shared::needs_upgrade(command.tag()).into())
 }
 
 /// Returns CREATE TABLE AS with the columns of its query, or `None` for other commands.

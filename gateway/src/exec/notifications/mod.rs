@@ -23,7 +23,7 @@ use cortex_shard_api::{
 
 use self::outbox::Action;
 use super::{
-    session::{Session, functions::SessionHandle},
+    session::{Session, functions::SessionHandle, shared::needs_upgrade},
     transaction::Transaction,
 };
 use crate::{
@@ -92,11 +92,7 @@ impl SessionHandle {
             return Err(ValueError::new(ValueErrorKind::ReadOnlyTransaction, message));
         }
         if !self.gateway.supports(SINCE) {
-            let message = format!("cannot run {statement} until the whole cluster is upgraded");
-            return Err(ValueError::new(ValueErrorKind::NotInPrerequisiteState, message)
-                .with_hint(
-                    "Upgrade the processes that cortex.nodes lists with the earlier release.",
-                ));
+            return Err(needs_upgrade(statement));
         }
         Ok(())
     }
@@ -147,18 +143,19 @@ impl Committing {
     ) -> Result<(), PgError> {
         let (hub, process_id) = (session.gateway.listeners.clone(), session.functions.process_id);
         let mut notifications = Vec::new();
+        let unchanged = || {
+            let before = hub.channels(process_id);
+            (before.clone(), before)
+        };
         for action in session.functions.outbox.take() {
-            if let Action::Notify(notification) = action {
-                notifications.push(Arc::unwrap_or_clone(notification));
-                continue;
-            }
-            let (_, after) = self
-                .channels
-                .get_or_insert_with(|| (hub.channels(process_id), hub.channels(process_id)));
+            let channels = &mut self.channels;
             match action {
-                Action::Listen(channel) => _ = after.insert(channel),
-                Action::Unlisten(Some(channel)) => _ = after.remove(&channel),
-                Action::Unlisten(None) | Action::Notify(_) => after.clear(),
+                Action::Notify(it) => notifications.push(Arc::unwrap_or_clone(it)),
+                Action::Listen(it) => _ = channels.get_or_insert_with(unchanged).1.insert(it),
+                Action::Unlisten(Some(it)) => {
+                    channels.get_or_insert_with(unchanged).1.remove(&it);
+                }
+                Action::Unlisten(None) => channels.get_or_insert_with(unchanged).1.clear(),
             }
         }
         if let Some((before, after)) = &self.channels

@@ -338,10 +338,11 @@ impl Session {
     /// Fails with 25006 in a read-only transaction.
     pub fn refuse_in_read_only(&self, statement: &str) -> Result<(), PgError> {
         if !self.settings.modes().read_only {
-            return match self.snapshot() {
-   Some(snapshot) if !snapshot.allows_writes => Err(PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, format!("cannot run {statement} above READ COMMITTED until the whole cluster is upgraded")).with_hint("Upgrade the processes that cortex.nodes lists with the earlier release.")),
-   Some(_) | None => Ok(()),
- };
+            if self.snapshot().is_some_and(|snapshot| !snapshot.allows_writes) {
+                let statement = format!("{statement} above READ COMMITTED");
+                return Err(shared::needs_upgrade(&statement).into());
+            }
+            return Ok(());
         }
         Err(PgError::new(
             SqlState::READ_ONLY_SQL_TRANSACTION,

@@ -9,7 +9,7 @@ use std::{
 };
 
 use cortex_planner::catalog::Catalog;
-use cortex_shard_api::{Oid, TxnId};
+use cortex_shard_api::{Oid, TxnId, ValueError, ValueErrorKind};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -31,6 +31,13 @@ use crate::{
     monitoring::Monitoring,
     statement::Connections,
 };
+
+/// Returns the error for a statement that needs a newer version than `Gateway::supports`.
+pub(crate) fn needs_upgrade(statement: &str) -> ValueError {
+    let message = format!("cannot run {statement} until the whole cluster is upgraded");
+    ValueError::new(ValueErrorKind::NotInPrerequisiteState, message)
+        .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release.")
+}
 
 /// The gateway as its sessions see it.
 #[derive(Debug)]

@@ -43,7 +43,7 @@ use std::sync::Arc;
 
 use cortex_planner::{
     bind::write::{BoundWrite, InsertSource},
-    catalog::Table,
+    catalog::{Catalog, Table},
 };
 use cortex_shard_api::{Datum, ShardId, SqlType, TableDescriptor};
 
@@ -97,8 +97,8 @@ pub(crate) async fn run_write(
     if let Some(cursor) = &plan.cursor {
         Box::pin(current_of::find_current_row(session, cursor, &table.descriptor)).await?;
     }
-    let related = related(&session.catalog(), table);
-    let mut run = new_run(session, plan, related, types, parameters);
+    let catalog = session.catalog();
+    let mut run = new_run(session, &catalog, plan, related(&catalog, table), types, parameters);
     run.autocommit = autocommit;
     let subqueries = open_returning(session, write.returning()).await?;
     let written = attempts(session, plan, &run).await?;
@@ -113,6 +113,7 @@ pub(crate) async fn run_write(
 /// Returns the state for the requests of a write that does not commit by itself.
 fn new_run(
     session: &Session,
+    catalog: &Catalog,
     plan: &WritePlan,
     related: Arc<[Arc<TableDescriptor>]>,
     types: &[SqlType],
@@ -122,7 +123,7 @@ fn new_run(
     session.functions.begin_write(table.descriptor.oid);
     WriteRun {
         table: written_as(session, table),
-        deferred: deferred(session, &session.catalog(), table, &related),
+        deferred: deferred(session, catalog, table, &related),
         related,
         parameters,
         types: types.to_vec(),

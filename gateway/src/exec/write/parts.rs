@@ -38,11 +38,11 @@ use super::{
 use crate::{
     cluster::statement_reads::StatementReads,
     cursor::{KeptRows, batch_of},
-    error::{PgError, SqlState},
+    error::PgError,
     exec::{
         plans::plan::{QueryPlan, WritePlan},
         read::{locking::RECHECKS_MAX, query::run_select},
-        session::Session,
+        session::{Session, shared::needs_upgrade},
     },
     statement::{Execution, RowSource},
 };
@@ -193,9 +193,7 @@ async fn lock_tables(
     plan: &PartsPlan,
 ) -> Result<Arc<[Arc<TableDescriptor>]>, PgError> {
     if !session.gateway.supports(StatementPart::SINCE) {
-        let message = "cannot run MERGE or writes in WITH until the whole cluster is upgraded";
-        return Err(PgError::new(SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE, message)
-            .with_hint("Upgrade the processes that cortex.nodes lists with the earlier release."));
+        return Err(needs_upgrade("MERGE or writes in WITH").into());
     }
     let mut all = BTreeMap::new();
     for write in plan.writes() {
@@ -241,7 +239,8 @@ async fn run_attempt(
         let execution = match part {
             PartPlan::Query(query) => run_select(session, query, types, parameters).await?,
             PartPlan::Write(write) => {
-                let run = new_run(session, write, related.clone(), types, parameters.clone());
+                let (catalog, related) = (session.catalog(), related.clone());
+                let run = new_run(session, &catalog, write, related, types, parameters.clone());
                 let subqueries = open_returning(session, write.bound.returning()).await?;
                 let Attempt::Done(written) = Box::pin(attempt(session, write, &run)).await? else {
                     return Ok(None);

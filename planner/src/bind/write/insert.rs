@@ -6,8 +6,8 @@ use cortex_functions::scalar::runs_in_shard;
 use cortex_shard_api::{Datum, ScalarExpr, TypeMod, client::Arbiter};
 use cortex_sql_parser::marks::target_subscripts;
 use sqlparser::ast::{
-    Expr, Insert, MergeInsertExpr, MergeInsertKind, OnConflictAction, OnInsert, Query, SetExpr,
-    TableObject, Values,
+    Expr, Insert, MergeInsertExpr, MergeInsertKind, ObjectName, OnConflictAction, OnInsert, Query,
+    SetExpr, TableObject, Values,
 };
 
 use super::{
@@ -66,7 +66,10 @@ impl Binder<'_> {
         let table = target.table.clone();
         let (targets, excess) = match insert.columns.is_empty() {
             true => implicit_targets(&target),
-            false => (self.insert_targets(&target, insert)?, None),
+            false => {
+                let is_whole = |index| target_subscripts(insert, index).is_none();
+                (self.insert_targets(&target, &insert.columns, is_whole)?, None)
+            }
         };
         let into = Destination {
             table: &table,
@@ -109,17 +112,7 @@ impl Binder<'_> {
         insert: &MergeInsertExpr,
         scope: &Scope,
     ) -> Result<Vec<(usize, TypedExpr)>, PlanError> {
-        let mut targets = Vec::new();
-        for name in &insert.columns {
-            let ident = last_ident(name)?;
-            let position = self.target_column(target, ident)?;
-            if targets.contains(&position) {
-                let message = format!("column \"{}\" specified more than once", fold_ident(ident));
-                return Err(PlanError::new(PlanErrorKind::DuplicateColumn, message)
-                    .at(self.position(ident.span)));
-            }
-            targets.push(position);
-        }
+        let mut targets = self.insert_targets(target, &insert.columns, |_| true)?;
         let is_implicit = targets.is_empty();
         if is_implicit {
             targets = implicit_targets(target).0;
@@ -145,23 +138,24 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Returns the positions of the columns in the column list.
+    /// Returns the positions of the columns in the column list. `is_whole` is false for the index of
+    /// a column with subscripts.
     fn insert_targets(
         &self,
         target: &WriteTarget,
-        insert: &Insert,
+        columns: &[ObjectName],
+        is_whole: impl Fn(usize) -> bool,
     ) -> Result<Vec<usize>, PlanError> {
-        let mut targets = Vec::with_capacity(insert.columns.len());
-        for name in &insert.columns {
+        let mut targets = Vec::with_capacity(columns.len());
+        for name in columns {
             let ident = last_ident(name)?;
             let position = self.target_column(target, ident)?;
             // Several parts of one column may be given, but not beside its whole value.
-            let is_whole = |index| target_subscripts(insert, index).is_none();
             if let Some(first) = targets.iter().position(|it| *it == position)
                 && (is_whole(first) || is_whole(targets.len()))
             {
                 // Two columns of a view can be one column of the table.
-                if fold_ident(last_ident(&insert.columns[first])?) != fold_ident(ident) {
+                if fold_ident(last_ident(&columns[first])?) != fold_ident(ident) {
                     return Err(assigned_twice(&target.table, position));
                 }
                 return Err(PlanError::new(

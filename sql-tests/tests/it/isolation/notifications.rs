@@ -44,7 +44,7 @@ fn behaves_as_documented(connect: &dyn Fn() -> Result<Client>) -> Result<()> {
         ("SELECT pg_notify('a', repeat('x', 8000))", "22023"),
     ] {
         ensure!(shown(sender.simple(sql)) == code, "{sql}");
-        sender.simple("NOTIFY nobody")?;
+        sender.simple("NOTIFY unused")?;
         ensure!(received(&mut listener)?.is_empty(), "{sql}");
     }
     listener.simple("BEGIN; UNLISTEN a")?;
