@@ -9,6 +9,7 @@ use std::{
     ffi::OsStr,
     path::Path,
     process::{Command, Output},
+    sync::atomic::{AtomicU32, Ordering},
 };
 
 use anyhow::{Result, ensure};
@@ -33,9 +34,12 @@ fn run(mut command: Command) -> Result<String> {
 
 /// Runs an application against PostgreSQL and then CortexDB. Returns the CortexDB server.
 fn use_both(application: impl Fn(&Target) -> Command) -> Result<CortexServer> {
+    /// Makes the database name unique among concurrent tests.
+    static NEXT_ID: AtomicU32 = AtomicU32::new(0);
     if let Some(postgres) = Postgres::find()? {
         let mut setup = postgres.connect()?;
-        let database = format!("{DATABASE}_{}", std::process::id());
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let database = format!("{DATABASE}_{}_{id}", std::process::id());
         setup.simple(&format!("CREATE DATABASE {database}"))?;
         let done =
             run(application(&Target { database: database.clone(), ..postgres.target.clone() }));
@@ -166,4 +170,53 @@ fn dbt() -> Result<()> {
         use_both(|target| python(&interpreter, "dbt_project/use_dbt.py", target))?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "installs packages"]
+fn mlflow() -> Result<()> {
+    if let Some(interpreter) = Kit::AiStores.install()? {
+        use_both(|target| python(&interpreter, "ai_stores/use_mlflow.py", target))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "installs packages"]
+fn langgraph_store() -> Result<()> {
+    if let Some(interpreter) = Kit::AiStores.install()? {
+        use_both(|target| python(&interpreter, "ai_stores/use_langgraph.py", target))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "installs packages"]
+fn superset_metadata_store() -> Result<()> {
+    if let Some(interpreter) = Kit::Superset.install()? {
+        use_both(|target| python(&interpreter, "superset_store/use_superset.py", target))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "installs packages"]
+fn graphile_worker() -> Result<()> {
+    Kit::NodeApps
+        .install()?
+        .map_or(Ok(()), |modules| node(&modules, "node_apps/use_graphile_worker.cjs"))
+}
+
+#[test]
+#[ignore = "installs packages"]
+fn postgraphile() -> Result<()> {
+    Kit::NodeApps
+        .install()?
+        .map_or(Ok(()), |modules| node(&modules, "node_apps/use_postgraphile.cjs"))
+}
+
+#[test]
+#[ignore = "installs packages"]
+fn sequelize() -> Result<()> {
+    Kit::NodeApps.install()?.map_or(Ok(()), |modules| node(&modules, "node_apps/use_sequelize.cjs"))
 }

@@ -20,8 +20,14 @@ pub enum Kit {
     Python,
     /// dbt, which needs different package versions.
     Dbt,
+    /// MLflow and LangGraph, whose dependencies are large.
+    AiStores,
+    /// Superset, which needs SQLAlchemy 1.4.
+    Superset,
     /// node-postgres and the ORMs over it.
     Node,
+    /// graphile-worker, PostGraphile and Sequelize.
+    NodeApps,
     /// Playwright, which drives the system's Chromium.
     Browser,
     /// Debian's package of the JDBC driver.
@@ -34,7 +40,10 @@ impl Kit {
         match self {
             Self::Python => Some("requirements.txt"),
             Self::Dbt => Some("dbt_project/requirements.txt"),
+            Self::AiStores => Some("ai_stores/requirements.txt"),
+            Self::Superset => Some("superset_store/requirements.txt"),
             Self::Node => Some("node/package.json"),
+            Self::NodeApps => Some("node_apps/package.json"),
             Self::Browser => Some("browser/package.json"),
             Self::Jdbc => None,
         }
@@ -43,10 +52,12 @@ impl Kit {
     /// Returns the command that installs the listed packages into the current directory.
     fn installation(self) -> &'static str {
         match self {
-            Self::Python | Self::Dbt => {
+            Self::Python | Self::Dbt | Self::AiStores | Self::Superset => {
                 "python3 -m venv . && bin/python -m pip install --quiet -r requirements.txt"
             }
-            Self::Node | Self::Browser => "npm install --no-audit --no-fund --ignore-scripts",
+            Self::Node | Self::NodeApps | Self::Browser => {
+                "npm install --no-audit --no-fund --ignore-scripts"
+            }
             Self::Jdbc => "apt-get download libpostgresql-jdbc-java && dpkg-deb -x *.deb .",
         }
     }
@@ -54,8 +65,8 @@ impl Kit {
     /// Returns the path that clients use within the directory.
     fn used(self) -> &'static str {
         match self {
-            Self::Python | Self::Dbt => "bin/python",
-            Self::Node | Self::Browser => "node_modules",
+            Self::Python | Self::Dbt | Self::AiStores | Self::Superset => "bin/python",
+            Self::Node | Self::NodeApps | Self::Browser => "node_modules",
             Self::Jdbc => "usr/share/java/postgresql.jar",
         }
     }
