@@ -106,6 +106,10 @@ impl Catalog {
                 Oid::EXTENSIONS.contains(&object.0) || self.type_by_oid(object).is_some()
             }
             class::CONSTRAINT | class::POLICY => parts.contains(&object),
+            class::PROC => {
+                Oid::EXTENSIONS.contains(&object.0) || self.routines.contains_key(&object)
+            }
+            class::TRIGGER => self.all_triggers().any(|it| it.1.oid == object),
             _ => true,
         };
         self.comments.iter().filter(move |(key, _)| is_wanted(key) && is_own(key))
@@ -124,6 +128,7 @@ impl Catalog {
         view.views.retain(|_, it| schemas.contains_key(&it.schema));
         view.sequences.retain(|_, it| schemas.contains_key(&it.schema));
         view.types.retain(|_, it| schemas.contains_key(&it.schema));
+        view.routines.retain(|_, it| schemas.contains_key(&it.schema));
         view.drop_unused_groups();
         view.rebuild_names();
         view
@@ -135,6 +140,7 @@ impl Catalog {
     pub fn with_relation_changes(&self, before: &Catalog, after: &Catalog) -> Option<Catalog> {
         let is_supported = before.schemas.is_same(&after.schemas)
             && before.types.is_same(&after.types)
+            && before.routines.is_same(&after.routines)
             && before.roles.is_same(&after.roles)
             && before.databases.is_same(&after.databases)
             && before.database_access.is_same(&after.database_access)
@@ -221,6 +227,7 @@ impl Catalog {
         self.views.retain(|_, it| is_left(it.schema));
         self.sequences.retain(|_, it| is_left(it.schema));
         self.types.retain(|_, it| is_left(it.schema));
+        self.routines.retain(|_, it| is_left(it.schema));
         self.drop_unused_groups();
         self.rebuild_names();
         self.known_objects().for_each(|kept| _ = dropped.remove(&kept));
@@ -234,7 +241,13 @@ impl Catalog {
         let domains = self.types.values().filter_map(|ty| ty.domain());
         let checks = domains.flat_map(|domain| &domain.checks);
         let constraints = constraints.chain(checks.map(|check| check.oid));
-        let others = self.schemas.keys().chain(self.types.keys()).chain(self.roles.keys());
+        let others = self
+            .schemas
+            .keys()
+            .chain(self.types.keys())
+            .chain(self.roles.keys())
+            .chain(self.routines.keys());
+        let constraints = constraints.chain(self.all_triggers().map(|it| it.1.oid));
         relations.chain(constraints).chain(others.chain(self.databases.keys()).copied())
     }
 }

@@ -9,12 +9,13 @@ use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
     descriptor::ForeignKeyDescriptor,
     expr::{children, columns_of},
+    value::row_type::RowTypeId,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
     Catalog, Sequence, Table, UserType, View, domain_casts::DomainCast,
-    expressions::index_expressions,
+    expressions::index_expressions, routines::DeclaredType,
 };
 
 /// Returns the objects that a view uses. A view of an earlier release must be bound for this.
@@ -37,6 +38,10 @@ pub enum Object {
     Rule(Oid),
     /// A table, and one of its row-level security policies.
     Policy(Oid, Oid),
+    /// A function or procedure.
+    Routine(Oid),
+    /// A trigger: its relation and its own OID.
+    Trigger(Oid, Oid),
 }
 
 impl Object {
@@ -50,6 +55,8 @@ impl Object {
             | Object::Constraint(oid, _)
             | Object::Default(oid, _)
             | Object::Policy(oid, _)
+            | Object::Routine(oid)
+            | Object::Trigger(oid, _)
             | Object::Rule(oid) => oid,
         }
     }
@@ -94,7 +101,12 @@ pub struct Graph {
 impl Graph {
     pub fn new(catalog: &Catalog, uses: ViewUses) -> Graph {
         let Catalog { tables, types, sequences, views, .. } = catalog;
-        let all = tables.keys().chain(types.keys()).chain(sequences.keys()).chain(views.keys());
+        let all = tables
+            .keys()
+            .chain(types.keys())
+            .chain(sequences.keys())
+            .chain(views.keys())
+            .chain(catalog.routines.keys());
         Graph::of_records(catalog, uses, all.copied().collect())
     }
 
@@ -136,6 +148,32 @@ impl Graph {
         }
         if let Some(view) = catalog.views.get(&oid) {
             self.add_view(view, uses(view));
+        }
+        if let Some(routine) = catalog.routines.get(&oid) {
+            let types =
+                routine.parameters.iter().map(|it| it.ty).chain([routine.returns]).filter_map(
+                    |ty| match ty {
+                        DeclaredType::Value(ty, domain) => type_object(ty, domain),
+                        DeclaredType::Pseudo(_) => None,
+                    },
+                );
+            self.add(
+                Object::Routine(oid),
+                Kind::Normal,
+                types
+                    .chain([Object::Schema(routine.schema)])
+                    .chain(without_implied(routine.uses.clone())),
+            );
+        }
+        for trigger in catalog.triggers_of(oid) {
+            let this = Object::Trigger(oid, trigger.oid);
+            self.add(
+                this,
+                Kind::Automatic,
+                trigger.referenced.into_iter().chain([oid]).map(Object::Relation),
+            );
+            self.add(this, Kind::Normal, trigger.uses(oid));
+            trigger.condition.iter().for_each(|it| self.add_expression(this, &it.expr));
         }
     }
 
@@ -179,7 +217,10 @@ impl Graph {
             }
             ScalarExpr::Literal { ty, .. }
             | ScalarExpr::Cast { to: ty, .. }
-            | ScalarExpr::Array { ty, .. } => self.add(dependent, Kind::Normal, enum_type(*ty)),
+            | ScalarExpr::Array { ty, .. } => self.add(dependent, Kind::Normal, user_type(*ty)),
+            ScalarExpr::Call { function, .. } => {
+                self.add(dependent, Kind::Normal, called_routine(function).map(Object::Routine))
+            }
             _ => {}
         }
         children(expr).into_iter().for_each(|child| self.add_expression(dependent, child));
@@ -226,7 +267,7 @@ impl Graph {
             let Some(extra) = table.columns.get(position) else { continue };
             let (this, default) = (Object::Column(oid, position), Object::Default(oid, position));
             let domain = extra.domain.and_then(|it| catalog.type_by_oid(it));
-            let ty = domain.map(|it| Object::Type(it.oid)).or_else(|| enum_type(column.ty));
+            let ty = domain.map(|it| Object::Type(it.oid)).or_else(|| user_type(column.ty));
             self.add(this, Kind::Normal, ty);
             if let Some(expr) = table.descriptor.generation(position) {
                 self.add(default, Kind::Internal, [this]);
@@ -277,9 +318,16 @@ impl Graph {
     fn add_type(&mut self, catalog: &Catalog, ty: &UserType) {
         let this = Object::Type(ty.oid);
         self.add(this, Kind::Normal, [Object::Schema(ty.schema)]);
+        for (position, attribute) in ty.composite().into_iter().flat_map(|it| it.live()) {
+            self.add(
+                Object::Column(ty.oid, position),
+                Kind::Normal,
+                type_object(attribute.ty, attribute.domain),
+            );
+        }
         let Some(domain) = ty.domain() else { return };
         let parent = domain.over.and_then(|it| catalog.type_by_oid(it));
-        let base = parent.map(|it| Object::Type(it.oid)).or_else(|| enum_type(domain.base));
+        let base = parent.map(|it| Object::Type(it.oid)).or_else(|| user_type(domain.base));
         self.add(this, Kind::Normal, base);
         if let Some(default) = &domain.default {
             self.add_expression(this, &default.expr);
@@ -347,7 +395,9 @@ impl Graph {
         found.retain(|it| !targets.contains(&it.object));
         for dependent in &mut found {
             let is_part = matches!(dependent.object, Object::Column(..))
-                && seen.contains(&Object::Relation(dependent.object.owner()));
+                && [Object::Relation, Object::Type]
+                    .iter()
+                    .any(|whole| seen.contains(&whole(dependent.object.owner())));
             dependent.is_automatic = is_part || automatic.contains(&dependent.object);
         }
         found
@@ -364,10 +414,13 @@ fn without_implied(uses: Vec<Object>) -> impl Iterator<Item = Object> {
 }
 
 /// Returns the enum type of a value or of the elements of an array.
-fn enum_type(ty: TypeMod) -> Option<Object> {
+fn user_type(ty: TypeMod) -> Option<Object> {
     match ty.ty.element().unwrap_or(ty.ty) {
         SqlType::Enum(known) => Some(Object::Type(Oid(known.oid))),
-        _ => None,
+        _ => RowTypeId::of(ty).map(|id| match id {
+            RowTypeId::Composite(oid) => Object::Type(oid),
+            RowTypeId::Relation(oid) => Object::Relation(oid),
+        }),
     }
 }
 
@@ -383,4 +436,14 @@ fn required_index(catalog: &Catalog, key: &ForeignKeyDescriptor) -> Option<Oid> 
         index.unique && index.plain_columns().is_some_and(|columns| fits(&columns))
     });
     indexes.next().filter(|_| indexes.next().is_none()).map(|index| index.oid)
+}
+
+/// Returns the object that defines a type, unless the type is built in.
+pub fn type_object(ty: TypeMod, domain: Option<Oid>) -> Option<Object> {
+    domain.map(|it| Object::Type(Oid(it.0 & !1))).or_else(|| user_type(ty))
+}
+
+/// Returns the routine that a call's signature names.
+fn called_routine(signature: &str) -> Option<Oid> {
+    signature.strip_prefix("routine:")?.split(':').next()?.parse().ok().map(Oid)
 }

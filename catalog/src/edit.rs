@@ -32,6 +32,7 @@ pub mod class {
     pub const SESSION_DEFAULTS: Oid = Oid(2964);
     pub const EXTENSION: Oid = Oid(3079);
     pub const POLICY: Oid = Oid(3256);
+    pub const TRIGGER: Oid = Oid(2620);
     pub const DEFAULT_ACL: Oid = Oid(826);
 }
 
@@ -137,6 +138,7 @@ impl Catalog {
             .into_iter()
             .map(|(relation, _)| relation)
             .chain(table.constraint_oids())
+            .chain(table.triggers.iter().map(|it| it.oid))
             .collect();
         related.into_iter().for_each(|object| self.remove_comments(object));
         if let Some(group) = table.descriptor.group()
@@ -264,6 +266,8 @@ impl Catalog {
         for sequence in self.sequences.values() {
             self.names.insert((sequence.schema, sequence.name.clone()), sequence.oid);
         }
+        self.routine_names =
+            self.routines.values().map(|it| ((it.name.clone(), it.oid), it.schema)).collect();
         self.know_types();
     }
 

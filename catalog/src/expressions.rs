@@ -20,6 +20,9 @@ impl Table {
         all.extend(descriptor.checks.iter_mut().map(|check| &mut check.expr));
         all.extend(descriptor.indexes.iter_mut().flat_map(index_expressions_mut));
         all.extend(self.written_predicates.values_mut());
+        all.extend(
+            self.triggers.iter_mut().filter_map(|it| Some(&mut it.condition.as_mut()?.expr)),
+        );
         all
     }
 

@@ -50,11 +50,12 @@ enum Kind {
     DatabaseAccess = 14,
     /// An empty entry that exists if `Catalog::restricts_new_roles` is set.
     RestrictedRoles = 15,
+    Routine = 16,
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 16] = [
+        const KINDS: [Kind; 17] = [
             Kind::Head,
             Kind::Ids,
             Kind::Schema,
@@ -71,6 +72,7 @@ impl Kind {
             Kind::Database,
             Kind::DatabaseAccess,
             Kind::RestrictedRoles,
+            Kind::Routine,
         ];
         KINDS.into_iter().find(|kind| *kind as u8 == byte)
     }
@@ -177,6 +179,7 @@ pub fn difference(old: &Catalog, new: &Catalog) -> Result<Vec<MetaWrite>, PgErro
     map_difference(&mut writes, Kind::Sequence, &old.sequences, &new.sequences, encode)?;
     map_difference(&mut writes, Kind::Role, &old.roles, &new.roles, encode)?;
     map_difference(&mut writes, Kind::Type, &old.types, &new.types, encode)?;
+    map_difference(&mut writes, Kind::Routine, &old.routines, &new.routines, encode)?;
     map_difference(&mut writes, Kind::Database, &old.databases, &new.databases, encode)?;
     let (before, after) = (&old.database_access, &new.database_access);
     map_difference(&mut writes, Kind::DatabaseAccess, before, after, encode)?;
@@ -263,6 +266,7 @@ pub fn load(entries: &[(Bytes, Bytes)]) -> Result<Option<Catalog>, PgError> {
                 catalog.database_access.insert(oid, Arc::new(decode(value)?));
             }
             Kind::RestrictedRoles => catalog.restricts_new_roles = true,
+            Kind::Routine => catalog.put_routine(decode(value)?),
             Kind::Type => {
                 catalog.types.insert(oid, Arc::new(decode::<UserType>(value)?));
             }
@@ -421,6 +425,7 @@ mod tests {
             written_predicates: BTreeMap::new(),
             grants: Default::default(),
             row_security: Default::default(),
+            triggers: Vec::new(),
         }
     }
 

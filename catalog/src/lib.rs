@@ -60,6 +60,9 @@ mod user_types;
 pub mod format;
 
 pub mod merge;
+pub mod routines;
+pub mod row_types;
+pub mod triggers;
 
 pub use cortex_shard_api::vector_classes;
 pub use cortex_sql_parser::ddl::{Deferral, Identity};
@@ -100,6 +103,9 @@ pub struct Catalog {
     pub sequences: Objects<Sequence>,
     pub roles: Objects<Role>,
     pub types: Objects<UserType>,
+    pub routines: Objects<routines::Routine>,
+    /// The schema of each routine, by its name and OID. Derived from `routines`.
+    pub routine_names: SharedMap<(String, Oid), Oid>,
     /// The labels of enum types, for parsing their values.
     pub enums: EnumTypes,
     /// Default settings of new sessions, keyed by `SessionDefaults::of`.
@@ -211,6 +217,8 @@ pub struct Table {
     pub grants: Grants,
     #[serde(default, skip_serializing_if = "RowSecurity::is_default")]
     pub row_security: RowSecurity,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub triggers: Vec<triggers::Trigger>,
 }
 
 /// The collation of an index key, if it differs from the column's.
@@ -333,6 +341,8 @@ pub struct View {
     /// The option `security_invoker`, if it was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is_invoker: Option<bool>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub triggers: Vec<triggers::Trigger>,
     /// Unused in a materialized view, whose table has the privileges.
     #[serde(default, skip_serializing_if = "Grants::is_default")]
     pub grants: Grants,

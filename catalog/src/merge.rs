@@ -21,6 +21,7 @@ pub fn merge(base: &Catalog, ours: &Catalog, newest: &Catalog) -> Result<Catalog
     take(&base.sequences, &ours.sequences, &mut merged.sequences, encode)?;
     take(&base.roles, &ours.roles, &mut merged.roles, encode)?;
     take(&base.types, &ours.types, &mut merged.types, encode)?;
+    take(&base.routines, &ours.routines, &mut merged.routines, encode)?;
     take(&base.database_access, &ours.database_access, &mut merged.database_access, encode)?;
     // REASSIGN OWNED changes the owners of databases.
     take(&base.databases, &ours.databases, &mut merged.databases, encode)?;
@@ -119,9 +120,11 @@ fn check(
     let is_lost = |oid: &Oid| was_there(oid) && merged.relation_by_oid(*oid).is_none();
     let mut schemas = merged.tables.values().map(|table| table.schema).collect::<BTreeSet<Oid>>();
     schemas.extend(merged.views.values().map(|view| view.schema));
+    schemas.extend(merged.routines.values().map(|routine| routine.schema));
     schemas.extend(merged.sequences.values().map(|sequence| sequence.schema));
     let lacks = schemas.iter().any(|schema| !merged.schemas.contains_key(schema))
         || merged.views.values().any(|view| view.depends_on.iter().any(is_lost))
+        || merged.all_triggers().any(|(_, it)| !merged.routines.contains_key(&it.function))
         || merged
             .tables
             .values()
@@ -167,6 +170,7 @@ mod tests {
 
     fn view(oid: u32, schema: u32, name: &str, depends_on: &[u32]) -> View {
         View {
+            triggers: Vec::new(),
             oid: Oid(oid),
             schema: Oid(schema),
             owner: Oid(10),

@@ -36,6 +36,7 @@ pub enum TypeDefinition {
     /// Its values in order, as they are stored (`cortex_shard_api::value::enumerated`).
     Enum(Vec<String>),
     Domain(Domain),
+    Composite(crate::row_types::Composite),
 }
 
 /// A base type with constraints. Its values are values of the base type.
@@ -90,6 +91,9 @@ impl UserType {
                 TypeMod::plain(SqlType::Enum(EnumType::named(self.oid.0, &self.name)))
             }
             TypeDefinition::Domain(domain) => domain.base,
+            TypeDefinition::Composite(_) => {
+                cortex_shard_api::value::row_type::RowTypeId::Composite(self.oid).value_type()
+            }
         }
     }
 
@@ -115,7 +119,7 @@ impl UserType {
     pub fn domain(&self) -> Option<&Domain> {
         match &self.definition {
             TypeDefinition::Domain(domain) => Some(domain),
-            TypeDefinition::Enum(_) => None,
+            TypeDefinition::Enum(_) | TypeDefinition::Composite(_) => None,
         }
     }
 }
@@ -184,7 +188,7 @@ impl Catalog {
                 };
                 Some((ty.oid.0, values))
             }
-            TypeDefinition::Domain(_) => None,
+            TypeDefinition::Domain(_) | TypeDefinition::Composite(_) => None,
         });
         self.enums = EnumTypes::new(enums.collect());
         let types = &self.types;

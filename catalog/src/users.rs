@@ -25,6 +25,7 @@ struct Index {
     types: Objects<UserType>,
     sequences: Objects<Sequence>,
     views: Objects<View>,
+    routines: Objects<crate::routines::Routine>,
     /// The owners of the objects that each record uses.
     uses: BTreeMap<Oid, BTreeSet<Oid>>,
     /// The same pairs, with the record second.
@@ -56,12 +57,14 @@ impl Users {
 
 impl Index {
     fn follow(&mut self, catalog: &Catalog) {
-        let Catalog { tables, types, sequences, views, .. } = catalog;
+        let Catalog { tables, types, sequences, views, routines, .. } = catalog;
         let mut changed: BTreeSet<Oid> = BTreeSet::new();
         changed.extend(self.tables.changes(tables).map(|(oid, ..)| *oid));
         changed.extend(self.types.changes(types).map(|(oid, ..)| *oid));
         changed.extend(self.sequences.changes(sequences).map(|(oid, ..)| *oid));
         changed.extend(self.views.changes(views).map(|(oid, ..)| *oid));
+        changed.extend(self.routines.changes(routines).map(|(oid, ..)| *oid));
+        self.routines = routines.clone();
         changed.into_iter().for_each(|oid| self.update(catalog, oid));
         (self.tables, self.types) = (tables.clone(), types.clone());
         (self.sequences, self.views) = (sequences.clone(), views.clone());

@@ -45,5 +45,5 @@ pub use language::{Language, begins_as_sql, language_of};
 pub use parser::{
     ParameterRole, ParameterUse, Parsed, parse, parse_all, parse_piece, parse_within,
 };
-pub use split::{Piece, Preference, split};
+pub use split::{AtomicBody, Piece, Preference, split};
 pub use token::{Span, Spanned};

@@ -115,20 +115,61 @@ fn cortexql_end(text: &str, start: usize) -> usize {
 /// Returns the position of the semicolon that ends an SQL statement, or the end of the text.
 fn sql_end(text: &str, start: usize) -> usize {
     let bytes = text.as_bytes();
-    let mut position = start;
+    let (mut position, mut body) = (start, AtomicBody::default());
     while let Some(byte) = bytes.get(position) {
         let next = bytes.get(position + 1);
         position = match byte {
-            b';' => return position,
+            b';' if body.ends_statement() => return position,
             b'"' | b'\'' => quoted_end(bytes, position, false),
             b'$' => dollar_end(text, position),
             b'-' if next == Some(&b'-') => line_end(text, position),
             b'/' if next == Some(&b'*') => skip_comment(text, position).unwrap_or(text.len()),
             b'E' | b'e' if next == Some(&b'\'') => quoted_end(bytes, position + 1, true),
-            _ => word_end(text, position),
+            _ => {
+                let end = word_end(text, position);
+                if byte.is_ascii_alphabetic() {
+                    body.read(&text[position..end]);
+                }
+                end
+            }
         };
     }
     text.len()
+}
+
+/// Follows the words of SQL statements. The semicolons in a routine's `BEGIN ATOMIC ... END` do
+/// not end its CREATE statement.
+#[derive(Debug, Default)]
+pub struct AtomicBody {
+    /// `None` before the first word.
+    is_create: Option<bool>,
+    follows_begin: bool,
+    depth: usize,
+}
+
+impl AtomicBody {
+    /// Reads the next word that is not in quotes.
+    pub fn read(&mut self, word: &str) {
+        let is = |keyword: &str| word.eq_ignore_ascii_case(keyword);
+        if !*self.is_create.get_or_insert_with(|| is("create")) {
+            return;
+        }
+        if self.follows_begin && is("atomic") || self.depth > 0 && is("case") {
+            self.depth += 1;
+        } else if is("end") {
+            self.depth = self.depth.saturating_sub(1);
+        }
+        self.follows_begin = is("begin");
+    }
+
+    /// Reads a semicolon, and returns true if the statement ends there.
+    pub fn ends_statement(&mut self) -> bool {
+        let ends = self.depth == 0;
+        if ends {
+            *self = AtomicBody::default();
+        }
+        ends
+    }
 }
 
 /// Skips a whole word, because an `e` or `$` inside it opens no quote. Otherwise skips one byte.

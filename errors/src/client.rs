@@ -31,6 +31,8 @@ states! {
     PROTOCOL_VIOLATION = "08P01";
     CONNECTION_FAILURE = "08006";
     FEATURE_NOT_SUPPORTED = "0A000";
+    STACKED_DIAGNOSTICS_WITHOUT_HANDLER = "0Z002";
+    CASE_NOT_FOUND = "20000";
     CARDINALITY_VIOLATION = "21000";
     INVALID_ROW_COUNT_IN_LIMIT = "2201W";
     INVALID_ROW_COUNT_IN_OFFSET = "2201X";
@@ -74,12 +76,16 @@ states! {
     IN_FAILED_SQL_TRANSACTION = "25P02";
     IDLE_IN_TRANSACTION_SESSION_TIMEOUT = "25P03";
     INVALID_SQL_STATEMENT_NAME = "26000";
+    TRIGGERED_DATA_CHANGE_VIOLATION = "27000";
     INVALID_AUTHORIZATION = "28000";
     INVALID_PASSWORD = "28P01";
     INVALID_GRANT_OPERATION = "0LP01";
     DEPENDENT_OBJECTS_STILL_EXIST = "2BP01";
+    INVALID_TRANSACTION_TERMINATION = "2D000";
+    FUNCTION_EXECUTED_NO_RETURN_STATEMENT = "2F005";
     INVALID_CURSOR_NAME = "34000";
     INVALID_SAVEPOINT = "3B001";
+    TRIGGER_PROTOCOL_VIOLATED = "39P01";
     INVALID_CATALOG_NAME = "3D000";
     INVALID_SCHEMA_NAME = "3F000";
     SEQUENCE_LIMIT_EXCEEDED = "2200H";
@@ -91,6 +97,7 @@ states! {
     INVALID_NAME = "42602";
     INVALID_COLUMN_DEFINITION = "42611";
     DUPLICATE_COLUMN = "42701";
+    DUPLICATE_FUNCTION = "42723";
     AMBIGUOUS_COLUMN = "42702";
     UNDEFINED_COLUMN = "42703";
     UNDEFINED_OBJECT = "42704";
@@ -117,6 +124,7 @@ states! {
     INVALID_COLUMN_REFERENCE = "42P10";
     DUPLICATE_DATABASE = "42P04";
     INVALID_CURSOR_DEFINITION = "42P11";
+    INVALID_FUNCTION_DEFINITION = "42P13";
     INVALID_SCHEMA_DEFINITION = "42P15";
     INVALID_TABLE_DEFINITION = "42P16";
     INVALID_OBJECT_DEFINITION = "42P17";
@@ -146,6 +154,10 @@ states! {
     SYSTEM_ERROR = "58000";
     IO_ERROR = "58030";
     PARTIAL_COMMIT = "CX001";
+    RAISE_EXCEPTION = "P0001";
+    NO_DATA_FOUND = "P0002";
+    TOO_MANY_ROWS = "P0003";
+    ASSERT_FAILURE = "P0004";
     INTERNAL_ERROR = "XX000";
     DATA_CORRUPTED = "XX001";
 }
@@ -202,6 +214,7 @@ pub struct ErrorFields {
     pub table: Option<String>,
     pub column: Option<String>,
     pub constraint: Option<String>,
+    pub data_type: Option<String>,
     /// CONTEXT, such as `COPY t, line 3, column b: "x"`.
     pub context: Option<String>,
     /// True if the statement was bound to an outdated schema and had no effect, so it may be bound
@@ -252,6 +265,7 @@ impl PgError {
             table: None,
             column: None,
             constraint: None,
+            data_type: None,
             context: None,
             is_stale: false,
             down: None,
@@ -427,6 +441,7 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
 pub const fn plan_state(kind: PlanErrorKind) -> SqlState {
     match kind {
         PlanErrorKind::Syntax => SqlState::SYNTAX_ERROR,
+        PlanErrorKind::State(code) => SqlState(code),
         PlanErrorKind::UndefinedTable => SqlState::UNDEFINED_TABLE,
         PlanErrorKind::UndefinedColumn => SqlState::UNDEFINED_COLUMN,
         PlanErrorKind::UndefinedFunction => SqlState::UNDEFINED_FUNCTION,

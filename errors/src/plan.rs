@@ -108,6 +108,8 @@ pub enum PlanErrorKind {
     TooManyColumns,
     /// An invalid constant, with the class of the value error.
     Value(cortex_shard_api::ValueErrorKind),
+    /// An error with this SQLSTATE, for conditions that no caller tells apart.
+    State(&'static str),
     /// SQLSTATE XX000, `internal_error`.
     Internal,
 }
@@ -168,6 +170,7 @@ impl From<ParseError> for PlanError {
             ParseErrorKind::InvalidObjectDefinition => PlanErrorKind::InvalidObjectDefinition,
             ParseErrorKind::DuplicateColumn => PlanErrorKind::DuplicateColumn,
             ParseErrorKind::Internal => PlanErrorKind::Internal,
+            ParseErrorKind::State(code) => PlanErrorKind::State(code),
             ParseErrorKind::Value(kind) => PlanErrorKind::Value(kind),
         };
         PlanError { kind, message, position, detail, hint }

@@ -194,6 +194,7 @@ pub const SESSION_FUNCTIONS: &[&str] = &[
     "pg_opclass_is_visible",
     "pg_operator_is_visible",
     "pg_opfamily_is_visible",
+    "pg_index_column_has_property",
     "pg_notification_queue_usage",
     "pg_notify",
     "pg_postmaster_start_time",

@@ -38,6 +38,8 @@ pub struct ParsedStatement {
 #[derive(Clone)]
 pub struct Prepared {
     pub parameters: Vec<SqlType>,
+    /// The named row types of parameters, by index. The statement receives them as text.
+    pub rows: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
     /// `None` for statements that return no rows (NoData).
     pub columns: Option<Arc<[OutputColumn]>>,
     /// The execution plan, opaque to the wire layer.
@@ -184,6 +186,12 @@ pub trait SqlSession: Send {
 
     /// Reports an error for the statistics, before `failed`.
     fn count_error(&mut self, _error: &PgError) {}
+
+    /// Completes a COPY FROM after its sink has finished with `n_rows`. Triggers run now. Returns
+    /// the number of rows for the command tag.
+    async fn finish_copy(&mut self, n_rows: u64) -> Result<u64, PgError> {
+        Ok(n_rows)
+    }
 
     /// Marks the statements up to `sync` as one implicit transaction block: they came in one
     /// simple query.

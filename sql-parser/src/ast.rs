@@ -54,6 +54,13 @@ pub enum Ast {
         concurrently: bool,
     },
     Checkpoint,
+    /// An anonymous block of procedural code.
+    Do {
+        language: String,
+        body: String,
+    },
+    /// CALL. The expression is a function call.
+    Call(Box<sqlparser::ast::Expr>),
     LockTable(LockTable),
     Prepare {
         name: String,

@@ -43,6 +43,8 @@ pub enum ParseErrorKind {
     Internal,
     /// An invalid constant, with the class of the value error.
     Value(ValueErrorKind),
+    /// An error with this SQLSTATE.
+    State(&'static str),
 }
 
 impl ParseError {

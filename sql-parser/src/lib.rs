@@ -50,6 +50,7 @@ mod copy;
 mod lock;
 
 mod notify;
+pub mod plpgsql;
 
 mod analyze;
 

@@ -31,8 +31,16 @@ const STATEMENTS_MAX: usize = 10_000;
 /// Parses every statement of an SQL string. Returns none for only whitespace and comments.
 pub fn parse_statements(sql: &str) -> Result<Vec<Parsed>, ParseError> {
     let tokens = tokenize(sql)?;
+    let mut body = ::cortexql::AtomicBody::default();
     let pieces: Vec<&[TokenWithSpan]> = tokens
-        .split(|token| token.token == Token::SemiColon)
+        .split(|token| match &token.token {
+            Token::Word(word) if word.quote_style.is_none() => {
+                body.read(&word.value);
+                false
+            }
+            Token::SemiColon => body.ends_statement(),
+            _ => false,
+        })
         .filter(|piece| piece.iter().any(|token| is_significant(&token.token)))
         .collect();
     if pieces.len() > STATEMENTS_MAX {

@@ -45,6 +45,8 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
             "analyze" | "analyse" => super::analyze::analyze,
             "reindex" => reindex,
             "checkpoint" => checkpoint,
+            "do" => anonymous_block,
+            "call" => call,
             "lock" => super::lock::parse,
             "prepare" => prepare,
             "execute" => execute,
@@ -73,8 +75,6 @@ pub(super) fn parse(sql: &str, tokens: &[TokenWithSpan]) -> Result<Option<Ast>, 
 /// Statements that PostgreSQL has and we do not, by their first word.
 fn refused(word: &str) -> Option<ParseError> {
     let hint = match word {
-        "do" => "Run the statements directly; procedural code is not supported.",
-        "call" => "Procedures are not supported.",
         "cluster" => "Rows are always stored in primary key order.",
         "load" => "Extensions in shared libraries cannot be loaded.",
         "security" => "Use COMMENT ON to attach text to an object.",
@@ -508,6 +508,30 @@ fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
         _ => (Vec::new(), None),
     };
     Ok(Ast::Maintenance { command: "REINDEX", tables, schema, concurrently })
+}
+
+fn anonymous_block(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
+    let (mut language, mut body) = (None, None);
+    while !cursor.at_end() {
+        if language.is_none() && cursor.take_word("language") {
+            language = Some(cursor.string().map_or_else(|| cursor.identifier(), Ok)?);
+        } else if body.is_none()
+            && let Some(text) = cursor.string()
+        {
+            body = Some(text);
+        } else {
+            return Err(cursor.unexpected());
+        }
+    }
+    let body = body.ok_or_else(|| cursor.unexpected())?;
+    Ok(Ast::Do { language: language.unwrap_or_else(|| "plpgsql".to_owned()), body })
+}
+
+fn call(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
+    match parse_expression(cursor.sql, cursor.rest().1)? {
+        call @ sqlparser::ast::Expr::Function(_) => Ok(Ast::Call(Box::new(call))),
+        _ => Err(cursor.unexpected()),
+    }
 }
 
 fn checkpoint(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {

@@ -79,6 +79,8 @@ pub enum SqlType {
     PgNodeTree,
     /// An access privilege in a catalog, such as `ann=r/postgres`.
     Aclitem,
+    /// The name of a cursor.
+    Refcursor,
     /// The type of an untyped literal. Never stored.
     Unknown,
     Void,
@@ -198,6 +200,7 @@ types! {
     Macaddr, 829, 1040, "macaddr", "macaddr", 10;
     Inet, 869, 1041, "inet", "inet", 10;
     Aclitem, 1033, 1034, "aclitem", "aclitem", 10;
+    Refcursor, 1790, 2201, "refcursor", "refcursor", 13;
     Bpchar, 1042, 1014, "bpchar", "character", VERSION_UNSAID;
     Varchar, 1043, 1015, "varchar", "character varying", VERSION_UNSAID;
     Date, 1082, 1182, "date", "date", VERSION_UNSAID;
@@ -385,6 +388,7 @@ impl SqlType {
             | SqlType::Sparsevec
             | SqlType::Record
             | SqlType::PgNodeTree
+            | SqlType::Refcursor
             | SqlType::Array(_) => -1,
         }
     }

@@ -154,7 +154,7 @@ impl<'a> Securable<'a> {
 impl Catalog {
     /// Returns a user relation other than an index, a schema, a user type or a database.
     pub fn securable(&self, oid: Oid) -> Option<Securable<'_>> {
-        use SecurableKind::{Database, Schema, Sequence, Table, Type};
+        use SecurableKind::{Database, Function, Schema, Sequence, Table, Type};
         let (kind, word, name, schema, owner, grants) = if let Some(it) = self.tables.get(&oid) {
             let word = if self.views.contains_key(&oid) { "materialized view" } else { "table" };
             (Table, word, &*it.descriptor.name, Some(it.schema), it.owner, &it.grants)
@@ -166,6 +166,8 @@ impl Catalog {
             (Schema, "schema", &*it.name, None, it.owner, &it.grants)
         } else if let Some(it) = self.types.get(&oid) {
             (Type, "type", &*it.name, Some(it.schema), it.owner, &it.grants)
+        } else if let Some(it) = self.routines.get(&oid) {
+            (Function, it.word(), &*it.name, Some(it.schema), it.owner, &it.grants)
         } else {
             let grants = self.database_access.get(&oid).map_or(&NO_GRANTS, |it| &it.grants);
             (Database, "database", self.database_name(oid)?, None, self.database_owner(oid), grants)
@@ -175,8 +177,11 @@ impl Catalog {
 
     pub fn securables(&self) -> impl Iterator<Item = Securable<'_>> {
         let stored = self.schemas.keys().chain(self.tables.keys()).chain(self.sequences.keys());
-        let oids =
-            stored.chain(self.types.keys()).copied().chain(self.plain_views().map(|it| it.oid));
+        let oids = stored
+            .chain(self.types.keys())
+            .chain(self.routines.keys())
+            .copied()
+            .chain(self.plain_views().map(|it| it.oid));
         oids.chain(self.all_databases().map(|it| it.0)).filter_map(|oid| self.securable(oid))
     }
 
@@ -188,6 +193,7 @@ impl Catalog {
         changed.extend(before.sequences.changes(&self.sequences).map(|it| *it.0));
         changed.extend(before.schemas.changes(&self.schemas).map(|it| *it.0));
         changed.extend(before.types.changes(&self.types).map(|it| *it.0));
+        changed.extend(before.routines.changes(&self.routines).map(|it| *it.0));
         changed.extend(before.database_access.changes(&self.database_access).map(|it| *it.0));
         changed
     }
@@ -203,6 +209,8 @@ impl Catalog {
         } else if let Some(it) = self.schemas.get_mut(&oid) {
             Arc::make_mut(it).grants = grants;
         } else if let Some(it) = self.types.get_mut(&oid) {
+            Arc::make_mut(it).grants = grants;
+        } else if let Some(it) = self.routines.get_mut(&oid) {
             Arc::make_mut(it).grants = grants;
         } else if self.database_name(oid).is_some() {
             let defaults = self.default_privileges(oid).to_vec();
@@ -232,6 +240,8 @@ impl Catalog {
         } else if let Some(it) = self.schemas.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;
         } else if let Some(it) = self.types.get_mut(&oid) {
+            Arc::make_mut(it).owner = owner;
+        } else if let Some(it) = self.routines.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;
         } else if let Some(it) = self.databases.get_mut(&oid) {
             Arc::make_mut(it).owner = owner;

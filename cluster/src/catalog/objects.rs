@@ -112,6 +112,13 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
             [old, new].map(|ty| ty.map(|ty| vec![(ty.schema, format!("type {}", ty.name))]));
         locks.names(names);
     }
+    for (old, new) in changed(&before.routines, &after.routines) {
+        locks.own.extend(old.map(|it| object(class::PROC, it.oid, false)));
+        locks.schemas.extend([old, new].into_iter().flatten().map(|it| it.schema));
+        locks.names(
+            [old, new].map(|it| it.map(|it| vec![(it.schema, format!("routine {}", it.name))])),
+        );
+    }
     for (old, new) in changed(&before.session_defaults, &after.session_defaults) {
         for of in [old, new].into_iter().flatten().map(|defaults| defaults.of) {
             locks.own.insert(object(class::SESSION_DEFAULTS, of, false));
@@ -125,6 +132,7 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
         );
         locks.names([old, new].map(|it| it.map(names_of)));
         locks.shared.extend(new.into_iter().flat_map(sequences_of));
+        locks.routines.extend(new.into_iter().flat_map(|it| &it.triggers).map(|it| it.function));
         // Serialize the creation of a default group, so that later tables join it.
         let group = new.and_then(|table| table.descriptor.group());
         let fresh = group.filter(|group| !before.groups.contains_key(group));
@@ -144,6 +152,7 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
             match used {
                 Object::Type(ty) => _ = locks.types.insert(*ty),
                 Object::Schema(schema) => _ = locks.schemas.insert(*schema),
+                Object::Routine(oid) => _ = locks.routines.insert(*oid),
                 part => _ = locks.shared.insert(part.owner()),
             }
         }
@@ -175,6 +184,7 @@ struct Locks {
     /// Relations that must not be dropped.
     shared: BTreeSet<Oid>,
     types: BTreeSet<Oid>,
+    routines: BTreeSet<Oid>,
     schemas: BTreeSet<Oid>,
     owners: BTreeSet<Oid>,
 }
@@ -210,6 +220,7 @@ impl Locks {
         let relations = self.shared.iter().filter(|oid| oid.0 >= Oid::FIRST_USER.0);
         let relations = relations.map(|relation| object(class::RELATION, *relation, true));
         let types = self.types.iter().map(|ty| object(class::TYPE, *ty, true));
+        let types = types.chain(self.routines.iter().map(|it| object(class::PROC, *it, true)));
         let shared: Vec<AdvisoryLock> =
             schemas.chain(owners).chain(relations).chain(types).collect();
         for lock in shared {
@@ -248,6 +259,7 @@ mod tests {
 
     fn view(oid: u32, name: &str, depends_on: &[u32]) -> View {
         View {
+            triggers: Vec::new(),
             oid: Oid(oid),
             schema: Oid(2200),
             owner: Oid(10),

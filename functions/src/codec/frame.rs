@@ -69,6 +69,7 @@ impl Header {
             bytea_escape: self.bytea_escape,
             now_micros: self.now_micros,
             // Values of enum types are read in the gateway.
+            row_types: None,
             enums: Default::default(),
         };
         let (transaction_micros, statement_micros) =

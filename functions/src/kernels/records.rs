@@ -15,6 +15,8 @@ use crate::session::EvalContext;
 pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["cortex_record"], construct).total(),
     scalar(&["cortex_field"], field),
+    scalar(&["cortex_record_hstore"], to_hstore).since(13),
+    scalar(&["cortex_reshape"], |_, args| reshape(&args[0], text(&args[1])?)),
     scalar(&["cortex_fields_are_null"], fields_are_null).total(),
     scalar(&["record_image_eq"], |_, args| Ok(Datum::Bool(is_identical(args)?))),
     scalar(&["record_image_ne"], |_, args| Ok(Datum::Bool(!is_identical(args)?))),
@@ -100,4 +102,47 @@ pub(super) fn check_comparable(left: &str, right: &str) -> Result<()> {
         return error(ValueErrorKind::TypeMismatch, message);
     }
     Ok(())
+}
+
+/// Adapts a record, or an array of records, to a changed row type.
+///
+/// `mapping` has a field for each new one. Its value is a record of the old position or NULL, a
+/// NULL of the field's type, and the mapping for the field's value or NULL.
+fn reshape(value: &Datum, mapping: &str) -> Result<Datum> {
+    let row = match value {
+        Datum::Text(row) => row,
+        Datum::Array(array) => {
+            let rows =
+                array.elements.iter().map(|it| reshape(it, mapping)).collect::<Result<_>>()?;
+            return Ok(Datum::Array(Box::new(array.with_elements(SqlType::Record, rows))));
+        }
+        _ => return Ok(Datum::Null),
+    };
+    let old: Vec<record::Field<'_>> = record::fields(row).collect();
+    let mut new = Vec::new();
+    for field in record::fields(mapping) {
+        let rule = field.value();
+        let [source, typed, inner] = record::fields(text(&rule)?).collect::<Vec<_>>()[..] else {
+            return error(ValueErrorKind::Internal, "invalid mapping of row fields");
+        };
+        let value = match source.value() {
+            Datum::Int4(at) => old.get(at.unsigned_abs() as usize).map(record::Field::value),
+            _ => None,
+        };
+        let value = match (value, inner.value()) {
+            (Some(value), Datum::Text(inner)) => reshape(&value, &inner)?,
+            (value, _) => value.unwrap_or_default(),
+        };
+        new.push((field.name, typed.ty, value));
+    }
+    record::build(new.iter().map(|(name, ty, value)| (*name, *ty, value)))
+}
+
+fn to_hstore(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let pairs = record::fields(text(&args[0])?).map(|field| {
+        let value =
+            (!field.is_null()).then(|| super::output::output(&field.value(), field.ty, call));
+        Ok((field.name.into(), value.transpose()?.map(Into::into)))
+    });
+    cortex_shard_api::value::hstore::of_pairs(pairs.collect::<Result<_>>()?)
 }

@@ -6,7 +6,10 @@ use std::hash::{Hash, Hasher};
 use arrow::datatypes::DataType;
 use cortex_shard_api::{
     SqlType, TypeMod,
-    value::arrow::{array_from_datums, arrow_type},
+    value::{
+        arrow::{array_from_datums, arrow_type},
+        record,
+    },
 };
 use datafusion::{
     common::ScalarValue,
@@ -136,6 +139,7 @@ impl CastUdf {
         let is_read = matches!(element(self.to.ty), SqlType::Enum(_));
         crate::registry::releases::is_read_by_all_releases(self.from.ty)
             && !is_read
+            && !record::is_in(self.to.ty)
             && !element(self.from.ty).names_object()
             && !element(self.to.ty).names_object()
     }

@@ -94,6 +94,7 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Text
         | SqlType::Oid
         | SqlType::PgNodeTree
+        | SqlType::Refcursor
         | SqlType::Xid
         | SqlType::Json
         | SqlType::Unknown

@@ -107,6 +107,8 @@ impl KernelUdf {
     pub fn runs_in_shard(&self) -> bool {
         self.call.volatility != Volatility::Volatile
             && !matches!(self.call.implementation, Implementation::Session)
+ // Only a gateway knows the fields of row types.
+ && self.call.name != "cortex_populate"
             && crate::registry::releases::is_in_all_releases(&self.call)
     }
 
@@ -167,7 +169,7 @@ impl ScalarUDFImpl for KernelUdf {
                 numbers?
             } else if let Some(answers) = super::instants::compute(&self.call, &args.args) {
                 answers?
-            } else if matches!(self.call.implementation, Implementation::Set(_)) {
+            } else if self.call.returns_set {
                 let mut lists = Vec::with_capacity(n_rows);
                 for row in 0..n_rows {
                     columns.read(row, &mut values)?;

@@ -30,6 +30,7 @@ pub(crate) mod facts;
 mod records;
 pub(crate) mod releases;
 mod resolve;
+mod routines;
 mod total;
 mod types;
 mod versions;
@@ -41,7 +42,9 @@ pub use catalog_types::{catalog_type_name, type_name_by_oid, type_oid_by_name};
 pub use records::{RECORD_CONSTRUCTOR, record_constructor, record_fields};
 pub(crate) use total::is_total;
 
-pub use types::{category, is_preferred, type_by_name};
+pub use resolve::{choose_overload, instantiate};
+pub use routines::{RoutineCall, is_routine};
+pub use types::{ArgType, category, is_preferred, type_by_name};
 
 /// A scalar function or operator chosen for its arguments.
 #[derive(Clone, Debug)]
@@ -385,6 +388,7 @@ pub fn result_typmod(call: &ResolvedCall, args: &[TypeMod]) -> i32 {
     // Only a length-coercion keeps a modifier in Postgres; a subscript keeps its array's.
     match args {
         [array, ..] if call.signature.starts_with("array_subscript(") => array.typmod,
+        _ if let Some(routine) = RoutineCall::of(&call.signature) => routine.returns.typmod,
         _ if call.returns == SqlType::Record => records::modifier(call),
         _ => -1,
     }
@@ -428,6 +432,9 @@ pub(crate) fn bound_call(signature: &str) -> Option<Arc<BoundCall>> {
 }
 
 fn bind_signature(signature: &str) -> Option<BoundCall> {
+    if let Some(call) = RoutineCall::of(signature) {
+        return Some(call.bound(signature));
+    }
     for (prefix, all) in [(ANY_PREFIX, false), (ALL_PREFIX, true)] {
         if let Some(rest) = signature.strip_prefix(prefix) {
             // An element is never an array, so nested quantifiers are invalid. Signatures may be

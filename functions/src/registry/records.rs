@@ -11,7 +11,7 @@ use super::{
 
 /// Set in modifiers that are the OID of an array's element: `information_schema._pg_expandarray`
 /// has fields of that type. Others are the function's own OID.
-const ELEMENT: i32 = 1 << 30;
+const ELEMENT: i32 = 1 << 25;
 
 /// The start of the signature of `cortex_record(template, exists, fields...)`.
 pub const RECORD_CONSTRUCTOR: &str = "cortex_record(";
@@ -75,7 +75,7 @@ pub(super) fn modifier(call: &ResolvedCall) -> i32 {
 pub fn record_fields(modifier: i32) -> Option<Vec<(String, SqlType)>> {
     let facts = facts();
     let oid = u32::try_from(modifier).ok()?;
-    if modifier & ELEMENT != 0 {
+    if modifier & !(ELEMENT - 1) == ELEMENT {
         let element = SqlType::from_oid(oid & !(ELEMENT as u32))?;
         return Some(fields(facts.named("_pg_expandarray").next()?, Some(element)));
     }

@@ -471,3 +471,44 @@ fn concrete(
         ArgType::AnyCompatibleArray => array_of(types.compatible.ok_or_else(undetermined)?),
     }
 }
+
+/// Chooses among the forms of user routines, given as their argument types, and the built-in
+/// functions of this name. Returns the position of the form, or `None` for a built-in function.
+pub fn choose_overload(
+    name: &str,
+    forms: &[Vec<ArgType>],
+    has_built_ins: bool,
+    given: &[SqlType],
+) -> Result<Option<usize>, ResolveError> {
+    let built_ins = facts().named(name).filter(|_| has_built_ins).flat_map(|it| expand(it, given));
+    let mut candidates: Vec<Candidate<'_, ()>> =
+        built_ins.map(|it| Candidate { item: &(), args: it.args, variadic: it.variadic }).collect();
+    let n_built_ins = candidates.len();
+    // `pg_catalog` comes first in the search path, so it hides a form with the same arguments.
+    let is_hidden = |form: &[ArgType]| candidates.iter().any(|it| it.args == form);
+    let shown: Vec<usize> = (0..forms.len()).filter(|it| !is_hidden(&forms[*it])).collect();
+    let candidate = |at: &usize| Candidate { item: &(), args: forms[*at].clone(), variadic: false };
+    candidates.extend(shown.iter().map(candidate));
+    let ambiguous =
+        || ResolveError::Ambiguous(format!("function {name}({}) is not unique", names(given)));
+    let chosen = match (exact(&candidates, given), matching(&candidates, given)) {
+        (Some(position), _) => position,
+        (None, all) if all.is_empty() => {
+            return Err(ResolveError::Undefined(undefined_function(name, given)));
+        }
+        (None, all) if all.len() == 1 => all[0],
+        (None, all) => select(&candidates, all, given).ok_or_else(ambiguous)?,
+    };
+    let form = chosen.checked_sub(n_built_ins).map(|at| shown[at]);
+    let is_repeated = |at: &usize| forms.iter().filter(|it| **it == forms[*at]).count() > 1;
+    if form.as_ref().is_some_and(is_repeated) { Err(ambiguous()) } else { Ok(form) }
+}
+
+/// Returns the type that `wanted` stands for in a call with the given arguments.
+pub fn instantiate(
+    declared: &[ArgType],
+    given: &[SqlType],
+    wanted: ArgType,
+) -> Result<SqlType, ResolveError> {
+    concrete(wanted, None, polymorphic_types(declared, given).map_err(ResolveError::TypeMismatch)?)
+}

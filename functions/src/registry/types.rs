@@ -5,7 +5,7 @@ pub use cortex_shard_api::types::type_by_name;
 
 /// The declared type of an argument or result: a type, or a pseudo-type that stands for several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum ArgType {
+pub enum ArgType {
     Type(SqlType),
     Any,
     AnyElement,
@@ -19,7 +19,7 @@ pub(crate) enum ArgType {
 impl ArgType {
     /// From an OID in `pg_proc`. Types we represent by another one (pg_node_tree, int2vector, oidvector)
     /// are mapped.
-    pub(crate) fn from_oid(oid: u32) -> Option<ArgType> {
+    pub fn from_oid(oid: u32) -> Option<ArgType> {
         Some(match oid {
             2276 => ArgType::Any,
             2283 => ArgType::AnyElement,
@@ -35,12 +35,12 @@ impl ArgType {
         })
     }
 
-    pub(crate) fn is_polymorphic(self) -> bool {
+    pub fn is_polymorphic(self) -> bool {
         !matches!(self, ArgType::Type(_) | ArgType::Any)
     }
 
     /// The type that a `VARIADIC` argument of this type repeats.
-    pub(crate) fn variadic_element(self) -> ArgType {
+    pub fn variadic_element(self) -> ArgType {
         match self {
             ArgType::Type(SqlType::Array(element)) => ArgType::Type(*element),
             ArgType::AnyArray => ArgType::AnyElement,
@@ -102,6 +102,7 @@ pub fn category(ty: SqlType) -> char {
         | SqlType::Macaddr8
         | SqlType::Xid
         | SqlType::Aclitem
+        | SqlType::Refcursor
         | SqlType::Vector
         | SqlType::Halfvec
         | SqlType::Sparsevec => 'U',

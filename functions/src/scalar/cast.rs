@@ -4,6 +4,7 @@ use cortex_shard_api::{
     Datum, SqlType, TypeMod, ValueError, ValueErrorKind,
     value::{
         ArrayValue, Interval, Numeric, ValueSettings,
+        row_type::RowTypeId,
         text::{NAME_LEN_MAX, apply_typmod, parse, parse_for, single_byte},
     },
 };
@@ -29,6 +30,11 @@ pub fn cast(
 ) -> Result<Datum> {
     if matches!(value, Datum::Null) {
         return Ok(Datum::Null);
+    }
+    if from != to && RowTypeId::of(to).is_some() {
+        return cortex_limits::guard(|| {
+            super::rows::to_row_type(value, from, to, explicit, context)
+        })?;
     }
     if from.ty.is_integer() && to.ty == SqlType::Bit {
         return bits::from_integer(&value, to);

@@ -16,17 +16,21 @@ use crate::{
 };
 
 mod cast;
+mod compiled;
 mod index;
 mod placement;
 pub mod repeated;
+mod rows;
 
 pub use cast::cast;
 pub(crate) use cast::cast_value;
 
+pub use compiled::Compiled;
+
 pub use index::index_entry;
 pub use placement::{
-    children, children_mut, columns_of, computes_of_parameters, has_parameter, is_immutable,
-    is_volatile, replace_columns, runs_in_shard, settle, settle_all,
+    calls_routine, children, children_mut, columns_of, computes_of_parameters, has_parameter,
+    is_immutable, is_volatile, replace_columns, runs_in_shard, settle, settle_all, waits,
 };
 
 /// Maximum nesting depth of scalar expressions.
@@ -315,7 +319,13 @@ pub(crate) fn set_rows(
     context: &EvalContext,
 ) -> Result<Vec<Row>, ValueError> {
     let Implementation::Set(kernel) = call.implementation else {
-        return Ok(vec![vec![dispatch(call, args, context)?]]);
+        return Ok(match dispatch(call, args, context)? {
+            // The session returns the set of a routine as an array.
+            Datum::Array(set) if call.returns_set => {
+                set.elements.into_iter().map(|it| vec![it]).collect()
+            }
+            value => vec![vec![value]],
+        });
     };
     if call.strict && args.iter().any(|arg| matches!(arg, Datum::Null)) {
         return Ok(Vec::new());

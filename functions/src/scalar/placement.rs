@@ -10,7 +10,7 @@ use cortex_shard_api::{Datum, ScalarExpr, SqlType};
 use super::evaluate;
 use crate::{
     kernels::call::Implementation,
-    registry::{Volatility, bound_call, casts::depends_on_session},
+    registry::{Volatility, bound_call, casts::depends_on_session, is_routine},
     session::EvalContext,
 };
 
@@ -142,4 +142,21 @@ pub fn computes_of_parameters(expr: &ScalarExpr) -> bool {
 
 fn has_column(expr: &ScalarExpr) -> bool {
     matches!(expr, ScalarExpr::Column { .. }) || children(expr).into_iter().any(has_column)
+}
+
+/// True if the expression calls a user's routine, which only the session can run.
+pub fn calls_routine(expr: &ScalarExpr) -> bool {
+    calls(expr, &is_routine)
+}
+
+/// True if the expression may block its thread for long, so that the session's task must not
+/// evaluate it.
+pub fn waits(expr: &ScalarExpr) -> bool {
+    const WAITING: [&str; 3] = ["pg_sleep", "pg_advisory_lock", "pg_advisory_xact_lock"];
+    calls(expr, &|function| WAITING.iter().any(|name| function.starts_with(name)))
+}
+
+fn calls(expr: &ScalarExpr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+    matches!(expr, ScalarExpr::Call { function, .. } if is_wanted(function))
+        || children(expr).into_iter().any(|child| calls(child, is_wanted))
 }

@@ -122,3 +122,25 @@ fn replace(expr: &mut ScalarExpr, name: i32, value: &ScalarExpr) {
         replace(child, name, value);
     }
 }
+
+/// Returns the repeated value of an expression that `once` has built.
+pub fn value_of(expr: &ScalarExpr) -> Option<&ScalarExpr> {
+    let ScalarExpr::Call { function, args, .. } = expr else { return None };
+    parts(function, args).map(|[_, value, _]| value)
+}
+
+/// Returns an expression that `once` has built, with its repeated value known.
+pub fn with_value(expr: &ScalarExpr, value: Datum) -> ScalarExpr {
+    let ScalarExpr::Call { function, args, .. } = expr else { return expr.clone() };
+    let Some([ScalarExpr::Literal { value: Datum::Int4(name), .. }, repeated, body]) =
+        parts(function, args)
+    else {
+        return expr.clone();
+    };
+    let (value, mut body) = (ScalarExpr::Literal { value, ty: repeated.ty() }, body.clone());
+    if *name == EACH_ELEMENT {
+        return once(*name, value, body);
+    }
+    replace(&mut body, *name, &value);
+    body
+}

@@ -13,6 +13,7 @@ use cortex_planner::{
     bind::ddl::{
         CommentTarget, DdlCommand, ObjectKind, OnCommit, QualifiedName,
         plan::{self, DdlPlan, Work, nextval_sequence},
+        routine::RoutineCommand,
     },
     catalog::{
         Catalog, CommentKey, Schema, Sequence, Table, View,
@@ -37,6 +38,7 @@ struct Objects {
     views: BTreeMap<Oid, Arc<View>>,
     sequences: BTreeMap<Oid, Arc<Sequence>>,
     comments: BTreeMap<CommentKey, Arc<str>>,
+    routines: BTreeMap<Oid, Arc<cortex_planner::catalog::routines::Routine>>,
     /// The ON COMMIT action of each table whose rows do not outlive a transaction.
     on_commit: BTreeMap<Oid, OnCommit>,
 }
@@ -126,7 +128,7 @@ impl TemporaryObjects {
             DdlCommand::CreateTable(_)
                 | DdlCommand::CreateView(_)
                 | DdlCommand::CreateSequence { .. }
-        );
+        ) || matches!(command, DdlCommand::Routine(it) if matches!(**it, RoutineCommand::Create(_)));
         let is_temporary = |name: &&QualifiedName| match name.schema.as_deref() {
             Some(schema) => schema == TEMPORARY_SCHEMA,
             None => !makes && self.current.has(&name.name),
@@ -201,6 +203,7 @@ impl TemporaryObjects {
         }
         shared.tables.retain(|_, table| table.schema != schema);
         shared.views.retain(|_, view| view.schema != schema);
+        shared.routines.retain(|_, routine| routine.schema != schema);
         shared.sequences.retain(|_, sequence| sequence.schema != schema);
         shared.comments.retain(|key, _| !objects.comments.contains_key(key));
         shared.rebuild_names();
@@ -314,6 +317,7 @@ impl Objects {
         for sequence in self.sequences.values() {
             over.put_sequence(Sequence::clone(sequence));
         }
+        self.routines.values().for_each(|routine| over.insert_routine(routine.clone()));
         over.comments.extend(self.comments.iter().map(|(key, text)| (*key, text.clone())));
         over
     }
@@ -334,6 +338,12 @@ impl Objects {
                 .map(entry)
                 .collect(),
             comments: BTreeMap::new(),
+            routines: catalog
+                .routines
+                .iter()
+                .filter(|(_, it)| is_ours(it.schema))
+                .map(entry)
+                .collect(),
             on_commit: self.on_commit.clone(),
         };
         let own = objects.commentable();
@@ -357,10 +367,11 @@ impl Objects {
     /// Returns the OIDs of all objects that can have a comment.
     fn commentable(&self) -> BTreeSet<Oid> {
         let mut oids: BTreeSet<Oid> = self.schema.iter().map(|schema| schema.oid).collect();
-        oids.extend(self.views.keys().chain(self.sequences.keys()));
+        oids.extend(self.views.keys().chain(self.sequences.keys()).chain(self.routines.keys()));
         for table in self.tables.values() {
             oids.extend(table.relation_names().into_iter().map(|(oid, _)| oid));
             oids.extend(table.constraint_oids());
+            oids.extend(table.triggers.iter().map(|it| it.oid));
         }
         oids
     }
@@ -515,6 +526,11 @@ fn names_of(command: &DdlCommand) -> Vec<&QualifiedName> {
         DdlCommand::AlterTable(alter) if is_relation(alter.kind) => vec![&alter.name],
         DdlCommand::Drop(drop) if is_relation(drop.kind) => drop.names.iter().collect(),
         DdlCommand::Truncate { tables, .. } => tables.iter().collect(),
+        DdlCommand::Routine(command) => match &**command {
+            RoutineCommand::Create(routine) => vec![&routine.name],
+            RoutineCommand::CreateTrigger(trigger) => vec![&trigger.table],
+            _ => Vec::new(),
+        },
         DdlCommand::Comment {
             target:
                 CommentTarget::Relation(_, name)

@@ -262,10 +262,11 @@ impl CopyRow<'_> {
                 let decoded = if row.encoding.is_foreign() {
                     let conversion = TextConversion::FromClient(row.encoding);
                     let mut converted = Vec::new();
-                    convert_value(ty, bytes, conversion, &mut converted)
-                        .and_then(|()| value::binary::decode_with(ty, &converted, settings))
+                    convert_value(ty, bytes, conversion, &mut converted).and_then(|()| {
+                        value::binary::decode_typed(descriptor.ty, &converted, settings)
+                    })
                 } else {
-                    value::binary::decode_with(ty, bytes, settings)
+                    value::binary::decode_typed(descriptor.ty, bytes, settings)
                 };
                 decoded
                     .and_then(|value| value::text::apply_typmod(value, descriptor.ty, false))

@@ -167,10 +167,21 @@ pub(crate) fn command_complete_counted(out: &mut Vec<u8>, word: &str, count: u64
     });
 }
 
-pub(crate) fn parameter_description(out: &mut Vec<u8>, types: &[SqlType]) {
+pub(crate) fn parameter_description(
+    out: &mut Vec<u8>,
+    prepared: Option<&crate::statement::Prepared>,
+) {
+    let types = prepared.map_or(&[][..], |it| &it.parameters);
     message(out, b't', |out| {
         i16(out, types.len() as i16);
-        types.iter().for_each(|ty| i32(out, visible_type(*ty).oid() as i32));
+        for (index, ty) in types.iter().enumerate() {
+            let row = prepared.and_then(|it| it.rows.get(&index).copied());
+            i32(
+                out,
+                row.map_or(visible_type(*ty).oid(), cortex_shard_api::value::row_type::type_oid)
+                    as i32,
+            );
+        }
     });
 }
 
@@ -189,7 +200,14 @@ pub(crate) fn row_description(out: &mut Vec<u8>, columns: &[OutputColumn], forma
             i16(out, column.source.1);
             // Drivers recognize int2vector and oidvector by OID and split their text, `1 2`, at
             // spaces.
-            i32(out, column.ty.vector_oid().unwrap_or_else(|| ty.oid()) as i32);
+            i32(
+                out,
+                column
+                    .ty
+                    .vector_oid()
+                    .unwrap_or_else(|| cortex_shard_api::value::row_type::type_oid(column.ty))
+                    as i32,
+            );
             i16(out, ty.wire_len());
             // Only the planner uses these type modifiers.
             let is_ours =
@@ -250,6 +268,7 @@ pub(crate) fn error_response(out: &mut Vec<u8>, error: &PgError) {
         optional_field(out, b's', error.schema.as_deref());
         optional_field(out, b't', error.table.as_deref());
         optional_field(out, b'c', error.column.as_deref());
+        optional_field(out, b'd', error.data_type.as_deref());
         optional_field(out, b'n', error.constraint.as_deref());
         field(out, b'F', error.raised.file());
         field(out, b'L', itoa::Buffer::new().format(error.raised.line()));

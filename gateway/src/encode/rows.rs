@@ -421,6 +421,7 @@ mod tests {
             | SqlType::Name
             | SqlType::Aclitem
             | SqlType::PgNodeTree
+            | SqlType::Refcursor
             | SqlType::Unknown => vec![Datum::Text("läuft  ".into()), Datum::Text("".into())],
             SqlType::Char => vec![Datum::Text("r".into()), Datum::Text("".into())],
             SqlType::Hstore => vec![Datum::Text("\"a\"=>\"1\", \"b\"=>NULL".into())],

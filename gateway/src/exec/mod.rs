@@ -14,9 +14,9 @@ pub(crate) mod transaction;
 
 mod row_executor;
 
-mod write;
+pub(crate) mod write;
 
-mod copy;
+pub(crate) mod copy;
 
 mod ddl;
 
@@ -31,6 +31,8 @@ pub(crate) mod plans;
 pub(crate) mod read;
 
 pub(crate) mod retry;
+
+pub(crate) mod routines;
 
 pub use self::{
     plans::counters,

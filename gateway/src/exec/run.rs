@@ -59,6 +59,7 @@ use super::{
         election::{Rerun, awaited_leader, run_when_led, take_back},
         schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of, tables_to_await},
     },
+    routines::{self, triggers::with_triggers},
     session::{Session, privileges::hide_values},
     settings::PlanCache,
     transaction::{
@@ -128,6 +129,17 @@ impl SqlSession for Session {
         }
         let types = parameter_types(parameter_oids, &self.shared_catalog())?;
         let version = self.gateway.store.version();
+        let catalog = self.catalog();
+        let rows = parameter_oids
+            .iter()
+            .enumerate()
+            .filter_map(|(at, oid)| Some((at, catalog.row_type_by_oid(*oid)?)))
+            .collect();
+        let prepare_now = |session: &Session, parsed, types| {
+            super::plans::prepare::with_row_parameters(session, &rows, || {
+                prepare_now(session, parsed, types)
+            })
+        };
         let mut prepared = prepare_now(self, parsed, types.clone());
         if prepared.as_ref().is_err_and(names_unknown_object)
             && self.gateway.store.reload_after(version).await
@@ -190,12 +202,21 @@ impl SqlSession for Session {
         self.settings.log()
     }
 
+    async fn finish_copy(&mut self, n_rows: u64) -> Result<u64, PgError> {
+        self.reclaim();
+        match self.routines.copy.take() {
+            Some(copy) => Box::pin(copy.finish(self)).await.map_err(|it| self.hide_values(it)),
+            None => Ok(n_rows),
+        }
+    }
+
     fn begin_implicit_block(&mut self) {
         self.is_implicit_block = true;
     }
 
     async fn sync(&mut self) -> Result<(), PgError> {
         self.reclaim();
+        self.finish_copy(0).await?;
         self.is_implicit_block = false;
         self.take_setting_changes()?;
         // A query has called `pg_notify`.
@@ -227,6 +248,7 @@ impl SqlSession for Session {
 
     async fn failed(&mut self) {
         self.reclaim();
+        routines::abandon(self);
         self.note_changed_shards();
         // The error also undoes the statement's calls of `set_config`.
         if !self.functions.take_changes().is_empty() {
@@ -260,7 +282,12 @@ impl SqlSession for Session {
     fn value_settings(&self) -> ValueSettings {
         let now = self.transaction_micros();
         let enums = self.enum_types();
-        ValueSettings { now_micros: now, enums, ..self.settings.value_settings().clone() }
+        ValueSettings {
+            now_micros: now,
+            enums,
+            row_types: Some(self.catalog()),
+            ..self.settings.value_settings().clone()
+        }
     }
 
     fn object_name(&self, ty: SqlType, oid: u32) -> Option<String> {
@@ -316,7 +343,13 @@ impl SqlSession for Session {
 /// Returns true if a schema change on another gateway could resolve this error.
 fn names_unknown_object(error: &PgError) -> bool {
     use SqlState as Code;
-    [Code::UNDEFINED_TABLE, Code::UNDEFINED_COLUMN, Code::UNDEFINED_OBJECT].contains(&error.code)
+    [
+        Code::UNDEFINED_TABLE,
+        Code::UNDEFINED_COLUMN,
+        Code::UNDEFINED_OBJECT,
+        Code::UNDEFINED_FUNCTION,
+    ]
+    .contains(&error.code)
 }
 
 /// Resolves the parameter types that the client specified. `None` is inferred from context.
@@ -324,6 +357,8 @@ fn parameter_types(oids: &[u32], catalog: &Catalog) -> Result<Vec<Option<SqlType
     let known = |oid: &u32| match *oid {
         // Unspecified, or `unknown`.
         0 | 705 => Ok(None),
+        // The statement converts the text of a row.
+        oid if catalog.row_type_by_oid(oid).is_some() => Ok(None),
         oid => catalog.sql_type(oid).map(Some).ok_or_else(|| {
             PgError::new(SqlState::UNDEFINED_OBJECT, format!("type with OID {oid} does not exist"))
         }),
@@ -444,6 +479,7 @@ impl Session {
             if !call.function.in_block && !call.function.reads_only);
         match &self.transaction {
             None if !autocommit && plan.wants_transaction() => self.begin(Block::Implicit),
+            None if plan.access.code.calls => self.begin(Block::Implicit),
             // A write reads a transaction's snapshot, even if it is the only statement.
             None if self.settings.modes().keeps_snapshot() && plan.writes_rows() => {
                 self.begin(Block::Implicit)
@@ -495,7 +531,7 @@ impl Session {
     }
 
     /// Runs a bound statement, and retries it after a concurrent schema change.
-    fn dispatch<'a>(
+    pub(super) fn dispatch<'a>(
         &'a mut self,
         prepared: &'a Arc<Prepared>,
         plan: &'a PreparedPlan,
@@ -523,8 +559,33 @@ impl Session {
         autocommit: bool,
     ) -> Result<Execution, PgError> {
         plan.access.check(self)?;
+        self.routines.code = plan.access.code;
+        let running = match (&*plan.plan, &*plan.parsed.ast) {
+            (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,
+            (own, _) => own,
+        };
+        let Some(events) = running.trigger_events(plan.access.code) else {
+            return self.run_plan(prepared, plan, parameters, autocommit).await;
+        };
+        with_triggers(self, events, |session, _| {
+            Box::pin(session.run_plan(prepared, plan, parameters, false))
+        })
+        .await
+    }
+
+    async fn run_plan(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        plan: &PreparedPlan,
+        parameters: Arc<[Datum]>,
+        autocommit: bool,
+    ) -> Result<Execution, PgError> {
         let types = &plan.parameters;
         match &*plan.plan {
+            Plan::Call(call) => routines::run_call(self, call, &parameters).await,
+            Plan::FastRow(fast) if plan.access.code.calls => {
+                Box::pin(super::read::fast::run_calling_row(self, fast, &parameters)).await
+            }
             Plan::FastRow(fast) => run_fast_row(self, fast, &parameters),
             Plan::FastSelect(fast) => run_fast_select(self, fast, &parameters).await,
             Plan::FastSearch(search) => {
@@ -604,7 +665,7 @@ impl Session {
 
     /// Runs FETCH, or MOVE if the rows are not needed. Executes a protocol portal first if it has
     /// not run yet.
-    async fn run_fetch(
+    pub(super) async fn run_fetch(
         &mut self,
         name: &str,
         direction: FetchDirection,

@@ -56,7 +56,9 @@ pub(crate) async fn run_utility(
         Ast::Unlisten => run_unlisten(session, None),
         Ast::UnlistenChannel(channel) => run_unlisten(session, Some(channel)),
         Ast::Copy(copy) => run_copy(session, copy, parsed, autocommit).await,
-        Ast::Sql(_)
+        Ast::Do { language, body } => super::routines::run_do(session, language, body).await,
+        Ast::Call(_)
+        | Ast::Sql(_)
         | Ast::CortexQl(_)
         | Ast::Ddl(_)
         | Ast::DeclareCursor { .. }

@@ -45,6 +45,7 @@ impl Connection {
                 }
                 b'c' => {
                     let rows = self.guard.run(&mut self.wire, sink.finish()).await?;
+                    let rows = self.guard.run(&mut self.wire, self.sql.finish_copy(rows)).await?;
                     if autocommit {
                         self.guard.run(&mut self.wire, self.sql.sync()).await?;
                     }

@@ -76,6 +76,11 @@ impl Connection {
             let binary = message.parameter_formats.is_binary(index);
             parameters.push(match bytes {
                 None => Datum::Null,
+                Some(bytes)
+                    if binary && let Some(row) = prepared.and_then(|it| it.rows.get(&index)) =>
+                {
+                    row_as_text(*row, bytes, &settings)?
+                }
                 Some(bytes) if binary && encoding.is_foreign() => {
                     let (mut ours, conversion) = (Vec::new(), TextConversion::FromClient(encoding));
                     convert_value(*ty, bytes, conversion, &mut ours)?;
@@ -112,8 +117,7 @@ impl Connection {
             Target::Statement(name) => {
                 let prepared = self.names.statement(&name.read(encoding)?)?.prepared;
                 let out = &mut self.wire.out;
-                let parameters = prepared.as_ref().map_or(&[][..], |p| p.parameters.as_slice());
-                encode::parameter_description(out, parameters);
+                encode::parameter_description(out, prepared.as_deref());
                 match prepared.as_ref().and_then(|prepared| prepared.columns.as_deref()) {
                     Some(columns) => encode::row_description(out, columns, &Default::default()),
                     None => encode::bare(out, EmptyMessage::NoData),
@@ -328,4 +332,16 @@ fn decode_binary(
     value::binary::decode_with(ty, bytes, settings).map_err(|error| {
         PgError::from(error).with_context(format!("portal parameter ${}", index + 1))
     })
+}
+
+/// Converts a binary value of a named row type to the text that its statement reads.
+fn row_as_text(
+    ty: cortex_shard_api::TypeMod,
+    bytes: &[u8],
+    settings: &ValueSettings,
+) -> Result<Datum, PgError> {
+    use cortex_shard_api::value::{binary::decode_typed, text};
+    let mut shown = String::new();
+    text::format(&decode_typed(ty, bytes, settings)?, ty.ty, settings, &mut shown);
+    Ok(Datum::Text(shown.into()))
 }

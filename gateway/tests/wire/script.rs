@@ -164,7 +164,12 @@ impl SqlSession for ScriptSession {
             "syntax" => return Err(PgError::new(SqlState::SYNTAX_ERROR, "no").at(Some(1))),
             _ => (vec![], None),
         };
-        Ok(Arc::new(Prepared { parameters, columns, plan: Arc::new(statement.clone()) }))
+        Ok(Arc::new(Prepared {
+            rows: Default::default(),
+            parameters,
+            columns,
+            plan: Arc::new(statement.clone()),
+        }))
     }
 
     async fn execute(

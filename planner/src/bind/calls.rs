@@ -42,6 +42,20 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
+        if let FunctionArguments::List(list) = &function.args {
+            if let Some(assigned) = self.bind_assigned_part(function, scope, clause)? {
+                return Ok(assigned);
+            }
+            if function.over.is_none()
+                && function.filter.is_none()
+                && list.clauses.is_empty()
+                && list.duplicate_treatment.is_none()
+                && let Some(chosen) =
+                    self.choose_routine(&function.name, &list.args, scope, clause)?
+            {
+                return self.call_routine(chosen, clause);
+            }
+        }
         let name = self.function_name(function)?;
         if let Some(call) = self.bind_variadic(&name, function, scope, clause)? {
             return Ok(call);
@@ -96,6 +110,15 @@ impl Binder<'_> {
             && let Some(domain) = self.domain_of(arg, scope, clause)
         {
             return Ok(TypedExpr::literal(Datum::Oid(domain.0), SqlType::Regtype).at(position));
+        }
+        if let ("pg_typeof", [arg]) = (name.as_str(), &args[..])
+            && self.namespace.catalog.row_type_name(arg.ty).is_some()
+        {
+            return Ok(TypedExpr::literal(
+                Datum::Oid(cortex_shard_api::value::row_type::type_oid(arg.ty)),
+                SqlType::Regtype,
+            )
+            .at(position));
         }
         match self.special_form(&name, args, position)? {
             // This cast distinguishes it from `now()` in a printed definition.
@@ -210,6 +233,9 @@ impl Binder<'_> {
         position: Option<usize>,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
+        if let Some(call) = self.call_with_row(name, &args, clause)? {
+            return Ok(call.at(position));
+        }
         let args = match self.call_from_zero(name, args, position, clause)? {
             Ok(call) => return Ok(call),
             Err(args) => args,

@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use cortex_functions::scalar::{DEPTH_MAX, children_mut};
-use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType, TypeMod,
-    value::{ValueSettings, record},
-};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod, value::ValueSettings};
 use sqlparser::ast::{Expr, Query};
 
 use super::{
@@ -38,6 +35,7 @@ impl DdlBinder for StatementBinder<'_> {
         expr: &Expr,
     ) -> Result<ScalarExpr, PlanError> {
         let mut binder = Binder::new(namespace, self.settings, "".into(), Vec::new());
+        binder.routines.keeps_calls = true;
         let target = Target { column, ty };
         let bound = binder.bind_assignment(expr, &Scope::empty(), Clause::Default, target)?;
         scalar(&binder, bound, "DEFAULT expression")
@@ -131,7 +129,7 @@ impl DdlBinder for StatementBinder<'_> {
             ));
         }
         // The modifier of a record is valid only within one statement.
-        let stored = |ty: TypeMod| if record::is_in(ty.ty) { TypeMod::plain(ty.ty) } else { ty };
+        let stored = super::routines::stable_type;
         let columns = bound.columns.into_iter().map(|it| (it.name, stored(it.ty))).collect();
         let mut query = query.clone();
         let keyspace = &namespace.keyspace;
@@ -162,6 +160,8 @@ impl StatementBinder<'_> {
         let mut binder = Binder::new(namespace, self.settings, "".into(), Vec::new());
         let scope = Scope::of_table(&Arc::new(table.clone()), None);
         let bound = bind(&mut binder, &scope)?;
+        if binder.routines.has_calls || bound.any(&mut |it| matches!(&it.kind, super::typed::Kind::Call { call, .. } if cortex_functions::registry::is_routine(&call.signature))) {
+ return Err(PlanError::unsupported(format!("a {clause} cannot call a function that is not inlined"), "Shards compute it. Use a function of one SQL expression, or one of PL/pgSQL that has only IF and RETURN.")); }
         scalar(&binder, bound, clause)
     }
 }

@@ -163,6 +163,11 @@ impl Binder<'_> {
             Expr::Interval(interval) => self.bind_interval(interval),
             Expr::Cast { expr: arg, data_type: ty, .. } => {
                 let named = self.named_type(ty).map_err(|error| error.at(self.after(arg)));
+                if named.as_ref().is_ok_and(|it| it.0.ty == SqlType::Record)
+                    && let Some(row) = self.bind_cast_row(arg, ty, scope, clause)?
+                {
+                    return Ok(row);
+                }
                 let (to, domain) = match named {
                     Ok(named) => named,
                     Err(error) => return self.bind_cast_row(arg, ty, scope, clause)?.ok_or(error),
@@ -694,7 +699,7 @@ impl Binder<'_> {
 
     /// Applies all subscripts of an array. They select one element, or a slice if any of them is a
     /// slice: `a[1:2][3]` is `a[1:2][1:3]`.
-    fn subscripted(
+    pub(super) fn subscripted(
         &mut self,
         array: TypedExpr,
         subscripts: Vec<ArraySubscript>,

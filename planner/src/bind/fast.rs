@@ -6,19 +6,17 @@
 
 use std::sync::Arc;
 
-use cortex_functions::scalar::always_fails;
+use cortex_functions::{
+    registry::{Volatility, is_routine},
+    scalar::always_fails,
+};
 use cortex_shard_api::{ScalarExpr, SqlType, TypeMod};
 use sqlparser::ast::{
     Expr, GroupByExpr, LimitClause, Query, Select, SelectItem, SelectItemQualifiedWildcardKind,
     SetExpr, TableFactor, Value,
 };
 
-use super::{
-    Binder, Clause, OutputColumn, Scope,
-    names::fold_ident,
-    typed::Kind,
-    write::{is_stable, key_of},
-};
+use super::{Binder, Clause, OutputColumn, Scope, names::fold_ident, typed::Kind, write::key_of};
 use crate::{
     catalog::{Relation, Table},
     query::output::column_name,
@@ -206,7 +204,8 @@ impl Binder<'_> {
         let bound = self.bind_expr(expr, scope, Clause::Returning).ok()?;
         let is_of_row = !(bound.has_aggregate() || bound.has_window() || bound.has_set());
         // Without a row, volatile functions are called for their effects, and may take long.
-        if !is_of_row || scope.relations.is_empty() && !is_stable(&bound) {
+        let has_effects = bound.any(&mut |it| matches!(&it.kind, Kind::Call { call, .. } if call.volatility == Volatility::Volatile && !is_routine(&call.signature)));
+        if !is_of_row || scope.relations.is_empty() && has_effects {
             return None;
         }
         let bound = self.default_to_text(bound).ok()?;

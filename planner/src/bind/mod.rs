@@ -61,6 +61,9 @@ mod fields;
 /// Row values and their fields.
 mod records;
 
+// Functions that convert between rows and JSON or hstore.
+mod populate;
+
 /// Single evaluation of repeated arguments.
 mod repeated;
 
@@ -72,6 +75,7 @@ mod vectors;
 
 pub(crate) use calls::{check_orderable, stands_alone};
 
+pub mod routines;
 /// Privileges and row-level security.
 pub mod security;
 
@@ -194,7 +198,8 @@ pub struct Binder<'a> {
     /// The lockable tables inside views and subqueries in FROM, by relation instance.
     pub(crate) inner_tables: HashMap<usize, Vec<crate::query::locked_inside::Lockable>>,
     /// The cursor of WHERE CURRENT OF.
-    pub(crate) cursor: Option<String>,
+    pub(crate) cursor: Option<write::current_of::CursorName>,
+    pub routines: routines::RoutineState,
 }
 
 impl<'a> Binder<'a> {
@@ -236,6 +241,7 @@ impl<'a> Binder<'a> {
             security: security::Security::default(),
             inner_tables: HashMap::new(),
             cursor: None,
+            routines: routines::RoutineState::default(),
         }
     }
 

@@ -293,21 +293,22 @@ impl Binder<'_> {
         let position = parts.first().and_then(|first| self.position(first.span));
         let names: Vec<String> = parts.iter().map(fold_ident).collect();
         self.note_column(parts, scope, clause);
-        let found = match names.as_slice() {
-            [column] => self.find_unqualified(column, scope, position),
-            [table, column] => self.find_qualified(None, table, column, scope, position),
-            [schema, table, column] => {
-                self.find_qualified(Some(schema), table, column, scope, position)
-            }
-            [_, schema, table, column] => {
-                self.find_qualified(Some(schema), table, column, scope, position)
-            }
-            _ => Err(PlanError::new(
-                PlanErrorKind::Syntax,
-                format!("improper qualified name (too many dotted names): {}", names.join(".")),
-            )),
-        }
-        .map_err(|error| error.at(position))?;
+        let found = self
+            .column_or_variable(&names, |binder| match names.as_slice() {
+                [column] => binder.find_unqualified(column, scope, position),
+                [table, column] => binder.find_qualified(None, table, column, scope, position),
+                [schema, table, column] => {
+                    binder.find_qualified(Some(schema), table, column, scope, position)
+                }
+                [_, schema, table, column] => {
+                    binder.find_qualified(Some(schema), table, column, scope, position)
+                }
+                _ => Err(PlanError::new(
+                    PlanErrorKind::Syntax,
+                    format!("improper qualified name (too many dotted names): {}", names.join(".")),
+                )),
+            })
+            .map_err(|error| error.at(position))?;
         if clause == Clause::Default {
             return Err(PlanError::new(
                 PlanErrorKind::Unsupported,
@@ -440,6 +441,13 @@ impl Binder<'_> {
                 columns.iter_mut().for_each(|column| self.raise(&mut column.expr, level));
                 return Ok(columns);
             }
+        }
+        if let Some(row) = self.bind_variable(&names).transpose()? {
+            return Ok(self
+                .all_fields(&row)?
+                .into_iter()
+                .map(|(name, expr)| ScopeColumn { name, expr })
+                .collect());
         }
         Err(PlanError::new(
             PlanErrorKind::UndefinedTable,

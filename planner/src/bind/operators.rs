@@ -72,6 +72,21 @@ impl Binder<'_> {
         right: TypedExpr,
         position: Option<usize>,
     ) -> Result<TypedExpr, PlanError> {
+        let is_named = |it: &TypedExpr| {
+            it.ty.ty == SqlType::Record
+                && cortex_shard_api::value::row_type::RowTypeId::of(it.ty).is_some()
+        };
+        if op == "#=" && is_named(&left) {
+            return self.call("populate_record", vec![left, right], position, Clause::Select);
+        }
+        if is_named(&left)
+            && right.ty.ty == SqlType::Unknown
+            && ["=", "<>", "<", "<=", ">", ">="].contains(&op)
+        {
+            let right =
+                self.coerce(right, left.ty, cortex_functions::registry::CastContext::Implicit)?;
+            return self.binary(op, left, right, position);
+        }
         if let (Kind::Row(left), Kind::Row(right)) = (&left.kind, &right.kind) {
             return self.compare_rows(op, left.clone(), right.clone(), position);
         }

@@ -19,6 +19,9 @@ impl Binder<'_> {
         name: &str,
         position: Option<usize>,
     ) -> Result<TypedExpr, PlanError> {
+        if let Some(variable) = self.bind_numbered(name) {
+            return variable;
+        }
         let number = name.strip_prefix('$').and_then(|digits| digits.parse::<usize>().ok());
         let Some(number) = number.filter(|number| (1..=PARAMETERS_MAX).contains(number)) else {
             return Err(PlanError::new(
@@ -31,6 +34,15 @@ impl Binder<'_> {
             self.parameters.resize(number, None);
         }
         let index = number - 1;
+        if let Some(row) = self.routines.row_parameters.get(&index).copied() {
+            let text =
+                TypedExpr::new(Kind::Parameter(index), self.infer_parameter(index, SqlType::Text));
+            return self.coerce(
+                text.at(position),
+                row,
+                cortex_functions::registry::CastContext::Explicit,
+            );
+        }
         let ty = self.parameters[index].unwrap_or(SqlType::Unknown);
         Ok(TypedExpr::new(Kind::Parameter(index), ty).at(position))
     }

@@ -9,7 +9,7 @@ use super::{names::fold_ident, write::split_name};
 use crate::catalog::{Namespace, Relation};
 
 /// Schema-qualifies every relation. Returns the OIDs that the query reads, in ascending order.
-pub(crate) fn qualify(namespace: &Namespace, query: &mut Query) -> Vec<Oid> {
+pub(crate) fn qualify(namespace: &Namespace, query: &mut impl VisitMut) -> Vec<Oid> {
     let mut qualifier =
         Qualifier { namespace, in_sight: Vec::new(), around: Vec::new(), relations: Vec::new() };
     let _ = VisitMut::visit(query, &mut qualifier);

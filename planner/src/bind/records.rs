@@ -7,7 +7,13 @@
 use std::sync::Arc;
 
 use cortex_functions::registry::{self, CastContext, RECORD_CONSTRUCTOR};
-use cortex_shard_api::{Datum, SqlType, TypeMod, value::record};
+use cortex_shard_api::{
+    Datum, SqlType, TypeMod,
+    value::{
+        record,
+        row_type::{RowTypeId, RowTypes},
+    },
+};
 use sqlparser::ast::{
     AccessExpr, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName,
 };
@@ -20,17 +26,17 @@ use super::{
 use crate::{PlanError, PlanErrorKind};
 
 /// Modifier of the first entry of `Binder::row_types`. The registry uses other ranges.
-const FIRST_MODIFIER: i32 = 1 << 29;
+const FIRST_MODIFIER: i32 = 1 << 24;
 
 /// Maximum number of fields in a row, as in PostgreSQL.
 const FIELDS_MAX: usize = 1664;
 
 /// Names and types of the fields of a record.
-pub(super) type RowType = Vec<(String, TypeMod)>;
+pub(crate) type RowType = Vec<(String, TypeMod)>;
 
 /// A row value whose fields are separate expressions.
 #[derive(Clone)]
-pub(super) struct Constructor {
+pub(crate) struct Constructor {
     pub names: Vec<String>,
     pub fields: Vec<TypedExpr>,
     /// The row is NULL unless this is true. `None` if the row is never NULL. The fields of a NULL
@@ -172,11 +178,17 @@ impl Binder<'_> {
         scope: &Scope,
     ) -> Result<Vec<TypedExpr>, PlanError> {
         let whole = self.bind_whole_row(name, scope)?;
-        Ok(Constructor::of(&whole).map_or_else(|| vec![whole], |row| row.fields))
+        match Constructor::of(&whole) {
+            Some(row) => Ok(row.fields),
+            None if self.row_type(whole.ty).is_some() => {
+                Ok(self.all_fields(&whole)?.into_iter().map(|it| it.1).collect())
+            }
+            None => Ok(vec![whole]),
+        }
     }
 
     /// Gives a newly constructed row value the modifier that identifies its fields.
-    pub(super) fn with_row_type(&mut self, mut value: TypedExpr) -> TypedExpr {
+    pub(crate) fn with_row_type(&mut self, mut value: TypedExpr) -> TypedExpr {
         if value.ty == TypeMod::plain(SqlType::Record)
             && let Some(Constructor { names, fields, .. }) = Constructor::of(&value)
         {
@@ -184,12 +196,7 @@ impl Binder<'_> {
                 SqlType::Unknown => TypeMod::plain(SqlType::Text),
                 _ => field.ty,
             });
-            let row_type: RowType = names.into_iter().zip(types).collect();
-            let known = self.row_types.iter().position(|known| *known == row_type);
-            value.ty.typmod = FIRST_MODIFIER + known.unwrap_or(self.row_types.len()) as i32;
-            if known.is_none() {
-                self.row_types.push(row_type);
-            }
+            value.ty = self.anonymous_row(names.into_iter().zip(types).collect());
         }
         value
     }
@@ -198,6 +205,16 @@ impl Binder<'_> {
     pub(crate) fn row_type(&self, ty: TypeMod) -> Option<RowType> {
         if ty.ty != SqlType::Record {
             return None;
+        }
+        if let Some(id) = RowTypeId::of(ty) {
+            return Some(
+                self.namespace
+                    .catalog
+                    .row_fields(id)?
+                    .into_iter()
+                    .map(|it| (it.name, it.ty))
+                    .collect(),
+            );
         }
         let index = usize::try_from(ty.typmod - FIRST_MODIFIER).ok();
         index.and_then(|index| self.row_types.get(index).cloned()).or_else(|| {
@@ -230,7 +247,10 @@ impl Binder<'_> {
                 error(PlanErrorKind::AmbiguousColumn, message)
             }
             (None, _) => {
-                let message = format!("could not identify column \"{name}\" in record data type");
+                let message = match self.namespace.catalog.row_type_name(value.ty) {
+                    Some((_, ty)) => format!("column \"{name}\" not found in data type {ty}"),
+                    None => format!("could not identify column \"{name}\" in record data type"),
+                };
                 error(PlanErrorKind::UndefinedColumn, message)
             }
         }
@@ -355,4 +375,75 @@ fn row(fields: Vec<TypedExpr>) -> Result<TypedExpr, PlanError> {
         return Err(PlanError::new(PlanErrorKind::TooManyColumns, message));
     }
     Ok(TypedExpr::new(Kind::Row(fields), SqlType::Record))
+}
+
+impl Binder<'_> {
+    /// Returns the type of rows with these fields. It is valid only within the statement.
+    pub(crate) fn anonymous_row(&mut self, fields: RowType) -> TypeMod {
+        let known = self.row_types.iter().position(|known| *known == fields);
+        let typmod = FIRST_MODIFIER + known.unwrap_or(self.row_types.len()) as i32;
+        self.row_types.extend(known.is_none().then_some(fields));
+        TypeMod { ty: SqlType::Record, typmod }
+    }
+
+    /// Converts the fields of a row to those of a named row type. Gives back a value that is not
+    /// a row, or whose fields are not known yet.
+    pub(super) fn as_named_row(
+        &mut self,
+        value: TypedExpr,
+        to: TypeMod,
+        context: CastContext,
+    ) -> Result<Result<TypedExpr, TypedExpr>, PlanError> {
+        let wanted = RowTypeId::of(to)
+            .filter(|_| to.ty == SqlType::Record)
+            .and_then(|id| self.namespace.catalog.row_fields(id));
+        let (Some(wanted), Some(row)) = (wanted, Constructor::of(&value)) else {
+            return Ok(Err(value));
+        };
+        let name = self.namespace.catalog.row_type_name(to).map_or("record", |it| it.1);
+        let mismatch = |detail: String| {
+            PlanError::new(
+                PlanErrorKind::CannotCoerce,
+                format!("cannot cast type record to {name}"),
+            )
+            .with_detail(detail)
+            .at(value.position)
+        };
+        if row.fields.len() != wanted.len() {
+            return Err(mismatch(format!(
+                "Input has too {} columns.",
+                if row.fields.len() < wanted.len() { "few" } else { "many" }
+            )));
+        }
+        let mut fields = Vec::new();
+        for ((field, wanted), number) in row.fields.into_iter().zip(&wanted).zip(1..) {
+            let detail = format!(
+                "Cannot cast type {} to {} in column {number}.",
+                field.ty.ty.sql_name(),
+                wanted.ty.ty.sql_name()
+            );
+            let field =
+                self.try_coerce(field, wanted.ty, context)?.map_err(|_| mismatch(detail))?;
+            fields.push(self.as_domain(field, wanted.domain, Clause::Select)?);
+        }
+        let names = wanted.into_iter().map(|it| it.name).collect();
+        Constructor { names, fields, exists: row.exists }.into_record(to.typmod).map(Ok)
+    }
+
+    /// Returns a row with one field replaced by the result of `change`.
+    pub(super) fn with_field(
+        &mut self,
+        row: TypedExpr,
+        name: &str,
+        change: impl FnOnce(&mut Self, TypedExpr) -> Result<TypedExpr, PlanError>,
+    ) -> Result<TypedExpr, PlanError> {
+        let field = self.select_field(row.clone(), name, None)?;
+        let (names, mut fields): (Vec<String>, Vec<TypedExpr>) =
+            self.all_fields(&row)?.into_iter().unzip();
+        if let Some(place) = names.iter().position(|it| it == name) {
+            fields[place] = change(self, field)?;
+        }
+        let row = Constructor { names, fields, exists: None }.into_record(row.ty.typmod)?;
+        self.with_field_domains(row)
+    }
 }

@@ -95,6 +95,8 @@ pub(crate) struct Resolution {
     /// Tables whose primary key makes an ungrouped column valid.
     pub grouped_by_key: BTreeSet<Oid>,
     pub output_types: Vec<SqlType>,
+    /// The user-defined routine of each call, by the position of its name.
+    pub routines: HashMap<Span, Oid>,
     /// The type of each string constant, by position and text; `None` if it has several.
     constants: HashMap<(usize, String), Option<TypeMod>>,
     /// By the address of the `Expr`.
@@ -384,5 +386,13 @@ fn first_column(expr: &TypedExpr) -> Option<ColumnId> {
             Some(ColumnId { instance: column.instance, position: column.position })
         }
         _ => expr.children().into_iter().find_map(first_column),
+    }
+}
+
+impl Binder<'_> {
+    pub(super) fn note_routine(&mut self, name: &ObjectName, routine: Oid) {
+        if let Some(resolution) = self.recording() {
+            resolution.routines.insert(sqlparser::ast::Spanned::span(name), routine);
+        }
     }
 }

@@ -25,8 +25,8 @@ use sqlparser::{
     ast::{
         AccessExpr, DataType, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
         GroupByExpr, Ident, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem,
-        SelectItemQualifiedWildcardKind, SetExpr, TableFactor, Value, ValueWithSpan, VisitMut,
-        VisitorMut,
+        SelectItemQualifiedWildcardKind, SetExpr, Spanned, TableFactor, Value, ValueWithSpan,
+        VisitMut, VisitorMut,
     },
     keywords::ALL_KEYWORDS,
 };
@@ -495,6 +495,9 @@ impl VisitorMut for Speller<'_> {
 
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<Infallible> {
         let source = self.resolution.relation(factor).and_then(|relation| relation.source);
+        if let TableFactor::Table { name, .. } | TableFactor::Function { name, .. } = factor {
+            self.routine(name);
+        }
         if let TableFactor::Table { name, .. } = factor
             && let Some((schema, current)) = source.and_then(|it| relation_parts(self.after, it))
             && let Some(schema) = self.after.schemas.get(&schema)
@@ -524,6 +527,7 @@ impl VisitorMut for Speller<'_> {
             Expr::QualifiedWildcard(name, _) => self.rename_relation(name),
             Expr::Tuple(items) => self.expand_items(items),
             Expr::Function(function) => {
+                self.routine(&mut function.name);
                 if let FunctionArguments::List(list) = &mut function.args {
                     self.star_arguments(&mut list.args, name_parts(&function.name) == ["row"]);
                 }
@@ -555,5 +559,19 @@ impl VisitorMut for Speller<'_> {
             *expr = replacement;
         }
         ControlFlow::Continue(())
+    }
+}
+
+impl Speller<'_> {
+    /// Gives the call of a user's routine its schema and its current name.
+    fn routine(&mut self, name: &mut ObjectName) {
+        let routine =
+            self.resolution.routines.get(&name.span()).and_then(|it| self.after.routines.get(it));
+        if let Some((routine, schema)) =
+            routine.and_then(|it| Some((it, self.after.schemas.get(&it.schema)?)))
+        {
+            self.constants.uses.insert(Object::Routine(routine.oid));
+            *name = vec![in_front(&schema.name), identifier(&routine.name)].into();
+        }
     }
 }

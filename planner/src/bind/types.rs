@@ -9,7 +9,7 @@ use cortex_functions::{
 };
 use cortex_shard_api::{
     Datum, SqlType, TypeMod,
-    value::{self, Numeric, ValueSettings, text},
+    value::{self, Numeric, ValueSettings, row_type::RowTypeId, text},
 };
 use sqlparser::ast::{
     ArrayElemTypeDef, CharacterLength, DataType, DateTimeField, ExactNumberInfo, Expr, Interval,
@@ -382,7 +382,15 @@ impl Binder<'_> {
         if let Kind::Parameter(index) = expr.kind
             && expr.ty.ty == SqlType::Unknown
         {
-            expr.ty = TypeMod::plain(self.infer_parameter(index, to.ty));
+            // The client sends a value of a named row type as text.
+            let is_row = RowTypeId::of(to).is_some();
+            expr.ty = TypeMod::plain(
+                self.infer_parameter(index, if is_row { SqlType::Text } else { to.ty }),
+            );
+            if is_row {
+                self.routines.row_parameters.insert(index, to);
+                return self.try_coerce(expr, to, CastContext::Explicit);
+            }
         }
         if expr.ty == to || (expr.ty.ty == to.ty && to.typmod == -1) {
             // Same type, and the target requests no other modifier.
@@ -392,7 +400,24 @@ impl Binder<'_> {
             return Ok(Ok(TypedExpr::new(Kind::Literal(Datum::Null), to).at(position)));
         }
         if expr.ty.ty == SqlType::Unknown {
-            return self.coerce_unknown(expr, to, explicit).map(Ok);
+            let value = self.coerce_unknown(expr, to, explicit)?;
+            return self.with_field_domains(value).map(Ok);
+        }
+        if RowTypeId::of(to).is_some() {
+            expr = match self.as_named_row(expr, to, context)? {
+                Ok(row) => return Ok(Ok(row.at(position))),
+                Err(expr) => expr,
+            };
+            if RowTypeId::of(expr.ty).is_some_and(|from| Some(from) != RowTypeId::of(to))
+                && !explicit
+            {
+                return Ok(Err(expr));
+            }
+            if expr.ty.ty.is_string() && explicit {
+                let value =
+                    TypedExpr::new(Kind::Cast { arg: Box::new(expr), explicit }, to).at(position);
+                return self.with_field_domains(value).map(Ok);
+            }
         }
         // ARRAY[...]::t[] gives its elements the type, and arrays in it, too.
         if let (Kind::Array(elements), Some(element)) = (&expr.kind, to.ty.element())
@@ -448,6 +473,15 @@ impl Binder<'_> {
             let arg = TypedExpr::literal(Datum::Text(literal), SqlType::Text).at(position);
             let kind = Kind::Cast { arg: Box::new(arg), explicit: true };
             return Ok(TypedExpr::new(kind, to).at(position));
+        }
+        if RowTypeId::of(to).is_some() {
+            let settings = ValueSettings {
+                row_types: Some(self.namespace.catalog.clone()),
+                ..self.settings.clone()
+            };
+            let value = text::parse_for(to, &literal, &settings)
+                .map_err(|error| PlanError::from(error).at(position))?;
+            return Ok(TypedExpr::new(Kind::Literal(value), to).at(position));
         }
         if to.ty == SqlType::Record {
             return Err(PlanError::new(
@@ -560,7 +594,16 @@ impl Binder<'_> {
             Some(first) if exprs.iter().all(|expr| expr.ty == first.ty && expr.ty.ty == common) => {
                 first.ty.typmod
             }
-            _ => -1,
+            _ => {
+                // Untyped constants and ROW constructors take the named row type of the other values.
+                let mut typed = exprs
+                    .iter()
+                    .filter(|it| it.ty.ty != SqlType::Unknown && !matches!(it.kind, Kind::Row(_)));
+                let first = typed.next().filter(|first| {
+                    RowTypeId::of(first.ty).is_some() && typed.all(|it| it.ty == first.ty)
+                });
+                first.map_or(-1, |it| it.ty.typmod)
+            }
         };
         let to = TypeMod { ty: common, typmod };
         let exprs = exprs

@@ -41,10 +41,7 @@ impl Binder<'_> {
         };
         let (schema, name) = split_name(name)?;
         self.check_schema(schema.as_deref())?;
-        let Some(found) = self.namespace.user_type(schema.as_deref(), &name) else {
-            return Err(error);
-        };
-        found.declared(is_array)
+        self.namespace.declared_type(schema.as_deref(), &name, is_array)?.ok_or(error)
     }
 
     /// Returns the value, checked against a domain or an array of a domain.
@@ -59,19 +56,7 @@ impl Binder<'_> {
         let levels = namespace.catalog.domain_levels(domain);
         let mut repeated = Repeated::default();
         let value = repeated.argument(value);
-        let mut conditions = Vec::new();
-        for level in &levels {
-            if !level.of_elements {
-                conditions.extend(self.domain_conditions(level, &value)?);
-                continue;
-            }
-            let name = EACH_ELEMENT as usize;
-            let element = TypedExpr::new(Kind::Again(name), level.domain.base);
-            for condition in self.domain_conditions(level, &element)? {
-                let (value, body) = (Box::new(value.clone()), Box::new(condition));
-                conditions.push(TypedExpr::boolean(Kind::Once { name, value, body }));
-            }
-        }
+        let mut conditions = self.all_conditions(domain, &value)?;
         let value = match levels.last().and_then(|level| level.domain.collation) {
             Some(collation) => value.with_collation(Collated::Implicit(collation)),
             None => value,
@@ -264,4 +249,99 @@ pub(super) fn value_alone(value: &TypedExpr) -> Scope {
         constants: None,
     };
     Scope { relations: vec![relation], visible: vec![column], ..Scope::empty() }
+}
+
+/// Returns a condition that holds for each element of an array.
+fn for_each_element(array: &TypedExpr, condition: TypedExpr) -> TypedExpr {
+    let (value, body) = (Box::new(array.clone()), Box::new(condition));
+    TypedExpr::boolean(Kind::Once { name: EACH_ELEMENT as usize, value, body })
+}
+
+impl Binder<'_> {
+    /// Returns the conditions of a domain and of the domains that it is defined over.
+    fn all_conditions(
+        &mut self,
+        domain: Oid,
+        value: &TypedExpr,
+    ) -> Result<Vec<TypedExpr>, PlanError> {
+        let (namespace, mut conditions) = (self.namespace, Vec::new());
+        for level in &namespace.catalog.domain_levels(domain) {
+            if level.of_elements {
+                let element = TypedExpr::new(Kind::Again(EACH_ELEMENT as usize), level.domain.base);
+                conditions.extend(
+                    self.domain_conditions(level, &element)?
+                        .into_iter()
+                        .map(|it| for_each_element(value, it)),
+                );
+            } else {
+                conditions.extend(self.domain_conditions(level, value)?);
+            }
+        }
+        Ok(conditions)
+    }
+
+    /// Returns the conditions of the domains of all fields of a row, or of an array of rows.
+    fn field_conditions(&mut self, value: &TypedExpr) -> Result<Vec<TypedExpr>, PlanError> {
+        use cortex_shard_api::value::row_type::{RowTypeId, RowTypes};
+        let Some(id) = RowTypeId::of(value.ty) else { return Ok(Vec::new()) };
+        if value.ty.ty != SqlType::Record {
+            let element = TypedExpr::new(Kind::Again(EACH_ELEMENT as usize), id.value_type());
+            return Ok(self
+                .field_conditions(&element)?
+                .into_iter()
+                .map(|it| for_each_element(value, it))
+                .collect());
+        }
+        let mut conditions = Vec::new();
+        for (index, field) in
+            self.namespace.catalog.row_fields(id).into_iter().flatten().enumerate()
+        {
+            if field.domain.is_some() || RowTypeId::of(field.ty).is_some() {
+                let value = self.field_at(value.clone(), index, field.ty)?;
+                conditions.extend(
+                    field
+                        .domain
+                        .map(|it| self.all_conditions(it, &value))
+                        .transpose()?
+                        .into_iter()
+                        .flatten(),
+                );
+                conditions.extend(self.field_conditions(&value)?);
+            }
+        }
+        if conditions.is_empty() {
+            return Ok(conditions);
+        }
+        let is_null = TypedExpr::boolean(Kind::IsNull(Box::new(value.clone())));
+        let branches = vec![(is_null, TypedExpr::literal(Datum::Bool(true), SqlType::Bool))];
+        Ok(vec![TypedExpr::boolean(Kind::Case {
+            branches,
+            otherwise: Some(Box::new(TypedExpr::and(conditions))),
+        })])
+    }
+
+    /// Checks the domains of the fields of a row that was not built from checked fields.
+    pub(crate) fn with_field_domains(&mut self, value: TypedExpr) -> Result<TypedExpr, PlanError> {
+        let mut repeated = Repeated::default();
+        let named = repeated.argument(value.clone());
+        let conditions = self.field_conditions(&named)?;
+        if conditions.is_empty() {
+            return Ok(value);
+        }
+        let branches = vec![(TypedExpr::and(conditions), named)];
+        Ok(repeated.around(TypedExpr::new(Kind::Case { branches, otherwise: None }, value.ty)))
+    }
+
+    /// Returns the expression that reads a column of a row and checks the domains of its fields.
+    pub fn bind_checked_column(
+        &mut self,
+        position: usize,
+        ty: TypeMod,
+    ) -> Result<cortex_shard_api::ScalarExpr, PlanError> {
+        let checked =
+            self.with_field_domains(super::names::stand_in(position, ty))?.to_row_scalar();
+        checked.ok_or_else(|| {
+            PlanError::new(PlanErrorKind::Internal, "the check of a domain is not scalar")
+        })
+    }
 }

@@ -69,7 +69,22 @@ impl Scope {
             Some(marker) => is_not_null(marker),
             None => TypedExpr::or(fields.iter().map(is_not_null).collect()),
         });
-        Constructor { names: relation.field_names(), fields, exists }.into_record(-1).map(Some)
+        let table = relation.table.as_ref().map(|it| {
+            cortex_shard_api::value::row_type::RowTypeId::Relation(it.descriptor.oid).value_type()
+        });
+        Constructor { names: relation.field_names(), fields, exists }
+            .into_record(
+                table
+                    .filter(|_| {
+                        relation.field_names().iter().eq(relation
+                            .table
+                            .iter()
+                            .flat_map(|it| it.descriptor.live_columns())
+                            .map(|it| &it.1.name))
+                    })
+                    .map_or(-1, |it| it.typmod),
+            )
+            .map(Some)
     }
 
     fn is_nullable(&self, relation: &ScopeRelation) -> bool {
@@ -106,6 +121,9 @@ impl Binder<'_> {
                 self.note_read(&row);
                 return Ok(self.outer_reference(row.at(position), level));
             }
+        }
+        if let Some(row) = self.bind_variable(std::slice::from_ref(&name)) {
+            return row;
         }
         let message = format!("missing FROM-clause entry for table \"{name}\"");
         Err(PlanError::new(PlanErrorKind::UndefinedTable, message).at(position))

@@ -37,11 +37,17 @@ mod query_expr;
 /// Its SEARCH and CYCLE clauses.
 mod search_cycle;
 
+/// Routines and triggers.
+pub mod routine;
+
 /// Indexes.
 mod index;
 
 /// Views.
 mod view;
+
+/// Begins a column name that is printed as it is. No identifier contains the character.
+const VERBATIM: char = '\0';
 
 thread_local! {
     /// Whether operators of extensions are named with their schema.

@@ -20,6 +20,14 @@ impl Describer<'_> {
     pub fn describe(&self, object: Object) -> String {
         let (oid, catalog) = (object.owner(), self.catalog);
         let column = |position: usize| {
+            if let Some(ty) = catalog.types.get(&oid)
+                && let Some(composite) = ty.composite()
+            {
+                return format!(
+                    "column {} of composite type {}",
+                    composite.attributes[position].name, ty.name
+                );
+            }
             let columns = catalog.relation_columns(oid).unwrap_or_default();
             let name = columns.into_iter().find(|(at, _)| *at == position).map_or("", |it| it.1);
             format!("column {name} of {}", self.relation(oid))
@@ -37,6 +45,18 @@ impl Describer<'_> {
                 let name = policies.find(|it| it.oid == policy).map_or("", |it| &it.name);
                 format!("policy {name} on {}", self.relation(oid))
             }
+            Object::Routine(_) => catalog.routines.get(&oid).map_or_else(String::new, |it| {
+                format!("function {}", super::deparse::routine::identity(catalog, it))
+            }),
+            Object::Trigger(_, trigger) => format!(
+                "trigger {} on {}",
+                catalog
+                    .triggers_of(oid)
+                    .iter()
+                    .find(|it| it.oid == trigger)
+                    .map_or("", |it| &it.name),
+                self.relation(oid)
+            ),
             Object::Rule(_) => format!("rule _RETURN on {}", self.relation(oid)),
             Object::Type(_) => format!("type {}", self.visible_type_name(oid).unwrap_or_default()),
             Object::Constraint(_, constraint) => match catalog.tables.get(&oid) {

@@ -14,7 +14,7 @@ use super::{
     BoundQuery, Identity, LockStrength, LockWait, Locking, Relational, engine_error,
     expr::{check_count, lower},
     from::mentioned::mentioned_names,
-    locked_inside::{UNLOCKABLE_CLAUSES, inner_tables},
+    locked_inside::UNLOCKABLE_CLAUSES,
     select::Stage,
     set_returning::limit_series,
     with_ties::with_ties,
@@ -157,7 +157,9 @@ impl Binder<'_> {
         }
         let locking = self.bind_locks(&query.locks, &stage)?;
         if let Some(inner) = inner {
-            *inner = inner_tables(&stage)?;
+            // PostgreSQL refuses to lock such rows, but earlier releases ran the statement.
+            stage.identities.retain(|_| stage.unlockable.is_none());
+            *inner = stage.identities.iter().map(|(_, table, ..)| table.clone()).collect();
         }
         let counts = self.bind_counts(query)?;
         let n_keys = stage.order_by.len();

@@ -156,6 +156,16 @@ impl Binder<'_> {
                 Some(target) if expr.ty.ty == SqlType::Unknown => self.assign(expr, *target)?,
                 Some(_) | None => self.default_to_text(expr)?,
             };
+            let is_key = stage
+                .order_by
+                .iter()
+                .any(|key| matches!(key.target, SortTarget::Output(at) if at == index));
+            if targets.is_some()
+                && !is_key
+                && let Some(call) = self.defer_calls(&mut item.expr, index)?
+            {
+                self.routines.deferred.insert(index, call);
+            }
         }
         Ok(())
     }

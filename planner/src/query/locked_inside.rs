@@ -8,9 +8,9 @@ use std::sync::Arc;
 use datafusion::common::Column;
 use sqlparser::ast::Query;
 
-use super::{Identity, Relational, from::FromItem, select::Stage};
+use super::{Identity, Relational, from::FromItem};
 use crate::{
-    PlanError, PlanErrorKind,
+    PlanError,
     bind::{Binder, Scope},
     catalog::Table,
 };
@@ -28,19 +28,6 @@ pub(super) const UNLOCKABLE_CLAUSES: [&str; 7] = [
     "window functions",
     "set-returning functions in the target list",
 ];
-
-/// Returns the tables whose identity columns a query passes on.
-pub(super) fn inner_tables(stage: &Stage) -> Result<Vec<Arc<Table>>, PlanError> {
-    match stage.unlockable {
-        Some(reason) if UNLOCKABLE_CLAUSES.contains(&reason) => {
-            let message = format!("FOR UPDATE is not allowed with {reason}");
-            Err(PlanError::new(PlanErrorKind::Unsupported, message)
-                .with_hint("Name the relations to lock: FOR UPDATE OF name."))
-        }
-        Some(_) => Ok(Vec::new()),
-        None => Ok(stage.identities.iter().map(|(_, table, ..)| table.clone()).collect()),
-    }
-}
 
 impl Binder<'_> {
     /// Binds the query of a relation in FROM. If the outer query locks the relation, also returns

@@ -115,7 +115,10 @@ impl Binder<'_> {
             self.bind_with(with)?;
         }
         let own_alias = target.alias.filter(|_| views.is_empty());
-        let mut own = self.scan_table(target.table, own_alias, None, Identity::With)?;
+        let mut own = match self.namespace.catalog.views.get(&target.table.descriptor.oid) {
+            Some(view) => self.scan_view_as_table(view, target.table, own_alias)?,
+            None => self.scan_table(target.table, own_alias, None, Identity::With)?,
+        };
         let stored = own.scope.relations.pop();
         let Some(((key, version), mut stored)) =
             stored.and_then(|it| Some((it.identity.clone()?, it)))
@@ -148,7 +151,8 @@ impl Binder<'_> {
         if let Some(shape) = &mut shape {
             shape.items = outputs.iter().map(|(_, expr)| expr.clone()).collect();
         }
-        let shape = shape.and_then(Shape::checked).map(Arc::new);
+        let is_stored = self.namespace.catalog.tables.contains_key(&target.table.descriptor.oid);
+        let shape = shape.filter(|_| is_stored).and_then(Shape::checked).map(Arc::new);
         let mut exprs: Vec<&mut TypedExpr> = outputs.iter_mut().map(|(_, expr)| expr).collect();
         let plan = self.mark_subqueries(plan, &mut exprs)?;
         let mut projection = vec![

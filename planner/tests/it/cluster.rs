@@ -454,6 +454,7 @@ impl TableBuilder {
             written_predicates: Default::default(),
             grants: Default::default(),
             row_security: Default::default(),
+            triggers: Vec::new(),
         })
     }
 }

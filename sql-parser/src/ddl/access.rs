@@ -82,6 +82,8 @@ pub enum ObjectClass {
     Type,
     Domain,
     Function,
+    Procedure,
+    Routine,
     Language,
     Tablespace,
 }
@@ -95,8 +97,8 @@ impl ObjectClass {
         ("type", ObjectClass::Type),
         ("domain", ObjectClass::Domain),
         ("function", ObjectClass::Function),
-        ("routine", ObjectClass::Function),
-        ("procedure", ObjectClass::Function),
+        ("routine", ObjectClass::Routine),
+        ("procedure", ObjectClass::Procedure),
         ("language", ObjectClass::Language),
         ("tablespace", ObjectClass::Tablespace),
     ];
@@ -109,6 +111,7 @@ impl ObjectClass {
 #[derive(Clone, Debug, PartialEq)]
 pub enum GrantedObjects {
     Named(Vec<QualifiedName>),
+    Routines(Vec<super::routine::RoutineName>),
     /// `ALL ... IN SCHEMA`
     InSchemas(Vec<String>),
 }

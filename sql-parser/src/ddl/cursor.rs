@@ -124,6 +124,27 @@ impl<'p, 'd> Cursor<'p, 'd> {
         self.parser.next_token();
     }
 
+    /// Runs a rule, and returns to the current token if it gives `None`.
+    pub fn attempt<T>(&mut self, rule: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        let (start, n_names) = (self.parser.index(), self.database_names.len());
+        let parsed = rule(self);
+        while parsed.is_none() && self.parser.index() > start {
+            self.parser.prev_token();
+            self.database_names.truncate(n_names);
+        }
+        parsed
+    }
+
+    /// Skips tokens until the condition holds or the input ends, and returns their text.
+    pub fn text_until(&mut self, is_end: impl Fn(&Self) -> bool) -> String {
+        let start = self.parser.peek_token_ref().span.start;
+        let mut end = start;
+        while !is_end(self) && !self.at_token(&Token::EOF) {
+            end = self.parser.next_token().span.end;
+        }
+        self.source(start, end).unwrap_or_default()
+    }
+
     /// Returns a syntax error (42601) at the cursor.
     pub fn unexpected(&self) -> ParseError {
         let token = self.parser.peek_token();

@@ -37,6 +37,9 @@ mod parse_access;
 mod parse_role;
 
 mod parse_defaults;
+mod parse_routine;
+mod parse_trigger;
+pub mod routine;
 
 pub use parse::{is_ddl, parse_ddl, unknown_parameter};
 pub use parse_index::pattern_types;
@@ -124,6 +127,12 @@ pub enum DdlCommand {
         labels: Vec<String>,
     },
     AlterType(AlterType),
+    /// CREATE TYPE ... AS (attributes).
+    CreateComposite {
+        name: QualifiedName,
+        attributes: Vec<AttributeDefinition>,
+    },
+    Routine(Box<routine::RoutineCommand>),
     CreateDomain(Box<CreateDomain>),
     AlterDomain(AlterDomain),
     CreateSchema(CreateSchema),
@@ -348,8 +357,25 @@ pub struct AlterType {
     pub change: TypeChange,
 }
 
+/// An attribute of a composite type.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AttributeDefinition {
+    pub name: String,
+    pub ty: routine::TypeName,
+    pub collation: Option<Collation>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum AttributeChange {
+    Add(AttributeDefinition),
+    Drop { name: String, if_exists: bool, cascade: bool },
+    Rename { name: String, to: String },
+    SetType(AttributeDefinition),
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum TypeChange {
+    Attributes(Vec<AttributeChange>),
     AddValue {
         label: String,
         if_not_exists: bool,
@@ -738,6 +764,11 @@ pub enum AlterAction {
         which: Triggers,
         enabled: bool,
     },
+    /// ENABLE ALWAYS TRIGGER or ENABLE REPLICA TRIGGER.
+    SetTriggerMode {
+        name: String,
+        mode: routine::TriggerMode,
+    },
     /// `None`: NOT DEFERRABLE.
     AlterConstraint {
         name: String,
@@ -776,6 +807,8 @@ pub enum CommentTarget {
     Constraint(String, QualifiedName),
     DomainConstraint(String, QualifiedName),
     Policy(String, QualifiedName),
+    Trigger(String, QualifiedName),
+    Routine(routine::RoutineName),
     Type(QualifiedName),
     Schema(String),
     Role(String),
@@ -810,7 +843,8 @@ impl DdlCommand {
             DdlCommand::Database(DatabaseCommand::Create { .. }) => "CREATE DATABASE",
             DdlCommand::Database(DatabaseCommand::Drop { .. }) => "DROP DATABASE",
             DdlCommand::Database(_) => "ALTER DATABASE",
-            DdlCommand::CreateEnum { .. } => "CREATE TYPE",
+            DdlCommand::CreateEnum { .. } | DdlCommand::CreateComposite { .. } => "CREATE TYPE",
+            DdlCommand::Routine(command) => command.tag(),
             DdlCommand::AlterType(_) => "ALTER TYPE",
             DdlCommand::CreateDomain(_) => "CREATE DOMAIN",
             DdlCommand::AlterDomain(_) => "ALTER DOMAIN",

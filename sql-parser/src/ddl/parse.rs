@@ -33,6 +33,8 @@ impl Cursor<'_, '_> {
     fn command(&mut self) -> Parsed<DdlCommand> {
         if let Some(command) = self.access_command()? {
             Ok(command.into())
+        } else if let Some(command) = self.routine_command()? {
+            Ok(command.into())
         } else if self.eat("create") {
             self.create()
         } else if self.eat("drop") {
@@ -303,6 +305,7 @@ impl Cursor<'_, '_> {
             | DdlCommand::CreateIndex(_)
             | DdlCommand::CreateSequence { .. } => Ok(command),
             DdlCommand::Access(_) if command.tag() == "GRANT" => Ok(command),
+            DdlCommand::Routine(_) if command.tag() == "CREATE TRIGGER" => Ok(command),
             _ => Err(unexpected),
         }
     }
@@ -332,18 +335,14 @@ impl Cursor<'_, '_> {
 
     /// Scripts begin by dropping what an earlier run may have left.
     fn drop_absent(&mut self) -> Parsed<DdlCommand> {
-        const TAGS: [&str; 11] = [
+        const TAGS: [&str; 7] = [
             "DROP AGGREGATE",
             "DROP EVENT TRIGGER",
             "DROP FOREIGN TABLE",
-            "DROP FUNCTION",
-            "DROP PROCEDURE",
             "DROP PUBLICATION",
-            "DROP ROUTINE",
             "DROP RULE",
             "DROP SERVER",
             "DROP STATISTICS",
-            "DROP TRIGGER",
         ];
         let words =
             |tag: &str| format!("{} if exists", tag.trim_start_matches("DROP ").to_lowercase());
@@ -404,11 +403,9 @@ impl Cursor<'_, '_> {
 /// Returns the hint for an unsupported kind of object, by its first word.
 fn instead_of(word: &str) -> &'static str {
     match word {
-        "function" | "procedure" | "routine" | "aggregate" | "operator" | "cast" => {
-            "Write the expression inline, or compute it in the application."
-        }
-        "trigger" | "constraint" | "rule" | "event" => {
-            "Use a default or a generated column, or send the statements from the application."
+        "aggregate" | "operator" | "cast" => "Write the expression inline, or create a function.",
+        "rule" | "event" => {
+            "Use a trigger on a table or view, or send the statements from the application."
         }
 
         "collation" => "SELECT collname FROM pg_collation lists the available collations.",
@@ -416,7 +413,7 @@ fn instead_of(word: &str) -> &'static str {
         "publication" | "subscription" => "cortex.add_replica() gives a shard a follower.",
         "tablespace" => "Each process keeps its data in its --data-dir.",
 
-        _ => "CortexDB supports tables, indexes, views, sequences, enum types and domains.",
+        _ => "CortexDB supports tables, indexes, views, sequences, types, functions and triggers.",
     }
 }
 

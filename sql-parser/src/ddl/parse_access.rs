@@ -9,6 +9,7 @@ use super::{
         PolicyDefinition, PrivilegeChange,
     },
     cursor::{Cursor, Parsed},
+    routine::RoutineClass,
 };
 use crate::{ParseError, ParseErrorKind};
 
@@ -124,6 +125,8 @@ impl Cursor<'_, '_> {
                 ObjectClass::Table,
                 ObjectClass::Sequence,
                 ObjectClass::Function,
+                ObjectClass::Procedure,
+                ObjectClass::Routine,
             ])?;
             self.expect("in schema")?;
             return Ok((class, GrantedObjects::InSchemas(self.list(Self::name)?)));
@@ -132,20 +135,23 @@ impl Cursor<'_, '_> {
         let has_class = matches!(self.peek_nth(1), Token::Word(_))
             && !self.at_nth(1, "to")
             && !self.at_nth(1, "from");
-        if has_class
-            && ["function", "procedure", "routine", "foreign", "large", "parameter"]
-                .iter()
-                .any(|it| self.at(it))
-        {
+        if has_class && ["foreign", "large", "parameter"].iter().any(|it| self.at(it)) {
             let message = format!(
                 "GRANT ON {} is not supported",
                 self.peek_word().unwrap_or_default().to_uppercase()
             );
-            let hint =
-                "Grant privileges on databases, schemas, tables, views, sequences and types.";
+            let hint = "Grant privileges on databases, schemas, tables, views, sequences, types and functions.";
             return Err(ParseError::unsupported(message, hint).at(self.position()));
         }
         let class = ObjectClass::WORDS.into_iter().find(|(word, _)| has_class && self.eat(word));
+        if let Some((word, class)) = class
+            && let Some(routines) = RoutineClass::ALL.into_iter().find(|it| it.word() == word)
+        {
+            return Ok((
+                class,
+                GrantedObjects::Routines(self.list(|it| it.routine_name(routines))?),
+            ));
+        }
         let names = self.list(Self::qualified_name)?;
         Ok((class.map_or(ObjectClass::Table, |it| it.1), GrantedObjects::Named(names)))
     }
@@ -168,7 +174,10 @@ impl Cursor<'_, '_> {
         }
         let mut change = self.privilege_list(is_revoke)?;
         self.expect("on")?;
-        let class = self.plural_class(&[Table, Sequence, Function, Type, Schema])?;
+        let class = match self.eat("routines") {
+            true => Function,
+            false => self.plural_class(&[Table, Sequence, Function, Type, Schema])?,
+        };
         self.grantees(&mut change, "with grant option")?;
         Ok(AccessCommand::Defaults { roles, schemas, change, class })
     }
@@ -218,7 +227,7 @@ impl Cursor<'_, '_> {
         Ok(())
     }
 
-    fn policy_condition(&mut self, keywords: &str) -> Parsed<Option<SourceExpr>> {
+    pub(super) fn policy_condition(&mut self, keywords: &str) -> Parsed<Option<SourceExpr>> {
         if !self.eat(keywords) {
             return Ok(None);
         }

@@ -6,6 +6,7 @@ use super::{
     AlterAction, AlterTable, ColumnReference, DdlCommand, DefaultsOf, ObjectKind, SequenceOptions,
     Triggers,
     cursor::{Cursor, Parsed},
+    routine::TriggerMode,
 };
 use crate::{ParseError, ddl::Identity};
 
@@ -148,6 +149,14 @@ impl Cursor<'_, '_> {
                     () => Triggers::Named(self.name()?),
                 };
                 return Ok(AlterAction::SetTriggers { which, enabled });
+            }
+        }
+        for (words, mode) in [
+            ("enable always trigger", TriggerMode::Always),
+            ("enable replica trigger", TriggerMode::Replica),
+        ] {
+            if self.eat(words) {
+                return Ok(AlterAction::SetTriggerMode { name: self.name()?, mode });
             }
         }
         for (words, is_logged) in [("set logged", true), ("set unlogged", false)] {

@@ -33,7 +33,7 @@ impl Cursor<'_, '_> {
         Ok(DdlCommand::AlterDefaults(AlterDefaults { of, database, change }))
     }
 
-    fn set_default(&mut self) -> Parsed<DefaultsChange> {
+    pub(super) fn set_default(&mut self) -> Parsed<DefaultsChange> {
         let is_zone = self.at("time") && self.at_nth(1, "zone");
         let name = self.setting_name()?;
         if self.eat("from current") {
@@ -49,7 +49,7 @@ impl Cursor<'_, '_> {
         Ok(DefaultsChange::Set { name, values })
     }
 
-    fn setting_name(&mut self) -> Parsed<String> {
+    pub(super) fn setting_name(&mut self) -> Parsed<String> {
         if self.eat("time zone") {
             return Ok("timezone".to_owned());
         }

@@ -103,6 +103,11 @@ impl Cursor<'_, '_> {
             let name = self.name()?;
             self.expect("on")?;
             CommentTarget::Policy(name, self.qualified_name()?)
+        } else if self.eat("trigger") {
+            let (name, table) = self.trigger_name()?;
+            CommentTarget::Trigger(name, table)
+        } else if let Some(class) = self.routine_class() {
+            CommentTarget::Routine(self.routine_name(class)?)
         } else if self.eat("database") {
             CommentTarget::Database(self.name()?)
         } else {

@@ -3,8 +3,8 @@
 use sqlparser::tokenizer::Token;
 
 use super::{
-    AlterDomain, AlterType, CreateDomain, DdlCommand, DomainChange, DomainConstraint, Neighbour,
-    QualifiedName, SourceExpr, TypeChange,
+    AlterDomain, AlterType, AttributeChange, AttributeDefinition, CreateDomain, DdlCommand,
+    DomainChange, DomainConstraint, Neighbour, QualifiedName, SourceExpr, TypeChange,
     cursor::{Cursor, Parsed},
 };
 use crate::{ParseError, ParseErrorKind};
@@ -14,10 +14,17 @@ impl Cursor<'_, '_> {
     pub fn create_type(&mut self) -> Parsed<DdlCommand> {
         let name = self.qualified_name()?;
         let position = self.position();
+        if self.peek_nth(1) == &Token::LParen && self.eat("as") {
+            self.skip();
+            let is_empty = self.at_token(&Token::RParen);
+            let attributes = if is_empty { Vec::new() } else { self.list(Self::attribute)? };
+            self.expect_token(&Token::RParen)?;
+            return Ok(DdlCommand::CreateComposite { name, attributes });
+        }
         if !self.eat("as enum") {
             return Err(ParseError::unsupported(
-                "only enum types can be created",
-                "Use CREATE TYPE ... AS ENUM (...), CREATE DOMAIN, or columns instead of a composite type.",
+                "only enum types and composite types can be created",
+                "Use CREATE TYPE ... AS ENUM (...), CREATE TYPE ... AS (...) or CREATE DOMAIN.",
             )
             .at(position));
         }
@@ -46,18 +53,41 @@ impl Cursor<'_, '_> {
             let from = self.string()?;
             self.expect("to")?;
             TypeChange::RenameValue { from, to: self.string()? }
-        } else if ["add", "drop", "alter", "rename"]
-            .iter()
-            .any(|verb| self.eat(&format!("{verb} attribute")))
-        {
-            return Err(ParseError::unsupported(
-                "composite types are not supported",
-                "Use columns of a table, or jsonb.",
-            ));
+        } else if self.at_nth(1, "attribute") {
+            TypeChange::Attributes(self.list(Self::attribute_change)?)
         } else {
             self.change_of_name()?
         };
         Ok(DdlCommand::AlterType(AlterType { name, change }))
+    }
+
+    fn attribute(&mut self) -> Parsed<AttributeDefinition> {
+        let name = self.name()?;
+        Ok(AttributeDefinition { name, ty: self.declared_type()?, collation: self.collation()? })
+    }
+
+    fn attribute_change(&mut self) -> Parsed<AttributeChange> {
+        if self.eat("drop attribute") {
+            let (if_exists, name) = (self.if_exists(), self.name()?);
+            return Ok(AttributeChange::Drop { name, if_exists, cascade: self.cascade() });
+        }
+        let change = if self.eat("add attribute") {
+            AttributeChange::Add(self.attribute()?)
+        } else if self.eat("rename attribute") {
+            let name = self.name()?;
+            self.expect("to")?;
+            AttributeChange::Rename { name, to: self.name()? }
+        } else {
+            self.expect("alter attribute")?;
+            let name = self.name()?;
+            self.eat("set data");
+            self.expect("type")?;
+            let (ty, collation) = (self.declared_type()?, self.collation()?);
+            AttributeChange::SetType(AttributeDefinition { name, ty, collation })
+        };
+        // Here CASCADE concerns only typed tables, which do not exist.
+        self.cascade();
+        Ok(change)
     }
 
     /// Parses the actions common to all types: RENAME TO, OWNER TO and SET SCHEMA.

@@ -118,11 +118,11 @@ pub(super) fn overriding(parser: &mut Parser) -> Option<Overriding> {
 
 /// Reads the column that a value is assigned to, and its subscripts.
 fn target_column(parser: &mut Parser) -> Parsing<(ObjectName, Vec<AccessExpr>)> {
-    let (name, mut subscripts) = (parser.name()?, Vec::new());
+    let (name, mut subscripts) = (vec![parser.ident()?].into(), Vec::new());
     parser.parse_multi_dim_subscript(&mut subscripts)?;
-    if parser.is(0, &Token::Period) {
-        let hint = "Use separate columns, or jsonb.";
-        return Err(unsupported("composite types are not supported", hint, parser.ahead(0)));
+    while parser.consume_token(&Token::Period) {
+        subscripts.push(AccessExpr::Dot(Expr::Identifier(parser.ident()?)));
+        parser.parse_multi_dim_subscript(&mut subscripts)?;
     }
     Ok((name, subscripts))
 }

@@ -53,6 +53,10 @@ impl Printer {
                     it.dotted(&table.name).labels_clause(" ", &table.columns)
                 })
             }
+            Ast::Do { language, body } => {
+                self.text("DO LANGUAGE ").string(language).text(" ").string(body)
+            }
+            Ast::Call(call) => self.text("CALL ").expr(call),
             Ast::Checkpoint => self.text("CHECKPOINT"),
             Ast::LockTable(LockTable { tables, mode, nowait }) => {
                 self.text("LOCK TABLE ").list(tables, |it, name| it.dotted(name));

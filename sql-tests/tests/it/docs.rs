@@ -213,6 +213,11 @@ fn privilege_examples_match_their_output() -> Result<()> {
 }
 
 #[test]
+fn routine_examples_match_their_output() -> Result<()> {
+    examples_run("docs/routines.md")
+}
+
+#[test]
 fn monitoring_examples_match_their_output() -> Result<()> {
     examples_run("docs/monitoring.md")
 }

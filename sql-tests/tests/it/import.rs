@@ -202,6 +202,7 @@ fn copy(source: &Target) -> Result<()> {
          CREATE TABLE events (id bigint PRIMARY KEY);
          CREATE INDEX by_facts ON products USING gin (facts);
          CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1';
+         CREATE FUNCTION size(int) RETURNS int LANGUAGE internal AS 'int4abs';
          INSERT INTO products (name) VALUES (''), (NULL);
          INSERT INTO \"So'ld\" (product, price, at)
              SELECT 1 + g % 2, g / 7.0, now() FROM generate_series(1, 100) g;
@@ -210,7 +211,7 @@ fn copy(source: &Target) -> Result<()> {
     let Target { user, host, port, database, .. } = source;
     let url = format!("postgres://{user}@{host}:{port}/{database}");
     let it = Fixture::new()?;
-    let refused = ["Refused: INDEX public.by_facts", "Refused: FUNCTION public.one()"];
+    let refused = ["Refused: INDEX public.by_facts", "Refused: FUNCTION public.size(integer)"];
     it.fails(&[&url, "--check"], &refused)?;
     it.fails(&[&url], &["nothing was changed", "--skip-refused"])?;
     ensure!(it.lacks_table("products")?);
@@ -222,6 +223,7 @@ fn copy(source: &Target) -> Result<()> {
         "SELECT * FROM products ORDER BY id",
         "SELECT id, product, twice, at AT TIME ZONE 'UTC' FROM \"So'ld\" ORDER BY id",
         "SELECT * FROM sums",
+        "SELECT one()",
         "SELECT nextval('products_id_seq')",
     ] {
         ensure!(theirs.simple(sql)?.text() == ours.simple(sql)?.text(), "{sql}");

@@ -44,6 +44,7 @@ mod process;
 mod released;
 mod released_paths;
 mod restart;
+mod routines;
 mod schema_changes;
 mod session_defaults;
 mod sessions;

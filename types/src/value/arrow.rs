@@ -86,6 +86,7 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::PgNodeTree
         | SqlType::Unknown
         | SqlType::Enum(_)
+        | SqlType::Refcursor
         | SqlType::Record => DataType::Utf8,
         SqlType::Date => DataType::Date32,
         SqlType::Time => DataType::Time64(TimeUnit::Microsecond),

@@ -84,6 +84,8 @@ pub mod bits;
 pub mod numeric;
 
 pub mod record;
+/// Composite types and the row types of relations.
+pub mod row_type;
 
 pub mod text;
 
@@ -186,6 +188,8 @@ pub struct ValueSettings {
     pub bytea_escape: bool,
     /// Enum types and their values in the statement's catalog.
     pub enums: EnumTypes,
+    /// The fields of named row types. Shards have no catalog, so they cannot parse such values.
+    pub row_types: Option<std::sync::Arc<dyn row_type::RowTypes>>,
     /// The statement's now(), for 'now', 'today'; microseconds since 1970-01-01 UTC.
     pub now_micros: i64,
 }
@@ -220,6 +224,7 @@ impl Default for ValueSettings {
             extra_float_digits: 1,
             bytea_escape: false,
             enums: EnumTypes::default(),
+            row_types: None,
             now_micros: 0,
         }
     }

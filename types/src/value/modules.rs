@@ -25,6 +25,7 @@ pub(crate) fn of(ty: SqlType) -> Option<&'static dyn TypeModule> {
         | SqlType::Text
         | SqlType::Oid
         | SqlType::PgNodeTree
+        | SqlType::Refcursor
         | SqlType::Xid
         | SqlType::Json
         | SqlType::Float4

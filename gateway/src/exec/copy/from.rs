@@ -9,7 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cortex_functions::scalar;
-use cortex_planner::catalog::Table;
+use cortex_planner::catalog::{Table, triggers::TriggerEvent};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId,
     client::{OnConflict, Row},
@@ -17,6 +17,7 @@ use cortex_shard_api::{
 
 use super::{
     options,
+    pending::{CopiedRows, PendingCopy},
     reader::{Layout, RowReader},
 };
 use crate::{
@@ -73,10 +74,10 @@ pub(super) async fn copy_from(
     let catalog = session.catalog();
     session.functions.begin_write(table.descriptor.oid);
     let related = related(&catalog, table);
-    let run = WriteRun {
+    let new_run = |session: &Session| WriteRun {
         table: written_as(session, table),
         deferred: deferred(session, &catalog, table, &related),
-        related,
+        related: related.clone(),
         parameters: Arc::from(Vec::<Datum>::new()),
         types: Vec::new(),
         eval: session.eval_context(),
@@ -86,12 +87,24 @@ pub(super) async fn copy_from(
         outbox: session.functions.outbox.clone(),
         parts: None,
     };
-    let width = table.descriptor.columns.len();
+    let (run, width) = (new_run(session), table.descriptor.columns.len());
+    let fires = table.triggers.iter().any(|it| {
+        it.events.contains(&TriggerEvent::Insert)
+            && it.is_enabled(session.settings.is_replica_role())
+    });
+    let exprs = super::pending::column_values(session, table, &positions)?;
+    let is_checked = |it: &usize| !matches!(exprs[*it], ScalarExpr::Column { .. });
+    let is_pending =
+        fires || exprs.iter().any(scalar::calls_routine) || positions.iter().any(is_checked);
+    let (pending, kept) =
+        is_pending.then(|| PendingCopy::new(table, exprs, new_run(session))).unzip();
+    session.routines.copy = pending.map(Box::new);
     let defaults = (0..width).filter(|position| !positions.contains(position));
     let defaults = defaults.map(|position| (position, table.default_of(position)));
     let (default_positions, default_exprs) = defaults.filter(|(_, expr)| !is_null(expr)).unzip();
     let layout = Layout { width, positions, settings: run.eval.settings.clone() };
     let sink = Sink {
+        kept,
         default_positions,
         default_exprs,
         filter,
@@ -123,11 +136,25 @@ struct Sink {
     /// The WHERE condition, over the row with its defaults.
     filter: Option<ScalarExpr>,
     rows: u64,
+    /// Receives the rows instead of the shards, if user code must run for them.
+    kept: Option<CopiedRows>,
 }
 
 impl Sink {
     /// Sends rows to their shards.
     async fn write(&mut self, rows: Vec<Row>) -> Result<(), PgError> {
+        if let Some(kept) = &self.kept {
+            let holds = |row: &Row| {
+                self.filter
+                    .as_ref()
+                    .map_or(Ok(true), |it| scalar::holds(it, row, &[], &self.run.eval))
+            };
+            return kept.push(
+                rows.into_iter()
+                    .filter_map(|row| holds(&row).map(|it| it.then_some(row)).transpose())
+                    .collect::<Result<_, _>>()?,
+            );
+        }
         let Some(sender) = &mut self.sender else {
             return Err(PgError::internal("COPY data after its end"));
         };

@@ -4,6 +4,7 @@
 
 mod from;
 mod options;
+mod pending;
 mod reader;
 mod to;
 
@@ -17,6 +18,7 @@ use cortex_planner::{
 use cortex_shard_api::ScalarExpr;
 use sqlparser::ast::Expr;
 
+pub(crate) use self::pending::PendingCopy;
 use self::{
     from::copy_from,
     to::{copy_query_to, copy_table_to},
@@ -124,6 +126,14 @@ fn copy_table(session: &Session, name: &[String]) -> Result<Arc<Table>, PgError>
             ))
         }
         Some(Relation::Table(table)) => Ok(table),
+        Some(Relation::View(view))
+            if view.triggers.iter().any(|it| {
+                it.is_for_each_row
+                    && it.events.contains(&cortex_planner::catalog::triggers::TriggerEvent::Insert)
+            }) =>
+        {
+            Ok(Arc::new(cortex_planner::bind::ddl::plan::view_as_table(&view)))
+        }
         Some(_) => Err(PgError::new(
             SqlState::WRONG_OBJECT_TYPE,
             format!("cannot copy to non-table relation \"{relation}\""),

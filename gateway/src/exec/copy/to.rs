@@ -28,12 +28,13 @@ use crate::{
     exec::{
         plans::{plan::Plan, prepare::bind_copied},
         read::{
-            fast::{run_fast_row, run_fast_select},
+            fast::{run_calling_row, run_fast_row, run_fast_select},
             fast_search::run_fast_search,
             query::run_select,
             rows::BatchRows,
         },
         retry::schema_change::{Attempts, RERUNS_MAX, next_attempt, tables_of},
+        routines::triggers::with_triggers,
         session::{Session, functions::SessionHandle},
         transaction::snapshots::schema_changed,
         write::{parts::run_parts, run_write},
@@ -122,9 +123,15 @@ async fn run_copied(
     let mut attempts = Attempts::new(session.catalog().version, BTreeSet::new());
     let (mut reruns, mut held) = (0, None);
     loop {
-        let plan = bind_copied(session, sql, query)?;
+        let (plan, code) = bind_copied(session, sql, query)?;
+        session.routines.code = code;
         attempts.tables = tables_of(session, &plan);
-        let run = run_copied_once(session, plan, autocommit);
+        let run = match plan.trigger_events(code) {
+            Some(events) => with_triggers(session, events, |session, _| {
+                Box::pin(run_copied_once(session, plan, false))
+            }),
+            None => Box::pin(run_copied_once(session, plan, autocommit)),
+        };
         match run_holding(held, attempts.hold_limit(), run).await {
             Err(error) if error.is_stale && session.snapshot().is_some() => {
                 return Err(schema_changed());
@@ -143,6 +150,9 @@ async fn run_copied_once(
     autocommit: bool,
 ) -> Result<Execution, PgError> {
     match plan {
+        Plan::FastRow(fast) if session.routines.code.calls => {
+            run_calling_row(session, &fast, &[]).await
+        }
         Plan::FastRow(fast) => run_fast_row(session, &fast, &[]),
         Plan::FastSelect(fast) => run_fast_select(session, &fast, &[]).await,
         Plan::FastSearch(search) => run_fast_search(session, &search, &[], &[]).await,

@@ -14,6 +14,9 @@ pub(crate) mod keyspaces;
 
 pub(crate) mod online_index;
 
+// ALTER TABLE with values that only the gateway can compute.
+mod computed_columns;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use async_trait::async_trait;
@@ -51,6 +54,10 @@ use super::{
     read::{
         query::{QueryRun, physical_plan},
         rows::BatchRows,
+    },
+    routines::{
+        Lent, UserCode,
+        triggers::{Event, pending_tables, with_triggers},
     },
     session::{Session, functions::SessionHandle, shared::Gateway},
     settings::{Settings, statements::with_good_default},
@@ -91,6 +98,8 @@ async fn run_ddl(
     command: &DdlCommand,
     sql: &Arc<str>,
 ) -> Result<Execution, PgError> {
+    let is_table = matches!(command, DdlCommand::CreateTable(table) if !table.materialized);
+    let lent = session.routines.lent.take().filter(|_| is_table);
     session.refuse_in_read_only(command.tag())?;
     let command = match command {
         DdlCommand::InDatabase { names, command } => {
@@ -112,7 +121,7 @@ async fn run_ddl(
     {
         return Ok(done);
     }
-    let completed = match with_query_columns(session, command, sql)? {
+    let completed = match with_query_columns(session, command, sql, lent.as_ref())? {
         Some(completed) => Some(completed),
         None => with_good_default(session, command)?,
     };
@@ -120,13 +129,26 @@ async fn run_ddl(
     if let Some(completed) = &completed {
         refuse_before_upgrade(&session.gateway, completed)?;
     }
-    let outcome = change_schema(session, completed.as_ref().unwrap_or(command)).await?;
+    let changing = completed.as_ref().unwrap_or(command);
+    if let DdlCommand::AlterTable(alter) = changing
+        && let Some(outcome) = Box::pin(computed_columns::alter_with_calls(session, alter)).await?
+    {
+        session.tell(outcome.notices);
+        return Ok(Execution::command(command.tag()));
+    }
+    let outcome = match truncate_events(session, command) {
+        events if events.is_empty() => change_schema(session, changing).await?,
+        events => {
+            with_triggers(session, events, |session, _| Box::pin(change_schema(session, changing)))
+                .await?
+        }
+    };
     session.tell(outcome.notices);
     if let (DdlCommand::CreateTable(table), Some(created)) = (command, outcome.created)
         && let Some(query) = &table.as_query
         && query.with_data
     {
-        return fill_table(session, created, &query.query, sql, false).await;
+        return fill_table(session, created, &query.query, sql, Origin::Statement(lent)).await;
     }
     if let (DdlCommand::Refresh { with_data: true, .. }, Some(view)) = (command, outcome.created) {
         let Some(view) = session.catalog().materialized(view).cloned() else {
@@ -139,7 +161,8 @@ async fn run_ddl(
         session.settings.confine_to(&catalog, view.owner);
         session.sync_settings();
         let filled =
-            fill_table(session, view.oid, &query, &Arc::from(view.sql.as_str()), true).await;
+            fill_table(session, view.oid, &query, &Arc::from(view.sql.as_str()), Origin::Catalog)
+                .await;
         session.functions.take_changes();
         session.settings.return_to(mark);
         session.sync_settings();
@@ -201,6 +224,7 @@ fn with_query_columns(
     session: &Session,
     command: &DdlCommand,
     sql: &Arc<str>,
+    lent: Option<&Lent>,
 ) -> Result<Option<DdlCommand>, PgError> {
     let DdlCommand::CreateTable(table) = command else { return Ok(None) };
     let Some(query) = &table.as_query else { return Ok(None) };
@@ -208,6 +232,7 @@ fn with_query_columns(
     let settings = session.eval_context().settings;
     let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
     binder.describes_only = true;
+    binder.routines.variables = lent.map(|it| it.variables.clone());
     binder.enforce(session.settings.principal());
     let (bound, domains) = binder.bind_query_with_domains(&query.query)?;
     if query.with_data {
@@ -253,7 +278,8 @@ pub(crate) async fn change_schema(
     session: &mut Session,
     command: &DdlCommand,
 ) -> Result<DdlOutcome, PgError> {
-    let waiting = check_deferred(session, Some(&[])).await?;
+    let mut waiting = check_deferred(session, Some(&[])).await?;
+    waiting.extend(pending_tables(&session.ensure_transaction().triggers));
     let is_temporary = session.temporary.owns(command);
     let transaction = session.ensure_transaction();
     transaction.next_mark();
@@ -313,13 +339,19 @@ pub(crate) async fn change_schema(
     outcome
 }
 
+/// Where the query that fills a table comes from.
+enum Origin {
+    Statement(Option<Lent>),
+    Catalog,
+}
+
 /// Inserts the rows of the query into the table of CREATE TABLE AS or of a materialized view.
 async fn fill_table(
     session: &mut Session,
     created: Oid,
     query: &Query,
     sql: &Arc<str>,
-    is_stored_query: bool,
+    origin: Origin,
 ) -> Result<Execution, PgError> {
     let mut catalog = Catalog::clone(&session.catalog());
     let Some(mut table) = catalog.tables.get(&created).cloned() else {
@@ -332,10 +364,21 @@ async fn fill_table(
     let namespace = session.namespace_of(&Arc::new(catalog));
     let settings = session.eval_context().settings;
     let mut binder = Binder::new(&namespace, &settings, sql.clone(), Vec::new());
-    binder.is_stored_query = is_stored_query;
+    let mut values = Vec::new();
+    match origin {
+        Origin::Catalog => binder.is_stored_query = true,
+        Origin::Statement(Some(lent)) => {
+            (binder.routines.variables, values) = (Some(lent.variables), lent.values)
+        }
+        Origin::Statement(None) => {}
+    }
     binder.enforce(session.settings.principal());
     let bound = binder.bind_query(query)?;
     binder.take_requirements().check(&namespace.catalog)?;
+    let code = UserCode { calls: binder.routines.has_calls, fires: false };
+    let parameters = binder.routines.read.iter().map(|slot| values[*slot].clone()).collect();
+    let types: &Vec<SqlType> =
+        &binder.parameters.iter().map(|it| it.unwrap_or(SqlType::Text)).collect();
     let row = bound.columns.iter().enumerate();
     let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });
     let insert = BoundInsert {
@@ -343,16 +386,15 @@ async fn fill_table(
         source: InsertSource::Query { row: row.collect(), query: Box::new(bound) },
         on_conflict: BoundConflict::Fail,
         conflict_values: None,
+        conflict_checks: None,
         policy_check: None,
         returning: None,
     };
-    let written = run_write(
-        session,
-        &WritePlan::new(BoundWrite::Insert(insert)),
-        &[],
-        Arc::from(Vec::<Datum>::new()),
-        false,
-    )
+    let plan = &WritePlan::new(BoundWrite::Insert(insert));
+    session.routines.code = code;
+    let written = with_triggers(session, Vec::new(), |session, _| {
+        Box::pin(run_write(session, plan, types, parameters, false))
+    })
     .await?;
     match written {
         Execution::Command(tag) => {
@@ -487,4 +529,34 @@ pub(super) fn parsed_query(sql: &str) -> Result<Query, PgError> {
         return Ok(Query::clone(query));
     }
     Err(PgError::internal(format!("not a query: {sql}")))
+}
+
+/// Returns the events of the tables that a TRUNCATE empties and that have triggers.
+fn truncate_events(session: &Session, command: &DdlCommand) -> Vec<Event> {
+    use cortex_planner::catalog::triggers::TriggerEvent;
+    let DdlCommand::Truncate { tables, cascade, .. } = command else { return Vec::new() };
+    let namespace = session.namespace();
+    let mut oids: Vec<Oid> = tables
+        .iter()
+        .filter_map(|it| namespace.relation_oid(it.schema.as_deref(), &it.name))
+        .collect();
+    let mut events = Vec::new();
+    for place in 0.. {
+        let Some(table) = oids.get(place).and_then(|it| namespace.catalog.tables.get(it)) else {
+            break;
+        };
+        let children: Vec<Oid> = table
+            .descriptor
+            .referenced_by
+            .iter()
+            .copied()
+            .filter(|it| *cascade && !oids.contains(it))
+            .collect();
+        oids.extend(children);
+        events.extend(
+            (!table.triggers.is_empty())
+                .then(|| Event::of_statement(table, TriggerEvent::Truncate, &[])),
+        );
+    }
+    events
 }

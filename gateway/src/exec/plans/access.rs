@@ -14,6 +14,13 @@ use crate::{error::PgError, exec::session::Session};
 pub(crate) struct Access {
     requirements: Arc<Requirements>,
     denial: Option<PgError>,
+    pub code: crate::exec::routines::UserCode,
+    /// The variables of the routine that contains the statement.
+    pub variables: Option<Arc<cortex_planner::bind::routines::Variables>>,
+    /// The variable that each parameter stands for.
+    pub read: Arc<[usize]>,
+    /// The parameters that have a named row type.
+    pub rows: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
 }
 
 impl Access {
@@ -21,6 +28,7 @@ impl Access {
         Access {
             denial: requirements.check(catalog).err().map(PgError::from),
             requirements: Arc::new(requirements),
+            ..Access::default()
         }
     }
 

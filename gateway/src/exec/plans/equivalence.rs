@@ -316,6 +316,7 @@ impl<'p> Matcher<'p> {
             source,
             on_conflict,
             conflict_values: _,
+            conflict_checks: _,
             policy_check: _,
             returning: _,
         } = left;

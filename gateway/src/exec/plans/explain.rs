@@ -130,6 +130,7 @@ pub(crate) fn run_explain<'a>(
             }
             Plan::Ddl(_)
             | Plan::Use(_)
+            | Plan::Call(_)
             | Plan::Administration(_)
             | Plan::Declare(_)
             | Plan::Utility
@@ -155,6 +156,7 @@ pub(crate) fn run_explain<'a>(
                 | Plan::FastSearch(_)
                 | Plan::Ddl(_)
                 | Plan::Use(_)
+                | Plan::Call(_)
                 | Plan::Administration(_)
                 | Plan::Declare(_)
                 | Plan::Utility

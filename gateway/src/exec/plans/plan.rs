@@ -22,6 +22,8 @@ use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
 use datafusion::logical_expr::LogicalPlan;
 use sqlparser::ast::Query;
 
+use crate::exec::routines::{UserCode, triggers::Event};
+use crate::exec::write::row_wise::statement_events;
 use crate::{
     error::PgError,
     exec::{
@@ -52,6 +54,8 @@ pub(crate) enum Plan {
     Administration(Box<AdministrationPlan>),
     /// DECLARE, with the query of its cursor.
     Declare(Arc<Prepared>),
+    /// CALL.
+    Call(Box<cortex_planner::bind::routines::BoundProcedure>),
     /// A statement that runs from its AST: transaction control, settings, cursors, COPY.
     Utility,
     /// EXPLAIN, with the plan of the explained statement.
@@ -182,7 +186,7 @@ pub(crate) struct WritePlan {
     /// The statement's name in its command tag and in messages.
     pub verb: &'static str,
     /// The cursor of WHERE CURRENT OF.
-    pub cursor: Option<String>,
+    pub cursor: Option<cortex_planner::bind::write::current_of::CursorName>,
 }
 
 impl WritePlan {
@@ -290,7 +294,8 @@ impl PreparedPlan {
             // An error or ROLLBACK undoes these statements.
             Plan::Utility => matches!(
                 *self.parsed.ast,
-                Ast::Set { .. }
+                Ast::Do { .. }
+                    | Ast::Set { .. }
                     | Ast::Reset { .. }
                     | Ast::SetConstraints { .. }
                     | Ast::Discard(DiscardTarget::Temp)
@@ -304,6 +309,7 @@ impl PreparedPlan {
             | Plan::Parts(_)
             | Plan::Ddl(_)
             | Plan::Use(_)
+            | Plan::Call(_)
             | Plan::Declare(_) => true,
         }
     }
@@ -313,6 +319,8 @@ impl PreparedPlan {
         match (&*self.plan, &*self.parsed.ast) {
             (Plan::Write(_) | Plan::Parts(_), _) => true,
             (Plan::Explain(inner), _) => matches!(*inner.plan, Plan::Write(_) | Plan::Parts(_)),
+            (_, Ast::Do { .. } | Ast::Call(_)) => true,
+            _ if self.access.code.calls => true,
             (_, Ast::Copy(copy)) => copy.direction != CopyDirection::ToStdout,
             _ => false,
         }
@@ -324,5 +332,18 @@ impl PreparedPlan {
             .plan
             .downcast_ref::<PreparedPlan>()
             .ok_or_else(|| PgError::internal("a prepared statement of another session kind"))
+    }
+}
+
+impl Plan {
+    /// Returns the events of the statement triggers, if the plan is a write that runs user code.
+    pub(crate) fn trigger_events(&self, code: UserCode) -> Option<Vec<Event>> {
+        let writes: Vec<_> = match self {
+            _ if !code.is_any() => return None,
+            Plan::Write(write) => vec![write],
+            Plan::Parts(parts) => parts.writes().collect(),
+            _ => return None,
+        };
+        Some(writes.into_iter().flat_map(|it| statement_events(&it.bound)).collect())
     }
 }

@@ -8,7 +8,7 @@ use cortex_limits::guard;
 use cortex_planner::{
     PlanError, PlanErrorKind,
     bind::write::BoundWrite,
-    bind::{Binder, OutputColumn, security::Principal, write::is_write},
+    bind::{Binder, OutputColumn, routines::Variables, security::Principal, write::is_write},
     catalog::Namespace,
     cortexql::{self, Context, Lowered},
     query::parts::{BoundPart, BoundParts, has_writes_in_with},
@@ -28,6 +28,7 @@ use crate::{
     exec::{
         administration::{AdministrationPlan, Call},
         read::cursor::{check_declared, missing},
+        routines::UserCode,
         session::Session,
         settings::{RowExecutor, Settings},
         write::parts::PartsPlan,
@@ -59,7 +60,11 @@ pub(crate) fn refreshed(
         return Ok(prepared.clone());
     }
     let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
-    let fresh = prepare_now(session, &plan.parsed, types)?;
+    let bind = || prepare_in(session, &plan.parsed, types, plan.access.variables.clone());
+    let fresh = with_row_parameters(session, &prepared.rows, bind)?;
+    if PreparedPlan::of(&fresh)?.access.read != plan.access.read {
+        return Err(PgError::schema_changed("A name in a routine has another meaning now."));
+    }
     let shape = |prepared: &Prepared| -> Vec<SqlType> {
         prepared.columns.iter().flat_map(|it| it.iter()).map(|column| column.ty.ty).collect()
     };
@@ -97,7 +102,12 @@ fn bind(
     let bound = bind_plan(session, parsed, &parsed.ast, parameters)?;
     let columns = columns(session, &bound)?;
     check_row_width(columns.as_ref().map_or(0, |columns| columns.len()))?;
-    Ok(Prepared { parameters: bound.parameters.clone(), columns, plan: Arc::new(bound) })
+    Ok(Prepared {
+        parameters: bound.parameters.clone(),
+        rows: bound.access.rows.clone(),
+        columns,
+        plan: Arc::new(bound),
+    })
 }
 
 fn bind_plan(
@@ -114,6 +124,22 @@ fn bind_plan(
         }
         Ast::CortexQl(statement) => bind_cortexql(session, &parsed.sql, statement, parameters)?,
         Ast::Ddl(command) => (Plan::Ddl(vec![(**command).clone()]), Vec::new(), Access::default()),
+        Ast::Call(call) => {
+            let (namespace, settings, variables) = (
+                session.namespace_of(&catalog),
+                session.eval_context().settings,
+                session.routines.binding.lock().clone(),
+            );
+            let mut binder = new_binder(
+                session,
+                (&namespace, &settings),
+                &parsed.sql,
+                parameters,
+                variables.as_deref(),
+            );
+            let plan = Plan::Call(Box::new(binder.bind_procedure(call)?));
+            bound_by(binder, plan, variables)
+        }
         Ast::Explain { statement, .. } => {
             let inner = bind_plan(session, parsed, statement, parameters)?;
             let (parameters, access) = (inner.parameters.clone(), inner.access.clone());
@@ -121,9 +147,10 @@ fn bind_plan(
         }
         Ast::DeclareCursor { .. } => {
             let query = bind_declared(session, ast, parameters)?;
-            let parameters = query.parameters.clone();
+            let (parameters, mut access) = (query.parameters.clone(), Access::default());
+            access.read = PreparedPlan::of(&query)?.access.read.clone();
             // The query is checked when it runs.
-            (Plan::Declare(query), parameters, Access::default())
+            (Plan::Declare(query), parameters, access)
         }
         _ => (Plan::Utility, Vec::new(), Access::default()),
     };
@@ -150,17 +177,82 @@ fn bind_sql(
     statement: &Statement,
     parameters: Vec<Option<SqlType>>,
 ) -> Result<Bound, PgError> {
+    let variables = session.routines.binding.lock().clone();
+    let bind = |fast_path| {
+        bind_statement(
+            session,
+            namespace,
+            (sql, statement),
+            parameters.clone(),
+            variables.clone(),
+            fast_path,
+        )
+    };
+    let bound = bind(session.settings.fast_path())?;
+    // The fast paths cannot stop for a call, except to compute a single row.
+    if bound.2.code.calls && !matches!(bound.0, Plan::FastRow(_) | Plan::Query(_) | Plan::Parts(_))
+    {
+        bind(false)
+    } else {
+        Ok(bound)
+    }
+}
+
+/// Returns a binder for a statement of the session, or of a routine with these variables.
+fn new_binder<'a>(
+    session: &Session,
+    (namespace, settings): (&'a Namespace, &'a cortex_shard_api::value::ValueSettings),
+    sql: &Arc<str>,
+    parameters: Vec<Option<SqlType>>,
+    variables: Option<&Variables>,
+) -> Binder<'a> {
+    let mut binder = Binder::new(
+        namespace,
+        settings,
+        sql.clone(),
+        if variables.is_some() { Vec::new() } else { parameters },
+    );
+    binder.enforce(session.settings.principal());
+    binder.allows_views = session.settings.allows_views();
+    binder.records_shapes = session.settings.row_executor() != RowExecutor::Off;
+    binder.routines.variables = variables.cloned();
+    binder.routines.is_maintenance = session.routines.is_cascade || session.routines.is_rewriting();
+    binder.routines.row_parameters.clone_from(&session.routines.row_parameters.lock());
+    binder
+}
+
+fn bound_by(mut binder: Binder<'_>, plan: Plan, variables: Option<Arc<Variables>>) -> Bound {
+    let mut access = Access::new(binder.take_requirements(), &binder.namespace.catalog);
+    let state = &binder.routines;
+    access.rows.clone_from(&state.row_parameters);
+    let types = variables.as_ref().map_or_else(
+        || binder.parameter_types(),
+        |it| state.read.iter().map(|slot| it.types[*slot].ty.ty).collect(),
+    );
+    (access.code, access.read, access.variables) = (
+        UserCode { calls: state.has_calls, fires: state.fires_triggers },
+        state.read.as_slice().into(),
+        variables,
+    );
+    (plan, types, access)
+}
+
+fn bind_statement(
+    session: &Session,
+    namespace: &Namespace,
+    (sql, statement): (&Arc<str>, &Statement),
+    parameters: Vec<Option<SqlType>>,
+    variables: Option<Arc<Variables>>,
+    fast_path: bool,
+) -> Result<Bound, PgError> {
     let mut local = may_name_database(sql).then(|| statement.clone());
     if let Some(local) = &mut local {
         namespace.catalog.check_database_names(&take_database_names(local))?;
     }
     let statement = local.as_ref().unwrap_or(statement);
-    let fast_path = session.settings.fast_path();
     let settings = session.eval_context().settings;
-    let mut binder = Binder::new(namespace, &settings, sql.clone(), parameters);
-    binder.enforce(session.settings.principal());
-    binder.allows_views = session.settings.allows_views();
-    binder.records_shapes = session.settings.row_executor() != RowExecutor::Off;
+    let mut binder =
+        new_binder(session, (namespace, &settings), sql, parameters, variables.as_deref());
     let plan = match statement {
         Statement::Query(query) if has_writes_in_with(query) => {
             let parts = binder.bind_writes_in_with(query)?;
@@ -203,11 +295,7 @@ fn bind_sql(
             .into());
         }
     };
-    Ok((
-        plan,
-        binder.parameter_types(),
-        Access::new(binder.take_requirements(), &namespace.catalog),
-    ))
+    Ok(bound_by(binder, plan, variables))
 }
 
 fn write_plan(write: BoundWrite, binder: &mut Binder<'_>) -> Plan {
@@ -255,20 +343,29 @@ fn bind_declared(
     };
     let parsed = Parsed { sql: query.sql.clone(), offset: 0, ast: Arc::new(query.ast.clone()) };
     let prepared = bind(session, &parsed, parameters)?;
+    check_declared(*options, PreparedPlan::of(&prepared)?)?;
+    with_row_identities(Arc::new(prepared))
+}
+
+/// Makes a locking query also return the keys of its rows, for WHERE CURRENT OF.
+pub(crate) fn with_row_identities(prepared: Arc<Prepared>) -> Result<Arc<Prepared>, PgError> {
     let plan = PreparedPlan::of(&prepared)?;
-    check_declared(*options, plan)?;
     let Some(query) = plan.plan.query().filter(|query| !query.bound.locking.is_empty()) else {
-        return Ok(Arc::new(prepared));
+        return Ok(prepared);
     };
     let plan = PreparedPlan {
         plan: Arc::new(Plan::Query(Box::new(query.with_identities()))),
         ..plan.clone()
     };
-    Ok(Arc::new(Prepared { plan: Arc::new(plan), ..prepared }))
+    Ok(Arc::new(Prepared { plan: Arc::new(plan), ..Prepared::clone(&prepared) }))
 }
 
 /// Binds the query of COPY (query) TO.
-pub(crate) fn bind_copied(session: &Session, sql: &Arc<str>, query: &Ast) -> Result<Plan, PgError> {
+pub(crate) fn bind_copied(
+    session: &Session,
+    sql: &Arc<str>,
+    query: &Ast,
+) -> Result<(Plan, crate::exec::routines::UserCode), PgError> {
     session.look_at_catalog();
     let (plan, parameters, access) = match query {
         Ast::Sql(statement) => {
@@ -284,7 +381,7 @@ pub(crate) fn bind_copied(session: &Session, sql: &Arc<str>, query: &Ast) -> Res
         );
     }
     access.check(session)?;
-    Ok(plan)
+    Ok((plan, access.code))
 }
 
 /// Returns the bound fallback query of a fast-path statement. `types` are the parameter types.
@@ -309,6 +406,9 @@ fn columns(session: &Session, plan: &PreparedPlan) -> Result<Option<Arc<[OutputC
         Plan::Query(query) => Some(query.columns.clone()),
         Plan::Write(write) => write.bound.result_columns().cloned(),
         Plan::Parts(plan) => plan.columns(),
+        Plan::Call(call) => {
+            Some(crate::exec::routines::call_columns(call)).filter(|it| !it.is_empty())
+        }
         Plan::Administration(plan) => Some(plan.query.columns.clone()),
         Plan::Ddl(_) | Plan::Use(_) | Plan::Declare(_) => None,
         Plan::Explain(_) => match &*plan.parsed.ast {
@@ -361,7 +461,37 @@ fn bind_fast(
     if let Some(select) = binder.bind_fast_select(query) {
         return Some(Plan::FastSelect(select));
     }
-    let fast = binder.bind_fast_search(query)?;
+    // The spare query is bound without variables.
+    let fast = binder
+        .routines
+        .variables
+        .is_none()
+        .then(|| binder.bind_fast_search(query).or_else(|| binder.bind_search_call(query)))??;
     let sorted = SpareQuery::new(sql.clone(), query, binder.namespace.catalog.clone(), principal);
     Some(Plan::FastSearch(Box::new(SearchPlan { fast, sorted })))
+}
+
+/// Binds a statement that may read the variables of a routine.
+pub(crate) fn prepare_in(
+    session: &Session,
+    parsed: &Parsed,
+    parameters: Vec<Option<SqlType>>,
+    variables: Option<Arc<Variables>>,
+) -> Result<Prepared, PgError> {
+    *session.routines.binding.lock() = variables;
+    let prepared = prepare_now(session, parsed, parameters);
+    *session.routines.binding.lock() = None;
+    prepared
+}
+
+/// Binds a statement whose parameters of a named row type are known.
+pub(crate) fn with_row_parameters<T>(
+    session: &Session,
+    rows: &std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
+    bind: impl FnOnce() -> T,
+) -> T {
+    session.routines.row_parameters.lock().clone_from(rows);
+    let bound = bind();
+    session.routines.row_parameters.lock().clear();
+    bound
 }

@@ -171,6 +171,7 @@ pub(crate) fn check_declared(options: CursorOptions, query: &PreparedPlan) -> Re
         | Plan::Ddl(_)
         | Plan::Use(_)
         | Plan::Utility
+        | Plan::Call(_)
         | Plan::Declare(_)
         | Plan::Explain(_) => Err(PgError::new(SqlState::SYNTAX_ERROR, "a cursor needs a query")),
     }

@@ -122,3 +122,20 @@ pub(crate) fn primary_key(
     }
     Ok(Some(key::row_key_from_primary_key(table, &values)))
 }
+
+/// Runs a SELECT without FROM that calls the user's functions.
+pub(crate) async fn run_calling_row(
+    session: &mut Session,
+    fast: &FastRow,
+    parameters: &[Datum],
+) -> Result<Execution, PgError> {
+    let eval = session.eval_context();
+    let row =
+        crate::exec::routines::evaluate_all(session, &fast.projection, &[], parameters, &eval)
+            .await?;
+    Ok(Execution::Rows {
+        columns: fast.columns.clone(),
+        rows: RowSource::Rows(vec![row].into_iter()),
+        tag: RowsTag::Select,
+    })
+}

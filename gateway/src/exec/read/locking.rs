@@ -139,6 +139,15 @@ async fn read_rows(
     query: &QueryPlan,
     statement: &Statement<'_>,
 ) -> Result<Batches, PgError> {
+    if session.routines.code.calls {
+        return crate::exec::routines::served_rows(
+            session,
+            query,
+            statement.types,
+            statement.parameters,
+        )
+        .await;
+    }
     let run = query_run(session, session.read_base())?;
     let physical = physical_plan(&run, query, statement.types, statement.parameters).await?;
     run.first_answers(physical).await

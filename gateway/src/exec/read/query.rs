@@ -221,7 +221,7 @@ pub(crate) fn reads_primary_only(session: &Session) -> bool {
 
 /// Chooses the copies to read. A transaction sees its own changes of reference tables only on
 /// the primary copies.
-fn copy_use(session: &Session) -> CopyUse {
+pub(crate) fn copy_use(session: &Session) -> CopyUse {
     if reads_primary_only(session) {
         return CopyUse::PrimaryOnly;
     }
@@ -256,7 +256,9 @@ pub(crate) async fn run_query(
     types: &[SqlType],
     parameters: &[Datum],
 ) -> Result<Execution, PgError> {
-    let batches = if allows_partial_reads(session) {
+    let batches = if session.routines.code.calls {
+        crate::exec::routines::served_rows(session, query, types, parameters).await?
+    } else if allows_partial_reads(session) {
         run_partially(session, query, types, parameters).await?
     } else {
         let run = query_run(session, session.read_base())?;

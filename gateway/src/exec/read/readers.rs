@@ -63,7 +63,8 @@ async fn choose_replicas(session: &mut Session, plan: &Plan, ast: &Ast) {
     }
     let (reads_replicas, reads_quorum) =
         (session.settings.reads_replicas(), session.settings.reads_quorum());
-    if !(reads_replicas || reads_quorum) || !only_reads(plan, ast) {
+    if !(reads_replicas || reads_quorum) || session.routines.is_running() || !only_reads(plan, ast)
+    {
         return;
     }
     session.readers = match reads_quorum {
@@ -147,9 +148,12 @@ fn only_reads(plan: &Plan, ast: &Ast) -> bool {
         Plan::Utility => {
             matches!(ast, Ast::Copy(copy) if copy.direction == CopyDirection::ToStdout)
         }
-        Plan::Write(_) | Plan::Parts(_) | Plan::Ddl(_) | Plan::Use(_) | Plan::Administration(_) => {
-            false
-        }
+        Plan::Write(_)
+        | Plan::Parts(_)
+        | Plan::Ddl(_)
+        | Plan::Use(_)
+        | Plan::Call(_)
+        | Plan::Administration(_) => false,
     }
 }
 

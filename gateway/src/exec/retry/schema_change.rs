@@ -161,6 +161,7 @@ pub(crate) fn tables_to_await(session: &Session, plan: &Plan) -> Vec<Oid> {
         | Plan::Use(_)
         | Plan::Administration(_)
         | Plan::Declare(_)
+        | Plan::Call(_)
         | Plan::Utility => Vec::new(),
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct SessionHandle {
     pub(crate) database: Oid,
     pub(crate) process_id: i32,
     pub outbox: Arc<Outbox>,
+    /// The number of triggers that are running.
+    pub trigger_depth: std::sync::atomic::AtomicI32,
     pub current_row: Mutex<Option<CurrentRow>>,
     pub names: Arc<Names>,
     running: Mutex<Running>,
@@ -94,6 +96,7 @@ impl SessionHandle {
             process_id,
             names: Arc::default(),
             outbox: Arc::default(),
+            trigger_depth: Default::default(),
             current_row: Mutex::default(),
             running: Mutex::default(),
             state: Mutex::new(state),
@@ -265,6 +268,18 @@ impl SessionFunctions for SessionHandle {
                 name @ ("currval" | "pg_sequence_last_value" | "cortex_sequence_state"),
                 Some(Datum::Oid(sequence)),
             ) => self.check_sequence_privilege(name, Oid(*sequence))?,
+            ("pg_trigger_depth", _) => {
+                return Ok(Datum::Int4(
+                    self.trigger_depth.load(std::sync::atomic::Ordering::Relaxed),
+                ));
+            }
+            _ if cortex_functions::registry::is_routine(signature) => {
+                return Err(ValueError::new(
+                    ValueErrorKind::Unsupported,
+                    "a user-defined function cannot be called here",
+                )
+                .with_hint("Compute the value in a statement of its own."));
+            }
             ("lastval", _) => self
                 .last_sequence()
                 .map_or(Ok(()), |it| self.check_sequence_privilege("lastval", it))?,
@@ -386,5 +401,17 @@ impl SessionInfo for SessionHandle {
     fn call_other(&self, signature: &str, args: &[Datum]) -> Option<Result<Datum, ValueError>> {
         let name = signature.split('(').next().unwrap_or(signature);
         self.about_backends(name, args).or_else(|| self.about_notifications(name, args))
+    }
+}
+
+impl SessionHandle {
+    /// Returns the table that the running statement writes.
+    pub fn written(&self) -> Option<Oid> {
+        self.state().written
+    }
+
+    /// True if `set_config` has made changes that the session has not applied.
+    pub fn has_changes(&self) -> bool {
+        !self.state().changes.is_empty()
     }
 }

@@ -96,6 +96,7 @@ pub(crate) struct Session {
     pub(super) at_least: Position,
     /// The slot in which a running COPY FROM returns the transaction.
     lent: Option<Returned>,
+    pub(super) routines: super::routines::Routines,
 }
 
 impl Session {
@@ -149,6 +150,7 @@ impl Session {
             subscription: None,
             at_least: Position::new(),
             lent: None,
+            routines: Default::default(),
         }
     }
 
@@ -251,6 +253,7 @@ impl Session {
             settings: ValueSettings {
                 now_micros: now,
                 enums: self.enum_types(),
+                row_types: Some(self.catalog()),
                 ..self.settings.value_settings().clone()
             },
             transaction_micros: now,
@@ -367,7 +370,7 @@ impl Session {
     /// Whether later statements share the transaction: after BEGIN, or in a simple query with
     /// several statements.
     pub fn in_any_block(&self) -> bool {
-        self.is_implicit_block || self.in_block()
+        self.is_implicit_block || self.in_block() || self.routines.is_running()
     }
 
     /// Whether the transaction was started with BEGIN.
@@ -387,7 +390,7 @@ impl Session {
 
     /// Fails with 25P01 outside a transaction block.
     pub fn require_block(&self, statement: &str) -> Result<(), PgError> {
-        if self.in_block() {
+        if self.in_block() || self.routines.is_running() {
             return Ok(());
         }
         Err(PgError::new(

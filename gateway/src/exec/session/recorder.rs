@@ -138,6 +138,7 @@ fn kind_of(plan: &Plan) -> StatementKind {
         Plan::Parts(_) => StatementKind::Update,
         Plan::Ddl(_) => StatementKind::Ddl,
         Plan::Use(_)
+        | Plan::Call(_)
         | Plan::Administration(_)
         | Plan::Declare(_)
         | Plan::Utility

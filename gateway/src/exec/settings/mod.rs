@@ -633,6 +633,7 @@ impl Settings {
                 bytea_escape: self.get("bytea_output").as_deref() == Some("escape"),
                 // Both are set for each statement.
                 enums: Default::default(),
+                row_types: None,
                 now_micros: 0,
             },
             statement_timeout: timeout(self.milliseconds("statement_timeout")),

@@ -16,10 +16,12 @@ use crate::error::{PgError, SqlState};
 const LOGIN_OID: &str = "login oid";
 const SESSION_OID: &str = "session oid";
 const CURRENT_OID: &str = "current oid";
+/// Has a value while a SECURITY DEFINER function runs.
+const DEFINER: &str = "in definer";
 
 /// The values that RESET ALL keeps.
-pub(super) const KEPT_BY_RESET: [&str; 5] =
-    ["role", "session_authorization", "is_superuser", SESSION_OID, CURRENT_OID];
+pub(super) const KEPT_BY_RESET: [&str; 6] =
+    [DEFINER, "role", "session_authorization", "is_superuser", SESSION_OID, CURRENT_OID];
 
 /// The settings that affect other sessions, the logs or the integrity of data.
 const FOR_SUPERUSERS: [&str; 10] = [
@@ -82,7 +84,11 @@ impl Settings {
     }
 
     pub(super) fn read_principal(&self) -> Principal {
-        Principal { role: self.oid(CURRENT_OID), row_security: self.is_on("row_security") }
+        Principal {
+            role: self.oid(CURRENT_OID),
+            row_security: self.is_on("row_security"),
+            is_replica: self.get("session_replication_role").as_deref() == Some("replica"),
+        }
     }
 
     pub(crate) fn principal(&self) -> Principal {
@@ -133,6 +139,13 @@ impl Settings {
             })
         };
         let (login, session) = (self.oid(LOGIN_OID), self.session_role());
+        if self.values.contains_key(DEFINER)
+            && ["role", "session_authorization"].iter().any(|it| it.eq_ignore_ascii_case(name))
+        {
+            return Err(denied(format!(
+                "cannot set parameter \"{name}\" within security-definer function"
+            )));
+        }
         if name.eq_ignore_ascii_case("session_authorization") {
             let role = value.map_or(Ok(login), find)?;
             if role != login && !catalog.is_superuser(login) {
@@ -179,5 +192,59 @@ impl Settings {
             (!catalog.is_superuser(current)).then(|| "off".to_owned()),
             local,
         );
+    }
+}
+
+/// The values that a routine has replaced, each with its value before SET LOCAL.
+#[derive(Debug)]
+pub(crate) struct OuterSettings(Vec<(String, Option<String>, Option<Option<String>>)>);
+
+impl Settings {
+    /// Applies the SET clauses of a routine, and its owner if it is SECURITY DEFINER.
+    pub(crate) fn enter_routine(
+        &mut self,
+        catalog: &Catalog,
+        owner: Option<Oid>,
+        settings: &[(String, String)],
+    ) -> Result<OuterSettings, PgError> {
+        let changes_role = owner.is_some()
+            || settings
+                .iter()
+                .any(|it| KEPT_BY_RESET.contains(&it.0.to_ascii_lowercase().as_str()));
+        let roles = KEPT_BY_RESET.into_iter().filter(|_| changes_role).map(str::to_owned);
+        let names = roles.chain(settings.iter().map(|it| it.0.to_ascii_lowercase()));
+        let outer = OuterSettings(
+            names
+                .map(|name| {
+                    let before =
+                        (self.values.get(&name).cloned(), self.before_local.get(&name).cloned());
+                    (name, before.0, before.1)
+                })
+                .collect(),
+        );
+        if let Some(owner) = owner {
+            self.set_roles(catalog, self.session_role(), Some(owner), true);
+            self.assign(DEFINER, Some(String::new()), true);
+        }
+        match settings
+            .iter()
+            .try_for_each(|(name, value)| self.set_in(catalog, name, Some(value), true))
+        {
+            Ok(()) => Ok(outer),
+            Err(error) => {
+                self.leave_routine(outer);
+                Err(error)
+            }
+        }
+    }
+
+    pub(crate) fn leave_routine(&mut self, outer: OuterSettings) {
+        for (name, value, before_local) in outer.0 {
+            // As in PostgreSQL, a SET without LOCAL outlasts the routine.
+            if self.before_local.remove(&name).is_some() {
+                self.store(&name, value);
+                self.before_local.extend(before_local.map(|it| (name, it)));
+            }
+        }
     }
 }

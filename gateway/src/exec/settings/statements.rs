@@ -5,7 +5,10 @@
 use std::sync::Arc;
 
 use cortex_planner::{
-    bind::ddl::{AlterDefaults, DdlCommand, DefaultsChange, DefaultsOf},
+    bind::ddl::{
+        AlterDefaults, DdlCommand, DefaultsChange, DefaultsOf,
+        routine::{RoutineChange, RoutineCommand, RoutineOption},
+    },
     catalog::Catalog,
 };
 use cortex_shard_api::Datum;
@@ -46,6 +49,9 @@ pub(crate) fn with_good_default(
     session: &Session,
     command: &DdlCommand,
 ) -> Result<Option<DdlCommand>, PgError> {
+    if let DdlCommand::Routine(command) = command {
+        return with_good_clauses(session, command).map(Some);
+    }
     let DdlCommand::AlterDefaults(alter) = command else { return Ok(None) };
     let shown = |name: &str| match Settings::definition(name) {
         Some(definition) => Ok(definition.name.to_owned()),
@@ -144,4 +150,25 @@ fn stored_defaults<'c>(
         .into_iter()
         .flat_map(|it| &it.values)
         .map(|it| &it.0)
+}
+
+/// Checks the SET clauses of a routine, and gives each its value as one text.
+fn with_good_clauses(session: &Session, command: &RoutineCommand) -> Result<DdlCommand, PgError> {
+    let mut command = command.clone();
+    let options = match &mut command {
+        RoutineCommand::Create(routine) => &mut routine.options[..],
+        RoutineCommand::Alter { change: RoutineChange::Options(options), .. } => options,
+        _ => &mut [],
+    };
+    for option in options {
+        let RoutineOption::Setting(DefaultsChange::Set { name, values }) = option else { continue };
+        let value = match values {
+            Some(values) => joined(name, values),
+            None => session.settings.get(name).ok_or_else(|| unrecognized(name))?,
+        };
+        session.settings.check_privilege(&session.shared_catalog(), name)?;
+        session.settings.check_default(name, &value)?;
+        *values = Some(vec![value]);
+    }
+    Ok(command.into())
 }

@@ -32,7 +32,9 @@ impl Session {
         let holdable = self.names().holdable();
         if let Some(transaction) = &mut self.transaction
             && !transaction.failed
-            && !(transaction.put_off.is_empty() && holdable.is_empty())
+            && !(transaction.put_off.is_empty()
+                && transaction.triggers.is_empty()
+                && holdable.is_empty())
         {
             // A COMMIT that is cancelled meanwhile ends the transaction, too.
             transaction.block = Block::Implicit;
@@ -113,6 +115,7 @@ impl Session {
 
     /// Runs the work that statements deferred to the end of the transaction.
     async fn finish_statements(&mut self, holdable: &[String]) -> Result<(), PgError> {
+        crate::exec::routines::triggers::fire_deferred(self, true).await?;
         check_deferred(self, None).await?;
         hold_cursors(self, holdable).await
     }

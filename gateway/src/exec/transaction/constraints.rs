@@ -87,6 +87,7 @@ pub(crate) async fn run_set_constraints(
     if let Some(transaction) = &mut session.transaction {
         transaction.constraints.set(named.as_deref(), deferred);
     }
+    crate::exec::routines::triggers::fire_deferred(session, false).await?;
     Ok(Execution::Command("SET CONSTRAINTS".to_owned()))
 }
 
@@ -104,6 +105,12 @@ fn deferrable_constraints(
         let mut is_known = false;
         for schema in schemas {
             for table in catalog.tables.values().filter(|table| table.schema == schema) {
+                if let Some(trigger) =
+                    table.triggers.iter().find(|it| it.name == name && it.deferral.is_some())
+                {
+                    found.extend(trigger.constraint);
+                    is_known = true;
+                }
                 if !table.constraint_names().contains(&name) {
                     continue;
                 }

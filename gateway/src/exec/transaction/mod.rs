@@ -79,6 +79,8 @@ pub(crate) struct Transaction {
     pub constraints: ConstraintModes,
     /// Tables that may have pending foreign key checks, and the tables that those keys connect.
     pub put_off: BTreeSet<Oid>,
+    /// The deferred constraint triggers, in the order of their events.
+    pub triggers: Vec<super::routines::triggers::DeferredTrigger>,
     /// True after the first statement that reads. The isolation level is then fixed.
     pub has_read: bool,
     /// The snapshot that all statements read, above READ COMMITTED.
@@ -153,6 +155,7 @@ impl Transaction {
             undoing: None,
             constraints: ConstraintModes::default(),
             put_off: BTreeSet::new(),
+            triggers: Vec::new(),
             has_read: false,
             snapshot: None,
             footprint: None,
@@ -232,6 +235,7 @@ impl Transaction {
         self.references.clear();
         self.last_written = None;
         self.put_off.clear();
+        self.triggers.clear();
         true
     }
 
@@ -283,6 +287,7 @@ impl Transaction {
         }
         self.undo(mark, shards).await?;
         self.failed = false;
+        super::routines::triggers::undo_deferred(&mut self.triggers, mark);
         Ok((mark, saved))
     }
 

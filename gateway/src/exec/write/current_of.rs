@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cortex_planner::bind::write::current_of::ROW_KEY;
+use cortex_planner::bind::write::current_of::{CursorName, ROW_KEY};
 use cortex_shard_api::{
     Datum, TableDescriptor, ValueError,
     client::{GetRequest, Key, Row},
@@ -73,6 +73,19 @@ pub(super) async fn find_current_row(
     }
     *session.functions.current_row.lock() = current;
     Ok(())
+}
+
+pub(super) fn name_of<'a>(
+    cursor: &'a CursorName,
+    parameters: &'a [Datum],
+) -> Result<&'a str, PgError> {
+    match cursor {
+        CursorName::Written(name) => Ok(name),
+        CursorName::Parameter(index) => match parameters.get(*index) {
+            Some(Datum::Text(name)) => Ok(name),
+            _ => Err(PgError::new(SqlState("22004"), "the cursor variable is null")),
+        },
+    }
 }
 
 fn invalid(name: &str, problem: &str) -> PgError {

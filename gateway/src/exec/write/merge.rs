@@ -52,7 +52,7 @@ pub(super) async fn attempt_merge(
 }
 
 /// Returns the rows of each action. Fails if one violates a policy or repeats a target row.
-fn sort_by_action(
+pub(super) fn sort_by_action(
     merge: &BoundMerge,
     rows: Vec<Row>,
     changed: &mut HashSet<Key>,

@@ -7,7 +7,10 @@
 //!
 //! `planner::bind::write` binds the statement, and the shards check the constraints.
 
+pub(crate) mod cascade;
 mod check_option;
+pub(crate) mod row_wise;
+mod row_writer;
 
 pub(crate) mod current_of;
 
@@ -95,17 +98,23 @@ pub(crate) async fn run_write(
     let autocommit = autocommit && session.transaction.is_none();
     let guard = share_table(session, &table.descriptor, autocommit).await?;
     if let Some(cursor) = &plan.cursor {
-        Box::pin(current_of::find_current_row(session, cursor, &table.descriptor)).await?;
+        Box::pin(current_of::find_current_row(
+            session,
+            current_of::name_of(cursor, &parameters)?,
+            &table.descriptor,
+        ))
+        .await?;
     }
     let catalog = session.catalog();
     let mut run = new_run(session, &catalog, plan, related(&catalog, table), types, parameters);
     run.autocommit = autocommit;
     let subqueries = open_returning(session, write.returning()).await?;
+    let start = session.transaction.as_ref().map_or(0, |it| it.mark + 1);
     let written = attempts(session, plan, &run).await?;
     drop(guard);
-    match answer(plan.verb, write.returning(), &run, written, subqueries).await {
+    match answer(session, plan.verb, write.returning(), &run, written, subqueries).await {
         // The statement is bound and run again.
-        Err(error) if error.is_stale => undo_statement(session).await.and(Err(error)),
+        Err(error) if error.is_stale => undo_from(session, start).await.and(Err(error)),
         answer => answer,
     }
 }
@@ -157,14 +166,12 @@ async fn attempts(
     let n_notifications = run.outbox.len();
     for _ in 0..RETRIES_MAX {
         run.outbox.truncate(n_notifications);
-        if let Some(transaction) = &mut session.transaction {
-            transaction.next_mark();
-        }
+        let start = session.transaction.as_mut().map_or(0, |it| it.next_mark());
         match attempt(session, plan, run).await {
             Ok(Attempt::Done(written)) => return Ok(written),
-            Ok(Attempt::Retry) => undo_statement(session).await?,
+            Ok(Attempt::Retry) => undo_from(session, start).await?,
             Err(error) if error.is_stale => {
-                undo_statement(session).await?;
+                undo_from(session, start).await?;
                 return Err(error);
             }
             Err(error) => return Err(error),
@@ -182,9 +189,17 @@ fn concurrent_update() -> PgError {
 }
 
 /// Undoes an attempt's writes on all shards, and keeps its locks.
-async fn undo_statement(session: &Session) -> Result<(), PgError> {
-    match &session.transaction {
-        Some(transaction) => transaction.undo(transaction.mark, &session.gateway.shards).await,
+pub(crate) async fn undo_from(session: &mut Session, start: u32) -> Result<(), PgError> {
+    if session.routines.code.is_any()
+        && let Some(level) = session.routines.levels.last_mut()
+    {
+        level.undo(start);
+    }
+    match &mut session.transaction {
+        Some(transaction) => {
+            super::routines::triggers::undo_deferred(&mut transaction.triggers, start);
+            transaction.undo(start, &session.gateway.shards).await
+        }
         None => Ok(()),
     }
 }
@@ -194,6 +209,9 @@ async fn attempt(
     plan: &WritePlan,
     run: &WriteRun,
 ) -> Result<Attempt, PgError> {
+    if session.routines.code.is_any() {
+        return Box::pin(row_wise::attempt_row_wise(session, plan, run)).await;
+    }
     match &plan.bound {
         BoundWrite::Insert(insert) => attempt_insert(session, insert, plan, run).await,
         BoundWrite::Update(update) => {

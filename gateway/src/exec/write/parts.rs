@@ -33,7 +33,7 @@ use super::{
     request::{Attempt, Part, WriteRun},
     returning::{answer, open_returning},
     table_lock::share_table,
-    undo_statement,
+    undo_from,
 };
 use crate::{
     cluster::statement_reads::StatementReads,
@@ -168,17 +168,18 @@ pub(crate) fn run_parts<'a>(
         for number in 0..RETRIES_MAX {
             session.functions.outbox.truncate(n_notifications);
             let parts = begin_attempt(session, &statement, number);
+            let start = session.ensure_transaction().mark;
             session.parts = Some(parts.clone());
             let result = run_attempt(session, &statement, &parts).await;
             session.parts = None;
             match result {
                 Ok(Some(execution)) => return Ok(execution),
-                Ok(None) => undo_statement(session).await?,
+                Ok(None) => undo_from(session, start).await?,
                 Err(_) if parts.is_outdated.load(Ordering::Relaxed) => {
-                    undo_statement(session).await?;
+                    undo_from(session, start).await?;
                 }
                 Err(error) if error.is_stale => {
-                    return undo_statement(session).await.and(Err(error));
+                    return undo_from(session, start).await.and(Err(error));
                 }
                 Err(error) => return Err(error),
             }
@@ -246,7 +247,8 @@ async fn run_attempt(
                     return Ok(None);
                 };
                 let returning = write.bound.returning();
-                let execution = answer(write.verb, returning, &run, written, subqueries).await?;
+                let execution =
+                    answer(session, write.verb, returning, &run, written, subqueries).await?;
                 runs.push(run);
                 execution
             }

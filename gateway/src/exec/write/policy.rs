@@ -34,9 +34,16 @@ pub(super) async fn check_rows(
         for generated in &run.table.generated {
             row[generated.column] = scalar::evaluate(&generated.expr, &row, &[], &run.eval)?;
         }
-        let values =
-            check.exprs.iter().map(|it| scalar::evaluate(it, &row, &run.parameters, &run.eval));
-        lists.push(values.collect::<Result<Row, _>>()?);
+        lists.push(
+            crate::exec::routines::evaluate_all(
+                session,
+                &check.exprs,
+                &row,
+                &run.parameters,
+                &run.eval,
+            )
+            .await?,
+        );
     }
     let lists = with_subqueries(session, check, run, lists).await?;
     let violated =
@@ -80,10 +87,16 @@ async fn with_subqueries(
     };
     let (n_rows, query) = (inputs.len(), Box::new(QueryPlan::new(query.over(inputs)?)));
     let types: Vec<_> = query.columns.iter().map(|column| column.ty.ty).collect();
-    let physical =
-        Box::pin(physical_plan(&subqueries, &query, &run.types, &run.parameters)).await?;
+    let batches = match session.routines.code.calls {
+        true => {
+            crate::exec::routines::served_rows(session, &query, &run.types, &run.parameters).await?
+        }
+        false => subqueries.stream(
+            Box::pin(physical_plan(&subqueries, &query, &run.types, &run.parameters)).await?,
+        ),
+    };
     let mut lists = Vec::with_capacity(n_rows);
-    for batch in collect(subqueries.stream(physical), n_rows).await? {
+    for batch in collect(batches, n_rows).await? {
         let rows = BatchRows::new(&batch, &types);
         for index in 0..batch.num_rows() {
             lists.push(rows.row(index)?);

@@ -59,6 +59,7 @@ pub(super) async fn open_returning(
 
 /// Returns the tag and RETURNING's rows. `subqueries` is the result of `open_returning`.
 pub(super) async fn answer(
+    session: &mut Session,
     verb: &'static str,
     returning: Option<&Returning>,
     run: &WriteRun,
@@ -71,6 +72,19 @@ pub(super) async fn answer(
     let checked = CheckedRows { returning, run, written: &written.rows };
     let mut rows = Vec::with_capacity(written.rows.len());
     for row in &written.rows {
+        if session.routines.code.calls {
+            rows.push(
+                Box::pin(crate::exec::routines::evaluate_all(
+                    session,
+                    &returning.exprs,
+                    row,
+                    &run.parameters,
+                    &run.eval,
+                ))
+                .await?,
+            );
+            continue;
+        }
         let values =
             returning.exprs.iter().map(|it| scalar::evaluate(it, row, &run.parameters, &run.eval));
         rows.push(values.collect::<Result<Row, _>>()?);

@@ -64,6 +64,8 @@ pub(super) async fn source(
     }
     let batches = if query.locks_rows() {
         Box::pin(locked_rows(session, query, &run.types, &run.parameters)).await?
+    } else if session.routines.code.calls {
+        crate::exec::routines::served_rows(session, query, &run.types, &run.parameters).await?
     } else {
         let query_run = query_run(session, session.read_base())?;
         query_run

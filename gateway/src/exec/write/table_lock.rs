@@ -50,7 +50,10 @@ pub(in crate::exec) async fn share_table(
     }
     // A schema change may have committed during the wait, which makes the bound table stale.
     let current = session.catalog().tables.get(&table.oid).map(|it| it.descriptor.clone());
-    if !current.is_some_and(|it| it.version == table.version && it.storage == table.storage) {
+    let is_view = current.is_none() && session.catalog().views.contains_key(&table.oid);
+    if !is_view
+        && !current.is_some_and(|it| it.version == table.version && it.storage == table.storage)
+    {
         return Err(PgError::new(
             SqlState::SERIALIZATION_FAILURE,
             format!("table \"{}\" was changed while the statement waited for it", table.name),

@@ -107,3 +107,27 @@ impl Call<'_> {
         })
     }
 }
+
+impl Call<'_> {
+    pub(super) fn index_column_has_property(&self) -> Option<bool> {
+        let (catalog, place) =
+            (self.session.catalog(), usize::try_from(self.integer(1)? - 1).ok()?);
+        let (table, number) = catalog.index(self.oid(0)?)?;
+        let (order, is_ordered) = match number.map(|it| &table.descriptor.indexes[it]) {
+            Some(index) => (
+                index.columns.get(place)?.order(),
+                matches!(index.method, cortex_shard_api::descriptor::IndexMethod::Ordered),
+            ),
+            None => (table.descriptor.primary_key.get(place).map(|_| Default::default())?, true),
+        };
+        Some(match self.text(2)?.to_ascii_lowercase().as_str() {
+            "asc" => is_ordered && !order.descending,
+            "desc" => is_ordered && order.descending,
+            "nulls_first" => is_ordered && order.nulls_first,
+            "nulls_last" => is_ordered && !order.nulls_first,
+            "orderable" | "returnable" | "search_array" | "search_nulls" => is_ordered,
+            "distance_orderable" => false,
+            _ => return None,
+        })
+    }
+}

@@ -66,7 +66,15 @@ impl Call<'_> {
             return definition.to_owned();
         }
         let qualified = |part: &str| {
-            let part = if sees_public { part.to_owned() } else { with_called_schemas(part) };
+            let part = if sees_public {
+                part.to_owned()
+            } else {
+                with_called_schemas(part, &|name| {
+                    catalog.routines_named(name).any(|it| {
+                        catalog.schemas.get(&it.schema).is_some_and(|it| it.name == "public")
+                    })
+                })
+            };
             names.iter().fold(part, |text, (name, whole)| replace_name(&text, name, whole))
         };
         let mut out = String::with_capacity(definition.len());
@@ -114,7 +122,7 @@ fn replace_name(text: &str, name: &str, with: &str) -> String {
 }
 
 /// Qualifies calls of extension functions with their schema.
-fn with_called_schemas(text: &str) -> String {
+fn with_called_schemas(text: &str, is_public: &dyn Fn(&str) -> bool) -> String {
     let is_word = |sign: char| sign.is_alphanumeric() || sign == '_';
     let mut out = String::with_capacity(text.len());
     for piece in text.split_inclusive('(') {
@@ -124,7 +132,10 @@ fn with_called_schemas(text: &str) -> String {
         // These words precede a relation name with a column list, not a function call.
         let word = before.split_whitespace().next_back().unwrap_or_default();
         let is_relation = ["AS", "REFERENCES"].iter().any(|it| word.eq_ignore_ascii_case(it));
-        if !is_relation && !before.ends_with(['.', '"']) && registry::is_of_extension(name) {
+        if !is_relation
+            && !before.ends_with(['.', '"'])
+            && (registry::is_of_extension(name) || is_public(name))
+        {
             out += before;
             out += "public.";
             out += &piece[before.len()..];

@@ -21,6 +21,8 @@ mod names;
 
 mod procedures;
 
+mod routines;
+
 mod definitions;
 
 mod in_sight;
@@ -67,6 +69,9 @@ pub fn call(session: &dyn SessionInfo, signature: &str, args: &[Datum]) -> Resul
 
 impl Call<'_> {
     fn by_name(&self, name: &str) -> Option<Result<Datum>> {
+        if let Some(answer) = self.about_routine(name) {
+            return Some(Ok(answer));
+        }
         if name.starts_with("has_") || name == "pg_has_role" {
             return Some(self.privilege(name));
         }
@@ -156,6 +161,9 @@ impl Call<'_> {
             "pg_tablespace_location" => Ok(text("")),
             "pg_relation_is_publishable" => Ok(Datum::Bool(false)),
             "row_security_active" => self.row_security_active(),
+            "pg_index_column_has_property" => {
+                Ok(self.index_column_has_property().map_or(Datum::Null, Datum::Bool))
+            }
             "pg_relation_is_updatable" => Ok(self.relation_is_updatable()),
             "pg_column_is_updatable" => Ok(self.column_is_updatable()),
             "pg_is_other_temp_schema" => Ok(Datum::Bool(false)),
@@ -164,7 +172,7 @@ impl Call<'_> {
                 let schema = catalog.schema_by_name(TEMPORARY_SCHEMA);
                 Ok(Datum::Oid(schema.map_or(0, |schema| schema.oid.0)))
             }
-            "pg_trigger_depth" => Ok(Datum::Int4(0)),
+
             // Scans are not counted.
             "pg_stat_get_numscans" => Ok(Datum::Null),
             _ => return None,

@@ -33,7 +33,11 @@ pub fn relation_by_name(session: &dyn SessionInfo, parts: &[String]) -> Result<O
             return Some(facts.oid);
         }
         let schema = catalog.schema_by_name(schema)?;
-        catalog.names.get(&(schema.oid, name.to_owned())).copied()
+        catalog
+            .names
+            .get(&(schema.oid, name.to_owned()))
+            .copied()
+            .or_else(|| Some(catalog.type_by_name(schema.oid, name)?.composite()?.relation))
     };
     match parts {
         [name] => {
@@ -203,6 +207,11 @@ impl Call<'_> {
     /// Returns the OID for a name. Fails if the object does not exist.
     pub(super) fn object_of_name(&self, ty: &str) -> Result<Oid> {
         let name = self.text(0).unwrap_or_default();
+        if ty.starts_with("regproc")
+            && let Some(oid) = self.routine_by_name(name, ty == "regprocedure")?
+        {
+            return Ok(oid);
+        }
         if let Some(kind) = procedures::Kind::of(ty) {
             return kind.find(name);
         }
@@ -265,6 +274,13 @@ impl Call<'_> {
             Some(facts) => facts.name.to_owned(),
             None => match deparse::relation_parts(&catalog, oid) {
                 Some((_, name)) => name,
+                None if let Some(ty) = catalog
+                    .types
+                    .values()
+                    .find(|it| it.composite().is_some_and(|it| it.relation == oid)) =>
+                {
+                    ty.name.clone()
+                }
                 None => return Ok(Datum::Null),
             },
         };
@@ -322,6 +338,10 @@ fn user_object(catalog: &Catalog, class: Oid, oid: Oid, column: i64) -> Option<O
         class::SCHEMA => catalog.schemas.get(&oid).map(|_| Object::Schema(oid)),
         class::TYPE => catalog.types.get(&oid).map(|_| Object::Type(oid)),
         class::REWRITE => catalog.views.get(&oid).map(|_| Object::Rule(oid)),
+        class::PROC => catalog.routines.get(&oid).map(|_| Object::Routine(oid)),
+        class::TRIGGER => {
+            catalog.all_triggers().find(|it| it.1.oid == oid).map(|it| Object::Trigger(it.0, oid))
+        }
         class::RELATION if column == 0 => {
             deparse::relation_parts(catalog, oid).map(|_| Object::Relation(oid))
         }

@@ -169,6 +169,9 @@ impl Call<'_> {
                 Some(ty) => ty.oid,
                 None => return built_in(Privileges::USAGE, Privileges::USAGE),
             },
+            ("function", _) if catalog.routines.contains_key(&by_type("regprocedure")?) => {
+                by_type("regprocedure")?
+            }
             ("function", _) => {
                 let is_open = administration::by_oid(by_type("regprocedure")?)
                     .is_none_or(|it| it.id.is_open_to(authority, it.reads_only));
@@ -179,7 +182,7 @@ impl Call<'_> {
             }
             _ => return built_in(Privileges::USAGE | Privileges::CREATE, Privileges::USAGE),
         };
-        let is_relation = !matches!(kind, "schema" | "database" | "type");
+        let is_relation = !matches!(kind, "schema" | "database" | "type" | "function");
         if let Some(system) = facts::relation_by_oid(oid).filter(|_| is_relation) {
             let names = system.columns.iter().map(|it| it.name).enumerate();
             if kind == "column"

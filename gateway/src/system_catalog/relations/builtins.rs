@@ -46,7 +46,12 @@ fn pg_aggregate(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     })
 }
 
-fn pg_proc(_: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+fn pg_proc(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
+    source
+        .catalog
+        .routines
+        .values()
+        .for_each(|it| super::routines::push_routine(source.catalog, it, rows));
     let named = named_arguments().map(|row| (row[0], row));
     let named: HashMap<&str, [&str; 6]> = named.collect();
     for function in registry::functions() {

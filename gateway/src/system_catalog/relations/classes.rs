@@ -101,6 +101,24 @@ fn pg_class(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("relpersistence", persistence(source.catalog, view.schema, false)),
             ("relnatts", Datum::Int2(view.columns.len() as i16)),
             ("relhasrules", Datum::Bool(true)),
+            ("relhastriggers", Datum::Bool(!view.triggers.is_empty())),
+            ("relispopulated", Datum::Bool(true)),
+            ("relreplident", letter('n')),
+        ]);
+    }
+    for (ty, composite) in
+        source.catalog.types.values().filter_map(|it| Some((it, it.composite()?)))
+    {
+        rows.push([
+            ("oid", oid(composite.relation)),
+            ("relname", text(&ty.name)),
+            ("relnamespace", oid(ty.schema)),
+            ("reltype", oid(ty.oid)),
+            ("relowner", oid(ty.owner)),
+            ("reltuples", Datum::Float4(-1.0)),
+            ("relkind", letter('c')),
+            ("relpersistence", letter('p')),
+            ("relnatts", Datum::Int2(composite.attributes.len() as i16)),
             ("relispopulated", Datum::Bool(true)),
             ("relreplident", letter('n')),
         ]);
@@ -183,7 +201,7 @@ fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
         ("relkind", letter(if definition.is_some() { 'm' } else { 'r' })),
         ("relnatts", Datum::Int2(descriptor.columns.len() as i16)),
         ("relchecks", Datum::Int2(table.own_checks().count() as i16)),
-        ("relhastriggers", Datum::Bool(refers)),
+        ("relhastriggers", Datum::Bool(refers || !table.triggers.is_empty())),
         ("relhasrules", Datum::Bool(definition.is_some())),
         ("relispopulated", Datum::Bool(definition.is_none_or(|view| view.is_populated))),
         ("relreplident", letter('d')),
@@ -271,9 +289,18 @@ impl<'a> Attribute<'a> {
     }
 
     fn push(&self, rows: &mut Rows) {
-        let type_oid = self.ty.vector_oid().unwrap_or_else(|| self.ty.ty.oid());
-        let typmod =
-            if self.ty.counts_from_zero() || self.domain.is_some() { -1 } else { self.ty.typmod };
+        let type_oid = self
+            .ty
+            .vector_oid()
+            .unwrap_or_else(|| cortex_shard_api::value::row_type::type_oid(self.ty));
+        let typmod = if self.ty.counts_from_zero()
+            || cortex_shard_api::value::record::is_in(self.ty.ty)
+            || self.domain.is_some()
+        {
+            -1
+        } else {
+            self.ty.typmod
+        };
         let facts = TypeFacts::of(self.ty);
         let type_oid = self.domain.map_or(type_oid, |domain| domain.0);
         let type_oid = if self.dropped { 0 } else { type_oid };
@@ -338,6 +365,21 @@ fn pg_attribute(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
                 .get(&position)
                 .map_or(Datum::Null, |it| acl_items(source.catalog, it));
             Attribute { collation: collation_of(ty.ty, declared), acl, ..attribute }.push(rows);
+        }
+    }
+    for composite in source.catalog.types.values().filter_map(|it| it.composite()) {
+        for (attribute, number) in composite.attributes.iter().zip(1..) {
+            let name = if attribute.is_dropped {
+                format!("........pg.dropped.{number}........")
+            } else {
+                attribute.name.clone()
+            };
+            Attribute {
+                domain: attribute.domain,
+                dropped: attribute.is_dropped,
+                ..Attribute::plain(composite.relation, number, &name, attribute.ty)
+            }
+            .push(rows);
         }
     }
     const SEQUENCE: [(&str, SqlType); 3] =

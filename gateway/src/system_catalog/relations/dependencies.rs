@@ -43,7 +43,13 @@ fn address(catalog: &Catalog, object: Object) -> Option<(Oid, Oid, i32)> {
     Some(match object {
         Object::Schema(oid) => (class::SCHEMA, oid, 0),
         Object::Relation(oid) => (class::RELATION, oid, 0),
-        Object::Column(oid, position) => (class::RELATION, oid, position as i32 + 1),
+        Object::Column(oid, position) => (
+            class::RELATION,
+            catalog.types.get(&oid).and_then(|it| it.composite()).map_or(oid, |it| it.relation),
+            position as i32 + 1,
+        ),
+        Object::Routine(oid) => (class::PROC, oid, 0),
+        Object::Trigger(_, oid) => (class::TRIGGER, oid, 0),
         Object::Policy(_, oid) => (class::POLICY, oid, 0),
         Object::Type(oid) => (class::TYPE, oid, 0),
         Object::Constraint(_, oid) => (class::CONSTRAINT, oid, 0),
@@ -71,6 +77,11 @@ fn pg_depend(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         if let (Some(dependent), Some(on)) = (dependent, on) {
             depend(rows, dependent, on, kind);
         }
+    }
+    for (ty, composite) in
+        source.catalog.types.values().filter_map(|it| Some((it, it.composite()?)))
+    {
+        depend(rows, (class::RELATION, composite.relation, 0), (class::TYPE, ty.oid, 0), 'i');
     }
     for (class, object, extension) in extensions::members(source.catalog) {
         depend(rows, (class, object, 0), (class::EXTENSION, extension, 0), 'e');

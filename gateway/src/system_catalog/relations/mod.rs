@@ -44,6 +44,8 @@ mod user_types;
 
 mod row_types;
 
+mod routines;
+
 mod constraints;
 
 mod dependencies;
@@ -114,7 +116,8 @@ enum Content {
 
 static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = LazyLock::new(|| {
     let mut contents = HashMap::new();
-    let lists: [(&str, &[(&str, Fill)]); 15] = [
+    let lists: [(&str, &[(&str, Fill)]); 16] = [
+        ("pg_catalog", routines::RELATIONS),
         ("pg_catalog", privileges::RELATIONS),
         ("information_schema", privileges::STANDARD_RELATIONS),
         ("pg_catalog", classes::RELATIONS),
@@ -142,7 +145,7 @@ static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = Lazy
     for (name, fill) in placement::LIVE_RELATIONS {
         contents.insert(("cortex", *name), Content::Session(*fill));
     }
-    for (name, fill) in privileges::SESSION_RELATIONS {
+    for (name, fill) in privileges::SESSION_RELATIONS.iter().chain(routines::STANDARD_RELATIONS) {
         contents.insert(("information_schema", *name), Content::Session(*fill));
     }
     for view in live::VIEWS {

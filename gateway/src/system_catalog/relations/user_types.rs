@@ -1,7 +1,10 @@
 //! Builds pg_type and pg_enum for built-in and user-defined types.
 
 use cortex_planner::catalog::{Catalog, TypeDefinition, UserType, deparse::default_text};
-use cortex_shard_api::{Datum, Oid, ValueError, value::enumerated::label};
+use cortex_shard_api::{
+    Datum, Oid, ValueError,
+    value::{enumerated::label, row_type::type_oid},
+};
 
 use super::{
     Source,
@@ -23,6 +26,7 @@ fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     for ty in source.catalog.types.values() {
         let (kind, category) = match ty.definition {
             TypeDefinition::Enum(_) => ('e', 'E'),
+            TypeDefinition::Composite(_) => ('c', 'C'),
             TypeDefinition::Domain(_) => {
                 let base = ty.sql_type().ty;
                 ('d', cortex_functions::registry::category(base))
@@ -30,7 +34,13 @@ fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
         };
         let domain = ty.domain();
         let array = Oid(ty.oid.0 + 1);
-        let functions = if domain.is_some() { DOMAIN_IN } else { ENUM_IN };
+        let functions = if domain.is_some() {
+            DOMAIN_IN
+        } else if kind == 'c' {
+            ("record_in", "record_out")
+        } else {
+            ENUM_IN
+        };
         let shape = Shape { oid: ty.oid, name: ty.name.clone(), kind, category, functions };
         push(source.catalog, ty, rows, shape);
         if ty.sql_type().ty.element().is_none() {
@@ -58,8 +68,9 @@ fn push(catalog: &Catalog, ty: &UserType, rows: &mut Rows, shape: Shape) {
     let own = ty.sql_type();
     let facts = TypeFacts::of(own.ty.array().filter(|_| is_array).map_or(own, Into::into));
     let has_array = !is_array && own.ty.element().is_none();
-    let base = domain.map_or(0, |domain| domain.over.map_or(domain.base.ty.oid(), |over| over.0));
-    let modified = domain.filter(|domain| domain.over.is_none());
+    let base = domain.map_or(0, |domain| domain.over.map_or(type_oid(domain.base), |over| over.0));
+    let modified = domain
+        .filter(|domain| domain.over.is_none() && catalog.row_type_name(domain.base).is_none());
     let default = domain.and_then(|domain| domain.default.as_ref());
     let default = default.map_or(Datum::Null, |default| text(default_text(catalog, default)));
     let collation = ty.domain().map_or(0, |domain| collation_of(domain.base.ty, domain.collation));
@@ -75,6 +86,10 @@ fn push(catalog: &Catalog, ty: &UserType, rows: &mut Rows, shape: Shape) {
         ("typcategory", letter(shape.category)),
         ("typisdefined", Datum::Bool(true)),
         ("typdelim", letter(',')),
+        (
+            "typrelid",
+            oid(ty.composite().filter(|_| !is_array).map_or(Oid::INVALID, |it| it.relation)),
+        ),
         ("typelem", oid(if is_array { ty.oid } else { Oid::INVALID })),
         ("typarray", oid(if has_array { Oid(ty.oid.0 + 1) } else { Oid::INVALID })),
         ("typinput", procedure(shape.functions.0)),

@@ -32,6 +32,8 @@ pub struct Principal {
     pub role: Oid,
     /// The setting `row_security`. If it is off, a statement fails instead of filtering rows.
     pub row_security: bool,
+    /// True if `session_replication_role` is `replica`.
+    pub is_replica: bool,
 }
 
 /// A column of a `RelationUse`.
@@ -212,5 +214,25 @@ fn mark_columns(relation: &mut ScopeRelation, used: usize) {
     };
     for (column, position) in relation.columns.iter_mut().zip(positions) {
         column.expr.origin = Some(Origin { relation: used as u32, column: position as u32 });
+    }
+}
+
+impl Binder<'_> {
+    /// Binds the body of an inlined function, which runs as the session's role even in a view.
+    pub(crate) fn as_caller<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        self.as_role(None, work)
+    }
+
+    pub(crate) fn require_execute(&mut self, routine: Oid) {
+        if let Some(Principal { role, .. }) = self.security.principal {
+            self.add_use(RelationUse {
+                writes: vec![(Privileges::EXECUTE, Vec::new())],
+                ..RelationUse::new(routine, role)
+            });
+        }
+    }
+
+    pub(crate) fn is_replica(&self) -> bool {
+        self.security.principal.is_some_and(|it| it.is_replica)
     }
 }

@@ -82,6 +82,8 @@ impl Binder<'_> {
         let applies = role.is_some_and(|role| {
             table.row_security.is_enabled
                 && self.namespace.catalog.authority(role).is_under_policies(table)
+                && !(self.routines.is_maintenance
+                    && self.namespace.catalog.authority(role).acts_as(table.owner))
         });
         if applies && self.security.principal.is_some_and(|it| !it.row_security) {
             let message = format!(

@@ -8,6 +8,7 @@ use crate::{
     PlanError,
     catalog::{
         Catalog,
+        dependencies::Object,
         security::{Authority, Policy, Privileges, Securable, denied},
     },
 };
@@ -122,5 +123,22 @@ impl Requirements {
     pub fn check(&self, catalog: &Catalog) -> Result<(), PlanError> {
         let mut restricted = self.0.iter().filter(|it| !catalog.is_superuser(it.role));
         restricted.try_for_each(|it| it.check(&catalog.authority(it.role)))
+    }
+}
+
+impl Requirements {
+    /// Returns the relations, columns and routines that the statement uses.
+    pub fn objects<'a>(&'a self, catalog: &'a Catalog) -> impl Iterator<Item = Object> + 'a {
+        self.0.iter().filter(|it| it.system.is_none()).flat_map(|it| {
+            let whole = if catalog.routines.contains_key(&it.relation) {
+                Object::Routine
+            } else {
+                Object::Relation
+            };
+            it.selected
+                .iter()
+                .map(|column| Object::Column(it.relation, *column))
+                .chain([whole(it.relation)])
+        })
     }
 }

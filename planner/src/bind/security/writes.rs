@@ -194,14 +194,42 @@ impl Binder<'_> {
         target: &WriteTarget,
         command: PolicyCommand,
     ) -> Result<Option<Box<Returning>>, PlanError> {
+        self.row_check(target, command, Side::Check)
+    }
+
+    /// Returns the checks of the old and the new row of DO UPDATE for the gateway, which must run
+    /// them if triggers can change the row or if a policy calls a function.
+    pub(in crate::bind) fn conflict_checks(
+        &mut self,
+        target: &WriteTarget,
+        conflict: &BoundConflict,
+    ) -> Result<Option<Box<[Returning; 2]>>, PlanError> {
+        if !matches!(conflict, BoundConflict::DoUpdate { .. })
+            || self.namespace.catalog.routines.is_empty()
+        {
+            return Ok(None);
+        }
+        let old = self.row_check(target, PolicyCommand::Update, Side::Using)?;
+        let checks = old.zip(self.row_check(target, PolicyCommand::Update, Side::Check)?);
+        let runs_code = self.routines.fires_triggers || self.routines.has_calls;
+        Ok(checks.filter(|_| runs_code).map(|(old, new)| Box::new([*old, *new])))
+    }
+
+    fn row_check(
+        &mut self,
+        target: &WriteTarget,
+        command: PolicyCommand,
+        side: Side,
+    ) -> Result<Option<Box<Returning>>, PlanError> {
+        let clause = if matches!(side, Side::Using) { " (USING expression)" } else { "" };
         if !target.table.row_security.is_enabled {
             return Ok(None);
         }
         let qualifier = self.qualifier(&target.table.descriptor.name);
         let relation = table_relation(&target.table, None, 0, 0, Some(&qualifier));
-        let terms = self.target_terms(&relation, command, Side::Check)?.into_iter();
+        let terms = self.target_terms(&relation, command, side)?.into_iter();
         let checks: Vec<_> = terms
-            .map(|it| ScopeColumn { name: violation(&target.table, &it, ""), expr: it.expr })
+            .map(|it| ScopeColumn { name: violation(&target.table, &it, clause), expr: it.expr })
             .collect();
         Ok(self
             .bind_joined_returning(None, &checks, &Scope::empty(), Some(0), usize::MAX)?

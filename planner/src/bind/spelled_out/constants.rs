@@ -112,12 +112,14 @@ impl Constants<'_> {
             DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => self.type_name(element),
             DataType::Custom(written, _)
                 if let Ok((schema, name)) = split_name(written)
-                    && let Some(found) = before.user_type(schema.as_deref(), &name)
-                    && let Some(found) = after.types.get(&found.oid)
-                    && let Some(schema) = after.schemas.get(&found.schema) =>
+                    && let Ok(Some((ty, domain))) =
+                        before.declared_type(schema.as_deref(), &name, false)
+                    && let Some(object) = crate::catalog::dependencies::type_object(ty, domain)
+                    && let Some(found) = after.securable(object.owner())
+                    && let Some(schema) = found.schema.and_then(|it| after.schemas.get(&it)) =>
             {
-                self.uses.insert(Object::Type(found.oid));
-                *written = vec![in_front(&schema.name), identifier(&found.name)].into();
+                self.uses.insert(object);
+                *written = vec![in_front(&schema.name), identifier(found.name)].into();
             }
             _ => {}
         }

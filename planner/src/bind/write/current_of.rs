@@ -16,9 +16,18 @@ use crate::{
 /// The first argument of `cortex_current_of` for the row key. Others are column positions.
 pub const ROW_KEY: i32 = -1;
 
+/// The cursor of WHERE CURRENT OF.
+#[derive(Clone, Debug)]
+pub enum CursorName {
+    /// The name as written.
+    Written(String),
+    /// The parameter that carries the value of a PL/pgSQL cursor variable.
+    Parameter(usize),
+}
+
 impl Binder<'_> {
     /// Returns the cursor that the statement names in WHERE CURRENT OF.
-    pub fn take_cursor(&mut self) -> Option<String> {
+    pub fn take_cursor(&mut self) -> Option<CursorName> {
         self.cursor.take()
     }
 
@@ -47,7 +56,10 @@ impl Binder<'_> {
                 "Name the table, or find the row by its key.",
             ));
         };
-        self.cursor = Some(cursor.to_owned());
+        self.cursor = Some(match self.bind_variable(&[cursor.to_owned()]).transpose()? {
+            Some(TypedExpr { kind: Kind::Parameter(index), .. }) => CursorName::Parameter(index),
+            _ => CursorName::Written(cursor.to_owned()),
+        });
         let (descriptor, mut terms) = (&table.descriptor, Vec::new());
         for ((position, _), column) in descriptor.live_columns().zip(&target.columns) {
             if descriptor.primary_key.contains(&position) {

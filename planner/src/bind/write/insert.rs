@@ -30,6 +30,7 @@ use crate::{
         Identity, Table,
         expressions::index_expressions,
         security::{PolicyCommand, Privileges},
+        triggers::TriggerEvent,
     },
     query::BoundQuery,
 };
@@ -64,6 +65,7 @@ impl Binder<'_> {
         let alias = insert.table_alias.as_ref().map(|it| fold_ident(&it.alias));
         let target = self.write_target(name, alias, Verb::Insert)?;
         let table = target.table.clone();
+        self.note_insert(&table);
         let (targets, excess) = match insert.columns.is_empty() {
             true => implicit_targets(&target),
             false => {
@@ -98,10 +100,22 @@ impl Binder<'_> {
         };
         self.note_written(&target, Privileges::INSERT, &targets[..n_values.min(targets.len())]);
         let mut on_conflict = self.bind_on_conflict(&target, insert)?;
-        let conflict_values = self.secure_conflict(&target, &mut on_conflict)?;
+        let conflict_checks = self.conflict_checks(&target, &on_conflict)?;
+        let conflict_values = match conflict_checks {
+            Some(_) => None,
+            None => self.secure_conflict(&target, &mut on_conflict)?,
+        };
         let policy_check = self.policy_check(&target, PolicyCommand::Insert)?;
         let returning = self.bind_returning(insert.returning.as_deref(), &target)?;
-        Ok(BoundInsert { table, source, on_conflict, conflict_values, policy_check, returning })
+        Ok(BoundInsert {
+            table,
+            source,
+            on_conflict,
+            conflict_values,
+            conflict_checks,
+            policy_check,
+            returning,
+        })
     }
 
     /// Binds the INSERT action of MERGE. Returns the values of the columns that do not take their
@@ -112,6 +126,7 @@ impl Binder<'_> {
         insert: &MergeInsertExpr,
         scope: &Scope,
     ) -> Result<Vec<(usize, TypedExpr)>, PlanError> {
+        self.note_insert(&target.table);
         let mut targets = self.insert_targets(target, &insert.columns, |_| true)?;
         let is_implicit = targets.is_empty();
         if is_implicit {
@@ -324,7 +339,12 @@ impl Binder<'_> {
         for (index, (position, output)) in targets.iter().zip(query.columns.iter()).enumerate() {
             let is_taken = takes_value(table, *position, overriding)?;
             let column = &table.descriptor.columns[*position];
-            let value = self.cast_column(index, output.ty, &column.name, column.ty)?;
+            let value = match self.routines.deferred.remove(&index) {
+                Some(call) => shard_scalar(
+                    &self.assign(call, Target { column: &column.name, ty: column.ty })?,
+                )?,
+                None => self.cast_column(index, output.ty, &column.name, column.ty)?,
+            };
             if is_taken {
                 row[*position] = value;
             }
@@ -387,6 +407,7 @@ impl Binder<'_> {
         };
         let assigned = self.assigned_positions(target, &update.assignments)?;
         self.note_written(target, Privileges::UPDATE, &assigned);
+        self.note_triggers(&target.table, TriggerEvent::Update, &assigned);
         let scope = self.conflict_scope(target)?;
         let mut assignments = Vec::new();
         for (position, value) in
@@ -405,14 +426,22 @@ impl Binder<'_> {
     }
 }
 
-/// The rows of a bare VALUES list, if the query is one.
+/// The rows of a bare VALUES list, if the query is one and each item is one value.
 fn plain_values(query: &Query) -> Option<&Values> {
+    let is_star = |it: &Expr| {
+        matches!(it, Expr::QualifiedWildcard(..))
+            || crate::bind::records::expanded_row(it).is_some()
+    };
     let bare = query.with.is_none()
         && query.order_by.is_none()
         && query.limit_clause.is_none()
         && query.fetch.is_none();
     match &*query.body {
-        SetExpr::Values(values) if bare => Some(values),
+        SetExpr::Values(values)
+            if bare && !values.rows.iter().flat_map(|it| &it.content).any(is_star) =>
+        {
+            Some(values)
+        }
         _ => None,
     }
 }
@@ -502,7 +531,7 @@ fn check_width(into: Destination<'_>, values: usize) -> Result<(), PlanError> {
 /// An expression over the conflicting rows: the shard evaluates it under the row's lock.
 fn shard_scalar(expr: &TypedExpr) -> Result<ScalarExpr, PlanError> {
     let scalar = expr.to_row_scalar().ok_or_else(no_subquery)?;
-    if runs_in_shard(&scalar) {
+    if runs_in_shard(&scalar) || cortex_functions::scalar::calls_routine(&scalar) {
         return Ok(scalar);
     }
     Err(PlanError::unsupported(
@@ -537,4 +566,16 @@ fn arbiter_columns(table: &Table, arbiter: Arbiter) -> Vec<usize> {
     let index = &table.descriptor.indexes[position];
     let computed = index_expressions(index).flat_map(cortex_functions::scalar::columns_of);
     index.columns.iter().filter_map(|it| it.column).chain(computed).collect()
+}
+
+impl Binder<'_> {
+    /// Notes the user's code that an insert runs: triggers, and functions in defaults.
+    fn note_insert(&mut self, table: &Table) {
+        self.note_triggers(table, TriggerEvent::Insert, &[]);
+        self.routines.has_calls |= table
+            .columns
+            .iter()
+            .filter_map(|it| it.default.as_ref())
+            .any(|it| cortex_functions::scalar::calls_routine(&it.expr));
+    }
 }

@@ -19,6 +19,7 @@ use crate::{
     catalog::{
         Relation, Table,
         security::{PolicyCommand, Privileges},
+        triggers::TriggerEvent,
     },
     query::{BoundQuery, merge_rows::MergeJoin, target::IDENTITY_COLUMNS},
 };
@@ -174,6 +175,7 @@ impl Binder<'_> {
             }
             ast::MergeAction::Delete { .. } => {
                 self.note_written(target, Privileges::DELETE, &[]);
+                self.note_triggers(&target.table, TriggerEvent::Delete, &[]);
                 (PolicyCommand::Delete, MergeChange::Delete)
             }
             ast::MergeAction::Insert(insert) => {
@@ -210,6 +212,7 @@ impl Binder<'_> {
     ) -> Result<MergeChange, PlanError> {
         let assigned = self.assigned_positions(target, &update.assignments)?;
         self.note_written(target, Privileges::UPDATE, &assigned);
+        self.note_triggers(&target.table, TriggerEvent::Update, &assigned);
         let mut new =
             self.bind_assignments(target, &update.assignments, &join.matched, Clause::Update)?;
         assigned.iter().try_for_each(|position| refuse_shard_key(&target.table, *position))?;

@@ -17,6 +17,7 @@ pub mod parts;
 mod returning;
 mod target;
 mod through_view;
+mod triggers;
 pub(crate) mod updatable;
 mod update;
 
@@ -25,7 +26,10 @@ use std::sync::Arc;
 use cortex_shard_api::{ScalarExpr, client::Arbiter};
 use sqlparser::ast::{Query, SetExpr, Statement};
 
-pub use self::{insert::column_default, target::key_of, updatable::updatable_columns};
+pub use self::{
+    insert::column_default, target::key_of, triggers::cascades_to_triggers,
+    updatable::updatable_columns,
+};
 pub(crate) use self::{target::WriteTarget, through_view::TargetRow};
 use super::{Binder, OutputColumn};
 pub(crate) use super::{object_names::split_name, typed::is_stable};
@@ -179,6 +183,9 @@ pub struct BoundInsert {
     /// The subqueries that policies add to the predicate of DO UPDATE. Their values are its columns
     /// after the proposed row.
     pub conflict_values: Option<Box<Returning>>,
+    /// The policies for the old and the new row of DO UPDATE, if the statement runs user code.
+    /// Otherwise they are part of its predicate.
+    pub conflict_checks: Option<Box<[Returning; 2]>>,
     /// The conditions of policies on new rows. Its `checked_views` are the error messages.
     pub policy_check: Option<Box<Returning>>,
     pub returning: Option<Returning>,
@@ -228,6 +235,8 @@ pub struct BoundUpdate {
     pub query: Box<BoundQuery>,
     pub direct: Option<Direct>,
     pub returning: Option<Returning>,
+    /// The values that are computed as each row is written, over the row that the query returns.
+    pub deferred: Vec<(usize, ScalarExpr)>,
 }
 
 #[derive(Clone, Debug)]

@@ -37,7 +37,7 @@ pub(super) fn check_parts(n_parts: usize) -> Result<(), PlanError> {
 
 /// The subscripts after the column's name, with the assigned value.
 pub(super) struct Part<'a> {
-    subscripts: Vec<&'a Subscript>,
+    path: &'a [AccessExpr],
     value: &'a Expr,
 }
 
@@ -54,11 +54,7 @@ impl<'a> Part<'a> {
 
     /// Returns `None` if the chain has the name of a field.
     pub(super) fn new(access_chain: &'a [AccessExpr], value: &'a Expr) -> Option<Part<'a>> {
-        let subscripts = access_chain.iter().map(|access| match access {
-            AccessExpr::Subscript(subscript) => Some(subscript),
-            AccessExpr::Dot(_) => None,
-        });
-        Some(Part { subscripts: subscripts.collect::<Option<_>>()?, value })
+        Some(Part { path: access_chain, value })
     }
 }
 
@@ -78,13 +74,46 @@ impl Binder<'_> {
                 "Write the value.",
             ));
         }
-        if part.subscripts.len() > SUBSCRIPTS_MAX {
+        if part.path.len() > SUBSCRIPTS_MAX {
             let message =
                 format!("a column may be assigned to with at most {SUBSCRIPTS_MAX} subscripts");
             return Err(PlanError::new(PlanErrorKind::TooComplex, message));
         }
-        let value = self.bind_expr(part.value, scope, clause)?;
-        let assigned = match (target.ty.ty, &part.subscripts[..]) {
+        let leading = part.path.iter().map_while(|access| match access {
+            AccessExpr::Subscript(subscript) => Some(subscript),
+            AccessExpr::Dot(_) => None,
+        });
+        let subscripts: Vec<&Subscript> = leading.collect();
+        let value = match part.path {
+            [] => return self.bind_assignment(part.value, scope, clause, target),
+            [AccessExpr::Dot(Expr::Identifier(name)), path @ ..] => {
+                return self.with_field(
+                    whole,
+                    &cortex_sql_parser::fold_ident(name),
+                    |binder, field| {
+                        let target = Target { ty: field.ty, ..target };
+                        binder.bind_part(field, &Part { path, ..*part }, target, scope, clause)
+                    },
+                );
+            }
+            path if subscripts.len() < path.len() => {
+                let indexes = subscripts
+                    .iter()
+                    .map(|it| self.bind_subscript(it, scope, clause))
+                    .collect::<Result<_, _>>()?;
+                let element = self.subscripted(whole.clone(), indexes, None, clause)?;
+                let target = Target { ty: element.ty, ..target };
+                self.bind_part(
+                    element,
+                    &Part { path: &path[subscripts.len()..], ..*part },
+                    target,
+                    scope,
+                    clause,
+                )?
+            }
+            _ => self.bind_expr(part.value, scope, clause)?,
+        };
+        let assigned = match (target.ty.ty, &subscripts[..]) {
             (SqlType::Array(_), subscripts) => {
                 let subscripts = subscripts.iter().map(|it| self.bind_subscript(it, scope, clause));
                 let subscripts = subscripts.collect::<Result<_, _>>()?;
@@ -183,5 +212,35 @@ impl Binder<'_> {
         let empty =
             self.cast(TypedExpr::literal(Datum::Text(empty.into()), SqlType::Unknown), ty)?;
         Ok(TypedExpr::new(Kind::Coalesce(vec![value, empty]), ty))
+    }
+}
+
+impl Binder<'_> {
+    /// Binds the call that stands for a PL/pgSQL assignment to a part of a variable.
+    pub(in crate::bind) fn bind_assigned_part(
+        &mut self,
+        function: &sqlparser::ast::Function,
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<Option<TypedExpr>, PlanError> {
+        use cortex_sql_parser::plpgsql::ASSIGN_PART;
+        if function
+            .name
+            .0
+            .first()
+            .and_then(|it| it.as_ident())
+            .is_none_or(|it| it.value != ASSIGN_PART)
+        {
+            return Ok(None);
+        }
+        let call = Expr::Function(function.clone());
+        let Some([whole, Expr::CompoundFieldAccess { access_chain, .. }, value]) =
+            arguments_of(&call, ASSIGN_PART).and_then(|it| <[&Expr; 3]>::try_from(it).ok())
+        else {
+            return Ok(None);
+        };
+        let whole = self.bind_expr(whole, scope, clause)?;
+        let target = Target { column: "variable", ty: whole.ty };
+        self.bind_part(whole, &Part { path: access_chain, value }, target, scope, clause).map(Some)
     }
 }

@@ -15,7 +15,7 @@ use crate::{
         object_names::{name_position, split_name},
         typed::{Kind, is_stable},
     },
-    catalog::{Relation, Table, View},
+    catalog::{Relation, Table, View, triggers::TriggerEvent},
 };
 
 /// The kind of a statement that writes.
@@ -103,7 +103,12 @@ impl Binder<'_> {
             )
             .at(position));
         };
-        let ViewChain { views, base, reason } = self.view_chain(named)?;
+        let event = match verb {
+            Verb::Insert => TriggerEvent::Insert,
+            Verb::Update => TriggerEvent::Update,
+            Verb::Delete => TriggerEvent::Delete,
+        };
+        let ViewChain { views, base, reason } = self.view_chain(named, Some(event))?;
         if verb != Verb::Delete
             && let Some(computed) = views.iter().find(|it| it.is_all_computed())
         {
@@ -122,6 +127,16 @@ impl Binder<'_> {
             }
             Relation::Table(table) => {
                 let target = WriteTarget { table, alias, views, verb };
+                self.note_target(&target);
+                Ok(target)
+            }
+            Relation::View(view) if reason.is_none() => {
+                let target = WriteTarget {
+                    table: Arc::new(crate::bind::ddl::plan::view_as_table(&view)),
+                    alias,
+                    views,
+                    verb,
+                };
                 self.note_target(&target);
                 Ok(target)
             }

@@ -12,7 +12,10 @@ use super::split_name;
 use crate::{
     PlanError, PlanErrorKind,
     bind::{Binder, typed::Kind},
-    catalog::{Namespace, Relation, View},
+    catalog::{
+        Namespace, Relation, View,
+        triggers::{TriggerEvent, TriggerTiming},
+    },
     query::Identity,
 };
 
@@ -69,7 +72,7 @@ pub(in crate::bind) fn table_position(
 pub fn updatable_columns(namespace: &Namespace, view: Oid) -> Option<Vec<bool>> {
     let catalog = &namespace.catalog;
     let view = catalog.views.get(&view).filter(|_| catalog.materialized(view).is_none())?;
-    let chain = describe(namespace, |it| it.view_chain(Relation::View(view.clone()))).ok()?;
+    let chain = describe(namespace, |it| it.view_chain(Relation::View(view.clone()), None)).ok()?;
     let columns = (0..view.columns.len()).map(|it| table_position(&chain.views, it).is_ok());
     matches!(chain.base, Relation::Table(_)).then(|| columns.collect())
 }
@@ -96,10 +99,20 @@ fn describe<T>(namespace: &Namespace, work: impl FnOnce(&mut Binder<'_>) -> T) -
 
 impl Binder<'_> {
     /// Follows simple views down from `base`. Binding each view limits the depth.
-    pub(super) fn view_chain(&mut self, mut base: Relation) -> Result<ViewChain, PlanError> {
+    pub(super) fn view_chain(
+        &mut self,
+        mut base: Relation,
+        event: Option<TriggerEvent>,
+    ) -> Result<ViewChain, PlanError> {
         let mut views = Vec::new();
         while let Relation::View(view) = &base {
             self.check_view_access(view)?;
+            if view.triggers.iter().any(|it| {
+                it.timing == TriggerTiming::InsteadOf
+                    && event.is_some_and(|event| it.events.contains(&event))
+            }) {
+                break;
+            }
             match self.simple_view(view)? {
                 Ok((simple, below)) => {
                     views.push(simple);

@@ -29,6 +29,7 @@ use crate::{
         Identity, Namespace, Table,
         deparse::Deparser,
         security::{PolicyCommand, Privileges},
+        triggers::TriggerEvent,
     },
     query::{
         TargetQuery,
@@ -66,10 +67,13 @@ impl Binder<'_> {
                 refuse_shard_key(&table, position)?;
             }
         }
+        let fired = self.routines.fires_triggers;
+        let fires = self.note_triggers(&table, TriggerEvent::Update, &assigned);
         if by_key
             && from.is_empty()
-            && let Some(write) = self.update_by_key(&target, &row, update)?
+            && let Some(write) = self.update_by_key(&target, &row, update, fires)?
         {
+            self.routines.fires_triggers = fired;
             return Ok(write);
         }
         let direct = match by_key && from.is_empty() {
@@ -83,10 +87,18 @@ impl Binder<'_> {
             from,
             selection: update.selection.as_ref(),
         };
-        let mut returning = None;
+        let (mut returning, mut deferred) = (None, Vec::new());
         let query = self.bind_target_rows(rows, &target.views, |binder, scope, stored| {
-            let values =
+            let mut values =
                 binder.bind_assignments(&target, &update.assignments, scope, Clause::Update)?;
+            deferred.clear();
+            for (position, value) in &mut values {
+                deferred.extend(
+                    binder
+                        .defer_calls(value, *position)?
+                        .and_then(|it| Some((*position, it.to_row_scalar()?))),
+                );
+            }
             let mut outputs = new_row(&table, &stored.relation, &values);
             let items = update.returning.as_deref();
             returning = binder.returning_of_query(items, scope, stored, &target, &mut outputs)?;
@@ -101,6 +113,7 @@ impl Binder<'_> {
             query,
             direct,
             returning,
+            deferred,
         }))
     }
 
@@ -110,15 +123,22 @@ impl Binder<'_> {
         target: &WriteTarget,
         row: &TargetRow,
         update: &Update,
+        fires: bool,
     ) -> Result<Option<BoundWrite>, PlanError> {
         let (table, scope) = (&target.table, &row.scope);
         let predicate = self.target_predicate(update.selection.as_ref(), scope, &row.conditions)?;
         let Some(predicate) = predicate else { return Ok(None) };
         let Some((key, predicate)) = key_of(table, &predicate) else { return Ok(None) };
         let mut assignments = Vec::new();
-        for (position, value) in
-            self.bind_assignments(target, &update.assignments, scope, Clause::Update)?
-        {
+        let values = self.bind_assignments(target, &update.assignments, scope, Clause::Update)?;
+        let Some(values) = (if fires {
+            self.with_trigger_assignments(target, scope, values)
+        } else {
+            Some(values)
+        }) else {
+            return Ok(None);
+        };
+        for (position, value) in values {
             match value.to_scalar() {
                 Some(value) if is_pushable(&value) => assignments.push((position, value)),
                 _ => return Ok(None),
@@ -175,6 +195,7 @@ impl Binder<'_> {
         }
         let target = self.target_of(target, Verb::Delete)?;
         self.note_written(&target, Privileges::DELETE, &[]);
+        let by_key = !self.note_triggers(&target.table, TriggerEvent::Delete, &[]) && by_key;
         let by_key = by_key && !self.hides_rows(&target)?;
         let table = target.table.clone();
         let by_key = self.has_scalar_condition(&table, delete.selection.as_ref()) && by_key;
@@ -378,6 +399,7 @@ impl Binder<'_> {
             Namespace { search_path: vec!["public".to_owned()], ..self.namespace.clone() };
         let sql =
             Deparser { catalog: &namespace.catalog, columns: &[], pretty: false }.top(default);
+        self.routines.has_calls |= cortex_functions::scalar::calls_routine(default);
         let mut binder = Binder::new(&namespace, self.settings, "".into(), Vec::new());
         binder.bind_value_for(table, position, &parsed(&sql)?, &Scope::empty(), Clause::Update)
     }

@@ -19,7 +19,11 @@ use super::{
 };
 use crate::{
     bind::syntax_marks::marked_collation,
-    catalog::{UserType, domain_casts::DomainCast},
+    catalog::{
+        UserType,
+        domain_casts::DomainCast,
+        routines::{DeclaredType, ParameterMode},
+    },
 };
 
 impl Deparser<'_> {
@@ -51,9 +55,17 @@ impl Deparser<'_> {
             ScalarExpr::Literal { value, ty } => self.literal(value, *ty).into(),
             ScalarExpr::Column { position, .. } => match self.columns.get(*position) {
                 Some(name) if name.is_empty() => "VALUE".into(),
+                Some(name) if let Some(text) = name.strip_prefix(super::VERBATIM) => {
+                    text.to_owned().into()
+                }
                 name => name.map(|name| quote(name)).unwrap_or_default().into(),
             },
             ScalarExpr::Parameter { index, .. } => format!("${}", index + 1).into(),
+            ScalarExpr::Call { function, args, ty }
+                if let Some(text) = self.routine_or_row(function, args, *ty) =>
+            {
+                text
+            }
             ScalarExpr::Call { function, args, .. } => match key_of_string(function, args) {
                 Some((value, None)) => self.expr(value),
                 Some((value, Some(collation))) => style.collate(self.expr(value), collation),
@@ -249,6 +261,9 @@ impl Deparser<'_> {
             SqlType::Enum(known) if let Some(known) = self.catalog.types.get(&Oid(known.oid)) => {
                 self.user_type(known) + if element == ty.ty { "" } else { "[]" }
             }
+            _ if self.catalog.row_type_name(ty).is_some() => {
+                super::routine::type_name(self.catalog, DeclaredType::Value(ty, None))
+            }
             _ => text::type_name(ty),
         }
     }
@@ -331,5 +346,41 @@ fn extreme(branches: &[(ScalarExpr, ScalarExpr)]) -> Option<&'static str> {
         ">=" => Some("GREATEST"),
         "<=" => Some("LEAST"),
         _ => None,
+    }
+}
+
+impl Deparser<'_> {
+    /// Prints the call of a user's function, the constructor of a named row, or a field of one.
+    fn routine_or_row(&self, function: &str, args: &[ScalarExpr], ty: TypeMod) -> Option<Text> {
+        use cortex_shard_api::value::row_type::{RowTypeId, RowTypes};
+        if let Some(call) = registry::RoutineCall::of(function) {
+            let routine = self.catalog.routines.get(&call.routine)?;
+            let args = routine.inputs().zip(args).map(|(parameter, arg)| match parameter.mode {
+                ParameterMode::Variadic => Text::from("VARIADIC ").then(self.expr(arg)),
+                _ => self.expr(arg),
+            });
+            return Some(Text::call(
+                &super::routine::in_schema(self.catalog, routine.schema, &routine.name),
+                args,
+            ));
+        }
+        match args {
+            [row, ScalarExpr::Literal { value: Datum::Int4(at), .. }, _]
+                if function.starts_with("cortex_field(") =>
+            {
+                let fields = self.catalog.row_fields(RowTypeId::of(row.ty())?)?;
+                Some(
+                    self.expr(row)
+                        .in_parentheses()
+                        .then(".")
+                        .then(quote(&fields.get(usize::try_from(*at).ok()?)?.name)),
+                )
+            }
+            _ => self
+                .catalog
+                .row_type_name(ty)
+                .filter(|_| function.starts_with("cortex_record("))
+                .map(|_| self.call(function, args).then("::").then(self.type_name(ty))),
+        }
     }
 }

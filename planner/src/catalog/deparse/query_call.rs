@@ -156,6 +156,9 @@ impl QueryPrinter<'_> {
     }
 
     fn function(&self, function: &Function, whole: &Expr) -> Option<Text> {
+        if self.resolution.routines.contains_key(&sqlparser::ast::Spanned::span(&function.name)) {
+            return None;
+        }
         let name = name_parts(&function.name).pop()?;
         let list = match &function.args {
             _ if !matches!(function.parameters, FunctionArguments::None) => return None,

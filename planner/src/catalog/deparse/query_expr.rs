@@ -291,6 +291,14 @@ impl QueryPrinter<'_> {
         {
             return self.user_type_name(known) + if element == ty.ty { "" } else { "[]" };
         }
+        if self.namespace.catalog.row_type_name(ty).is_some() {
+            return super::with_schemas(!self.sees_extensions(), || {
+                super::routine::type_name(
+                    &self.namespace.catalog,
+                    crate::catalog::routines::DeclaredType::Value(ty, None),
+                )
+            });
+        }
         match element.is_of_extension() && !self.sees_extensions() {
             true => format!("public.{}", text::type_name(ty)),
             false => text::type_name(ty),

@@ -22,7 +22,9 @@ use crate::{
 /// A function in FROM as it is written.
 pub(super) struct TableFunction<'f> {
     name: String,
-    args: Vec<&'f Expr>,
+    call: Option<(&'f ObjectName, &'f [FunctionArg])>,
+    /// The arguments of a built-in function, which takes them only by position.
+    args: Result<Vec<&'f Expr>, PlanError>,
     /// The functions of `ROWS FROM (f(), g())`; empty for one function.
     rows_from: Vec<TableFunction<'f>>,
     alias: Option<&'f TableAlias>,
@@ -97,7 +99,8 @@ fn listed_function(call: &Expr, position: Option<usize>) -> Result<TableFunction
     };
     Ok(TableFunction {
         name: function_name(name),
-        args: unnamed(&list.args, position)?,
+        call: Some((name, &list.args)),
+        args: unnamed(&list.args, position),
         rows_from: Vec::new(),
         alias: None,
         ordinality: false,
@@ -124,7 +127,8 @@ impl Binder<'_> {
             TableFactor::Table { name, alias, args: Some(args), with_ordinality, .. } => {
                 Ok(TableFunction {
                     name: function_name(name),
-                    args: unnamed(&args.args, position)?,
+                    call: Some((name, &args.args)),
+                    args: unnamed(&args.args, position),
                     alias: alias.as_ref(),
                     ordinality: *with_ordinality,
                     rows_from: Vec::new(),
@@ -139,7 +143,8 @@ impl Binder<'_> {
                     calls.map(|call| listed_function(call, position)).collect::<Result<_, _>>()?;
                 Ok(TableFunction {
                     name: rows_from.first().map(|first| first.name.clone()).unwrap_or_default(),
-                    args: Vec::new(),
+                    call: None,
+                    args: Ok(Vec::new()),
                     alias: alias.as_ref(),
                     ordinality: *with_ordinality,
                     rows_from,
@@ -148,7 +153,8 @@ impl Binder<'_> {
             }
             TableFactor::Function { name, args, alias, with_ordinality, .. } => Ok(TableFunction {
                 name: function_name(name),
-                args: unnamed(args, position)?,
+                call: Some((name, args)),
+                args: unnamed(args, position),
                 alias: alias.as_ref(),
                 ordinality: *with_ordinality,
                 rows_from: Vec::new(),
@@ -158,7 +164,8 @@ impl Binder<'_> {
                 alias, array_exprs, with_offset: false, with_ordinality, ..
             } => Ok(TableFunction {
                 name: "unnest".to_owned(),
-                args: array_exprs.iter().collect(),
+                call: None,
+                args: Ok(array_exprs.iter().collect()),
                 alias: alias.as_ref(),
                 ordinality: *with_ordinality,
                 rows_from: Vec::new(),
@@ -185,11 +192,33 @@ impl Binder<'_> {
             }
             return Ok(calls);
         }
-        if let Some(records) = self.json_records(&function.name, &function.args, function.alias)? {
+        if let Some((name, args)) = function.call
+            && let Some(chosen) = self.choose_routine(name, args, scope, Clause::FromFunction)?
+        {
+            self.routines.expected_row = self.defined_row(function.alias)?;
+            let is_named = matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.typmod >= 0);
+            if self.routines.expected_row.is_some()
+                && (is_named || chosen.routine.returns_outputs())
+            {
+                return Err(PlanError::new(
+                    PlanErrorKind::Syntax,
+                    "a column definition list is redundant for a function that declares its columns",
+                ));
+            }
+            let call = self.call_routine(chosen, Clause::FromFunction)?;
+            if call.ty == cortex_shard_api::SqlType::Record.into() {
+                return Err(PlanError::new(
+                    PlanErrorKind::Syntax,
+                    "a column definition list is required for functions returning \"record\"",
+                ));
+            }
+            return Ok(vec![call]);
+        }
+        let written = function.args.as_ref().map_err(PlanError::clone)?;
+        if let Some(records) = self.json_records(&function.name, written, function.alias)? {
             return Ok(vec![self.bind_json_objects(&records, scope)?]);
         }
-        let args = function
-            .args
+        let args = written
             .iter()
             .map(|arg| self.bind_expr(arg, scope, Clause::FromFunction))
             .collect::<Result<Vec<_>, _>>()?;
@@ -243,7 +272,11 @@ impl Binder<'_> {
             set_returning::expand(self, input, &calls, function.ordinality, outer, &shown)?;
         // A function that returns one column names it after the alias.
         let scalar_columns = columns.len() - usize::from(function.ordinality);
-        let records = self.json_records(&function.name, &function.args, function.alias)?;
+        let records = self.json_records(
+            &function.name,
+            function.args.as_deref().unwrap_or_default(),
+            function.alias,
+        )?;
         let fields = match single && scalar_columns == 1 {
             true => self.result_fields(&columns[0], function.alias)?,
             false => None,
@@ -252,8 +285,41 @@ impl Binder<'_> {
             plan = self.json_members(plan, &mut columns, records)?;
         } else if let Some(fields) = &fields {
             plan = self.project_fields(plan, &mut columns, fields)?;
-        } else if single && scalar_columns == 1 && columns[0].name == called {
-            columns[0].name = alias_name.unwrap_or_else(|| function.name.clone());
+        } else if single
+            && scalar_columns == 1
+            && (columns[0].name == called
+                || columns[0].name == "value" && !matches!(calls[0].kind, Kind::Call { .. }))
+        {
+            columns[0].name =
+                self.output_name(function).or(alias_name).unwrap_or_else(|| function.name.clone());
+        } else if scalar_columns == calls.len() {
+            for (place, listed) in function
+                .rows_from
+                .iter()
+                .enumerate()
+                .rev()
+                .filter(|_| function.rows_from.len() == calls.len())
+            {
+                let mut rest = columns.split_off(place);
+                match self.result_fields(&rest[0], None)? {
+                    Some(fields) => plan = self.project_fields(plan, &mut rest, &fields)?,
+                    None if rest[0].name.contains(':') => {
+                        rest[0].name =
+                            self.output_name(listed).unwrap_or_else(|| listed.name.clone())
+                    }
+                    None => {}
+                }
+                columns.append(&mut rest);
+            }
+        }
+        let is_defined =
+            function.alias.is_some_and(|it| it.columns.iter().any(|it| it.data_type.is_some()));
+        if is_defined && records.is_none() && fields.is_none() {
+            return Err(PlanError::new(
+                PlanErrorKind::Syntax,
+                "a column definition list is only allowed for functions returning \"record\"",
+            )
+            .at(function.position));
         }
         let mut right = self.derived_item(
             Relational { plan: plan.clone(), columns, rows: None, constants: None, shape: None },
@@ -268,5 +334,58 @@ impl Binder<'_> {
             self.check_aliases(&scope, &right.scope)?;
         }
         Ok(FromItem { plan, scope: scope.join(right.scope) })
+    }
+}
+
+impl Binder<'_> {
+    /// Returns the name of the only output parameter of a user's function.
+    fn output_name(&self, function: &TableFunction<'_>) -> Option<String> {
+        let mut parts = crate::bind::resolution::name_parts(function.call?.0);
+        let (name, schema) = (parts.pop()?, parts.pop());
+        self.namespace.routines(schema.as_deref(), &name).first()?.outputs().next()?.name.clone()
+    }
+
+    /// Binds a user's function as its query, if it can be inlined.
+    pub(super) fn inlined_function(
+        &mut self,
+        function: &TableFunction<'_>,
+        scope: &Scope,
+    ) -> Result<Option<FromItem>, PlanError> {
+        let is_plain = !function.ordinality
+            && function.alias.is_none_or(|it| it.columns.iter().all(|it| it.data_type.is_none()));
+        let Some((name, args)) = function.call.filter(|_| is_plain) else { return Ok(None) };
+        let Some(chosen) = self.choose_routine(name, args, scope, Clause::FromFunction)? else {
+            return Ok(None);
+        };
+        let Some(mut rows) = self.inline_set(&chosen)? else { return Ok(None) };
+        let shown =
+            function.alias.map_or_else(|| function.name.clone(), |alias| fold_ident(&alias.name));
+        let is_scalar = !matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.ty == cortex_shard_api::SqlType::Record)
+            && rows.columns.len() == 1;
+        if is_scalar && self.output_name(function).is_none() {
+            rows.columns[0].name.clone_from(&shown);
+        }
+        let rows = super::plan_alias(self, rows, &shown)?;
+        let mut item = self.derived_item(rows, &shown, function.alias, None)?;
+        item.scope.relations.iter_mut().for_each(|relation| relation.scalar = is_scalar);
+        Ok(Some(item))
+    }
+
+    /// Returns a row of NULLs with the fields of a column definition list.
+    fn defined_row(&mut self, alias: Option<&TableAlias>) -> Result<Option<TypedExpr>, PlanError> {
+        let mut fields = Vec::new();
+        for column in alias.into_iter().flat_map(|it| &it.columns) {
+            let Some(ty) = &column.data_type else { return Ok(None) };
+            // The modifier is applied when the fields are read.
+            fields.push((
+                fold_ident(&column.name),
+                crate::bind::routines::signature::unmodified(self.named_type(ty)?.0),
+            ));
+        }
+        let template = cortex_shard_api::value::record::build(
+            fields.iter().map(|(name, ty)| (name.as_str(), ty.ty, &cortex_shard_api::Datum::Null)),
+        )?;
+        Ok((!fields.is_empty())
+            .then(|| TypedExpr::new(Kind::Literal(template), self.anonymous_row(fields))))
     }
 }

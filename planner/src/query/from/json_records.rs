@@ -4,20 +4,19 @@
 //! type.
 
 use cortex_functions::registry::CastContext;
-use cortex_shard_api::{Datum, SqlType, TypeMod};
+use cortex_shard_api::{
+    Datum, SqlType, TypeMod,
+    value::row_type::{RowTypeId, RowTypes},
+};
 use datafusion::{
     common::Column,
     logical_expr::{Expr as PlanExpr, LogicalPlan},
 };
-use sqlparser::ast::{DataType, Expr, TableAlias, Value};
+use sqlparser::ast::{Expr, TableAlias, Value};
 
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{
-        Binder, Clause, Scope, TypedExpr, names::fold_ident, typed::Kind, types::Target,
-        write::split_name,
-    },
-    catalog::Relation,
+    bind::{Binder, Clause, Scope, TypedExpr, names::fold_ident, typed::Kind, types::Target},
     query::{PlanColumn, expr::lower, project, set_returning::plan_column},
 };
 
@@ -50,7 +49,8 @@ impl Binder<'_> {
         let (document, columns) = match (form, args) {
             ("to_record" | "to_recordset", [document]) => (document, self.defined_columns(alias)?),
             ("populate_record" | "populate_recordset", [row, document]) => {
-                (document, self.columns_of_row(row)?)
+                let Some(columns) = self.columns_of_row(row)? else { return Ok(None) };
+                (document, columns)
             }
             _ => return Ok(None),
         };
@@ -72,22 +72,15 @@ impl Binder<'_> {
     }
 
     /// Returns the columns of `NULL::table`.
-    fn columns_of_row(&self, row: &Expr) -> Result<Vec<Field>, PlanError> {
-        if let Expr::Cast { expr, data_type: DataType::Custom(name, _), .. } = row
+    fn columns_of_row(&self, row: &Expr) -> Result<Option<Vec<Field>>, PlanError> {
+        if let Expr::Cast { expr, data_type, .. } = row
             && matches!(&**expr, Expr::Value(it) if it.value == Value::Null)
-            && let (schema, name) = split_name(name)?
-            && let Some(Relation::Table(table)) = self.namespace.relation(schema.as_deref(), &name)
+            && let Some(fields) = RowTypeId::of(self.named_type(data_type)?.0)
+                .and_then(|id| self.namespace.catalog.row_fields(id))
         {
-            return Ok(table
-                .descriptor
-                .live_columns()
-                .map(|(at, it)| (it.name.clone(), it.ty, table.columns[at].domain))
-                .collect());
+            return Ok(Some(fields.into_iter().map(|it| (it.name, it.ty, it.domain)).collect()));
         }
-        Err(PlanError::unsupported(
-            "the record to populate must have the form NULL::table_name",
-            "Name the columns: json_to_record(document) AS r(a int, b text).",
-        ))
+        Ok(None)
     }
 
     /// The call that gives the objects.
@@ -116,12 +109,21 @@ impl Binder<'_> {
         let mut members = Vec::new();
         for (name, ty, domain) in &records.columns {
             let flag = |is_so| TypedExpr::literal(Datum::Bool(is_so), SqlType::Bool);
-            let is_json =
-                matches!(ty.ty.element().unwrap_or(ty.ty), SqlType::Json | SqlType::Jsonb);
+            let is_row = RowTypeId::of(*ty).is_some();
+            let is_json = is_row
+                || matches!(ty.ty.element().unwrap_or(ty.ty), SqlType::Json | SqlType::Jsonb);
             let key = TypedExpr::literal(Datum::Text(name.as_str().into()), SqlType::Text);
-            let args = vec![object.clone(), key, flag(is_json), flag(ty.ty.element().is_some())];
+            let args = vec![
+                object.clone(),
+                key,
+                flag(is_json),
+                flag(!is_row && ty.ty.element().is_some()),
+            ];
             let text = self.call("cortex_json_field", args, None, Clause::FromFunction)?;
             let value = match ty.ty {
+                _ if is_row => {
+                    self.populated(TypedExpr::new(Kind::Literal(Datum::Null), *ty), text, false)?
+                }
                 // As for a literal, the fields of the type give the unit of a bare number.
                 SqlType::Interval => {
                     let arg = Box::new(TypedExpr { ty: SqlType::Unknown.into(), ..text });

@@ -14,6 +14,7 @@ pub(crate) mod mentioned;
 mod record_columns;
 mod sample;
 mod sequences;
+mod written_view;
 
 use std::sync::Arc;
 
@@ -219,6 +220,9 @@ impl Binder<'_> {
             | TableFactor::Function { .. }
             | TableFactor::UNNEST { .. } => {
                 let function = self.table_function(factor)?;
+                if let Some(item) = self.inlined_function(&function, &Scope::empty())? {
+                    return Ok(item);
+                }
                 let calls = self.bind_table_calls(&function, &Scope::empty())?;
                 self.unnest_calls(None, calls, &function, false)
             }
@@ -312,6 +316,11 @@ impl Binder<'_> {
         {
             let relational = self.cte_plan(&cte, shown)?;
             return self.derived_item(relational, shown, alias, None);
+        }
+        if schema.is_none()
+            && let Some(rows) = self.transition_table(relation)?
+        {
+            return self.derived_item(rows, shown, alias, None);
         }
         self.check_schema(schema).map_err(|error| error.at(position))?;
         match self.namespace.relation(schema, relation) {
@@ -502,8 +511,9 @@ impl Binder<'_> {
     ) -> Result<(Relational, Vec<Arc<Table>>), PlanError> {
         self.check_view_access(view)?;
         let query = stored_query(&view.sql, &view.name)?;
-        let (mut relational, tables) =
-            self.inside_view(view, |it| it.apart(|it| it.bind_lockable(&query, is_locked)))?;
+        let (mut relational, tables) = self.without_variables(|it| {
+            it.inside_view(view, |it| it.apart(|it| it.bind_lockable(&query, is_locked)))
+        })?;
         if view.is_barrier == Some(true) {
             relational.plan = self.barrier(computed_once(relational.plan));
             relational.rows =

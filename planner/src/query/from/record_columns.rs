@@ -47,7 +47,7 @@ impl Binder<'_> {
         let mut fields = Vec::new();
         for (index, (name, ty)) in defined.into_iter().enumerate() {
             let (ty, _) = self.named_type(ty)?;
-            let own = known.as_ref().map(|known| known[index].1).filter(|own| own.ty != ty.ty);
+            let own = known.as_ref().map(|known| known[index].1);
             let field = self.field_at(record.clone(), index, own.unwrap_or(ty))?;
             fields.push((fold_ident(name), self.coerce(field, ty, CastContext::Implicit)?));
         }

@@ -14,6 +14,9 @@ impl Printer {
                     GrantedObjects::Named(names) => {
                         self.text(class.word()).text(" ").list(names, Self::qualified)
                     }
+                    GrantedObjects::Routines(names) => {
+                        self.text(class.word()).text(" ").list(names, Self::routine_name)
+                    }
                     GrantedObjects::InSchemas(schemas) => self
                         .text("ALL ")
                         .text(class.word())

@@ -89,6 +89,14 @@ impl Printer {
                     Triggers::Named(name) => self.label(name),
                 }
             }
+            AlterAction::SetTriggerMode { name, mode } => {
+                let mode = if *mode == crate::ddl::routine::TriggerMode::Always {
+                    "ALWAYS"
+                } else {
+                    "REPLICA"
+                };
+                self.text("ENABLE ").text(mode).text(" TRIGGER ").label(name)
+            }
             AlterAction::AlterConstraint { name, deferral } => {
                 self.text("ALTER CONSTRAINT ").label(name);
                 self.text_if(deferral.is_none(), " NOT DEFERRABLE").deferral(*deferral)

@@ -11,6 +11,7 @@ mod cluster;
 
 mod index;
 
+mod routine;
 mod sequence;
 
 mod table;
@@ -44,6 +45,11 @@ impl Printer {
                 self.list(labels, |it, label| it.string(label)).text(")")
             }
             DdlCommand::AlterType(alter) => self.alter_type(alter),
+            DdlCommand::CreateComposite { name, attributes } => {
+                self.text("CREATE TYPE ").qualified(name).text(" AS (");
+                self.list(attributes, Self::attribute).text(")")
+            }
+            DdlCommand::Routine(command) => self.routine_command(command),
             DdlCommand::CreateDomain(domain) => self.create_domain(domain),
             DdlCommand::AlterDomain(alter) => self.alter_domain(alter),
             DdlCommand::CreateSchema(schema) => self.create_schema(schema),
@@ -137,6 +143,10 @@ impl Printer {
             CommentTarget::Policy(name, table) => {
                 self.text("POLICY ").label(name).text(" ON ").qualified(table)
             }
+            CommentTarget::Trigger(name, table) => {
+                self.text("TRIGGER ").label(name).text(" ON ").qualified(table)
+            }
+            CommentTarget::Routine(target) => self.routine_class(target).routine_name(target),
             CommentTarget::Type(name) => self.text("TYPE ").qualified(name),
             CommentTarget::Schema(name) => self.text("SCHEMA ").label(name),
             CommentTarget::Role(name) => self.text("ROLE ").role(name),

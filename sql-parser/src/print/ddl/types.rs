@@ -34,6 +34,7 @@ impl Printer {
             TypeChange::RenameValue { from, to } => {
                 self.text(" RENAME VALUE ").string(from).text(" TO ").string(to)
             }
+            TypeChange::Attributes(changes) => self.text(" ").list(changes, Self::attribute_change),
             TypeChange::RenameTo(name) => self.text(" RENAME TO ").label(name),
             TypeChange::OwnerTo(owner) => self.text(" OWNER TO ").role(owner),
             TypeChange::SetSchema(schema) => self.text(" SET SCHEMA ").label(schema),

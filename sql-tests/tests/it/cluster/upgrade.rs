@@ -183,9 +183,12 @@ fn replace(cluster: &mut ClusterServer, node: Node, binary: &Path) -> Result<usi
     let (target, is_over) = (cluster.target(gateway)?, AtomicBool::new(false));
     thread::scope(|scope| {
         let writer = scope.spawn(|| write(&target, &is_over));
-        let replaced = cluster
-            .replace(node, binary)
-            .and_then(|()| await_value(&mut Client::connect(&target)?, LAGGING, "0"));
+        let replaced = cluster.replace(node, binary).and_then(|()| {
+            let mut client = Client::connect(&target)?;
+            await_value(&mut client, LAGGING, "0").with_context(|| {
+                format!("{:?}", client.simple("SELECT * FROM cortex.replicas").map(|it| it.text()))
+            })
+        });
         is_over.store(true, Ordering::Relaxed);
         let written = writer.join().map_err(|_| anyhow!("the writer panicked"))?;
         replaced.and(written)

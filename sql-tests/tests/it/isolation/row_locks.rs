@@ -63,8 +63,7 @@ fn locks_reach_through_views_and_subqueries() -> Result<()> {
             "a: BEGIN; UPDATE t SET v = 21 WHERE id = 2
              b: SELECT v FROM joined WHERE id = 1 FOR UPDATE => waits
              a: COMMIT
-             b: => 21
-             b: SELECT * FROM (SELECT count(*) FROM t) s FOR UPDATE => 0A000",
+             b: => 21",
         ],
     )
 }
@@ -102,6 +101,42 @@ fn writes_recheck_rows_that_changed() -> Result<()> {
                  a: COMMIT
                  b: => MERGE 1
                  b: SELECT v FROM t WHERE id = 1 => -11"
+            ),
+        ],
+    )
+}
+
+/// PostgreSQL rejects these statements, but version 0.2 ran them.
+#[test]
+fn locks_skip_subqueries_without_table_rows() -> Result<()> {
+    let server = cortex_sql_tests::CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")?;
+    for query in ["SELECT count(*) FROM t", "SELECT DISTINCT id FROM t", "TABLE t UNION TABLE t"] {
+        let reply = client.simple(&format!("SELECT * FROM ({query}) s FOR UPDATE"))?;
+        anyhow::ensure!(reply.text() == [[Some("1".to_owned())]], "{query}");
+    }
+    Ok(())
+}
+
+#[test]
+fn correlated_subqueries_lock_the_rows_that_they_return() -> Result<()> {
+    let children = "z: INSERT INTO child VALUES (1, 1), (2, 1), (3, 2), (4, 2), (5, 2)";
+    let next = "SELECT c.id FROM t, LATERAL (SELECT id FROM child WHERE parent = t.id \
+                ORDER BY id LIMIT t.v / 10 FOR UPDATE SKIP LOCKED) c ORDER BY 1";
+    let value = "SELECT (SELECT v FROM t WHERE id = parent FOR UPDATE) FROM child WHERE id = 1";
+    let exists = "SELECT id FROM child WHERE EXISTS (SELECT FROM t WHERE id = parent FOR UPDATE SKIP LOCKED) ORDER BY 1";
+    let free = "b: SELECT id FROM t ORDER BY id FOR UPDATE SKIP LOCKED";
+    check(
+        &format!("{SETUP}\n{children}"),
+        &[
+            &format!(
+                "a: BEGIN; {next} => 1, 3, 4\nb: {next} => 2, 5\na: COMMIT\nb: {next} => 1, 3, 4"
+            ),
+            &format!("a: BEGIN; {value} => 10\n{free} => 2, 3\nb: {exists} => 3, 4, 5"),
+            &format!("a: BEGIN; {exists} => 1, 2, 3, 4, 5\n{free} => 3"),
+            &format!(
+                "a: BEGIN; UPDATE t SET v = 11 WHERE id = 1\nb: {value} => waits\na: COMMIT\nb: => 11"
             ),
         ],
     )

@@ -26,6 +26,9 @@ const MICROS_PER_DAY: i64 = 86_400_000_000;
 const JSONB_VERSION: u8 = 1;
 
 pub(crate) mod reader;
+mod row;
+
+pub use row::decode_typed;
 mod vector;
 
 /// Decodes one value; `bytes` is the whole field.
@@ -107,6 +110,7 @@ pub fn decode_with(
         | SqlType::Citext
         | SqlType::Aclitem
         | SqlType::PgNodeTree
+        | SqlType::Refcursor
         | SqlType::Unknown => Datum::Text(text(bytes)?.into()),
         SqlType::Oid
         | SqlType::Regclass
@@ -209,6 +213,16 @@ fn array(
     element: SqlType,
     settings: &ValueSettings,
 ) -> Result<ArrayValue, ValueError> {
+    array_of(bytes, element, &|oid| oid == element.oid(), &|it| decode_with(element, it, settings))
+}
+
+/// Reads an array whose header has an accepted element type.
+fn array_of(
+    bytes: &[u8],
+    element: SqlType,
+    accepts: &dyn Fn(u32) -> bool,
+    decode: &dyn Fn(&[u8]) -> Result<Datum, ValueError>,
+) -> Result<ArrayValue, ValueError> {
     let mut reader = Reader(bytes);
     let dimensions = i32::from_be_bytes(reader.take()?);
     let flags = i32::from_be_bytes(reader.take()?);
@@ -216,7 +230,7 @@ fn array(
     if !(0..=1).contains(&flags) {
         return Err(invalid("invalid array flags".into()));
     }
-    if oid != element.oid() {
+    if !accepts(oid) {
         let name = SqlType::from_oid(oid).map_or("???", SqlType::sql_name);
         return Err(ValueError::new(
             ValueErrorKind::TypeMismatch,
@@ -246,7 +260,7 @@ fn array(
     for _ in 0..count {
         let length = i32::from_be_bytes(reader.take()?);
         elements.push(match usize::try_from(length) {
-            Ok(length) => decode_with(element, reader.slice(length)?, settings)?,
+            Ok(length) => decode(reader.slice(length)?)?,
             Err(_) if length == -1 => Datum::Null,
             Err(_) => return Err(insufficient()),
         });

@@ -18,7 +18,7 @@ struct Reader<'a> {
     at: usize,
 }
 
-pub(super) fn parse(
+pub(in crate::value) fn parse(
     element: SqlType,
     text: &str,
     settings: &ValueSettings,

@@ -9,7 +9,12 @@ use std::fmt::Write;
 use datetime::DateStyle;
 
 use self::spaces::trim;
-use super::{Datum, Numeric, ValueSettings, enumerated::label, json, modules};
+use super::{
+    Datum, Numeric, ValueSettings,
+    enumerated::label,
+    json, modules,
+    row_type::{self, RowTypeId},
+};
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::{SqlType, TypeMod},
@@ -17,7 +22,7 @@ use crate::{
 
 pub mod acl;
 
-mod array;
+pub(super) mod array;
 
 mod bytea;
 
@@ -59,6 +64,7 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
         | SqlType::Bpchar
         | SqlType::Citext
         | SqlType::PgNodeTree
+        | SqlType::Refcursor
         | SqlType::Unknown => Datum::Text(text.into()),
         SqlType::Aclitem => acl::Grant::parse(text).map(|_| Datum::Text(text.into()))?,
         SqlType::Name => Datum::Text(clip_name(text).into()),
@@ -235,6 +241,7 @@ pub fn clip_name(text: &str) -> &str {
 pub fn parse_for(ty: TypeMod, text: &str, settings: &ValueSettings) -> Result<Datum, ValueError> {
     match ty.ty {
         SqlType::Interval => datetime::parse_interval(text, ty.typmod, settings),
+        _ if RowTypeId::of(ty).is_some() => row_type::parse(ty, text, settings),
         _ => parse(ty.ty, text, settings),
     }
 }

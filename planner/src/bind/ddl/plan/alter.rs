@@ -210,6 +210,9 @@ impl Ddl<'_> {
             }
             AlterAction::ValidateConstraint { name } => self.validate_constraint(oid, name),
             AlterAction::SetTriggers { which, enabled } => self.set_triggers(oid, which, *enabled),
+            AlterAction::SetTriggerMode { name, mode } => {
+                self.set_trigger_mode(oid, &crate::bind::ddl::Triggers::Named(name.clone()), *mode)
+            }
             AlterAction::AlterConstraint { name, deferral } => {
                 self.set_deferral(oid, name, *deferral)
             }

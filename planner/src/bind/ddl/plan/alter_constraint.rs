@@ -357,19 +357,18 @@ impl Ddl<'_> {
         which: &Triggers,
         enabled: bool,
     ) -> Result<(), PlanError> {
-        let mut table = Table::clone(&*self.table_by_oid(oid)?);
-        match which {
-            Triggers::All => table.triggers_disabled = !enabled,
-            Triggers::User => return Ok(()),
-            Triggers::Named(name) => {
-                let table = &table.descriptor.name;
-                return Err(PlanError::new(
-                    PlanErrorKind::UndefinedObject,
-                    format!("trigger \"{name}\" for table \"{table}\" does not exist"),
-                ));
-            }
+        use crate::catalog::triggers::TriggerMode;
+        self.set_trigger_mode(
+            oid,
+            which,
+            if enabled { TriggerMode::Origin } else { TriggerMode::Disabled },
+        )?;
+        if matches!(which, Triggers::All) {
+            self.catalog.put_table(Table {
+                triggers_disabled: !enabled,
+                ..Table::clone(&*self.table_by_oid(oid)?)
+            });
         }
-        self.catalog.put_table(table);
         Ok(())
     }
 

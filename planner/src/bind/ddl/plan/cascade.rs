@@ -46,7 +46,10 @@ impl Ddl<'_> {
         let all = dependents.iter().map(|it| it.object).chain(targets.iter().copied());
         let whole: BTreeSet<Object> = all.filter(|it| self.is_standalone(*it)).collect();
         let going: BTreeSet<Oid> = whole.iter().map(|it| it.owner()).collect();
-        let parts = reported.iter().map(|it| it.object);
+        let triggers = dependents
+            .iter()
+            .filter(|it| it.is_automatic && matches!(it.object, Object::Trigger(..)));
+        let parts = reported.iter().copied().chain(triggers).map(|it| it.object);
         let parts = parts.filter(|it| !going.contains(&it.owner()));
         let (columns, others): (Vec<_>, Vec<_>) =
             parts.partition(|it| matches!(it, Object::Column(..)));
@@ -124,7 +127,7 @@ impl Ddl<'_> {
     /// True for an object with a catalog record of its own.
     fn is_standalone(&self, object: Object) -> bool {
         match object {
-            Object::Schema(_) | Object::Type(_) => true,
+            Object::Schema(_) | Object::Type(_) | Object::Routine(_) => true,
             Object::Relation(oid) => self.catalog.relation_by_oid(oid).is_some(),
             _ => false,
         }
@@ -139,6 +142,7 @@ impl Ddl<'_> {
                 self.catalog.comments.retain(|key, _| key.object != oid || is_public);
             }
             Object::Type(_) => self.catalog.remove_type(oid),
+            Object::Routine(_) => self.catalog.remove_routine(oid),
             _ => {
                 if let Some(table) = self.catalog.tables.get(&oid) {
                     self.work.push(Work::Lock(table.descriptor.clone()));
@@ -156,6 +160,17 @@ impl Ddl<'_> {
             && self.catalog.types.contains_key(&domain)
         {
             return self.remove_domain_check(domain, check);
+        }
+        if let Object::Trigger(relation, oid) = part {
+            return self.edit_triggers(relation, |all| all.retain(|it| it.oid != oid));
+        }
+        if let Object::Column(oid, position) = part
+            && let Some(mut ty) = self.catalog.types.get(&oid).map(|it| UserType::clone(it))
+            && let TypeDefinition::Composite(composite) = &mut ty.definition
+        {
+            composite.attributes[position].is_dropped = true;
+            self.catalog.put_type(ty);
+            return Ok(());
         }
         let owner = self.catalog.index_tables.get(&part.owner()).copied().unwrap_or(part.owner());
         let Some(table) = self.catalog.tables.get(&owner).filter(|_| !going.contains(&owner))
@@ -182,7 +197,11 @@ impl Ddl<'_> {
                     remove_index(&mut table, position);
                 }
             }
-            Object::Schema(_) | Object::Type(_) | Object::Rule(_) => {}
+            Object::Schema(_)
+            | Object::Type(_)
+            | Object::Rule(_)
+            | Object::Routine(_)
+            | Object::Trigger(..) => {}
         }
         self.catalog.put_table(table);
         Ok(())

@@ -44,7 +44,9 @@ impl Ddl<'_> {
             None => (command.ty, None),
             Some(named) => self.named_type(named)?,
         };
-        if matches!(base.ty, SqlType::Unknown | SqlType::Void | SqlType::Record) {
+        if matches!(base.ty, SqlType::Unknown | SqlType::Void | SqlType::Record)
+            && cortex_shard_api::value::row_type::RowTypeId::of(base).is_none()
+        {
             let message =
                 format!("\"{}\" is not a valid base type for a domain", base.ty.sql_name());
             return Err(PlanError::new(PlanErrorKind::DatatypeMismatch, message));
@@ -126,6 +128,14 @@ impl Ddl<'_> {
         };
         let default_before = domain.default.as_ref().map(|default| default.sql.clone());
         let unverified = self.change_domain(&name, domain, &command.change)?;
+        if unverified.is_some()
+            && let Some((table, column)) = self.column_with_field_of(oid)
+        {
+            return Err(PlanError::unsupported(
+                format!("cannot alter type \"{name}\" because column \"{table}.{column}\" uses it"),
+                "Add the constraint with NOT VALID, or change the column to another type first.",
+            ));
+        }
         self.catalog.put_type(ty);
         for table in self.tables_using_domain(oid) {
             self.work.push(Work::Lock(self.table_by_oid(table)?.descriptor.clone()));

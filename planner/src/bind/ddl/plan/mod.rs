@@ -112,12 +112,22 @@ mod hidden_indexes;
 
 mod online_index;
 
+/// Functions and procedures.
+mod routine;
+
+/// Triggers.
+mod trigger;
+
+/// Composite types.
+mod composite;
+
 pub use constraint::columns_of;
 pub use create_table::table_for_query;
 pub use hidden_indexes::{can_omit_slot, needs_conversion};
 pub use sequence::{check_counter, nextval_sequence};
 pub use vector_index::columns_of_index;
 pub use view::derived_collations;
+pub use view::view_as_table;
 
 pub use crate::catalog::vector_classes::{
     CLASSES as VECTOR_CLASSES, VectorMethod, class_of as vector_class_of,
@@ -331,6 +341,7 @@ pub fn plan(
     };
     ddl.command(command)?;
     ddl.drop_obsolete_indexes(catalog);
+    ddl.follow_row_types(catalog)?;
     ddl.follow_changes(catalog)?;
     ddl.follow_privileges(catalog);
     ddl.authorize_result(command, catalog)?;
@@ -367,6 +378,10 @@ impl Ddl<'_> {
             )),
             DdlCommand::CreateEnum { name, labels } => self.create_enum(name, labels),
             DdlCommand::AlterType(alter) => self.alter_type(alter),
+            DdlCommand::CreateComposite { name, attributes } => {
+                self.create_composite(name, attributes)
+            }
+            DdlCommand::Routine(command) => self.routine_command(command),
             DdlCommand::CreateDomain(domain) => self.create_domain(domain),
             DdlCommand::AlterDomain(alter) => self.alter_domain(alter),
             DdlCommand::CreateSchema(schema) => self.create_schema(schema),

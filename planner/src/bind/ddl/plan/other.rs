@@ -219,6 +219,10 @@ impl Ddl<'_> {
             CommentTarget::Policy(name, table) => {
                 key(class::POLICY, self.policy(name, table)?.1.oid)
             }
+            CommentTarget::Trigger(name, table) => {
+                key(class::TRIGGER, self.trigger(name, table)?.1)
+            }
+            CommentTarget::Routine(name) => key(class::PROC, self.routine(name)?.oid),
             CommentTarget::Type(name) => key(class::TYPE, self.user_type(name)?.oid),
             CommentTarget::Schema(name) => key(class::SCHEMA, self.schema(name)?.oid),
             CommentTarget::Role(name) => key(class::ROLE, self.role(name)?),

@@ -90,6 +90,18 @@ impl Ddl<'_> {
 
     fn replace_value_in(&mut self, oid: Oid, value: &RenamedValue<'_>) -> Result<(), PlanError> {
         let from = self.table_by_oid(oid)?.descriptor.clone();
+        let is_in_field = |column: &cortex_shard_api::descriptor::ColumnDescriptor| {
+            super::composite::contains(&self.catalog, column.ty, &|it| value.is_of_type(it))
+        };
+        if let Some((_, column)) = from.live_columns().find(|it| is_in_field(it.1)) {
+            return Err(PlanError::unsupported(
+                format!(
+                    "cannot rename a value that the fields of column \"{}\" of table \"{}\" can hold",
+                    column.name, from.name
+                ),
+                "Add a new value, and update the rows.",
+            ));
+        }
         let stores_type = from.live_columns().any(|(_, column)| value.is_of_type(column.ty));
         let mut table = self.next_version(oid)?;
         if !value.replace_in(table.expressions_mut()) && !stores_type {

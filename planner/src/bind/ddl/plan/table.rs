@@ -184,7 +184,9 @@ impl Ddl<'_> {
             ));
         }
         let ty = column.ty.ty;
-        if matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record) {
+        if matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record)
+            && cortex_shard_api::value::row_type::RowTypeId::of(column.ty).is_none()
+        {
             return Err(PlanError::new(
                 PlanErrorKind::InvalidTableDefinition,
                 format!("column \"{}\" has pseudo-type {}", column.name, ty.sql_name()),
@@ -380,6 +382,12 @@ pub(super) fn ascending(column: usize) -> IndexColumn {
 /// Fails with 42704 for types without an order.
 pub(super) fn check_ordered(ty: SqlType) -> Result<(), PlanError> {
     let scalar = ty.element().unwrap_or(ty);
+    if scalar == SqlType::Record {
+        return Err(PlanError::unsupported(
+            "a composite value cannot be a key",
+            "Use an expression index over its fields.",
+        ));
+    }
     if !matches!(scalar, SqlType::Json) {
         return Ok(());
     }
@@ -467,5 +475,6 @@ pub(super) fn empty_table(
         written_predicates: BTreeMap::new(),
         grants: Default::default(),
         row_security: Default::default(),
+        triggers: Vec::new(),
     }
 }

@@ -104,8 +104,18 @@ impl Ddl<'_> {
         &self,
         named: &NamedType,
     ) -> Result<(TypeMod, Option<Oid>), PlanError> {
-        let ty = self.user_type(&named.name)?;
-        ty.declared(named.is_array).map_err(|error| error.at(named.name.position))
+        let name = &named.name;
+        match self
+            .namespace()
+            .declared_type(name.schema.as_deref(), &name.name, named.is_array)
+            .map_err(|error| error.at(name.position))?
+        {
+            Some(found) if cortex_shard_api::value::record::is_in(found.0.ty) => {
+                self.require_enforcement("a row type").map(|()| found)
+            }
+            Some(found) => Ok(found),
+            None => self.user_type(name)?.declared(named.is_array),
+        }
     }
 
     pub(super) fn alter_type(&mut self, command: &AlterType) -> Result<(), PlanError> {
@@ -130,6 +140,7 @@ impl Ddl<'_> {
                 return self.add_value(ty, label, *if_not_exists, neighbour.as_ref());
             }
             TypeChange::RenameValue { from, to } => return self.rename_value(ty, from, to),
+            TypeChange::Attributes(changes) => return self.alter_attributes(ty, changes),
         }
         self.catalog.put_type(ty);
         Ok(())
@@ -203,7 +214,7 @@ impl Ddl<'_> {
 fn enum_values(ty: &mut UserType) -> Result<&mut Vec<String>, PlanError> {
     match &mut ty.definition {
         TypeDefinition::Enum(values) => Ok(values),
-        TypeDefinition::Domain(_) => Err(PlanError::new(
+        TypeDefinition::Domain(_) | TypeDefinition::Composite(_) => Err(PlanError::new(
             PlanErrorKind::WrongObjectType,
             format!("\"{}\" is not an enum", ty.name),
         )),

@@ -90,6 +90,7 @@ impl Ddl<'_> {
             depends_on: bound.relations,
             uses: self.recorded(bound.uses).filter(|_| !bound.has_unresolved_names),
             grants,
+            triggers: self.catalog.triggers_of(oid).to_vec(),
             ..View::default()
         });
         let level = command.check_option.as_deref().map(|level| ("check_option", Some(level)));
@@ -173,16 +174,19 @@ impl Ddl<'_> {
         let column = Object::Column(table.descriptor.oid, position);
         let graph = self.dependency_graph(&[column]);
         let mut dependents = graph.dependents(column);
-        let Some(edge) =
-            dependents.find(|edge| matches!(edge.dependent, Object::Rule(_) | Object::Policy(..)))
-        else {
+        let Some(edge) = dependents.find(|edge| {
+            matches!(
+                edge.dependent,
+                Object::Rule(_) | Object::Policy(..) | Object::Trigger(..) | Object::Routine(_)
+            )
+        }) else {
             return Ok(());
         };
         let (rule, name) =
             (self.describe(edge.dependent), &table.descriptor.columns[position].name);
         Err(PlanError::new(PlanErrorKind::Unsupported, message)
             .with_detail(format!("{rule} depends on column \"{name}\""))
-            .with_hint("Drop the view or policy, change the column, and create it again."))
+            .with_hint("Drop that object, change the column, and create it again."))
     }
 }
 
@@ -243,4 +247,32 @@ pub fn derived_collations(
     let declared = declared.collect::<Result<Vec<_>, _>>()?;
     // Most relations declare no collation.
     Ok(if declared.iter().any(Option::is_some) { declared } else { Vec::new() })
+}
+
+/// Describes a view as a table without storage, for the writes that its triggers perform.
+pub fn view_as_table(view: &View) -> Table {
+    use cortex_shard_api::{ShardId, StorageId, descriptor::ColumnDescriptor};
+    let schema = crate::catalog::Schema {
+        oid: view.schema,
+        name: String::new(),
+        owner: view.owner,
+        home: ShardId::TEMPORARY,
+        database: Oid::INVALID,
+        grants: Default::default(),
+    };
+    let mut table =
+        super::table::empty_table(view.oid, &schema, &view.name, StorageId(0), view.owner);
+    let column = |(name, ty): &(String, TypeMod)| ColumnDescriptor {
+        name: name.clone(),
+        ty: *ty,
+        not_null: false,
+        dropped: false,
+        added_in: 0,
+        missing: Datum::Null,
+    };
+    std::sync::Arc::make_mut(&mut table.descriptor).columns =
+        view.columns.iter().map(column).collect();
+    table.columns.resize(view.columns.len(), Default::default());
+    table.triggers.clone_from(&view.triggers);
+    table
 }

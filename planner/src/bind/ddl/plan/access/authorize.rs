@@ -75,7 +75,9 @@ impl Ddl<'_> {
                     TypeChange::RenameTo(_) => {
                         self.require_creation_beside(self.find(ObjectKind::Type, &alter.name)?)
                     }
-                    TypeChange::AddValue { .. } | TypeChange::RenameValue { .. } => Ok(()),
+                    TypeChange::AddValue { .. }
+                    | TypeChange::RenameValue { .. }
+                    | TypeChange::Attributes(_) => Ok(()),
                 }
             }
             DdlCommand::AlterDomain(alter) => self.own(ObjectKind::Type, &alter.name),
@@ -109,12 +111,14 @@ impl Ddl<'_> {
             DdlCommand::CreateView(_)
             | DdlCommand::CreateSequence { .. }
             | DdlCommand::CreateEnum { .. }
+            | DdlCommand::CreateComposite { .. }
             | DdlCommand::CreateDomain(_) => Ok(()),
             // These have rules of their own, which their functions apply.
             DdlCommand::CreateRole { .. }
             | DdlCommand::AlterRole { .. }
             | DdlCommand::RenameRole { .. }
             | DdlCommand::Grant(_)
+            | DdlCommand::Routine(_)
             | DdlCommand::Access(_)
             | DdlCommand::Database(_)
             | DdlCommand::InDatabase { .. }
@@ -162,10 +166,12 @@ impl Ddl<'_> {
             CommentTarget::Relation(_, name)
             | CommentTarget::Column(name, _)
             | CommentTarget::Constraint(_, name)
-            | CommentTarget::Policy(_, name) => self.own(ObjectKind::Table, name),
+            | CommentTarget::Policy(_, name)
+            | CommentTarget::Trigger(_, name) => self.own(ObjectKind::Table, name),
             CommentTarget::DomainConstraint(_, name) | CommentTarget::Type(name) => {
                 self.own(ObjectKind::Type, name)
             }
+            CommentTarget::Routine(name) => self.authority().require_owner(self.routine(name)?.oid),
             CommentTarget::Schema(name) => self.authority().require_owner(self.schema(name)?.oid),
             CommentTarget::Database(name) => self
                 .catalog
@@ -222,12 +228,19 @@ impl Ddl<'_> {
         })
     }
 
-    fn require_creation_beside(&self, oid: Option<Oid>) -> Result<(), PlanError> {
+    pub(in crate::bind::ddl::plan) fn require_creation_beside(
+        &self,
+        oid: Option<Oid>,
+    ) -> Result<(), PlanError> {
         oid.and_then(|oid| self.schema_of(oid)).map_or(Ok(()), |it| self.require_creation(it))
     }
 
     /// Checks OWNER TO: the new owner must have been able to create the object.
-    fn require_transfer(&self, oid: Option<Oid>, role: &str) -> Result<(), PlanError> {
+    pub(in crate::bind::ddl::plan) fn require_transfer(
+        &self,
+        oid: Option<Oid>,
+        role: &str,
+    ) -> Result<(), PlanError> {
         let (Some(oid), owner) = (oid, self.role(role)?) else { return Ok(()) };
         if self.catalog.securable(oid).is_none_or(|it| it.owner == owner) {
             return Ok(());

@@ -117,6 +117,22 @@ impl Ddl<'_> {
                     .collect();
             }
             GrantedObjects::InSchemas(schemas) => schemas,
+            GrantedObjects::Routines(names) => {
+                let is_built_in = |name: &str| {
+                    cortex_functions::registry::functions().iter().any(|it| it.name == name)
+                };
+                let oid = |it: &crate::bind::ddl::routine::RoutineName| match self.routine(it) {
+                    Err(_) if is_built_in(&it.name.name) => Err(PlanError::unsupported(
+                        format!(
+                            "the privileges of built-in function {} cannot be changed",
+                            it.name.name
+                        ),
+                        "Leave the statement out: built-in functions have fixed privileges.",
+                    )),
+                    found => Ok(found?.oid),
+                };
+                return names.iter().map(oid).collect();
+            }
         };
         let kind = match class {
             ObjectClass::Table => SecurableKind::Table,
@@ -127,6 +143,13 @@ impl Ddl<'_> {
         for name in schemas {
             let schema = self.schema(name)?.oid;
             self.authority().require(schema, Privileges::USAGE)?;
+            if kind == SecurableKind::Function {
+                found.extend(self.routines_in(schema, |it| {
+                    class == ObjectClass::Routine
+                        || it.is_procedure == (class == ObjectClass::Procedure)
+                }));
+                continue;
+            }
             found.extend(
                 self.catalog
                     .securables()
@@ -174,12 +197,20 @@ impl Ddl<'_> {
                 return wrong("not a domain");
             }
             ObjectClass::Type | ObjectClass::Domain => self.user_type(name)?.oid,
-            ObjectClass::Function | ObjectClass::Language | ObjectClass::Tablespace
+            ObjectClass::Function
+            | ObjectClass::Procedure
+            | ObjectClass::Routine
+            | ObjectClass::Language
+            | ObjectClass::Tablespace
                 if self.authority().is_superuser =>
             {
                 return Ok(None);
             }
-            ObjectClass::Function | ObjectClass::Language | ObjectClass::Tablespace => {
+            ObjectClass::Function
+            | ObjectClass::Procedure
+            | ObjectClass::Routine
+            | ObjectClass::Language
+            | ObjectClass::Tablespace => {
                 return Err(denied(format!("permission denied for {} {name}", class.word())));
             }
         }))

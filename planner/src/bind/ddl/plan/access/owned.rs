@@ -23,7 +23,8 @@ fn node(object: &Securable<'_>) -> Option<Object> {
         SecurableKind::Table | SecurableKind::Sequence => Some(Object::Relation(object.oid)),
         SecurableKind::Schema => Some(Object::Schema(object.oid)),
         SecurableKind::Type => Some(Object::Type(object.oid)),
-        SecurableKind::Database | SecurableKind::Function => None,
+        SecurableKind::Function => Some(Object::Routine(object.oid)),
+        SecurableKind::Database => None,
     }
 }
 

@@ -1,0 +1,87 @@
+//! Calls of user-defined routines.
+//!
+//! The registry has no catalog, so the signature carries all that an executor must know. The
+//! session runs the routine. Defaults store such signatures, so their format must not change.
+
+use cortex_shard_api::{Oid, SqlType, TypeMod};
+
+use super::{BoundCall, ResolvedCall, Volatility};
+use crate::kernels::{call::Implementation, table::Totality};
+
+const PREFIX: &str = "routine:";
+
+/// A call of a user's function or procedure, with the actual types of polymorphic parameters.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct RoutineCall {
+    pub routine: Oid,
+    /// One for each input parameter. A function that returns `record` may get a further
+    /// argument: a record that has the expected fields.
+    pub args: Vec<TypeMod>,
+    pub returns: TypeMod,
+    pub returns_set: bool,
+    pub is_volatile: bool,
+}
+
+/// True for the signature of a call of a user's routine.
+pub fn is_routine(signature: &str) -> bool {
+    signature.starts_with(PREFIX)
+}
+
+impl RoutineCall {
+    /// Reads a signature of the form `routine:oid:flags:result(arguments)`.
+    pub fn of(signature: &str) -> Option<RoutineCall> {
+        let (head, args) = signature.strip_prefix(PREFIX)?.strip_suffix(')')?.split_once('(')?;
+        let mut parts = head.split(':');
+        let (routine, flags, returns) = (parts.next()?, parts.next()?, parts.next()?);
+        Some(RoutineCall {
+            routine: Oid(routine.parse().ok()?),
+            args: args.split_terminator(',').map(read_type).collect::<Option<_>>()?,
+            returns: read_type(returns)?,
+            returns_set: flags.contains('s'),
+            is_volatile: flags.contains('v'),
+        })
+    }
+
+    pub fn resolved(&self) -> ResolvedCall {
+        let flags = [(self.returns_set, 's'), (self.is_volatile, 'v')];
+        let flags: String = flags.into_iter().filter(|it| it.0).map(|it| it.1).collect();
+        let args: Vec<String> = self.args.iter().copied().map(write_type).collect();
+        let (routine, returns) = (self.routine, write_type(self.returns));
+        ResolvedCall {
+            signature: format!("{PREFIX}{routine}:{flags}:{returns}({})", args.join(",")),
+            arg_types: self.args.iter().map(|it| it.ty).collect(),
+            returns: self.returns.ty,
+            volatility: self.volatility(),
+            returns_set: self.returns_set,
+        }
+    }
+
+    pub(super) fn bound(&self, signature: &str) -> BoundCall {
+        BoundCall {
+            signature: signature.to_owned(),
+            name: "user_function",
+            args: self.args.iter().map(|it| it.ty).collect(),
+            returns: self.returns.ty,
+            strict: false,
+            volatility: self.volatility(),
+            returns_set: self.returns_set,
+            implementation: Implementation::Session,
+            totality: Totality::MayFail,
+            inner: None,
+        }
+    }
+
+    /// No call counts as immutable, because a cached plan would keep its result.
+    fn volatility(&self) -> Volatility {
+        if self.is_volatile { Volatility::Volatile } else { Volatility::Stable }
+    }
+}
+
+fn write_type(ty: TypeMod) -> String {
+    format!("{}/{}", ty.ty.oid(), ty.typmod)
+}
+
+fn read_type(text: &str) -> Option<TypeMod> {
+    let (oid, typmod) = text.split_once('/')?;
+    Some(TypeMod { ty: SqlType::from_stored_oid(oid.parse().ok()?)?, typmod: typmod.parse().ok()? })
+}

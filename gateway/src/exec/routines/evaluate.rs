@@ -1,0 +1,86 @@
+//! Evaluates scalar expressions that call the user's functions.
+
+use cortex_functions::{
+    registry::RoutineCall,
+    scalar::{self, calls_routine, repeated},
+    session::EvalContext,
+};
+use cortex_shard_api::{Datum, ScalarExpr, client::Row};
+use futures::future::BoxFuture;
+
+use super::call::call_function;
+use crate::{error::PgError, exec::session::Session};
+
+/// Evaluates an expression. Only the branches that are taken call their functions.
+pub(crate) fn evaluate<'a>(
+    session: &'a mut Session,
+    expr: &'a ScalarExpr,
+    row: &'a [Datum],
+    parameters: &'a [Datum],
+    eval: &'a EvalContext,
+) -> BoxFuture<'a, Result<Datum, PgError>> {
+    Box::pin(async move {
+        if !calls_routine(expr) {
+            return Ok(scalar::evaluate(expr, row, parameters, eval)?);
+        }
+        if let Some(value) = repeated::value_of(expr) {
+            let known =
+                repeated::with_value(expr, evaluate(session, value, row, parameters, eval).await?);
+            if repeated::value_of(&known).is_some() {
+                return Ok(scalar::evaluate(&known, row, parameters, eval)?);
+            }
+            return evaluate(session, &known, row, parameters, eval).await;
+        }
+        match expr {
+            ScalarExpr::Case { branches, otherwise, .. } => {
+                for (condition, value) in branches {
+                    if let Datum::Bool(true) =
+                        evaluate(session, condition, row, parameters, eval).await?
+                    {
+                        return evaluate(session, value, row, parameters, eval).await;
+                    }
+                }
+                match otherwise {
+                    Some(value) => evaluate(session, value, row, parameters, eval).await,
+                    None => Ok(Datum::Null),
+                }
+            }
+            ScalarExpr::Call { function, args, .. }
+                if let Some(call) = RoutineCall::of(function) =>
+            {
+                let args = evaluate_all(session, args, row, parameters, eval).await?;
+                call_function(session, &call, args).await
+            }
+            _ => {
+                let mut known = expr.clone();
+                for child in scalar::children_mut(&mut known) {
+                    let value = evaluate(session, child, row, parameters, eval).await?;
+                    match (expr, &value) {
+                        (ScalarExpr::And(_), Datum::Bool(false))
+                        | (ScalarExpr::Or(_), Datum::Bool(true)) => return Ok(value),
+                        (ScalarExpr::Coalesce { .. }, _) if !value.is_null() => return Ok(value),
+                        _ => *child = ScalarExpr::Literal { value, ty: child.ty() },
+                    }
+                }
+                Ok(scalar::evaluate(&known, row, parameters, eval)?)
+            }
+        }
+    })
+}
+
+pub(crate) async fn evaluate_all(
+    session: &mut Session,
+    exprs: &[ScalarExpr],
+    row: &[Datum],
+    parameters: &[Datum],
+    eval: &EvalContext,
+) -> Result<Row, PgError> {
+    let mut values = Vec::with_capacity(exprs.len());
+    for expr in exprs {
+        values.push(match calls_routine(expr) {
+            true => evaluate(session, expr, row, parameters, eval).await?,
+            false => scalar::evaluate(expr, row, parameters, eval)?,
+        });
+    }
+    Ok(values)
+}

@@ -1,0 +1,358 @@
+//! Chooses the routine of a call and binds its arguments.
+
+use std::sync::Arc;
+
+use cortex_functions::registry::{self, ArgType, CastContext, RoutineCall};
+use cortex_shard_api::{
+    Datum, ScalarExpr, SqlType, TypeMod,
+    value::row_type::{RowField, RowTypeId},
+};
+use cortex_sql_parser::marks::variadic_array;
+use sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, ObjectName,
+    helpers::attached_token::AttachedToken,
+};
+
+use super::signature::{actual_type, arg_type, output_fields, parameter_types};
+use crate::{
+    PlanError, PlanErrorKind,
+    bind::{
+        Binder, Clause, Scope, TypedExpr, names::fold_ident, resolution::name_parts, typed::Kind,
+        user_types::parsed,
+    },
+    catalog::{
+        Namespace,
+        routines::{DeclaredType, ParameterMode, Routine, TRIGGER},
+    },
+};
+
+/// An argument as it is written.
+struct Argument {
+    name: Option<String>,
+    value: TypedExpr,
+    is_variadic: bool,
+}
+
+/// A routine that can take the arguments of a call.
+struct Candidate {
+    routine: Arc<Routine>,
+    /// For each argument, its place among the passed parameters.
+    places: Vec<usize>,
+    types: Vec<ArgType>,
+    /// True if the last arguments are the elements of the variadic parameter.
+    is_spread: bool,
+}
+
+/// A routine with a value for each passed parameter.
+pub(crate) struct Chosen {
+    pub routine: Arc<Routine>,
+    pub args: Vec<TypedExpr>,
+    places: Vec<usize>,
+}
+
+/// A CALL statement.
+#[derive(Clone, Debug)]
+pub struct BoundProcedure {
+    pub call: RoutineCall,
+    pub args: Vec<ScalarExpr>,
+    pub outputs: Vec<RowField>,
+    /// For each output, the argument that is written in its place.
+    pub receivers: Vec<Option<Expr>>,
+}
+
+fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
+    let passed: Vec<_> = routine.passed().collect();
+    let is_listed = args.iter().all(|it| it.name.is_none() && !it.is_variadic);
+    let variadic = passed.iter().position(|it| it.mode == ParameterMode::Variadic);
+    let spread = variadic.filter(|at| is_listed && args.len() > *at);
+    let (mut places, mut types) = (Vec::new(), Vec::new());
+    for (index, arg) in args.iter().enumerate() {
+        let place = match &arg.name {
+            Some(name) => passed
+                .iter()
+                .position(|it| it.name.as_ref() == Some(name))
+                .filter(|it| !places.contains(it))?,
+            None => spread.map_or(index, |at| at.min(index)),
+        };
+        let ty = arg_type(passed.get(place)?.ty);
+        // Overload resolution does not tell row types apart.
+        if let (DeclaredType::Value(wanted, _), Some(given)) =
+            (passed[place].ty, RowTypeId::of(arg.value.ty))
+            && RowTypeId::of(wanted).is_some_and(|it| it != given)
+        {
+            return None;
+        }
+        types.push(if spread == Some(place) { ty.variadic_element() } else { ty });
+        places.push(place);
+    }
+    let is_complete =
+        passed.iter().enumerate().all(|(at, it)| it.default.is_some() || places.contains(&at));
+    is_complete.then(|| Candidate {
+        routine: routine.clone(),
+        places,
+        types,
+        is_spread: spread.is_some(),
+    })
+}
+
+fn written(arg: &FunctionArg) -> Option<(Option<String>, Expr)> {
+    let (name, value) = match arg {
+        FunctionArg::Unnamed(value) => (None, value),
+        FunctionArg::Named { name, arg, .. }
+        | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
+            (Some(fold_ident(name)), arg)
+        }
+        FunctionArg::ExprNamed { .. } => return None,
+    };
+    Some((
+        name,
+        match value {
+            FunctionArgExpr::Expr(expr) => expr.clone(),
+            FunctionArgExpr::QualifiedWildcard(name) => {
+                Expr::QualifiedWildcard(name.clone(), AttachedToken::empty())
+            }
+            _ => return None,
+        },
+    ))
+}
+
+impl Binder<'_> {
+    fn bind_arguments(
+        &mut self,
+        args: &[FunctionArg],
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<Vec<Argument>, PlanError> {
+        let mut bound: Vec<Argument> = Vec::new();
+        for arg in args {
+            let syntax = |message: String| PlanError::new(PlanErrorKind::Syntax, message);
+            let (name, copy) =
+                written(arg).ok_or_else(|| syntax(format!("syntax error at or near \"{arg}\"")))?;
+            match &name {
+                None if bound.iter().any(|it| it.name.is_some()) => {
+                    return Err(syntax(
+                        "positional argument cannot follow named argument".to_owned(),
+                    ));
+                }
+                Some(name) if bound.iter().any(|it| it.name.as_ref() == Some(name)) => {
+                    return Err(syntax(format!("argument name \"{name}\" used more than once")));
+                }
+                _ => {}
+            }
+            // The resolution of a view knows expressions by their addresses.
+            let expr = match arg {
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => expr,
+                _ => &copy,
+            };
+            let array = variadic_array(expr);
+            bound.push(Argument {
+                name,
+                value: self.bind_expr(array.unwrap_or(expr), scope, clause)?,
+                is_variadic: array.is_some(),
+            });
+        }
+        Ok(bound)
+    }
+
+    /// Returns the user's routine that a call means, or `None` for a built-in function.
+    pub(crate) fn choose_routine(
+        &mut self,
+        name: &ObjectName,
+        args: &[FunctionArg],
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<Option<Chosen>, PlanError> {
+        if self.namespace.catalog.routines.is_empty() {
+            return Ok(None);
+        }
+        let mut parts = name_parts(name);
+        let (last, schema) = (parts.pop().unwrap_or_default(), parts.pop());
+        // The text of a view names the schema of each routine.
+        let is_stored = self.view_depth > 0 && self.routines.values.is_none();
+        let routines = self.namespace.routines(schema.as_deref(), &last);
+        if routines.is_empty()
+            || is_stored && schema.is_none()
+            || args.iter().any(|it| written(it).is_none())
+        {
+            return Ok(None);
+        }
+        self.check_schema(schema.as_deref())?;
+        let expected_row = self.routines.expected_row.take();
+        let args = self.bind_arguments(args, scope, clause)?;
+        self.routines.expected_row = expected_row;
+        let mut candidates: Vec<Candidate> =
+            routines.iter().filter_map(|it| candidate(it, &args)).collect();
+        let fixed: Vec<Vec<ArgType>> =
+            candidates.iter().filter(|it| !it.is_spread).map(|it| it.types.clone()).collect();
+        candidates.retain(|it| !it.is_spread || !fixed.contains(&it.types));
+        let forms: Vec<Vec<ArgType>> = candidates.iter().map(|it| it.types.clone()).collect();
+        let given: Vec<SqlType> = args.iter().map(|it| it.value.ty.ty).collect();
+        let has_built_ins = schema.is_none()
+            || schema.as_deref() == Some("public") && registry::is_in_extension(&last);
+        let position =
+            name.0.first().and_then(|it| it.as_ident()).and_then(|it| self.position(it.span));
+        let chosen = match registry::choose_overload(&last, &forms, has_built_ins, &given) {
+            Ok(Some(at)) => candidates.swap_remove(at),
+            Err(error) if !has_built_ins || !forms.is_empty() && !registry::is_aggregate(&last) => {
+                return Err(PlanError::from(error).at(position));
+            }
+            Ok(None) | Err(_) => return Ok(None),
+        };
+        self.note_routine(name, chosen.routine.oid);
+        self.require_execute(chosen.routine.oid);
+        self.complete_arguments(chosen, args, clause).map(Some).map_err(|it| it.at(position))
+    }
+
+    /// Converts the arguments, collects the variadic ones and adds the defaults.
+    fn complete_arguments(
+        &mut self,
+        chosen: Candidate,
+        args: Vec<Argument>,
+        clause: Clause,
+    ) -> Result<Chosen, PlanError> {
+        let Candidate { routine, places, mut types, is_spread } = chosen;
+        let mut given: Vec<(usize, TypedExpr)> =
+            places.iter().copied().zip(args.into_iter().map(|it| it.value)).collect();
+        for (place, parameter) in routine.passed().enumerate().filter(|it| !places.contains(&it.0))
+        {
+            let default = parsed(parameter.default.as_deref().unwrap_or("NULL"))?;
+            let namespace =
+                Namespace { search_path: vec!["public".to_owned()], ..self.namespace.clone() };
+            let mut binder = self.with_namespace(&namespace);
+            binder.depth = self.depth + 1;
+            given.push((place, binder.bind_expr(&default, &Scope::empty(), Clause::Values)?));
+            self.routines.has_calls |= binder.routines.has_calls;
+            types.push(arg_type(parameter.ty));
+        }
+        let actual: Vec<TypeMod> = given.iter().map(|it| it.1.ty).collect();
+        let mut args = Vec::new();
+        for (place, parameter) in routine.passed().enumerate() {
+            let ty = actual_type(parameter.ty, &types, &actual)?;
+            let is_list = is_spread && parameter.mode == ParameterMode::Variadic;
+            let each = TypeMod { ty: ty.ty.element().filter(|_| is_list).unwrap_or(ty.ty), ..ty };
+            let values = given
+                .extract_if(.., |it| it.0 == place)
+                .map(|it| self.coerce(it.1, each, CastContext::Assignment));
+            let mut values = values.collect::<Result<Vec<_>, _>>()?;
+            let value =
+                if is_list { TypedExpr::new(Kind::Array(values), ty) } else { values.remove(0) };
+            args.push(match parameter.mode.is_input() {
+                true => self.as_domain(value.into_record()?, parameter.ty.domain(), clause)?,
+                false => TypedExpr::new(Kind::Literal(Datum::Null), ty),
+            });
+        }
+        Ok(Chosen { routine, args, places })
+    }
+
+    /// Returns the call's description, and the type of its result in this statement.
+    pub(super) fn describe_call(
+        &mut self,
+        routine: &Routine,
+        args: &[TypedExpr],
+    ) -> Result<(RoutineCall, TypeMod), PlanError> {
+        let given: Vec<TypeMod> =
+            args.iter().map(|it| super::signature::unmodified(it.ty)).collect();
+        let declared: Vec<ArgType> = routine.passed().map(|it| arg_type(it.ty)).collect();
+        let returns = actual_type(routine.returns, &declared, &given)?;
+        let ty = match routine.returns_outputs() {
+            true => self.anonymous_row(
+                output_fields(routine, &parameter_types(routine, &given)?)
+                    .into_iter()
+                    .map(|it| (it.name, it.ty))
+                    .collect(),
+            ),
+            false => returns,
+        };
+        let (returns_set, is_volatile) = (routine.returns_set, routine.is_volatile());
+        Ok((
+            RoutineCall { routine: routine.oid, args: given, returns, returns_set, is_volatile },
+            ty,
+        ))
+    }
+
+    /// Binds the call of a function, as its body if that can be inlined.
+    pub(crate) fn call_routine(
+        &mut self,
+        chosen: Chosen,
+        clause: Clause,
+    ) -> Result<TypedExpr, PlanError> {
+        let Chosen { routine, mut args, .. } = chosen;
+        let expected_row = self.routines.expected_row.take();
+        if routine.is_procedure {
+            return Err(PlanError::new(
+                PlanErrorKind::WrongObjectType,
+                format!("{} is a procedure", routine.name),
+            )
+            .with_hint("To call a procedure, use CALL."));
+        } else if routine.returns == TRIGGER {
+            return Err(PlanError::unsupported(
+                "trigger functions can only be called as triggers",
+                "Use CREATE TRIGGER.",
+            ));
+        } else if routine.returns_set && !clause.allows_sets() {
+            return Err(PlanError::new(
+                PlanErrorKind::Unsupported,
+                format!("set-returning functions are not allowed in {}", clause.name()),
+            ));
+        }
+        let (mut call, mut ty) = self.describe_call(&routine, &args)?;
+        if let Some(body) = self.inline_value(&routine, &args, ty, clause) {
+            return Ok(body);
+        }
+        if let Some(row) = expected_row.filter(|_| ty == SqlType::Record.into()) {
+            ty = row.ty;
+            call.args.push(SqlType::Record.into());
+            args.push(row);
+        }
+        self.routines.has_calls = true;
+        Ok(TypedExpr::new(Kind::Call { call: Arc::new(call.resolved()), args }, ty))
+    }
+
+    /// Binds the call in a CALL statement.
+    pub fn bind_procedure(&mut self, call: &Expr) -> Result<BoundProcedure, PlanError> {
+        let Expr::Function(function) = call else {
+            return Err(PlanError::new(PlanErrorKind::Internal, "CALL without a call"));
+        };
+        let args = match &function.args {
+            FunctionArguments::List(list) => &list.args[..],
+            _ => &[],
+        };
+        let chosen =
+            match self.choose_routine(&function.name, args, &Scope::empty(), Clause::Values) {
+                Ok(None) => self.bind_expr(call, &Scope::empty(), Clause::Select).map(|_| None),
+                chosen => chosen,
+            };
+        let chosen = chosen.map_err(|error| match error.message.strip_prefix("function ") {
+            Some(rest) => PlanError { message: format!("procedure {rest}"), ..error.clone() },
+            None => error,
+        })?;
+        let Some(chosen) = chosen.filter(|it| it.routine.is_procedure) else {
+            return Err(PlanError::new(
+                PlanErrorKind::WrongObjectType,
+                format!("{} is not a procedure", function.name),
+            )
+            .with_hint("To call a function, use SELECT."));
+        };
+        let routine = &chosen.routine;
+        let (call, _) = self.describe_call(routine, &chosen.args)?;
+        let outputs = routine.passed().enumerate().filter(|it| it.1.mode.is_output());
+        let receivers = outputs
+            .map(|(place, _)| {
+                Some(written(&args[chosen.places.iter().position(|it| *it == place)?])?.1)
+            })
+            .collect();
+        let args = chosen.args.iter().map(TypedExpr::to_row_scalar).collect::<Option<_>>();
+        let args = args.ok_or_else(|| {
+            PlanError::unsupported(
+                "cannot use subquery in CALL argument",
+                "Compute the value first.",
+            )
+        })?;
+        Ok(BoundProcedure {
+            outputs: output_fields(routine, &parameter_types(routine, &call.args)?),
+            call,
+            args,
+            receivers,
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! Binds the calls of user-defined routines and the statements inside them.
+
+mod call;
+mod check;
+mod deferred;
+mod inline;
+mod qualified;
+pub mod signature;
+mod variables;
+
+pub use self::{
+    call::BoundProcedure,
+    check::check_body,
+    qualified::qualified_body,
+    variables::{TransitionTable, VariableType, Variables, stable_type},
+};
+use super::TypedExpr;
+
+/// What a binder knows about routines.
+#[derive(Debug, Default)]
+pub struct RoutineState {
+    /// The variables of the routine that contains the statement.
+    pub variables: Option<Variables>,
+    /// The variables that the statement reads. Each is a parameter, in this order.
+    pub read: Vec<cortex_sql_parser::plpgsql::Slot>,
+    /// True if the statement calls a routine that is not inlined.
+    pub has_calls: bool,
+    /// True if the statement fires triggers that are not inlined.
+    pub fires_triggers: bool,
+    /// True for a foreign key action or the rewrite of a table, which FORCE ROW LEVEL SECURITY does
+    /// not limit.
+    pub is_maintenance: bool,
+    /// The client's parameters that have a named row type, by index. Their values arrive as text.
+    pub row_parameters: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
+    /// The results of `defer_calls` for the query of an INSERT, by column.
+    pub(crate) deferred: std::collections::BTreeMap<usize, TypedExpr>,
+    /// The values of the variables while a body is inlined.
+    values: Option<Vec<Option<TypedExpr>>>,
+    /// The routines whose bodies are being inlined.
+    inlining: Vec<cortex_shard_api::Oid>,
+    /// A row with the fields that a column definition list expects of the next call.
+    pub(crate) expected_row: Option<TypedExpr>,
+    /// True for an expression that is stored, which must not copy a routine's body.
+    pub(crate) keeps_calls: bool,
+}
+
+impl super::Binder<'_> {
+    /// Binds a stored text, which must not see the variables of an inlined function.
+    pub(crate) fn without_variables<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let state = &mut self.routines;
+        let outer = (state.variables.take(), state.values.take());
+        let bound = work(self);
+        (self.routines.variables, self.routines.values) = outer;
+        bound
+    }
+}
