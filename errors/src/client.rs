@@ -434,6 +434,16 @@ pub const fn value_state(kind: ValueErrorKind) -> SqlState {
         ValueErrorKind::OutOfMemory => SqlState::OUT_OF_MEMORY,
         ValueErrorKind::QueryCanceled => SqlState::QUERY_CANCELED,
         ValueErrorKind::DiskFull => SqlState::DISK_FULL,
+        ValueErrorKind::ZeroLengthString => SqlState("2200F"),
+        ValueErrorKind::Syntax => SqlState("42601"),
+        ValueErrorKind::JsonDatetime => SqlState("22031"),
+        ValueErrorKind::JsonSubscript => SqlState("22033"),
+        ValueErrorKind::JsonNonNumeric => SqlState("22036"),
+        ValueErrorKind::JsonSingleton => SqlState("22038"),
+        ValueErrorKind::JsonArrayNotFound => SqlState("22039"),
+        ValueErrorKind::JsonMemberNotFound => SqlState("2203A"),
+        ValueErrorKind::JsonNumberNotFound => SqlState("2203B"),
+        ValueErrorKind::JsonObjectNotFound => SqlState("2203C"),
     }
 }
 

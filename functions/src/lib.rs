@@ -32,6 +32,8 @@ pub mod leaf;
 pub mod operator;
 
 pub mod table_scan;
+// The terms that inverted indexes store and search for.
+pub mod terms;
 
 pub mod broadcast_rows;
 

@@ -112,6 +112,7 @@ pub const SESSION_FUNCTIONS: &[&str] = &[
     "acldefault",
     "col_description",
     "cortex_catalog_xmin",
+    "get_current_ts_config",
     "cortex_current_of",
     "current_catalog",
     "current_database",

@@ -263,6 +263,9 @@ pub enum Access {
     AcrossSlots(Vec<(Bytes, Bytes)>),
     /// As `IndexRanges`, but in the order of the row keys. Only for fragments.
     IndexLookups { index: usize, ranges: Vec<(Bytes, Bytes)> },
+    /// The rows that satisfy all clauses of a search in an inverted index, and whose keys lie in
+    /// the ranges. The scan may return other rows too. Since protocol version 13.
+    Terms { index: usize, clauses: Vec<crate::key::terms::Clause>, ranges: Vec<(Bytes, Bytes)> },
 }
 
 impl Access {
@@ -274,6 +277,7 @@ impl Access {
         match self {
             Access::IndexRanges { index, .. }
             | Access::IndexEntries { index, .. }
+            | Access::Terms { index, .. }
             | Access::IndexLookups { index, .. } => Some(*index),
             Access::Count { index, .. } => *index,
             Access::Full

@@ -169,6 +169,9 @@ pub enum IndexMethod {
     /// The primary key of a hash table without its slot, which orders the rows of a whole shard.
     /// Users do not see it.
     KeyOrder,
+    /// GIN: one entry for each term of each key, as the key's type defines them. Since protocol
+    /// version 13.
+    Inverted,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -322,7 +325,10 @@ impl IndexDescriptor {
     pub fn vector(&self) -> Option<&Arc<VectorIndexSpec>> {
         match &self.method {
             IndexMethod::Vector(spec) => Some(spec),
-            IndexMethod::Ordered | IndexMethod::Expiry | IndexMethod::KeyOrder => None,
+            IndexMethod::Ordered
+            | IndexMethod::Expiry
+            | IndexMethod::KeyOrder
+            | IndexMethod::Inverted => None,
         }
     }
 
@@ -334,6 +340,11 @@ impl IndexDescriptor {
 
     pub fn is_key_order(&self) -> bool {
         matches!(self.method, IndexMethod::KeyOrder)
+    }
+
+    /// Returns true for a GIN index.
+    pub fn is_inverted(&self) -> bool {
+        matches!(self.method, IndexMethod::Inverted)
     }
 }
 

@@ -24,6 +24,7 @@ use crate::{
 };
 
 mod entry;
+pub mod terms;
 
 pub use entry::{
     columns_of_entry, included_values, index_entry, is_entry_owned, is_unique_entry, join_entry,

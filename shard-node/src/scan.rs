@@ -6,6 +6,7 @@
 mod count;
 mod index_probe;
 mod slots;
+mod terms;
 
 use std::sync::{Arc, Weak, atomic::AtomicU64};
 
@@ -148,6 +149,20 @@ pub(crate) fn rows(
             return Ok(Box::new(std::iter::once(Ok(counted.into()))));
         }
         Access::AcrossSlots(ranges) => slots::merge(view, &spec.table, ranges, reverse, shard)?,
+        Access::Terms { index, clauses, ranges } => {
+            match terms::row_keys(view, &spec.table, *index, clauses, ranges, shard)?
+                .filter(|_| !reverse)
+            {
+                Some(keys) => {
+                    let (view, table, index) = (view.clone(), spec.table.clone(), *index);
+                    let rows = keys.map(move |key| {
+                        indexed_row(&view, &table, &table.indexes[index], &key?, shard)
+                    });
+                    Box::new(rows.filter_map(Result::transpose))
+                }
+                None => by_key(view, &spec.table, key_ranges(ranges), reverse, shard),
+            }
+        }
         Access::IndexLookups { .. } => {
             let what = "index lookups were requested outside of a fragment".to_owned();
             return Err(ShardError::Internal { shard, what });
@@ -442,6 +457,9 @@ impl ScanSource for ShardScan {
             Access::IndexRanges { .. } if spec.limit.is_some() => self.read(spec, copied),
             Access::IndexRanges { index, ranges } | Access::IndexLookups { index, ranges } => {
                 Ok(index_probe::scan(self.clone(), spec, (*index, ranges), copied.clone()))
+            }
+            Access::Terms { .. } => {
+                Ok(index_probe::scan_terms(self.clone(), spec.clone(), copied.clone()))
             }
             _ => self.read(spec, copied),
         }?;

@@ -134,6 +134,26 @@ pub enum ValueErrorKind {
     InsufficientPrivilege,
     /// SQLSTATE 3D000. Only gateways look up databases, so it is never sent between processes.
     UndefinedDatabase,
+    /// SQLSTATE 42601: a malformed `tsvector`, `tsquery` or `jsonpath`. Since protocol version 13.
+    Syntax,
+    /// SQLSTATE 22031. Since protocol version 13.
+    JsonDatetime,
+    /// SQLSTATE 22033. Since protocol version 13.
+    JsonSubscript,
+    /// SQLSTATE 22036. Since protocol version 13.
+    JsonNonNumeric,
+    /// SQLSTATE 22038. Since protocol version 13.
+    JsonSingleton,
+    /// SQLSTATE 22039. Since protocol version 13.
+    JsonArrayNotFound,
+    /// SQLSTATE 2203A. Since protocol version 13.
+    JsonMemberNotFound,
+    /// SQLSTATE 2203B. Since protocol version 13.
+    JsonNumberNotFound,
+    /// SQLSTATE 2203C. Since protocol version 13.
+    JsonObjectNotFound,
+    /// SQLSTATE 2200F. Since protocol version 13.
+    ZeroLengthString,
 }
 
 impl ValueErrorKind {

@@ -81,6 +81,12 @@ pub enum SqlType {
     Aclitem,
     /// The name of a cursor.
     Refcursor,
+    /// The lexemes of a document.
+    Tsvector,
+    /// A text search query.
+    Tsquery,
+    /// A SQL/JSON path.
+    Jsonpath,
     /// The type of an untyped literal. Never stored.
     Unknown,
     Void,
@@ -201,6 +207,9 @@ types! {
     Inet, 869, 1041, "inet", "inet", 10;
     Aclitem, 1033, 1034, "aclitem", "aclitem", 10;
     Refcursor, 1790, 2201, "refcursor", "refcursor", 13;
+    Tsvector, 3614, 3643, "tsvector", "tsvector", 13;
+    Tsquery, 3615, 3645, "tsquery", "tsquery", 13;
+    Jsonpath, 4072, 4073, "jsonpath", "jsonpath", 13;
     Bpchar, 1042, 1014, "bpchar", "character", VERSION_UNSAID;
     Varchar, 1043, 1015, "varchar", "character varying", VERSION_UNSAID;
     Date, 1082, 1182, "date", "date", VERSION_UNSAID;
@@ -299,6 +308,11 @@ impl SqlType {
         matches!(self, SqlType::Macaddr | SqlType::Macaddr8)
     }
 
+    /// Returns true for `tsvector` and `tsquery`.
+    pub const fn is_text_search(self) -> bool {
+        matches!(self, SqlType::Tsvector | SqlType::Tsquery)
+    }
+
     /// Types whose value is a string of bits.
     pub const fn is_bits(self) -> bool {
         matches!(self, SqlType::Bit | SqlType::Varbit)
@@ -375,6 +389,9 @@ impl SqlType {
             | SqlType::Varchar
             | SqlType::Bpchar
             | SqlType::Citext
+            | SqlType::Tsvector
+            | SqlType::Tsquery
+            | SqlType::Jsonpath
             | SqlType::Hstore
             | SqlType::Inet
             | SqlType::Cidr

@@ -150,9 +150,9 @@ impl Scan {
             return Err(malformed("scanned column does not exist in the table"));
         }
         let has_index = match &self.access {
-            Access::IndexRanges { index, .. } | Access::IndexLookups { index, .. } => {
-                *index < table.indexes.len()
-            }
+            Access::Terms { index, .. }
+            | Access::IndexRanges { index, .. }
+            | Access::IndexLookups { index, .. } => *index < table.indexes.len(),
             Access::KeySkips { columns, .. } => *columns <= table.primary_key.len(),
             Access::Full | Access::KeyRanges(_) | Access::Empty => true,
             // A fragment reads rows.

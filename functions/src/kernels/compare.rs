@@ -84,6 +84,8 @@ pub(super) const FUNCTIONS: &[Entry] = &[
             "macaddr_cmp",
             "macaddr8_cmp",
             "hstore_cmp",
+            "tsvector_cmp",
+            "tsquery_cmp",
         ],
         order,
     ),
@@ -158,8 +160,10 @@ pub(crate) fn compare(
                 l.trim_end_matches(' ').as_bytes().cmp(r.trim_end_matches(' ').as_bytes())
             } else if left_type == SqlType::Citext && right_type == SqlType::Citext {
                 fold_case(l).cmp(&fold_case(r))
-            } else if left_type == SqlType::Hstore && right_type == SqlType::Hstore {
-                hstore::compare(l, r)
+            } else if left_type == right_type
+                && (left_type == SqlType::Hstore || left_type.is_text_search())
+            {
+                hstore::compare(l, r, left_type)
             } else if left_type == SqlType::Record {
                 records::order(l, r, context)
             } else if left_type.is_network() && right_type.is_network() {

@@ -99,14 +99,14 @@ pub(crate) fn cast(value: &Datum, from: SqlType, to: SqlType) -> Option<Result<D
 }
 
 /// Orders two values as PostgreSQL's btree class does.
-pub(crate) fn compare(left: &str, right: &str) -> Ordering {
+pub(crate) fn compare(left: &str, right: &str, ty: SqlType) -> Ordering {
     if left == right {
         return Ordering::Equal;
     }
     let key = |value: &str| {
         let mut out = Vec::new();
         let value = Datum::Text(value.into());
-        encode_datum(&mut out, &value, SqlType::Hstore, KeyOrder::default());
+        encode_datum(&mut out, &value, ty, KeyOrder::default());
         out
     };
     key(left).cmp(&key(right))

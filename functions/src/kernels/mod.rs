@@ -48,6 +48,8 @@ mod sets;
 pub(crate) mod strings;
 pub(crate) mod system;
 pub(crate) mod table;
+// Full-text search, trigrams and `unaccent`.
+mod text_search;
 mod uuids;
 pub(crate) mod values;
 mod variadic;
@@ -60,6 +62,7 @@ type IsType = fn(SqlType) -> bool;
 const OF_TYPES: &[(IsType, &[&[Entry]])] = &[
     (SqlType::is_vector, &[vector::FUNCTIONS]),
     (SqlType::is_bits, &[bits::FUNCTIONS]),
+    (SqlType::is_text_search, &[text_search::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_network, &[inet::FUNCTIONS, compare::FUNCTIONS]),
     (SqlType::is_macaddr, &[macaddr::FUNCTIONS, compare::FUNCTIONS]),
     (|ty| ty == SqlType::Hstore, &[hstore::FUNCTIONS, compare::FUNCTIONS]),
@@ -95,9 +98,18 @@ const GENERAL: &[&[Entry]] = &[
     system::FUNCTIONS,
     hstore::FUNCTIONS,
     variadic::FUNCTIONS,
+    json::path::FUNCTIONS,
+    text_search::FUNCTIONS,
+    text_search::TRIGRAM_FUNCTIONS,
 ];
 
-const SETS: &[&[Entry]] = &[sets::SET_FUNCTIONS, catalogs::SET_FUNCTIONS, hstore::SET_FUNCTIONS];
+const SETS: &[&[Entry]] = &[
+    text_search::SET_FUNCTIONS,
+    json::path::SET_FUNCTIONS,
+    sets::SET_FUNCTIONS,
+    catalogs::SET_FUNCTIONS,
+    hstore::SET_FUNCTIONS,
+];
 
 /// The kernels that stored expressions of an earlier release keep, although the function changed.
 const FIRST_REVISIONS: &[&[Entry]] = &[

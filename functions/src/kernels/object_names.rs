@@ -1,6 +1,6 @@
 //! Converts between OIDs and names, for `regclass` and the other types that name objects.
 
-use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind};
+use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind, value::text_search};
 
 use super::{
     call::{Result, error},
@@ -18,6 +18,9 @@ pub(crate) fn object_name(value: &Datum, ty: SqlType, context: &EvalContext) -> 
     };
     if *oid == 0 {
         return Ok(ty.no_object().to_owned());
+    }
+    if let Some(name) = text_search::object_name(ty, *oid) {
+        return Ok(name.to_owned());
     }
     // Types of an extension may need the name of their schema.
     let is_type = SqlType::from_oid(*oid).is_some() || catalog_type_name(*oid).is_some();
@@ -44,6 +47,9 @@ pub(crate) fn object_by_name(name: &str, ty: SqlType, context: &EvalContext) -> 
     }
     if let Ok(oid) = trimmed.parse::<u32>() {
         return Ok(Datum::Oid(oid));
+    }
+    if let Some(oid) = text_search::object_oid(ty, trimmed) {
+        return oid.map(Datum::Oid);
     }
     if ty == SqlType::Regtype
         && let Some(oid) = type_oid_by_name(trimmed)

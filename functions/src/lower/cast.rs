@@ -59,6 +59,9 @@ fn relabels(from: SqlType, to: SqlType) -> bool {
         (
             SqlType::Json
             | SqlType::Jsonb
+            | SqlType::Tsvector
+            | SqlType::Tsquery
+            | SqlType::Jsonpath
             | SqlType::Hstore
             | SqlType::Cidr
             | SqlType::Macaddr

@@ -73,6 +73,8 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Float8
         | SqlType::Interval
         | SqlType::Jsonb
+        | SqlType::Tsvector
+        | SqlType::Tsquery
         | SqlType::Hstore
         | SqlType::Inet
         | SqlType::Cidr
@@ -95,6 +97,7 @@ fn needs_key(ty: SqlType) -> bool {
         | SqlType::Oid
         | SqlType::PgNodeTree
         | SqlType::Refcursor
+        | SqlType::Jsonpath
         | SqlType::Xid
         | SqlType::Json
         | SqlType::Unknown

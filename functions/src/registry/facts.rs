@@ -34,9 +34,12 @@ const CITEXT_CASTS: &str = include_str!("facts/citext_cast.tsv");
 const HSTORE_PROCEDURES: &str = include_str!("facts/hstore_proc.tsv");
 const HSTORE_OPERATORS: &str = include_str!("facts/hstore_operator.tsv");
 const HSTORE_CASTS: &str = include_str!("facts/hstore_cast.tsv");
+// And `pg_trgm` and `unaccent`, whose OIDs begin at 9060001 and 9070001.
+const TRIGRAM_PROCEDURES: &str = include_str!("facts/trigram_proc.tsv");
+const TRIGRAM_OPERATORS: &str = include_str!("facts/trigram_operator.tsv");
 
 fn operator_lines() -> impl Iterator<Item = &'static str> {
-    let all = [OPERATORS, VECTOR_OPERATORS, CITEXT_OPERATORS, HSTORE_OPERATORS];
+    let all = [OPERATORS, VECTOR_OPERATORS, CITEXT_OPERATORS, HSTORE_OPERATORS, TRIGRAM_OPERATORS];
     all.into_iter().flat_map(str::lines)
 }
 
@@ -130,7 +133,13 @@ fn load() -> Facts {
         operator_of.entry(number(fields[5])).or_insert((fields[1], number(fields[2]) == 0));
     }
     let mut procedures = Vec::new();
-    let ours = [OWN_PROCEDURES, VECTOR_PROCEDURES, CITEXT_PROCEDURES, HSTORE_PROCEDURES];
+    let ours = [
+        OWN_PROCEDURES,
+        VECTOR_PROCEDURES,
+        CITEXT_PROCEDURES,
+        HSTORE_PROCEDURES,
+        TRIGRAM_PROCEDURES,
+    ];
     let lines = PROCEDURES.lines().chain(ours.into_iter().flat_map(str::lines));
     for line in lines {
         procedures.extend(procedure(line, &operator_of));

@@ -135,12 +135,15 @@ pub(super) fn operator(
                         )));
                     }
                     1 => matching[0],
-                    _ => select_operator(&candidates, matching, &given).ok_or_else(|| {
-                        ResolveError::Ambiguous(format!(
-                            "operator is not unique: {}",
-                            spelled(name, left, right)
-                        ))
-                    })?,
+                    // Two untyped operands are more likely vectors than texts to compare by trigrams.
+                    _ => select_operator(&candidates, matching, &given)
+                        .filter(|_| name != "<->" || given != [SqlType::Unknown; 2])
+                        .ok_or_else(|| {
+                            ResolveError::Ambiguous(format!(
+                                "operator is not unique: {}",
+                                spelled(name, left, right)
+                            ))
+                        })?,
                 }
             }
         };

@@ -97,6 +97,9 @@ pub fn category(ty: SqlType) -> char {
         | SqlType::Uuid
         | SqlType::Json
         | SqlType::Jsonb
+        | SqlType::Tsvector
+        | SqlType::Tsquery
+        | SqlType::Jsonpath
         | SqlType::Hstore
         | SqlType::Macaddr
         | SqlType::Macaddr8

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    Datum, ScalarExpr, TableDescriptor, ValueError, descriptor::IndexDescriptor, key,
+    Datum, ScalarExpr, TableDescriptor, ValueError,
+    descriptor::{IndexDescriptor, IndexKey},
+    key,
 };
 
 use super::{evaluate, holds};
@@ -38,4 +40,37 @@ fn leniently<T>(
 ) -> Result<T, ValueError> {
     let is_accessor = |name: &str| json::FIRST_REVISIONS.iter().any(|it| it.names.contains(&name));
     run(expr).or_else(|_| run(&expr.with_first_revisions(is_accessor)))
+}
+
+/// Returns the keys of a row's entries in an inverted index, in order. Their values are empty.
+pub fn term_entries(
+    table: &TableDescriptor,
+    index: &IndexDescriptor,
+    row: &[Datum],
+    row_key: &Bytes,
+    context: &EvalContext,
+) -> Result<Vec<Bytes>, ValueError> {
+    let mut entries = Vec::new();
+    if !index.predicate.as_ref().map_or(Ok(true), |it| holds(it, row, &[], context))? {
+        return Ok(entries);
+    }
+    for (place, (key, _)) in index.keys().enumerate() {
+        let computed;
+        let value = match key {
+            IndexKey::Column(position) => row.get(position).unwrap_or(&Datum::Null),
+            IndexKey::Expression(it) => {
+                computed = evaluate(&it.expr, row, &[], context)?;
+                &computed
+            }
+        };
+        let terms = cortex_limits::guard(|| {
+            key.ty(table).map_or(Ok(Vec::new()), |ty| crate::terms::of_value(value, ty))
+        })??;
+        entries.extend(
+            terms.iter().map(|it| key::terms::Term::new(index, place, it, false).entry(row_key)),
+        );
+    }
+    entries.sort_unstable();
+    entries.dedup();
+    Ok(entries)
 }

@@ -75,6 +75,9 @@ pub(super) fn extremes(ty: SqlType) -> &'static [&'static str] {
         SqlType::Json | SqlType::Jsonb => {
             &["null", "1e300", "\"a\"", "[]", "[1,[2]]", "{}", "{\"a\":{\"b\":[null]}}"]
         }
+        SqlType::Tsvector => &["", "a", "a:1A,2 é:16383"],
+        SqlType::Tsquery => &["", "a:*B", "a <-> !(b | é)"],
+        SqlType::Jsonpath => &["$", "strict $.a[0 to last] ? (@ > 1)", "$.** == 1"],
         SqlType::Hstore => &["", "a=>1,b=>NULL", "\"\"=>\"\"", "é=>\"\\\"\\\\\""],
         SqlType::Inet => &["0.0.0.0", "255.255.255.255", "::", "ffff::/1", "1.2.3.4/0"],
         SqlType::Cidr => &["0/0", "255.255.255.255", "::/0", "ffff::", "::100/120"],

@@ -68,6 +68,9 @@ pub(super) fn edges(ty: SqlType) -> &'static [&'static str] {
         SqlType::Jsonb => {
             &["null", "1", "1.0", "\"a\"", "[]", "[1]", "{}", "{\"a\":1}", "{\"a\":1.00}", "true"]
         }
+        SqlType::Tsvector => &["", "a", "a:1A,2 é:16383"],
+        SqlType::Tsquery => &["", "a:*B", "a <-> !(b | é)"],
+        SqlType::Jsonpath => &["$", "strict $.a[0 to last] ? (@ > 1)", "$.** == 1"],
         SqlType::Hstore => &["", "a=>1", "a=>NULL", "a=>1,b=>\"\"", "b=>1,aa=>2", "\"\"=>a"],
         SqlType::Inet => &["1.2.3.4", "1.2.3.4/8", "9.0.0.0", "10.0.0.0", "::1", "::/0"],
         SqlType::Cidr => &["1.2.3.4", "9/8", "10/8", "10/7", "::1", "::/0"],

@@ -329,6 +329,9 @@ impl<'a> Values<'a> {
             // forms of hstore and network addresses differ from their binary formats.
             (
                 SqlType::Char
+                | SqlType::Tsvector
+                | SqlType::Tsquery
+                | SqlType::Jsonpath
                 | SqlType::Hstore
                 | SqlType::Inet
                 | SqlType::Cidr
@@ -427,6 +430,9 @@ mod tests {
             SqlType::Hstore => vec![Datum::Text("\"a\"=>\"1\", \"b\"=>NULL".into())],
             SqlType::Inet => vec![Datum::Text("10.1.2.3/8".into()), Datum::Text("::1".into())],
             SqlType::Cidr => vec![Datum::Text("10.0.0.0/8".into())],
+            SqlType::Tsvector => vec![Datum::Text("'a':1A 'b'".into())],
+            SqlType::Tsquery => vec![Datum::Text("'a':* <-> !'b'".into())],
+            SqlType::Jsonpath => vec![Datum::Text("$.\"a\"".into())],
             SqlType::Macaddr => vec![Datum::Text("08:00:2b:01:02:03".into())],
             SqlType::Macaddr8 => vec![Datum::Text("08:00:2b:01:02:03:04:05".into())],
             SqlType::Bytea => vec![Datum::Bytea([0u8, 0xab, 0xff].as_slice().into())],

@@ -267,6 +267,9 @@ impl Binder<'_> {
             .at(position));
         }
         let args = self.coerce_args(args, &call.arg_types)?;
+        if let Some(call) = self.with_search_setting(&call, &args)? {
+            return Ok(call.at(position));
+        }
         let ordered = self.compare_in_order(call, args);
         let (call, args) = ordered.map_err(|error| error.at(position))?;
         Ok(self.finish_call(call, args).at(position))

@@ -64,6 +64,9 @@ mod records;
 // Functions that convert between rows and JSON or hstore.
 mod populate;
 
+// Text search functions that depend on a setting.
+mod text_search;
+
 /// Single evaluation of repeated arguments.
 mod repeated;
 

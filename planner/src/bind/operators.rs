@@ -92,7 +92,11 @@ impl Binder<'_> {
         }
         let start = left.position;
         let (call, left, right) = self.resolve_binary(op, left, right, position)?;
-        let ordered = self.compare_in_order(call, vec![left, right]);
+        let args = vec![left, right];
+        if let Some(call) = self.with_search_setting(&call, &args)? {
+            return Ok(call.at(start));
+        }
+        let ordered = self.compare_in_order(call, args);
         let (call, args) = ordered.map_err(|error| error.at(position))?;
         Ok(self.finish_call(call, args).at(start))
     }

@@ -93,6 +93,8 @@ pub fn data_type(ty: &DataType) -> Result<TypeMod, PlanError> {
         }
         DataType::JSON => plain(SqlType::Json),
         DataType::JSONB => plain(SqlType::Jsonb),
+        DataType::TsVector => plain(SqlType::Tsvector),
+        DataType::TsQuery => plain(SqlType::Tsquery),
         DataType::Regclass => plain(SqlType::Regclass),
         DataType::Text => plain(SqlType::Text),
         DataType::Bytea => plain(SqlType::Bytea),
@@ -116,12 +118,10 @@ fn unsupported_type(ty: &DataType) -> PlanError {
     let name = ty.to_string().to_lowercase();
     // Words that only other dialects know are plain unknown types.
     match ty {
-        DataType::GeometricType(_) | DataType::TsVector | DataType::TsQuery => {
-            PlanError::unsupported(
-                format!("type {name} is not supported"),
-                "Use text, numbers or jsonb in its place.",
-            )
-        }
+        DataType::GeometricType(_) => PlanError::unsupported(
+            format!("type {name} is not supported"),
+            "Use text, numbers or jsonb in its place.",
+        ),
         _ => undefined_type(&name),
     }
 }
@@ -468,6 +468,11 @@ impl Binder<'_> {
         };
         self.note_constant(position, &literal, to);
         let ty = to.ty.element().unwrap_or(to.ty);
+        // Shards and indexes need a text search configuration as a constant.
+        if let Some(oid) = cortex_shard_api::value::text_search::object_oid(to.ty, &literal) {
+            let oid = oid.map_err(|error| PlanError::from(error).at(position))?;
+            return Ok(TypedExpr::new(Kind::Literal(Datum::Oid(oid)), to).at(position));
+        }
         if ty.names_object() || ty == SqlType::Void {
             // Names are looked up by the session when the statement runs.
             let arg = TypedExpr::literal(Datum::Text(literal), SqlType::Text).at(position);

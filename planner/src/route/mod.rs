@@ -38,6 +38,8 @@ mod range;
 
 /// Scalar expressions as constraints.
 mod scalar;
+// Searches in inverted indexes.
+pub(crate) mod terms;
 
 use predicate::Filters;
 
@@ -72,7 +74,14 @@ pub fn for_filters(table: &TableDescriptor, filters: &[Expr]) -> Route {
     let has_all = |index: &IndexDescriptor| {
         indexed::has_all(table, index, &constraint, &|term| filters.demand(term))
     };
-    prune::route(table, &constraint, &has_all)
+    let condition = terms::is_indexed(table).then(|| filters.term_condition());
+    terms::refine(
+        table,
+        prune::route(table, &constraint, &has_all),
+        condition.as_ref(),
+        (&[], &EvalContext::default()),
+        &has_all,
+    )
 }
 
 /// Routes a statement that runs without DataFusion by its predicate over whole rows. `None` matches
@@ -90,7 +99,13 @@ pub fn for_scalar(
     };
     let has_all =
         |index: &IndexDescriptor| indexed::has_all(table, index, &constraint, &demands(predicate));
-    prune::route(table, &constraint, &has_all)
+    terms::refine(
+        table,
+        prune::route(table, &constraint, &has_all),
+        predicate,
+        (parameters, context),
+        &has_all,
+    )
 }
 
 /// Returns the shards that can hold matching rows, without access paths. For a reference table,
@@ -130,7 +145,9 @@ fn demands(predicate: Option<&ScalarExpr>) -> impl Fn(&ScalarExpr) -> bool {
 pub fn understands(table: &TableDescriptor, filter: &Expr) -> bool {
     let filters = Filters::new(table, std::slice::from_ref(filter));
     let mut predicates = table.indexes.iter().flat_map(|it| indexed::terms(it.predicate.as_ref()));
-    !filters.constraint().is_everything() || predicates.any(|term| filters.demand(term))
+    !filters.constraint().is_everything()
+        || predicates.any(|term| filters.demand(term))
+        || terms::is_indexed(table) && terms::can_search(table, &filters.term_condition(), 0)
 }
 
 impl Route {

@@ -49,8 +49,8 @@ impl<'a> Filters<'a> {
             Some((position, expr.ty().ty, over_columns(table, expr)?))
         };
         let indexed: Vec<_> = indexed::expressions(table).filter_map(form).collect();
-        let is_compared =
-            !indexed.is_empty() || table.indexes.iter().any(|index| index.predicate.is_some());
+        let is_compared = !indexed.is_empty()
+            || table.indexes.iter().any(|index| index.predicate.is_some() || index.is_inverted());
         let terms = filters.iter().flat_map(|filter| flatten(filter, Operator::And));
         // Rows on which such a copy fails may be pruned, because the original condition is
         // evaluated above.
@@ -68,6 +68,49 @@ impl<'a> Filters<'a> {
     pub fn demand(&self, term: &ScalarExpr) -> bool {
         over_columns(self.table, term).is_some_and(|term| self.terms.contains(&term))
     }
+}
+
+impl Filters<'_> {
+    /// Returns the calls that compare a key of an inverted index with constants, as they are
+    /// combined by AND and OR. Every other part of the filters becomes true.
+    pub fn term_condition(&self) -> ScalarExpr {
+        let keys: Vec<_> = super::terms::keys(self.table)
+            .filter_map(|key| Some((over_columns(self.table, &key)?, key)))
+            .collect();
+        ScalarExpr::And(
+            self.terms.iter().filter_map(|term| term_condition(&keys, term, 0)).collect(),
+        )
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "an index serves no other expression")]
+fn term_condition(keys: &[(Expr, ScalarExpr)], filter: &Expr, depth: usize) -> Option<ScalarExpr> {
+    let (name, args, types): (_, Vec<&Expr>, &[SqlType]) = match filter {
+        Expr::BinaryExpr(BinaryExpr { op: op @ (Operator::And | Operator::Or), .. })
+            if depth < DEPTH_MAX =>
+        {
+            let parts =
+                flatten(filter, *op).into_iter().map(|it| term_condition(keys, it, depth + 1));
+            return Some(if *op == Operator::And {
+                ScalarExpr::And(parts.flatten().collect())
+            } else {
+                ScalarExpr::Or(parts.collect::<Option<_>>()?)
+            });
+        }
+        Expr::Like(like) if !like.negated && like.escape_char.is_none() => {
+            ("textlike", vec![&like.expr, &like.pattern], &[SqlType::Text; 2])
+        }
+        Expr::ScalarFunction(call) => {
+            (call.func.name(), call.args.iter().collect(), lower::argument_types(&call.func))
+        }
+        _ => return None,
+    };
+    let argument = |(arg, ty): (&Expr, &SqlType)| match keys.iter().find(|it| it.0 == *arg) {
+        Some((_, key)) => Some(key.clone()),
+        None => Some(ScalarExpr::literal(datum(literal(arg)?.0, *ty)?, *ty)),
+    };
+    let args = args.into_iter().zip(types).map(argument).collect::<Option<_>>()?;
+    Some(ScalarExpr::Call { function: name.to_owned(), args, ty: SqlType::Bool.into() })
 }
 
 /// An expression over the row as one over the table's columns by name.

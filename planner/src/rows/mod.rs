@@ -75,7 +75,11 @@ impl RowPlan {
 /// True if values of this type compare as their key encodings do.
 fn is_keyed(ty: SqlType) -> bool {
     use SqlType::{Array, Halfvec, Hstore, Json, Record, Sparsevec, Unknown, Vector, Void};
-    !matches!(ty, Array(_) | Halfvec | Hstore | Json | Record | Sparsevec | Unknown | Vector | Void)
+    !ty.is_text_search()
+        && !matches!(
+            ty,
+            Array(_) | Halfvec | Hstore | Json | Record | Sparsevec | Unknown | Vector | Void
+        )
 }
 
 /// True if the key encoding also preserves each value, so that a key can stand for its column.

@@ -129,7 +129,10 @@ impl ScanSource for Keys {
         let range = |start: &Bytes, end: &Bytes| self.0.range(start.clone()..end.clone());
         match &spec.access {
             Access::Empty => {}
-            Access::IndexEntries { .. } | Access::Count { .. } | Access::AcrossSlots(_) => {
+            Access::IndexEntries { .. }
+            | Access::Count { .. }
+            | Access::Terms { .. }
+            | Access::AcrossSlots(_) => {
                 panic!("a fragment reads rows")
             }
             // Returning extra rows is allowed.

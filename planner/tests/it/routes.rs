@@ -112,6 +112,7 @@ fn is_visited(table: &TableDescriptor, row: &Row, hidden: u64, route: &route::Ro
         Access::Empty
         | Access::IndexEntries { .. }
         | Access::Count { .. }
+        | Access::Terms { .. }
         | Access::AcrossSlots(_)
         | Access::IndexLookups { .. } => false,
         Access::KeyRanges(ranges) => {

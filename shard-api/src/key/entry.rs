@@ -122,6 +122,9 @@ fn end_of_columns(
     index: &IndexDescriptor,
     key: &[u8],
 ) -> Result<(usize, bool), ValueError> {
+    if index.is_inverted() {
+        return Ok((super::terms::end_of_term(key)?, false));
+    }
     let mut at = entry_header(table, index);
     let mut has_null = false;
     for (column, order) in index.keys() {

@@ -50,7 +50,9 @@ pub(super) fn scan(
     let (whole, spec) = (with(Access::Full), spec.clone());
     let is_sorted = matches!(spec.access, Access::IndexLookups { .. });
     let batches = async move {
-        let mut keys = match probe(&source, &entries).await? {
+        let found =
+            rows(&source.view, &entries, false, source.shard, &source.fences, &source.dropped)?;
+        let mut keys = match probe(&source, &entries, found.map(|it| Ok(it?.key))).await? {
             Probed::Keys(keys) => keys,
             Probed::TooLarge if !is_sorted => return source.read(&spec, &copied),
             Probed::TooMany | Probed::TooLarge => return source.read(&whole, &copied),
@@ -58,21 +60,72 @@ pub(super) fn scan(
         if is_sorted {
             keys.sort_unstable();
         }
-        let (view, table, shard) = (source.view.clone(), spec.table.clone(), source.shard);
-        let fetch = move |key: Bytes| {
-            indexed_row(&view, &table, usable_index(&table, index, shard)?, &key, shard)
-        };
-        let rows = keys.into_iter().map(fetch).filter_map(Result::transpose);
-        Ok(source.batches(Box::new(rows), &spec, &copied))
+        Ok(fetch(&source, &spec, index, keys, &copied))
     };
     Box::pin(stream::once(batches).try_flatten())
 }
 
-async fn probe(source: &ShardScan, entries: &ScanSpec) -> Result<Probed, ShardError> {
-    let ShardScan { view, shard, fences, dropped, .. } = source;
+/// Answers `Access::Terms`.
+pub(super) fn scan_terms(source: ShardScan, spec: ScanSpec, copied: Arc<AtomicU64>) -> BatchStream {
+    let batches = async move {
+        let Access::Terms { index, clauses, ranges } = &spec.access else {
+            return source.read(&spec, &copied);
+        };
+        let probed = match super::terms::row_keys(
+            &source.view,
+            &spec.table,
+            *index,
+            clauses,
+            ranges,
+            source.shard,
+        )? {
+            Some(found) => probe(&source, &spec, found).await?,
+            None => Probed::TooMany,
+        };
+        let all = cortex_shard_api::key::storage_prefix(spec.table.storage);
+        let access = match (probed, &ranges[..]) {
+            (Probed::Keys(mut keys), _) => {
+                keys.retain(|key| cortex_shard_api::key::is_owned(&spec.table, key, source.shard));
+                return Ok(fetch(&source, &spec, *index, keys, &copied));
+            }
+            (Probed::TooLarge, _) => return source.read(&spec, &copied),
+            (Probed::TooMany, [(start, end)]) if *start == all[..] && end.len() <= all.len() => {
+                Access::Full
+            }
+            (Probed::TooMany, _) => Access::KeyRanges(ranges.clone()),
+        };
+        source.read(&ScanSpec { access, ..spec.clone() }, &copied)
+    };
+    Box::pin(stream::once(batches).try_flatten())
+}
+
+/// Reads the rows that an index has named.
+fn fetch(
+    source: &ShardScan,
+    spec: &ScanSpec,
+    index: usize,
+    keys: Vec<Bytes>,
+    copied: &Arc<AtomicU64>,
+) -> BatchStream {
+    let (view, table, shard) = (source.view.clone(), spec.table.clone(), source.shard);
+    let fetch = move |key: Bytes| {
+        indexed_row(&view, &table, usable_index(&table, index, shard)?, &key, shard)
+    };
+    source.batches(
+        Box::new(keys.into_iter().map(fetch).filter_map(Result::transpose)),
+        spec,
+        copied,
+    )
+}
+
+async fn probe(
+    source: &ShardScan,
+    entries: &ScanSpec,
+    found: impl Iterator<Item = Result<Bytes, ShardError>>,
+) -> Result<Probed, ShardError> {
     let (mut keys, mut n_bytes, mut n_keys_max) = (Vec::new(), 0, None);
-    for entry in rows(view, entries, false, *shard, fences, dropped)? {
-        let key = entry?.key;
+    for key in found {
+        let key = key?;
         n_bytes += key.len() + size_of::<Bytes>();
         keys.push(key);
         if n_bytes > KEYS_BYTES_MAX {

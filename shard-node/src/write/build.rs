@@ -77,10 +77,17 @@ pub(crate) async fn build_index(
             layout = RowLayout::new(table, version);
         }
         row::decode_into(table, &layout, &stored.value, &columns, &mut row)?;
-        let entry = scalar::index_entry(table, index, &row, &stored.key, &statement.eval)?;
-        let Some((key, value)) = entry else { continue };
-        check_key(&key)?;
-        batch.push(&key, &value);
+        if index.is_inverted() {
+            for key in scalar::term_entries(table, index, &row, &stored.key, &statement.eval)? {
+                check_key(&key)?;
+                batch.push(&key, &[]);
+            }
+        } else if let Some((key, value)) =
+            scalar::index_entry(table, index, &row, &stored.key, &statement.eval)?
+        {
+            check_key(&key)?;
+            batch.push(&key, &value);
+        }
         if batch.memory() >= SORT_BYTES {
             put_sorted(&statement, index, &mut batch).await?;
         }

@@ -250,13 +250,42 @@ pub(crate) fn entries(
     let maintained = table
         .stored_indexes()
         .filter(|(_, index)| !(is_new && index.state == IndexState::DeleteOnly));
-    maintained
-        .filter_map(|(position, _)| entry(table, position, row, row_key, eval).transpose())
-        .collect()
+    let mut all = Vec::new();
+    for (position, _) in maintained {
+        add_entries(&mut all, table, position, row, row_key, eval)?;
+    }
+    Ok(all)
+}
+
+/// Adds the entries of a row in one index, in the order of their keys.
+pub(super) fn add_entries(
+    all: &mut Vec<IndexEntry>,
+    table: &TableDescriptor,
+    position: usize,
+    row: &[Datum],
+    row_key: &Bytes,
+    eval: &EvalContext,
+) -> Result<(), ShardError> {
+    match table.indexes.get(position).filter(|it| it.is_inverted()) {
+        Some(index) => {
+            let posting = |key| IndexEntry {
+                index: position,
+                key,
+                value: Bytes::new(),
+                claim: None,
+                is_unique: false,
+            };
+            all.extend(
+                scalar::term_entries(table, index, row, row_key, eval)?.into_iter().map(posting),
+            );
+        }
+        None => all.extend(entry(table, position, row, row_key, eval)?),
+    }
+    Ok(())
 }
 
 /// The row's entry in one index; `None` if a partial index does not have the row.
-pub(super) fn entry(
+fn entry(
     table: &TableDescriptor,
     position: usize,
     row: &[Datum],

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cortex_shard_api::{Datum, ShardError, client::WriteOutcome, descriptor::IndexState};
 
 use super::{
-    constraints::{entry, index_violation},
+    constraints::{add_entries, index_violation},
     statement::Statement,
 };
 use crate::txn::locks::LockMode;
@@ -35,8 +35,12 @@ impl Statement<'_> {
             let row = self.decode(table, &stored)?;
             let pending =
                 table.stored_indexes().filter(|(_, it)| it.state == IndexState::WriteOnly);
-            for (position, index) in pending {
-                let Some(entry) = entry(table, position, &row, key, &self.eval)? else { continue };
+            let mut entries = Vec::new();
+            for (position, _) in pending {
+                add_entries(&mut entries, table, position, &row, key, &self.eval)?;
+            }
+            for entry in entries {
+                let index = &table.indexes[entry.index];
                 if let Some(claim) = entry.claim.clone() {
                     let (locks, claims) = (&self.shard.core.locks, vec![claim]);
                     if !is_alone

@@ -212,10 +212,7 @@ impl Statement<'_> {
             self.check_owner(table, &new_key)?;
             let mut removed = entries(table, &update.old_row, &update.old.key, false, &self.eval)?;
             let mut added = entries(table, &update.new_row, &new_key, true, &self.eval)?;
-            let same: Vec<IndexEntry> =
-                added.iter().filter(|entry| removed.contains(entry)).cloned().collect();
-            removed.retain(|entry| !same.contains(entry));
-            added.retain(|entry| !same.contains(entry));
+            remove_unchanged(&mut removed, &mut added);
             if changes_key(table, &update.old_row, &update.new_row) {
                 keys.push(update.old.key.clone());
             }
@@ -410,4 +407,15 @@ impl Statement<'_> {
         }
         Ok(Some((old, row)))
     }
+}
+
+/// Removes the entries that both lists have. Each list is ordered by index, and then by key.
+fn remove_unchanged(old: &mut Vec<IndexEntry>, new: &mut Vec<IndexEntry>) {
+    let has = |list: &[IndexEntry], entry: &IndexEntry| {
+        list.binary_search_by(|it| (it.index, &it.key).cmp(&(entry.index, &entry.key)))
+            .is_ok_and(|at| list[at] == *entry)
+    };
+    let removed = old.iter().filter(|it| !has(new, it)).cloned().collect();
+    new.retain(|it| !has(old, it));
+    *old = removed;
 }

@@ -29,7 +29,7 @@ impl Cursor<'_, '_> {
         let method = if self.eat("using") { self.name()? } else { "btree".to_owned() };
         let vector_method = match method.as_str() {
             "btree" => None,
-            "hash" | "brin" if !unique => None,
+            "hash" | "brin" | "gin" | "gist" if !unique => None,
             "hnsw" => Some(VectorMethod::Hnsw),
             "ivfflat" => Some(VectorMethod::Ivfflat),
             _ => return Err(index_method(&method).at(position)),
@@ -51,7 +51,8 @@ impl Cursor<'_, '_> {
 
     fn ordered_index(&mut self, method: String) -> Parsed<OrderedIndexDefinition> {
         self.expect_token(&Token::LParen)?;
-        let columns = self.list(Self::index_column)?;
+        let is_inverted = matches!(method.as_str(), "gin" | "gist");
+        let columns = self.list(|it| it.index_column(is_inverted))?;
         self.expect_token(&Token::RParen)?;
         let mut included = Vec::new();
         if self.eat("include") {
@@ -88,13 +89,20 @@ impl Cursor<'_, '_> {
         Err(ParseError::new(ParseErrorKind::InvalidObjectDefinition, message).at(position))
     }
 
-    fn index_column(&mut self) -> Parsed<IndexColumnDefinition> {
+    fn index_column(&mut self, is_inverted: bool) -> Parsed<IndexColumnDefinition> {
         let (key, collation) = without_collation(self.index_expression()?)?;
         let collation = self.collation()?.or(collation);
         let mut pattern_class = None;
         if self.at_operator_class() {
             let class = self.qualified_name()?;
-            if pattern_types(&class.name).is_some() {
+            if is_inverted || pattern_types(&class.name).is_some() {
+                // The only parameter of these classes is the length of GiST's signatures.
+                if is_inverted
+                    && self.at_token(&Token::LParen)
+                    && let Some((name, _)) = self.options()?.iter().find(|it| it.0 != "siglen")
+                {
+                    return Err(unknown_parameter(name));
+                }
                 pattern_class = Some(class.name);
             } else if !is_default_operator_class(&class.name) {
                 return Err(ParseError::unsupported(
@@ -122,7 +130,14 @@ impl Cursor<'_, '_> {
         let position = self.position();
         if self.eat("with") {
             // These parameters tune page layout, and CortexDB has no such pages.
-            let known = ["fillfactor", "deduplicate_items", "pages_per_range", "autosummarize"];
+            let known = [
+                "fillfactor",
+                "deduplicate_items",
+                "pages_per_range",
+                "autosummarize",
+                "fastupdate",
+                "gin_pending_list_limit",
+            ];
             if let Some((name, _)) =
                 self.options()?.iter().find(|(name, _)| !known.contains(&name.as_str()))
             {
@@ -243,6 +258,8 @@ fn is_default_operator_class(name: &str) -> bool {
         "time_ops",
         "timestamp_ops",
         "timestamptz_ops",
+        "tsquery_ops",
+        "tsvector_ops",
         "uuid_ops",
         "varbit_ops",
         "varchar_ops",
@@ -260,5 +277,8 @@ fn index_method(method: &str) -> ParseError {
         );
     }
     let message = format!("index access method \"{method}\" is not supported");
-    ParseError::unsupported(message, "Use btree, the default.")
+    ParseError::unsupported(
+        message,
+        "Use btree, the default, or gin for an index that is not unique.",
+    )
 }

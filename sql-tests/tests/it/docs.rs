@@ -218,6 +218,11 @@ fn routine_examples_match_their_output() -> Result<()> {
 }
 
 #[test]
+fn text_search_examples_match_their_output() -> Result<()> {
+    examples_run("docs/text-search.md")
+}
+
+#[test]
 fn monitoring_examples_match_their_output() -> Result<()> {
     examples_run("docs/monitoring.md")
 }

@@ -201,6 +201,7 @@ fn copy(source: &Target) -> Result<()> {
              price numeric, at timestamptz, twice numeric GENERATED ALWAYS AS (price * 2) STORED);
          CREATE TABLE events (id bigint PRIMARY KEY);
          CREATE INDEX by_facts ON products USING gin (facts);
+         CREATE INDEX by_name ON products USING spgist (name);
          CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1';
          CREATE FUNCTION size(int) RETURNS int LANGUAGE internal AS 'int4abs';
          INSERT INTO products (name) VALUES (''), (NULL);
@@ -211,7 +212,7 @@ fn copy(source: &Target) -> Result<()> {
     let Target { user, host, port, database, .. } = source;
     let url = format!("postgres://{user}@{host}:{port}/{database}");
     let it = Fixture::new()?;
-    let refused = ["Refused: INDEX public.by_facts", "Refused: FUNCTION public.size(integer)"];
+    let refused = ["Refused: INDEX public.by_name", "Refused: FUNCTION public.size(integer)"];
     it.fails(&[&url, "--check"], &refused)?;
     it.fails(&[&url], &["nothing was changed", "--skip-refused"])?;
     ensure!(it.lacks_table("products")?);

@@ -24,6 +24,7 @@ mod http;
 mod identity;
 mod import;
 mod installed;
+mod inverted_indexes;
 mod isolation;
 mod kits;
 mod limits;

@@ -47,7 +47,7 @@ pub fn convert_value(
             | SqlType::Json,
             text,
         ) => conversion.apply(text, out),
-        (SqlType::Jsonb, [version, text @ ..]) => {
+        (SqlType::Jsonb | SqlType::Jsonpath, [version, text @ ..]) => {
             out.push(*version);
             conversion.apply(text, out)
         }

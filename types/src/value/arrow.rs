@@ -75,6 +75,9 @@ pub fn arrow_type(ty: SqlType) -> DataType {
         | SqlType::Char
         | SqlType::Name
         | SqlType::Citext
+        | SqlType::Tsvector
+        | SqlType::Tsquery
+        | SqlType::Jsonpath
         | SqlType::Hstore
         | SqlType::Inet
         | SqlType::Cidr

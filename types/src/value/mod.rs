@@ -72,6 +72,10 @@ pub mod check_settings;
 pub mod enumerated;
 
 pub mod json;
+// SQL/JSON paths.
+pub mod jsonpath;
+// `tsvector` and `tsquery`.
+pub mod text_search;
 
 pub mod hstore;
 

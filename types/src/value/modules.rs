@@ -12,6 +12,9 @@ pub(crate) fn of(ty: SqlType) -> Option<&'static dyn TypeModule> {
     // No wildcard, so that the compiler asks for every new type.
     match ty {
         SqlType::Hstore => Some(&Hstores),
+        SqlType::Tsvector => Some(&super::text_search::Vectors),
+        SqlType::Tsquery => Some(&super::text_search::Queries),
+        SqlType::Jsonpath => Some(&super::jsonpath::Paths),
         SqlType::Inet | SqlType::Cidr => Some(&Networks),
         SqlType::Macaddr | SqlType::Macaddr8 => Some(&MacAddresses),
         SqlType::Bool

@@ -3,6 +3,7 @@
 
 pub(crate) mod build;
 pub(crate) mod edit;
+pub(crate) mod path;
 pub(crate) mod scan;
 
 use std::{cmp::Ordering, fmt::Write};

@@ -396,3 +396,16 @@ fn substring(args: &Arguments<'_>) -> Result<Datum> {
     let found = pattern.nth_match(value, 0, 1)?;
     Ok(text_at(value, found.and_then(|captures| groups(&captures)[0].clone())))
 }
+
+/// Matches a pattern with the flags of XQuery, which `like_regex` of `jsonpath` takes.
+pub(super) fn matches_xquery(text: &str, pattern: &str, flags: &str) -> Result<bool> {
+    let lines = match (flags.contains('s'), flags.contains('m')) {
+        _ if flags.contains('q') => 'q',
+        (false, false) => 'p',
+        (false, true) => 'n',
+        (true, false) => 's',
+        (true, true) => 'w',
+    };
+    let flags = format!("{lines}{}", if flags.contains('i') { "i" } else { "" });
+    compile(pattern, &flags, Revision::Current)?.is_match(text)
+}

@@ -26,6 +26,8 @@ pub enum Kind {
     /// One of these words, in any case.
     Enum(&'static [&'static str]),
     TimeZone,
+    /// The name of a text search configuration.
+    TextSearchConfig,
     /// One of PostgreSQL's client encodings.
     Encoding,
     /// Followers that commits wait for.
@@ -132,6 +134,7 @@ pub const DEFINITIONS: &[Definition] = &[
     reported("DateStyle", "ISO, MDY", Kind::DateStyle, "Sets the display format for date and time values."),
     setting("default_table_access_method", "heap", Kind::Only(&["heap"], "Tables have one access method."), "Sets the default table access method for new tables."),
     setting("default_tablespace", "", Kind::Only(&[""], "There are no tablespaces."), "Sets the default tablespace to create tables and indexes in."),
+    setting("default_text_search_config", "pg_catalog.english", Kind::TextSearchConfig, "Sets default text search configuration."),
     setting("default_transaction_deferrable", "off", Kind::Bool, "Sets the default deferrable status of new transactions."),
     setting("default_transaction_isolation", "read committed", Kind::Isolation, "Sets the transaction isolation level of each new transaction."),
     reported("default_transaction_read_only", "off", Kind::Bool, "Sets the default read-only status of new transactions."),
@@ -186,6 +189,9 @@ pub const DEFINITIONS: &[Definition] = &[
     setting("max_prepared_transactions", "0", Kind::ReadOnly("integer"), "Sets the maximum number of simultaneously prepared transactions."),
     setting("min_parallel_table_scan_size", "8MB", Kind::Bytes("8kB", 1), "Scans of all sizes are parallel over shards."),
     setting("password_encryption", "scram-sha-256", Kind::Only(&["scram-sha-256"], "Passwords are stored as SCRAM-SHA-256 verifiers."), "Chooses the algorithm for encrypting passwords."),
+    setting("pg_trgm.similarity_threshold", "0.3", Kind::Real(0.0, 1.0), "Sets the threshold used by the % operator."),
+    setting("pg_trgm.strict_word_similarity_threshold", "0.5", Kind::Real(0.0, 1.0), "Sets the threshold used by the <<% operator."),
+    setting("pg_trgm.word_similarity_threshold", "0.6", Kind::Real(0.0, 1.0), "Sets the threshold used by the <% operator."),
     setting("plan_cache_mode", "auto", Kind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]), OF_ANOTHER_PLANNER),
     setting("quote_all_identifiers", "off", Kind::Only(&["off"], "Identifiers are quoted only where required."), "When generating SQL fragments, quote all identifiers."),
     setting("random_page_cost", "4", COST, OF_ANOTHER_PLANNER),

@@ -101,6 +101,7 @@ fn type_name(definition: &Definition) -> &'static str {
         | Kind::Standbys
         | Kind::RelationKinds
         | Kind::TimeZone
+        | Kind::TextSearchConfig
         | Kind::Encoding
         | Kind::DateStyle
         | Kind::OwnRole(_) => "string",

@@ -84,6 +84,9 @@ pub(super) fn accept(
             .map(|word| (*word).to_owned())
             .ok_or_else(|| invalid().with_hint(format!("Available values: {}.", words.join(", ")))),
         Kind::TimeZone => time_zone(value).ok_or_else(invalid),
+        Kind::TextSearchConfig => cortex_shard_api::value::text_search::config_named(value)
+            .map(|it| format!("pg_catalog.{}", it.name))
+            .ok_or_else(invalid),
         Kind::Encoding => match Encoding::by_name(value) {
             Some(encoding) if encoding.is_supported() => Ok(encoding.name().to_owned()),
             Some(encoding) => {

@@ -164,6 +164,11 @@ impl Call<'_> {
             "pg_index_column_has_property" => {
                 Ok(self.index_column_has_property().map_or(Datum::Null, Datum::Bool))
             }
+            "get_current_ts_config" => {
+                let name = self.session.setting("default_text_search_config").unwrap_or_default();
+                Ok(cortex_shard_api::value::text_search::config_named(&name)
+                    .map_or(Datum::Null, |it| Datum::Oid(it.oid)))
+            }
             "pg_relation_is_updatable" => Ok(self.relation_is_updatable()),
             "pg_column_is_updatable" => Ok(self.column_is_updatable()),
             "pg_is_other_temp_schema" => Ok(Datum::Bool(false)),

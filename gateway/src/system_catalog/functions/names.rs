@@ -5,6 +5,7 @@ use cortex_planner::catalog::{
     Catalog, deparse, dependencies::Object, describe::Describer, edit::class,
     naming::split_qualified,
 };
+use cortex_shard_api::value::text_search;
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind};
 
 use super::{Call, Result, maybe_text, procedures, text};
@@ -172,8 +173,10 @@ impl Call<'_> {
             "regnamespace" => catalog.schemas.get(&oid).map(|schema| deparse::quote(&schema.name)),
             "regrole" => catalog.role(oid).map(|role| deparse::quote(&role.name)),
             "regcollation" => procedures::collation_name(oid),
-            // Text search is not supported, so no such objects exist.
-            "regconfig" | "regdictionary" => None,
+            "regconfig" => text_search::object_name(SqlType::Regconfig, oid.0).map(str::to_owned),
+            "regdictionary" => {
+                text_search::object_name(SqlType::Regdictionary, oid.0).map(str::to_owned)
+            }
             _ => match SqlType::from_oid(oid.0) {
                 Some(ty) if self.is_in_sight() => Some(ty.sql_name().to_owned()),
                 Some(ty) => Some(format!("public.{}", ty.sql_name())),
@@ -254,12 +257,14 @@ impl Call<'_> {
                 format!("role \"{last}\""),
             ),
             "regconfig" => (
-                None,
+                text_search::config_named(&last).map(|it| Oid(it.oid)),
                 ValueErrorKind::UndefinedObject,
                 format!("text search configuration \"{last}\""),
             ),
             _ => (
-                None,
+                text_search::object_oid(SqlType::Regdictionary, &last)
+                    .and_then(|it| it.ok())
+                    .map(Oid),
                 ValueErrorKind::UndefinedObject,
                 format!("text search dictionary \"{last}\""),
             ),

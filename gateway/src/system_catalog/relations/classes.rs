@@ -218,7 +218,17 @@ fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
             ("relname", text(name)),
             ("relnamespace", oid(table.schema)),
             ("relowner", oid(table.owner)),
-            ("relam", oid(method.map_or(BTREE, method_oid))),
+            (
+                "relam",
+                oid(method.map_or(
+                    if index.is_some_and(|it| it.is_inverted()) {
+                        super::indexes::GIN
+                    } else {
+                        BTREE
+                    },
+                    method_oid,
+                )),
+            ),
             ("relfilenode", Datum::Oid(storage.0)),
             ("relpersistence", persistence.clone()),
             ("relkind", letter('i')),

@@ -34,13 +34,15 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 /// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
 /// An extension reports its second, built-in OID until an object needs it. A dump without vectors
 /// can then be restored where pgvector is not installed.
-const OPTIONAL: [(&str, Oid, &[&str]); 6] = [
+const OPTIONAL: [(&str, Oid, &[&str]); 8] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
     ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
     ("uuid-ossp", Oid(9_096), &["uuid_generate_", "uuid_ns_", "uuid_nil("]),
     ("hstore", Oid(9_095), &["hstore"]),
     ("pg_stat_statements", Oid(9_094), &["pg_stat_statements"]),
+    ("pg_trgm", Oid(9_093), &["similarity("]),
+    ("unaccent", Oid(9_092), &["unaccent("]),
 ];
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);
@@ -123,6 +125,14 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
         table.descriptor.live_columns().any(|(_, column)| is_of(column.ty.ty))
             || table.columns.iter().filter_map(|it| it.default.as_ref()).any(|it| mentions(&it.sql))
             || (name == "vector" && table.descriptor.indexes.iter().any(|it| it.vector().is_some()))
+            || name == "pg_trgm"
+                && table.index_options.values().flatten().any(|it| it.1 == "gin_trgm_ops")
+            || table
+                .descriptor
+                .indexes
+                .iter()
+                .flat_map(|it| &it.expressions)
+                .any(|it| name == "unaccent" && mentions(&it.sql))
     };
     let mut domains = catalog.types.values().filter_map(|ty| ty.domain());
     let is_used = catalog.comments.contains_key(&extension_comment(known))
@@ -137,7 +147,11 @@ fn extension_of(object: u32) -> &'static str {
     let has = |(_, ty, first): &&(&str, SqlType, u32)| {
         (*first..first + 10_000).contains(&object) || [ty.oid(), ty.oid() + 1].contains(&object)
     };
-    WITH_TYPE.iter().find(has).map_or("vector", |(name, ..)| name)
+    let is_of = |name: &&str| {
+        edit::extension(name).is_some_and(|first| (first.0..first.0 + 10_000).contains(&object))
+    };
+    let without_type = ["pg_trgm", "unaccent"].into_iter().find(is_of);
+    WITH_TYPE.iter().find(has).map(|it| it.0).or(without_type).unwrap_or("vector")
 }
 
 /// Returns the members of extensions: the object's class and OID, and the extension's OID.
@@ -158,7 +172,7 @@ pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
         .into_iter()
         .flat_map(|(class, oids)| oids.into_iter().map(move |object| (class, Oid(object))));
     // Objects of unlisted extensions count as built in, like those of `cortex`.
-    let extensions = ["vector", "citext", "hstore"].map(|name| {
+    let extensions = ["vector", "citext", "hstore", "pg_trgm", "unaccent"].map(|name| {
         let is_installed = is_installed(catalog, name);
         (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
     });

@@ -31,6 +31,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 ];
 
 pub const BTREE: Oid = Oid(403);
+pub const GIN: Oid = Oid(2742);
 
 /// OIDs of a vector access method. pgvector's OIDs differ in every database; CortexDB's follow the
 /// OIDs of the vector types.
@@ -76,7 +77,7 @@ static OPERATOR_CLASSES: LazyLock<HashMap<u32, u32>> = LazyLock::new(|| {
     for line in include_str!("facts/pg_opclass.tsv").lines() {
         let fields: Vec<&str> = line.split('\t').collect();
         if let (Some(class), Some(input), Some(&"t")) =
-            (fields.first(), fields.get(6), fields.get(7))
+            (fields.first().filter(|_| fields[1] == "403"), fields.get(6), fields.get(7))
             && let (Ok(class), Ok(input)) = (class.parse(), input.parse())
         {
             classes.insert(input, class);
@@ -104,6 +105,19 @@ static PATTERN_CLASSES: LazyLock<HashMap<&'static str, u32>> = LazyLock::new(|| 
     let patterns = fields.filter(|it| it[1] == "403" && it[2].ends_with("_pattern_ops"));
     patterns.filter_map(|it| Some((it[2], it[0].parse().ok()?))).collect()
 });
+
+/// Returns the OID of a GIN operator class, or of the default one of a type.
+fn gin_class(name: Option<&str>, ty: SqlType) -> Option<u32> {
+    let input = ty.element().map_or(ty.oid(), |_| 2277).to_string();
+    let mut classes = include_str!("facts/pg_opclass.tsv")
+        .lines()
+        .map(|line| line.split('\t').collect::<Vec<_>>());
+    classes.find(|it| {
+        it[1] == "2742" && name.map_or(it[6] == input && it[7] == "t", |name| it[2] == name)
+    })?[0]
+        .parse()
+        .ok()
+}
 
 /// An operator class of a vector index, with its family.
 struct VectorOids {
@@ -214,7 +228,14 @@ fn pg_index(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                     let mut keys = ordered_keys(table, index.keys());
                     for (place, class) in keys.classes.iter_mut().enumerate() {
                         let name = table.operator_class(index.oid, place);
-                        if let Some(other) = name.and_then(|name| PATTERN_CLASSES.get(name)) {
+                        if index.is_inverted() {
+                            *class = index
+                                .keys()
+                                .nth(place)
+                                .and_then(|it| gin_class(name, it.0.ty(descriptor)?))
+                                .unwrap_or(0);
+                        } else if let Some(other) = name.and_then(|name| PATTERN_CLASSES.get(name))
+                        {
                             *class = *other;
                         }
                     }

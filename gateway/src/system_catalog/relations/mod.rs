@@ -90,6 +90,7 @@ mod progress;
 
 mod columns;
 
+mod text_search;
 mod ttl;
 
 mod live;
@@ -116,7 +117,8 @@ enum Content {
 
 static CONTENTS: LazyLock<HashMap<(&'static str, &'static str), Content>> = LazyLock::new(|| {
     let mut contents = HashMap::new();
-    let lists: [(&str, &[(&str, Fill)]); 16] = [
+    let lists: [(&str, &[(&str, Fill)]); 17] = [
+        ("pg_catalog", text_search::RELATIONS),
         ("pg_catalog", routines::RELATIONS),
         ("pg_catalog", privileges::RELATIONS),
         ("information_schema", privileges::STANDARD_RELATIONS),

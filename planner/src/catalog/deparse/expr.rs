@@ -274,6 +274,12 @@ impl Deparser<'_> {
         match value {
             Datum::Null => return format!("NULL::{name}"),
             Datum::Bool(value) => return value.to_string(),
+            Datum::Oid(oid)
+                if let Some(name) =
+                    cortex_shard_api::value::text_search::object_name(ty.ty, *oid) =>
+            {
+                printed += name
+            }
             Datum::Oid(oid) if ty.ty == SqlType::Regclass => {
                 printed = relation_name(self.catalog, Oid(*oid));
             }

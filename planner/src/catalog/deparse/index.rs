@@ -63,7 +63,12 @@ pub fn index_definition(
     }
     let class = |place: usize| {
         let class = index.and_then(|index| table.operator_class(index.oid, place));
-        class.map_or(String::new(), |name| format!(" {name}"))
+        let schema = if class == Some("gin_trgm_ops") && super::NAMES_SCHEMAS.get() {
+            "public."
+        } else {
+            ""
+        };
+        class.map_or(String::new(), |name| format!(" {schema}{name}"))
     };
     let collation = |place: usize| {
         let own = index.and_then(|index| table.index_collation(index.oid, place));
@@ -76,10 +81,11 @@ pub fn index_definition(
     let keys: Vec<String> = keys.collect();
     let primary_key = descriptor.primary_key_name.as_deref().unwrap_or_default();
     let mut definition = format!(
-        "CREATE {}INDEX {} ON {} USING btree ({})",
+        "CREATE {}INDEX {} ON {} USING {} ({})",
         if index.is_none_or(|index| index.is_distinct()) { "UNIQUE " } else { "" },
         quote(index.map_or(primary_key, |index| &index.name)),
         on_table(catalog, table),
+        if index.is_some_and(IndexDescriptor::is_inverted) { "gin" } else { "btree" },
         keys.join(", ")
     );
     definition += &include_clause(table, included);

@@ -86,9 +86,14 @@ pub fn decode_with(
             }
             [] => return Err(insufficient()),
         },
-        SqlType::Hstore | SqlType::Inet | SqlType::Cidr | SqlType::Macaddr | SqlType::Macaddr8 => {
-            modules::required(ty)?.decode_binary(ty, bytes)?
-        }
+        SqlType::Hstore
+        | SqlType::Inet
+        | SqlType::Cidr
+        | SqlType::Macaddr
+        | SqlType::Macaddr8
+        | SqlType::Tsvector
+        | SqlType::Tsquery
+        | SqlType::Jsonpath => modules::required(ty)?.decode_binary(ty, bytes)?,
         SqlType::Vector => vector::decode_vector(bytes)?,
         SqlType::Halfvec => vector::decode_halfvec(bytes)?,
         SqlType::Sparsevec => vector::decode_sparsevec(bytes)?,

@@ -76,9 +76,14 @@ pub fn parse(ty: SqlType, text: &str, settings: &ValueSettings) -> Result<Datum,
             Datum::Json(text.into())
         }
         SqlType::Jsonb => Datum::Jsonb(json::canonical(text)?),
-        SqlType::Hstore | SqlType::Inet | SqlType::Cidr | SqlType::Macaddr | SqlType::Macaddr8 => {
-            modules::required(ty)?.parse(ty, text)?
-        }
+        SqlType::Hstore
+        | SqlType::Inet
+        | SqlType::Cidr
+        | SqlType::Macaddr
+        | SqlType::Macaddr8
+        | SqlType::Tsvector
+        | SqlType::Tsquery
+        | SqlType::Jsonpath => modules::required(ty)?.parse(ty, text)?,
         SqlType::Bit | SqlType::Varbit => vector::parse_bits(text)?,
         SqlType::Vector => vector::parse_vector(text)?,
         SqlType::Halfvec => vector::parse_halfvec(text)?,

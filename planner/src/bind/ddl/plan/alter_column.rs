@@ -116,6 +116,17 @@ impl Ddl<'_> {
             return Ok(());
         }
         self.check_known(ty.ty)?;
+        for index in table.descriptor.indexes.iter().filter(|it| it.is_inverted()) {
+            for (place, _) in
+                index.columns.iter().enumerate().filter(|it| it.1.column == Some(position))
+            {
+                super::inverted_index::term_class(
+                    "gin",
+                    table.operator_class(index.oid, place),
+                    ty.ty,
+                )?;
+            }
+        }
         let is_indexed = (table.descriptor.ordered_indexes())
             .any(|(_, index)| index.columns.iter().any(|key| key.column == Some(position)));
         if table.descriptor.primary_key.contains(&position) || is_indexed {

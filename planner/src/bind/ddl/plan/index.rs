@@ -82,6 +82,11 @@ impl Ddl<'_> {
         definition: &OrderedIndexDefinition,
     ) -> Result<(), PlanError> {
         check_key_length(definition.columns.len() + definition.included.len())?;
+        let inverted = definition.instead_of.as_deref().filter(|it| matches!(*it, "gin" | "gist"));
+        if let Some(method) = inverted {
+            self.require_enforcement("a GIN index")?;
+            super::inverted_index::check_clauses(method, definition)?;
+        }
         let included = included_columns(&table, &definition.included, "")?;
         let predicate = definition.predicate.as_ref();
         let predicate = predicate.map(|it| self.index_predicate(&table, &it.expr)).transpose()?;
@@ -94,7 +99,11 @@ impl Ddl<'_> {
             let expr = self.index_expression(&table, &key.expr)?;
             let place = columns.len();
             collations.extend(self.index_collation(&table, place, column, &expr)?);
-            if let Some(class) = class {
+            if let Some(method) = inverted {
+                let class =
+                    super::inverted_index::term_class(method, class.as_deref(), expr.ty().ty)?;
+                classes.extend(class.map(|it| (place.to_string(), it.to_owned())));
+            } else if let Some(class) = class {
                 check_pattern_class(class, expr.ty().ty)?;
                 classes.push((columns.len().to_string(), class.clone()));
             }
@@ -116,14 +125,19 @@ impl Ddl<'_> {
         }
         let joined = joined_names(names, &definition.included);
         let name = self.index_name(command, &table, &joined);
-        if let Some(method) = &definition.instead_of {
+        if let Some(method) = definition.instead_of.as_ref().filter(|it| *it != "gin") {
+            let built = if inverted.is_some() { "GIN index" } else { "btree" };
             self.notice(
                 "00000",
-                format!("index \"{name}\" is a btree, which finds the same rows as {method}"),
+                format!("index \"{name}\" is a {built}, which finds the same rows as {method}"),
             );
         }
         let mut index = self.new_index(name, command.unique, false, columns)?;
         set_null_treatment(&mut index, definition.nulls_not_distinct)?;
+        if inverted.is_some() {
+            (index.method, index.omits_slot) =
+                (cortex_shard_api::descriptor::IndexMethod::Inverted, true);
+        }
         (index.expressions, index.predicate) = (expressions, predicate);
         if let Some(predicate) = &definition.predicate {
             self.keep_written_predicate(&mut table, &index, &predicate.expr)?;
@@ -239,10 +253,14 @@ impl Ddl<'_> {
         index: &mut IndexDescriptor,
         written_predicate: Option<&Expr>,
     ) -> Result<(), PlanError> {
+        let is_inverted = index.is_inverted();
         for expression in &mut index.expressions {
             let text = self.reread(table, &expression.expr)?;
             let expr = self.index_expression(table, &text)?;
             check_ordered(expr.ty().ty)?;
+            if is_inverted && expr.ty().ty != expression.expr.ty().ty {
+                super::inverted_index::term_class("gin", None, expr.ty().ty)?;
+            }
             let expr = like_before(&expression.expr, expr);
             *expression = self.described(table, expr, expression.name.clone());
         }

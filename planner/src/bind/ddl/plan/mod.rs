@@ -28,6 +28,7 @@ use crate::{
 mod create_table;
 
 /// The LIKE clause of CREATE TABLE.
+mod inverted_index;
 mod like;
 
 /// PRIMARY KEY, UNIQUE, CHECK, FOREIGN KEY.

@@ -388,7 +388,7 @@ pub(super) fn check_ordered(ty: SqlType) -> Result<(), PlanError> {
             "Use an expression index over its fields.",
         ));
     }
-    if !matches!(scalar, SqlType::Json) {
+    if !matches!(scalar, SqlType::Json | SqlType::Jsonpath) {
         return Ok(());
     }
     Err(PlanError::new(

@@ -1,0 +1,170 @@
+//! The SQL functions of full-text search, `pg_trgm` and `unaccent`.
+
+mod documents;
+mod inspect;
+mod similarity;
+mod vectors;
+
+use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind};
+use cortex_text_search::{
+    config::Config,
+    query::{Node, Operator, Query, Syntax},
+    rank::{DEFAULT_WEIGHTS, Weights, rank, rank_by_covers},
+    vector::Vector,
+};
+
+pub(super) use self::{inspect::SET_FUNCTIONS, similarity::FUNCTIONS as TRIGRAM_FUNCTIONS};
+use super::{
+    call::{Call, Result, error, invalid_parameter},
+    table::{Entry, scalar},
+    values::{array, float, int, int4, make_text, text},
+};
+
+pub(super) const FUNCTIONS: &[Entry] = &[
+    scalar(&["to_tsvector", "json_to_tsvector", "jsonb_to_tsvector"], documents::to_vector)
+        .since(13),
+    scalar(&["ts_headline"], documents::headline).since(13),
+    scalar(&["to_tsquery"], |call, args| search(call, args, Syntax::Operators)).since(13),
+    scalar(&["plainto_tsquery"], |call, args| search(call, args, Syntax::Plain)).since(13),
+    scalar(&["phraseto_tsquery"], |call, args| search(call, args, Syntax::Phrase)).since(13),
+    scalar(&["websearch_to_tsquery"], |call, args| search(call, args, Syntax::Web)).since(13),
+    scalar(&["ts_match_vq"], |_, args| {
+        Ok(Datum::Bool(query(&args[1])?.matches(&vector(&args[0])?)))
+    })
+    .since(13),
+    scalar(&["ts_match_qv"], |_, args| {
+        Ok(Datum::Bool(query(&args[0])?.matches(&vector(&args[1])?)))
+    })
+    .since(13),
+    scalar(&["ts_match_tt", "ts_match_tq"], matches_text).since(13),
+    scalar(&["ts_rank"], |_, args| ranked(args, rank)).since(13),
+    scalar(&["ts_rank_cd"], |_, args| ranked(args, rank_by_covers)).since(13),
+    scalar(&["tsquery_and"], |_, args| joined(args, Operator::And)).since(13),
+    scalar(&["tsquery_or"], |_, args| joined(args, Operator::Or)).since(13),
+    scalar(&["tsquery_phrase"], |_, args| {
+        joined(args, Operator::phrase(args.get(2).map_or(Ok(1), int)?)?)
+    })
+    .since(13),
+    scalar(&["tsquery_not"], |_, args| Ok(shown(query(&args[0])?.negated()?))).since(13),
+    scalar(&["tsq_mcontains"], |_, args| contains(&args[0], &args[1])).since(13),
+    scalar(&["tsq_mcontained"], |_, args| contains(&args[1], &args[0])).since(13),
+    scalar(&["numnode"], |_, args| {
+        Ok(Datum::Int4(query(&args[0])?.0.map_or(0, |it| it.nodes().len() as i32)))
+    })
+    .since(13),
+    scalar(&["querytree"], query_tree).since(13),
+    scalar(&["ts_rewrite"], |_, args| {
+        Ok(shown(query(&args[0])?.rewritten(&query(&args[1])?, &query(&args[2])?)?))
+    })
+    .when(|args| args.len() == 3)
+    .since(13),
+    scalar(&["ts_lexize"], inspect::lexize).since(13),
+    scalar(&["length"], |_, args| Ok(Datum::Int4(vector(&args[0])?.0.len() as i32)))
+        .when(is_of_vector)
+        .since(13),
+    scalar(&["tsvector_concat"], |_, args| Ok(shown(vector(&args[0])?.concat(vector(&args[1])?)?)))
+        .since(13),
+    scalar(&["strip"], vectors::strip).since(13),
+    scalar(&["setweight"], vectors::set_weight).since(13),
+    scalar(&["ts_delete"], vectors::delete).since(13),
+    scalar(&["ts_filter"], vectors::filter).since(13),
+    scalar(&["tsvector_to_array"], vectors::to_array).since(13),
+    scalar(&["array_to_tsvector"], vectors::of_array).since(13),
+];
+
+fn is_of_vector(args: &[Option<SqlType>]) -> bool {
+    args == [Some(SqlType::Tsvector)]
+}
+
+fn vector(value: &Datum) -> Result<Vector<'_>> {
+    Ok(Vector::parse(text(value)?)?)
+}
+
+fn query(value: &Datum) -> Result<Query> {
+    Ok(Query::parse(text(value)?)?)
+}
+
+fn shown(value: impl ToString) -> Datum {
+    make_text(value.to_string())
+}
+
+/// Returns the configuration, which is an optional first argument, and the other arguments.
+fn configured<'a>(call: &Call<'_>, args: &'a [Datum]) -> Result<(&'static Config, &'a [Datum])> {
+    let (oid, rest) = match (args, &call.context.session) {
+        ([oid @ Datum::Oid(_), rest @ ..], _) => (oid.clone(), rest),
+        (_, Some(session)) => (session.call("get_current_ts_config()", &[])?, args),
+        (_, None) => (Datum::Null, args),
+    };
+    let config = if let Datum::Oid(oid) = oid { Config::with_oid(oid) } else { None };
+    let missing = || {
+        ValueError::new(ValueErrorKind::UndefinedObject, "text search configuration does not exist")
+    };
+    Ok((config.ok_or_else(missing)?, rest))
+}
+
+fn search(call: &Call<'_>, args: &[Datum], syntax: Syntax) -> Result<Datum> {
+    let (config, args) = configured(call, args)?;
+    Ok(shown(Query::of_search(config, syntax, text(&args[0])?)?))
+}
+
+fn matches_text(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    let (config, _) = configured(call, args)?;
+    let query = match call.args[1] {
+        SqlType::Tsquery => query(&args[1])?,
+        _ => Query::of_search(config, Syntax::Plain, text(&args[1])?)?,
+    };
+    Ok(Datum::Bool(query.matches(&Vector::of_texts(config, [text(&args[0])?])?)))
+}
+
+fn joined(args: &[Datum], operator: Operator) -> Result<Datum> {
+    Ok(shown(query(&args[0])?.join(operator, query(&args[1])?)?))
+}
+
+fn contains(whole: &Datum, part: &Datum) -> Result<Datum> {
+    let words = |value| {
+        Ok::<std::collections::HashSet<_>, ValueError>(
+            query(value)?.0.iter().flat_map(Node::terms).map(|it| it.text.clone()).collect(),
+        )
+    };
+    Ok(Datum::Bool(words(whole)?.is_superset(&words(part)?)))
+}
+
+fn query_tree(_: &Call<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(match query(&args[0])?.0.map(|it| it.indexable()) {
+        Some(None) => make_text("T"),
+        root => shown(Query(root.flatten())),
+    })
+}
+
+fn weights(value: &Datum) -> Result<Weights> {
+    let (given, mut weights) = (array(value)?, DEFAULT_WEIGHTS);
+    if !given.inner.is_empty() || given.elements.len() < weights.len() {
+        return error(
+            ValueErrorKind::ArraySubscript,
+            "array of weight must be one-dimensional and have four elements",
+        );
+    } else if given.elements.iter().any(Datum::is_null) {
+        return error(ValueErrorKind::NullNotAllowed, "array of weight must not contain nulls");
+    }
+    for (weight, given) in weights.iter_mut().zip(&given.elements) {
+        match float(given)? as f32 {
+            given if given > 1.0 => return invalid_parameter("weight out of range"),
+            given if given >= 0.0 => *weight = given,
+            _ => {}
+        }
+    }
+    Ok(weights)
+}
+
+fn ranked(args: &[Datum], method: fn(&Weights, &Vector<'_>, &Query, i32) -> f32) -> Result<Datum> {
+    let (weights, args) = match args {
+        [given @ Datum::Array(_), rest @ ..] => (weights(given)?, rest),
+        _ => (DEFAULT_WEIGHTS, args),
+    };
+    Ok(Datum::Float4(method(
+        &weights,
+        &vector(&args[0])?,
+        &query(&args[1])?,
+        args.get(2).map_or(Ok(0), int4)?,
+    )))
+}

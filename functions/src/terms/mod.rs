@@ -1,0 +1,57 @@
+//! The terms that an inverted index stores for a value, and those that an operator requires.
+//!
+//! The type of a key decides its terms (docs/format/keys.md). A search may find too many rows,
+//! because the condition is always evaluated again.
+
+mod json;
+mod search;
+
+use cortex_shard_api::{
+    Datum, SqlType, ValueError,
+    key::{KeyOrder, encode_datum},
+    value::hstore,
+};
+use cortex_text_search::{
+    trigrams::{self, Trigram},
+    vector::Vector,
+};
+
+pub use self::search::{Needs, Search, is_searchable};
+use crate::kernels::values::text;
+
+/// Returns the terms of a value, possibly with duplicates.
+pub(crate) fn of_value(value: &Datum, ty: SqlType) -> Result<Vec<Vec<u8>>, ValueError> {
+    Ok(match (value, ty) {
+        (Datum::Null, _) => Vec::new(),
+        (Datum::Array(array), SqlType::Array(ty)) => {
+            array.elements.iter().filter(|it| !it.is_null()).map(|it| of_element(it, *ty)).collect()
+        }
+        (_, SqlType::Tsvector) => {
+            Vector::parse(text(value)?)?.0.iter().map(|it| it.text.as_bytes().to_vec()).collect()
+        }
+        (_, SqlType::Jsonb) => json::of_document(text(value)?, true)?,
+        (_, SqlType::Hstore) => hstore::pairs(text(value)?)
+            .flat_map(|(key, value)| [of_key(&key), of_pair(&key, value.as_deref())])
+            .collect(),
+        _ => trigrams::of_text(text(value)?).into_iter().map(of_trigram).collect(),
+    })
+}
+
+fn of_element(element: &Datum, ty: SqlType) -> Vec<u8> {
+    cortex_limits::poll();
+    let mut term = Vec::new();
+    encode_datum(&mut term, element, ty, KeyOrder::default());
+    term
+}
+
+fn of_key(key: &str) -> Vec<u8> {
+    [b"k", key.as_bytes()].concat()
+}
+
+fn of_pair(key: &str, value: Option<&str>) -> Vec<u8> {
+    [b"v", key.as_bytes(), b"=", value.unwrap_or_default().as_bytes()].concat()
+}
+
+fn of_trigram(trigram: Trigram) -> Vec<u8> {
+    String::from_iter(trigram).into_bytes()
+}

@@ -1,0 +1,190 @@
+//! Searches in GIN indexes must find the rows that a full scan finds.
+
+use anyhow::{Result, ensure};
+use cortex_sql_tests::{Client, CortexServer, patience::await_value, postgres::Postgres};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+
+use crate::{
+    clients::is_installed,
+    dump::{dump, restore},
+};
+
+const COLUMNS: &str = "(tenant int, id int, body text, tags varchar(20)[], numbers numeric[], facts jsonb, pairs hstore,
+    PRIMARY KEY (tenant, id))";
+const INDEXES: [&str; 5] = [
+    "(to_tsvector('english', body))",
+    "(body gin_trgm_ops)",
+    "(tags, numbers)",
+    "(facts)",
+    "(pairs) WHERE id > 0",
+];
+const WORDS: [&str; 12] =
+    ["cat", "cats", "catalog", "dog", "Dogma", "the", "rat", "größe", "a1", "x-ray", "mat", "sat"];
+
+/// Conditions that an index must serve. Each `W` becomes a word, and each `N` a number.
+const CONDITIONS: [&str; 22] = [
+    "to_tsvector('english', body) @@ plainto_tsquery('english', 'W W')",
+    "to_tsvector('english', body) @@ websearch_to_tsquery('\"dog W\" or rat -W')",
+    "'ca:* & !W' @@ to_tsvector('english', body) AND tenant = N",
+    "body LIKE '%cat W%'",
+    "body ILIKE 'dog_a%W'",
+    "body % 'W W W'",
+    "'W' <% body",
+    "tags @> '{W,W}'",
+    "tags && '{W,W}'",
+    "tags @> '{W}' OR numbers @> '{N.00}'",
+    "'{N}' <@ numbers AND tenant = N",
+    "facts @> '{\"n\": N}'",
+    "facts @> '{\"list\": [{\"w\": \"W\"}]}'",
+    "facts @> '{\"W\": {}}'",
+    "facts ? 'W'",
+    "facts ?| '{W,W}'",
+    "facts ?& '{n,W}'",
+    "facts @@ '$.n == N || $.list.w == \"W\"'",
+    "facts @? '$.list[*] ? (@.w == \"W\")'",
+    "pairs @> 'W=>N' AND id > 0",
+    "pairs ? 'W' AND id > 0",
+    "pairs ?| '{W,W}' AND id > 0",
+];
+
+/// Replaces each `W` and `N` that is not part of a keyword.
+fn filled(template: &str, random: &mut StdRng) -> String {
+    let parts = template.split_inclusive(|c: char| !c.is_ascii_uppercase()).map(|part| match part
+        .as_bytes()
+    {
+        [b'W', rest @ ..] if rest.len() <= 1 => {
+            WORDS[random.random_range(0..WORDS.len())].to_owned() + &part[1..]
+        }
+        [b'N', rest @ ..] if rest.len() <= 1 => random.random_range(0..6).to_string() + &part[1..],
+        _ => part.to_owned(),
+    });
+    parts.collect()
+}
+
+/// Runs random writes on the table with indexes and on the one without.
+fn write(client: &mut Client, random: &mut StdRng, n_statements: usize) -> Result<()> {
+    for _ in 0..n_statements {
+        let (id, kind) = (random.random_range(-5..60), random.random_range(0..10));
+        let sql = filled(
+            &match kind {
+                0 => "DELETE FROM @t WHERE tags @> '{W}' AND tenant = N".to_owned(),
+                1 => "UPDATE @t SET body = body || ' W', facts = facts - 'W' WHERE facts ? 'W'"
+                    .to_owned(),
+                2 => format!(
+                    "UPDATE @t SET id = id + 100, tags = NULL WHERE id = {id} AND tenant = N AND id + 100 NOT IN (SELECT id FROM @t)"
+                ),
+                _ => format!(
+                    r#"INSERT INTO @t VALUES (N, {id}, 'W W W', '{{W,W,NULL}}', '{{N.0,N}}',
+                   '{{"n": N.0, "W": {{}}, "list": [{{"w": "W"}}, {{"w": "W"}}]}}', 'W=>N')
+                   ON CONFLICT (tenant, id) DO UPDATE SET body = excluded.body, pairs = excluded.pairs"#
+                ),
+            },
+            random,
+        );
+        client.simple(&["indexed", "plain"].map(|table| sql.replace("@t", table)).join("; "))?;
+    }
+    Ok(())
+}
+
+fn compare(client: &mut Client, random: &mut StdRng) -> Result<()> {
+    let mut n_found = 0;
+    for condition in CONDITIONS.map(|it| filled(it, random)) {
+        let query =
+            |table| format!("SELECT tenant, id FROM {table} WHERE {condition} ORDER BY 1, 2");
+        let (found, expected) =
+            (client.simple(&query("indexed"))?.text(), client.simple(&query("plain"))?.text());
+        ensure!(found == expected, "{condition}: {found:?} instead of {expected:?}");
+        let plan = format!("{:?}", client.simple(&format!("EXPLAIN {}", query("indexed")))?.text());
+        ensure!(plan.contains("index gin_"), "{condition}: {plan}");
+        n_found += usize::from(!found.is_empty());
+    }
+    ensure!(n_found > CONDITIONS.len() / 2, "only {n_found} conditions have found rows");
+    Ok(())
+}
+
+#[test]
+fn searches_equal_full_scans_under_writes_moves_and_kills() -> Result<()> {
+    let (mut server, random) = (CortexServer::start(3)?, &mut StdRng::seed_from_u64(1));
+    let mut client = server.connect()?;
+    client.simple(&format!("CREATE TABLE indexed {COLUMNS} WITH (shard_by = 'hash(tenant)'); CREATE TABLE plain {COLUMNS}"))?;
+    for (number, keys) in INDEXES.iter().enumerate() {
+        write(&mut client, random, 40)?;
+        let how = if number % 2 == 0 { "CONCURRENTLY" } else { "" };
+        client.simple(&format!("CREATE INDEX {how} gin_{number} ON indexed USING gin {keys}"))?;
+    }
+    for end in ["ROLLBACK", "COMMIT"] {
+        client.simple("BEGIN")?;
+        write(&mut client, random, 40)?;
+        compare(&mut client, random)?;
+        client.simple(end)?;
+    }
+    client.simple("SELECT cortex.move_slots('indexed', 1, 2, wait => false)")?;
+    write(&mut client, random, 40)?;
+    compare(&mut client, random)?;
+    server.kill()?;
+    server.restart()?;
+    let mut client = server.connect()?;
+    await_value(&mut client, "SELECT count(*) FROM cortex.slots WHERE shard_id = 1", "0")?;
+    compare(&mut client, random)?;
+    client.simple("ALTER TABLE indexed SET (shard_by = 'reference')")?;
+    compare(&mut client, random)
+}
+
+#[test]
+fn an_index_filters_a_vector_search_and_serves_parameters() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TABLE t (id int PRIMARY KEY, words tsvector, e vector(2)) WITH (shard_by = 'hash(id)');
+         INSERT INTO t SELECT g, ('all w' || g % 100 || ' ' || repeat('x', 130) || g)::tsvector, ARRAY[g, 0] FROM generate_series(1, 6000) g;
+         CREATE INDEX by_words ON t USING gin (words); CREATE INDEX ON t USING hnsw (e vector_l2_ops)",
+    )?;
+    let nearest =
+        client.simple("SELECT id FROM t WHERE words @@ 'w7' ORDER BY e <-> '[190,0]' LIMIT 2")?;
+    ensure!(nearest.text().concat() == ["207", "107"].map(|it| Some(it.to_owned())));
+    let long = "x".repeat(130);
+    for (query, count) in [
+        ("all", "6000"),
+        ("all & w7", "60"),
+        ("w1:* & !w1", "600"),
+        (&format!("{long}77"), "1"),
+        (&format!("{long}599:*"), "11"),
+    ] {
+        for sql in [
+            "SELECT count(*) FROM t WHERE words @@ $1",
+            "SELECT count(*) FROM t WHERE words @@ to_tsquery('simple', $1)",
+        ] {
+            let found = client.extended(sql, &[Some(query.to_owned())], false)?.text();
+            ensure!(found == [[Some(count.to_owned())]], "{sql} with {query}: {found:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn indexes_and_search_values_are_dumped_in_both_directions() -> Result<()> {
+    let Some(postgres) = Postgres::find()?.filter(|_| is_installed("pg_dump")) else {
+        return Ok(());
+    };
+    let (server, copy) = (CortexServer::start(2)?, CortexServer::start(2)?);
+    let mut client = server.connect()?;
+    client.simple(&format!(
+        "CREATE EXTENSION pg_trgm; CREATE EXTENSION hstore; CREATE EXTENSION unaccent; CREATE TABLE t {COLUMNS};
+         CREATE VIEW similar_rows AS SELECT unaccent(body) FROM t WHERE body % 'a' AND body @@ 'a';
+         CREATE TABLE s (v tsvector, q tsquery, p jsonpath); INSERT INTO s VALUES ('a:1B b', 'a:*A <2> !b | c', '$.a + 1')"
+    ))?;
+    for keys in INDEXES {
+        client.simple(&format!("CREATE INDEX ON t USING gin {keys}"))?;
+    }
+    let database = format!("cortex_gin_{}", std::process::id());
+    postgres.connect()?.simple(&format!("CREATE DATABASE {database}"))?;
+    let theirs = cortex_sql_tests::client::Target { database, ..postgres.target.clone() };
+    restore(&theirs, &dump(&server.target, &[])?)?;
+    restore(&copy.target, &dump(&theirs, &[])?)?;
+    for sql in ["SELECT indexdef FROM pg_indexes WHERE tablename = 't' ORDER BY 1", "TABLE s"] {
+        let expected = Client::connect(&theirs)?.extended(sql, &[], true)?.rows;
+        ensure!(copy.connect()?.extended(sql, &[], true)?.rows == expected, "{sql}");
+    }
+    postgres.connect()?.simple(&format!("DROP DATABASE {} WITH (FORCE)", theirs.database))?;
+    Ok(())
+}
