@@ -193,6 +193,20 @@ pub enum Source {
         k: Spanned<Input<u64>>,
         filter: Option<Spanned<Condition>>,
     },
+    HybridSearch(Box<HybridSearch>),
+}
+
+/// VSEARCH with TEXT: the `k` best rows by reciprocal rank fusion of a vector search and a BM25
+/// search.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HybridSearch {
+    pub collection: Name,
+    pub vector: Spanned<Input<Vec<f32>>>,
+    pub words: Spanned<Input<String>>,
+    /// The field that holds the text.
+    pub field: Spanned<Field>,
+    pub k: Spanned<Input<u64>>,
+    pub filter: Option<Spanned<Condition>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -8,9 +8,9 @@ use std::fmt::{self, Display, Formatter, Write};
 use crate::{
     ast::{
         Aggregate, AggregateFunction, Cast, Comparison, Condition, CreateCollection, CreateIndex,
-        CreateKeyspace, Field, Input, Json, JsonPath, Key, KeyRange, KeyValue, Metric, Name,
-        Operand, Output, Pipeline, PutCondition, Quantize, ShardBy, Show, SortKey, Source, Stage,
-        Statement, Step, Value, ValueKind, VectorIndex,
+        CreateKeyspace, Field, HybridSearch, Input, Json, JsonPath, Key, KeyRange, KeyValue,
+        Metric, Name, Operand, Output, Pipeline, PutCondition, Quantize, ShardBy, Show, SortKey,
+        Source, Stage, Statement, Step, Value, ValueKind, VectorIndex,
     },
     quote::{Escaped, Hex, Quoted, Text, is_word},
     token::Spanned,
@@ -107,6 +107,12 @@ impl Display for Source {
             Source::Scan { keyspace, range, reverse } => {
                 in_keyspace(f, keyspace.as_ref())?;
                 write!(f, "SCAN {range}{}", if *reverse { " REVERSE" } else { "" })
+            }
+            Source::HybridSearch(search) => {
+                let HybridSearch { collection, vector, words, field, k, filter } = &**search;
+                write!(f, "VSEARCH {} {}", Quoted(collection), Vector(vector))?;
+                write!(f, " TEXT {} IN {field} TOPK {k}", TextInput(&words.node))?;
+                optional(f, " FILTER ", filter.as_ref())
             }
             Source::VectorSearch { collection, vectors, k, filter } => {
                 write!(f, "VSEARCH {} ", Quoted(collection))?;

@@ -111,6 +111,7 @@ pub fn installed(config: &ConfigOptions) -> Arc<EvalContext> {
 pub const SESSION_FUNCTIONS: &[&str] = &[
     "acldefault",
     "col_description",
+    "cortex_bm25_query",
     "cortex_catalog_xmin",
     "get_current_ts_config",
     "cortex_current_of",

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    bm25::Bm25Spec,
     expr::ScalarExpr,
     ids::{Oid, ShardId, StorageId},
     key::KeyOrder,
@@ -172,6 +173,9 @@ pub enum IndexMethod {
     /// GIN: one entry for each term of each key, as the key's type defines them. Since protocol
     /// version 13.
     Inverted,
+    /// An inverted index over the lexemes of a text, whose entries have `bm25::Occurrences`. Since
+    /// protocol version 13.
+    Bm25(Bm25Spec),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -268,6 +272,16 @@ impl IndexColumn {
 }
 
 impl IndexKey<'_> {
+    /// Returns the key as an expression over the table's row.
+    pub fn expr(self, table: &TableDescriptor) -> ScalarExpr {
+        match self {
+            IndexKey::Column(position) => {
+                ScalarExpr::Column { position, ty: table.columns[position].ty }
+            }
+            IndexKey::Expression(it) => it.expr.clone(),
+        }
+    }
+
     /// Returns the key's type, or `None` if the table has no such column.
     pub fn ty(self, table: &TableDescriptor) -> Option<SqlType> {
         match self {
@@ -328,7 +342,8 @@ impl IndexDescriptor {
             IndexMethod::Ordered
             | IndexMethod::Expiry
             | IndexMethod::KeyOrder
-            | IndexMethod::Inverted => None,
+            | IndexMethod::Inverted
+            | IndexMethod::Bm25(_) => None,
         }
     }
 
@@ -342,9 +357,23 @@ impl IndexDescriptor {
         matches!(self.method, IndexMethod::KeyOrder)
     }
 
-    /// Returns true for a GIN index.
+    /// Returns true for a GIN or BM25 index.
     pub fn is_inverted(&self) -> bool {
-        matches!(self.method, IndexMethod::Inverted)
+        matches!(self.method, IndexMethod::Inverted | IndexMethod::Bm25(_))
+    }
+
+    /// Returns the SQL name of the access method, for an index that is not a vector index.
+    pub fn stored_method(&self) -> &'static str {
+        match self.method {
+            IndexMethod::Inverted => "gin",
+            IndexMethod::Bm25(_) => "bm25",
+            _ => "btree",
+        }
+    }
+
+    /// Returns the parameters if this is a BM25 index.
+    pub fn bm25(&self) -> Option<Bm25Spec> {
+        if let IndexMethod::Bm25(spec) = self.method { Some(spec) } else { None }
     }
 }
 

@@ -58,6 +58,8 @@ pub mod advisory;
 
 pub mod backend;
 
+pub mod bm25;
+
 pub mod error;
 
 mod nesting;

@@ -9,6 +9,7 @@ use std::{cmp::Ordering, fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    bm25::CorpusCounts,
     client::{RequestContext, StoredRow},
     descriptor::TableDescriptor,
     expr::ScalarExpr,
@@ -88,7 +89,7 @@ pub struct NearestRequest {
 /// Parameters of a nearest-neighbor search.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NearestSearch {
-    /// Position in `TableDescriptor::indexes`, of a vector index.
+    /// Position in `TableDescriptor::indexes`, of a vector or BM25 index.
     pub index: usize,
     /// Filter over the row and each query's parameters. It must imply the index predicate.
     pub filter: Option<ScalarExpr>,
@@ -107,7 +108,8 @@ pub struct NearestQuery {
     pub parameters: Arc<[Datum]>,
     /// Maximum distance of a returned row.
     pub distance_max: Option<f64>,
-    /// The query value for an index on `sparsevec` or `bit`. NULL otherwise.
+    /// The query value for an index on `sparsevec` or `bit`, or the text of a BM25 query. NULL
+    /// otherwise.
     #[serde(with = "Since::<10>")]
     pub other: Datum,
 }
@@ -164,6 +166,9 @@ pub struct SearchStatistics {
     /// True if every matching row has a vector, so no rows without a distance follow the results.
     /// If false (unknown) and the result is short, the gateway sorts all rows.
     pub is_complete: bool,
+    /// The shard's statistics for a BM25 query that asks for no rows.
+    #[serde(with = "Since::<13>")]
+    pub corpus: Option<CorpusCounts>,
 }
 
 /// Build status of a vector index on a shard.

@@ -84,6 +84,7 @@ impl Effects {
     /// Notifies waiters. Called after the state is published, so that they see the changes.
     pub(crate) fn tell(self, core: &Core) {
         self.dropped.iter().for_each(|(storage, _)| core.columns.drop_storage(*storage));
+        self.dropped.iter().for_each(|(storage, _)| core.postings.drop_storage(*storage));
         self.moves.into_iter().for_each(|change| core.moves.change(change));
         core.applied.send_replace(core.published.load().applied);
         let linked = self.linked.map(|index| (core.id, index));

@@ -370,7 +370,7 @@ pub(crate) fn row_of_entry(
 }
 
 /// Returns the row to which an index refers; `None` if it has expired.
-fn indexed_row(
+pub(crate) fn indexed_row(
     view: &ReadView,
     table: &TableDescriptor,
     index: &IndexDescriptor,

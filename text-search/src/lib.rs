@@ -4,6 +4,7 @@
 //! Lexemes and trigrams are stored in columns and indexes. A change of their values needs a new
 //! revision of the functions that compute them.
 
+pub mod bm25;
 pub mod config;
 pub mod headline;
 pub mod matching;

@@ -81,11 +81,23 @@ impl<'a> Vector<'a> {
 
     /// Reads the text form.
     pub fn parse(text: &'a str) -> Result<Vector<'a>> {
+        Vector::parse_some(text, |_| true)
+    }
+
+    /// Reads only the wanted lexemes. If any is unwanted, the text must be as `Display` writes it.
+    pub fn parse_some(
+        text: &'a str,
+        mut is_wanted: impl FnMut(&str) -> bool,
+    ) -> Result<Vector<'a>> {
         let malformed = || Error::Syntax(format!("syntax error in tsvector: \"{text}\""));
         let (mut rest, mut lexemes) = (text.trim_start_matches(is_space), Vec::new());
         while !rest.is_empty() {
-            cortex_limits::poll_at(lexemes.len());
+            cortex_limits::poll_at(lexemes.len() + 1);
             let word = word_input::read(&mut rest, |_| false).ok_or_else(malformed)?;
+            if !is_wanted(&word) {
+                rest = rest.bytes().position(|it| it == b' ').map_or("", |end| &rest[end + 1..]);
+                continue;
+            }
             word_input::check_length(&word)?;
             let (mut positions, mut separator) = (Vec::new(), ':');
             while let Some(list) = rest.strip_prefix(separator) {

@@ -32,7 +32,7 @@ impl Parser<'_> {
 
     /// Parses the stages after a source.
     pub(super) fn stages(&mut self, source: Source) -> Result<Pipeline, SyntaxError> {
-        let is_search = matches!(source, Source::VectorSearch { .. });
+        let is_search = !matches!(source, Source::Scan { .. });
         let mut stages: Vec<Spanned<Stage>> = Vec::new();
         while self.eat_symbol(Symbol::Pipe)? {
             self.limit("stages of a pipeline", stages.len() + 1, STAGES_MAX)?;

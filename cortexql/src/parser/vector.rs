@@ -3,7 +3,8 @@
 use super::{ParameterRole, Parser};
 use crate::{
     ast::{
-        CreateCollection, Input, Metric, Name, Pipeline, Quantize, Source, Statement, VectorIndex,
+        CreateCollection, HybridSearch, Input, Metric, Name, Pipeline, Quantize, Source, Statement,
+        VectorIndex,
     },
     components,
     error::{Problem, SyntaxError},
@@ -91,12 +92,28 @@ impl Parser<'_> {
     }
 
     fn search(&mut self, collection: Name) -> Result<Pipeline, SyntaxError> {
-        let vectors = self.vectors()?;
+        let mut vectors = self.vectors()?;
+        let mut text = None;
+        if vectors.len() == 1 && self.eat(Keyword::Text)? {
+            let words = self.text_input("the words to search for")?;
+            self.expect(Keyword::In)?;
+            text = Some((vectors.remove(0), words, self.field()?));
+        }
         self.expect(Keyword::Topk)?;
         let k = self.count("a number of rows", 1)?;
         let filter = self.eat(Keyword::Filter)?;
         let filter = if filter { Some(self.condition()?) } else { None };
-        self.stages(Source::VectorSearch { collection, vectors, k, filter })
+        self.stages(match text {
+            Some((vector, words, field)) => Source::HybridSearch(Box::new(HybridSearch {
+                collection,
+                vector,
+                words,
+                field,
+                k,
+                filter,
+            })),
+            None => Source::VectorSearch { collection, vectors, k, filter },
+        })
     }
 
     /// Parses one or more vectors of the same dimension. Commas are optional.

@@ -288,6 +288,17 @@ fn pipeline() -> BoxedStrategy<Pipeline> {
     let search = (name(), vec(vector(), 1..3), count(1), option::of(condition())).prop_map(
         |(collection, vectors, k, filter)| Source::VectorSearch { collection, vectors, k, filter },
     );
+    let hybrid = (name(), vector(), input(text()), field(), count(1), option::of(condition()))
+        .prop_map(|(collection, vector, words, field, k, filter)| {
+            Source::HybridSearch(Box::new(cortexql::ast::HybridSearch {
+                collection,
+                vector,
+                words,
+                field,
+                k,
+                filter,
+            }))
+        });
     let walked = (option::of(condition()), option::of(input(text())), any::<bool>()).prop_map(
         |(condition, token, has_limit)| {
             let mut stages: Vec<Stage> = condition.map(Stage::Where).into_iter().collect();
@@ -299,10 +310,11 @@ fn pipeline() -> BoxedStrategy<Pipeline> {
         },
     );
     let parts = prop_oneof![
-        2 => (scan(), vec(stage(), 0..5)),
-        1 => (scan(), walked),
-        2 => (search, vec(stage_of_search(), 0..4)),
-    ];
+            2 => (scan(), vec(stage(), 0..5)),
+            1 => (scan(), walked),
+            1 => (hybrid, vec(stage_of_search(), 0..4)),
+    2 => (search, vec(stage_of_search(), 0..4)),
+        ];
     parts
         .prop_map(|(source, stages)| Pipeline {
             source,

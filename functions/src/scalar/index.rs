@@ -8,7 +8,7 @@ use cortex_shard_api::{
 };
 
 use super::{evaluate, holds};
-use crate::{kernels::json, session::EvalContext};
+use crate::{kernels::json, session::EvalContext, terms};
 
 /// Returns the key and value of the row's entry in an ordered index, or `None` if the index
 /// excludes the row.
@@ -42,14 +42,14 @@ fn leniently<T>(
     run(expr).or_else(|_| run(&expr.with_first_revisions(is_accessor)))
 }
 
-/// Returns the keys of a row's entries in an inverted index, in order. Their values are empty.
+/// Returns the keys and values of a row's entries in an inverted index, in order.
 pub fn term_entries(
     table: &TableDescriptor,
     index: &IndexDescriptor,
     row: &[Datum],
     row_key: &Bytes,
     context: &EvalContext,
-) -> Result<Vec<Bytes>, ValueError> {
+) -> Result<Vec<(Bytes, Bytes)>, ValueError> {
     let mut entries = Vec::new();
     if !index.predicate.as_ref().map_or(Ok(true), |it| holds(it, row, &[], context))? {
         return Ok(entries);
@@ -63,12 +63,15 @@ pub fn term_entries(
                 &computed
             }
         };
-        let terms = cortex_limits::guard(|| {
-            key.ty(table).map_or(Ok(Vec::new()), |ty| crate::terms::of_value(value, ty))
+        let mut add = |term: &[u8], value| {
+            entries.push((key::terms::entry(index, place, term, row_key), value))
+        };
+        cortex_limits::guard(|| match (index.bm25(), key.ty(table)) {
+            (Some(spec), _) => terms::bm25::each_entry(spec, value, add),
+            (None, Some(ty)) => terms::of_value(value, ty)
+                .map(|all| all.iter().for_each(|it| add(it, Bytes::new()))),
+            (None, None) => Ok(()),
         })??;
-        entries.extend(
-            terms.iter().map(|it| key::terms::Term::new(index, place, it, false).entry(row_key)),
-        );
     }
     entries.sort_unstable();
     entries.dedup();

@@ -3,6 +3,7 @@
 //! The type of a key decides its terms (docs/format/keys.md). A search may find too many rows,
 //! because the condition is always evaluated again.
 
+pub mod bm25;
 mod json;
 mod search;
 
@@ -27,7 +28,12 @@ pub(crate) fn of_value(value: &Datum, ty: SqlType) -> Result<Vec<Vec<u8>>, Value
             array.elements.iter().filter(|it| !it.is_null()).map(|it| of_element(it, *ty)).collect()
         }
         (_, SqlType::Tsvector) => {
-            Vector::parse(text(value)?)?.0.iter().map(|it| it.text.as_bytes().to_vec()).collect()
+            let mut terms = Vec::new();
+            Vector::parse_some(text(value)?, |lexeme| {
+                terms.push(lexeme.into());
+                false
+            })?;
+            terms
         }
         (_, SqlType::Jsonb) => json::of_document(text(value)?, true)?,
         (_, SqlType::Hstore) => hstore::pairs(text(value)?)

@@ -564,13 +564,19 @@ impl Session {
             (Plan::Explain(inner), Ast::Explain { options, .. }) if options.analyze => &*inner.plan,
             (own, _) => own,
         };
-        let Some(events) = running.trigger_events(plan.access.code) else {
-            return self.run_plan(prepared, plan, parameters, autocommit).await;
+        let result = match running.trigger_events(plan.access.code) {
+            None => self.run_plan(prepared, plan, parameters, autocommit).await,
+            Some(events) => {
+                with_triggers(self, events, |session, _| {
+                    Box::pin(session.run_plan(prepared, plan, parameters, false))
+                })
+                .await
+            }
         };
-        with_triggers(self, events, |session, _| {
-            Box::pin(session.run_plan(prepared, plan, parameters, false))
+        result.map_err(|error| {
+            let cause = self.functions.shard_error.lock().take();
+            cause.filter(|it| it.message == error.message).unwrap_or(error)
         })
-        .await
     }
 
     async fn run_plan(

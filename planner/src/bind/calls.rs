@@ -266,6 +266,7 @@ impl Binder<'_> {
             )
             .at(position));
         }
+        super::bm25::refuse_direct_call(name)?;
         let args = self.coerce_args(args, &call.arg_types)?;
         if let Some(call) = self.with_search_setting(&call, &args)? {
             return Ok(call.at(position));

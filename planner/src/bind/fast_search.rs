@@ -13,7 +13,7 @@ use sqlparser::ast::Query;
 use super::{
     Binder, Clause, OutputColumn, TypedExpr,
     fast::{output, plain_select},
-    search::{FirstKey, Search, TableRows, over_found},
+    search::{FirstKey, Search, TableRows, needs_ties, over_found},
 };
 use crate::{
     catalog::Table,
@@ -47,6 +47,19 @@ pub struct FastSearch {
     pub further_keys: Vec<FurtherKey>,
     pub projection: Vec<ScalarExpr>,
     pub columns: Arc<[OutputColumn]>,
+}
+
+impl FastSearch {
+    /// True if the search must return all rows that tie with the last one.
+    pub fn needs_ties(&self) -> bool {
+        let columns = self.further_keys.iter().map(|key| match key.expr {
+            ScalarExpr::Column { position, .. } if key.ascending => {
+                self.read.get(position.checked_sub(1)?).copied()
+            }
+            _ => None,
+        });
+        needs_ties(&self.table.descriptor, self.index, columns)
+    }
 }
 
 /// An ORDER BY key after the distance.

@@ -67,6 +67,9 @@ mod populate;
 // Text search functions that depend on a setting.
 mod text_search;
 
+// The operator `<@>`.
+pub(crate) mod bm25;
+
 /// Single evaluation of repeated arguments.
 mod repeated;
 
@@ -189,6 +192,8 @@ pub struct Binder<'a> {
     /// True if vector indexes may be used. Otherwise ORDER BY distance LIMIT k sorts all matching
     /// rows.
     pub uses_vector_indexes: bool,
+    /// True once the statement needs the statistics of a BM25 index.
+    pub ranks_text: bool,
     /// True if non-system views may be read.
     pub allows_views: bool,
     /// True if queries also get a `Shape`, from which the row executor's plan is compiled.
@@ -237,6 +242,7 @@ impl<'a> Binder<'a> {
             describes_only: false,
             is_stored_query: false,
             uses_vector_indexes: true,
+            ranks_text: false,
             allows_views: true,
             records_shapes: false,
             shapes: HashMap::new(),

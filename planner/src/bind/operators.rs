@@ -34,7 +34,10 @@ impl Binder<'_> {
         let name = operator_name(op);
         let left_bound = self.bind_operand(left, right, scope, clause)?;
         let right_bound = self.bind_operand(right, left, scope, clause)?;
-        let result = self.binary(&name, left_bound, right_bound, None);
+        let result = match name.as_str() {
+            super::bm25::OPERATOR => self.bind_bm25(left_bound, right_bound, scope, clause),
+            _ => self.binary(&name, left_bound, right_bound, None),
+        };
         // The operator's position is computed only on error.
         result.map_err(|error| error.at(self.operator_position(left)))
     }

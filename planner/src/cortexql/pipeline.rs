@@ -37,6 +37,7 @@ pub(super) fn lower(
                 ..Select::of_table(keyspace, Columns::of_keyspace(span), span)
             }
         }
+        Source::HybridSearch(search) => vector::hybrid_search(search, span, context)?,
         Source::VectorSearch { collection, vectors, k, filter } => {
             vector::search(collection, vectors, k, filter.as_ref(), span, context)?
         }

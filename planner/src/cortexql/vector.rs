@@ -5,7 +5,7 @@ use std::fmt::Write;
 use cortex_shard_api::SqlType;
 use cortexql::{
     Span, Spanned,
-    ast::{Condition, Input, Json, Key, Name},
+    ast::{Condition, HybridSearch, Input, Json, Key, Name, Step},
 };
 
 use super::{
@@ -112,6 +112,61 @@ pub(super) fn search(
     Ok(Select {
         order: vec![by("queries.query"), by("nearest.distance"), by("nearest.id")],
         ..Select::of(from, "nearest", columns, span)
+    })
+}
+
+/// Fuses the ranks of a vector search and a BM25 search. Each contributes at least 100 rows.
+pub(super) fn hybrid_search(
+    search: &HybridSearch,
+    span: Span,
+    context: &Context<'_>,
+) -> Result<Select, PlanError> {
+    let HybridSearch { collection, vector, words, field, k, filter } = search;
+    let sql = |text: &'static str| Sql::at(span).sql(text);
+    let side = || {
+        self::search(collection, std::slice::from_ref(vector), k, filter.as_ref(), span, context)
+    };
+    let (by_vector, mut by_text) = (side()?, side()?);
+    let words = match &words.node {
+        Input::Literal(text) => Sql::at(words.span).text(text),
+        Input::Parameter(index) => Sql::at(words.span).cast(*index, SqlType::Text),
+    };
+    let document = by_arrows(&by_text.columns.find(field, context)?.1, field.span);
+    let score = sql("((").add(&document).sql(") <@>").add(&words).sql(")");
+    by_text.filter.push(score.clone().sql("< 0"));
+    by_text.columns = columns(score.clone(), span);
+    by_text.order = vec![SortedBy { sql: score, is_descending: false }];
+    let ranked = [by_vector, by_text].map(|side| {
+        let limit = Some(sql("greatest(").add(&count(k)).sql("::int8, 100)"));
+        sql("SELECT id, meta, row_number() OVER (ORDER BY distance, id) AS rank FROM (")
+            .add(&Select { limit, ..side }.sql())
+            .sql(") AS found")
+    });
+    let from = sql(
+        "(SELECT id, (array_agg(meta))[1] AS meta, sum(1 / (60 + rank)::float8) AS score FROM (",
+    )
+    .list(&ranked, "UNION ALL")
+    .sql(") AS ranks GROUP BY id) AS fused");
+    let mut columns = Columns { hidden: Vec::new(), ..columns(sql("score"), span) };
+    "score".clone_into(&mut columns.shown[1].name);
+    let order = [("score", true), ("id", false)]
+        .map(|(name, is_descending)| SortedBy { sql: sql(name), is_descending });
+    Ok(Select {
+        order: order.into(),
+        limit: Some(count(k)),
+        ..Select::of(from, "fused", columns, span)
+    })
+}
+
+/// Returns the text of a field as users write it in an index: `meta -> 'a' ->> 'b'`.
+fn by_arrows(value: &Value, span: Span) -> Sql {
+    let Value::Field { document, path } = value else { return value.text(span) };
+    path.iter().zip(1..).fold(document.moved(span), |sql, (step, number)| {
+        let sql = sql.sql(if number == path.len() { "->>" } else { "->" });
+        match step {
+            Step::Field(name) => sql.text(name),
+            Step::Index(index) => sql.number(&index.to_string()),
+        }
     })
 }
 

@@ -123,7 +123,8 @@ fn search(told: SearchDetails<'_>, children: Vec<Node>) -> Node {
         }
     }
     details.push(("k", told.k.clone()));
-    details.push(("ef", told.effort.ef.to_string()));
+    let is_text = told.table.indexes.get(told.index).is_some_and(|it| it.bm25().is_some());
+    details.extend((!is_text).then(|| ("ef", told.effort.ef.to_string())));
     let route = told.route.as_ref().map_or_else(|| "by query".to_owned(), ToString::to_string);
     details.push(("route", route));
     details.extend(told.filter.map(|filter| ("filter", filter)));
@@ -133,7 +134,7 @@ fn search(told: SearchDetails<'_>, children: Vec<Node>) -> Node {
     let k: f64 = told.k.split(" + ").map(|it| it.parse().unwrap_or(1.0)).sum();
     let top_k = Node {
         known: Known { rows: Some(k), width: None, n_read: k.max(told.effort.ef as f64) },
-        name: "VectorTopK".to_owned(),
+        name: if is_text { "TextTopK" } else { "VectorTopK" }.to_owned(),
         node_type: "Index Scan",
         details,
         actual: told.asked.map(|_| Actual { rows: rows(&searches), time: None }),

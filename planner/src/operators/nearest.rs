@@ -18,6 +18,7 @@ use std::{collections::BTreeMap, future::Future, sync::Arc};
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, ValueError, ValueErrorKind,
+    descriptor::IndexDescriptor,
     vector::{
         NEAREST_QUERIES_MAX, NEAREST_ROWS_MAX, NearestQuery, NearestRows, NearestSearch, Neighbor,
         SearchEffort, SearchStatistics, VectorIndexSpec,
@@ -113,6 +114,14 @@ pub fn target(vector: &Datum, spec: &VectorIndexSpec) -> Option<Target> {
         _ => return None,
     };
     spec.fits(&elements, &other).then_some(Target { elements, other })
+}
+
+/// Like `target`, for a vector index or a BM25 index.
+pub fn target_in(query: &Datum, index: &IndexDescriptor) -> Option<Target> {
+    match index.vector() {
+        Some(spec) => target(query, spec),
+        None => (!query.is_null()).then(|| Target { elements: [].into(), other: query.clone() }),
+    }
 }
 
 /// Evaluates the maximum distance of a search. Also returns an error for NULL, which no row

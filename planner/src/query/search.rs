@@ -31,8 +31,8 @@ use crate::{
     PlanError,
     bind::{
         Binder, TypedExpr,
-        search::{FirstKey, Search},
-        typed::SortKey,
+        search::{FirstKey, Search, needs_ties},
+        typed::{Kind, SortKey},
     },
     operators::{
         table::{IDENTITY_KEY, IDENTITY_VERSION},
@@ -85,7 +85,12 @@ impl Binder<'_> {
             parameters: parameters.iter().map(lower).collect::<Result<_, _>>()?,
             carried: Vec::new(),
         };
+        let further = others.iter().map(|key| match below.rows.over_table(&key.expr)?.kind {
+            Kind::Column { column, level: 0 } if key.ascending => Some(column.position),
+            _ => None,
+        });
         let shape = Arc::new(SearchShape {
+            with_ties: needs_ties(&table.descriptor, index, further),
             table,
             index,
             vector_type: vector.ty.ty,

@@ -10,7 +10,10 @@ use datafusion::{
 };
 
 use crate::{
-    bind::typed::{ColumnRef, Kind, TypedExpr},
+    bind::{
+        bm25,
+        typed::{ColumnRef, Kind, TypedExpr},
+    },
     catalog::Table,
     operators::table::IDENTITY_KEY,
 };
@@ -51,7 +54,8 @@ pub(super) fn tie_breakers<'e>(
 pub(super) fn needs_key_of_ties(table: &Table) -> bool {
     let descriptor = &table.descriptor;
     descriptor.primary_key.is_empty()
-        && descriptor.live_columns().any(|(_, column)| column.ty.ty.is_vector())
+        && (descriptor.live_columns().any(|(_, column)| column.ty.ty.is_vector())
+            || descriptor.indexes.iter().any(|it| it.bm25().is_some()))
 }
 
 /// Returns the part of a hidden key that identifies a row, without its slot.
@@ -67,18 +71,30 @@ fn row_number(table: &Table, key: Expr) -> Expr {
     }
 }
 
-/// Collects the vector columns in the distances of an expression, one per relation.
+/// Collects the vector and text columns in the distances of an expression, one per relation.
 fn searched<'e>(expr: &'e TypedExpr, found: &mut Vec<&'e ColumnRef>) {
-    if let Kind::Call { args, .. } = &expr.kind
-        && !expr.ty.ty.is_vector()
-    {
-        for arg in args.iter().filter(|arg| arg.ty.ty.is_vector()) {
-            if let Kind::Column { column, level: 0 } = &arg.kind
-                && !found.iter().any(|known| known.instance == column.instance)
-            {
-                found.push(column);
-            }
+    let operands = match &expr.kind {
+        _ if let Some((document, ..)) = bm25::operands(expr) => {
+            Vec::from_iter(first_column(document))
+        }
+        Kind::Call { args, .. } if !expr.ty.ty.is_vector() => {
+            args.iter().filter(|arg| arg.ty.ty.is_vector()).collect()
+        }
+        _ => Vec::new(),
+    };
+    for operand in operands {
+        if let Kind::Column { column, level: 0 } = &operand.kind
+            && !found.iter().any(|known| known.instance == column.instance)
+        {
+            found.push(column);
         }
     }
     expr.children().into_iter().for_each(|child| searched(child, found));
+}
+
+fn first_column(expr: &TypedExpr) -> Option<&TypedExpr> {
+    match expr.kind {
+        Kind::Column { .. } => Some(expr),
+        _ => expr.children().into_iter().find_map(first_column),
+    }
 }

@@ -9,7 +9,7 @@ use cortex_functions::{
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TableDescriptor,
     client::Access,
-    descriptor::{IndexDescriptor, IndexKey},
+    descriptor::{IndexDescriptor, IndexMethod},
     key::{
         prefix_end, storage_prefix,
         terms::{Clause, Term},
@@ -19,7 +19,11 @@ use cortex_shard_api::{
 use super::{Path, Route};
 
 fn indexes(table: &TableDescriptor) -> impl Iterator<Item = (usize, &IndexDescriptor)> {
-    table.indexes.iter().enumerate().filter(|(_, it)| it.is_inverted() && !it.is_internal())
+    table
+        .indexes
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| matches!(it.method, IndexMethod::Inverted) && !it.is_internal())
 }
 
 /// Returns true if the table has an inverted index that queries may use.
@@ -28,13 +32,7 @@ pub fn is_indexed(table: &TableDescriptor) -> bool {
 }
 
 fn keys_of(table: &TableDescriptor, index: &IndexDescriptor) -> Vec<ScalarExpr> {
-    let expr = |(key, _)| match key {
-        IndexKey::Column(position) => {
-            ScalarExpr::Column { position, ty: table.columns[position].ty }
-        }
-        IndexKey::Expression(it) => it.expr.clone(),
-    };
-    index.keys().map(expr).collect()
+    index.keys().map(|(key, _)| key.expr(table)).collect()
 }
 
 /// Returns the keys of all inverted indexes.
@@ -43,7 +41,7 @@ pub(super) fn keys(table: &TableDescriptor) -> impl Iterator<Item = ScalarExpr> 
 }
 
 /// Removes a cast between `varchar` and `text`, or between their arrays.
-fn uncast(expr: &ScalarExpr) -> &ScalarExpr {
+pub(crate) fn uncast(expr: &ScalarExpr) -> &ScalarExpr {
     let is_text =
         |ty: SqlType| matches!(ty.element().unwrap_or(ty), SqlType::Text | SqlType::Varchar);
     match expr {

@@ -87,7 +87,7 @@ fn tail_of_entry<'a>(
     if !index.included.is_empty() {
         value = take_field(&mut value)?.unwrap_or_default();
     }
-    if !value.is_empty() {
+    if !value.is_empty() && !index.is_inverted() {
         return Ok((value, &[]));
     }
     let (end, _) = end_of_columns(table, index, key)?;
@@ -137,7 +137,8 @@ fn end_of_columns(
 
 /// True if the key of an entry omits the row key, so that no other row can have it.
 pub fn is_unique_entry(index: &IndexDescriptor, value: &[u8]) -> bool {
-    value.first().is_some_and(|first| index.included.is_empty() || *first != NULL_FIELD)
+    !index.is_inverted()
+        && value.first().is_some_and(|first| index.included.is_empty() || *first != NULL_FIELD)
 }
 
 /// Returns the value of an entry of an index with INCLUDE columns.

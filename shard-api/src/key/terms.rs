@@ -33,17 +33,32 @@ pub fn hash(seed: u64, bytes: &[u8]) -> u64 {
     xxh3_64_with_seed(bytes, seed)
 }
 
+/// Returns the bytes that the entries of a term begin with, with capacity for `n_more`.
+fn start_of(index: &IndexDescriptor, place: usize, term: &[u8], n_more: usize) -> Vec<u8> {
+    let stored = match term.split_at(term.len().min(TERM_BYTES_MAX)) {
+        (head, []) => head.to_vec(),
+        (head, rest) => [head, &hash(0, rest).to_be_bytes()].concat(),
+    };
+    let mut start = Vec::with_capacity(STORAGE_LEN + 2 + stored.len() + END_LEN + n_more);
+    start.extend(storage_prefix(index.storage));
+    start.push(place as u8);
+    encode_datum(&mut start, &Datum::Bytea(stored.into()), SqlType::Bytea, KeyOrder::default());
+    start
+}
+
+/// Returns the key of a row's entry for a term of the index key at `place`.
+pub fn entry(index: &IndexDescriptor, place: usize, term: &[u8], row_key: &[u8]) -> Bytes {
+    let tail = row_key.get(STORAGE_LEN..).unwrap_or_default();
+    let mut key = start_of(index, place, term, tail.len());
+    key.extend_from_slice(tail);
+    key.into()
+}
+
 impl Term {
     /// Returns a term of the key at `place` in an index.
     pub fn new(index: &IndexDescriptor, place: usize, term: &[u8], is_prefix: bool) -> Term {
-        let (head, rest) = term.split_at(term.len().min(TERM_BYTES_MAX));
-        let stored = if rest.is_empty() || is_prefix {
-            head.into()
-        } else {
-            [head, &hash(0, rest).to_be_bytes()].concat().into()
-        };
-        let mut start = [&storage_prefix(index.storage)[..], &[place as u8]].concat();
-        encode_datum(&mut start, &Datum::Bytea(stored), SqlType::Bytea, KeyOrder::default());
+        let term = if is_prefix { &term[..term.len().min(TERM_BYTES_MAX)] } else { term };
+        let mut start = start_of(index, place, term, 0);
         start.truncate(start.len() - if is_prefix { END_LEN } else { 0 });
         Term { start: start.into(), is_prefix }
     }
@@ -55,7 +70,7 @@ impl Term {
 }
 
 /// Returns the offset in an entry's key at which the row key begins.
-pub(super) fn end_of_term(key: &[u8]) -> Result<usize, ValueError> {
+pub fn end_of_term(key: &[u8]) -> Result<usize, ValueError> {
     let term = key.get(STORAGE_LEN + 1..).ok_or_else(malformed)?;
     Ok(STORAGE_LEN + 1 + datum_len(term, SqlType::Bytea, KeyOrder::default())?)
 }

@@ -397,7 +397,10 @@ impl Admitted<'_> {
     ) -> Result<Vec<NearestRows>, ShardError> {
         self.check_open()?;
         let index = request.table.indexes.get(request.search.index).map(|it| it.storage);
-        let found = crate::index::vector::nearest(self, request).await?;
+        let found = match request.table.indexes.get(request.search.index).and_then(|it| it.bm25()) {
+            Some(_) => crate::index::bm25::nearest(self, request).await?,
+            None => crate::index::vector::nearest(self, request).await?,
+        };
         let n_rows = found.iter().map(|it| it.rows.len()).sum();
         index.inspect(|index| self.core.usage.count_lookups(*index, found.len(), n_rows));
         Ok(found)

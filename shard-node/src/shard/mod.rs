@@ -192,6 +192,7 @@ impl Shard {
             leader: Mutex::default(),
             moves,
             vectors: VectorIndexes::new(id, &config.directory),
+            postings: Default::default(),
             columns: Arc::new(ColumnCopies::open(config.columns, &config.directory, id, applied)),
             expiring: ExpiringTables::default(),
             space: Space::new(id, &config.directory),

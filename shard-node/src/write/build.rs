@@ -78,9 +78,11 @@ pub(crate) async fn build_index(
         }
         row::decode_into(table, &layout, &stored.value, &columns, &mut row)?;
         if index.is_inverted() {
-            for key in scalar::term_entries(table, index, &row, &stored.key, &statement.eval)? {
+            for (key, value) in
+                scalar::term_entries(table, index, &row, &stored.key, &statement.eval)?
+            {
                 check_key(&key)?;
-                batch.push(&key, &[]);
+                batch.push(&key, &value);
             }
         } else if let Some((key, value)) =
             scalar::index_entry(table, index, &row, &stored.key, &statement.eval)?

@@ -268,10 +268,10 @@ pub(super) fn add_entries(
 ) -> Result<(), ShardError> {
     match table.indexes.get(position).filter(|it| it.is_inverted()) {
         Some(index) => {
-            let posting = |key| IndexEntry {
+            let posting = |(key, value)| IndexEntry {
                 index: position,
                 key,
-                value: Bytes::new(),
+                value,
                 claim: None,
                 is_unique: false,
             };

@@ -82,14 +82,16 @@ pub(crate) fn scan(spec: &ScanSpec) -> Result<(), Wrong> {
 
 /// A search that fits its table and stays within bounds.
 pub(crate) fn nearest(table: &TableDescriptor, search: &NearestSearch) -> Result<(), Wrong> {
-    let Some(spec) = table.indexes.get(search.index).and_then(|index| index.vector()) else {
+    let index = table.indexes.get(search.index);
+    let Some(index) = index.filter(|it| it.vector().is_some() || it.bm25().is_some()) else {
         return Err("a vector index that the table does not have");
     };
     if search.queries.len() > NEAREST_QUERIES_MAX {
         return Err("more query vectors than a request may have");
     }
     let fits = |query: &NearestQuery| {
-        spec.fits(&query.vector, &query.other) && query.k <= NEAREST_ROWS_MAX
+        index.vector().is_none_or(|spec| spec.fits(&query.vector, &query.other))
+            && query.k <= NEAREST_ROWS_MAX
     };
     if search.queries.iter().all(fits) {
         Ok(())

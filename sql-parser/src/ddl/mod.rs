@@ -529,12 +529,14 @@ pub struct VectorIndexDefinition {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct OrderedIndexDefinition {
-    /// `hash` or `brin`, if requested. A btree is created instead, which serves the same queries.
+    /// The access method, unless it is btree. `hash` and `brin` create a btree too.
     pub instead_of: Option<String>,
     pub columns: Vec<IndexColumnDefinition>,
     /// `INCLUDE (b, c)`
     pub included: Vec<String>,
     pub nulls_not_distinct: bool,
+    /// The parameters of a BM25 index.
+    pub options: Vec<(String, String)>,
     pub predicate: Option<SourceExpr>,
 }
 

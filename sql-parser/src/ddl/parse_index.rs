@@ -29,7 +29,7 @@ impl Cursor<'_, '_> {
         let method = if self.eat("using") { self.name()? } else { "btree".to_owned() };
         let vector_method = match method.as_str() {
             "btree" => None,
-            "hash" | "brin" | "gin" | "gist" if !unique => None,
+            "hash" | "brin" | "gin" | "gist" | "bm25" if !unique => None,
             "hnsw" => Some(VectorMethod::Hnsw),
             "ivfflat" => Some(VectorMethod::Ivfflat),
             _ => return Err(index_method(&method).at(position)),
@@ -61,10 +61,19 @@ impl Cursor<'_, '_> {
             self.expect_token(&Token::RParen)?;
         }
         let nulls_not_distinct = self.nulls_not_distinct();
+        let options =
+            if method == "bm25" && self.eat("with") { self.options()? } else { Vec::new() };
         self.index_tail()?;
         let predicate = if self.eat("where") { Some(self.expr()?) } else { None };
         let instead_of = Some(method).filter(|method| method != "btree");
-        Ok(OrderedIndexDefinition { instead_of, columns, included, nulls_not_distinct, predicate })
+        Ok(OrderedIndexDefinition {
+            instead_of,
+            columns,
+            included,
+            nulls_not_distinct,
+            options,
+            predicate,
+        })
     }
 
     /// Reads the name of an INCLUDE column, which takes no ordering options.

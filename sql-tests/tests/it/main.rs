@@ -2,6 +2,7 @@
 
 mod applications;
 mod backup;
+mod bm25;
 mod cancelled;
 mod catalog;
 mod change_kind;

@@ -19,23 +19,25 @@ use super::{
     table::{Entry, scalar},
     values::{array, float, int, int4, make_text, text},
 };
+use crate::terms::bm25;
 
 pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["to_tsvector", "json_to_tsvector", "jsonb_to_tsvector"], documents::to_vector)
         .since(13),
+    scalar(&[bm25::DISTANCE], |_, args| {
+        Ok(Datum::Float8(bm25::query(&args[1])?.distance_of(text(&args[0])?)))
+    })
+    .total_in(0)
+    .since(13),
+    // The binder of `<@>` reads the name of the index.
+    scalar(&["to_bm25query"], |_, args| Ok(args[0].clone())).total().since(13),
     scalar(&["ts_headline"], documents::headline).since(13),
     scalar(&["to_tsquery"], |call, args| search(call, args, Syntax::Operators)).since(13),
     scalar(&["plainto_tsquery"], |call, args| search(call, args, Syntax::Plain)).since(13),
     scalar(&["phraseto_tsquery"], |call, args| search(call, args, Syntax::Phrase)).since(13),
     scalar(&["websearch_to_tsquery"], |call, args| search(call, args, Syntax::Web)).since(13),
-    scalar(&["ts_match_vq"], |_, args| {
-        Ok(Datum::Bool(query(&args[1])?.matches(&vector(&args[0])?)))
-    })
-    .since(13),
-    scalar(&["ts_match_qv"], |_, args| {
-        Ok(Datum::Bool(query(&args[0])?.matches(&vector(&args[1])?)))
-    })
-    .since(13),
+    scalar(&["ts_match_vq"], |_, args| matches(&args[0], &args[1])).since(13),
+    scalar(&["ts_match_qv"], |_, args| matches(&args[1], &args[0])).since(13),
     scalar(&["ts_match_tt", "ts_match_tq"], matches_text).since(13),
     scalar(&["ts_rank"], |_, args| ranked(args, rank)).since(13),
     scalar(&["ts_rank_cd"], |_, args| ranked(args, rank_by_covers)).since(13),
@@ -82,6 +84,20 @@ fn vector(value: &Datum) -> Result<Vector<'_>> {
 
 fn query(value: &Datum) -> Result<Query> {
     Ok(Query::parse(text(value)?)?)
+}
+
+/// Evaluates `@@`. A short query needs only a few lexemes of the document.
+fn matches(document: &Datum, wanted: &Datum) -> Result<Datum> {
+    const SHORT_TERMS_MAX: usize = 16;
+    let wanted = query(wanted)?;
+    let terms: Vec<_> = wanted.0.iter().flat_map(Node::terms).collect();
+    let is_needed = |lexeme: &str| {
+        terms.len() > SHORT_TERMS_MAX
+            || terms.iter().any(|it| {
+                if it.is_prefix { lexeme.starts_with(&it.text) } else { lexeme == it.text }
+            })
+    };
+    Ok(Datum::Bool(wanted.matches(&Vector::parse_some(text(document)?, is_needed)?)))
 }
 
 fn shown(value: impl ToString) -> Datum {

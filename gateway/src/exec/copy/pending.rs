@@ -78,6 +78,7 @@ impl PendingCopy {
             tag: RowsTag::Select,
         })?;
         session.routines.code = UserCode {
+            ranks_text: false,
             calls: self.exprs.iter().any(cortex_functions::scalar::calls_routine),
             fires: true,
         };

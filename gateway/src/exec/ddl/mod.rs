@@ -375,7 +375,8 @@ async fn fill_table(
     binder.enforce(session.settings.principal());
     let bound = binder.bind_query(query)?;
     binder.take_requirements().check(&namespace.catalog)?;
-    let code = UserCode { calls: binder.routines.has_calls, fires: false };
+    let code =
+        UserCode { calls: binder.routines.has_calls, fires: false, ranks_text: binder.ranks_text };
     let parameters = binder.routines.read.iter().map(|slot| values[*slot].clone()).collect();
     let types: &Vec<SqlType> =
         &binder.parameters.iter().map(|it| it.unwrap_or(SqlType::Text)).collect();

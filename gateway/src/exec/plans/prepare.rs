@@ -230,7 +230,11 @@ fn bound_by(mut binder: Binder<'_>, plan: Plan, variables: Option<Arc<Variables>
         |it| state.read.iter().map(|slot| it.types[*slot].ty.ty).collect(),
     );
     (access.code, access.read, access.variables) = (
-        UserCode { calls: state.has_calls, fires: state.fires_triggers },
+        UserCode {
+            calls: state.has_calls,
+            fires: state.fires_triggers,
+            ranks_text: binder.ranks_text,
+        },
         state.read.as_slice().into(),
         variables,
     );

@@ -102,7 +102,7 @@ async fn find(
     let nearest = Nearest {
         index: fast.index,
         filter: fast.filter.as_ref(),
-        with_ties: true,
+        with_ties: fast.needs_ties(),
         may_lack_vector: fast.may_lack_vector,
         key_header: row_key_header(&fast.table.descriptor),
     };
@@ -138,16 +138,15 @@ pub(crate) fn prepare(
     eval: &EvalContext,
 ) -> Result<Option<Search>, PgError> {
     let constant = |expr: &ScalarExpr| scalar::evaluate(expr, &[], parameters, eval);
-    let Some(spec) = fast.table.descriptor.indexes.get(fast.index).and_then(|it| it.vector())
-    else {
+    let Some(searched) = fast.table.descriptor.indexes.get(fast.index) else {
         return Ok(None);
     };
     let vector = match &fast.vector {
         // Avoid copying the parameter.
         ScalarExpr::Parameter { index, .. } => {
-            parameters.get(*index).and_then(|vector| nearest::target(vector, spec))
+            parameters.get(*index).and_then(|vector| nearest::target_in(vector, searched))
         }
-        other => nearest::target(&constant(other)?, spec),
+        other => nearest::target_in(&constant(other)?, searched),
     };
     let offset = fast.offset.as_ref().map(constant).transpose()?.unwrap_or_default();
     let rows = nearest::rows_wanted(&constant(&fast.limit)?, &offset);

@@ -36,6 +36,8 @@ const BLOCK_SAVEPOINT: &str = "\0";
 pub(crate) struct UserCode {
     pub calls: bool,
     pub fires: bool,
+    /// True if its expressions read the statistics of a BM25 index.
+    pub ranks_text: bool,
 }
 
 impl UserCode {

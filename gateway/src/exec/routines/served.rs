@@ -21,7 +21,7 @@ use crate::{
     exec::{
         plans::plan::QueryPlan,
         read::query::{Batches, QueryRun, copy_use, physical_plan},
-        session::{Session, functions::SessionHandle},
+        session::Session,
     },
     statement::RowSource,
     system_catalog::functions::wait_for,
@@ -34,7 +34,7 @@ type Request = (String, Vec<Datum>, oneshot::Sender<Datum>);
 
 #[derive(Debug)]
 struct Calls {
-    session: Arc<SessionHandle>,
+    session: Arc<dyn SessionFunctions>,
     requests: mpsc::UnboundedSender<Request>,
 }
 
@@ -71,7 +71,10 @@ pub(crate) fn served_rows<'a>(
     Box::pin(async move {
         let (sender, mut requests) = mpsc::unbounded_channel();
         let eval = EvalContext {
-            session: Some(Arc::new(Calls { session: session.functions.clone(), requests: sender })),
+            session: Some(Arc::new(Calls {
+                session: session.statement_functions(),
+                requests: sender,
+            })),
             ..session.eval_context()
         };
         let shards = (session.readers().clone(), BTreeSet::new());

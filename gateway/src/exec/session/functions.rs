@@ -44,6 +44,8 @@ pub(crate) struct SessionHandle {
     /// The number of triggers that are running.
     pub trigger_depth: std::sync::atomic::AtomicI32,
     pub current_row: Mutex<Option<CurrentRow>>,
+    /// The shard error behind a failed function, which decides whether the statement is retried.
+    pub shard_error: Mutex<Option<PgError>>,
     pub names: Arc<Names>,
     running: Mutex<Running>,
     state: Mutex<State>,
@@ -98,6 +100,7 @@ impl SessionHandle {
             outbox: Arc::default(),
             trigger_depth: Default::default(),
             current_row: Mutex::default(),
+            shard_error: Mutex::default(),
             running: Mutex::default(),
             state: Mutex::new(state),
             advisory,

@@ -13,6 +13,7 @@ pub mod gateway;
 pub mod activity;
 
 pub(crate) mod backends;
+mod corpus;
 
 pub(crate) mod signals;
 
@@ -258,8 +259,21 @@ impl Session {
             },
             transaction_micros: now,
             statement_micros: self.statement_micros,
-            session: Some(self.functions.clone()),
+            session: Some(self.statement_functions()),
             stop: Stop::default(),
+        }
+    }
+
+    /// Returns the session functions for one execution of the running statement.
+    pub fn statement_functions(&self) -> Arc<dyn cortex_functions::session::SessionFunctions> {
+        match self.routines.code.ranks_text {
+            true => Arc::new(crate::exec::session::corpus::Corpus::new(
+                self.functions.clone(),
+                self.catalog(),
+                self.readers().clone(),
+                self.read_base(),
+            )),
+            false => self.functions.clone(),
         }
     }
 

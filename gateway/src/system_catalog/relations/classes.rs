@@ -213,6 +213,8 @@ fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
         let columns = deparse::index_columns(table, oid_of_index).len();
         let method = index.and_then(|index| index.vector()).map(|spec| VectorMethod::of(spec));
         let options = table.index_options.get(&oid_of_index).filter(|_| method.is_some());
+        let of_bm25 = index.and_then(|it| it.bm25()).map(cortex_functions::terms::bm25::options);
+        let options = options.or(of_bm25.as_ref());
         rows.push([
             ("oid", oid(oid_of_index)),
             ("relname", text(name)),
@@ -220,14 +222,8 @@ fn table_classes(catalog: &Catalog, table: &Table, rows: &mut Rows) {
             ("relowner", oid(table.owner)),
             (
                 "relam",
-                oid(method.map_or(
-                    if index.is_some_and(|it| it.is_inverted()) {
-                        super::indexes::GIN
-                    } else {
-                        BTREE
-                    },
-                    method_oid,
-                )),
+                oid(method
+                    .map_or(index.map_or(BTREE, super::indexes::stored_method_oid), method_oid)),
             ),
             ("relfilenode", Datum::Oid(storage.0)),
             ("relpersistence", persistence.clone()),

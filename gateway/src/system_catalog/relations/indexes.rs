@@ -31,7 +31,18 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 ];
 
 pub const BTREE: Oid = Oid(403);
-pub const GIN: Oid = Oid(2742);
+const GIN: Oid = Oid(2742);
+const BM25: Oid = Oid(9_200);
+const BM25_CLASS: u32 = 9_201;
+
+/// Returns the access method of an index that is not a vector index.
+pub fn stored_method_oid(index: &IndexDescriptor) -> Oid {
+    match index.stored_method() {
+        "gin" => GIN,
+        "bm25" => BM25,
+        _ => BTREE,
+    }
+}
 
 /// OIDs of a vector access method. pgvector's OIDs differ in every database; CortexDB's follow the
 /// OIDs of the vector types.
@@ -228,7 +239,9 @@ fn pg_index(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                     let mut keys = ordered_keys(table, index.keys());
                     for (place, class) in keys.classes.iter_mut().enumerate() {
                         let name = table.operator_class(index.oid, place);
-                        if index.is_inverted() {
+                        if index.bm25().is_some() {
+                            *class = BM25_CLASS;
+                        } else if index.is_inverted() {
                             *class = index
                                 .keys()
                                 .nth(place)

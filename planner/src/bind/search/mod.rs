@@ -1,4 +1,4 @@
-//! Recognizes the parts of a single-table query that a vector index can answer.
+//! Recognizes the parts of a single-table query that a vector or BM25 index can answer.
 //!
 //! ```text
 //! SELECT ... FROM items WHERE tenant = 7 AND e <=> $1 < 0.3 ORDER BY e <=> $1 LIMIT 10
@@ -15,15 +15,16 @@ mod course;
 
 use std::sync::Arc;
 
-use cortex_functions::{lower::is_leakproof, registry, scalar};
+use cortex_functions::{lower::is_leakproof, registry, scalar, terms::bm25::DISTANCE_SIGNATURE};
 use cortex_shard_api::{
     ScalarExpr, SqlType, TableDescriptor, TypeMod,
-    descriptor::{ColumnDescriptor, IndexState},
+    descriptor::{ColumnDescriptor, IndexDescriptor, IndexState},
     vector::{VectorIndexSpec, VectorMetric},
 };
 
 use self::course::{Monotonicity, distance_in, limit_of};
 use super::{
+    bm25,
     names::stand_in,
     typed::{Kind, SubqueryKind, TypedExpr},
     write::is_stable,
@@ -76,10 +77,10 @@ pub struct FirstKey<'a> {
 }
 
 impl TableRows {
-    /// Returns the rows of a table if it has a vector index.
+    /// Returns the rows of a table if it has a vector or BM25 index.
     pub fn of_table(table: &Arc<Table>) -> Option<TableRows> {
-        let has_vectors = table.descriptor.indexes.iter().any(|index| index.vector().is_some());
-        has_vectors.then(|| TableRows {
+        let mut indexes = table.descriptor.indexes.iter();
+        indexes.any(|it| it.vector().is_some() || it.bm25().is_some()).then(|| TableRows {
             table: table.clone(),
             conditions: Vec::new(),
             columns: None,
@@ -132,8 +133,7 @@ impl TableRows {
         let sorted = self.over_table(key.expr)?;
         let indexes = self.table.descriptor.indexes.iter().enumerate();
         let mut found = indexes.filter_map(|(position, index)| {
-            let spec = index.vector().filter(|_| index.state == IndexState::Public)?;
-            self.search_with(position, spec, &sorted, key)
+            self.search_with(position, self.order_of(index, &sorted)?, key)
         });
         let first = found.next()?;
         // Prefer a partial index, which has fewer rows.
@@ -147,17 +147,47 @@ impl TableRows {
         Some(found.find(is_partial).unwrap_or(first))
     }
 
+    /// Finds the distance of an index in a sort key.
+    fn order_of<'e>(
+        &self,
+        index: &'e IndexDescriptor,
+        sorted: &'e TypedExpr,
+    ) -> Option<IndexOrder<'e>> {
+        if index.state != IndexState::Public {
+            return None;
+        }
+        if let Some(spec) = index.vector() {
+            let (distance, course) = distance_in(sorted, &operator(spec)?)?;
+            return Some(IndexOrder {
+                distance,
+                course,
+                query: other_side(distance, spec)?,
+                indexed: spec.vector.clone(),
+                predicate: spec.predicate.as_ref(),
+                may_be_nan: spec.metric == VectorMetric::Cosine,
+            });
+        }
+        let (distance, course) = distance_in(sorted, DISTANCE_SIGNATURE)?;
+        let (document, query, _) = bm25::operands(distance).filter(|it| it.2 == index.oid)?;
+        let indexed = index.keys().next()?.0.expr(&self.table.descriptor);
+        bm25::is_key(document, &self.table, index).then_some(IndexOrder {
+            distance,
+            course,
+            query,
+            indexed,
+            predicate: index.predicate.as_ref(),
+            may_be_nan: false,
+        })
+    }
+
     fn search_with(
         &self,
         index: usize,
-        spec: &VectorIndexSpec,
-        sorted: &TypedExpr,
+        order: IndexOrder<'_>,
         key: FirstKey<'_>,
     ) -> Option<Search> {
-        let operator = operator(spec)?;
-        let (distance, course) = distance_in(sorted, &operator)?;
-        let vector = other_side(distance, spec)?;
-        if !is_constant(vector) || !implies(&self.conditions, spec.predicate.as_ref()) {
+        let IndexOrder { distance, course, query: vector, indexed, predicate, may_be_nan } = order;
+        if !is_constant(vector) || !implies(&self.conditions, predicate) {
             return None;
         }
         let mut search = Search {
@@ -169,7 +199,7 @@ impl TableRows {
             parameters: Vec::new(),
             distance_max: None,
             radius: None,
-            may_lack_vector: may_be_null(&spec.vector, &self.table.descriptor),
+            may_lack_vector: may_be_null(&indexed, &self.table.descriptor),
         };
         let mut terms = Terms::default();
         let (mut n_hiding, mut hides_by_radius) = (0, false);
@@ -178,7 +208,7 @@ impl TableRows {
             if self.barriers.contains(&position) {
                 (n_hiding, hides_by_radius) = (n_before, !terms.radius.is_empty());
             }
-            search.take(condition, spec, &mut terms)?;
+            search.take(condition, &indexed, &mut terms)?;
             let is_exposed = terms.filter.len() > n_before && (n_hiding > 0 || hides_by_radius);
             if is_exposed && !lower(condition).is_ok_and(|it| is_leakproof(&it)) {
                 // The radius is checked only after the filter.
@@ -192,7 +222,7 @@ impl TableRows {
             Monotonicity::Grows => key.ascending,
             // NaN is the greatest value, so it would sort first, but an index returns it last. Only
             // cosine distances can be NaN.
-            Monotonicity::Falls => !key.ascending && spec.metric != VectorMetric::Cosine,
+            Monotonicity::Falls => !key.ascending && !may_be_nan,
         };
         if !follows || (key.nulls_first && search.may_lack_vector) {
             return None;
@@ -201,6 +231,17 @@ impl TableRows {
         search.radius = all_of(terms.radius);
         Some(search)
     }
+}
+
+/// A sort key that an index provides.
+struct IndexOrder<'e> {
+    distance: &'e TypedExpr,
+    course: Monotonicity,
+    /// The operand of the distance that is not indexed.
+    query: &'e TypedExpr,
+    indexed: ScalarExpr,
+    predicate: Option<&'e ScalarExpr>,
+    may_be_nan: bool,
 }
 
 /// A WHERE clause, split up for a search.
@@ -241,12 +282,12 @@ impl Search {
     fn take(
         &mut self,
         condition: &TypedExpr,
-        spec: &VectorIndexSpec,
+        indexed: &ScalarExpr,
         terms: &mut Terms,
     ) -> Option<()> {
         if let Kind::Not(inner) = &condition.kind
             && let Kind::IsNull(arg) = &inner.kind
-            && (arg.same(&self.distance) || is_expr(arg, &spec.vector))
+            && (arg.same(&self.distance) || is_expr(arg, indexed))
         {
             self.may_lack_vector = false;
             return Some(());
@@ -417,4 +458,19 @@ fn parted(expr: &TypedExpr, parameters: &mut Vec<TypedExpr>) -> Option<TypedExpr
         *child = parted(child, parameters)?;
     }
     Some(expr)
+}
+
+/// True if a search must return all rows that tie with the last one. `further` are the sort keys
+/// after the distance, each as its column if it is one and ascends.
+///
+/// A BM25 index orders ties by primary key itself. That matters, because equal scores are common.
+pub fn needs_ties(
+    table: &TableDescriptor,
+    index: usize,
+    further: impl Iterator<Item = Option<usize>>,
+) -> bool {
+    let differs = |(at, key): (usize, Option<usize>)| {
+        key.is_none() || key != table.primary_key.get(at).copied()
+    };
+    table.indexes[index].bm25().is_none() || further.enumerate().any(differs)
 }

@@ -85,12 +85,17 @@ pub fn index_definition(
         if index.is_none_or(|index| index.is_distinct()) { "UNIQUE " } else { "" },
         quote(index.map_or(primary_key, |index| &index.name)),
         on_table(catalog, table),
-        if index.is_some_and(IndexDescriptor::is_inverted) { "gin" } else { "btree" },
+        index.map_or("btree", IndexDescriptor::stored_method),
         keys.join(", ")
     );
     definition += &include_clause(table, included);
     if index.is_some_and(|index| index.nulls_not_distinct) {
         definition += " NULLS NOT DISTINCT";
+    }
+    if let Some(spec) = index.and_then(IndexDescriptor::bm25) {
+        let options = cortex_functions::terms::bm25::options(spec).into_iter();
+        let options = Vec::from_iter(options.map(|(name, value)| format!("{name}='{value}'")));
+        definition += &format!(" WITH ({})", options.join(", "));
     }
     if let Some(predicate) = index.and_then(|index| table.written_predicate(index)) {
         let columns = column_names(table);

@@ -116,8 +116,10 @@ impl SearchExecution {
         parameters: Arc<[Datum]>,
     ) -> Result<Option<Wanted>> {
         let table = &self.planned.shape.table.descriptor;
-        let spec = table.indexes.get(self.planned.shape.index).and_then(|index| index.vector());
-        let vector = spec.and_then(|spec| nearest::target(vector, spec));
+        let vector = table
+            .indexes
+            .get(self.planned.shape.index)
+            .and_then(|index| nearest::target_in(vector, index));
         let limit = nearest::distance_limit(
             self.planned.shape.distance_max.as_ref(),
             &parameters,
@@ -140,7 +142,7 @@ impl SearchExecution {
         let nearest = Nearest {
             index: shape.index,
             filter: shape.filter.as_ref(),
-            with_ties: true,
+            with_ties: shape.with_ties,
             may_lack_vector: shape.may_lack_vector,
             key_header: row_key_header(&shape.table.descriptor),
         };

@@ -52,6 +52,8 @@ pub struct SearchShape {
     /// Over the distance and the parameters.
     pub radius: Option<ScalarExpr>,
     pub may_lack_vector: bool,
+    /// True if all rows that tie with the last one are needed.
+    pub with_ties: bool,
 }
 
 /// A column of the node.

@@ -21,10 +21,6 @@ mod search;
 
 mod distance;
 
-mod needed;
-
-mod best;
-
 mod exact;
 
 mod indexed;
@@ -56,7 +52,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cortex_functions::session::Stop;
 use cortex_shard_api::{
     ShardError, TableDescriptor,
     vector::{
@@ -66,6 +61,7 @@ use cortex_shard_api::{
 };
 
 use self::{index::Index, indexed::Indexed, search::Search};
+use super::{StopOnDrop, best, needed};
 use crate::{shard::Shard, txn::snapshot::ReadView, write::eval_context};
 
 pub(crate) use registry::VectorIndexes;
@@ -75,26 +71,13 @@ pub(crate) use registry::VectorIndexes;
 const KEEP_UP_MAX: Duration = Duration::from_secs(1);
 const KEEP_UP_STEP: Duration = Duration::from_millis(2);
 
-/// Stops the work of a cancelled request.
-struct StopOnDrop(Stop);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.set();
-    }
-}
-
 /// Answers `nearest`.
 pub(crate) async fn nearest(
     shard: &Shard,
     request: NearestRequest,
 ) -> Result<Vec<NearestRows>, ShardError> {
     let NearestRequest { context, table, search: asked } = request;
-    let view = shard.view(&context)?;
-    shard.check_version(&view, &table)?;
-    view.begin_reading(&table)?;
-    // A change of any row can change which rows are nearest.
-    view.note_table(&table);
+    let view = super::open_view(shard, &context, &table)?;
     let spec = spec_of(shard, &table, asked.index)?;
     check(&asked)?;
     let index = if asked.effort.exact { None } else { index_of(shard, &table, asked.index) };
@@ -190,6 +173,7 @@ fn compare_all(search: &Search, view: &ReadView) -> Result<Vec<NearestRows>, Sha
         nanos,
         is_cut_short: false,
         is_complete: !lacks_vector,
+        corpus: None,
     };
     let statistics = found.passed.iter().zip(&found.lacks_vector).map(statistics).collect();
     Ok(found.finish(statistics))

@@ -94,6 +94,7 @@ impl Sequencer {
         let is_followed = feed.has_followers();
         let mut columns = core.columns.feed();
         let is_copied = columns.has_followers();
+        let postings = core.postings.feed();
         let mut effects = Effects::default();
         let mut n_ops = 0u64;
         let mut on_change = |index: LogIndex, op: &Op| {
@@ -104,6 +105,7 @@ impl Sequencer {
             if is_copied {
                 columns.change(index, op);
             }
+            postings.change(index, op);
             n_ops += 1;
             if n_ops.is_multiple_of(PROGRESS_OPS) {
                 core.quorum.advance_apply();

@@ -22,12 +22,19 @@ impl Printer {
     }
 
     fn ordered_index(&mut self, index: &OrderedIndexDefinition) -> &mut Self {
-        let OrderedIndexDefinition { instead_of, columns, included, nulls_not_distinct, predicate } =
-            index;
+        let OrderedIndexDefinition {
+            instead_of,
+            columns,
+            included,
+            nulls_not_distinct,
+            options,
+            predicate,
+        } = index;
         self.optional(" USING ", instead_of, |it, method| it.label(method));
         self.text(" (").list(columns, Self::index_column).text(")");
         self.labels_clause(" INCLUDE ", included)
-            .text_if(*nulls_not_distinct, " NULLS NOT DISTINCT");
+            .text_if(*nulls_not_distinct, " NULLS NOT DISTINCT")
+            .options(" WITH ", options);
         self.optional(" WHERE ", predicate, Self::source)
     }
 

@@ -121,7 +121,7 @@ impl Ddl<'_> {
                 index.columns.iter().enumerate().filter(|it| it.1.column == Some(position))
             {
                 super::inverted_index::term_class(
-                    "gin",
+                    index.stored_method(),
                     table.operator_class(index.oid, place),
                     ty.ty,
                 )?;

@@ -82,9 +82,10 @@ impl Ddl<'_> {
         definition: &OrderedIndexDefinition,
     ) -> Result<(), PlanError> {
         check_key_length(definition.columns.len() + definition.included.len())?;
-        let inverted = definition.instead_of.as_deref().filter(|it| matches!(*it, "gin" | "gist"));
+        let inverted =
+            definition.instead_of.as_deref().filter(|it| matches!(*it, "gin" | "gist" | "bm25"));
         if let Some(method) = inverted {
-            self.require_enforcement("a GIN index")?;
+            self.require_enforcement("an inverted index")?;
             super::inverted_index::check_clauses(method, definition)?;
         }
         let included = included_columns(&table, &definition.included, "")?;
@@ -125,7 +126,9 @@ impl Ddl<'_> {
         }
         let joined = joined_names(names, &definition.included);
         let name = self.index_name(command, &table, &joined);
-        if let Some(method) = definition.instead_of.as_ref().filter(|it| *it != "gin") {
+        if let Some(method) =
+            definition.instead_of.as_ref().filter(|it| !["gin", "bm25"].contains(&it.as_str()))
+        {
             let built = if inverted.is_some() { "GIN index" } else { "btree" };
             self.notice(
                 "00000",
@@ -134,9 +137,9 @@ impl Ddl<'_> {
         }
         let mut index = self.new_index(name, command.unique, false, columns)?;
         set_null_treatment(&mut index, definition.nulls_not_distinct)?;
-        if inverted.is_some() {
-            (index.method, index.omits_slot) =
-                (cortex_shard_api::descriptor::IndexMethod::Inverted, true);
+        if let Some(method) = inverted {
+            index.method = super::inverted_index::method(method, &definition.options)?;
+            index.omits_slot = true;
         }
         (index.expressions, index.predicate) = (expressions, predicate);
         if let Some(predicate) = &definition.predicate {
@@ -253,13 +256,13 @@ impl Ddl<'_> {
         index: &mut IndexDescriptor,
         written_predicate: Option<&Expr>,
     ) -> Result<(), PlanError> {
-        let is_inverted = index.is_inverted();
+        let (is_inverted, method) = (index.is_inverted(), index.stored_method());
         for expression in &mut index.expressions {
             let text = self.reread(table, &expression.expr)?;
             let expr = self.index_expression(table, &text)?;
             check_ordered(expr.ty().ty)?;
             if is_inverted && expr.ty().ty != expression.expr.ty().ty {
-                super::inverted_index::term_class("gin", None, expr.ty().ty)?;
+                super::inverted_index::term_class(method, None, expr.ty().ty)?;
             }
             let expr = like_before(&expression.expr, expr);
             *expression = self.described(table, expr, expression.name.clone());

@@ -90,6 +90,24 @@ impl Best {
         }
     }
 
+    /// Like `wants`, for a row whose key decides a tie.
+    pub(super) fn wants_row(&self, distance: f64, key: &[u8]) -> bool {
+        let loses = |last: &Neighbor| {
+            last.distance == distance && last.row.key.get(self.header..) < key.get(self.header..)
+        };
+        self.wants(distance) && !self.last().is_some_and(loses)
+    }
+
+    /// Returns the greatest distance that a further row may have.
+    pub(super) fn limit(&self) -> Option<f64> {
+        self.last().map(|it| it.distance).or(self.distance_max)
+    }
+
+    /// Returns the k-th row.
+    fn last(&self) -> Option<&Neighbor> {
+        self.rows.peek().filter(|_| self.rows.len() >= self.k).map(|it| &it.0)
+    }
+
     /// Adds a row if it is among the nearest.
     pub(super) fn offer(
         &mut self,

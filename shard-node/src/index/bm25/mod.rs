@@ -1,0 +1,155 @@
+//! BM25 searches (docs/adr/0027). The result is exact: the first rows by score and primary key.
+
+mod cache;
+mod documents;
+mod postings;
+mod rank;
+mod reader;
+
+use std::{sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use cortex_functions::{scalar, session::EvalContext, terms::bm25};
+use cortex_shard_api::{
+    ScalarExpr, ShardError,
+    bm25::{CorpusCounts, EVERY_DOCUMENT},
+    client::{Access, ScanSpec, StoredRow},
+    descriptor::Placement,
+    key::{prefix_end, row_key_header, storage_prefix},
+    vector::{NearestQuery, NearestRequest, NearestRows, SearchStatistics},
+};
+
+pub(crate) use self::cache::PostingCaches;
+use self::{postings::Postings, reader::Reader};
+use super::{
+    StopOnDrop,
+    best::{Best, Budget},
+    needed::Needed,
+};
+use crate::{scan, shard::Shard, write::eval_context};
+
+/// Answers `nearest` for a BM25 index.
+pub(crate) async fn nearest(
+    shard: &Shard,
+    request: NearestRequest,
+) -> Result<Vec<NearestRows>, ShardError> {
+    let NearestRequest { context, table, search: asked } = request;
+    let view = super::open_view(shard, &context, &table)?;
+    let (core, eval) = (shard.core.clone(), eval_context(&context));
+    let _stop = StopOnDrop(eval.stop.clone());
+    let answers = crate::blocking(move || {
+        let reader = Reader::new(&core, &view, (&table, asked.index), &eval.stop)?;
+        let search = Search {
+            documents: reader.postings(EVERY_DOCUMENT)?,
+            reader,
+            filter: asked.filter.as_ref().map(|it| (it, Needed::by(table.clone(), [it]))),
+            eval: &eval,
+        };
+        let mut budget = Budget::default();
+        let answers = asked.queries.iter().map(|it| search.answer(it, &mut budget)).collect();
+        core.postings.evict();
+        answers
+    });
+    answers.await.map_err(|_| shard.stopped())?
+}
+
+/// The state that the queries of one request share.
+struct Search<'a> {
+    reader: Reader<'a>,
+    /// All rows whose text is not NULL.
+    documents: Arc<Postings>,
+    filter: Option<(&'a ScalarExpr, Needed)>,
+    eval: &'a EvalContext,
+}
+
+impl Search<'_> {
+    fn answer(&self, asked: &NearestQuery, budget: &mut Budget) -> Result<NearestRows, ShardError> {
+        let (started, query) = (Instant::now(), bm25::query(&asked.other)?);
+        let Reader { core, view, table, index, cache, .. } = &self.reader;
+        let lists =
+            query.terms().map(|it| self.reader.postings(it)).collect::<Result<Vec<_>, _>>()?;
+        let mut statistics = SearchStatistics {
+            strategy: "block-max".to_owned(),
+            is_complete: true,
+            ..SearchStatistics::default()
+        };
+        if asked.k == 0 {
+            let Postings { n_documents, n_words, .. } = *self.documents;
+            let n_with_term = lists.iter().map(|it| it.n_documents).collect();
+            statistics.corpus = Some(CorpusCounts { n_documents, n_words, n_with_term });
+            return Ok(NearestRows { rows: Vec::new(), statistics });
+        }
+        let mut best = Best::new(asked.k, asked.distance_max, row_key_header(table));
+        rank::rank(&query, &lists, |document, distance| {
+            self.reader.check_stop()?;
+            let key = Bytes::copy_from_slice(cache.documents.read().key(document));
+            if best.wants_row(distance, &key)
+                && let Some(row) = scan::indexed_row(view, table, index, &key, core.id)?
+                && self.passes(&row, asked, &mut statistics)?
+            {
+                best.offer(&row, distance, budget)?;
+            }
+            Ok::<_, ShardError>(best.limit().map_or(0.0, |distance| -distance))
+        })?;
+        // Rows without any of the terms follow with the score 0, as they do in a scan.
+        for row in
+            best.wants(0.0).then(|| self.rows_by_primary_key()).transpose()?.into_iter().flatten()
+        {
+            let row = row?;
+            self.reader.check_stop()?;
+            if !best.wants_row(0.0, &row.key) {
+                break;
+            }
+            let document = cache.documents.read().find(&row.key);
+            let is_in = |list: &Arc<Postings>| document.is_some_and(|it| list.contains(it));
+            if lists.iter().any(is_in) || !self.passes(&row, asked, &mut statistics)? {
+                continue;
+            }
+            match is_in(&self.documents) {
+                true => best.offer(&row, 0.0, budget)?,
+                false => statistics.is_complete = false,
+            }
+        }
+        statistics.nanos = started.elapsed().as_nanos() as u64;
+        Ok(NearestRows { rows: best.finish(), statistics })
+    }
+
+    fn passes(
+        &self,
+        row: &StoredRow,
+        asked: &NearestQuery,
+        statistics: &mut SearchStatistics,
+    ) -> Result<bool, ShardError> {
+        let passes = match &self.filter {
+            Some((filter, needed)) => {
+                scalar::holds(filter, &needed.read(&row.value)?, &asked.parameters, self.eval)?
+            }
+            None => true,
+        };
+        statistics.candidates += 1;
+        statistics.passed += u64::from(passes);
+        Ok(passes)
+    }
+
+    fn rows_by_primary_key(&self) -> Result<scan::Rows, ShardError> {
+        let Reader { core, view, table, .. } = self.reader;
+        let all = |storage| {
+            let start = storage_prefix(storage);
+            Vec::from_iter(prefix_end(&start).map(|end| (Bytes::copy_from_slice(&start), end)))
+        };
+        let access = match (&table.placement, table.key_order_index()) {
+            (_, Some((index, found))) => Access::IndexRanges { index, ranges: all(found.storage) },
+            (Placement::Hash { .. }, None) => Access::AcrossSlots(all(table.storage)),
+            _ => Access::Full,
+        };
+        let spec = ScanSpec {
+            table: table.clone(),
+            columns: Vec::new(),
+            with_identity: false,
+            access,
+            limit: None,
+            batch_rows: 0,
+        };
+        scan::rows(view, &spec, false, core.id, &core.fences, &core.dropped)
+    }
+}
