@@ -21,8 +21,6 @@ use cortex_sql_tests::{
 };
 
 use crate::{
-    bench_analytics,
-    bench_applications::{bulk, transactions},
     bench_cluster, bench_cortexql, bench_elections, bench_replicas, bench_vector,
     measure::{ServerProcesses, median},
     results::{self, Better},
@@ -86,22 +84,33 @@ pub fn of_vectors(plan: &bench_vector::Plan) -> Result<()> {
     bench_vector::run(&measured_binary()?, plan)
 }
 
-/// Measures analytic queries.
-pub fn of_analytics(plan: &bench_analytics::Plan) -> Result<()> {
+/// Runs a benchmark with the directory of PostgreSQL's programs and the measured binary.
+pub fn beside_postgres<P>(run: fn(&Path, &Path, &P) -> Result<()>, plan: &P) -> Result<()> {
     let bin = postgres::bin_dir().context("no PostgreSQL is installed")?;
-    bench_analytics::run(&bin, &measured_binary()?, plan)
+    run(&bin, &measured_binary()?, plan)
 }
 
-/// Measures short application transactions.
-pub fn of_transactions(plan: &transactions::Plan) -> Result<()> {
-    let bin = postgres::bin_dir().context("no PostgreSQL is installed")?;
-    transactions::run(&bin, &measured_binary()?, plan)
-}
-
-/// Measures bulk writes.
-pub fn of_bulk_writes(plan: &bulk::Plan) -> Result<()> {
-    let bin = postgres::bin_dir().context("no PostgreSQL is installed")?;
-    bulk::run(&bin, &measured_binary()?, plan)
+/// Measures a baseline (0) and another side (1) in alternating runs, and records the medians of
+/// their CPU times in microseconds.
+pub fn compare_cpu(
+    what: &str,
+    names: [&str; 2],
+    runs: u32,
+    mut measure: impl FnMut(usize) -> Result<f64>,
+) -> Result<()> {
+    let mut times = [Vec::new(), Vec::new()];
+    for side in (0..runs).flat_map(|_| [0, 1]) {
+        times[side].push(measure(side)?);
+    }
+    let medians = times.clone().map(|mut it| median(&mut it));
+    println!("{what}: ratio {:.2}; us of CPU of {names:?}: {times:.2?}", medians[0] / medians[1]);
+    results::compare(
+        &format!("{what} (µs of CPU)"),
+        ["baseline", "CortexDB"],
+        medians,
+        Better::Lower,
+    );
+    Ok(())
 }
 
 /// Runs the microbenchmarks whose names start with `benchmark_` and `name`. They use the private

@@ -15,7 +15,11 @@ use cortex_sql_tests::{
     embeddings::{self, DIM, Data},
 };
 
-use crate::{bench::ratio, measure::ServerProcesses};
+use crate::{
+    bench::{compare_cpu, ratio},
+    measure::ServerProcesses,
+    peer::Peer,
+};
 
 const K: usize = 10;
 /// Queries whose exact answers are computed: each of them reads the whole table.
@@ -38,6 +42,7 @@ pub struct Plan {
     pub unfiltered: bool,
     pub compare_only: bool,
     pub pgvector: Option<String>,
+    pub faiss: bool,
 }
 
 pub fn run(binary: &Path, plan: &Plan) -> Result<()> {
@@ -116,11 +121,33 @@ pub fn run(binary: &Path, plan: &Plan) -> Result<()> {
             }
         }
     }
+    if plan.faiss {
+        against_faiss(&cortex, &data, &truth[0], plan.seconds)?;
+    }
     let Some(pgvector) = &pgvector else { return Ok(()) };
     for (filter, truth) in filters.iter().zip(&truth) {
         in_turns([pgvector, &cortex], &data, *filter, truth, plan.seconds)?;
     }
     Ok(())
+}
+
+/// Compares the CPU time of a search with that of a library call, both at `HIGH_RECALL`.
+fn against_faiss(cortex: &Side, data: &Data, truth: &[Vec<u64>], seconds: f64) -> Result<()> {
+    let header = [DIM as f32, truth.len() as f32];
+    let vectors = data.queries.iter().take(truth.len()).chain(&data.vectors).flatten();
+    let input: Vec<u8> = header.iter().chain(vectors).flat_map(|it| it.to_le_bytes()).collect();
+    let mut faiss = Peer::start("faiss", "faiss-cpu~=1.12", &input)?;
+    let mut client =
+        cortex.tuned(data, None, truth)?.context("CortexDB does not reach the recall")?;
+    compare_cpu(
+        &format!("search at recall {HIGH_RECALL}, against FAISS"),
+        ["FAISS", "CortexDB"],
+        TURNS as u32,
+        |side| match side {
+            0 => faiss.measure(&HIGH_RECALL.to_string()),
+            _ => Ok(cortex.measure(&mut client, data, truth, seconds)?.cpu_us),
+        },
+    )
 }
 
 fn describe(filter: Option<usize>) -> String {

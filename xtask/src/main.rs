@@ -4,6 +4,8 @@
 //! - `bench transactions`: compares sysbench-style, TPC-C-style and TPC-B workloads with
 //!   PostgreSQL.
 //! - `bench bulk`: compares COPY, CREATE INDEX and DELETE with PostgreSQL.
+//! - `bench routines`: compares PL/pgSQL with PostgreSQL, and measures inlined code.
+//! - `bench text`: compares GIN and BM25 indexes with PostgreSQL and tantivy.
 //! - `bench pgbench`: checks that pgbench runs without errors and with consistent balances, in
 //!   every protocol and placement.
 //! - `bench cluster`: compares shard processes with embedded shards, and measures the longest write
@@ -34,6 +36,7 @@ mod measure;
 mod package;
 #[cfg(test)]
 mod pages;
+mod peer;
 mod results;
 
 use std::path::PathBuf;
@@ -91,6 +94,10 @@ enum Against {
     Transactions(bench_applications::transactions::Plan),
     /// Compares COPY, CREATE INDEX and DELETE with PostgreSQL
     Bulk(bench_applications::bulk::Plan),
+    /// Compares PL/pgSQL with PostgreSQL, and measures the cost of inlined functions and triggers
+    Routines(bench_applications::routines::Plan),
+    /// Compares GIN and BM25 indexes with PostgreSQL and tantivy
+    Text(bench_applications::text::Plan),
     /// Measures single components, such as the COPY parser
     Micro {
         /// Runs only the benchmarks whose names start with this, such as "vector"
@@ -171,12 +178,15 @@ enum Against {
         /// Skips filtered searches, whose exact results are slow to compute on many rows
         #[arg(long)]
         unfiltered: bool,
-        /// Skips the series of ef_search values, and runs only the comparison with pgvector
-        #[arg(long, requires = "pgvector")]
+        /// Skips the series of ef_search values, and runs only the comparisons
+        #[arg(long)]
         compare_only: bool,
         /// A PostgreSQL with pgvector on this machine: postgres://user@host:port/database
         #[arg(long)]
         pgvector: Option<String>,
+        /// Also compares with the HNSW index of FAISS, which is installed from PyPI
+        #[arg(long)]
+        faiss: bool,
     },
     /// pgbench's TPC-B and point reads, in every protocol and over every placement of its tables
     Pgbench {
@@ -211,9 +221,13 @@ fn main() -> Result<()> {
 
 fn measure(against: Against) -> Result<()> {
     match against {
-        Against::Analytics(plan) => bench::of_analytics(&plan),
-        Against::Transactions(plan) => bench::of_transactions(&plan),
-        Against::Bulk(plan) => bench::of_bulk_writes(&plan),
+        Against::Analytics(plan) => bench::beside_postgres(bench_analytics::run, &plan),
+        Against::Transactions(plan) => {
+            bench::beside_postgres(bench_applications::transactions::run, &plan)
+        }
+        Against::Bulk(plan) => bench::beside_postgres(bench_applications::bulk::run, &plan),
+        Against::Routines(plan) => bench::beside_postgres(bench_applications::routines::run, &plan),
+        Against::Text(plan) => bench::beside_postgres(bench_applications::text::run, &plan),
         Against::Pg { seconds, runs, scale, copies } => {
             bench::against_postgres(&bench::Plan { seconds, runs, scale, copies })
         }
@@ -232,7 +246,7 @@ fn measure(against: Against) -> Result<()> {
         Against::Cortexql { seconds, runs, clients } => {
             bench::of_languages(&bench_cortexql::Plan { seconds, runs, clients })
         }
-        Against::Vector { rows, shards, seconds, unfiltered, compare_only, pgvector } => {
+        Against::Vector { rows, shards, seconds, unfiltered, compare_only, pgvector, faiss } => {
             bench::of_vectors(&bench_vector::Plan {
                 rows,
                 shards,
@@ -240,6 +254,7 @@ fn measure(against: Against) -> Result<()> {
                 unfiltered,
                 compare_only,
                 pgvector,
+                faiss,
             })
         }
     }

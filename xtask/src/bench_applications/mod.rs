@@ -1,4 +1,4 @@
-//! `cargo xtask bench transactions` and `bench bulk`: application workloads beside PostgreSQL.
+//! Benchmarks of application workloads beside PostgreSQL.
 //!
 //! Both servers get the same tables, indexes and statements, in alternating runs. The main figure
 //! is the server's CPU time, which depends little on the client and on other load.
@@ -16,3 +16,7 @@ mod single_table;
 mod order_entry;
 
 pub mod bulk;
+
+pub mod routines;
+
+pub mod text;

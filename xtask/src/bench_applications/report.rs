@@ -22,7 +22,7 @@ impl Sample {
         seconds * 1e6 / self.n_operations as f64
     }
 
-    fn cpu_us(&self) -> f64 {
+    pub fn cpu_us(&self) -> f64 {
         self.micros_each(self.cpu_seconds)
     }
 

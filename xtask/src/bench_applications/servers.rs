@@ -7,7 +7,11 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use cortex_sql_tests::{Client, CortexServer, client::Target, postgres::Postgres};
+use cortex_sql_tests::{
+    Client, CortexServer,
+    client::{Parameter, Target},
+    postgres::Postgres,
+};
 
 use super::report::Sample;
 use crate::measure::ServerProcesses;
@@ -105,6 +109,26 @@ impl Side {
             Placement::Hash if self.is_cortex => format!("WITH ({options})"),
             Placement::Hash | Placement::Home => String::new(),
         }
+    }
+
+    /// Repeats a prepared statement with each of the values for a second, after one round that fills
+    /// the caches. Returns the mean CPU time in microseconds.
+    pub fn repeat(&self, sql: &str, values: &[String]) -> Result<f64> {
+        let mut client = self.connect()?;
+        client.prepare("repeated", sql, &[])?;
+        let mut round = || {
+            values.iter().try_for_each(|value| {
+                let value = Parameter { oid: 0, binary: false, bytes: Some(value.clone().into()) };
+                client.prepared("repeated", &[value], false).map(drop)
+            })
+        };
+        round()?;
+        let (before, since, mut n) = (self.processes.cpu_seconds()?, Instant::now(), 0);
+        while since.elapsed() < Duration::from_secs(1) {
+            round()?;
+            n += values.len();
+        }
+        Ok((self.processes.cpu_seconds()? - before) * 1e6 / n as f64)
     }
 
     /// Measures `work`, which returns its number of operations. The server must be idle before,
