@@ -7,7 +7,7 @@ use std::{mem::take, sync::Arc};
 
 use cortex_shard_api::{Datum, ScalarExpr, TypeMod, ValueError};
 
-use super::{call_kernel, cast, evaluate};
+use super::{call_kernel, cast, evaluate, integers::Integers};
 use crate::{
     registry::{BoundCall, bound_call},
     session::EvalContext,
@@ -18,7 +18,10 @@ const ARGS_MAX: usize = 3;
 
 /// An expression without columns, prepared for repeated evaluation.
 #[derive(Debug)]
-pub struct Compiled(Node);
+pub struct Compiled {
+    general: Node,
+    integers: Option<Integers>,
+}
 
 #[derive(Debug)]
 enum Node {
@@ -44,7 +47,7 @@ enum Argument {
 
 impl Compiled {
     pub fn new(expr: &ScalarExpr) -> Compiled {
-        Compiled(Node::new(expr))
+        Compiled { general: Node::new(expr), integers: Integers::new(expr) }
     }
 
     /// Evaluates the expression. The parameters have their values again afterwards.
@@ -54,7 +57,10 @@ impl Compiled {
         parameters: &mut [Datum],
         context: &EvalContext,
     ) -> Result<Datum, ValueError> {
-        cortex_limits::guard(|| self.0.evaluate(parameters, context))?
+        match self.integers.as_ref().and_then(|it| it.evaluate(parameters)) {
+            Some(value) => Ok(value),
+            None => cortex_limits::guard(|| self.general.evaluate(parameters, context))?,
+        }
     }
 }
 

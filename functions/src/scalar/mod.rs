@@ -18,6 +18,7 @@ use crate::{
 mod cast;
 mod compiled;
 mod index;
+mod integers;
 mod placement;
 pub mod repeated;
 mod rows;
