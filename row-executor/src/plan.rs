@@ -7,6 +7,7 @@
 
 use std::{ops::Range, sync::Arc};
 
+use cortex_functions::terms::TermPlan;
 use cortex_shard_api::{
     ScalarExpr, ShardId, SqlType, TableDescriptor, client::RowLock, key::KeyOrder,
 };
@@ -138,12 +139,14 @@ pub struct Path {
     pub is_index_only: bool,
     /// `None` if the order of the rows does not matter.
     pub direction: Option<Direction>,
+    /// The search in a GIN index that selects among the row keys, with its values.
+    pub terms: Option<(TermPlan, Vec<Expr>)>,
 }
 
 impl Path {
     /// Returns the expressions of all probes.
     pub fn exprs(&self) -> Vec<&Expr> {
-        let mut exprs = Vec::new();
+        let mut exprs = Vec::from_iter(self.terms.iter().flat_map(|it| &it.1));
         for probe in &self.probes {
             exprs.extend(probe.prefix.iter().flat_map(|values| match values {
                 Values::Null => &[],

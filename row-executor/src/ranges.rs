@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cortex_functions::terms::TermPlan;
 use cortex_shard_api::{
     Datum, ShardId, SqlType, TableDescriptor,
     descriptor::Placement,
@@ -13,7 +14,7 @@ use cortex_shard_api::{
 use crate::{
     Halt,
     pattern::{above_prefix, like_prefix},
-    plan::{Bound, Comparison, Path, Probe, ShardKeyValue, TableAccess, Values},
+    plan::{Bound, Comparison, Expr, Path, Probe, ShardKeyValue, TableAccess, Values},
     run::Run,
 };
 
@@ -65,6 +66,22 @@ struct Evaluated {
 }
 
 impl Run<'_> {
+    /// Evaluates a search in a GIN index.
+    pub(crate) async fn clauses(
+        &mut self,
+        table: &TableDescriptor,
+        plan: &TermPlan,
+        exprs: &[Expr],
+    ) -> Result<Vec<key::terms::Clause>, Halt> {
+        let mut values = Vec::with_capacity(exprs.len());
+        for expr in exprs {
+            values.push(self.value(expr).await?);
+        }
+        let clauses = plan.clauses(table, &values);
+        self.charge(clauses.iter().map(|it| it.terms.len() * RANGE_WORK).sum())?;
+        Ok(clauses)
+    }
+
     pub(crate) async fn ranges(
         &mut self,
         access: &TableAccess,

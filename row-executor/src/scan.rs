@@ -58,6 +58,8 @@ struct Stream<'p> {
     reads_entries: bool,
     /// The position of the first of `rows` in the merged order, once it is needed.
     head: Option<Bytes>,
+    /// The evaluated `Path::terms`.
+    clauses: Vec<key::terms::Clause>,
 }
 
 pub(super) struct Scan<'p> {
@@ -255,6 +257,10 @@ impl<'p> Scan<'p> {
                 ranges.retain(|shard, _| *shard == only);
             }
             let page_rows = first_page(path, n_wanted, ranges.len());
+            let clauses = match &path.terms {
+                Some((plan, values)) => Box::pin(run.clauses(&access.table, plan, values)).await?,
+                None => Vec::new(),
+            };
             streams.extend(ranges.into_iter().map(|(shard, unread)| Stream {
                 path,
                 shard,
@@ -263,6 +269,7 @@ impl<'p> Scan<'p> {
                 rows: VecDeque::new(),
                 reads_entries: path.is_index_only,
                 head: None,
+                clauses: clauses.clone(),
             }));
         }
         Ok(Scan { access, first_register, streams, seen: HashSet::new(), page_growth: PAGE_GROWTH })
@@ -310,8 +317,8 @@ impl<'p> Scan<'p> {
         // A row of an index costs a second lookup.
         let row_work = match (stream.path.index, stream.reads_entries) {
             (Some(_), true) => 1,
-            (None, _) => 2,
-            (Some(_), false) => 4,
+            (None, _) if stream.clauses.is_empty() => 2,
+            _ => 4,
         };
         let n_bytes: usize = page.iter().map(|row| row.value.len()).sum();
         run.count_read(self.first_register, page.len());
@@ -439,6 +446,9 @@ impl Stream<'_> {
                 Access::KeySkips { columns: self.path.n_skipped, ranges }
             }
             None if self.path.merges_slots => Access::AcrossSlots(ranges),
+            None if let Some((plan, _)) = &self.path.terms => {
+                Access::Terms { index: plan.index, clauses: self.clauses.clone(), ranges }
+            }
             None => Access::KeyRanges(ranges),
             Some(index) if self.reads_entries => Access::IndexEntries { index, ranges },
             Some(index) => Access::IndexRanges { index, ranges },
@@ -526,8 +536,10 @@ fn first_page(path: &Path, n_wanted: Option<usize>, n_shards: usize) -> usize {
 
 /// True if `Access::Count` finds exactly the rows of a step.
 fn is_countable(access: &TableAccess) -> bool {
-    matches!(&access.paths[..], [Path { n_skipped: 0, merges_slots: false, is_points: false, .. }])
-        && access.table.ttl.is_none()
+    matches!(
+        &access.paths[..],
+        [Path { n_skipped: 0, merges_slots: false, is_points: false, terms: None, .. }]
+    ) && access.table.ttl.is_none()
         && is_spoken_by_all(Access::LATER_VARIANTS_SINCE)
 }
 

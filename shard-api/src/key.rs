@@ -134,6 +134,12 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
+/// Returns the ranges of an `Access` that cover all keys of a storage.
+pub fn storage_ranges(storage: StorageId) -> Vec<(Bytes, Bytes)> {
+    let start = storage_prefix(storage);
+    Vec::from_iter(prefix_end(&start).map(|end| (Bytes::copy_from_slice(&start), end)))
+}
+
 /// The shard that owns a row of the table, by its full row values. Reference tables: the primary copy.
 pub fn shard_of_row(table: &TableDescriptor, row: &[Datum]) -> ShardId {
     match &table.placement {

@@ -6,7 +6,7 @@
 mod count;
 mod index_probe;
 mod slots;
-mod terms;
+pub(crate) mod terms;
 
 use std::sync::{Arc, Weak, atomic::AtomicU64};
 

@@ -5,6 +5,7 @@
 
 pub mod bm25;
 mod json;
+mod plan;
 mod search;
 
 use cortex_shard_api::{
@@ -17,7 +18,8 @@ use cortex_text_search::{
     vector::Vector,
 };
 
-pub use self::search::{Needs, Search, is_searchable};
+pub use self::plan::{TermPlan, gin_indexes, search_clauses, uncast};
+use self::search::Search;
 use crate::kernels::values::text;
 
 /// Returns the terms of a value, possibly with duplicates.

@@ -5,11 +5,14 @@
 
 use std::sync::Arc;
 
-use cortex_functions::{registry, terms::bm25};
+use cortex_functions::{
+    registry,
+    terms::{bm25, uncast},
+};
 use cortex_shard_api::{Datum, Oid, SqlType, descriptor::IndexDescriptor};
 
 use super::{Binder, Clause, Scope, TypedExpr, typed::Kind};
-use crate::{PlanError, PlanErrorKind, catalog::Table, route::terms::uncast};
+use crate::{PlanError, PlanErrorKind, catalog::Table};
 
 pub(super) const OPERATOR: &str = "<@>";
 

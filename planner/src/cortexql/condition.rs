@@ -7,7 +7,7 @@
 use cortex_shard_api::SqlType;
 use cortexql::{
     Span, Spanned,
-    ast::{Comparison, Condition, Input, Operand, ParameterIndex},
+    ast::{Comparison, Condition, Input, Operand, ParameterIndex, Step},
 };
 
 use super::{
@@ -115,6 +115,52 @@ pub(super) fn condition(
             Sql::at(span).sql("(").add(&value.compared(field.span)).sql("IS NOT NULL)")
         }
     })
+}
+
+/// Returns a condition with `@>` that follows from this one, so that a GIN index can serve it.
+pub(super) fn containment(
+    condition: &Spanned<Condition>,
+    columns: &Columns,
+    context: &Context<'_>,
+) -> Option<Sql> {
+    let span = condition.span;
+    let of = |term| containment(term, columns, context);
+    let equal = |field: &Spanned<Operand>, other: &Spanned<Operand>| {
+        let Side::Value(Value::Field { document, path }) = side(field, columns, context).ok()?
+        else {
+            return None;
+        };
+        let value =
+            side(other, columns, context).ok().filter(|it| !matches!(it, Side::Value(_)))?;
+        let wanted = path.iter().try_rfold(
+            value.json(other.span, context).ok()?,
+            |inner, step| match step {
+                // A number also selects an element of an array.
+                Step::Field(name) if name.trim().parse::<i64>().is_err() => Some(
+                    Sql::at(span)
+                        .sql("jsonb_set('{}', ARRAY[")
+                        .text(name)
+                        .sql("],")
+                        .add(&inner)
+                        .sql(")"),
+                ),
+                _ => None,
+            },
+        )?;
+        Some(document.moved(span).sql("@>").add(&wanted))
+    };
+    let (parts, word): (Vec<Sql>, _) = match &condition.node {
+        Condition::And(terms) => (terms.iter().filter_map(of).collect(), "AND"),
+        Condition::Or(terms) => (terms.iter().map(of).collect::<Option<_>>()?, "OR"),
+        Condition::In { operand, is_negated: false, list } => {
+            (list.iter().map(|it| equal(operand, it)).collect::<Option<_>>()?, "OR")
+        }
+        Condition::Compare { left, operator: Comparison::Equal, right } => {
+            return equal(left, right).or_else(|| equal(right, left));
+        }
+        _ => return None,
+    };
+    (!parts.is_empty()).then(|| Sql::at(span).sql("(").list(&parts, word).sql(")"))
 }
 
 fn side(

@@ -6,12 +6,14 @@
 
 use cortexql::{
     ParameterUse, Span, Spanned,
-    ast::{Aggregate, AggregateFunction, Input, Output, Pipeline, SortKey, Source, Stage},
+    ast::{
+        Aggregate, AggregateFunction, Condition, Input, Output, Pipeline, SortKey, Source, Stage,
+    },
 };
 
 use super::{
     Context, Lowered,
-    condition::condition,
+    condition::{condition, containment},
     cursor::{self, Cursor},
     field::{Column, Columns, Value, label},
     key_value::key_range,
@@ -91,6 +93,19 @@ impl Select {
         }
     }
 
+    /// Adds a condition, and the form of it that a GIN index serves.
+    pub fn restrict(
+        &mut self,
+        filter: &Spanned<Condition>,
+        context: &Context<'_>,
+    ) -> Result<(), PlanError> {
+        self.filter.push(condition(filter, &self.columns, context)?);
+        if self.from.is_name() && storage::has_gin_index(&self.relation, context) {
+            self.filter.extend(containment(filter, &self.columns, context));
+        }
+        Ok(())
+    }
+
     fn stage(&mut self, stage: &Spanned<Stage>, context: &Context<'_>) -> Result<(), PlanError> {
         match &stage.node {
             Stage::Where(_) if self.cursor.is_some() && self.limit.is_some() => {
@@ -104,7 +119,7 @@ impl Select {
                 if self.limit.is_some() || self.groups.is_some() {
                     self.enclose();
                 }
-                self.filter.push(condition(filter, &self.columns, context)?);
+                self.restrict(filter, context)?;
             }
             Stage::Project(outputs) => {
                 let shown = outputs.iter().map(|output| self.output(output, context));

@@ -98,6 +98,10 @@ pub(super) fn keyspace<'a>(
     Err(error.at(span.and_then(|span| context.position(span))))
 }
 
+pub(super) fn has_gin_index(name: &str, context: &Context<'_>) -> bool {
+    matches!(context.namespace.relation(None, name), Some(Relation::Table(table)) if crate::route::terms::is_indexed(&table.descriptor))
+}
+
 /// Resolves a collection and its distance metric.
 pub(super) fn collection<'a>(
     name: &'a Name,

@@ -10,7 +10,6 @@ use cortexql::{
 
 use super::{
     Context, Lowered,
-    condition::condition,
     field::{Column, Columns, Value},
     pipeline::{Select, SortedBy, count},
     sql::Sql,
@@ -83,13 +82,12 @@ pub(super) fn search(
     let nearest = |vector: &Sql| -> Result<Select, PlanError> {
         let distance = Sql::at(span).sql("( embedding").sql(metric.operator()).add(vector).sql(")");
         let columns = columns(distance.clone(), span);
-        let filter = filter.map(|filter| condition(filter, &columns, context)).transpose()?;
-        Ok(Select {
-            filter: filter.into_iter().collect(),
+        let mut select = Select {
             order: vec![SortedBy { sql: distance, is_descending: false }],
             limit: Some(count(k)),
             ..Select::of_table(table, columns, span)
-        })
+        };
+        filter.map_or(Ok(()), |filter| select.restrict(filter, context)).map(|()| select)
     };
     if let [vector] = vectors {
         return nearest(&literal(vector, context));

@@ -146,12 +146,12 @@ fn table(access: &TableAccess, shards: Option<&[ShardId]>) -> Node {
     };
     let (name, node_type) = match access.paths.as_slice() {
         [path] if path.is_index_only => ("IndexOnlyScan", "Index Only Scan"),
-        [path] if path.index.is_some() => ("IndexScan", "Index Scan"),
+        [path] if path.index.is_some() || path.terms.is_some() => ("IndexScan", "Index Scan"),
         [path] if is_whole(path) && path.direction.is_none() => ("TableScan", "Seq Scan"),
         [_] => ("KeyScan", "Index Scan"),
         _ => ("UnionScan", "BitmapOr"),
     };
-    let key = |path: &Path| match path.index {
+    let key = |path: &Path| match path.terms.as_ref().map(|it| it.0.index).or(path.index) {
         Some(index) => format!("index {}", access.table.indexes[index].name),
         None if path.n_skipped > 0 => route::Path::KeySkips.to_string(),
         None if path.merges_slots => "key, merging slots".to_owned(),

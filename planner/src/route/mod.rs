@@ -147,7 +147,7 @@ pub fn understands(table: &TableDescriptor, filter: &Expr) -> bool {
     let mut predicates = table.indexes.iter().flat_map(|it| indexed::terms(it.predicate.as_ref()));
     !filters.constraint().is_everything()
         || predicates.any(|term| filters.demand(term))
-        || terms::is_indexed(table) && terms::can_search(table, &filters.term_condition(), 0)
+        || terms::is_indexed(table) && terms::can_search(table, &filters.term_condition())
 }
 
 impl Route {

@@ -7,7 +7,10 @@ mod cost;
 
 use std::{collections::BTreeSet, ops::Range};
 
-use cortex_functions::scalar::{columns_of, is_immutable, replace_columns};
+use cortex_functions::{
+    scalar::{columns_of, is_immutable, replace_columns},
+    terms::{TermPlan, gin_indexes},
+};
 use cortex_shard_api::{
     ScalarExpr, SqlType, TableDescriptor,
     client::Access,
@@ -63,6 +66,8 @@ struct Key {
     n_skipped: usize,
     /// True for the row key of a hash table that is searched in every slot.
     merges_slots: bool,
+    /// The search in a GIN index that selects among the row keys, with its values.
+    terms: Option<(TermPlan, Vec<ScalarExpr>)>,
 }
 
 /// The conditions that a probe of one key uses.
@@ -114,8 +119,41 @@ impl Table<'_> {
         // Unions and index scans gain nothing if they cover the whole table.
         candidates.retain(|it| it.extent != Extent::Whole);
         let whole = Lookup { prefix: vec![], bounds: vec![], shard_key: None, rows: TABLE_ROWS };
+        candidates.extend(self.term_searches(&keys[0], &common, &whole));
         candidates.insert(0, on(&keys[0], vec![whole]));
         candidates
+    }
+
+    /// Returns the searches in GIN indexes. They find rows in the order of the row key.
+    fn term_searches(&self, row_key: &Key, common: &[Condition], whole: &Lookup) -> Vec<Candidate> {
+        let usable = gin_indexes(self.table).filter(|(_, index)| {
+            index.predicate.is_none()
+                || has_all_rows(self.table, index, Some(&self.filter_over_row()))
+        });
+        let searches = usable.filter_map(|(number, index)| {
+            let keys = index
+                .keys()
+                .map(|(key, _)| replace_columns(&key.expr(self.table), &|at| self.column(at)));
+            let condition = ScalarExpr::And(self.terms.iter().map(|it| it.1.clone()).collect());
+            let terms = Some(TermPlan::new(
+                (number, &Vec::from_iter(keys)),
+                &condition,
+                self.finder.is_value,
+            )?);
+            let mut lookup = self.lookup(row_key, common).unwrap_or_else(|| whole.clone());
+            if is_unique(row_key, &lookup.prefix) {
+                return None;
+            }
+            lookup.rows = lookup.rows.min(EQUAL_ROWS) * 0.9;
+            let mut candidate =
+                self.candidate(vec![(Key { terms, ..row_key.clone() }, vec![lookup])], common);
+            // The entries of terms are only intersected forward.
+            if candidate.direction == Some(Direction::Backward) {
+                (candidate.direction, candidate.is_ordered) = (None, false);
+            }
+            Some(candidate)
+        });
+        searches.collect()
     }
 
     /// Returns a search for a later column of the primary key, which is fast if the columns before
@@ -174,6 +212,7 @@ impl Table<'_> {
             has_slot: matches!(table.placement, Placement::Hash { .. }),
             n_skipped: 0,
             merges_slots: false,
+            terms: None,
         }];
         for (number, index) in table.ordered_indexes().chain(table.key_order_index()) {
             let over_registers = |expr: &ScalarExpr| replace_columns(expr, &|at| self.column(at));
@@ -195,6 +234,7 @@ impl Table<'_> {
                 has_slot: index.has_slot(table),
                 n_skipped: 0,
                 merges_slots: false,
+                terms: None,
             });
         }
         keys
@@ -452,6 +492,9 @@ impl Candidate {
                 is_points,
                 is_index_only,
                 direction: self.direction,
+                terms: key
+                    .terms
+                    .map(|(plan, values)| (plan, values.iter().map(&mut *expr).collect())),
             });
         }
         paths

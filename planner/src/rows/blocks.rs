@@ -40,9 +40,7 @@ pub(super) fn plan(
         ..Planner::default()
     };
     let first = planner.block(&resolved.select);
-    let is_promising = if planner.misses_terms {
-        false
-    } else if planner.estimator.as_ref().is_some_and(|it| it.decides) {
+    let is_promising = if planner.estimator.as_ref().is_some_and(|it| it.decides) {
         planner.is_promising_by_cost(&first).unwrap_or(was_promising)
     } else {
         // An UPDATE or DELETE of a small table is common, and planning would dominate its time.
@@ -111,8 +109,6 @@ struct Planner {
     has_passed_order: bool,
     has_lookup: bool,
     has_union: bool,
-    /// True if an inverted index would serve a scan. Only DataFusion plans search those.
-    misses_terms: bool,
     /// True if a table is read in another way than by a unique key.
     has_guess: bool,
     estimator: Option<Estimator>,
@@ -312,10 +308,6 @@ impl Planner {
             },
             Rows::Table(table) => {
                 let (candidate, first) = (choice.candidate?, registers.start);
-                let can_search = |(_, term): &(usize, &ScalarExpr)| {
-                    crate::route::terms::can_search(table, term, first)
-                };
-                self.misses_terms |= !candidate.is_unique() && join.terms.iter().any(can_search);
                 self.has_guess |= !candidate.is_unique();
                 let read: BTreeSet<usize> = self.read.range(registers.clone()).copied().collect();
                 let columns = read.iter().map(|register| register - first);

@@ -134,7 +134,7 @@ impl Matches {
 }
 
 /// The row keys that satisfy all clauses, in order.
-pub(super) struct RowKeys {
+pub(crate) struct RowKeys {
     source: Source,
     clauses: Vec<Matches>,
     ranges: Vec<(Bytes, Bytes)>,
@@ -170,7 +170,7 @@ impl Iterator for RowKeys {
 }
 
 /// Starts a search. Returns `None` if no clause can be used.
-pub(super) fn row_keys(
+pub(crate) fn row_keys(
     view: &ReadView,
     table: &Arc<TableDescriptor>,
     index: usize,

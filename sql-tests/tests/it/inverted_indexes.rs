@@ -89,6 +89,8 @@ fn write(client: &mut Client, random: &mut StdRng, n_statements: usize) -> Resul
 fn compare(client: &mut Client, random: &mut StdRng) -> Result<()> {
     let mut n_found = 0;
     for condition in CONDITIONS.map(|it| filled(it, random)) {
+        let executor = ["off", "always"][random.random_range(0..2)];
+        client.simple(&format!("SET cortex.row_executor = {executor}"))?;
         let query =
             |table| format!("SELECT tenant, id FROM {table} WHERE {condition} ORDER BY 1, 2");
         let (found, expected) =
@@ -186,5 +188,30 @@ fn indexes_and_search_values_are_dumped_in_both_directions() -> Result<()> {
         ensure!(copy.connect()?.extended(sql, &[], true)?.rows == expected, "{sql}");
     }
     postgres.connect()?.simple(&format!("DROP DATABASE {} WITH (FORCE)", theirs.database))?;
+    Ok(())
+}
+
+#[test]
+fn an_index_serves_joins_and_filters_of_cortexql() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    for sql in [
+        "CREATE KEYSPACE k",
+        "INSERT INTO k (key, value) SELECT g, jsonb_build_object('a', jsonb_build_object('n', g % 500))
+         FROM generate_series(1, 3000) g",
+        "CREATE INDEX by_value ON k USING gin (value)",
+    ] {
+        client.simple(sql)?;
+    }
+    for (query, n_rows) in [
+        ("IN k SCAN ALL | WHERE value.a.n == 7", 6),
+        ("IN k SCAN ALL | WHERE value.a.n IN (7, 8) AND NOT value.a.n == 8 | LIMIT 10", 6),
+        ("SELECT b.key FROM k a JOIN k b ON b.value @> a.value WHERE a.key = '7'", 6),
+        ("SELECT key FROM k WHERE value ? 'a' ORDER BY key LIMIT 1200 OFFSET 1900", 1100),
+    ] {
+        ensure!(client.simple(query)?.rows.len() == n_rows, "{query}");
+        let plan = format!("{:?}", client.simple(&format!("EXPLAIN {query}"))?.text());
+        ensure!(plan.contains("index by_value"), "{query}: {plan}");
+    }
     Ok(())
 }

@@ -11,6 +11,10 @@ const KEY_ROW_WORK: f64 = 0.6;
 const CACHED_ROW_WORK: f64 = 0.1;
 const REQUEST_WORK: f64 = 3.0;
 
+/// There are no statistics of terms, so a GIN search is assumed to find few rows.
+const TERMS_SHARE: f64 = 0.005;
+const TERMS_ROWS_MAX: f64 = 100.0;
+
 impl Candidate {
     /// True if each lookup names one row of a unique key, so that statistics cannot improve it.
     pub fn is_unique(&self) -> bool {
@@ -55,7 +59,11 @@ impl Table<'_> {
         if key.has_slot {
             share = share.min(self.table.written_shards().len() as f64 / f64::from(SLOTS));
         }
-        n_rows * share
+        if key.terms.is_some() {
+            (n_rows * share * TERMS_SHARE).min(TERMS_ROWS_MAX)
+        } else {
+            n_rows * share
+        }
     }
 
     fn seek_work(&self, key: &Key, lookup: &Lookup) -> f64 {

@@ -15,7 +15,7 @@ use cortex_shard_api::{
     bm25::{CorpusCounts, EVERY_DOCUMENT},
     client::{Access, ScanSpec, StoredRow},
     descriptor::Placement,
-    key::{prefix_end, row_key_header, storage_prefix},
+    key::{row_key_header, storage_ranges},
     vector::{NearestQuery, NearestRequest, NearestRows, SearchStatistics},
 };
 
@@ -133,13 +133,11 @@ impl Search<'_> {
 
     fn rows_by_primary_key(&self) -> Result<scan::Rows, ShardError> {
         let Reader { core, view, table, .. } = self.reader;
-        let all = |storage| {
-            let start = storage_prefix(storage);
-            Vec::from_iter(prefix_end(&start).map(|end| (Bytes::copy_from_slice(&start), end)))
-        };
         let access = match (&table.placement, table.key_order_index()) {
-            (_, Some((index, found))) => Access::IndexRanges { index, ranges: all(found.storage) },
-            (Placement::Hash { .. }, None) => Access::AcrossSlots(all(table.storage)),
+            (_, Some((index, found))) => {
+                Access::IndexRanges { index, ranges: storage_ranges(found.storage) }
+            }
+            (Placement::Hash { .. }, None) => Access::AcrossSlots(storage_ranges(table.storage)),
             _ => Access::Full,
         };
         let spec = ScanSpec {

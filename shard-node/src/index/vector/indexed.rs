@@ -13,10 +13,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use cortex_functions::terms::search_clauses;
 use cortex_shard_api::{
     Datum, LogIndex, ScalarExpr, ShardError,
     client::StoredRow,
-    key::storage_prefix,
+    key::{storage_prefix, storage_ranges},
     vector::{NearestQuery, NearestRows, SearchStatistics},
 };
 use cortex_vector_index::{Filter, Hit, KeySet, Request};
@@ -28,13 +29,16 @@ use super::{
     index::{Built, Index},
     search::{Found, Search},
 };
-use crate::{storage::KeyRange, txn::snapshot::ReadView};
+use crate::{scan::terms::row_keys, storage::KeyRange, txn::snapshot::ReadView};
 
 /// Candidates asked for at a time when the first were not enough.
 const MORE_CANDIDATES: usize = 256;
 
 /// A search that has read this part of all rows one by one reads the rest in their order.
 const READ_SHARE: usize = 16;
+
+/// If a GIN index finds more than this part of all rows, testing the graph's candidates is cheaper.
+const TERMS_SHARE: usize = 20;
 
 /// Number of distances that take as long as starting work on another thread. Larger searches leave
 /// the thread that also serves other requests.
@@ -131,11 +135,22 @@ impl Indexed {
             let started = Instant::now();
             let selection = match shared.take() {
                 Some(selection) => selection,
-                None => self.select(search, &search.asked.queries[n]),
+                None => self.select(search, view, &search.asked.queries[n])?,
             };
+            for row in selection
+                .unnumbered
+                .iter()
+                .filter_map(|key| view.row(&search.table, key).transpose())
+            {
+                search.judge(
+                    &row.map_err(|error| search.storage_error(error))?,
+                    n..n + 1,
+                    &mut found,
+                )?;
+            }
             let mut query =
                 OneQuery { indexed: self, search, view, n, found: &mut found, n_good: 0 };
-            let mut done = query.run(selection.as_ref())?;
+            let mut done = query.run(selection.numbers.as_ref())?;
             done.candidates += n_apart;
             done.nanos = started.elapsed().as_nanos() as u64;
             done.is_complete =
@@ -148,16 +163,60 @@ impl Indexed {
         Ok(found.finish(statistics))
     }
 
-    /// Returns the row numbers that a query may return, or `None` for all.
-    fn select(&self, search: &Search, query: &NearestQuery) -> Option<KeySet> {
-        let rows = &self.built.contents.rows;
+    /// Returns the rows that a query may return.
+    fn select(
+        &self,
+        search: &Search,
+        view: &ReadView,
+        query: &NearestQuery,
+    ) -> Result<Selection, ShardError> {
+        let (rows, mut selection) = (&self.built.contents.rows, Selection::default());
         let filter = search.asked.filter.as_ref();
         if filter.is_none() && rows.is_all_owned(&search.table, search.shard) {
-            return None;
+            return Ok(selection);
         }
-        let filter = filter.map(|filter: &ScalarExpr| (filter, &query.parameters as &[Datum]));
-        Some(rows.matching(&search.table, search.shard, filter, self.at).set)
+        let matching = |filter| rows.matching(&search.table, search.shard, filter, self.at).set;
+        let Some(keys) = keys_by_terms(search, view, query, rows.counts().open / TERMS_SHARE)?
+        else {
+            let filter = filter.map(|filter: &ScalarExpr| (filter, &query.parameters as &[Datum]));
+            return Ok(Selection { numbers: Some(matching(filter)), ..selection });
+        };
+        let (visible, mut numbers) = (matching(None), Vec::new());
+        for key in keys.into_iter().filter(|key| !self.apart.contains(key) && search.is_owned(key))
+        {
+            match rows.number_of(&key).filter(|number| visible.contains(*number)) {
+                Some(number) => numbers.push(number),
+                None => selection.unnumbered.push(key),
+            }
+        }
+        Ok(Selection { numbers: Some(numbers.into_iter().collect()), ..selection })
     }
+}
+
+/// The rows that may pass a filter.
+#[derive(Default)]
+struct Selection {
+    /// `None` means all rows.
+    numbers: Option<KeySet>,
+    /// Further rows, whose newest version in the index is not the reader's.
+    unnumbered: Vec<Bytes>,
+}
+
+/// Returns the rows that a GIN index finds for the filter, unless they exceed `n_max`.
+fn keys_by_terms(
+    search: &Search,
+    view: &ReadView,
+    query: &NearestQuery,
+    n_max: usize,
+) -> Result<Option<Vec<Bytes>>, ShardError> {
+    let (table, values) = (&search.table, (&query.parameters[..], &search.eval));
+    let found =
+        search.asked.filter.as_ref().and_then(|it| search_clauses(table, it, values, &|_| false));
+    let Some((index, clauses)) = found else { return Ok(None) };
+    let keys =
+        row_keys(view, table, index, &clauses, &storage_ranges(table.storage), search.shard)?;
+    let keys: Option<Vec<Bytes>> = keys.map(|it| it.take(n_max + 1).collect()).transpose()?;
+    Ok(keys.filter(|it| it.len() <= n_max))
 }
 
 /// The state of one query's indexed search.

@@ -1,0 +1,181 @@
+//! Finds the parts of a condition that a GIN index serves. Both executors and the filters of vector
+//! searches share this.
+
+use std::ops::Range;
+
+use cortex_shard_api::{
+    Datum, ScalarExpr, SqlType, TableDescriptor,
+    descriptor::{IndexDescriptor, IndexMethod},
+    key::terms::{Clause, Term},
+};
+use serde::{Deserialize, Serialize};
+
+use super::search::{Search, is_searchable};
+use crate::{
+    scalar::{columns_of, evaluate, is_volatile},
+    session::EvalContext,
+};
+
+/// Deeper levels of AND and OR do not narrow the search.
+const DEPTH_MAX: usize = 16;
+
+/// A search in one index, without its values.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TermPlan {
+    /// Position in the table's indexes.
+    pub index: usize,
+    /// In postfix order.
+    steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Step {
+    /// Compares the key at `place` in the index with some of the values.
+    Call {
+        function: String,
+        place: usize,
+        ty: SqlType,
+        values: Range<usize>,
+    },
+    And,
+    Or,
+}
+
+struct Builder<'a> {
+    keys: &'a [ScalarExpr],
+    is_value: &'a dyn Fn(&ScalarExpr) -> bool,
+    steps: Vec<Step>,
+    values: Vec<ScalarExpr>,
+}
+
+impl Builder<'_> {
+    /// Returns false, and adds nothing, if the index cannot serve the condition.
+    fn add(&mut self, condition: &ScalarExpr, depth: usize) -> bool {
+        let (n_steps, n_values) = (self.steps.len(), self.values.len());
+        let (parts, step) = match condition {
+            ScalarExpr::And(parts) if depth < DEPTH_MAX => (parts, Step::And),
+            ScalarExpr::Or(parts) if depth < DEPTH_MAX => (parts, Step::Or),
+            ScalarExpr::Call { function, args, .. } => {
+                return (0..args.len()).any(|at| self.add_call(function, args, at).is_some());
+            }
+            _ => return false,
+        };
+        for part in parts {
+            let is_first = self.steps.len() == n_steps;
+            if self.add(part, depth + 1) {
+                self.steps.extend((!is_first).then(|| step.clone()));
+            } else if matches!(step, Step::Or) {
+                self.steps.truncate(n_steps);
+                self.values.truncate(n_values);
+                break;
+            }
+        }
+        self.steps.len() > n_steps
+    }
+
+    /// Adds a call whose argument at this position is a key.
+    fn add_call(&mut self, signature: &str, args: &[ScalarExpr], at: usize) -> Option<()> {
+        let function = signature.split(['(', '@']).next().filter(|it| is_searchable(it, at))?;
+        let place = self.keys.iter().position(|key| uncast(key).is_same(uncast(&args[at])))?;
+        let (others, first) = (args[..at].iter().chain(&args[at + 1..]), self.values.len());
+        others.clone().all(|it| (self.is_value)(it) && !is_volatile(it)).then(|| {
+            self.values.extend(others.cloned());
+            let (ty, values) = (self.keys[place].ty().ty, first..self.values.len());
+            self.steps.push(Step::Call { function: function.to_owned(), place, ty, values });
+        })
+    }
+}
+
+impl TermPlan {
+    /// Returns the search in the index with these keys, and the expressions of its values.
+    /// `is_value` accepts the expressions that are known before the scan.
+    pub fn new(
+        (index, keys): (usize, &[ScalarExpr]),
+        condition: &ScalarExpr,
+        is_value: &dyn Fn(&ScalarExpr) -> bool,
+    ) -> Option<(TermPlan, Vec<ScalarExpr>)> {
+        let mut builder = Builder { keys, is_value, steps: Vec::new(), values: Vec::new() };
+        builder
+            .add(condition, 0)
+            .then_some((TermPlan { index, steps: builder.steps }, builder.values))
+    }
+
+    /// Like `new`, for a condition over the table's row.
+    pub fn over_row(
+        table: &TableDescriptor,
+        index: usize,
+        condition: &ScalarExpr,
+    ) -> Option<(TermPlan, Vec<ScalarExpr>)> {
+        let keys = Vec::from_iter(table.indexes[index].keys().map(|it| it.0.expr(table)));
+        TermPlan::new((index, &keys), condition, &|it| columns_of(it).is_empty())
+    }
+
+    /// Returns the clauses that every matching row satisfies.
+    pub fn clauses(&self, table: &TableDescriptor, given: &[Datum]) -> Vec<Clause> {
+        let mut stack: Vec<Search> = Vec::new();
+        for step in &self.steps {
+            let mut operands = || stack.pop().zip(stack.pop());
+            let search = match step {
+                // An invalid value fails again when the condition is evaluated.
+                Step::Call { function, place, ty, values } => given
+                    .get(values.clone())
+                    .and_then(|it| Search::of_call(function, (*place, *ty), it).ok()),
+                Step::And => operands().map(|(right, left)| left.and(right)),
+                Step::Or => operands().map(|(right, left)| left.or(right)),
+            };
+            stack.push(search.unwrap_or_default());
+        }
+        let Some((index, search)) = table.indexes.get(self.index).zip(stack.pop()) else {
+            return Vec::new();
+        };
+        let clauses = search.0.into_iter().map(|needs| {
+            let terms = needs
+                .terms
+                .iter()
+                .map(|(place, term, is_prefix)| Term::new(index, *place, term, *is_prefix));
+            Clause { terms: terms.collect(), n_needed: needs.n_needed }
+        });
+        clauses.collect()
+    }
+}
+
+/// Returns the GIN indexes that queries may use, with their positions.
+pub fn gin_indexes(table: &TableDescriptor) -> impl Iterator<Item = (usize, &IndexDescriptor)> {
+    let all = table.indexes.iter().enumerate();
+    all.filter(|(_, it)| matches!(it.method, IndexMethod::Inverted) && !it.is_internal())
+}
+
+/// Returns the index with the most clauses for a condition over the row, and those clauses.
+/// `has_all` accepts the partial indexes that contain all matching rows.
+pub fn search_clauses(
+    table: &TableDescriptor,
+    condition: &ScalarExpr,
+    (parameters, context): (&[Datum], &EvalContext),
+    has_all: &dyn Fn(&IndexDescriptor) -> bool,
+) -> Option<(usize, Vec<Clause>)> {
+    let usable =
+        gin_indexes(table).filter(|(_, index)| index.predicate.is_none() || has_all(index));
+    let searches = usable.filter_map(|(index, _)| {
+        let (plan, values) = TermPlan::over_row(table, index, condition)?;
+        let values = values.iter().map(|it| evaluate(it, &[], parameters, context).ok());
+        Some((index, plan.clauses(table, &values.collect::<Option<Vec<_>>>()?)))
+    });
+    searches.filter(|it| !it.1.is_empty()).max_by_key(|it| it.1.len())
+}
+
+/// Removes a cast between `varchar` and `text`, or between their arrays.
+pub fn uncast(expr: &ScalarExpr) -> &ScalarExpr {
+    let is_text =
+        |ty: SqlType| matches!(ty.element().unwrap_or(ty), SqlType::Text | SqlType::Varchar);
+    match expr {
+        ScalarExpr::Cast { arg, to, .. }
+            if to.typmod < 0
+                && is_text(to.ty)
+                && is_text(arg.ty().ty)
+                && to.ty.element().is_some() == arg.ty().ty.element().is_some() =>
+        {
+            uncast(arg)
+        }
+        _ => expr,
+    }
+}
