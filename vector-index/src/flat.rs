@@ -1,6 +1,6 @@
 //! Exact search: compares every visible, matching entry.
 //!
-//! A search over codes is exact too. Each code's distance has an error bound (`Slots::rank_error`),
+//! A search over int8 codes is exact too. Each distance has an error bound (`Slots::rank_error`),
 //! which gives an interval. An entry can be among the k nearest only if its interval begins before
 //! the k-th smallest interval end. Only those entries are compared by their full vectors.
 
@@ -206,7 +206,7 @@ pub(crate) fn hits(ranked: Vec<Ranked>, metric: Metric) -> Vec<Hit> {
     ranked.iter().map(hit).collect()
 }
 
-/// Compares every entry that matches. A list of keys is looked up, anything else tested entry by entry.
+/// Compares every entry that matches.
 pub(crate) fn search(
     store: &Store,
     slots: &Slots,
@@ -220,6 +220,20 @@ pub(crate) fn search(
         return Vec::new();
     }
     let mut scan = Scan::new(store, slots, probe, k);
+    for_each_match(store, slots, at, filter, spent, |id| scan.compare(id));
+    scan.finish(store.options.metric, spent)
+}
+
+/// Visits every entry that matches, and counts a distance for each. A list of keys is looked up,
+/// and any other filter is tested entry by entry.
+pub(crate) fn for_each_match(
+    store: &Store,
+    slots: &Slots,
+    at: u64,
+    filter: Filter<'_>,
+    spent: &mut Statistics,
+    mut visit: impl FnMut(u32),
+) {
     if plan::is_by_key(filter, store.n_open(), store.record_lines()) {
         let mut before = None;
         let mut compare = |key: u64| {
@@ -229,7 +243,7 @@ pub(crate) fn search(
             {
                 spent.n_passed += 1;
                 spent.n_distances += 1;
-                scan.compare(id);
+                visit(id);
             }
         };
         match filter {
@@ -237,7 +251,7 @@ pub(crate) fn search(
             Filter::Set(keys) => keys.iter().for_each(&mut compare),
             Filter::All | Filter::Test { .. } => {}
         }
-        return scan.finish(store.options.metric, spent);
+        return;
     }
     let matcher = Matcher::new(at, filter);
     let n = store.n_slots();
@@ -253,8 +267,7 @@ pub(crate) fn search(
         spent.n_candidates += 1;
         if matcher.passes(slots, id, spent) {
             spent.n_distances += 1;
-            scan.compare(id);
+            visit(id);
         }
     }
-    scan.finish(store.options.metric, spent)
 }

@@ -118,6 +118,12 @@ pub enum Strategy {
 }
 
 impl Strategy {
+    /// Returns true if every matching entry was compared.
+    #[must_use]
+    pub fn is_exact(self) -> bool {
+        matches!(self, Self::ExactAll | Self::ExactMatching)
+    }
+
     /// Returns the name shown in EXPLAIN.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -157,6 +163,7 @@ pub struct Statistics {
 #[derive(Debug, Clone, Default)]
 pub struct Answer {
     /// At most `k`; fewer only if no more points match, or [`Statistics::is_cut_short`].
+    /// [`VectorIndex::candidates`] may return more.
     pub hits: Vec<Hit>,
     /// Work counters of the search.
     pub statistics: Statistics,
@@ -232,8 +239,22 @@ pub trait VectorIndex: Send + Sync {
     /// Ends the entry of `key` at log index `at`.
     fn remove(&self, key: u64, at: u64) -> Result<Applied>;
 
-    /// Returns the nearest points.
+    /// Returns the nearest points. With int4 codes, distances and order are estimates, also in a
+    /// cursor.
     fn search(&self, query: Vector<'_>, request: &Request<'_>) -> Result<Answer>;
+
+    /// Returns candidates for a caller that has the full vectors. Without int4 codes, these are the
+    /// results of [`VectorIndex::search`].
+    ///
+    /// With int4 codes, each distance is a lower bound, in ascending order. The caller computes real
+    /// distances until the next bound exceeds the k-th smallest real distance.
+    ///
+    /// - An exact strategy returns every matching point, and its bounds always hold.
+    /// - A traversal returns its candidate list. Its bounds are tighter and hold with high
+    ///   probability.
+    fn candidates(&self, query: Vector<'_>, request: &Request<'_>) -> Result<Answer> {
+        self.search(query, request)
+    }
 
     /// Returns a cursor that yields the nearest points incrementally. The request's `k` is ignored.
     /// While a cursor exists, slots of collected entries are not reused.

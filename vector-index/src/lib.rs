@@ -19,6 +19,8 @@ mod kernels;
 
 mod quantize;
 
+mod int4;
+
 mod direct;
 
 mod store;

@@ -75,7 +75,7 @@ pub fn open(options: &Options, bytes: &[u8]) -> Result<(Box<dyn VectorIndex>, u6
 }
 
 /// Computes the distance between a query and a vector as an index with these options would. Used
-/// for rows that are not indexed yet.
+/// for rows that are not indexed yet. With int4, the result is the distance after rescoring.
 pub fn distance(options: &Options, query: Vector<'_>, vector: Vector<'_>) -> Result<f64> {
     let (a, b) = (Probe::new(options, query)?, Probe::new(options, vector)?);
     let rank = if options.is_direct() {

@@ -80,6 +80,9 @@ pub enum Quantization {
     None,
     /// Codes of one byte per dimension. The full vectors rerank the results.
     Int8,
+    /// Codes of four bits per dimension, for the built-in graph. The full vectors are not stored, so
+    /// the caller rescores [`crate::VectorIndex::candidates`].
+    Int4,
 }
 
 /// The engine that finds candidates.
@@ -138,7 +141,10 @@ impl Options {
         let is_plain = self.quantization == Quantization::None
             && self.engine == Engine::Graph
             && self.element != Element::F16;
-        is_of_bits == (self.element == Element::Bit) && (is_plain || !self.is_direct())
+        let has_engine = self.quantization != Quantization::Int4 || self.engine == Engine::Graph;
+        has_engine
+            && is_of_bits == (self.element == Element::Bit)
+            && (is_plain || !self.is_direct())
     }
 
     /// Checks every limit once, so that later code need not.

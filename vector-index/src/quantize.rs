@@ -15,6 +15,7 @@ use half::f16;
 use crate::{
     direct::{self, Sparse},
     error::{Error, Result},
+    int4::Nibbles,
     kernels::{self, CODE_LANES, F32_LANES},
     options::{Element, Metric, Options, Quantization},
     vector::Vector,
@@ -34,10 +35,12 @@ const NORM2_MAX: f32 = 1e37;
 pub(crate) struct Probe {
     /// The values as stored (rounded to halves for `F16`, see the module for `F32` with codes), padded with zeros.
     pub(crate) values: Vec<f32>,
-    /// Empty without quantization.
+    /// Empty without quantization. With int4, the 8-bit codes of the rotated vector.
     pub(crate) codes: Vec<i8>,
     /// The remainders that the codes omit. Empty if the values themselves are stored.
     pub(crate) rests: Vec<i16>,
+    /// The stored form with int4, which has its own factor and residual.
+    pub(crate) nibbles: Nibbles,
     /// Instead of values for `Sparse`, and the words of `Bit`.
     pub(crate) sparse: Sparse,
     pub(crate) bits: Vec<u64>,
@@ -90,10 +93,14 @@ impl Probe {
         let mut probe = Self { values, ..Self::default() };
         let scale = match options.quantization {
             Quantization::Int8 => probe.quantize(options),
-            Quantization::None => 1.0,
+            Quantization::None | Quantization::Int4 => 1.0,
         };
         probe.norm2 = kernels::best().dot_f32(&probe.values, &probe.values);
         probe.loose = is_loose(options.metric, probe.norm2);
+        if options.quantization == Quantization::Int4 {
+            probe.quantize_rotated(options);
+            return Ok(probe);
+        }
         probe.factor = scale / probe.unit_length(options.metric);
         probe.measure_codes(scale);
         Ok(probe)
@@ -126,7 +133,7 @@ impl Probe {
     }
 
     /// What lengths are measured in: the vector's own length for cosine.
-    fn unit_length(&self, metric: Metric) -> f32 {
+    pub(crate) fn unit_length(&self, metric: Metric) -> f32 {
         if metric == Metric::Cosine && !self.loose { self.norm2.sqrt() } else { 1.0 }
     }
 
@@ -197,7 +204,7 @@ pub(crate) fn is_loose(metric: Metric, norm2: f32) -> bool {
 
 /// Rounds a number that fits 32 bits: beside this constant a double has no room for fractions. Unlike `round` that is
 /// done for several at once on any machine.
-fn nearest_integer(x: f64) -> i32 {
+pub(crate) fn nearest_integer(x: f64) -> i32 {
     const NO_FRACTIONS: f64 = 1.5 * (1u64 << 52) as f64;
     (x + NO_FRACTIONS).to_bits() as i32
 }

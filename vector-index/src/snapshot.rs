@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     direct::{Sparse, n_words},
     error::{Error, Result},
+    int4::{self, Nibbles},
     options::{Element, Engine, Metric, Options, Quantization},
     quantize::Probe,
     store::{
@@ -116,6 +117,7 @@ fn codes_of(options: &Options) -> u32 {
     let quantization = match options.quantization {
         Quantization::None => 0,
         Quantization::Int8 => 1,
+        Quantization::Int4 => 2,
     };
     let engine = match options.engine {
         Engine::Graph => 0,
@@ -170,6 +172,10 @@ fn encode_vector(stored: &Stored<'_>, block: &mut Vec<u8>) {
             block.extend(codes.iter().map(|c| c.cast_unsigned()));
             block.extend(rests.iter().flat_map(|r| r.to_le_bytes()));
         }
+        Stored::Nibbles { bytes, factor, residual, norm2 } => {
+            block.extend([factor, norm2, residual].iter().flat_map(|x| x.to_le_bytes()));
+            block.extend_from_slice(bytes);
+        }
         Stored::Sparse(Sparse { places, values }) => {
             block.extend_from_slice(&(places.len() as u32).to_le_bytes());
             block.extend(places.iter().flat_map(|place| place.to_le_bytes()));
@@ -182,6 +188,14 @@ fn encode_vector(stored: &Stored<'_>, block: &mut Vec<u8>) {
 fn decode_vector(block: &mut Reader<'_>, options: &Options) -> Result<Probe> {
     let bad = Error::Damaged { what: "invalid vector" };
     let (dim, is_coded) = (options.dim, options.quantization == Quantization::Int8);
+    if options.quantization == Quantization::Int4 {
+        let mut number = || block.array().map(f32::from_le_bytes);
+        let (factor, norm2, residual) = (number()?, number()?, number()?);
+        let nibbles =
+            Nibbles { bytes: block.bytes(int4::n_bytes(dim))?.to_vec(), factor, residual };
+        let is_vector = factor.is_finite() && factor >= 0.0 && norm2 >= 0.0 && residual >= 0.0;
+        return is_vector.then(|| Probe::of_nibbles(options, nibbles, norm2)).ok_or(bad);
+    }
     if options.element == Element::F32 && is_coded {
         let (factor, norm2) =
             (f32::from_le_bytes(block.array()?), f32::from_le_bytes(block.array()?));

@@ -21,6 +21,7 @@
 //! whose list it changes, and only one such lock at a time.
 
 mod anchor;
+mod candidates;
 mod collect;
 mod cursor;
 mod insert;
@@ -45,7 +46,7 @@ use crate::{
         VectorIndex,
     },
     make::copy_entries,
-    options::Options,
+    options::{Options, Quantization},
     plan,
     quantize::Probe,
     snapshot,
@@ -147,28 +148,37 @@ impl Graph {
         request: &Request<'_>,
         spent: &mut Statistics,
     ) -> Answer {
-        let exact = |spent: &mut Statistics| {
-            flat::search(&self.store, slots, probe, request.k, request.at, request.filter, spent)
-        };
-        let mut planned = self.cost(request);
-        if probe.loose {
-            planned.strategy = plan::exact(request.filter);
-        }
-        let hits = match planned.strategy {
-            Strategy::ExactAll | Strategy::ExactMatching => {
-                spent.strategy = planned.strategy;
-                exact(spent)
+        let Request { k, at, filter, .. } = *request;
+        let hits = match self.try_traversal(slots, probe, request, spent) {
+            Some(found) => {
+                let mut nearest = Scan::new(&self.store, slots, probe, k);
+                found.into_iter().for_each(|id| nearest.compare(id));
+                nearest.finish(self.metric(), spent)
             }
-            Strategy::Traversal | Strategy::PostFilter | Strategy::InFilter => {
-                self.traverse(slots, probe, request, planned, spent).unwrap_or_else(|| {
-                    spent.gave_up = Some(spent.strategy);
-                    spent.is_cut_short = false;
-                    spent.strategy = plan::exact(request.filter);
-                    exact(spent)
-                })
-            }
+            None => flat::search(&self.store, slots, probe, k, at, filter, spent),
         };
         Answer { hits, statistics: *spent }
+    }
+
+    /// Chooses the strategy. Returns the entries that a traversal found, or `None` if the caller must
+    /// scan.
+    fn try_traversal(
+        &self,
+        slots: &Slots,
+        probe: &Probe,
+        request: &Request<'_>,
+        spent: &mut Statistics,
+    ) -> Option<Vec<u32>> {
+        let planned = self.cost(request);
+        if !probe.loose && !planned.strategy.is_exact() {
+            if let Some(found) = self.traverse(slots, probe, request, planned, spent) {
+                return Some(found);
+            }
+            spent.gave_up = Some(spent.strategy);
+            spent.is_cut_short = false;
+        }
+        spent.strategy = plan::exact(request.filter);
+        None
     }
 
     /// Searches the graph. Returns nothing if a scan is allowed and the traversal found fewer than
@@ -180,28 +190,25 @@ impl Graph {
         request: &Request<'_>,
         planned: Cost,
         spent: &mut Statistics,
-    ) -> Option<Vec<crate::index::Hit>> {
+    ) -> Option<Vec<u32>> {
         let matcher = Matcher::new(request.at, request.filter);
         let may_scan = plan::may_scan(request, self.store.n_open(), self.store.record_lines());
-        let found = self.find(slots, probe, request, planned, &matcher, may_scan, spent);
+        let mut found = self.find(slots, probe, request, planned, &matcher, may_scan, spent);
         if spent.is_cut_short && may_scan {
             return None;
         }
-        let mut nearest = Scan::new(&self.store, slots, probe, request.k);
-        found.into_iter().for_each(|id| nearest.compare(id));
         if !self.metric().has_no_zeros() {
             // Entries whose norms overflow. Zero vectors without a defined distance sort last, so
             // only a scan needs them.
             for &id in self.loose.read().iter() {
                 if matcher.passes(slots, id, spent) {
-                    nearest.compare(id);
+                    found.push(id);
                 }
             }
         }
-        let hits = nearest.finish(self.metric(), spent);
-        let is_short = hits.len() < request.k;
+        let is_short = found.len() < request.k;
         spent.is_cut_short |= is_short;
-        (!is_short || !may_scan).then_some(hits)
+        (!is_short || !may_scan).then_some(found)
     }
 
     /// Finds the near entries of the graph that match.
@@ -286,6 +293,14 @@ impl VectorIndex for Graph {
         }
         let slots = self.store.slots.read();
         Ok(self.answer(&slots, &probe, request, &mut spent))
+    }
+
+    fn candidates(&self, query: Vector<'_>, request: &Request<'_>) -> Result<Answer> {
+        if self.options().quantization != Quantization::Int4 || request.k == 0 {
+            return self.search(query, request);
+        }
+        request.validate()?;
+        Ok(self.bounded_candidates(&Probe::new(self.options(), query)?, request))
     }
 
     fn cursor<'a>(

@@ -16,6 +16,9 @@ pub(crate) use portable::l1_f32;
 /// Slices of codes are whole multiples of this many bytes.
 pub(crate) const CODE_LANES: usize = 32;
 
+/// Slices of 4-bit codes hold whole multiples of this many codes.
+pub(crate) const NIBBLE_LANES: usize = 2 * CODE_LANES;
+
 /// Slices of f32 values are whole multiples of this many.
 pub(crate) const F32_LANES: usize = 16;
 
@@ -36,6 +39,8 @@ pub(crate) struct Kernels {
     l2_f16: Pair<u16, f32, f32>,
     dot_halves: Pair<u16, u16, f32>,
     dot_i8: unsafe fn(&[i8], &[i8], i32) -> i32,
+    dot_u4_i8: Pair<u8, i8, i32>,
+    dot_u4: Pair<u8, u8, i32>,
     dot_fixed: Fixed,
     l2_fixed: Fixed,
 }
@@ -117,6 +122,22 @@ impl Kernels {
         unsafe { (self.dot_i8)(a, b, sum_b) }
     }
 
+    /// Σ a·b of 4-bit codes, packed as in `int4::Nibbles`, and 8-bit codes.
+    #[inline]
+    pub(crate) fn dot_u4_i8(&self, a: &[u8], b: &[i8]) -> i32 {
+        assert!(2 * a.len() == b.len() && a.len().is_multiple_of(CODE_LANES));
+        // SAFETY: the constructor detected the CPU features.
+        unsafe { (self.dot_u4_i8)(a, b) }
+    }
+
+    /// Σ a·b of packed 4-bit codes.
+    #[inline]
+    pub(crate) fn dot_u4(&self, a: &[u8], b: &[u8]) -> i32 {
+        assert!(a.len() == b.len() && a.len().is_multiple_of(CODE_LANES));
+        // SAFETY: the constructor detected the CPU features.
+        unsafe { (self.dot_u4)(a, b) }
+    }
+
     /// Σ x·b for x = unit·(65536·code + rest).
     #[inline]
     pub(crate) fn dot_fixed(&self, codes: &[i8], rests: &[i16], unit: f32, b: &[f32]) -> f32 {
@@ -156,6 +177,22 @@ mod tests {
         return x86::every_set();
         #[cfg(not(target_arch = "x86_64"))]
         Vec::new()
+    }
+
+    #[test]
+    fn int4_simd_agrees_with_portable() {
+        let mut rng = StdRng::seed_from_u64(8);
+        for kernels in every_set() {
+            for n in [1, 2, 6, 7, 250].map(|lanes| lanes * CODE_LANES) {
+                let a: Vec<u8> = (0..n).map(|_| rng.random()).collect();
+                let b: Vec<u8> = (0..n).map(|_| rng.random()).collect();
+                let query: Vec<i8> = (0..2 * n).map(|_| rng.random()).collect();
+                assert_eq!(kernels.dot_u4(&a, &b), portable().dot_u4(&a, &b));
+                assert_eq!(kernels.dot_u4_i8(&a, &query), portable().dot_u4_i8(&a, &query));
+                let extreme = kernels.dot_u4_i8(&vec![0xff; n], &vec![-127; 2 * n]);
+                assert_eq!(extreme, -127 * 15 * 2 * n as i32);
+            }
+        }
     }
 
     #[test]

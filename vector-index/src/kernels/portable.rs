@@ -1,6 +1,6 @@
 //! Kernels in plain Rust. Sixteen independent sums let the compiler vectorize for any target.
 
-use super::{F32_LANES, Kernels};
+use super::{CODE_LANES, F32_LANES, Kernels, NIBBLE_LANES};
 use crate::quantize::fixed;
 
 const LANES: usize = F32_LANES;
@@ -14,6 +14,8 @@ pub(super) fn kernels() -> Kernels {
         l2_f16,
         dot_halves,
         dot_i8,
+        dot_u4_i8,
+        dot_u4,
         dot_fixed,
         l2_fixed,
     }
@@ -49,6 +51,24 @@ fn dot_halves(a: &[u16], b: &[u16]) -> f32 {
 
 fn dot_i8(a: &[i8], b: &[i8], _sum_b: i32) -> i32 {
     a.iter().zip(b).map(|(&x, &y)| i32::from(i16::from(x) * i16::from(y))).sum()
+}
+
+fn dot_u4_i8(a: &[u8], b: &[i8]) -> i32 {
+    let mut sum = 0;
+    for (a, b) in a.chunks_exact(CODE_LANES).zip(b.chunks_exact(NIBBLE_LANES)) {
+        let (low, high) = b.split_at(CODE_LANES);
+        for ((&x, &low), &high) in a.iter().zip(low).zip(high) {
+            sum +=
+                i32::from(i16::from(x & 15) * i16::from(low) + i16::from(x >> 4) * i16::from(high));
+        }
+    }
+    sum
+}
+
+fn dot_u4(a: &[u8], b: &[u8]) -> i32 {
+    let pair =
+        |(&x, &y): (&u8, &u8)| i32::from((x & 15) * (y & 15)) + i32::from((x >> 4) * (y >> 4));
+    a.iter().zip(b).map(pair).sum()
 }
 
 fn dot_fixed(codes: &[i8], rests: &[i16], unit: f32, b: &[f32]) -> f32 {

@@ -39,6 +39,8 @@ fn avx2() -> Kernels {
         l2_f16: l2_f16_avx2,
         dot_halves: dot_halves_avx2,
         dot_i8: dot_i8_avx2,
+        dot_u4_i8: dot_u4_i8_avx2,
+        dot_u4: dot_u4_avx2,
         dot_fixed: dot_fixed_avx2,
         l2_fixed: l2_fixed_avx2,
     }
@@ -187,6 +189,46 @@ fn dot_i8_avx2(a: &[i8], b: &[i8], _sum_b: i32) -> i32 {
         let pairs = _mm256_maddubs_epi16(_mm256_abs_epi8(x), _mm256_sign_epi8(y, x));
         sum = _mm256_add_epi32(sum, _mm256_madd_epi16(pairs, ones));
         at += 32;
+    }
+    sum_i32(sum)
+}
+
+/// Loads the low halves and the high halves of 32 bytes.
+#[inline]
+#[target_feature(enable = "avx2")]
+fn load_u4(bytes: &[u8; 32]) -> [__m256i; 2] {
+    // SAFETY: the array has 32 bytes, and the load needs no alignment.
+    let packed = unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) };
+    let mask = _mm256_set1_epi8(15);
+    [_mm256_and_si256(packed, mask), _mm256_and_si256(_mm256_srli_epi16::<4>(packed), mask)]
+}
+
+/// Adds 64 products to `sum`. Four products of at most 15·128 fit an i16.
+#[inline]
+#[target_feature(enable = "avx2")]
+fn multiply_add_u4(x: [__m256i; 2], y: [__m256i; 2], sum: __m256i) -> __m256i {
+    let fours =
+        _mm256_add_epi16(_mm256_maddubs_epi16(x[0], y[0]), _mm256_maddubs_epi16(x[1], y[1]));
+    _mm256_add_epi32(sum, _mm256_madd_epi16(fours, _mm256_set1_epi16(1)))
+}
+
+#[target_feature(enable = "avx2")]
+fn dot_u4_i8_avx2(a: &[u8], b: &[i8]) -> i32 {
+    let mut sum = _mm256_setzero_si256();
+    for (x, y) in a.as_chunks().0.iter().zip(b.as_chunks::<64>().0) {
+        let y = y.as_ptr();
+        // SAFETY: the chunk has 64 bytes, and each load takes 32.
+        let y = unsafe { [_mm256_loadu_si256(y.cast()), _mm256_loadu_si256(y.add(32).cast())] };
+        sum = multiply_add_u4(load_u4(x), y, sum);
+    }
+    sum_i32(sum)
+}
+
+#[target_feature(enable = "avx2")]
+fn dot_u4_avx2(a: &[u8], b: &[u8]) -> i32 {
+    let mut sum = _mm256_setzero_si256();
+    for (x, y) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
+        sum = multiply_add_u4(load_u4(x), load_u4(y), sum);
     }
     sum_i32(sum)
 }

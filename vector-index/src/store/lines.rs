@@ -64,6 +64,7 @@ macro_rules! plain {
 }
 
 plain!(plain_i8, i8);
+plain!(plain_u8, u8);
 plain!(plain_i16, i16);
 plain!(plain_u16, u16);
 plain!(plain_f32, f32);

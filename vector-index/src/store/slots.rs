@@ -4,7 +4,7 @@
 //! ```text
 //! record   payload (codes, values or bits), padded to 32 bytes; sparse vectors are kept `apart`
 //!          key · from · to · (factor, norm²) · (residual, Σ codes) · (twin, kind)      six words
-//! exact    only if the payload is codes: 16-bit remainders (see `quantize`), or halves
+//! exact    only if the payload is int8 codes: 16-bit remainders (see `quantize`), or halves
 //! links    2·m ids of the lowest layer, ended by NONE
 //! upper    blocks of m ids, one for each layer above
 //! ```
@@ -18,11 +18,12 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::*};
 
 use super::{
     apart::Apart,
-    lines::{self, Line, plain_f32, plain_i8, plain_i16, plain_u16, plain_u64, word},
+    lines::{self, Line, plain_f32, plain_i8, plain_i16, plain_u8, plain_u16, plain_u64, word},
 };
 use crate::{
     direct::{Direct, Sparse, n_words},
     error::Result,
+    int4::{self, Nibbles},
     kernels::{self, CODE_LANES, F16_LANES, F32_LANES, Kernels},
     options::{Element, Metric, Options, Quantization},
     quantize::Probe,
@@ -74,6 +75,8 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Payload {
     Codes,
+    /// Codes of four bits: see `int4`.
+    Nibbles,
     F32,
     F16,
     /// Bits, 64 in each.
@@ -101,6 +104,13 @@ pub(crate) enum Stored<'a> {
         factor: f32,
         norm2: f32,
     },
+    /// Codes of four bits: see `int4`.
+    Nibbles {
+        bytes: &'a [u8],
+        factor: f32,
+        residual: f32,
+        norm2: f32,
+    },
     Sparse(&'a Sparse),
     Words(&'a [u64]),
 }
@@ -115,6 +125,10 @@ impl Stored<'_> {
             }
             Self::Sparse(vector) => Probe::of_sparse(options, vector.clone()),
             Self::Words(words) => Probe::of_bits(options, words.to_vec()),
+            Self::Nibbles { bytes, factor, residual, norm2 } => {
+                let nibbles = Nibbles { bytes: bytes.to_vec(), factor, residual };
+                Ok(Probe::of_nibbles(options, nibbles, norm2))
+            }
             Self::Fixed { codes, rests, factor, norm2 } => {
                 Ok(Probe::restored(options, codes, rests, factor, norm2))
             }
@@ -130,7 +144,7 @@ pub(crate) struct Layout {
     element: Element,
     /// See [`Options::is_direct`].
     is_direct: bool,
-    /// Values, codes or words of a payload, with padding.
+    /// Values, bytes of codes or words of a payload, with padding.
     n_payload: usize,
     n_values: usize,
     header_at: usize,
@@ -147,6 +161,7 @@ impl Layout {
         let (payload, n_payload, bytes) = match (options.quantization, options.element) {
             (_, Element::Bit) => (Payload::Words, n_words(dim), 8 * n_words(dim)),
             (_, Element::Sparse) => (Payload::Apart, 0, 0),
+            (Quantization::Int4, _) => (Payload::Nibbles, int4::n_bytes(dim), int4::n_bytes(dim)),
             (Quantization::Int8, _) => {
                 let n = dim.next_multiple_of(CODE_LANES);
                 (Payload::Codes, n, n)
@@ -426,7 +441,13 @@ impl Slots {
     pub(crate) fn write(&self, id: u32, key: u64, from: u64, to: u64, probe: &Probe) {
         let record = self.record(id);
         let halves = |x: &f32| half::f16::from_f32(*x).to_bits().to_ne_bytes();
+        let (mut factor, mut residual, mut sum) = (probe.factor, probe.residual, probe.code_sum);
         match self.layout.payload {
+            Payload::Nibbles => {
+                let nibbles = &probe.nibbles;
+                lines::write_bytes(record, nibbles.bytes.iter().copied());
+                (factor, residual, sum) = (nibbles.factor, nibbles.residual, nibbles.level_sum());
+            }
             Payload::Codes => {
                 lines::write_bytes(record, probe.codes.iter().map(|c| c.cast_unsigned()));
                 let exact = self.exact_lines(id);
@@ -452,9 +473,9 @@ impl Slots {
         self.header(id, 0).store(key, Relaxed);
         self.header(id, 1).store(from, Relaxed);
         self.header(id, 2).store(to, Relaxed);
-        self.header(id, 3).store(pack(probe.factor, probe.norm2), Relaxed);
-        let sum = f32::from_bits(probe.code_sum.cast_unsigned());
-        self.header(id, 4).store(pack(probe.residual, sum), Relaxed);
+        self.header(id, 3).store(pack(factor, probe.norm2), Relaxed);
+        let sum = f32::from_bits(sum.cast_unsigned());
+        self.header(id, 4).store(pack(residual, sum), Relaxed);
         self.set_parent(id, NONE);
         self.set_older(id, NONE);
         self.n_children(id).store(0, Relaxed);
@@ -486,6 +507,11 @@ impl Slots {
         })
     }
 
+    #[inline]
+    fn nibbles(&self, id: u32) -> &[u8] {
+        plain_u8(self.record(id), self.layout.n_payload)
+    }
+
     fn f32s(&self, id: u32) -> &[f32] {
         plain_f32(self.record(id), self.layout.n_values)
     }
@@ -499,6 +525,10 @@ impl Slots {
 
     /// What is stored of an entry's vector.
     pub(crate) fn stored(&self, id: u32, dim: usize) -> Stored<'_> {
+        if self.layout.payload == Payload::Nibbles {
+            let ((factor, norm2), residual) = (self.factor_and_norm2(id), self.residual(id));
+            return Stored::Nibbles { bytes: self.nibbles(id), factor, residual, norm2 };
+        }
         if let Some((codes, rests)) = self.fixed(id) {
             let (factor, norm2) = self.factor_and_norm2(id);
             return Stored::Fixed { codes: &codes[..dim], rests: &rests[..dim], factor, norm2 };

@@ -3,6 +3,7 @@
 
 mod concurrent;
 mod data;
+mod int4;
 mod kinds;
 mod model;
 mod recall;

@@ -2,18 +2,26 @@
 
 use super::{Payload, Slots, plain_f32, plain_i8, plain_u16};
 use crate::{
+    int4,
     options::{Element, Metric},
     quantize::{self, Probe, nan_last},
 };
 
 impl Slots {
-    /// Returns the rank that orders the answer, from the full vectors.
+    /// Returns the rank that orders the answer, from the full vectors. With int4 codes, the rank is
+    /// an estimate.
     pub(crate) fn exact_rank(&self, probe: &Probe, id: u32) -> f64 {
         if self.layout.is_direct {
             return nan_last(self.rank(probe, id).into());
         }
         let kernels = self.kernels;
         let (factor, norm2) = self.factor_and_norm2(id);
+        if self.layout.payload == Payload::Nibbles {
+            let metric = self.layout.metric;
+            let is_undefined =
+                metric.has_no_zeros() && (probe.loose || quantize::is_loose(metric, norm2));
+            return nan_last(if is_undefined { f64::NAN } else { self.rank(probe, id).into() });
+        }
         if let Some((codes, rests)) = self.fixed(id) {
             return quantize::fixed_rank(self.layout.metric, probe, codes, rests, factor, norm2);
         }
@@ -53,6 +61,10 @@ impl Slots {
                 }
                 self.kernels.dot_f16(values, &probe.values)
             }
+            Payload::Nibbles => {
+                let dot = self.kernels.dot_u4_i8(self.nibbles(id), &probe.codes);
+                int4::dot_with_query(dot, probe.code_sum) as f32
+            }
             // The last two are direct, and have their rank.
             Payload::Codes | Payload::Words | Payload::Apart => {
                 let codes = plain_i8(record, self.layout.n_payload);
@@ -67,7 +79,7 @@ impl Slots {
         if self.layout.metric == Metric::L2 { norm2_a + norm2_b - 2.0 * dot } else { -dot }
     }
 
-    /// How far [`Slots::rank`] may be from [`Slots::exact_rank`], at most.
+    /// How far [`Slots::rank`] may be from the rank of the full vectors, at most.
     #[inline]
     pub(crate) fn rank_error(&self, probe: &Probe, id: u32, rounding: f32) -> f32 {
         if self.layout.is_direct {
@@ -96,6 +108,10 @@ impl Slots {
         let dot = match self.layout.payload {
             Payload::F32 => self.kernels.dot_f32(plain_f32(x, n), plain_f32(y, n)),
             Payload::F16 => self.kernels.dot_halves(plain_u16(x, n), plain_u16(y, n)),
+            Payload::Nibbles => {
+                let dot = self.kernels.dot_u4(self.nibbles(a), self.nibbles(b));
+                int4::dot_between(dot, self.code_sum(a) + self.code_sum(b), 2 * n) as f32
+            }
             Payload::Codes | Payload::Words | Payload::Apart => {
                 self.kernels.dot_i8(plain_i8(x, n), plain_i8(y, n), self.code_sum(b)) as f32
             }
@@ -124,6 +140,9 @@ impl Slots {
         }
         if let (Some(a), Some(b)) = (self.direct(a), self.direct(b)) {
             return a == b;
+        }
+        if self.layout.payload == Payload::Nibbles {
+            return self.nibbles(a) == self.nibbles(b);
         }
         if let (Some(a), Some(b)) = (self.fixed(a), self.fixed(b)) {
             return a == b;
