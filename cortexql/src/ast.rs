@@ -394,6 +394,7 @@ pub enum VectorIndex {
 pub enum Quantize {
     Int8,
     None,
+    Int4,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

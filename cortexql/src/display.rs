@@ -395,7 +395,7 @@ words! {
     ShardBy { Hash "HASH", Range "RANGE" }
     Metric { Cosine "cosine", L2 "l2", Dot "dot" }
     VectorIndex { Hnsw "hnsw", Flat "flat" }
-    Quantize { Int8 "int8", None "none" }
+    Quantize { Int4 "int4", Int8 "int8", None "none" }
     Show { Keyspaces "KEYSPACES", Collections "COLLECTIONS", Shards "SHARDS", Indexes "INDEXES" }
     ValueKind { Text "TEXT", Bytes "BYTES", Json "JSON" }
     AggregateFunction { Count "COUNT", Min "MIN", Max "MAX", Sum "SUM", Avg "AVG" }

@@ -29,7 +29,7 @@ keywords! {
     False "FALSE" Filter "FILTER" Flat "FLAT"
     Get "GET" Group "GROUP"
     Hash "HASH" Hnsw "HNSW"
-    If "IF" In "IN" Incr "INCR" Index "INDEX" Indexes "INDEXES" Int8 "INT8" Is "IS"
+    If "IF" In "IN" Incr "INCR" Index "INDEX" Indexes "INDEXES" Int4 "INT4" Int8 "INT8" Is "IS"
     Json "JSON"
     Keyspace "KEYSPACE" Keyspaces "KEYSPACES"
     L2 "L2" Like "LIKE" Limit "LIMIT"

@@ -64,6 +64,8 @@ pub enum VectorMetric {
 pub enum Quantization {
     None,
     Int8,
+    /// Four bits per dimension, rescored from the rows. Since protocol version 13.
+    Int4,
 }
 
 /// Implementation of a vector index.
@@ -223,9 +225,15 @@ impl BuildPhase {
 /// First protocol version that supports every pgvector operator class and access method.
 const SINCE_ALL_CLASSES: u32 = 10;
 
+/// First protocol version that supports `Quantization::Int4`.
+const SINCE_INT4: u32 = 13;
+
 impl VectorIndexSpec {
     /// Returns the first protocol version that supports this index.
     pub fn since(&self) -> u32 {
+        if self.quantization == Quantization::Int4 {
+            return SINCE_INT4;
+        }
         let is_first = matches!(self.vector.ty().ty, SqlType::Vector | SqlType::Halfvec)
             && matches!(
                 self.metric,

@@ -37,7 +37,11 @@ impl Parser<'_> {
                     (Keyword::Flat, VectorIndex::Flat),
                 ])?);
             } else if self.option(Keyword::Quantize, quantize.is_some())? {
-                let words = [(Keyword::Int8, Quantize::Int8), (Keyword::None, Quantize::None)];
+                let words = [
+                    (Keyword::Int4, Quantize::Int4),
+                    (Keyword::Int8, Quantize::Int8),
+                    (Keyword::None, Quantize::None),
+                ];
                 quantize = Some(self.spanned(|parser| parser.choice(&words))?);
             } else {
                 break;

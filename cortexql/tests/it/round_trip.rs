@@ -333,7 +333,7 @@ fn create() -> BoxedStrategy<Statement> {
         (name(), any::<bool>(), spanned(1..=16_000_u32)),
         select(vec![Metric::Cosine, Metric::L2, Metric::Dot]),
         option::of(select(vec![VectorIndex::Hnsw, VectorIndex::Flat])),
-        option::of(spanned(select(vec![Quantize::Int8, Quantize::None]))),
+        option::of(spanned(select(vec![Quantize::Int4, Quantize::Int8, Quantize::None]))),
     );
     prop_oneof![
         keyspace.prop_map(|((name, if_not_exists, shard_by), (split_at, ttl, schema))| {

@@ -206,10 +206,11 @@ pub(super) fn create_collection(
     context: &Context<'_>,
 ) -> Result<Lowered, PlanError> {
     check_free(&create.name, "a collection", context)?;
-    if let (Some(VectorIndex::Flat), Some(Spanned { node: Quantize::Int8, span })) =
+    if let (Some(VectorIndex::Flat), Some(Spanned { node, span })) =
         (create.index, &create.quantize)
+        && *node != Quantize::None
     {
-        return Err(invalid("QUANTIZE int8 needs INDEX hnsw")
+        return Err(invalid(format!("QUANTIZE {node} needs INDEX hnsw"))
             .with_hint(
                 "Without an index, vectors are compared as they are, and nothing is quantized.",
             )
@@ -238,6 +239,7 @@ pub(super) fn create_collection(
     }
     let quantization = match create.quantize.as_ref().map(|quantize| quantize.node) {
         Some(Quantize::None) => "none",
+        Some(Quantize::Int4) => "int4",
         Some(Quantize::Int8) | None => "int8",
     };
     let index = Sql::default().sql("CREATE INDEX");

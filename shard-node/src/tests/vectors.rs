@@ -734,6 +734,7 @@ async fn every_kind_of_index_finds_the_nearest() {
         vectors_with(200, SqlType::Vector, |spec| spec.engine = VectorEngine::HnswRs),
         vectors_with(300, SqlType::Halfvec, |_| {}),
         vectors_with(400, SqlType::Vector, |spec| spec.predicate = Some(below_50())),
+        vectors_with(500, SqlType::Vector, |spec| spec.quantization = Quantization::Int4),
     ];
     for t in kinds.map(Arc::new) {
         let mut model = Model::new();

@@ -103,6 +103,7 @@ fn quantization(quantization: Quantization) -> &'static str {
     match quantization {
         Quantization::None => "none",
         Quantization::Int8 => "int8",
+        Quantization::Int4 => "int4",
     }
 }
 

@@ -182,6 +182,7 @@ fn options(spec: &VectorIndexSpec) -> Options {
         quantization: match spec.quantization {
             vector::Quantization::None => Quantization::None,
             vector::Quantization::Int8 => Quantization::Int8,
+            vector::Quantization::Int4 => Quantization::Int4,
         },
         engine: match spec.engine {
             VectorEngine::Graph | VectorEngine::Ivfflat { .. } => Engine::Graph,

@@ -5,6 +5,9 @@
 //! candidate whose row has since changed for that reader is skipped, because changed rows are read
 //! directly. This, or a filter that needs the stored rows, can leave fewer rows than requested. The
 //! search then resumes, and finally compares all rows.
+//!
+//! With int4 codes, the graph only bounds the distances from below. Rows are then read until no
+//! remaining candidate can be nearer than the rows found.
 
 use std::{
     collections::HashSet,
@@ -18,11 +21,12 @@ use cortex_shard_api::{
     Datum, LogIndex, ScalarExpr, ShardError,
     client::StoredRow,
     key::{storage_prefix, storage_ranges},
-    vector::{NearestQuery, NearestRows, SearchStatistics},
+    vector::{NearestQuery, NearestRows, Quantization, SearchStatistics},
 };
 use cortex_vector_index::{Filter, Hit, KeySet, Request};
 
 use super::{
+    best::Best,
     contents::is_numbered_here,
     distance::vector_of_query,
     exact,
@@ -88,12 +92,18 @@ impl Indexed {
         let n_rows: usize = search.asked.queries.iter().map(|query| query.k).sum();
         let cost = |query: &NearestQuery| {
             let request = self.request(search, query, Filter::All);
-            self.built.contents.graph.cost(&request).n_distances
+            self.built.contents.graph.cost(&request)
         };
+        // An exact search over int4 codes rescores hundreds of rows. Any filter can lead to one.
+        let rescores_many = search.spec.quantization == Quantization::Int4
+            && (search.asked.filter.is_some()
+                || search.asked.queries.iter().any(|query| cost(query).strategy.is_exact()));
         search.table.ttl.is_none()
+            && !rescores_many
             && is_filter_quick
             && self.apart.len() + n_rows <= QUICK_ROWS
-            && search.asked.queries.iter().map(cost).sum::<f64>() <= QUICK_DISTANCES
+            && search.asked.queries.iter().map(|query| cost(query).n_distances).sum::<f64>()
+                <= QUICK_DISTANCES
     }
 
     fn request<'a>(
@@ -238,15 +248,17 @@ impl OneQuery<'_, '_> {
         let request = indexed.request(search, query, selection.map_or(Filter::All, Filter::Set));
         let graph = &indexed.built.contents.graph;
         let failed = |error| search.graph_error(error);
-        let answer = graph.search(vector_of_query(query), &request).map_err(failed)?;
-        self.take(&answer.hits)?;
+        let answer = graph.candidates(vector_of_query(query), &request).map_err(failed)?;
+        let is_rescored = search.spec.quantization == Quantization::Int4;
+        self.take(&answer.hits, |best, hit| is_rescored && best.wants(hit.distance))?;
         let mut statistics = SearchStatistics {
             strategy: answer.statistics.strategy.name().to_owned(),
             candidates: answer.statistics.n_candidates as u64,
             passed: answer.statistics.n_passed as u64,
             ..SearchStatistics::default()
         };
-        if self.n_good >= query.k || answer.hits.len() < request.k {
+        let has_every_match = is_rescored && answer.statistics.strategy.is_exact();
+        if self.n_good >= query.k || has_every_match || answer.hits.len() < request.k {
             statistics.is_cut_short = answer.statistics.is_cut_short && self.n_good < query.k;
             return Ok(statistics);
         }
@@ -261,7 +273,8 @@ impl OneQuery<'_, '_> {
             hits.retain(|hit| !known.contains(&hit.key));
             n_read += hits.len();
             statistics.candidates += hits.len() as u64;
-            self.take(&hits)?;
+            // A cursor over int4 codes returns estimates, so the whole batch is rescored.
+            self.take(&hits, |_, _| is_rescored)?;
             if is_last || self.n_good >= query.k || search.eval.stop.is_set() {
                 statistics.is_cut_short = cursor.statistics().is_cut_short && self.n_good < query.k;
                 return Ok(statistics);
@@ -278,10 +291,17 @@ impl OneQuery<'_, '_> {
         Ok(statistics)
     }
 
-    /// Reads the candidates' rows, nearest first, until there are enough.
-    fn take(&mut self, hits: &[Hit]) -> Result<(), ShardError> {
+    /// Reads the candidates' rows, nearest first, until there are enough and `may_be_nearer`
+    /// rejects the next candidate.
+    fn take(
+        &mut self,
+        hits: &[Hit],
+        may_be_nearer: impl Fn(&Best, &Hit) -> bool,
+    ) -> Result<(), ShardError> {
         for hit in hits {
-            if self.n_good >= self.search.asked.queries[self.n].k {
+            let is_done = self.n_good >= self.search.asked.queries[self.n].k
+                && !may_be_nearer(&self.found.best[self.n], hit);
+            if is_done || self.search.eval.stop.is_set() {
                 return Ok(());
             }
             if let Some(row) = self.row(hit.key)?

@@ -96,6 +96,9 @@ impl Ddl<'_> {
             quantization,
             engine,
         };
+        if quantization == Quantization::Int4 {
+            self.require_enforcement("quantization \"int4\"")?;
+        }
         if spec.since() > self.env.version {
             return Err(PlanError::unsupported(
                 "cannot create this index while a process runs an earlier release",
@@ -285,6 +288,13 @@ impl Options {
                 Err(unfit("engine \"hnsw_rs\""))
             }
             Some(Quantization::Int8) if !is_coded => Err(unfit("quantization \"int8\"")),
+            Some(Quantization::Int4) if !is_coded => Err(unfit("quantization \"int4\"")),
+            Some(Quantization::Int4) if self.engine == VectorEngine::HnswRs => {
+                Err(PlanError::unsupported(
+                    "quantization \"int4\" is not supported with engine \"hnsw_rs\"",
+                    "Leave out \"engine\", or use quantization \"int8\".",
+                ))
+            }
             Some(chosen) => Ok(chosen),
             None if is_coded => Ok(Quantization::Int8),
             None => Ok(Quantization::None),
@@ -316,13 +326,17 @@ impl Options {
                     options.ef_construction = integer(name, value, EF_CONSTRUCTION_RANGE)?;
                 }
                 "quantization" => {
-                    let values = [("int8", Quantization::Int8), ("none", Quantization::None)];
-                    options.quantization = Some(word(name, value, values)?);
+                    let values = [
+                        ("int4", Quantization::Int4),
+                        ("int8", Quantization::Int8),
+                        ("none", Quantization::None),
+                    ];
+                    options.quantization = Some(word(name, value, &values)?);
                 }
                 "engine" => {
                     let values =
                         [("graph", VectorEngine::Graph), ("hnsw_rs", VectorEngine::HnswRs)];
-                    options.engine = word(name, value, values)?;
+                    options.engine = word(name, value, &values)?;
                     if options.engine == VectorEngine::HnswRs && !cfg!(feature = "hnsw_rs") {
                         let message = "this server was built without the engine \"hnsw_rs\"";
                         let hint = "Leave out \"engine\", or build with the feature \"hnsw_rs\".";
@@ -349,12 +363,13 @@ fn integer(name: &str, value: &str, (min, max): (u16, u16)) -> Result<u16, PlanE
     Ok(number as u16)
 }
 
-fn word<T: Copy>(name: &str, value: &str, values: [(&str, T); 2]) -> Result<T, PlanError> {
+fn word<T: Copy>(name: &str, value: &str, values: &[(&str, T)]) -> Result<T, PlanError> {
     let found = values.iter().find(|(word, _)| word.eq_ignore_ascii_case(value));
     found.map(|(_, value)| *value).ok_or_else(|| {
-        let [(first, _), (second, _)] = values;
+        let mut words: Vec<String> = values.iter().map(|(word, _)| format!("\"{word}\"")).collect();
+        let last = words.pop().unwrap_or_default();
         invalid(format!("invalid value for enum option \"{name}\": {value}"))
-            .with_detail(format!("Valid values are \"{first}\" and \"{second}\"."))
+            .with_detail(format!("Valid values are {} and {last}.", words.join(", ")))
     })
 }
 

@@ -171,6 +171,16 @@ fn what_the_release_before_does_not_know_waits_for_it() {
 }
 
 #[test]
+fn int4_waits_for_the_cluster_upgrade() {
+    let mut f = items();
+    let create = "CREATE INDEX ON items USING hnsw (e vector_l2_ops) WITH (quantization = int4)";
+    f.version = 12;
+    assert_eq!(f.error(create).kind, PlanErrorKind::WrongState);
+    f.version = 13;
+    f.ok(create);
+}
+
+#[test]
 fn indexes_follow_their_columns() {
     let mut f = items();
     f.ok("CREATE INDEX plain ON items USING hnsw (e vector_l2_ops)");
