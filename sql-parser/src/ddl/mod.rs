@@ -718,6 +718,10 @@ pub enum AlterAction {
         column: ColumnReference,
         target: i64,
     },
+    /// SET and RESET of `n_distinct`, which only raise a notice.
+    SetDistinct {
+        column: String,
+    },
     /// SET LOGGED, or SET UNLOGGED for `false`.
     SetLogged(bool),
     AddIdentity {

@@ -276,6 +276,13 @@ impl Cursor<'_, '_> {
             self.option_value()?;
             return Ok(AlterAction::SetStorage { column });
         }
+        if matches!(self.peek_nth(1), Token::LParen) && (self.eat("set") || self.eat("reset")) {
+            let is_known = |name: &str| matches!(name, "n_distinct" | "n_distinct_inherited");
+            return match self.options()?.iter().find(|(name, _)| !is_known(name)) {
+                Some((name, _)) => Err(super::parse::unknown_parameter(name)),
+                None => Ok(AlterAction::SetDistinct { column }),
+            };
+        }
         if self.at("set") || self.at("reset") || self.at("drop") {
             return Err(ParseError::unsupported(
                 "this form of ALTER COLUMN is not supported",

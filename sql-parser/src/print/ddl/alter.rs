@@ -35,6 +35,9 @@ impl Printer {
                 self.alter_column(column).text("TYPE ").column_type(*ty, named_type.as_ref());
                 self.collation(*collation).optional(" USING ", using, Self::source)
             }
+            AlterAction::SetDistinct { column } => {
+                self.alter_column(column).text("RESET (n_distinct)")
+            }
             AlterAction::SetStorage { column } => {
                 self.alter_column(column).text("SET STORAGE EXTENDED")
             }

@@ -175,6 +175,14 @@ impl Ddl<'_> {
                 let collation = self.column_collation(ty.ty, domain, *collation)?;
                 self.set_type(oid, column, (ty, domain, collation), using.as_ref(), type_changes)
             }
+            AlterAction::SetDistinct { column } => {
+                super::table::column_position(&*self.table_by_oid(oid)?, column)?;
+                self.notice(
+                    "00000",
+                    format!("column \"{column}\" keeps the n_distinct that ANALYZE finds"),
+                );
+                Ok(())
+            }
             AlterAction::SetStorage { column } => {
                 super::table::column_position(&*self.table_by_oid(oid)?, column)?;
                 self.notice("00000", format!("column \"{column}\" keeps default storage"));
