@@ -68,6 +68,25 @@ pub(super) fn split_signs(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     split
 }
 
+/// `*=` and `*<` are single operators, which compare rows by their bytes. `t.*=u.*` is not one.
+pub(super) fn join_stars(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let mut is_wildcard = false;
+    tokens.dedup_by(|next, star| {
+        let is_comparison = matches!(
+            next.token,
+            Token::Eq | Token::Neq | Token::Lt | Token::LtEq | Token::Gt | Token::GtEq
+        );
+        let joins = is_comparison && !is_wildcard && star.token == Token::Mul;
+        is_wildcard = star.token == Token::Period;
+        if joins {
+            star.token = Token::CustomBinaryOperator(format!("*{}", next.token));
+            star.span.end = next.span.end;
+        }
+        joins
+    });
+    tokens
+}
+
 fn operator_token(text: &str) -> Token {
     match text {
         "<" => Token::Lt,

@@ -30,7 +30,7 @@ pub(crate) fn lenient_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError
             cortex_limits::poll();
             token
         })
-        .map(|()| lexing::join_strings(lexing::split_signs(tokens)))
+        .map(|()| lexing::join_strings(lexing::join_stars(lexing::split_signs(tokens))))
         .map_err(|error| {
             ParseError::new(ParseErrorKind::Syntax, lexer_message(&error.message))
                 .at(char_position(sql, error.location))

@@ -460,7 +460,9 @@ impl TypeMod {
     pub const fn counts_from_zero(self) -> bool {
         let is_whole = matches!(
             self.ty,
-            SqlType::Array(SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Oid)
+            SqlType::Array(
+                SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Oid | SqlType::Regtype
+            )
         );
         is_whole && matches!(self.typmod, TypeMod::VECTOR | TypeMod::VECTOR_ARRAY)
     }

@@ -294,7 +294,7 @@ fn pipeline() -> BoxedStrategy<Pipeline> {
                 collection,
                 vector,
                 words,
-                field,
+                field: at(field),
                 k,
                 filter,
             }))

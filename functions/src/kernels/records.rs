@@ -8,7 +8,7 @@ use super::{
     call::{Call, Result, arguments_text, error},
     compare::compare,
     table::{Entry, scalar},
-    values::{int4, text},
+    values::{int, int4, text},
 };
 use crate::session::EvalContext;
 
@@ -20,6 +20,14 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["cortex_fields_are_null"], fields_are_null).total(),
     scalar(&["record_image_eq"], |_, args| Ok(Datum::Bool(is_identical(args)?))),
     scalar(&["record_image_ne"], |_, args| Ok(Datum::Bool(!is_identical(args)?))),
+    scalar(&["record_image_lt"], |call, args| Ok(Datum::Bool(image_order(call, args)?.is_lt())))
+        .since(13),
+    scalar(&["record_image_le"], |call, args| Ok(Datum::Bool(image_order(call, args)?.is_le())))
+        .since(13),
+    scalar(&["record_image_gt"], |call, args| Ok(Datum::Bool(image_order(call, args)?.is_gt())))
+        .since(13),
+    scalar(&["record_image_ge"], |call, args| Ok(Datum::Bool(image_order(call, args)?.is_ge())))
+        .since(13),
 ];
 
 /// `cortex_record(template, exists, fields...)`. The template is a record with the names and types
@@ -69,6 +77,24 @@ fn is_identical(args: &[Datum]) -> Result<bool> {
     check_comparable(left, right)?;
     let mut pairs = record::fields(left).zip(record::fields(right));
     Ok(pairs.all(|(left, right)| left.value().is_identical(&right.value())))
+}
+
+/// `*<`: an order in which only identical rows are equal. Numbers compare by their bits, as in
+/// PostgreSQL, and other values by their text.
+fn image_order(call: &Call<'_>, args: &[Datum]) -> Result<Ordering> {
+    let (left, right) = (text(&args[0])?, text(&args[1])?);
+    check_comparable(left, right)?;
+    let image = |field: record::Field<'_>| {
+        Ok(match field.value() {
+            Datum::Null => (true, 0, String::new()),
+            Datum::Float4(value) => (false, value.to_bits().into(), String::new()),
+            Datum::Float8(value) => (false, value.to_bits(), String::new()),
+            value if field.ty.is_integer() => (false, int(&value)?.cast_unsigned(), String::new()),
+            value => (false, 0, super::output::output(&value, field.ty, call)?),
+        })
+    };
+    let images = |row| record::fields(row).map(image).collect::<Result<Vec<_>>>();
+    Ok(images(left)?.cmp(&images(right)?))
 }
 
 /// Orders records field by field. NULL fields are equal to each other and sort last.

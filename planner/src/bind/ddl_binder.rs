@@ -160,8 +160,19 @@ impl StatementBinder<'_> {
         let mut binder = Binder::new(namespace, self.settings, "".into(), Vec::new());
         let scope = Scope::of_table(&Arc::new(table.clone()), None);
         let bound = bind(&mut binder, &scope)?;
-        if binder.routines.has_calls || bound.any(&mut |it| matches!(&it.kind, super::typed::Kind::Call { call, .. } if cortex_functions::registry::is_routine(&call.signature))) {
- return Err(PlanError::unsupported(format!("a {clause} cannot call a function that is not inlined"), "Shards compute it. Use a function of one SQL expression, or one of PL/pgSQL that has only IF and RETURN.")); }
+        let is_call = |it: &TypedExpr| match &it.kind {
+            super::typed::Kind::Call { call, .. } => {
+                cortex_functions::registry::is_routine(&call.signature)
+            }
+            _ => false,
+        };
+        if binder.routines.has_calls || bound.any(&mut |it| is_call(it)) {
+            return Err(PlanError::unsupported(
+                format!("cannot use a function that is not inlined in {clause}"),
+                "Shards compute it. Use a function of one SQL expression, or one of PL/pgSQL that \
+                 has only IF and RETURN.",
+            ));
+        }
         scalar(&binder, bound, clause)
     }
 }

@@ -90,7 +90,9 @@ impl Binder<'_> {
                 self.coerce(right, left.ty, cortex_functions::registry::CastContext::Implicit)?;
             return self.binary(op, left, right, position);
         }
-        if let (Kind::Row(left), Kind::Row(right)) = (&left.kind, &right.kind) {
+        if let (Kind::Row(left), Kind::Row(right)) = (&left.kind, &right.kind)
+            && !op.starts_with('*')
+        {
             return self.compare_rows(op, left.clone(), right.clone(), position);
         }
         let start = left.position;

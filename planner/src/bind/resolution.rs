@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     PlanError,
-    catalog::{Namespace, Relation},
+    catalog::{Namespace, Relation, dependencies::Object, naming::split_qualified},
 };
 
 /// A column of one FROM item.
@@ -173,6 +173,23 @@ impl Resolution {
             Ok(())
         })?;
         Ok(Resolution { output_types, ..resolution })
+    }
+
+    /// Returns the called routines, and the relations that `regclass` constants name.
+    pub fn named_objects(&self, namespace: &Namespace) -> Vec<Object> {
+        let names =
+            self.constants.iter().filter(|it| it.1.is_some_and(|ty| ty.ty == SqlType::Regclass));
+        let relations = names.filter_map(|((_, name), _)| {
+            let mut parts = split_qualified(name)?;
+            let name = parts.pop()?;
+            namespace
+                .relation_oid(parts.pop().as_deref(), &name)
+                .filter(|it| *it >= Oid::FIRST_USER)
+        });
+        relations
+            .map(Object::Relation)
+            .chain(self.routines.values().copied().map(Object::Routine))
+            .collect()
     }
 
     pub fn relation(&self, factor: &TableFactor) -> Option<&FromRelation> {

@@ -73,6 +73,13 @@ impl Binder<'_> {
             let ty = TypeMod { ty: to.ty, typmod: TypeMod::VECTOR_ARRAY };
             return Ok(Ok(TypedExpr { ty, ..arg }));
         }
+        if is_vector && to.ty.element() == Some(SqlType::Regtype) {
+            let types = self.cast(TypedExpr { ty: TypeMod::plain(arg.ty.ty), ..arg }, to)?;
+            return Ok(Ok(TypedExpr {
+                ty: TypeMod { typmod: TypeMod::VECTOR_ARRAY, ..to },
+                ..types
+            }));
+        }
         Ok(Err(arg))
     }
 }

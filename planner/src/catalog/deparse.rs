@@ -36,6 +36,7 @@ mod query_expr;
 
 /// Its SEARCH and CYCLE clauses.
 mod search_cycle;
+pub mod sql_body;
 
 /// Routines and triggers.
 pub mod routine;

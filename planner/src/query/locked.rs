@@ -55,10 +55,7 @@ impl Binder<'_> {
         locking: Vec<Locking>,
     ) -> Result<Relational, PlanError> {
         if is_open(&rows.plan) {
-            return Err(PlanError::unsupported(
-                "FOR UPDATE and FOR SHARE in a correlated subquery are not supported",
-                "Lock the rows with a join, or in an uncorrelated subquery.",
-            ));
+            return self.locked_per_row(rows, locking);
         }
         let fields = rows.plan.schema().fields().iter().take(rows.columns.len());
         let fields = fields.map(|field| field.as_ref().clone().with_name(self.fresh("locked")));
@@ -193,6 +190,7 @@ pub fn without_locks(plan: LogicalPlan) -> Result<LogicalPlan> {
         LogicalPlanBuilder::from(rows).project(columns)?.build().map(Transformed::yes)
     })
     .data()
+    .and_then(|plan| Ok(super::locked_per_row::recording(plan)?.0))
 }
 
 #[async_trait]

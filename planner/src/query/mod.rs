@@ -49,6 +49,8 @@ mod values;
 /// Subqueries that lock rows.
 pub mod locked;
 
+pub mod locked_per_row;
+
 /// LIMIT and OFFSET with subqueries.
 mod computed_limit;
 

@@ -42,11 +42,12 @@ pub(super) fn expand(
     ordinality: bool,
     outer: bool,
     name: &str,
+    is_in_from: bool,
 ) -> Result<(LogicalPlan, Vec<PlanColumn>), PlanError> {
     // Arguments are computed in a projection, in which DataFusion would have to make a join of a
     // subquery.
     let mut calls = calls.to_vec();
-    let input = match calls.iter().any(TypedExpr::has_subquery) {
+    let mut input = match calls.iter().any(TypedExpr::has_subquery) {
         true => binder.project_subqueries(input, &mut calls.iter_mut().collect::<Vec<_>>())?,
         false => input,
     };
@@ -63,8 +64,22 @@ pub(super) fn expand(
     let collated: Vec<Collated> = calls.iter().map(|call| call.collation()).collect();
     let mut lists = Vec::new();
     let (mut found, mut has_series) = (Vec::new(), false);
+    let reads_row = |call: &TypedExpr| {
+        call.any(&mut |it| matches!(it.kind, Kind::Column { .. } | Kind::Plan(_)))
+    };
+    let is_lateral = is_in_from && calls.iter().any(reads_row);
     for call in &calls {
-        let (list, outputs) = call_list(call)?;
+        let (mut list, outputs) = call_list(call)?;
+        if is_lateral && !is_stable(call) && !reads_row(call) {
+            // In ROWS FROM, only the functions that read the outer row run again for each one.
+            let (once, row) = (binder.fresh("once"), LogicalPlanBuilder::empty(true).build());
+            let computed = computed_once(project(row.map_err(engine_error)?, [list.alias(&once)])?);
+            input = LogicalPlanBuilder::from(input)
+                .cross_join(computed)
+                .and_then(LogicalPlanBuilder::build)
+                .map_err(engine_error)?;
+            list = Expr::Column(Column::from_name(once));
+        }
         let (list, name) = match series::bounds(&list) {
             Some(bounds) => (bounds, SERIES_COLUMN),
             // An alias must not be mistaken for a marker column.
@@ -90,7 +105,6 @@ pub(super) fn expand(
         lists.push((Column::from_name(&column), list));
         Expr::Column(Column::from_name(column))
     });
-    let mut input = input;
     if !calls.iter().all(is_stable) {
         // A volatile function runs exactly once for each row, even if nothing reads its column.
         input = computed_once(project(input, exprs)?);
@@ -241,7 +255,7 @@ impl Binder<'_> {
             if calls.is_empty() {
                 return Ok(plan);
             }
-            let (expanded, columns) = expand(self, plan, &calls, false, false, "set")?;
+            let (expanded, columns) = expand(self, plan, &calls, false, false, "set", false)?;
             let mut columns = columns.into_iter();
             let mut next = calls.iter().map(|call| value_of(call, &mut columns));
             for expr in exprs.iter_mut() {
@@ -288,7 +302,7 @@ impl Binder<'_> {
         if calls.is_empty() {
             return Ok(plan);
         }
-        let (plan, columns) = expand(self, plan, &calls, false, false, "set")?;
+        let (plan, columns) = expand(self, plan, &calls, false, false, "set", false)?;
         let mut columns = columns.into_iter();
         let values = calls.iter().map(|call| (call, value_of(call, &mut columns)));
         let values: Vec<(&TypedExpr, Kind)> = values.collect();

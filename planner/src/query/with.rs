@@ -163,6 +163,12 @@ impl Binder<'_> {
         let all = recursion.all;
         if !all && !self.is_in_view() {
             start.columns.iter().try_for_each(|it| check_groupable(&stand_in(0, it.ty)))?;
+            if start.columns.iter().any(|it| it.ty.ty == cortex_shard_api::SqlType::Money) {
+                return Err(PlanError::unsupported(
+                    "could not implement recursive UNION",
+                    "Cast money to numeric, or use UNION ALL.",
+                ));
+            }
         }
         let step_plan = under_names(step.plan, Some(&start.plan))?;
         let start_columns = start.columns;

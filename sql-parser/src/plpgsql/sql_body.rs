@@ -1,10 +1,24 @@
 //! Compiles the body of a routine in SQL.
 
 use super::{
-    Conflict, Header, Instruction, Op, Program, Source,
+    Conflict, Header, Instruction, Op, Program, Source, Sql,
     lexer::{Kind, tokens},
 };
 use crate::{ParseError, ParseErrorKind};
+
+const RETURN: &str = "at RETURN";
+
+impl Program {
+    /// Returns the SQL statements of the body, each with true if it is a SELECT written as RETURN.
+    pub fn sql_statements(&self) -> impl Iterator<Item = (&Sql, bool)> {
+        self.code.iter().filter_map(|it| match &it.op {
+            Op::Result(sql) | Op::Run { source: Source::Static(sql), .. } => {
+                Some((sql, it.place == RETURN))
+            }
+            _ => None,
+        })
+    }
+}
 
 /// Compiles statements that semicolons separate. RETURN is a statement only in a body without
 /// quotes.
@@ -32,11 +46,13 @@ pub fn compile_sql(
         };
         let context =
             format!("SQL function \"{}\" statement {}", header.name, statements.len() + 1);
-        statements.push(program.add_sql(&text, context, scope)?);
+        let is_return = matches!(&first.kind, Kind::Word(word) if word == "return");
+        statements
+            .push((program.add_sql(&text, context, scope)?, if is_return { RETURN } else { "" }));
     }
-    let result = statements.pop().map_or(Op::End, Op::Result);
-    let run = |sql| Op::Run { source: Source::Static(sql), into: None };
+    let result = statements.pop().map_or((Op::End, ""), |(sql, place)| (Op::Result(sql), place));
+    let run = |(sql, place)| (Op::Run { source: Source::Static(sql), into: None }, place);
     let ops = statements.into_iter().map(run).chain([result]);
-    program.code = ops.map(|op| Instruction { line: 0, place: "", op }).collect();
+    program.code = ops.map(|(op, place)| Instruction { line: 0, place, op }).collect();
     Ok(program)
 }

@@ -16,7 +16,7 @@ use cortex_planner::{
     },
     catalog::{Catalog, Namespace},
     operators::tables_read,
-    query::{BoundQuery, locked::LockedSubquery},
+    query::{BoundQuery, Locking, locked::LockedSubquery, locked_per_row},
 };
 use cortex_shard_api::{Oid, SqlType, value::ValueSettings};
 use datafusion::logical_expr::LogicalPlan;
@@ -66,10 +66,14 @@ pub(crate) enum Plan {
 /// parameters.
 #[derive(Debug)]
 pub(crate) struct QueryPlan {
+    /// The tables whose row keys the result keeps, for WHERE CURRENT OF.
+    pub identified: Vec<Locking>,
     pub bound: BoundQuery,
     pub optimized: OnceLock<LogicalPlan>,
     /// Subqueries with FOR UPDATE or FOR SHARE, which run before it.
     pub locked: Box<[LockedSubquery]>,
+    /// The locks of correlated subqueries, which are taken after it has run.
+    pub locked_per_row: Vec<Arc<Locking>>,
     /// The plan of the row executor, which is tried before DataFusion.
     pub rows: Option<Compiled>,
     /// The plans that replace `rows` once there are statistics.
@@ -87,6 +91,8 @@ impl QueryPlan {
         QueryPlan {
             costed: shape.filter(|_| rows.is_some()).map(CostedPlans::new),
             locked: LockedSubquery::all_in(&bound.plan).into(),
+            locked_per_row: locked_per_row::locks_in(&bound.plan),
+            identified: Vec::new(),
             rows,
             columns: bound.columns.clone().into(),
             bound,
@@ -111,17 +117,23 @@ impl QueryPlan {
         let hidden =
             OutputColumn { name: String::new(), ty: SqlType::Bytea.into(), source: (0, 0) };
         query.bound.columns.resize(query.bound.plan.schema().fields().len(), hidden);
+        query.identified.clone_from(&self.bound.locking);
         query
     }
 
     pub fn locks_rows(&self) -> bool {
-        !self.bound.locking.is_empty() || !self.locked.is_empty()
+        !self.bound.locking.is_empty() || !self.locked.is_empty() || !self.locked_per_row.is_empty()
     }
 
     /// Returns the tables whose rows this query or its subqueries lock.
     pub fn tables_locked(&self) -> impl Iterator<Item = Oid> {
         let inside = self.locked.iter().flat_map(|subquery| &subquery.query.locking);
-        self.bound.locking.iter().chain(inside).map(|locking| locking.table.descriptor.oid)
+        self.bound
+            .locking
+            .iter()
+            .chain(inside)
+            .chain(self.locked_per_row.iter().map(Arc::as_ref))
+            .map(|locking| locking.table.descriptor.oid)
     }
 }
 

@@ -15,7 +15,7 @@ use cortex_planner::{
 };
 use cortex_shard_api::{SqlType, TypeMod};
 use cortex_sql_parser::database_names::{may_name_database, take_database_names};
-use sqlparser::ast::{Query, Statement};
+use sqlparser::ast::{LockClause, LockType, Query, Statement};
 
 use super::{
     access::Access,
@@ -357,11 +357,40 @@ pub(crate) fn with_row_identities(prepared: Arc<Prepared>) -> Result<Arc<Prepare
     let Some(query) = plan.plan.query().filter(|query| !query.bound.locking.is_empty()) else {
         return Ok(prepared);
     };
+    with_query(&prepared, query.with_identities())
+}
+
+/// Makes a scan of one table return the keys of its rows without locking them. Returns `None` for
+/// any other query, and if the role could not update all of its rows.
+pub(crate) fn with_unlocked_identities(
+    session: &Session,
+    prepared: &Prepared,
+) -> Option<Arc<Prepared>> {
+    let plan = PreparedPlan::of(prepared).ok()?;
+    let mut ast = Ast::clone(&plan.parsed.ast);
+    let Ast::Sql(statement) = &mut ast else { return None };
+    let Statement::Query(query) = &mut **statement else { return None };
+    query.locks.is_empty().then_some(())?;
+    // Only a locking query is bound with the keys.
+    query.locks.push(LockClause { lock_type: LockType::Share, of: None, nonblock: None });
+    let parsed = Parsed { ast: Arc::new(ast), ..plan.parsed.clone() };
+    let locking = prepare_in(session, &parsed, Vec::new(), plan.access.variables.clone()).ok()?;
+    let PreparedPlan { plan: bound, access, .. } = PreparedPlan::of(&locking).ok()?;
+    let is_same = access.read == plan.access.read
+        && access.check(session).is_ok()
+        && !access.hides_rows(&session.catalog());
+    let mut query =
+        bound.query().filter(|it| is_same && it.bound.locking.len() == 1)?.with_identities();
+    query.bound.locking.clear();
+    with_query(prepared, query).ok()
+}
+
+fn with_query(prepared: &Prepared, query: QueryPlan) -> Result<Arc<Prepared>, PgError> {
     let plan = PreparedPlan {
-        plan: Arc::new(Plan::Query(Box::new(query.with_identities()))),
-        ..plan.clone()
+        plan: Arc::new(Plan::Query(Box::new(query))),
+        ..PreparedPlan::of(prepared)?.clone()
     };
-    Ok(Arc::new(Prepared { plan: Arc::new(plan), ..Prepared::clone(&prepared) }))
+    Ok(Arc::new(Prepared { plan: Arc::new(plan), ..prepared.clone() }))
 }
 
 /// Binds the query of COPY (query) TO.

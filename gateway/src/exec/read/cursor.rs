@@ -56,9 +56,9 @@ pub(crate) async fn open_cursor(
     };
     let mut cursor = opened(name, execution)?.scrolling(scroll);
     if let Some(query) =
-        PreparedPlan::of(query)?.plan.query().filter(|it| !it.bound.locking.is_empty())
+        PreparedPlan::of(query)?.plan.query().filter(|it| !it.identified.is_empty())
     {
-        keep_locked_keys(&mut cursor, &query.bound.locking).await?;
+        keep_locked_keys(&mut cursor, &query.identified).await?;
     }
     if options.hold && !session.in_block() {
         // Materialize now, because the commit at Sync cannot be cancelled.

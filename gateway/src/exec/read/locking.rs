@@ -16,6 +16,7 @@ use cortex_planner::{
     query::{
         LockStrength, LockWait, Locking, is_volatile_plan,
         locked::LockedSubquery,
+        locked_per_row::recording,
         row_count::{RowCounts, compute_row_counts},
     },
 };
@@ -133,8 +134,63 @@ fn answer_subqueries<'a>(
     })
 }
 
-/// Runs the query on a new snapshot.
+/// Runs the query until all rows that its correlated subqueries return are locked.
 async fn read_rows(
+    session: &mut Session,
+    query: &QueryPlan,
+    statement: &Statement<'_>,
+) -> Result<Batches, PgError> {
+    if query.locked_per_row.is_empty() {
+        return read_once(session, query, statement).await;
+    }
+    let (plan, tables) = recording(query.bound.plan.clone()).map_err(query_error)?;
+    let query = query.with_plan(plan);
+    let mut n_retries = 0;
+    while n_retries < RETRIES_MAX {
+        let found = collect(read_once(session, &query, statement).await?, LOCKED_ROWS_MAX).await?;
+        let (mut is_changed, mut skips) = (false, false);
+        for rows in &tables {
+            let returned = std::mem::take(&mut *rows.returned.lock());
+            let targets = returned
+                .iter()
+                .enumerate()
+                .map(|(row, (key, seen))| (row, key.clone(), *seen))
+                .collect();
+            let locked = lock_targets(
+                session,
+                &rows.locking,
+                targets,
+                returned.len(),
+                n_retries < RECHECKS_MAX,
+            )
+            .await?;
+            is_changed |= locked.is_none();
+            for (key, _) in returned
+                .into_keys()
+                .zip(locked.unwrap_or_default())
+                .filter(|(_, is_locked)| !is_locked)
+            {
+                skips = true;
+                rows.skipped.lock().insert(key);
+            }
+        }
+        if !is_changed && !skips {
+            return Ok(Box::pin(stream::iter(found.into_iter().map(Ok))));
+        }
+        n_retries += usize::from(is_changed);
+    }
+    Err(concurrent_update())
+}
+
+fn concurrent_update() -> PgError {
+    PgError::new(
+        SqlState::SERIALIZATION_FAILURE,
+        "could not serialize access due to concurrent update",
+    )
+}
+
+/// Runs the query on a new snapshot.
+async fn read_once(
     session: &mut Session,
     query: &QueryPlan,
     statement: &Statement<'_>,
@@ -177,10 +233,7 @@ async fn read_and_lock(
         }
         n_asked = n_asked.saturating_mul(GROWTH);
     }
-    Err(PgError::new(
-        SqlState::SERIALIZATION_FAILURE,
-        "could not serialize access due to concurrent update",
-    ))
+    Err(concurrent_update())
 }
 
 /// Returns `None` if the query's plan can apply LIMIT and OFFSET itself.
@@ -220,11 +273,19 @@ async fn lock_first(
             let mut rows = batch.slice(start, n_wanted.min(batch.num_rows() - start));
             start += rows.num_rows();
             for locking in &query.bound.locking {
-                let Some(mask) = lock_batch(session, locking, &rows, rechecks).await? else {
+                let Some(mask) = lock_targets(
+                    session,
+                    locking,
+                    targets(locking, &rows)?,
+                    rows.num_rows(),
+                    rechecks,
+                )
+                .await?
+                else {
                     return Ok(None);
                 };
-                rows =
-                    filter_record_batch(&rows, &mask).map_err(|error| query_error(error.into()))?;
+                rows = filter_record_batch(&rows, &BooleanArray::from(mask))
+                    .map_err(|error| query_error(error.into()))?;
             }
             n_wanted -= rows.num_rows();
             locked.push(rows);
@@ -233,19 +294,20 @@ async fn lock_first(
     Ok(Some(locked))
 }
 
-/// Returns which rows of the batch are now locked, or `None` if a row has changed.
-async fn lock_batch(
+/// Returns which of `n_rows` rows are now locked, or `None` if a row has changed.
+async fn lock_targets(
     session: &mut Session,
     locking: &Locking,
-    batch: &RecordBatch,
+    targets: Vec<Target>,
+    n_rows: usize,
     rechecks: bool,
-) -> Result<Option<BooleanArray>, PgError> {
+) -> Result<Option<Vec<bool>>, PgError> {
     let table = &locking.table.descriptor;
     let mut by_shard: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
-    for target in targets(locking, batch)? {
+    for target in targets {
         by_shard.entry(key::shard_of_key(table, &target.1)).or_default().push(target);
     }
-    let mut mask = vec![true; batch.num_rows()];
+    let mut mask = vec![true; n_rows];
     for (shard, targets) in by_shard {
         let rows = targets.iter().map(|(_, key, seen)| (key.clone(), *seen)).collect();
         let locked =
@@ -261,7 +323,7 @@ async fn lock_batch(
             }
         }
     }
-    Ok(Some(BooleanArray::from(mask)))
+    Ok(Some(mask))
 }
 
 /// Locks rows of one shard. Each row comes with the version that the statement has read.

@@ -227,8 +227,12 @@ impl Frame {
     pub fn add_to_set(&mut self, value: Datum) -> Result<(), PgError> {
         self.set_bytes += cortex_shard_api::row::estimated_size(std::slice::from_ref(&value));
         if cortex_limits::Monitor::current().is_some_and(|it| self.set_bytes > it.budget()) {
-            return Err(PgError::new(SqlState::OUT_OF_MEMORY, format!("the result of function {} exceeds the memory limit", self.routine.name))
- .with_hint("Raise cortex.query_memory, or return the rows of one query, which the planner inlines."));
+            let message =
+                format!("the result of function {} exceeds the memory limit", self.routine.name);
+            return Err(PgError::new(SqlState::OUT_OF_MEMORY, message).with_hint(
+                "Raise cortex.query_memory, or return the rows of one query, which the planner \
+                 inlines.",
+            ));
         }
         self.set.push(value);
         Ok(())
@@ -365,6 +369,8 @@ impl Frame {
         if let [target @ Target { variable, field: None }] = targets
             && self.types[*variable].ty.ty == SqlType::Record
         {
+            let wanted = values::row_fields(&self.instance.declared[*variable], &self.eval);
+            check_width(session, columns.len(), wanted.map_or(columns.len(), |it| it.len()))?;
             let fields = values::column_fields(columns);
             return self
                 .assign(
@@ -384,6 +390,7 @@ impl Frame {
         targets: &[Target],
         given: Fields,
     ) -> Result<(), PgError> {
+        check_width(session, given.len(), targets.len())?;
         let mut given = given.into_iter();
         for target in targets {
             let (ty, value) = given.next().unwrap_or((SqlType::Text.into(), Datum::Null));
@@ -402,4 +409,34 @@ impl Frame {
             None => Ok(values.pop().unwrap_or_else(values::void)),
         }
     }
+}
+
+fn check_width(session: &Session, n_values: usize, n_targets: usize) -> Result<(), PgError> {
+    if n_values == n_targets {
+        return Ok(());
+    }
+    let error = mismatch("number of source and target fields in assignment does not match");
+    extra_check(session, "strict_multi_assignment", error)
+}
+
+/// Reports a finding if `plpgsql.extra_errors` or `plpgsql.extra_warnings` lists its check.
+pub(super) fn extra_check(session: &Session, check: &str, error: PgError) -> Result<(), PgError> {
+    let is_in = |setting| {
+        let list = session.settings.get(setting).unwrap_or_default().to_lowercase();
+        list.split(',').any(|it| ["all", check].contains(&it.trim()))
+    };
+    if is_in("plpgsql.extra_errors") {
+        return Err(error);
+    }
+    if is_in("plpgsql.extra_warnings") {
+        let (code, message) = (error.code.0, error.message.clone());
+        session.functions.keep_notice(crate::statement::Notice {
+            severity: "WARNING",
+            code,
+            message,
+            detail: None,
+            hint: None,
+        });
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use cortex_shard_api::{Datum, SqlType, client::Row, value::row_type};
 use cortex_sql_parser::plpgsql::{IntoClause, Op, Source, Sql, Target};
 
 use super::{
-    frame::Frame,
+    frame::{Frame, extra_check},
     nested::Rows,
     reports::add_context,
     values::{self, convert, mismatch},
@@ -291,13 +291,18 @@ impl Frame {
             (Some(into), _) if into.is_strict && n_rows == 0 => {
                 Err(PgError::new(SqlState::NO_DATA_FOUND, "query returned no rows"))
             }
-            (Some(into), _)
-                if n_rows > 1 && (into.is_strict || is_static && rows.n_changed.is_some()) =>
-            {
-                Err(PgError::new(SqlState::TOO_MANY_ROWS, "query returned more than one row")
-                    .with_hint("Make sure the query returns a single row, or use LIMIT 1."))
-            }
             (Some(into), Some(columns)) => {
+                if n_rows > 1 {
+                    let error =
+                        PgError::new(SqlState::TOO_MANY_ROWS, "query returned more than one row")
+                            .with_hint("Make sure the query returns a single row, or use LIMIT 1.");
+                    if into.is_strict || is_static && rows.n_changed.is_some() {
+                        return Err(error);
+                    }
+                    if is_static {
+                        extra_check(session, "too_many_rows", error)?;
+                    }
+                }
                 self.assign_row(session, &into.targets, columns, first).await
             }
         }

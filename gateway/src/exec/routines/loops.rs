@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cortex_shard_api::{Datum, SqlType, TypeMod, value::ArrayValue};
-use cortex_sql_parser::plpgsql::{Direction, Iteration, Slot, Source, Target};
+use cortex_sql_parser::plpgsql::{Direction, Iteration, Slot, Source, Sql, Target};
 
 use super::{
     control::Control,
@@ -14,7 +14,10 @@ use super::{
 use crate::{
     error::{PgError, SqlState},
     exec::{
-        plans::{plan::PreparedPlan, prepare::with_row_identities},
+        plans::{
+            plan::PreparedPlan,
+            prepare::{with_row_identities, with_unlocked_identities},
+        },
         read::cursor::{open_cursor, run_close},
         session::Session,
     },
@@ -185,6 +188,13 @@ impl Frame {
         source: &Source,
         scroll: Option<bool>,
     ) -> Result<(), PgError> {
+        let variable = &self.program.variables[cursor];
+        if variable.is_constant && self.values[cursor].is_null() {
+            return Err(PgError::new(
+                SqlState("22005"),
+                format!("variable \"{}\" is declared CONSTANT", variable.name),
+            ));
+        }
         let name = self.cursor_name(cursor).unwrap_or_else(|_| {
             session.routines.n_portals += 1;
             format!("<unnamed portal {}>", session.routines.n_portals)
@@ -193,7 +203,16 @@ impl Frame {
         let (prepared, execution) = match source {
             Source::Static(sql) => {
                 let (prepared, parameters) = self.prepared(session, sql)?;
-                let prepared = with_row_identities(prepared)?;
+                let names_cursor = |(sql, _): (&Sql, bool)| {
+                    sql.text.split_whitespace().any(|it| it.eq_ignore_ascii_case("current"))
+                };
+                let unlocked = self
+                    .program
+                    .sql_statements()
+                    .any(names_cursor)
+                    .then(|| with_unlocked_identities(session, &prepared));
+                let prepared =
+                    unlocked.flatten().map_or_else(|| with_row_identities(prepared), Ok)?;
                 (
                     Some(prepared.clone()),
                     self.execute(session, &prepared, parameters, sql.context.clone()).await?,

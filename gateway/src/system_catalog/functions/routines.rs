@@ -1,12 +1,13 @@
 //! The catalog functions for the user's routines and triggers.
 
 use cortex_planner::catalog::{
-    deparse::{routine as text_of, with_schemas},
+    deparse::{routine as text_of, sql_body::with_printed_body, with_schemas},
     naming::split_qualified,
 };
 use cortex_shard_api::{Datum, Oid, ValueError, ValueErrorKind};
 
 use super::{Call, Result, maybe_text, text};
+use crate::system_catalog::relations::views::describing_namespace;
 
 impl Call<'_> {
     /// Answers a call about a user's routine or trigger. Returns `None` for any other object.
@@ -36,13 +37,17 @@ impl Call<'_> {
                     })
                 }
             };
+            let printed = || {
+                let namespace = describing_namespace(catalog.clone(), self.session.search_path());
+                with_printed_body(&namespace, &self.session.value_settings(), routine)
+            };
             Some(match name {
                 "pg_get_function_arguments" => text(text_of::arguments(catalog, routine, true)),
                 "pg_get_function_identity_arguments" => {
                     text(text_of::arguments(catalog, routine, false))
                 }
                 "pg_get_function_result" => maybe_text(text_of::result(catalog, routine)),
-                "pg_get_function_sqlbody" => maybe_text(text_of::sql_body(routine)),
+                "pg_get_function_sqlbody" => maybe_text(text_of::sql_body(&printed())),
                 "pg_get_function_arg_default" => maybe_text(
                     routine
                         .parameters
@@ -50,7 +55,7 @@ impl Call<'_> {
                         .default
                         .as_ref(),
                 ),
-                "pg_get_functiondef" => text(text_of::definition(catalog, routine)),
+                "pg_get_functiondef" => text(text_of::definition(catalog, &printed())),
                 "pg_function_is_visible" => Datum::Bool(is_visible()),
                 _ if self.signature == "text(regproc)" => text(shown()),
                 _ => text(text_of::signature(catalog, &shown(), routine.inputs().map(|it| it.ty))),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cortex_functions::collation::Collation;
 use cortex_planner::{
     bind::{collation::Collated, write::updatable_columns},
-    catalog::{Catalog, Deferral, Identity, Table, View, deparse},
+    catalog::{Catalog, Deferral, Identity, Table, View, deparse, triggers::TriggerEvent},
 };
 use cortex_shard_api::{Datum, Oid, ShardId, TypeMod, ValueError, descriptor::ReferentialAction};
 
@@ -232,6 +232,9 @@ fn table_column(catalog: &Catalog, table: &Table, position: usize, rows: &mut Ro
 fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let definition = super::views::view_printer(source);
     for (view, updatable) in views_with_updatable(source.catalog) {
+        let has_trigger = |event| {
+            yes_no(view.triggers.iter().any(|it| it.is_for_each_row && it.events.contains(&event)))
+        };
         rows.push([
             ("table_catalog", rows.database()),
             ("table_schema", schema_name(source.catalog, view.schema)),
@@ -240,9 +243,9 @@ fn views(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
             ("check_option", text(view.check_option.map_or("none", |it| it.name()).to_uppercase())),
             ("is_updatable", yes_no(updatable.contains(&true))),
             ("is_insertable_into", yes_no(updatable.contains(&true))),
-            ("is_trigger_updatable", yes_no(false)),
-            ("is_trigger_deletable", yes_no(false)),
-            ("is_trigger_insertable_into", yes_no(false)),
+            ("is_trigger_updatable", has_trigger(TriggerEvent::Update)),
+            ("is_trigger_deletable", has_trigger(TriggerEvent::Delete)),
+            ("is_trigger_insertable_into", has_trigger(TriggerEvent::Insert)),
         ]);
     }
     Ok(())

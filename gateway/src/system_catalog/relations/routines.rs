@@ -3,6 +3,7 @@
 use cortex_planner::catalog::{
     Catalog, Deferral,
     deparse::routine as text_of,
+    dependencies::Object,
     routines::{BodyForm, DeclaredType, ParameterMode, Routine},
     triggers::{Trigger, TriggerEvent, TriggerMode, TriggerTiming},
 };
@@ -16,8 +17,15 @@ use super::{
 };
 
 pub const RELATIONS: &[(&str, Fill)] = &[("pg_trigger", pg_trigger)];
-pub const STANDARD_RELATIONS: &[(&str, Fill)] =
-    &[("routines", routines), ("parameters", parameters), ("triggers", triggers)];
+pub const STANDARD_RELATIONS: &[(&str, Fill)] = &[
+    ("routines", routines),
+    ("parameters", parameters),
+    ("triggers", triggers),
+    ("routine_column_usage", |source, rows| usage(source, rows, "column")),
+    ("routine_routine_usage", |source, rows| usage(source, rows, "routine")),
+    ("routine_sequence_usage", |source, rows| usage(source, rows, "sequence")),
+    ("routine_table_usage", |source, rows| usage(source, rows, "table")),
+];
 
 fn mode_letter(mode: ParameterMode) -> char {
     match mode {
@@ -196,6 +204,65 @@ fn routines(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                 text(if routine.options.is_security_definer { "DEFINER" } else { "INVOKER" }),
             ),
         ]);
+    }
+    Ok(())
+}
+
+/// Lists the objects of one kind that routines use, and that the current role owns.
+fn usage(source: &Source<'_>, rows: &mut Rows, kind: &str) -> Result<(), ValueError> {
+    let catalog = source.catalog;
+    for (routine, specific) in usable(source) {
+        for object in &routine.uses {
+            let Some(used) =
+                catalog.securable(object.owner()).filter(|it| source.authority().acts_as(it.owner))
+            else {
+                continue;
+            };
+            let place = |[database, schema, name]: [&'static str; 3], within, value| {
+                [(database, rows.database()), (schema, schema_name(catalog, within)), (name, value)]
+            };
+            let (within, is_sequence) = (
+                used.schema.unwrap_or(Oid::INVALID),
+                catalog.sequences.contains_key(&object.owner()),
+            );
+            let of_routine = ["routine_catalog", "routine_schema", "routine_name"];
+            let mut row = Vec::from(place(
+                ["specific_catalog", "specific_schema", "specific_name"],
+                routine.schema,
+                specific.clone(),
+            ));
+            row.extend(match object {
+                Object::Routine(oid) => {
+                    place(of_routine, within, text(format!("{}_{oid}", used.name)))
+                }
+                _ => place(of_routine, routine.schema, text(&routine.name)),
+            });
+            let table =
+                || place(["table_catalog", "table_schema", "table_name"], within, text(used.name));
+            match (kind, *object) {
+                ("routine", Object::Routine(_)) => {}
+                ("sequence", Object::Relation(_)) if is_sequence => row.extend(place(
+                    ["sequence_catalog", "sequence_schema", "sequence_name"],
+                    within,
+                    text(used.name),
+                )),
+                ("table", Object::Relation(_)) if !is_sequence => row.extend(table()),
+                ("column", Object::Column(relation, position)) => {
+                    let column = catalog
+                        .relation_columns(relation)
+                        .into_iter()
+                        .flatten()
+                        .find(|it| it.0 == position);
+                    row.extend(
+                        table()
+                            .into_iter()
+                            .chain([("column_name", maybe_text(column.map(|it| it.1)))]),
+                    );
+                }
+                _ => continue,
+            }
+            rows.push(row);
+        }
     }
     Ok(())
 }

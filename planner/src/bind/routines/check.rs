@@ -7,7 +7,7 @@ use cortex_shard_api::{
 };
 use cortex_sql_parser::{
     Ast,
-    plpgsql::{Conflict, Declared, Op, Source, Sql},
+    plpgsql::{Conflict, Declared, Sql},
 };
 use sqlparser::ast::Statement;
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, security::Principal, write::is_write},
+    bind::{Binder, resolution::Resolution, security::Principal, write::is_write},
     catalog::{
         Namespace,
         dependencies::Object,
@@ -43,38 +43,64 @@ pub fn check_body(
     if !program.is_sql || routine.inputs().any(|it| it.ty.is_polymorphic()) {
         return Ok(uses);
     }
-    let types: Vec<_> = parameter_types(routine, &[])?.into_iter().map(Into::into).collect();
     let mut result = None;
-    for instruction in &program.code {
-        let (Op::Result(sql) | Op::Run { source: Source::Static(sql), .. }) = &instruction.op
-        else {
-            continue;
-        };
-        let mut binder = Binder::new(namespace, settings, "".into(), Vec::new());
-        binder.describes_only = true;
-        binder.enforce(Principal { role: SUPERUSER, ..Principal::default() });
-        binder.routines.variables = Some(Variables {
-            program: program.clone(),
-            scope: Some(sql.scope),
-            types: types.clone(),
-            conflict: Conflict::UseColumn,
-            tables: Vec::new(),
+    for (sql, _) in program.sql_statements() {
+        let mut columns = None;
+        let resolution = resolve(namespace, settings, routine, sql, |binder| {
+            binder.enforce(Principal { role: SUPERUSER, ..Principal::default() });
+            columns = columns_of(binder, sql, routine.form)?;
+            uses.extend(binder.take_requirements().objects(&namespace.catalog));
+            Ok(())
         });
-        match columns_of(&mut binder, sql, routine.form)
-            .map_err(|error| PlanError { position: None, ..error })?
-        {
+        uses.extend(
+            resolution
+                .map_err(|error| PlanError { position: None, ..error })?
+                .named_objects(namespace),
+        );
+        match columns {
             // The statement may create what the later ones use.
             None => return Ok(uses),
             Some(columns) => result = columns,
         }
-        uses.extend(
-            binder
-                .take_requirements()
-                .objects(&namespace.catalog)
-                .filter(|it| it.owner() != routine.oid),
-        );
     }
     check_result(namespace, routine, result.as_deref()).map(|()| uses)
+}
+
+/// Runs `bind` with the parameters of a routine in scope, and records what the names resolve to.
+pub(crate) fn resolve(
+    namespace: &Namespace,
+    settings: &ValueSettings,
+    routine: &Routine,
+    sql: &Sql,
+    bind: impl FnOnce(&mut Binder<'_>) -> Result<(), PlanError>,
+) -> Result<Resolution, PlanError> {
+    Resolution::record(namespace, settings, &sql.text, |binder| {
+        binder.routines.variables = Some(Variables {
+            program: routine.program()?.clone(),
+            scope: Some(sql.scope),
+            types: parameter_types(routine, &[])?.into_iter().map(Into::into).collect(),
+            conflict: Conflict::UseColumn,
+            tables: Vec::new(),
+        });
+        bind(binder)
+    })
+}
+
+/// Returns the objects that the defaults of a routine's parameters use.
+pub fn default_uses(
+    namespace: &Namespace,
+    settings: &ValueSettings,
+    routine: &Routine,
+) -> Result<Vec<Object>, PlanError> {
+    let mut uses = Vec::new();
+    for default in routine.parameters.iter().filter_map(|it| it.default.as_ref()) {
+        let sql = format!("SELECT {default}");
+        let query = cortex_sql_parser::parse_stored_query(&sql)?;
+        uses.extend(
+            Resolution::of_query(namespace, settings, &sql, &query)?.named_objects(namespace),
+        );
+    }
+    Ok(uses)
 }
 
 /// Returns the types of a statement's result, or `None` for a statement that is not bound.

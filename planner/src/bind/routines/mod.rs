@@ -1,7 +1,7 @@
 //! Binds the calls of user-defined routines and the statements inside them.
 
 mod call;
-mod check;
+pub(crate) mod check;
 mod deferred;
 mod inline;
 mod qualified;
@@ -10,7 +10,7 @@ mod variables;
 
 pub use self::{
     call::BoundProcedure,
-    check::check_body,
+    check::{check_body, default_uses},
     qualified::qualified_body,
     variables::{TransitionTable, VariableType, Variables, stable_type},
 };

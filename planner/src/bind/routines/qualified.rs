@@ -3,11 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use cortex_sql_parser::{
-    Ast,
-    plpgsql::{Op, Source},
-    print_ast, print_statement,
-};
+use cortex_sql_parser::{Ast, print_ast, print_statement};
 use sqlparser::ast::{
     ArrayElemTypeDef, DataType, Expr, ObjectName, ObjectNamePart, TableFactor, VisitMut, VisitorMut,
 };
@@ -15,11 +11,7 @@ use sqlparser::ast::{
 use crate::{
     PlanError,
     bind::{qualify::qualify, resolution::name_parts},
-    catalog::{
-        Namespace,
-        deparse::identifier,
-        routines::{BodyForm, Routine},
-    },
+    catalog::{Namespace, deparse::identifier, routines::Routine},
 };
 
 struct Qualifier<'a>(&'a Namespace);
@@ -89,12 +81,8 @@ impl VisitorMut for Qualifier<'_> {
 /// Returns the body of a routine with the schemas of its relations, functions and types.
 pub fn qualified_body(namespace: &Namespace, routine: &Routine) -> Result<String, PlanError> {
     let mut statements = Vec::new();
-    for instruction in &routine.program()?.code {
-        let (Op::Result(sql) | Op::Run { source: Source::Static(sql), .. }) = &instruction.op
-        else {
-            continue;
-        };
-        statements.push(match &*sql.ast.clone()? {
+    for (sql, is_return) in routine.program()?.sql_statements() {
+        let text = match &*sql.ast.clone()? {
             Ast::Sql(statement) => {
                 let mut statement = sqlparser::ast::Statement::clone(statement);
                 qualify(namespace, &mut statement);
@@ -102,8 +90,8 @@ pub fn qualified_body(namespace: &Namespace, routine: &Routine) -> Result<String
                 print_statement(&statement)
             }
             other => print_ast(other),
-        });
+        };
+        statements.push(if is_return { text.replacen("SELECT", "RETURN", 1) } else { text });
     }
-    let text = statements.join(";\n ");
-    Ok(if routine.form == BodyForm::Return { text.replacen("SELECT", "RETURN", 1) } else { text })
+    Ok(statements.join(";\n "))
 }

@@ -41,6 +41,8 @@ pub(super) struct QueryPrinter<'a> {
     pub style: Style,
     /// The names of all WITH queries, which would hide unqualified relations.
     pub with_names: HashSet<String>,
+    /// The routine that contains the query, and whether its name qualifies its parameters.
+    pub routine: Option<(&'a crate::catalog::routines::Routine, bool)>,
 }
 
 /// How the output columns of a query are labeled.

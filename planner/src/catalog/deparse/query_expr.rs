@@ -126,6 +126,7 @@ impl QueryPrinter<'_> {
             return Some(format!("{}.*", name_of(name)).into());
         }
         match expr {
+            _ if let Some(parameter) = self.parameter(expr) => Some(parameter),
             Expr::Identifier(name) if self.resolution.references.contains_key(&name.span) => {
                 Some(name_of(name).into())
             }
@@ -547,6 +548,11 @@ impl QueryPrinter<'_> {
     /// Prints subscripts and field selections.
     fn access(&self, root: &Expr, chain: &[AccessExpr]) -> Option<Text> {
         let mut text = match root {
+            _ if let (Some(parameter), [AccessExpr::Subscript(_), ..]) =
+                (self.parameter(root), chain) =>
+            {
+                parameter.in_parentheses()
+            }
             Expr::Identifier(name) => name_of(name).into(),
             Expr::CompoundIdentifier(_) => self.expr(root)?,
             _ => self.expr(root)?.in_parentheses(),

@@ -77,10 +77,15 @@ pub fn print_view(
     let Ok(resolution) = Resolution::of_query(namespace, settings, &sql, &query) else {
         return view_definition(view);
     };
-    let mut with_names = WithNames::default();
-    let ControlFlow::Continue(()) = Visit::visit(&query, &mut with_names);
     let (resolution, style) = (&resolution, Style { pretty: format.pretty });
-    let printer = QueryPrinter { namespace, settings, resolution, style, with_names: with_names.0 };
+    let printer = QueryPrinter {
+        namespace,
+        settings,
+        resolution,
+        style,
+        with_names: with_names(&query),
+        routine: None,
+    };
     let labels = Labels { columns: Some(&view.columns), ..Labels::OWN };
     let text = printer.query(&query, labels);
     let text = text.map(|text| text.render(format.wrap_column));
@@ -103,7 +108,13 @@ fn has_columns(namespace: &Namespace, settings: &ValueSettings, sql: &str, view:
     })
 }
 
-/// Collects the names of WITH queries.
+/// Returns the names of all WITH queries.
+pub(super) fn with_names(query: &Query) -> HashSet<String> {
+    let mut names = WithNames::default();
+    let ControlFlow::Continue(()) = Visit::visit(query, &mut names);
+    names.0
+}
+
 #[derive(Default)]
 struct WithNames(HashSet<String>);
 

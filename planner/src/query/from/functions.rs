@@ -269,7 +269,7 @@ impl Binder<'_> {
             _ => function.name.clone(),
         };
         let (mut plan, mut columns) =
-            set_returning::expand(self, input, &calls, function.ordinality, outer, &shown)?;
+            set_returning::expand(self, input, &calls, function.ordinality, outer, &shown, true)?;
         // A function that returns one column names it after the alias.
         let scalar_columns = columns.len() - usize::from(function.ordinality);
         let records = self.json_records(
@@ -375,7 +375,8 @@ impl Binder<'_> {
     fn defined_row(&mut self, alias: Option<&TableAlias>) -> Result<Option<TypedExpr>, PlanError> {
         let mut fields = Vec::new();
         for column in alias.into_iter().flat_map(|it| &it.columns) {
-            let Some(ty) = &column.data_type else { return Ok(None) };
+            // A stored view also names the column of WITH ORDINALITY, without a type.
+            let Some(ty) = &column.data_type else { break };
             // The modifier is applied when the fields are read.
             fields.push((
                 fold_ident(&column.name),

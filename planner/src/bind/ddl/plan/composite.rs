@@ -71,6 +71,20 @@ fn mapping(before: &Catalog, after: &Catalog, ty: TypeMod) -> Result<Datum, Plan
                 "Change the column to another type first.",
             ));
         }
+        let column = after.tables.get(&id.owner()).and_then(|it| it.columns.get(*number));
+        if source.is_none()
+            && column.and_then(|it| it.default.as_ref()).is_some_and(|it| {
+                !matches!(it.expr, ScalarExpr::Literal { value: Datum::Null, .. })
+            })
+        {
+            return Err(PlanError::unsupported(
+                format!(
+                    "cannot add \"{}\" with a default because a column uses its row type",
+                    field.name
+                ),
+                "Add the column without a default, then set the default.",
+            ));
+        }
         let inner = if source.is_some() { mapping(before, after, field.ty)? } else { Datum::Null };
         differs |= !inner.is_null();
         let source = source.map_or(Datum::Null, |at| Datum::Int4(at as i32));

@@ -288,8 +288,15 @@ impl Ddl<'_> {
                 &routine,
             )?;
             routine.uses = if form == BodyForm::Quoted { Vec::new() } else { uses };
-            self.catalog.put_routine(routine);
         }
+        let defaults = crate::bind::routines::default_uses(
+            &self.namespace(),
+            &self.env.eval.settings,
+            &routine,
+        )?;
+        let uses: std::collections::BTreeSet<_> = routine.uses.drain(..).chain(defaults).collect();
+        routine.uses = uses.into_iter().filter(|it| it.owner() != routine.oid).collect();
+        self.catalog.put_routine(routine);
         Ok(())
     }
 

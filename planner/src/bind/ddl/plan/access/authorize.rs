@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use cortex_shard_api::{Oid, SqlType, TypeMod};
+use cortex_shard_api::{Oid, TypeMod};
 
 use crate::{
     PlanError,
@@ -15,8 +15,8 @@ use crate::{
         plan::{Ddl, Work, nextval_sequence},
     },
     catalog::{
-        Catalog, Schema, Table,
-        dependencies::Object,
+        Catalog, Schema, Table, UserType,
+        dependencies::{Object, type_object},
         edit::TEMPORARY_SCHEMA,
         security::{Privileges, denied},
     },
@@ -26,16 +26,22 @@ use crate::{
 fn column_types(table: &Table) -> BTreeSet<(usize, Oid)> {
     let typed = table.descriptor.live_columns().filter_map(|(position, column)| {
         let domain = table.columns.get(position).and_then(|extra| extra.domain);
-        Some((position, domain.map(|it| Oid(it.0 & !1)).or(enum_type(column.ty))?))
+        Some((position, own_type(column.ty, domain)?))
     });
     typed.collect()
 }
 
-fn enum_type(ty: TypeMod) -> Option<Oid> {
-    match ty.ty.element().unwrap_or(ty.ty) {
-        SqlType::Enum(known) => Some(Oid(known.oid)),
-        _ => None,
-    }
+/// Returns the domain, enum type or composite type of a column.
+fn own_type(ty: TypeMod, domain: Option<Oid>) -> Option<Oid> {
+    type_object(ty, domain).filter(|it| matches!(it, Object::Type(_))).map(Object::owner)
+}
+
+/// Returns the user's types that a domain or a composite type consists of, with their positions.
+fn member_types(ty: &UserType) -> BTreeSet<(usize, Oid)> {
+    let attributes =
+        ty.composite().into_iter().flat_map(|it| it.live()).map(|(at, it)| (at, it.ty, it.domain));
+    let members = attributes.chain(ty.domain().map(|it| (0, it.base, it.over)));
+    members.filter_map(|(at, ty, domain)| Some((at, own_type(ty, domain)?))).collect()
 }
 
 impl Ddl<'_> {
@@ -283,10 +289,8 @@ impl Ddl<'_> {
             }
         }
         for (_, old, new) in before.types.changes(&self.catalog.types) {
-            let domain = new.filter(|_| old.is_none()).and_then(|it| it.domain());
-            let base =
-                domain.and_then(|it| it.over.map(|it| Oid(it.0 & !1)).or(enum_type(it.base)));
-            base.map_or(Ok(()), |it| self.require_type(it))?;
+            let [old, new] = [old, new].map(|it| it.map(|it| member_types(it)).unwrap_or_default());
+            new.difference(&old).try_for_each(|(_, ty)| self.require_type(*ty))?;
         }
         for (_, old, new) in before.sequences.changes(&self.catalog.sequences) {
             let column = new
