@@ -19,7 +19,6 @@ mod computed_columns;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use async_trait::async_trait;
 use cortex_functions::session::EvalContext;
 use cortex_planner::{
     bind::{
@@ -42,7 +41,7 @@ use cortex_planner::{
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, advisory::AdvisoryLock, client::RequestContext, value::text,
 };
-use futures::StreamExt;
+use futures::{StreamExt, future::BoxFuture};
 use sqlparser::ast::{Query, Statement};
 
 use self::databases::change_databases;
@@ -459,49 +458,81 @@ struct Host {
     request: RequestContext,
 }
 
-#[async_trait]
 impl DdlHost for Host {
-    async fn lock_object(&self, lock: AdvisoryLock, waits: bool) -> Result<(), PgError> {
-        let locks = self.functions.advisory();
-        match waits {
-            true => locks.lock_object(lock, self.settings.lock_timeout()).await,
-            false => locks.try_object(lock).await,
-        }
+    fn lock_object<'a: 'f, 'f>(
+        &'a self,
+        lock: AdvisoryLock,
+        waits: bool,
+    ) -> BoxFuture<'f, Result<(), PgError>>
+    where
+        Self: 'f,
+    {
+        self.lock_object_boxed(lock, waits)
     }
 
-    async fn first_row(
+    fn first_row<'a: 'f, 'b: 'f, 'c: 'f, 'f>(
+        &'a self,
+        catalog: &'b Arc<Catalog>,
+        sql: &'c str,
+    ) -> BoxFuture<'f, Result<Option<Vec<Option<String>>>, PgError>>
+    where
+        Self: 'f,
+    {
+        self.first_row_boxed(catalog, sql)
+    }
+}
+
+// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
+impl Host {
+    fn lock_object_boxed(
         &self,
-        catalog: &Arc<Catalog>,
-        sql: &str,
-    ) -> Result<Option<Vec<Option<String>>>, PgError> {
-        // Its functions, too, look names up in the version that is not published yet.
-        self.functions.set_catalog(catalog.clone());
-        let query = self.bind(catalog, sql)?;
-        let run = QueryRun::new(
-            &self.gateway,
-            &self.settings,
-            self.eval.clone(),
-            self.request.clone(),
-            CopyUse::PrimaryOnly,
-            (self.gateway.shards.clone(), BTreeSet::new()),
-        )?;
-        let physical = physical_plan(&run, &query, &[], &[]).await?;
-        let mut batches = run.stream(physical);
-        let types: Vec<_> = query.bound.columns.iter().map(|column| column.ty.ty).collect();
-        while let Some(batch) = batches.next().await {
-            let batch = batch?;
-            if batch.num_rows() == 0 {
-                continue;
+        lock: AdvisoryLock,
+        waits: bool,
+    ) -> BoxFuture<'_, Result<(), PgError>> {
+        Box::pin(async move {
+            let locks = self.functions.advisory();
+            match waits {
+                true => locks.lock_object(lock, self.settings.lock_timeout()).await,
+                false => locks.try_object(lock).await,
             }
-            let row = BatchRows::new(&batch, &types).row(0)?;
-            let printed = row.iter().zip(&types).map(|(value, ty)| {
-                let mut shown = String::new();
-                text::format(value, *ty, &self.eval.settings, &mut shown);
-                (!matches!(value, Datum::Null)).then_some(shown)
-            });
-            return Ok(Some(printed.collect()));
-        }
-        Ok(None)
+        })
+    }
+
+    fn first_row_boxed<'a>(
+        &'a self,
+        catalog: &'a Arc<Catalog>,
+        sql: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Vec<Option<String>>>, PgError>> {
+        Box::pin(async move {
+            // Its functions, too, look names up in the version that is not published yet.
+            self.functions.set_catalog(catalog.clone());
+            let query = self.bind(catalog, sql)?;
+            let run = QueryRun::new(
+                &self.gateway,
+                &self.settings,
+                self.eval.clone(),
+                self.request.clone(),
+                CopyUse::PrimaryOnly,
+                (self.gateway.shards.clone(), BTreeSet::new()),
+            )?;
+            let physical = physical_plan(&run, &query, &[], &[]).await?;
+            let mut batches = run.stream(physical);
+            let types: Vec<_> = query.bound.columns.iter().map(|column| column.ty.ty).collect();
+            while let Some(batch) = batches.next().await {
+                let batch = batch?;
+                if batch.num_rows() == 0 {
+                    continue;
+                }
+                let row = BatchRows::new(&batch, &types).row(0)?;
+                let printed = row.iter().zip(&types).map(|(value, ty)| {
+                    let mut shown = String::new();
+                    text::format(value, *ty, &self.eval.settings, &mut shown);
+                    (!matches!(value, Datum::Null)).then_some(shown)
+                });
+                return Ok(Some(printed.collect()));
+            }
+            Ok(None)
+        })
     }
 }
 

@@ -32,20 +32,22 @@ const DEPTH_MAX: usize = 1_000;
 const STACK_RED_ZONE: usize = 1 << 20;
 const STACK_SEGMENT: usize = 8 << 20;
 
+type Fill<'a> = Box<dyn FnOnce(&mut Frame) + Send + 'a>;
+
 /// A call that is ready to run.
-pub(super) struct Entry<F> {
+pub(super) struct Entry<'a> {
     pub routine: Arc<Routine>,
     pub key: InstanceKey,
     pub result: VariableType,
     pub may_commit: bool,
     /// Sets the parameters or the variables of a trigger.
-    pub fill: F,
+    pub fill: Fill<'a>,
 }
 
 /// Runs a routine under its own role and settings.
 pub(super) fn enter<'a>(
     session: &'a mut Session,
-    entry: Entry<impl FnOnce(&mut Frame) + Send + 'a>,
+    entry: Entry<'a>,
 ) -> BoxFuture<'a, Result<Datum, PgError>> {
     let mut run = Box::pin(async move {
         let Entry { routine, key, result, may_commit, fill } = entry;
@@ -93,7 +95,7 @@ async fn run_body(
     routine: Arc<Routine>,
     key: InstanceKey,
     result: VariableType,
-    fill: impl FnOnce(&mut Frame),
+    fill: Fill<'_>,
 ) -> Result<Datum, PgError> {
     let mut frame = Frame::new(session, routine, key, result)?;
     frame.set_found(false);
@@ -156,7 +158,7 @@ async fn call(
             routine,
             result,
             may_commit,
-            fill,
+            fill: Box::new(fill),
         },
     )
     .await
@@ -227,7 +229,7 @@ pub(crate) async fn run_do(
         key: (Oid::INVALID, Vec::new(), Oid::INVALID),
         result,
         may_commit: may_commit(session),
-        fill: |_: &mut Frame| {},
+        fill: Box::new(|_| {}),
     };
     enter(session, entry).await.map(|_| Execution::command("DO"))
 }

@@ -27,7 +27,7 @@ use datafusion::{
     },
     catalog::MemTable,
 };
-use futures::future::BoxFuture;
+use futures::{TryFutureExt, channel::oneshot, future::BoxFuture};
 
 use super::{
     call::{Entry, enter, routine_of},
@@ -198,7 +198,7 @@ impl Event {
                 routine,
                 result,
                 may_commit: false,
-                fill,
+                fill: Box::new(fill),
             },
         )
         .await;
@@ -339,6 +339,25 @@ pub(crate) fn with_triggers<'a, T: Send + 'a>(
     + Send
     + 'a,
 ) -> BoxFuture<'a, Result<T, PgError>> {
+    let (sender, result) = oneshot::channel();
+    let run: Run<'a> =
+        Box::new(|session, a| Box::pin(run(session, a).map_ok(|done| drop(sender.send(done)))));
+    let result = result.map_err(|_| PgError::internal("the statement did not run"));
+    Box::pin(run_with_triggers(session, events, run).and_then(|()| result))
+}
+
+type Run<'a> = Box<
+    dyn for<'s> FnOnce(&'s mut Session, &'s &'a ()) -> BoxFuture<'s, Result<(), PgError>>
+        + Send
+        + 'a,
+>;
+
+// Not generic, so that the compiler caches its `Send` checks.
+fn run_with_triggers<'a>(
+    session: &'a mut Session,
+    events: Vec<Event>,
+    run: Run<'a>,
+) -> BoxFuture<'a, Result<(), PgError>> {
     Box::pin(async move {
         let (is_cascade, n_levels) =
             (std::mem::take(&mut session.routines.is_cascade), session.routines.levels.len());
@@ -348,11 +367,11 @@ pub(crate) fn with_triggers<'a, T: Send + 'a>(
             for event in events {
                 begin_statement(session, event).await?;
             }
-            let done = run(session, &&()).await?;
+            run(session, &&()).await?;
             if !is_cascade {
                 end_statement(session).await?;
             }
-            Ok::<T, PgError>(done)
+            Ok::<(), PgError>(())
         }
         .await;
         session.routines.levels.truncate(n_levels);

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use cortex_functions::scalar;
 use cortex_planner::rows::{Lock, RowPlan};
 use cortex_row_executor::{Halt, Host, Statement};
@@ -10,6 +9,7 @@ use cortex_shard_api::{
     Datum, LogIndex, ShardId,
     client::{Key, LockedRow, ShardClient},
 };
+use futures::future::BoxFuture;
 
 use crate::{
     error::PgError,
@@ -59,20 +59,37 @@ impl InGateway<'_> {
     }
 }
 
-#[async_trait]
 impl Host for InGateway<'_> {
     fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
         self.session.readers().get(shard).map_err(|error| self.refuse(error))
     }
 
-    async fn lock_rows(
-        &mut self,
+    fn lock_rows<'a: 'f, 'b: 'f, 'f>(
+        &'a mut self,
         shard: ShardId,
-        lock: &Lock,
+        lock: &'b Lock,
         rows: Vec<(Key, LogIndex)>,
-    ) -> Result<Vec<LockedRow>, Halt> {
-        let locked = lock_rows(self.session, shard, &lock.table, rows, (lock.strength, lock.wait));
-        locked.await.map_err(|error| self.refuse(error))
+    ) -> BoxFuture<'f, Result<Vec<LockedRow>, Halt>>
+    where
+        Self: 'f,
+    {
+        self.lock_rows_boxed(shard, lock, rows)
+    }
+}
+
+// Outside the trait, so that the compiler caches its `Send` checks (CONTRIBUTING.md).
+impl InGateway<'_> {
+    fn lock_rows_boxed<'a>(
+        &'a mut self,
+        shard: ShardId,
+        lock: &'a Lock,
+        rows: Vec<(Key, LogIndex)>,
+    ) -> BoxFuture<'a, Result<Vec<LockedRow>, Halt>> {
+        Box::pin(async move {
+            let locked =
+                lock_rows(self.session, shard, &lock.table, rows, (lock.strength, lock.wait));
+            locked.await.map_err(|error| self.refuse(error))
+        })
     }
 }
 
